@@ -94,7 +94,7 @@ asan: $(BUILT) .stamps/test
 	LD_PRELOAD=$$(cc -print-file-name=libasan.so):$$(cc -print-file-name=libubsan.so) \
 	PYTHONMALLOC=malloc ASAN_OPTIONS=detect_leaks=0 \
 	UBSAN_OPTIONS=halt_on_error=1:print_stacktrace=1 \
-	$$python -m pytest $(SHARED) --dist worksteal -p no:cacheprovider -p no:faulthandler --capture=sys $(wildcard tests/unit/protocol tests/unit/actors/test_mailbox.py tests/unit/actors/test_zmtp.py tests/unit/sessions tests/unit/shards/types tests/unit/shards/execution tests/unit/shards/inspect tests/unit/shards/keyspace tests/unit/shards/process tests/unit/shards/test_*.py tests/property) $(ARGS)
+	$$python -m pytest $(SHARED) --dist worksteal -p no:cacheprovider -p no:faulthandler --capture=sys tests/unit/protocol tests/unit/actors/ipc/test_mailbox.py tests/unit/actors/ipc/test_zmtp.py tests/unit/sessions tests/unit/shards/types tests/unit/shards/execution tests/unit/shards/inspect tests/unit/shards/keyspace tests/unit/shards/process tests/unit/shards/migration tests/unit/shards/durability tests/unit/shards/port tests/unit/shards/test_*.py tests/property $(ARGS)
 	@python=$$(command -v $(PY)); case $$python in /*) ;; *) python=$(CURDIR)/$$python ;; esac; \
 	SHARDIS_TEST_COMMAND="env PYTHONPATH=$(CURDIR)/build/asan LD_PRELOAD=$$(cc -print-file-name=libasan.so):$$(cc -print-file-name=libubsan.so) \
 	PYTHONMALLOC=malloc ASAN_OPTIONS=detect_leaks=0 UBSAN_OPTIONS=halt_on_error=1:print_stacktrace=1 \

@@ -1,1 +1,1 @@
-"""Mailboxes, clocks, the shared page and the supervisor. Nothing here knows Redis."""
+"""Process plumbing that knows nothing of Redis: IPC and operating system facilities."""

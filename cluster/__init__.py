@@ -1,1 +1,1 @@
-"""The server as a Redis Cluster: its members. What clients are shown is in sessions/cluster.py."""
+"""Cluster metadata: node identities, the slot map and rebalancing plans."""

@@ -43,7 +43,7 @@ GOES: Final = "[goes]"
 FILE_BYTES_MAX: Final = 1 << 24
 
 State = Sequence[int]
-"""Of an open slot at a node: see cluster/open_slots.py."""
+"""Of an open slot at a node: see router/control/topology/open_slots.py."""
 
 
 class NodesFileError(Exception):

@@ -1,4 +1,4 @@
-"""Who owns which slots when the server starts: what persistence/layout has kept of it."""
+"""Who owns which slots when the server starts: what persistence/files/layout has kept of it."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from itertools import compress, islice
 from operator import ne
 from pathlib import Path
 
-from persistence import layout
+from persistence.files import layout
 from protocol.slots import SLOTS
 
 Slots = list[tuple[int, int, int]]

@@ -1,4 +1,5 @@
-"""The dashboard's process, which the router starts (router/dashboard.py): `main.py DESCRIPTOR...`.
+"""The dashboard's process, which the router starts (router/control/process/dashboard.py): `main.py
+DESCRIPTOR...`.
 
 The arguments are listening sockets that it inherits. Each line on the standard input is a JSON
 object of the directives that concern it; the first comes at once. It ends with the router.
@@ -21,15 +22,15 @@ from typing import Any, Final
 import uvicorn
 import uvloop
 
-from actors.diagnosis import apply_diagnosis
-from actors.process import die_with_parent, set_name, set_title
+from actors.system.diagnosis import apply_diagnosis
+from actors.system.process import die_with_parent, set_name, set_title
 from dashboard.app import Pages, make_app
 from dashboard.connection import Credentials, Target
 from dashboard.sampler import Sampler
 from dashboard.visitors import Visitors
-from router import log
-from router.listeners import describe
-from sessions.tls_context import TlsError, server_context
+from router.common import log
+from router.common.listeners import describe
+from sessions.net.tls_context import TlsError, server_context
 
 SWEEP_SECONDS: Final = 30.0
 NICENESS: Final = 5

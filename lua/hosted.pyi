@@ -1,11 +1,11 @@
 from typing import final
 
-from actors.notes import Notes
-from actors.page import SharedPage
+from actors.ipc.notes import Notes
+from actors.ipc.page import SharedPage
 from lua.debugger import Debugger
 from protocol.table import NativeTable
-from sessions.accounts import Accounts
-from sessions.session import Session
+from sessions.acl.accounts import Accounts
+from sessions.core.session import Session
 
 @final
 class HostedScripts:

@@ -4,7 +4,7 @@
 the greenlet's parent with (id, arguments, RESP version), and goes on when it is switched to with
 the raw reply; with None the script ends there, whatever it does. (-1, None, 0) is no command: it
 only lets others run now and then, and wants an answer that is not None. What a debugger asks of its
-client goes the same way (router/debugging.py).
+client goes the same way (router/worker/scripts/debugging.py).
 """
 
 from greenlet import getcurrent
@@ -17,7 +17,7 @@ from libc.stdint cimport int32_t, uint32_t
 from libc.stdlib cimport free, malloc
 from libc.string cimport memset
 
-from actors.page cimport SharedPage, page_worker
+from actors.ipc.page cimport SharedPage, page_worker
 from lua.debugger cimport Debugger
 from lua.functions cimport Functions
 from lua.interpreter cimport CALL_DONE, CALL_ENDS, CALL_REFUSED, RUN_ENDED, Caller
@@ -25,7 +25,7 @@ from lua.machine cimport SCRIPT_WROTE, Machine
 from lua.scripts cimport EVALUATE_FUNCTION, EVALUATE_READ_ONLY, Scripts
 from protocol.buffer cimport Buffer, buffer_append, buffer_free
 from protocol.table cimport NativeTable
-from sessions.session cimport Session
+from sessions.core.session cimport Session
 from shards.lane.handler cimport Arg
 
 

@@ -17,13 +17,13 @@ Contract of callers
 
 from libc.stdint cimport int32_t, int64_t, uint8_t, uint32_t, uint64_t
 
-from actors.page cimport SharedPage
+from actors.ipc.page cimport SharedPage
 from lua.api cimport lua_Hook
 from lua.machine cimport Machine
 from protocol.buffer cimport Buffer
 from protocol.table cimport NativeTable
-from sessions.permissions cimport Permissions
-from sessions.session cimport Session
+from sessions.acl.permissions cimport Permissions
+from sessions.core.session cimport Session
 from shards.lane.handler cimport Arg
 
 cdef enum CallResult:

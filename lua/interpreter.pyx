@@ -6,7 +6,7 @@ import logging
 from lua.flags import ScriptFlags
 from protocol.commands import F
 from protocol.errors import OUT_OF_MEMORY, REFUSED_SUBCOMMANDS, CommandError
-from sessions.accounts import sort_denial
+from sessions.acl.accounts import sort_denial
 
 cimport cython
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
@@ -38,7 +38,7 @@ from lua.api cimport (
     lua_tolstring, lua_tonumber, lua_touserdata, LUA_TSTRING, LUA_TTABLE, lua_type, luaL_ref,
     luaL_unref,
 )
-from actors.page cimport (
+from actors.ipc.page cimport (
     FUNCTION_RUNS, PROCESS_KILL, PROCESS_SCRIPT, SCRIPT_HAS_WRITTEN, SCRIPT_RUNS, SHARED_BUSY,
     atomic_add, atomic_load, atomic_store, page_shared,
 )
@@ -62,8 +62,8 @@ from protocol.native cimport CLOCK_MONOTONIC, clock_ns, fatal, likely, out_of_me
 from protocol.numbers cimport format_double, format_int64, parse_int64
 from protocol.resp cimport Span
 from protocol.table cimport UNKNOWN_SUBCOMMAND, CommandSpec, NativeTable, takes
-from sessions.permissions cimport PERMITTED
-from sessions.session cimport Session
+from sessions.acl.permissions cimport PERMITTED
+from sessions.core.session cimport Session
 from shards.lane.handler cimport Arg
 
 cdef enum:

@@ -1,1 +1,1 @@
-"""Data as bytes that outlive a process: Redis's RDB formats."""
+"""Data that outlives a process: RDB, snapshots, the AOF and commit records."""

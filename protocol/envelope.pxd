@@ -19,7 +19,7 @@ A run is a stretch of commands of one client for one shard. The shard answers it
 parts, in order: PARKED parts say that more will follow, DONE ends the run.
 
 A transaction is a command, an EXEC or a script over several shards. Its coordinator is a worker; each
-shard concerned holds a ticket (shards/execution/locks) under the transaction's id from a LOCKS run, which
+shard concerned holds a ticket (shards/execution/state/locks) under the transaction's id from a LOCKS run, which
 is granted or refused, until a RELEASE run. Between them, its runs pass the locks. A PREPARE run is kept,
 not executed: it is the shard's part. A COMMIT run is executed at once and whole, or, if its one command is
 SHARDIS.COMMIT, the part is. Where the parts are not known beforehand, commands run one by one in UNDO runs:
@@ -28,7 +28,7 @@ come. Runs of a transaction that the shard does not know are answered REFUSED.
 
 A run with LOCKS, COMMIT and RELEASE (AT_ONCE) is a part and all that there is to it: it waits until all of its
 keys are free, is executed whole, and leaves nothing locked. When its worker has died, the shard is told which
-of these may be missing somewhere, and says which it has executed (actors/fence).
+of these may be missing somewhere, and says which it has executed (router/control/supervisor/fence).
 
 A blocking command (BLPOP) of a client is a run of its own, the last one that its session has sent. If it
 finds nothing, the shard answers a BLOCKED part at once, and the reply comes in a DONE part later.

@@ -1,1 +1,4 @@
-"""The router process and its I/O workers: supervision, configuration, routing and merging."""
+"""The server's entry point and its two kinds of front-end process: control/ and worker/.
+
+Only main.py and table.py know both.
+"""

@@ -16,13 +16,13 @@ import sys
 from collections.abc import Sequence
 from typing import Final, TextIO
 
-from actors.container import processors
+from actors.system.container import processors
 from protocol.version import REDIS_VERSION, SHARDIS_VERSION
+from router.common.log import LineFormatter
+from router.common.system import report
 from router.config import Config, ConfigError, FileUnreadable
 from router.config.reader import read_text, source_text
 from router.config.words import quote_word, split_words
-from router.log import LineFormatter
-from router.system import report
 
 PROGRAM: Final = "shardis-server"
 USAGE: Final = f"""\

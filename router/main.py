@@ -22,35 +22,35 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
-from actors.descriptors import DIRECTIVES as DESCRIPTORS
-from actors.descriptors import TooFewDescriptors, allow_clients, clients_at_start
-from actors.diagnosis import apply_diagnosis, keep_crash_reports
-from cluster.members import Members
+from actors.system.descriptors import DIRECTIVES as DESCRIPTORS
+from actors.system.descriptors import TooFewDescriptors, allow_clients, clients_at_start
+from actors.system.diagnosis import apply_diagnosis, keep_crash_reports
 from cluster.slot_map import Slots, first_slots, write_anew
-from persistence.layout import LayoutError
+from persistence.files.layout import LayoutError
 from protocol.version import REDIS_VERSION, SHARDIS_VERSION
-from router import log
 from router.command_line import Finished, read_command_line
+from router.common import log
+from router.common.directory import private_directory
+from router.common.listeners import ListenError, Listeners, check_backlog, describe
+from router.common.log import logger
+from router.common.system import LOGGED_ELSEWHERE, warnings
 from router.config import Config, set_failed
 from router.config.directives import BY_NAME
-from router.directory import private_directory
-from router.listeners import ListenError, Listeners, check_backlog, describe
-from router.log import logger
-from router.log_place import LogPlace
-from router.oom import OomScore
-from router.shutdown import Shutdown
-from router.succession import GO_ON, REPLACED, Predecessor
-from router.supervision import READY, STATUS_READY, STOPPING, Supervision
-from router.system import LOGGED_ELSEWHERE, warnings
-from router.titles import TemplateError, child_title, expand, name_router
+from router.control.durability.log_place import LogPlace
+from router.control.lifecycle.shutdown import Shutdown
+from router.control.lifecycle.succession import GO_ON, REPLACED, Predecessor
+from router.control.process.oom import OomScore
+from router.control.process.supervision import READY, STATUS_READY, STOPPING, Supervision
+from router.control.process.titles import TemplateError, child_title, expand, name_router
+from router.control.topology.members import Members
 
 if TYPE_CHECKING:
-    from actors.boot import Boot
-    from actors.listening import Listener
-    from actors.supervisor import Child, Supervisor
+    from actors.ipc.boot import Boot
+    from actors.ipc.listening import Listener
     from protocol.commands import CommandTable
-    from router.admin import Admin
-    from router.dashboard import Dashboard
+    from router.control.admin import Admin
+    from router.control.process.dashboard import Dashboard
+    from router.control.supervisor.supervisor import Child, Supervisor
 
 DEFAULT_PIDFILE: Final = "/var/run/redis.pid"
 """Of a daemon that is not told another, as redis-server's: who replaces it looks there."""
@@ -71,7 +71,7 @@ def load_program() -> Program:
     """The server itself. Imports everything that workers and shards will need."""
     from protocol.table import NativeTable
     from router.table import full_table
-    from router.worker import worker_main
+    from router.worker.worker import worker_main
     from shards.process.main import shard_main
 
     table = full_table()
@@ -214,24 +214,24 @@ async def _serve(
     predecessor: Predecessor,
     pidfile: str,
 ) -> int:
-    from actors.control import Message
-    from actors.notes import Notes
-    from actors.page import ROOM_FOR_SHARDS, ROOM_FOR_WORKERS, SharedPage
-    from actors.supervisor import Plan, Role, Supervisor
-    from cluster.growth import Growth
-    from cluster.moves import Moves
-    from cluster.uniting import Uniting
+    from actors.ipc.control import Message
+    from actors.ipc.notes import Notes
+    from actors.ipc.page import ROOM_FOR_SHARDS, ROOM_FOR_WORKERS, SharedPage
     from router.acl.users import UsersError
-    from router.admin import Admin
-    from router.dashboard import Dashboard
-    from router.endpoint import Endpoint
-    from router.libraries import libraries_beside
-    from router.recovery import OPERATIONS, Recovery
-    from router.refusals import Refusals, log_failure
-    from router.rewriting import Rewriter
-    from router.saving import Saver
-    from router.upgrading import Upgrade
-    from sessions.renames import RenameError, renames_of
+    from router.control.admin import Admin
+    from router.control.clients.refusals import Refusals, log_failure
+    from router.control.durability.libraries import libraries_beside
+    from router.control.durability.recovery import OPERATIONS, Recovery
+    from router.control.durability.rewriting import Rewriter
+    from router.control.durability.saving import Saver
+    from router.control.lifecycle.endpoint import Endpoint
+    from router.control.lifecycle.upgrading import Upgrade
+    from router.control.process.dashboard import Dashboard
+    from router.control.supervisor.supervisor import Plan, Role, Supervisor
+    from router.control.topology.growth import Growth
+    from router.control.topology.moves import Moves
+    from router.control.topology.uniting import Uniting
+    from sessions.acl.renames import RenameError, renames_of
 
     def requested(child: Child, message: Message) -> Any:
         if message.get("op") == "admin":
@@ -391,9 +391,9 @@ async def _run_until(
     listeners: list[Listener],
     supervision: Supervision,
 ) -> int:
-    from actors.supervisor import LoadFailed, StartError
-    from actors.watchdog import Watchdog
-    from cluster.rebalancing import Rebalancing
+    from router.control.supervisor.supervisor import LoadFailed, StartError
+    from router.control.supervisor.watchdog import Watchdog
+    from router.control.topology.rebalancing import Rebalancing
 
     logger.info("Server initialized")
     try:
@@ -543,7 +543,7 @@ def _tls_context(config: Config) -> Any:
     """The context of tls-port, or None without one. Raises ListenError."""
     if not config["tls-port"]:
         return None
-    from sessions.tls_context import TlsError, server_context
+    from sessions.net.tls_context import TlsError, server_context
 
     try:
         return server_context(config.values)

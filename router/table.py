@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from protocol.commands import CommandTable
-from router.commands import MODULES as ADMIN_COMMANDS
+from router.control.commands import MODULES as ADMIN_COMMANDS
 from sessions.commands import MODULES as SESSION_COMMANDS
 from shards.commands import FAMILIES
 

@@ -24,8 +24,8 @@ def backup(directory: Path, target: Target, as_json: bool) -> None:
     nothing is copied but names: the files do not change any more. The server has to be on this
     machine, with `appendonly yes`.
     """
-    from persistence.backup import BackupError, check
-    from persistence.layout import link_or_copy, sync_below, sync_directory
+    from persistence.aof.backup import BackupError, check
+    from persistence.files.layout import link_or_copy, sync_below, sync_directory
 
     if directory.exists() and any(directory.iterdir()):
         refuse(f"{directory} is not empty.")
@@ -65,9 +65,15 @@ def restore(source: Path, directory: Path, moment: str | None, force: bool) -> N
 
     The server may have another number of shards. It has to be started with `appendonly yes`.
     """
-    from persistence.backup import BackupError, check, cut_at, logs_in
-    from persistence.layout import LOGGED_MAP, MOVED_SLOTS, SLOT_MAP, sync_below, sync_directory
-    from persistence.log_layout import forget_beginning, forget_place
+    from persistence.aof.backup import BackupError, check, cut_at, logs_in
+    from persistence.aof.log_layout import forget_beginning, forget_place
+    from persistence.files.layout import (
+        LOGGED_MAP,
+        MOVED_SLOTS,
+        SLOT_MAP,
+        sync_below,
+        sync_directory,
+    )
 
     second = _second(moment) if moment else None
     require_stopped(directory)

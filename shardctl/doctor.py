@@ -240,8 +240,8 @@ def machine(facts: Facts) -> Iterator[Finding]:
         is_here = False
     if not is_here:
         return
+    from router.common.system import Machine, warnings
     from router.config import BY_NAME
-    from router.system import Machine, warnings
 
     settings: dict[str, Any] = {}
     for name in ("maxclients", "maxmemory", "tcp-backlog", "shards", "io-workers", "port"):

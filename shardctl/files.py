@@ -46,7 +46,7 @@ def _has_saved(client: Client) -> bool:
 
 def _is_outdated(data: Path, dbfilename: str) -> bool:
     """Whether a server that has ended has logged more than it has saved."""
-    from persistence import log_layout
+    from persistence.aof import log_layout
     from router.config.directives import BY_NAME
 
     folder, file = (str(BY_NAME[one].default) for one in ("appenddirname", "appendfilename"))
@@ -69,8 +69,8 @@ def export(
 
     A running server saves them first; it has to be on this machine.
     """
-    from persistence.layout import LayoutError, open_snapshot
-    from persistence.merging import MergeError, merge
+    from persistence.files.layout import LayoutError, open_snapshot
+    from persistence.rdb.merging import MergeError, merge
 
     path = target_path / FILE if target_path.is_dir() else target_path
     try:
@@ -103,7 +103,7 @@ def import_(file: Path, directory: Path, dbfilename: str, force: bool) -> None:
     When it starts, each shard loads the keys of its slots. It has to be started with
     `appendonly no`; CONFIG SET appendonly yes begins a log then.
     """
-    from persistence import layout
+    from persistence.files import layout
 
     require_stopped(directory)
     plain = directory / dbfilename

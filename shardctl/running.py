@@ -19,8 +19,8 @@ def server_in(directory: Path) -> int:
 
     A server's working directory is its `dir`. O(processes)
     """
-    from persistence.layout import LayoutError
-    from persistence.log_layout import place_of
+    from persistence.aof.log_layout import place_of
+    from persistence.files.layout import LayoutError
 
     for process in PROCESSES.glob("[0-9]*"):
         with contextlib.suppress(OSError, LayoutError):  # it has ended, or is somebody else's

@@ -55,7 +55,7 @@ def shards(target: Target, as_json: bool, action: str | None, number: int | None
 
 
 def _figures(client: Client) -> dict[str, Any]:
-    """cluster.growth.Growth.figures."""
+    """router.control.topology.growth.Growth.figures."""
     found: dict[str, Any] = json.loads(client.call("BGSAVE", "SHARDS"))
     return found
 

@@ -13,14 +13,14 @@ import sys
 import time
 from collections.abc import Callable
 
-from actors.mailbox import MemoryLink
+from actors.ipc.mailbox import MemoryLink
 from protocol.table import NativeTable
-from router.dispatch import WorkerDispatcher
 from router.table import full_table
+from router.worker.dispatch.dispatch import WorkerDispatcher
 from shards.commands import native
-from shards.execution.executor import Executor
-from shards.execution.locks import CHANGES
-from shards.execution.runner import Runner
+from shards.execution.batch.executor import Executor
+from shards.execution.call.runner import Runner
+from shards.execution.state.locks import CHANGES
 from shards.keyspace.keyspace import Keyspace
 from shards.lane.context import Context, Settings
 from shards.lane.handler import NativeLane

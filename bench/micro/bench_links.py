@@ -18,8 +18,8 @@ from collections.abc import Callable
 
 import zmq
 
-from actors.mailbox import ZmqLink
-from actors.zmtp import ZmtpLink
+from actors.ipc.mailbox import ZmqLink
+from actors.ipc.zmtp import ZmtpLink
 
 Link = ZmqLink | ZmtpLink
 

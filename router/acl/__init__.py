@@ -5,6 +5,7 @@
     users     all users, their files, and what the other processes are told of them
     log       ACL LOG
 
-Every process has the compiled form of it (sessions/accounts, sessions/permissions), in which it
-looks up each command of a client who may not do everything. All but `Acl` (users) is pure: no I/O.
+Every process has the compiled form of it (sessions/acl/accounts, sessions/acl/permissions), in
+which it looks up each command of a client who may not do everything. All but `Acl` (users) is pure:
+no I/O.
 """

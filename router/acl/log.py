@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Any
 
-from sessions.denials import Denial, add
+from sessions.acl.denials import Denial, add
 
 
 class AclLog:

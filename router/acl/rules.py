@@ -16,7 +16,7 @@ from router.acl.catalog import Catalog, Entry
 from router.config.words import bytes_of, split_words, text_of
 
 if TYPE_CHECKING:
-    from sessions.permissions import CompiledSelector
+    from sessions.acl.permissions import CompiledSelector
 
 READ: Final = 1
 WRITE: Final = 2

@@ -22,11 +22,11 @@ from router.acl.rules import (
     hashed,
     joined_selectors,
 )
+from router.common.log import logger
 from router.config.rewriter import replace_file
 from router.config.words import bytes_of
-from router.log import logger
-from sessions.accounts import DEFAULT_NUMBER, DEFAULT_USER, OPERATION
-from sessions.permissions import PERMITTED, Permissions
+from sessions.acl.accounts import DEFAULT_NUMBER, DEFAULT_USER, OPERATION
+from sessions.acl.permissions import PERMITTED, Permissions
 
 if TYPE_CHECKING:
     from router.config import Config
@@ -49,7 +49,7 @@ class UsersError(Exception):
 class Acl:
     """The users of the server, the log, and what other processes are told.
 
-    Methods that change something give the message for the processes (sessions/accounts).
+    Methods that change something give the message for the processes (sessions/acl/accounts).
     """
 
     def __init__(self, config: Config, table: CommandTable) -> None:

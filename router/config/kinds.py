@@ -16,7 +16,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Any, Final, Protocol
 
-from actors.scheduling import parse_cpulist
+from actors.system.scheduling import parse_cpulist
 from router.config.words import quote_word
 
 INT_MIN: Final = -(2**31)

@@ -7,11 +7,11 @@ from typing import TYPE_CHECKING, Any
 from protocol.commands import F, Place, Request, Response, command
 from protocol.errors import SYNTAX, CommandError, unknown_subcommand
 from sessions.commands.connection import BAD_NAME, is_printable
-from sessions.description import describe
+from sessions.stats.description import describe
 
 if TYPE_CHECKING:
     from protocol.reply import Reply
-    from sessions.session import Session
+    from sessions.core.session import Session
 
 BAD_ATTRIBUTE = b"ERR %s cannot contain spaces, newlines or special characters."
 BAD_OPTION = b"ERR Unrecognized option '%s'"

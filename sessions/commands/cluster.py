@@ -15,8 +15,8 @@ from protocol.slots import key_slot
 
 if TYPE_CHECKING:
     from protocol.reply import Reply
-    from sessions.cluster import Cluster
-    from sessions.session import Session
+    from sessions.cluster.cluster import Cluster
+    from sessions.core.session import Session
 
 CLUSTER: Final[dict[str, Any]] = {"group": "cluster", "place": Place.SESSION}
 CHANGING: Final[dict[str, Any]] = {"tips": ("nondeterministic_output",)}

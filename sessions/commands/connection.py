@@ -8,12 +8,12 @@ from protocol.commands import F, Place, Request, Response, command
 from protocol.errors import NOT_IN_CLUSTER, NOT_INTEGER, SYNTAX, CommandError, wrong_count
 from protocol.numbers import parse_int64
 from protocol.version import REDIS_VERSION
-from sessions.accounts import DEFAULT_USER
-from sessions.denials import DENIED_AUTH, MULTI, TOPLEVEL
+from sessions.acl.accounts import DEFAULT_USER
+from sessions.acl.denials import DENIED_AUTH, MULTI, TOPLEVEL
 
 if TYPE_CHECKING:
     from protocol.reply import Reply
-    from sessions.session import Session
+    from sessions.core.session import Session
 
 INT_MIN: Final = -(2**31)
 INT_MAX: Final = 2**31 - 1

@@ -13,7 +13,7 @@ from protocol.patterns import glob_match
 
 if TYPE_CHECKING:
     from protocol.reply import Reply
-    from sessions.session import Session
+    from sessions.core.session import Session
 
 INVALID_COMMAND = b"ERR Invalid command specified"
 NO_KEYS = b"ERR The command has no key arguments"

@@ -13,7 +13,7 @@ from protocol.errors import CommandError
 
 if TYPE_CHECKING:
     from protocol.reply import Reply
-    from sessions.session import Session
+    from sessions.core.session import Session
 
 HEARS: Final[dict[str, Any]] = {
     "flags": F.PUBSUB | F.NOSCRIPT | F.LOADING | F.STALE,

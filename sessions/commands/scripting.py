@@ -1,4 +1,5 @@
-"""SCRIPT DEBUG, which is about the client's next script. How that is debugged: router/debugging."""
+"""SCRIPT DEBUG, which is about the client's next script. How that is debugged:
+router/worker/scripts/debugging."""
 
 from __future__ import annotations
 
@@ -9,7 +10,7 @@ from protocol.errors import CommandError
 
 if TYPE_CHECKING:
     from protocol.reply import Reply
-    from sessions.session import Session
+    from sessions.core.session import Session
 
 MODES: Final = {b"NO": 0, b"YES": 1, b"SYNC": 2}
 

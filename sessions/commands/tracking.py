@@ -1,7 +1,7 @@
 """CLIENT TRACKING and its kin: what a client wants to hear of keys that it keeps copies of.
 
-See sessions/tracking.pxd. The host of the session finds out beforehand whom the command redirects
-to, and tells the shards afterwards (sessions/barriers).
+See sessions/push/tracking.pxd. The host of the session finds out beforehand whom the command
+redirects to, and tells the shards afterwards (sessions/host/barriers).
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from protocol.numbers import parse_int64
 
 if TYPE_CHECKING:
     from protocol.reply import Reply
-    from sessions.session import Session
+    from sessions.core.session import Session
 
 NOT_TRACKING: Final = -1
 OPTIONS: Final = (b"bcast", b"optin", b"optout", b"noloop")

@@ -1,7 +1,7 @@
 """MULTI, EXEC and what belongs to them, as far as the session answers by itself.
 
-What is queued is in sessions/queue; the session runs MULTI and EXEC natively where it can. WATCH
-and an EXEC that one shard cannot run alone are their host's.
+What is queued is in sessions/buffers/queue; the session runs MULTI and EXEC natively where it can.
+WATCH and an EXEC that one shard cannot run alone are their host's.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from protocol.errors import CommandError
 
 if TYPE_CHECKING:
     from protocol.reply import Reply
-    from sessions.session import Session
+    from sessions.core.session import Session
 
 NESTED: Final = b"ERR MULTI calls can not be nested"
 NO_MULTI: Final = b"ERR %b without MULTI"

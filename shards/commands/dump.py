@@ -1,7 +1,8 @@
 """DUMP, RESTORE and MIGRATE: a key's value as bytes, in the format of RDB files.
 
 A MIGRATE that a client sends is run where its connection is, which waits for the other server while
-the shards go on (router/migration.py, shards/process/migration.py). Here are those of scripts.
+the shards go on (router/worker/commands/migration.py, shards/port/migration.py). Here are those of
+scripts.
 """
 
 from __future__ import annotations
@@ -10,10 +11,10 @@ import logging
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
-from persistence.dump import dump, dump_to_send, is_intact, restore
+from persistence.rdb.dump import dump, dump_to_send, is_intact, restore
 from protocol.commands import F, Keys, command
 from protocol.errors import CommandError
-from sessions.targets import BlockingWaits, Migration, Targets, Value, finish_now, migrate
+from sessions.cluster.targets import BlockingWaits, Migration, Targets, Value, finish_now, migrate
 from shards.arguments.options import Option, Options, int64
 
 if TYPE_CHECKING:

@@ -1,12 +1,12 @@
 """Commands between our own processes: what a transaction over shards is made of, and DEBUG's needs.
 
 A client that names one gets "unknown command". A worker uses them in the runs of a transaction
-(router/transactions.py, protocol/envelope.pxd): LOCK asks for keys, LEND reads one for another
-shard (a large one by one PIECE after the other), which is given it by BORROW and uses it in WITH or
-STORE; REHEARSE finds out what scripts do, on keys that NAME and GIVE have locked; DROP and POP are
-what a source owes a target; COMMIT executes the part that a shard holds, RELEASE ends it all. What
-locks and parts mean is the executor's to know (shards/execution). SWAP is SWAPDB's; DIGEST, HTSTATS
-and POPULATE are DEBUG's.
+(router/worker/transactions/transactions.py, protocol/envelope.pxd): LOCK asks for keys, LEND reads
+one for another shard (a large one by one PIECE after the other), which is given it by BORROW and
+uses it in WITH or STORE; REHEARSE finds out what scripts do, on keys that NAME and GIVE have
+locked; DROP and POP are what a source owes a target; COMMIT executes the part that a shard holds,
+RELEASE ends it all. What locks and parts mean is the executor's to know (shards/execution). SWAP is
+SWAPDB's; DIGEST, HTSTATS and POPULATE are DEBUG's.
 """
 
 from __future__ import annotations
@@ -15,8 +15,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import TYPE_CHECKING
 
-from persistence.dump import as_restore
-from persistence.parcel import (
+from persistence.migration.parcel import (
     end_small,
     pack_small,
     set_aside,
@@ -26,7 +25,8 @@ from persistence.parcel import (
     unpack_small,
     usage,
 )
-from persistence.parcel import lend as lent
+from persistence.migration.parcel import lend as lent
+from persistence.rdb.dump import as_restore
 from protocol.commands import F, Keys, command
 from protocol.errors import NO_SUCH_KEY, CommandError
 from protocol.reply import Reply

@@ -1,11 +1,12 @@
-"""EVAL and SCRIPT: what a shard does for them. How scripts run: shards/execution/scripts."""
+"""EVAL and SCRIPT: what a shard does for them. How scripts run:
+shards/execution/scripts/scripts."""
 
 from __future__ import annotations
 
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
-from persistence.libraries import pack_libraries, unpack_libraries
+from persistence.rdb.libraries import pack_libraries, unpack_libraries
 from protocol.commands import F, Keys, Place, Request, Response, command
 from protocol.errors import CommandError, bad_subcommand, unknown_subcommand
 from protocol.glob import match

@@ -94,7 +94,7 @@ NO_HASH_TABLE = b"ERR The value stored at the specified key is not represented u
     "DEBUG",
     arity=-2,
     flags=F.ADMIN | F.NOSCRIPT | F.LOADING | F.STALE | F.PROTECTED,
-    # The process that has the client asks whom the subcommand concerns: shards/process/debug.py.
+    # The process that has the client asks whom the subcommand concerns: shards/fanout/debug.py.
     place=Place.FANOUT,
 )
 def debug(ctx: Context, args: list[bytes], reply: Reply) -> None:

@@ -9,7 +9,7 @@ from libc.stdint cimport INT64_MAX, INT64_MIN, int64_t, uint32_t, uint64_t
 from libc.stdlib cimport free, malloc
 from libc.string cimport memset
 
-from actors.mailbox cimport message_move_zmq, zmq_message_close
+from actors.ipc.mailbox cimport message_move_zmq, zmq_message_close
 from protocol.buffer cimport Buffer, buffer_append
 from protocol.native cimport likely, out_of_memory, prefetch, unlikely
 from protocol.numbers cimport parse_int64

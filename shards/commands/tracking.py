@@ -1,4 +1,5 @@
-"""What a worker tells a shard about clients that track keys; see shards/execution/tracking."""
+"""What a worker tells a shard about clients that track keys; see
+shards/execution/state/tracking."""
 
 from __future__ import annotations
 

@@ -1,7 +1,8 @@
 """A shard's half of WATCH: commands between our own processes.
 
 Which keys a client watches, and whether one has changed, is known where the keys are
-(shards/execution/watches). A client at a shard's own port comes to the same table without these.
+(shards/execution/state/watches). A client at a shard's own port comes to the same table without
+these.
 """
 
 from __future__ import annotations

@@ -1,1 +1,1 @@
-"""Running commands in a shard: the executor, locks."""
+"""Command execution inside a shard: batches, locks, blocking, scripts and rollback."""

@@ -15,7 +15,7 @@ from libc.string cimport memset
 
 from cpython.bytes cimport PyBytes_FromStringAndSize
 
-from persistence.encode cimport COMPRESS_NOT, encode_value
+from persistence.rdb.encode cimport COMPRESS_NOT, encode_value
 from protocol.buffer cimport Buffer, buffer_append, buffer_free
 from protocol.native cimport DEBUG, fatal
 from protocol.slots cimport SLOTS, key_slot

@@ -10,7 +10,7 @@ Contract
 
 from libc.stdint cimport uint64_t
 
-from actors.thread cimport Work, WorkThread
+from actors.system.thread cimport Work, WorkThread
 from shards.memory.blob cimport Blob
 from shards.keyspace.store cimport Database
 from shards.types.kinds cimport EntryEncoding, TypeHooks

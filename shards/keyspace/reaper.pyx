@@ -4,7 +4,7 @@ from libc.stdint cimport uint64_t
 from libc.stdlib cimport calloc, free
 from libc.string cimport memset
 
-from actors.thread cimport (
+from actors.system.thread cimport (
     Work, work_thread_give, work_thread_lock, work_thread_start, work_thread_stop,
     work_thread_unlock,
 )

@@ -9,8 +9,8 @@ they run, and know at once how many receive it. A member is sent a message once 
 forward entries), however many clients it has for it, and finds these itself.
 
 Contract: after a command, or whatever else publishes, somebody sends what members are `due`
-(shards/execution/answers). What may have to be undone is not sent before it is certain: `mark`
-before a command, `take_since` after it, and `put` in the end, or nothing.
+(shards/execution/batch/answers). What may have to be undone is not sent before it is certain:
+`mark` before a command, `take_since` after it, and `put` in the end, or nothing.
 """
 
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t

@@ -7,7 +7,7 @@ command then runs. Handlers create no Python object and call nothing that can ra
 
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 
-from actors.mailbox cimport Message
+from actors.ipc.mailbox cimport Message
 from protocol.buffer cimport Buffer
 from shards.keyspace.keyspace cimport Blob, Key, Store
 from shards.lane.effects cimport (

@@ -1,1 +1,1 @@
-"""The shard process: its loop, its control link, the port of cluster-aware clients, DEBUG."""
+"""The shard process: start-up, the event loop, the control link and stats."""

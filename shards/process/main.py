@@ -16,46 +16,49 @@ from typing import Any
 import uvloop
 import zmq
 
-from actors.boot import Boot, Topology, coordinator, link_path
-from actors.control import ControlClosed, ControlFailure, ControlLink
-from actors.diagnosis import apply_diagnosis
-from actors.failure import run_process
-from actors.figures import process_figures
-from actors.links import SocketLink, open_links
-from actors.mailbox import MemoryLink
-from actors.page import ROOM_FOR_WORKERS
-from actors.scheduling import apply_scheduling
-from actors.zmtp import ZmtpLink
-from persistence import layout
-from persistence.disk_trace import trace_disk
-from persistence.loading import LoadError, Loading, restore_libraries
-from persistence.logged_link import LoggedLink
+from actors.ipc.boot import Boot, Topology, coordinator, link_path
+from actors.ipc.control import ControlClosed, ControlFailure, ControlLink
+from actors.ipc.links import SocketLink, open_links
+from actors.ipc.mailbox import MemoryLink
+from actors.ipc.page import ROOM_FOR_WORKERS
+from actors.ipc.zmtp import ZmtpLink
+from actors.system.diagnosis import apply_diagnosis
+from actors.system.failure import run_process
+from actors.system.figures import process_figures
+from actors.system.scheduling import apply_scheduling
+from persistence.aof.logged_link import LoggedLink
+from persistence.files import layout
+from persistence.files.disk_trace import trace_disk
+from persistence.rdb.loading import LoadError, Loading, restore_libraries
 from protocol.errors import INTERNAL_ERROR
 from protocol.table import NativeTable
-from sessions import accounts, clients, denials, monitors, slowlog
-from sessions.accounts import Accounts
-from sessions.draining import drain
-from sessions.feed import Feed
-from sessions.monitors import Monitors
-from sessions.renames import use_renames
-from sessions.session import Session
-from sessions.slowlog import Monitor
+from sessions.acl import accounts, denials
+from sessions.acl.accounts import Accounts
+from sessions.acl.renames import use_renames
+from sessions.core.session import Session
+from sessions.host import clients
+from sessions.host.draining import drain
+from sessions.push import monitors
+from sessions.push.monitors import Monitors
+from sessions.stats import slowlog
+from sessions.stats.feed import Feed
+from sessions.stats.slowlog import Monitor
 from shards.commands import native
-from shards.execution import scripts
-from shards.execution.executor import Executor
-from shards.execution.runner import Runner
+from shards.durability.appendonly import AppendOnly
+from shards.durability.saving import OPERATIONS as SAVING
+from shards.durability.saving import Saving
+from shards.execution.batch.executor import Executor
+from shards.execution.call.runner import Runner
+from shards.execution.scripts import scripts
 from shards.inspect import contract
 from shards.keyspace.keyspace import Keyspace, allocator_figures, trim_memory, tune_allocator
 from shards.lane.context import Context, Settings
 from shards.lane.handler import NativeLane
-from shards.process.appendonly import AppendOnly
-from shards.process.hearing import Hearing
+from shards.migration.moving import ALL_SLOTS, Moving
+from shards.migration.moving import OPERATIONS as MOVING
+from shards.port.hearing import Hearing
+from shards.port.port import ShardPort
 from shards.process.memory_figures import MemoryFigures
-from shards.process.moving import ALL_SLOTS, Moving
-from shards.process.moving import OPERATIONS as MOVING
-from shards.process.port import ShardPort
-from shards.process.saving import OPERATIONS as SAVING
-from shards.process.saving import Saving
 from shards.process.surveying import Surveying
 
 EXPIRE_STEP_SECONDS = 0.001

@@ -12,7 +12,7 @@ import os
 import time
 from typing import Final
 
-from actors.figures import resident_bytes
+from actors.system.figures import resident_bytes
 from shards.keyspace.keyspace import Keyspace, allocator_figures
 
 REST: Final = 50

@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 from typing import Any, Final
 
-from shards.execution.runner import Runner
+from shards.execution.call.runner import Runner
 from shards.inspect.survey import Survey
 
 KEPT_SECONDS: Final = 60.0

@@ -17,7 +17,7 @@ from dataclasses import dataclass
 
 import pytest
 
-from actors.mailbox import MemoryLink
+from actors.ipc.mailbox import MemoryLink
 from protocol.commands import Place
 from shards.inspect.contract import Contract
 from tests.differential import machine

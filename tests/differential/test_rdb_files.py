@@ -16,7 +16,7 @@ from struct import pack
 
 import pytest
 
-from persistence.crc64 import checksum
+from persistence.files.crc64 import checksum
 from protocol.replies import elements
 from shards.inspect.digest_parts import fold
 from tests.differential.grammar import Draw

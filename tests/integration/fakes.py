@@ -20,9 +20,9 @@ from typing import Any
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
-from actors.boot import Boot
-from actors.control import ControlLink
-from actors.figures import process_figures
+from actors.ipc.boot import Boot
+from actors.ipc.control import ControlLink
+from actors.system.figures import process_figures
 from router.main import Program, main
 from router.table import full_table
 

@@ -10,7 +10,7 @@ from collections.abc import Callable
 
 import pytest
 
-from actors.descriptors import reserved_descriptors, router_descriptors
+from actors.system.descriptors import reserved_descriptors, router_descriptors
 from tests.support.resp_client import RespClient
 from tests.support.servers import Shardis
 

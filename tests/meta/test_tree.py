@@ -11,8 +11,9 @@ FILE_BYTES_MAX = 256 * 1024
 RESULT_BYTES_MAX = 1024 * 1024  # raw samples of a benchmark
 LINE_CHARACTERS_MAX = 100  # as ruff holds for .py
 WITH_LONG_LINES = re.compile(  # to shrink, never to grow
-    r"shards/execution/.*|router/(dispatch|batches|coordinator)\.p..|sessions/session\.p..|"
-    r"shards/process/dispatcher\.p..|protocol/envelope\.pxd"
+    r"shards/execution/.*|shards/migration/(leaving|following)\.p..|sessions/core/session\.p..|"
+    r"router/worker/dispatch/(dispatch|batches|coordinator)\.p..|"
+    r"shards/port/dispatcher\.p..|protocol/envelope\.pxd"
 )
 MAY_PRINT = ("shardctl/", "router/main.py")
 MAY_SLEEP = {  # they wait for another process or thread, and look again and again

@@ -1,6 +1,7 @@
 """Whether a user may run a command, by the definition of it: slow, and without tricks.
 
-`sessions/permissions` decides the same in C; tests/property/test_permissions.py compares the two.
+`sessions/acl/permissions` decides the same in C; tests/property/test_permissions.py compares the
+two.
 """
 
 from __future__ import annotations

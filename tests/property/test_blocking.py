@@ -12,7 +12,7 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule
 
-from shards.execution.blocking import Blocking
+from shards.execution.state.blocking import Blocking
 from shards.keyspace.keyspace import Keyspace
 from shards.lane.effects import Effects
 

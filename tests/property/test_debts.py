@@ -9,7 +9,7 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 
-from actors.debts import OWED, Debts, Owed
+from persistence.commit.debts import OWED, Debts, Owed
 
 SHARD = st.integers(0, 2)
 NUMBER = st.integers(0, 2**64 - 1)

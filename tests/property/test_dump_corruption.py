@@ -23,8 +23,8 @@ from typing import Any
 
 import pytest
 
-from persistence.crc64 import checksum
-from persistence.dump import dump, is_intact, restore
+from persistence.files.crc64 import checksum
+from persistence.rdb.dump import dump, is_intact, restore
 from shards.keyspace.keyspace import Keyspace
 from shards.views.hash import HashView
 from shards.views.list import ListView

@@ -8,7 +8,7 @@ from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 
 from protocol.table import NativeTable
 from router.table import full_table
-from sessions.feed import Feed, text
+from sessions.stats.feed import Feed, text
 
 TABLE = NativeTable(full_table())
 ECHO, CONFIG = TABLE.table["ECHO"].id, TABLE.table["CONFIG|GET"].id

@@ -6,8 +6,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from protocol.histogram import Histograms
-from router.commands.latency import cumulative
-from router.stats import merged_histograms, percentile
+from router.control.commands.latency import cumulative
+from router.control.stats.stats import merged_histograms, percentile
 
 HIGHEST = 1_000_000_000
 times = st.lists(st.integers(0, 3 * HIGHEST), min_size=1, max_size=50)

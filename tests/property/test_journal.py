@@ -7,7 +7,7 @@ from random import Random
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 
-from actors.journal import Journal
+from persistence.commit.journal import Journal
 
 SIZE = 1024
 

@@ -8,7 +8,7 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 
-from shards.execution.locks import ALONE, CHANGES, READS_ALL, SHARES, Locks, Ticket
+from shards.execution.state.locks import ALONE, CHANGES, READS_ALL, SHARES, Locks, Ticket
 from shards.keyspace.keyspace import Keyspace
 
 KEYS = st.integers(0, 7).map(lambda number: b"k%d" % number)

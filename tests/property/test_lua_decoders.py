@@ -10,7 +10,7 @@ import msgpack
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from shards.execution.scripts import ShardScripts
+from shards.execution.scripts.scripts import ShardScripts
 from tests.support.resp_client import Node, parse
 from tests.support.shard import Shard
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from hypothesis import given
 from hypothesis import strategies as st
 
-from persistence.manifest import Manifest, ManifestError, parse
+from persistence.aof.manifest import Manifest, ManifestError, parse
 
 NAME = "appendonly.aof"
 

@@ -14,7 +14,7 @@ import pytest
 
 from protocol.reply import Reply
 from protocol.slots import SLOTS
-from shards.execution.replay import Replay
+from shards.execution.batch.replay import Replay
 from shards.inspect.digest import of_value
 from shards.inspect.unseen import unseen
 from shards.lane.context import Context

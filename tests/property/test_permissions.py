@@ -9,7 +9,7 @@ from protocol.table import NativeTable
 from router.acl.catalog import Catalog
 from router.acl.rules import AFTER_ALL_CHANNELS, AFTER_ALL_KEYS, RuleError, Rules
 from router.table import full_table
-from sessions.permissions import Permissions
+from sessions.acl.permissions import Permissions
 from tests.model.acl import verdict
 
 TABLE = full_table()

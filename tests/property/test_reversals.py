@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from random import Random
 
-from persistence.parcel import pack
-from shards.execution.scripts import ShardScripts
+from persistence.migration.parcel import pack
+from shards.execution.scripts.scripts import ShardScripts
 from shards.inspect.digest import of_value
 from tests.support.shard import Shard, run
 from tests.support.slots import SLOTS, slot

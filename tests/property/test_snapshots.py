@@ -18,12 +18,12 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from persistence.disk_trace import trace_disk, untrace_disk
-from persistence.snapshot import Snapshot
-from persistence.snapshot_file import SnapshotFile
+from persistence.files.disk_trace import trace_disk, untrace_disk
+from persistence.snapshot.snapshot import Snapshot
+from persistence.snapshot.snapshot_file import SnapshotFile
 from protocol.commands import F, Place
 from protocol.replies import elements
-from shards.execution.undo import Undo
+from shards.execution.undo.undo import Undo
 from tests.differential.grammar import Draw, is_unfit
 from tests.differential.machine import FAMILIES, WEIGHTS
 from tests.support.envelopes import RUN_MULTI

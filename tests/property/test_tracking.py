@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 
 from protocol.slots import SLOTS
-from shards.execution.tracking import Tracking
+from shards.execution.state.tracking import Tracking
 from shards.keyspace.keyspace import Keyspace
 from shards.lane.context import Context, Settings
 

@@ -11,7 +11,7 @@ from random import Random
 
 import pytest
 
-from persistence.parcel import pack
+from persistence.migration.parcel import pack
 from tests.differential import machine
 from tests.differential.test_effects import Recorder, is_for_a_shard
 from tests.support.envelopes import (

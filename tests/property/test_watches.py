@@ -6,7 +6,7 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 
-from shards.execution.watches import Watches
+from shards.execution.state.watches import Watches
 from shards.keyspace.keyspace import Keyspace
 from shards.lane.context import Context, Settings
 

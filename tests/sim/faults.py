@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import struct
 
-from actors.mailbox import MemoryLink
+from actors.ipc.mailbox import MemoryLink
 from tests.sim.network import Network
 from tests.sim.world import World
 from tests.support.envelopes import (

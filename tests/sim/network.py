@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from random import Random
 
-from actors.mailbox import MemoryLink
+from actors.ipc.mailbox import MemoryLink
 from tests.sim.clock import Clock
 
 

@@ -1,4 +1,5 @@
-"""The part of a router that moves slots (cluster/moves), in a world whose processes may die."""
+"""The part of a router that moves slots (router/control/topology/moves), in a world whose processes
+may die."""
 
 from __future__ import annotations
 
@@ -10,12 +11,12 @@ from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
-from actors.control import ControlClosed, Message
-from actors.passage import Passage
-from cluster.moves import Job, Moves
+from actors.ipc.control import ControlClosed, Message
+from actors.ipc.passage import Passage
 from protocol.slots import mask_of
-from router.log_place import LogPlace
-from shards.process.moving import Moving
+from router.control.durability.log_place import LogPlace
+from router.control.topology.moves import Job, Moves
+from shards.migration.moving import Moving
 from tests.sim.clock import VirtualLoop
 from tests.sim.world import Options, SimShard, SimWorker, World
 from tests.support.slots import SLOTS

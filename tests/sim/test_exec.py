@@ -129,7 +129,7 @@ def test_its_script_does_not_wait_for_those_that_wait_for_its_locks(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """A worker runs only so many scripts at once: they may all want what an EXEC has locked."""
-    monkeypatch.setattr("router.scripts.INTERPRETERS_MAX", 1)
+    monkeypatch.setattr("router.worker.scripts.scripts.INTERPRETERS_MAX", 1)
     by_chance = "redis.call('RANDOMKEY') return redis.call('INCR', KEYS[1])"
     done: Counter[bytes] = Counter()
 

@@ -10,12 +10,12 @@ from typing import Any
 
 import pytest
 
-from actors.control import Message
-from cluster import moves
+from actors.ipc.control import Message
 from protocol.slots import mask_of
-from sessions.dispatcher import WRITES_HELD
-from shards.process import moving
-from shards.process.moving import Leaving, Moving
+from router.control.topology import moves
+from sessions.core.dispatcher import WRITES_HELD
+from shards.migration import moving
+from shards.migration.moving import Leaving, Moving
 from tests.sim.queues import push_and_wait
 from tests.sim.router import Control, MovingWorld
 from tests.sim.sharers import Call, Sharer, each_seed, keys_of_all_shards, live, trouble

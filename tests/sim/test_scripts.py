@@ -1,8 +1,8 @@
 """Scripts over several shards, while workers and shards die: each is whole or absent afterwards.
 
 They move elements between lists of all shards, which some have not declared, look at their own work
-in between, and fail now and then. Most are rehearsed (router/rehearsals); some can't be, and run in
-the worker.
+in between, and fail now and then. Most are rehearsed (router/worker/scripts/rehearsals); some can't
+be, and run in the worker.
 """
 
 from __future__ import annotations
@@ -15,8 +15,8 @@ from typing import Any
 import pytest
 
 from protocol.replies import replies as cut_up
-from router.client_scripts import ClientScripts
-from router.rehearsals import Rehearsals
+from router.worker.scripts.client_scripts import ClientScripts
+from router.worker.scripts.rehearsals import Rehearsals
 from tests.sim.sharers import Call, Sharer, calm_world, each_seed, keys_of_all_shards, live, trouble
 from tests.sim.world import Options, World, seeds
 from tests.support.resp_client import parse
@@ -183,7 +183,7 @@ def test_scripts_beyond_the_limits_run_all_the_same(
     limits: dict[str, int], monkeypatch: Any
 ) -> None:
     for name, value in limits.items():
-        monkeypatch.setattr(f"router.rehearsals.{name}", value)
+        monkeypatch.setattr(f"router.worker.scripts.rehearsals.{name}", value)
     each_seed(1, lambda seed: world_of(seed, CALM))
 
 
@@ -294,7 +294,7 @@ def test_scripts_for_one_shard_after_another_keep_their_order(
         had_shards.append(args[-1])
         return ClientScripts(*args)
 
-    monkeypatch.setattr("router.rehearsals.ClientScripts", noted)
+    monkeypatch.setattr("router.worker.scripts.rehearsals.ClientScripts", noted)
 
     def run(seed: int) -> None:
         world = calm_world(seed, replace(CALM, workers=workers))

@@ -11,13 +11,13 @@ from functools import partial
 from random import Random
 from typing import Any, NoReturn
 
-from actors.boot import Topology, coordinator
-from actors.fence import Report, verdict
-from actors.journal import Journal
-from actors.mailbox import MemoryLink
+from actors.ipc.boot import Topology, coordinator
+from actors.ipc.mailbox import MemoryLink
+from persistence.commit.journal import Journal
 from protocol.reply import Reply
-from router.host import Host
-from shards.execution.scripts import ShardScripts
+from router.control.supervisor.fence import Report, verdict
+from router.worker.host import Host
+from shards.execution.scripts.scripts import ShardScripts
 from shards.keyspace.keyspace import Keyspace
 from shards.memory.allocation import live_blocks
 from tests.sim.client import Client
@@ -411,7 +411,7 @@ class World:
         shards: list[SimShard],
         sent: list[tuple[int, bytes]],
     ) -> None:
-        """As the shard process does it when the router asks (actors/fence)."""
+        """As the shard process does it when the router asks (router/control/supervisor/fence)."""
         report: Report = {}
         if shard.alive:
             known = worker.links.get((shard.index, shard.epoch))

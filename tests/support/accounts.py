@@ -7,8 +7,8 @@ from typing import Any
 from protocol.table import NativeTable
 from router.acl.users import Acl
 from router.config import Config
-from sessions.accounts import DEFAULT_NUMBER, DEFAULT_USER
-from sessions.permissions import Permissions
+from sessions.acl.accounts import DEFAULT_NUMBER, DEFAULT_USER
+from sessions.acl.permissions import Permissions
 
 
 def password_message(password: str) -> dict[str, Any]:

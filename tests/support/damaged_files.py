@@ -34,17 +34,17 @@ from struct import pack
 from tempfile import TemporaryDirectory
 from typing import Any
 
-from persistence import layout
-from persistence import manifest as manifests
-from persistence.dump import restore
-from persistence.layout import LayoutError, Source
-from persistence.loader import RdbLoader
-from persistence.loading import LoadError, Loading, restore_libraries
-from persistence.manifest import Manifest, ManifestError
-from persistence.recovery import Report, verdicts
+from persistence.aof import manifest as manifests
+from persistence.aof.manifest import Manifest, ManifestError
+from persistence.aof.recovery import Report, verdicts
+from persistence.files import layout
+from persistence.files.layout import LayoutError, Source
+from persistence.rdb.dump import restore
+from persistence.rdb.loader import RdbLoader
+from persistence.rdb.loading import LoadError, Loading, restore_libraries
 from protocol.replies import elements
-from shards.execution.scripts import ShardScripts
-from shards.process.appendonly import AppendOnly
+from shards.durability.appendonly import AppendOnly
+from shards.execution.scripts.scripts import ShardScripts
 from tests.support.envelopes import RUN_MULTI
 from tests.support.power import SETTINGS
 from tests.support.rdb_writer import VERSIONS, WORDS, Writer, sealed

@@ -1,4 +1,4 @@
-"""What a power failure may leave of files whose writing was traced (persistence/disk_trace).
+"""What a power failure may leave of files whose writing was traced (persistence/files/disk_trace).
 
 `Disk` follows a trace up to some point. `lose` then makes a directory as it may be left:
 
@@ -19,11 +19,11 @@ from pathlib import Path
 from random import Random
 from typing import Any
 
-from actors.supervisor import Child, Role
-from persistence.snapshot import Snapshot
-from router.recovery import Recovery
-from shards.execution.scripts import ShardScripts
-from shards.process.appendonly import AppendOnly
+from persistence.snapshot.snapshot import Snapshot
+from router.control.durability.recovery import Recovery
+from router.control.supervisor.supervisor import Child, Role
+from shards.durability.appendonly import AppendOnly
+from shards.execution.scripts.scripts import ShardScripts
 from tests.support.shard import Shard, Word
 from tests.support.slots import SLOTS, slot
 

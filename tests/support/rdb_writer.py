@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterable, Sequence
 from random import Random
 from struct import pack
 
-from persistence.crc64 import checksum
+from persistence.files.crc64 import checksum
 from shards.types.lzf import compress
 
 Value = tuple[int, bytes]

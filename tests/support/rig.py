@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING, Any
 
-from actors.mailbox import MemoryLink
+from actors.ipc.mailbox import MemoryLink
 from protocol.table import NativeTable
-from router.dispatch import WorkerDispatcher
 from router.table import full_table
-from sessions.reactor import Reactor
+from router.worker.dispatch.dispatch import WorkerDispatcher
+from sessions.net.reactor import Reactor
 from tests.support.accounts import password_message
 from tests.support.envelopes import (
     MESSAGE_SUBSCRIBE,

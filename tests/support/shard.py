@@ -9,13 +9,13 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from random import Random
 
-from actors.mailbox import MemoryLink
+from actors.ipc.mailbox import MemoryLink
 from protocol.table import NativeTable
 from router.table import full_table
 from shards.commands import native
-from shards.execution import scripts
-from shards.execution.executor import Executor
-from shards.execution.runner import Runner
+from shards.execution.batch.executor import Executor
+from shards.execution.call.runner import Runner
+from shards.execution.scripts import scripts
 from shards.keyspace.keyspace import Keyspace
 from shards.lane.context import Context, Settings
 from shards.lane.handler import NativeLane

@@ -7,9 +7,9 @@ from collections.abc import Callable, Iterator, Sequence
 from itertools import islice
 from typing import Any
 
-from actors.passage import Passage
+from actors.ipc.passage import Passage
 from protocol.slots import SLOTS
-from shards.process.moving import Moving
+from shards.migration.moving import Moving
 from tests.support.envelopes import RUN_MULTI
 from tests.support.shard import Shard, run
 

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from persistence.loader import RdbLoader
-from persistence.snapshot import Snapshot
+from persistence.rdb.loader import RdbLoader
+from persistence.snapshot.snapshot import Snapshot
 from shards.keyspace.keyspace import Keyspace
 from tests.support.shard import START_MS, Shard
 

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from cluster.slot_map import first_slots, ranges_of
-from persistence import layout
+from persistence.files import layout
 
 
 def test_without_a_map_each_shard_has_an_equal_share(tmp_path: Path) -> None:

@@ -16,7 +16,7 @@ from dashboard.figures import Look, grown, merged, percentile, shown, skews, slo
 from dashboard.history import POINTS_MAX, STEP_SECONDS, History, SlotHistory
 from dashboard.metrics import scrape
 from dashboard.panels import readable, unescaped
-from router.commands.info import escaped
+from router.control.commands.info import escaped
 from tests.meta.sources import ROOT
 
 INFO = """redis_version:7.2.6\r

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import pytest
 
-from shards.execution.scripts import ShardScripts
+from shards.execution.scripts.scripts import ShardScripts
 from tests.support.shard import Shard
 
 LIMIT_BYTES = 16 << 20

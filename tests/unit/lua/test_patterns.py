@@ -7,7 +7,7 @@ from random import Random
 
 import pytest
 
-from shards.execution.scripts import ShardScripts
+from shards.execution.scripts.scripts import ShardScripts
 from tests.support.shard import Shard
 
 SHOWS = """

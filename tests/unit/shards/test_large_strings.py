@@ -10,11 +10,11 @@ from pathlib import Path
 import pytest
 import zmq
 
-from actors.mailbox import DIRECT, MemoryLink, ZmqLink
+from actors.ipc.mailbox import DIRECT, MemoryLink, ZmqLink
 from tests.support.envelopes import Part
 from tests.support.resp_client import encode
 from tests.support.shard import Shard
-from tests.unit.shards.execution.test_executor import large
+from tests.unit.shards.execution.batch.test_executor import large
 
 SIZE = 40 << 20  # so much that malloc maps memory of its own for it
 

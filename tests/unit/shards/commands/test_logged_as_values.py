@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from random import Random
 
-from persistence.dump import as_restore, is_intact
+from persistence.rdb.dump import as_restore, is_intact
 from protocol.commands import CommandTable
 from shards.commands.internal import logged_as_values
 from shards.keyspace.keyspace import Keyspace

@@ -11,7 +11,7 @@ from protocol.errors import CommandError
 from protocol.reply import Reply
 from shards.commands import set as family
 from shards.keyspace.keyspace import Keyspace
-from tests.unit.shards.execution.test_executor import Shard
+from tests.unit.shards.execution.batch.test_executor import Shard
 
 Call = Callable[..., bytes]
 WRONG_TYPE = b"-WRONGTYPE Operation against a key holding the wrong kind of value\r\n"

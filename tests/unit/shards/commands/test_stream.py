@@ -14,7 +14,7 @@ from shards.commands import stream as family
 from shards.keyspace.keyspace import Keyspace
 from shards.lane.effects import GROUP_STATE
 from shards.views.stream import StreamView
-from tests.unit.shards.execution.test_executor import START_MS, Shard
+from tests.unit.shards.execution.batch.test_executor import START_MS, Shard
 
 Call = Callable[..., bytes]
 WRONG_TYPE = b"-WRONGTYPE Operation against a key holding the wrong kind of value\r\n"

@@ -13,13 +13,13 @@ from typing import Any
 
 import pytest
 
-from actors.boot import Boot, Topology
-from actors.control import ControlLink
-from actors.mailbox import MemoryLink
-from actors.notes import Notes
-from actors.page import ROOM_FOR_WORKERS, SharedPage
-from actors.passage import Passage
-from persistence.logged_link import LoggedLink
+from actors.ipc.boot import Boot, Topology
+from actors.ipc.control import ControlLink
+from actors.ipc.mailbox import MemoryLink
+from actors.ipc.notes import Notes
+from actors.ipc.page import ROOM_FOR_WORKERS, SharedPage
+from actors.ipc.passage import Passage
+from persistence.aof.logged_link import LoggedLink
 from protocol.slots import SLOTS
 from router.acl.users import Acl
 from router.command_line import read_command_line

@@ -6,7 +6,7 @@ import random
 
 import pytest
 
-from persistence.crc64 import checksum
+from persistence.files.crc64 import checksum
 from shards.types.lzf import compress, decompress
 from tests.support.dumps import Payload, bulk, dump
 from tests.support.servers import Oracle

@@ -1,0 +1,1 @@
+"""Communication between processes: ZeroMQ links, control links and shared memory."""

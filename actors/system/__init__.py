@@ -1,0 +1,1 @@
+"""Operating system facilities: cgroups, descriptors, threads, scheduling, crash reports."""

@@ -1,0 +1,1 @@
+"""The append-only file: writing, manifests, crash recovery and backups."""

@@ -1,0 +1,133 @@
+"""Copies of the logs of a server: whole, and of one moment.
+
+    check(directory)            every file is there and complete
+    cut_at(directory, second)   nothing is left of what was logged after that second
+
+A backup has the layout of `dir` (persistence/aof/log_layout), so a server starts from a copy of it.
+What it consists of does not change any more: the server went on in other files at the cut.
+"""
+
+from __future__ import annotations
+
+import mmap
+from collections.abc import Iterator
+from contextlib import contextmanager
+from datetime import datetime
+from pathlib import Path
+
+from persistence.aof.logged import Logged
+from persistence.aof.manifest import BASE, Manifest, ManifestError, Part, read, write
+from persistence.aof.parts import LogError, first_after, whole_until
+from persistence.aof.recovery import Report, verdicts
+from persistence.files.disk import truncate_to
+from persistence.files.layout import LayoutError, go_back
+from persistence.rdb.merging import MergeError, created, verify
+
+MANIFEST_ENDING = ".manifest"
+
+
+class BackupError(Exception):
+    """The files are not whole, or do not reach that far; the text says which."""
+
+
+def logs_in(directory: Path) -> list[tuple[Path, Manifest]]:
+    """The logs of all shards there, with what their manifests say. Raises BackupError, OSError."""
+    found = []
+    for path in sorted([*directory.glob("*/*.manifest"), *directory.glob("shard-*/*/*.manifest")]):
+        try:
+            found.append((path.parent, read(path.parent, path.name.removesuffix(MANIFEST_ENDING))))
+        except ManifestError as error:
+            raise BackupError(f"{path}: {error}") from None
+    owners = {manifest.owner for _, manifest in found}
+    counts = {owner.rpartition(" ")[2] for owner in owners}
+    if not found or len(counts) != 1 or (counts != {""} and counts != {str(len(found))}):
+        raise BackupError(f"{directory} has not the logs of all shards of a server")
+    return found
+
+
+def check(directory: Path) -> int:
+    """Look at all files of a backup; their size. O(bytes). Raises BackupError, OSError."""
+    total = 0
+    for log, manifest in logs_in(directory):
+        for part in manifest.parts:
+            path = log / part.name
+            if not path.exists():
+                raise BackupError(f"{path} is missing")
+            with _mapped(path) as data:
+                _check(path, part, data)
+                total += len(data)
+    return total
+
+
+def _check(path: Path, part: Part, data: mmap.mmap | bytes) -> None:
+    if data[:5] == b"REDIS" and part.kind == BASE:
+        try:
+            verify(path)
+        except MergeError as error:
+            raise BackupError(str(error)) from None
+    elif whole_until(data) != len(data):
+        raise BackupError(f"{path} is damaged, or cut short")
+
+
+def cut_at(directory: Path, second: int) -> None:
+    """Take back all that was logged after a second (Unix time), in all shards alike.
+
+    Slots go back to where they were. Transactions over several shards stay whole. Raises
+    BackupError, OSError.
+    """
+    logs = []
+    for log, manifest in logs_in(directory):
+        try:
+            _cut(log, manifest, second)
+            logs.append(Logged.read(log, manifest))
+        except LogError as error:
+            raise BackupError(f"{log} is damaged: {error}") from None
+    try:
+        go_back(directory, second)
+    except LayoutError as error:
+        raise BackupError(f"The backup does not reach so far back: {error}") from None
+    # Others may have built upon what goes here, so who lacks a part ends the logs of all.
+    reports = [Report(log.era[0], False, log.numbers) for log in logs]
+    for logged, verdict in zip(logs, verdicts(reports), strict=True):
+        logged.mend(verdict)
+
+
+def _cut(log: Path, manifest: Manifest, second: int) -> None:
+    begun = created(log / manifest.base.name) if manifest.base is not None else 0
+    if begun > second:
+        when = datetime.fromtimestamp(begun).isoformat()
+        raise BackupError(f"The backup reaches back to {when} only: take an older one")
+    stamped = False
+    undated = ""  # an increment of which nobody knows when it was written
+    for at, part in enumerate(manifest.increments):
+        path = log / part.name
+        with _mapped(path) as data:
+            offset, before = first_after(data, second)
+        if before:
+            stamped, undated = True, ""
+        elif not stamped and offset != 0 and not _has_no_commands(path):
+            undated = part.name
+        if offset >= 0:
+            truncate_to(path, offset)
+            for later in manifest.increments[at + 1 :]:
+                (log / later.name).unlink()
+            del manifest.increments[at + 1 :]
+            write(log, manifest)
+            break
+    if undated:
+        raise BackupError(f"{log / undated} has no timestamps: aof-timestamp-enabled was off")
+
+
+def _has_no_commands(path: Path) -> bool:
+    with path.open("rb") as file:
+        return all(line.startswith(b"#") for line in file)
+
+
+@contextmanager
+def _mapped(path: Path) -> Iterator[mmap.mmap | bytes]:
+    with path.open("rb") as file:
+        if not path.stat().st_size:
+            yield b""
+            return
+        with mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ) as data:
+            yield data

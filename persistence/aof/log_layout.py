@@ -1,0 +1,327 @@
+"""Where the append-only files of a server are, and how they change with its number of shards.
+
+    one shard   dir/appendonlydir/              redis-server's files in redis-server's places
+    more        dir/shard-N/appendonlydir/      each valid by itself; its manifest says whose it is
+
+The logs for another number of shards are made beside the old ones (shards/durability/resharding),
+and count all at once. Each step is one renaming, and `settle` goes on from wherever that ended:
+
+    dir/resharding/new      is being made. Complete, and on the disk: the folder is renamed, and
+    dir/resharded/new       counts. The old logs go to resharded/old, then `new` is renamed:
+    dir/resharded/moving    each goes to its place, then
+    dir/before-resharding   has the old logs, until the number of shards changes again
+
+When shards come and go while the server runs, the others' logs stay where they are, and keep their
+names: the map of the slots decides how many shards there are (persistence/files/layout). The next
+start puts that in order (`follow_map`), before anybody reads a log.
+
+When logs are switched on, dir/log-begins says so until each has its first base: what is there
+before may be of a server that is long gone, and the data are in a snapshot. The next start takes
+whichever of the two is younger (`is_younger`). Once all bases are complete, the file
+becomes dir/log-begun: from then on the new logs count, in all shards, and those of an earlier
+number of shards go to dir/before-resharding.
+
+CONFIG SET dir leaves the logs where they are, and the next rewrite moves them
+(router/control/durability/log_place). dir/log-elsewhere leads from a directory without them to
+where they are (`place_of`).
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import re
+import shutil
+from collections.abc import Callable, Iterable, Iterator
+from pathlib import Path
+from typing import Final
+
+from persistence.aof.manifest import Manifest, ManifestError, write
+from persistence.aof.manifest import read as read_manifest_of
+from persistence.files.disk import make_directory, rename_file
+from persistence.files.disk import replace_file as replace_bytes
+from persistence.files.layout import (
+    LOGGED_MAP,
+    SLOT_MAP,
+    LayoutError,
+    read_began,
+    read_manifest,
+    read_slot_map,
+    replace_file,
+    shard_directory,
+    slot_map,
+    sync_directory,
+    unfinished,
+)
+from persistence.rdb.merging import created
+
+BEING_MADE: Final = "resharding"
+COUNTS: Final = "resharded"
+BEFORE: Final = "before-resharding"
+BEGINS: Final = "log-begins"
+BEGUN: Final = "log-begun"
+ELSEWHERE: Final = "log-elsewhere"
+OWNER: Final = re.compile(r"shard \d+ of (\d+)")
+
+
+def log_directory(directory: Path, folder: str, index: int, shards: int) -> Path:
+    """Where a shard has its log; `folder` is appenddirname."""
+    return shard_directory(directory, index, shards) / folder
+
+
+def owner_of(index: int, shards: int) -> str:
+    """What a manifest says of its owner; "": the only one, as for redis-server."""
+    return f"shard {index} of {shards}" if shards > 1 or index else ""
+
+
+def place_of(directory: Path) -> Path:
+    """Where the logs are of a server whose `dir` this is. Raises LayoutError, OSError."""
+    note = directory / ELSEWHERE
+    try:
+        number, _, name = os.fsdecode(note.read_bytes()).removesuffix("\n").partition(" ")
+    except FileNotFoundError:
+        return directory
+    if number != str(directory.stat().st_ino):  # two servers would write to the same logs
+        problem = f"It is a copy: take it from {name}"
+    elif not Path(name).is_dir():
+        problem = "That is not there: put it back"
+    else:
+        return place_of(Path(name))
+    raise LayoutError(
+        f"{note} says that the append-only files are in {name}. {problem}, or delete {note} to go "
+        "on with what else is here"
+    )
+
+
+def note_place(directory: Path, place: Path) -> None:
+    """Have a server find its logs there if it starts in this directory. Raises OSError."""
+    note = b"%d %b\n" % (directory.stat().st_ino, os.fsencode(place))
+    replace_bytes(directory / ELSEWHERE, note)
+
+
+def forget_place(directory: Path) -> None:
+    """The logs are in this directory. Raises OSError."""
+    if (directory / ELSEWHERE).exists():
+        (directory / ELSEWHERE).unlink()
+        with contextlib.suppress(OSError):  # it has gone all the same
+            sync_directory(directory)
+
+
+def shards_of_logs(
+    directory: Path, folder: str, shards: int, read: Callable[[Path], Manifest]
+) -> int:
+    """Of how many shards the logs are from which a server of so many starts; 0: there are none.
+
+    `read` gives the manifest in a log's directory. Raises LayoutError, and what `read` raises.
+    """
+    if shards == 1 and read(directory / folder).parts:
+        return 1
+    counts = set()
+    for log in sorted(directory.glob(f"shard-*/{folder}")):
+        manifest = read(log)
+        if manifest.parts:
+            owner = OWNER.fullmatch(manifest.owner)
+            if owner is None:
+                raise LayoutError(f"The append-only files in {log} do not say whose they are")
+            counts.add(int(owner[1]))
+    if len(counts) > 1:
+        raise LayoutError(
+            f"The append-only files in {directory}/shard-* are of servers with different numbers "
+            f"of shards: {', '.join(map(str, sorted(counts)))}"
+        )
+    if counts:
+        return counts.pop()
+    plain = read(directory / folder)
+    return int(bool(plain.parts) or (directory / plain.name).is_file())
+
+
+def note_beginning(directory: Path, manifests: Iterable[Path]) -> None:
+    """Logs are begun whose manifests take the place of these by and by. Raises OSError."""
+    lines = [f"{_mark(path)} {path.relative_to(directory)}\n" for path in manifests]
+    replace_file(directory / BEGINS, "".join(lines))
+    (directory / BEGUN).unlink(missing_ok=True)
+
+
+def forget_beginning(directory: Path) -> None:
+    """They have their first bases, or are not wanted any more. Raises OSError."""
+    notes = [path for path in (directory / BEGINS, directory / BEGUN) if path.exists()]
+    for path in notes:
+        path.unlink()
+    if notes:
+        sync_directory(directory)
+
+
+def are_begun(directory: Path) -> bool:
+    """Whether no log lacks the first base that it was to have. Raises OSError."""
+    try:
+        lines = (directory / BEGINS).read_text().splitlines()
+    except FileNotFoundError:
+        return True
+    marks = [line.split(" ", 2) for line in lines]
+    return all(_mark(directory / path) != f"{inode} {time}" for inode, time, path in marks)
+
+
+def let_begin(directory: Path) -> None:
+    """All have their first bases, and manifests that say so (`next_of`): they count, together.
+
+    Raises OSError.
+    """
+    rename_file(directory / BEGINS, directory / BEGUN)
+
+
+def finish_beginning(directory: Path) -> None:
+    """Have all manifests in place, and no others, if `let_begin` was called. Raises OSError."""
+    try:
+        lines = (directory / BEGUN).read_text().splitlines()
+    except FileNotFoundError:
+        return
+    manifests = [directory / line.split(" ", 2)[2] for line in lines]
+    for path in manifests:
+        if next_of(path).exists():
+            rename_file(next_of(path), path)
+    logs = {path.parent for path in manifests}
+    for folder in {log.name for log in logs}:
+        for log in (directory / folder, *directory.glob(f"shard-*/{folder}")):
+            if log.is_dir() and log not in logs:  # of another number of shards
+                kept = directory / BEFORE / log.relative_to(directory)
+                shutil.rmtree(kept, ignore_errors=True)
+                _move(log, kept)
+    (directory / LOGGED_MAP).unlink(missing_ok=True)
+    (directory / BEGUN).unlink()
+    sync_directory(directory)
+
+
+def next_of(manifest: Path) -> Path:
+    """What is to take the place of a manifest."""
+    return manifest.with_name(f"{manifest.name}.next")
+
+
+def is_younger(logs: Path, folder: str, file: str, directory: Path, name: str) -> bool:
+    """Whether the logs there were written to after the last snapshot in `directory`.
+
+    folder, file, name: appenddirname, appendfilename and dbfilename. Raises LayoutError, OSError.
+    """
+    try:
+        logged = _last_logged(logs, folder, file)
+    except ManifestError:
+        return True  # whoever loads it says what is wrong; nothing is replaced until then
+    return logged >= _last_saved(directory, name) + 1  # within a second, the snapshot came later
+
+
+def _last_logged(directory: Path, folder: str, file: str) -> float:
+    """When any log was written to last (Unix time); 0: there is none.
+
+    Raises ManifestError, OSError.
+    """
+    last = 0.0
+    for log in (directory / folder, *directory.glob(f"shard-*/{folder}")):
+        manifest = read_manifest_of(log, file)
+        if manifest.parts:
+            last = max(last, (log / manifest.parts[-1].name).stat().st_mtime)
+    return last
+
+
+def strays(log: Path, manifest: Manifest) -> list[Path]:
+    """Its files in another directory, as the rewrite that was to move it there has failed."""
+    paths = [log / part.name for part in manifest.parts]
+    return [path.readlink() for path in paths if path.is_symlink()]
+
+
+def _last_saved(directory: Path, name: str) -> int:
+    """The second of which a start would load a snapshot; 0: there is none.
+
+    `name` is dbfilename. Raises LayoutError, OSError.
+    """
+    paths = [directory / name]
+    manifest = read_manifest(directory)
+    if manifest is not None:
+        folders = [directory / f"shard-{index}" for index in range(len(manifest.shards))]
+        names = unfinished(manifest.saving), name  # it may still have to get its final name
+        paths = [folder / one for folder in folders for one in names]
+    return max(
+        (created(path) or int(path.stat().st_mtime) for path in paths if path.exists()), default=0
+    )
+
+
+def _mark(path: Path) -> str:
+    """What tells a file from others that had its name, or will."""
+    try:
+        found = path.stat()
+    except FileNotFoundError:
+        return "0 0"
+    return f"{found.st_ino} {found.st_mtime_ns}"
+
+
+def follow_map(directory: Path, folder: str, read: Callable[[Path], Manifest]) -> None:
+    """Name the logs by the number of shards that the map of the slots has, if that has changed.
+
+    Each step can be taken again. Raises LayoutError, OSError, and what `read` raises.
+    """
+    slots, began = read_slot_map(directory), read_began(directory)
+    if slots is None or not began:
+        return
+    shards = len(slots)
+    source, target = (log_directory(directory, folder, 0, count) for count in (began, shards))
+    if source != target and source.is_dir():
+        shutil.rmtree(target, ignore_errors=True)  # of a server that is long gone
+        _move(source, target)
+    for log in directory.glob(f"shard-*/{folder}"):
+        index = int(log.parent.name.removeprefix("shard-"))
+        if index >= shards and read(log).owner == owner_of(index, began):
+            shutil.rmtree(log)  # all its keys are in other shards
+    for index in range(shards):
+        log = log_directory(directory, folder, index, shards)
+        manifest = read(log)
+        if manifest.parts and manifest.owner != owner_of(index, shards):
+            manifest.owner = owner_of(index, shards)
+            write(log, manifest)
+    replace_file(directory / SLOT_MAP, slot_map(slots))
+
+
+def settle(directory: Path) -> None:
+    """Finish a change of logs that counts, and forget one that does not. Raises OSError."""
+    shutil.rmtree(directory / BEING_MADE, ignore_errors=True)
+    counts = directory / COUNTS
+    if not counts.is_dir():
+        return
+    new, moving = counts / "new", counts / "moving"
+    if new.is_dir():
+        folders = {log.name for log in _logs(new)}
+        for log in _logs(directory):
+            if log.name in folders:
+                _move(log, counts / "old" / log.relative_to(directory))
+        rename_file(new, moving)
+    if moving.is_dir():
+        for log in _logs(moving):
+            _move(log, directory / log.relative_to(moving))
+        for shard in moving.iterdir():
+            shard.rmdir()
+        moving.rmdir()
+    shutil.rmtree(directory / BEFORE, ignore_errors=True)
+    rename_file(counts, directory / BEFORE)
+
+
+def commit(directory: Path) -> None:
+    """The new logs are complete: they take the place of the old ones. Raises OSError."""
+    made = directory / BEING_MADE
+    for folder in (made / "new", *(made / "new").glob("shard-*"), made):
+        sync_directory(folder)
+    rename_file(made, directory / COUNTS)
+    settle(directory)
+
+
+def _logs(directory: Path) -> Iterator[Path]:
+    """The folders in it that may be logs, of one shard or of several."""
+    for path in sorted(directory.iterdir()):
+        if path.is_dir() and re.fullmatch(r"shard-\d+", path.name):
+            yield from sorted(log for log in path.iterdir() if log.is_dir())
+        elif path.is_dir():
+            yield path
+
+
+def _move(source: Path, target: Path) -> None:
+    """Move a folder, durably."""
+    for parent in reversed(target.parents):
+        make_directory(parent)
+    rename_file(source, target)
+    sync_directory(source.parent)

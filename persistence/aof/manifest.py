@@ -1,0 +1,182 @@
+"""The manifest of a multi-part append-only file: which files there are, in which order.
+
+    file appendonly.aof.1.base.rdb seq 1 type b
+    file appendonly.aof.1.incr.aof seq 1 type i
+
+Base (at most one) and increments are loaded one after the other; history files (type h) are to be
+deleted. Text and names are redis-server's, byte for byte; with several shards, a comment says whose
+they are.
+"""
+
+from __future__ import annotations
+
+import re
+from dataclasses import dataclass, field, replace
+from pathlib import Path
+from typing import Final
+
+from persistence.files.disk import replace_file
+from protocol.words import quote_word, split_words
+
+LINE_BYTES_MAX: Final = 1024
+BASE: Final = "b"
+INCREMENT: Final = "i"
+HISTORY: Final = "h"
+PLAIN: Final = re.compile(r"[!#-&(-\[\]-~]+")
+"""Names that need no quotes."""
+
+
+class ManifestError(ValueError):
+    """A manifest can't be right; the text is what redis-server's log says of it."""
+
+
+@dataclass(frozen=True, slots=True)
+class Part:
+    """One file of the log."""
+
+    name: str
+    sequence: int
+    kind: str
+
+    def line(self) -> str:
+        """As it is in the manifest."""
+        return f"file {quoted(self.name)} seq {self.sequence} type {self.kind}\n"
+
+
+@dataclass(slots=True)
+class Manifest:
+    """What a manifest says. `name` is appendfilename."""
+
+    name: str
+    base: Part | None = None
+    increments: list[Part] = field(default_factory=list)
+    history: list[Part] = field(default_factory=list)
+    base_sequence: int = 0
+    increment_sequence: int = 0
+    owner: str = ""  # "shard 1 of 3"; "": the only one, as for redis-server
+
+    @property
+    def parts(self) -> list[Part]:
+        """What is to be loaded, in this order."""
+        return [*([self.base] if self.base else []), *self.increments]
+
+    def text(self) -> str:
+        """The file's content."""
+        parts = [*([self.base] if self.base else []), *self.history, *self.increments]
+        comment = f"# {self.owner}\n" if self.owner else ""
+        return comment + "".join(part.line() for part in parts)
+
+    def copy(self) -> Manifest:
+        """One that can be changed without this one."""
+        return replace(self, increments=list(self.increments), history=list(self.history))
+
+    def add_increment(self) -> Part:
+        """Name the next increment."""
+        self.increment_sequence += 1
+        name = f"{self.name}.{self.increment_sequence}.incr.aof"
+        part = Part(name, self.increment_sequence, INCREMENT)
+        self.increments.append(part)
+        return part
+
+    def new_base(self, is_rdb: bool) -> Part:
+        """Name the next base, which takes the place of the present one."""
+        self.base_sequence += 1
+        ending = "rdb" if is_rdb else "aof"
+        if self.base is not None:
+            self.history.insert(0, replace(self.base, kind=HISTORY))
+        self.base = Part(
+            f"{self.name}.{self.base_sequence}.base.{ending}", self.base_sequence, BASE
+        )
+        return self.base
+
+    def retire_increments(self, before: int) -> None:
+        """Those below this sequence number are in the base by now."""
+        retired = [part for part in self.increments if part.sequence < before]
+        self.increments = [part for part in self.increments if part.sequence >= before]
+        for part in retired:
+            self.history.insert(0, replace(part, kind=HISTORY))
+
+    def follow(self, other: Manifest) -> None:
+        """Name new files as none of the other's is."""
+        self.base_sequence = max(self.base_sequence, other.base_sequence)
+        self.increment_sequence = max(self.increment_sequence, other.increment_sequence)
+
+    def retire(self, other: Manifest) -> None:
+        """The files of the other, in the same directory, are to be deleted."""
+        known = {part.name for part in (*self.parts, *self.history)}
+        others = [part for part in (*other.parts, *other.history) if part.name not in known]
+        self.history += [replace(part, kind=HISTORY) for part in others]
+
+
+def quoted(name: str) -> str:
+    """A name as a word of a line: in quotes if it needs them."""
+    return name if PLAIN.fullmatch(name) else quote_word(name)
+
+
+def parse(name: str, text: str) -> Manifest:
+    """What the text of a manifest says. Raises ManifestError with redis-server's words."""
+    manifest = Manifest(name)
+    if not text:
+        raise ManifestError("Found an empty AOF manifest")
+    for line in re.findall(r"[^\n]*\n|[^\n]+$", text):
+        if line.startswith("#"):
+            if line.startswith("# shard "):
+                manifest.owner = line[2:].strip()
+            continue
+        if len(line) > LINE_BYTES_MAX or not line.endswith("\n"):
+            raise ManifestError("The AOF manifest file contains too long line")
+        fields = split_words(line.strip(" \t\r\n"))
+        if not fields:
+            raise ManifestError("Invalid AOF manifest file format")
+        _add(manifest, fields)
+    return manifest
+
+
+def _add(manifest: Manifest, fields: list[str]) -> None:
+    if len(fields) < 6 or len(fields) % 2:
+        raise ManifestError("Invalid AOF manifest file format")
+    pairs = {key.lower(): value for key, value in zip(fields[::2], fields[1::2], strict=True)}
+    name, sequence, kind = pairs.get("file", ""), pairs.get("seq", ""), pairs.get("type", "")[:1]
+    if "/" in name:
+        raise ManifestError("File can't be a path, just a filename")
+    if not name or not sequence.isdecimal() or int(sequence) == 0 or not kind:
+        raise ManifestError("Invalid AOF manifest file format")
+    part = Part(name, int(sequence), kind)
+    if kind == BASE:
+        if manifest.base is not None:
+            raise ManifestError("Found duplicate base file information")
+        manifest.base = part
+        manifest.base_sequence = part.sequence
+    elif kind == HISTORY:
+        manifest.history.append(part)
+    elif kind == INCREMENT:
+        if part.sequence <= manifest.increment_sequence:
+            raise ManifestError("Found a non-monotonic sequence number")
+        manifest.increments.append(part)
+        manifest.increment_sequence = part.sequence
+    else:
+        raise ManifestError("Unknown AOF file type")
+
+
+def path_of(directory: Path, name: str) -> Path:
+    """Where the manifest of a log is."""
+    return directory / f"{name}.manifest"
+
+
+def read(directory: Path, name: str) -> Manifest:
+    """The manifest in a directory; an empty one if there is none. Raises OSError, ManifestError."""
+    try:
+        text = path_of(directory, name).read_text(errors="surrogateescape")
+    except FileNotFoundError:
+        return Manifest(name)
+    return parse(name, text)
+
+
+def encoded(manifest: Manifest) -> bytes:
+    """The bytes of the file."""
+    return manifest.text().encode(errors="surrogateescape")
+
+
+def write(directory: Path, manifest: Manifest) -> None:
+    """Put it in the place of the old one, durably. Raises OSError."""
+    replace_file(path_of(directory, manifest.name), encoded(manifest))

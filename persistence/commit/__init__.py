@@ -1,0 +1,1 @@
+"""Shared-memory records that let a cross-shard commit survive the crash of a process."""

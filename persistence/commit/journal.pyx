@@ -1,0 +1,135 @@
+"""What a worker is about to send, in memory that outlives it.
+
+A transaction that is sent without locks (router/worker/dispatch/coordinator) may have reached one
+shard and not the other when its worker is killed. The supervisor finds here what is missing, and
+hands it over (router/control/supervisor/fence).
+
+    at = journal.note(shard, data)      None: there is no room
+    journal.forget(at)                  every shard has answered
+    journal.take()                      [(shard, data), ...] in their order; then it is empty
+
+Contract
+1. One process writes. It may die between any two instructions: what `take` finds then is whole, and
+   has all that was noted and not forgotten.
+2. It is a ring. An entry that stays open keeps what was added after it, until there is no room.
+"""
+
+cimport cython
+from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
+from libc.stddef cimport size_t
+from libc.stdint cimport int32_t, uint32_t, uint64_t
+from libc.string cimport memcpy
+
+cdef extern from "<sys/mman.h>" nogil:
+    void *mmap(void *address, size_t length, int protection, int flags, int fd, long offset)
+    int munmap(void *address, size_t length)
+    const int PROT_READ
+    const int PROT_WRITE
+    const int MAP_SHARED
+    const int MAP_ANONYMOUS
+    void *MAP_FAILED
+
+cdef enum:
+    RING_AT = 128               # head and tail have a cache line each before it
+    FILLS = -1
+
+
+cdef inline uint64_t entry_size(size_t n) noexcept nogil:
+    return (n + 2 * sizeof(Entry) - 1) & ~<uint64_t>(sizeof(Entry) - 1)
+
+
+@cython.final
+cdef class Journal:
+    """`size` is a power of two, in bytes."""
+
+    def __cinit__(self, uint64_t size):
+        cdef void *mapping
+        if size < 256 or size & (size - 1):
+            raise ValueError("a journal's size is a power of two")
+        self.size = size
+        self.mapped = RING_AT + size
+        mapping = mmap(NULL, self.mapped, PROT_READ | PROT_WRITE,
+                       MAP_SHARED | MAP_ANONYMOUS, -1, 0)
+        if mapping == MAP_FAILED:
+            raise MemoryError("a journal cannot be mapped")
+        self.mapping = <char *>mapping
+        self.head = <uint64_t *>self.mapping
+        self.tail = <uint64_t *>(self.mapping + RING_AT // 2)
+        self.ring = self.mapping + RING_AT
+
+    def __dealloc__(self):
+        if self.mapping != NULL:
+            munmap(self.mapping, self.mapped)
+
+    cdef bint has_room(self, size_t bytes, uint32_t entries) noexcept:
+        # Twice as much, as no entry goes over the end of the ring.
+        cdef uint64_t used = self.head[0] - self.tail[0]
+        return 2 * (bytes + entries * 2 * sizeof(Entry)) <= self.size - used
+
+    cdef uint64_t add(self, int32_t shard, const char *data, size_t n) noexcept:
+        cdef uint64_t at = self.head[0]
+        cdef uint64_t size = entry_size(n)
+        cdef uint64_t left = self.size - (at & (self.size - 1))
+        cdef Entry *entry = <Entry *>(self.ring + (at & (self.size - 1)))
+        if size > left:
+            entry.size = <uint32_t>left
+            entry.length = 0
+            entry.shard = FILLS
+            entry.open = False
+            at += left
+            entry = <Entry *>self.ring
+        entry.size = <uint32_t>size
+        entry.length = <uint32_t>n
+        entry.shard = shard
+        entry.open = True
+        memcpy(<char *>entry + sizeof(Entry), data, n)
+        publish(self.head, at + size)
+        return at
+
+    cdef void end(self, uint64_t at) noexcept:
+        cdef uint64_t tail = self.tail[0]
+        cdef Entry *entry = <Entry *>(self.ring + (at & (self.size - 1)))
+        entry.open = False
+        while tail != self.head[0]:
+            entry = <Entry *>(self.ring + (tail & (self.size - 1)))
+            if entry.open:
+                break
+            tail += entry.size
+        publish(self.tail, tail)
+
+    def note(self, int32_t shard, bytes data not None):
+        """Add an entry; where it is, or None if there is no room. O(bytes)"""
+        if not self.has_room(PyBytes_GET_SIZE(data), 1):
+            return None
+        return self.add(shard, PyBytes_AS_STRING(data), PyBytes_GET_SIZE(data))
+
+    def forget(self, uint64_t at):
+        """It is not needed any more."""
+        self.end(at)
+
+    def take(self):
+        """(shard, data) of all that is open, in their order; then it is empty. O(size)"""
+        cdef const Entry *entry
+        cdef list found = []
+        cdef uint64_t at = self.tail[0]
+        while at != self.head[0]:
+            entry = <const Entry *>(self.ring + (at & (self.size - 1)))
+            if entry.open:
+                data = PyBytes_FromStringAndSize(<const char *>entry + sizeof(Entry), entry.length)
+                found.append((entry.shard, data))
+            at += entry.size
+        publish(self.tail, at)
+        return found
+
+    def check(self):
+        """Raise AssertionError if an invariant is broken. O(size)"""
+        cdef const Entry *entry
+        cdef uint64_t at = self.tail[0]
+        assert self.head[0] - at <= self.size
+        while at != self.head[0]:
+            entry = <const Entry *>(self.ring + (at & (self.size - 1)))
+            assert entry.size % sizeof(Entry) == 0 and entry.size >= sizeof(Entry)
+            assert (at & (self.size - 1)) + entry.size <= self.size
+            assert entry.shard != FILLS or not entry.open
+            at += entry.size
+            assert at <= self.head[0]

@@ -1,0 +1,1 @@
+"""File primitives: the writer thread, checksums and the layout of the data directory."""

@@ -1,0 +1,1 @@
+"""Serializes keys that move between shards."""

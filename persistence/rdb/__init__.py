@@ -1,0 +1,1 @@
+"""Redis's RDB format: encoding, decoding, DUMP payloads, loading and merging files."""

@@ -1,0 +1,335 @@
+"""Reading RDB files of every version from 1 to 11 into a keyspace, in steps of bounded time.
+
+The bytes are the caller's, usually a file that is mapped (persistence/rdb/loading.py): what is read
+is copied from there once, to where it stays, and no memory is taken for a length that only claims
+to be there. What is said of values in decode.pxd holds: whatever comes in is sound, or refused.
+
+Nobody is told of the keys that come in but those who keep a copy of what is there (snapshots): they
+are no changes, and are neither logged nor announced.
+"""
+
+cimport cython
+from cpython.buffer cimport PyBUF_SIMPLE, PyBuffer_Release, PyObject_GetBuffer
+from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
+from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
+from libc.string cimport memcmp, memset
+
+from persistence.files.crc64 cimport crc64
+from persistence.rdb.decode cimport (
+    Decoded, Reader, Text, decode_value, decoded_free, read_length, read_string, skip_value,
+    text_free,
+)
+from persistence.rdb.encode cimport RDB_VERSION
+from persistence.rdb.rdb cimport (
+    CHECKSUM_BYTES, OPCODE_AUX, OPCODE_EOF, OPCODE_EXPIRETIME, OPCODE_EXPIRETIME_MS, OPCODE_FREQ,
+    OPCODE_FUNCTION2, OPCODE_FUNCTION_PRE_GA, OPCODE_IDLE, OPCODE_MODULE_AUX, OPCODE_RESIZEDB,
+    OPCODE_SELECTDB, SIGNATURE_BYTES,
+)
+from protocol.native cimport CLOCK_MONOTONIC, clock_ns, load32, load64
+from protocol.slots cimport SLOTS, key_slot
+from shards.keyspace.entry cimport EXPIRE_NONE, TYPE_STRING, Entry
+from shards.keyspace.keyspace cimport Key, Keyspace, Store, store_hash, store_set_string
+from shards.keyspace.store cimport (
+    FORM_SHORTEST, LISTEN_BEFORE, store_set_usage, store_set_value,
+)
+
+cdef enum:
+    KEYS_PER_CLOCK = 32         # between two looks at the clock
+    VERSION_CHECKSUM = 5        # the first with a checksum
+    TYPE_MODULE = 6
+    TYPE_MODULE_2 = 7
+    MODULE_NAME_CHARACTERS = 9
+
+cdef bytes MODULE_CHARACTERS = (
+    b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_"
+)
+
+
+class RdbError(Exception):
+    """The file can't be loaded; the text says why, as redis-server's log does."""
+
+
+cdef str module_name(uint64_t id):
+    """The name of a module's type, which is in the upper 54 bits of its id."""
+    return "".join([
+        chr(MODULE_CHARACTERS[id >> (10 + 6 * (MODULE_NAME_CHARACTERS - 1 - i)) & 63])
+        for i in range(MODULE_NAME_CHARACTERS)
+    ])
+
+
+@cython.final
+cdef class RdbLoader:
+    """One file on its way into a keyspace.
+
+    slots: load keys of these only (a byte for each slot, 1: it is wanted); None: all.
+    preamble: it is the base of a log, whose keys are as they were: expired ones come in, too.
+    replace: keys that are there already are replaced, instead of being a mistake of the file.
+    """
+
+    cdef Keyspace keyspace
+    cdef Py_buffer view
+    cdef Reader reader
+    cdef const uint8_t *start
+    cdef const uint8_t *summed          # up to here `checksum` covers the file
+    cdef uint64_t checksum
+    cdef bytes slots
+    cdef bint preamble
+    cdef bint replace
+    cdef bint checked
+    cdef uint32_t database              # physical
+    cdef int64_t expire_ms              # of the next key
+    cdef int64_t idle_seconds
+    cdef int frequency
+    cdef readonly int version           # of the file; 0: not known yet
+    cdef readonly bint done
+    cdef readonly uint64_t loaded       # keys
+    cdef readonly uint64_t expired      # keys that had, and were left out
+    cdef readonly list empty            # keys without elements, which are left out
+    cdef readonly list aux              # (name, value)
+    cdef readonly list libraries        # of functions: their texts
+    cdef readonly list remarks          # for the log
+
+    def __init__(self, Keyspace keyspace not None, data, *, bytes slots=None, bint preamble=False,
+                 bint replace=False, bint checked=True):
+        if slots is not None and len(slots) != SLOTS:
+            raise ValueError("a byte for each slot")
+        self.keyspace = keyspace
+        self.slots = slots
+        self.preamble = preamble
+        self.replace = replace
+        self.checked = checked
+        self.empty = []
+        self.aux = []
+        self.libraries = []
+        self.remarks = []
+        self.database = keyspace.store.physical[0]
+        PyObject_GetBuffer(data, &self.view, PyBUF_SIMPLE)
+        memset(&self.reader, 0, sizeof(Reader))
+        self.start = self.summed = self.reader.p = <const uint8_t *>self.view.buf
+        self.reader.end = self.start + self.view.len
+        self.forget_label()
+
+    def __dealloc__(self):
+        PyBuffer_Release(&self.view)
+
+    @property
+    def position(self):
+        """How many bytes were read; once it is done, where the file's other content begins."""
+        return self.reader.p - self.start
+
+    def step(self, int64_t budget_us) -> bool:
+        """Go on for about so long; whether all is loaded. Raises RdbError.
+
+        A single large value takes as long as it takes.
+        """
+        cdef int64_t deadline = clock_ns(CLOCK_MONOTONIC) + budget_us * 1000
+        cdef Store *store = self.keyspace.store
+        cdef uint32_t listening = store.listening
+        cdef uint32_t left = KEYS_PER_CLOCK
+        if self.version == 0:
+            self.read_signature()
+        store.listening &= LISTEN_BEFORE
+        try:
+            while not self.done:
+                left -= 1
+                if left == 0:
+                    left = KEYS_PER_CLOCK
+                    if clock_ns(CLOCK_MONOTONIC) >= deadline:
+                        break
+                self.read_next()
+        finally:
+            store.listening = listening
+        if not self.done:
+            self.sum_up()
+        return self.done
+
+    cdef void sum_up(self) noexcept:
+        if self.checked:
+            self.checksum = crc64(self.checksum, self.summed, self.reader.p - self.summed)
+        self.summed = self.reader.p
+
+    cdef void forget_label(self) noexcept:
+        self.expire_ms = EXPIRE_NONE
+        self.idle_seconds = -1
+        self.frequency = -1
+
+    cdef const uint8_t *take(self, size_t n) except NULL:
+        cdef const uint8_t *p = self.reader.p
+        if self.reader.failed or <size_t>(self.reader.end - p) < n:
+            raise self.short_read()
+        self.reader.p = p + n
+        return p
+
+    def short_read(self):
+        return RdbError(
+            "Short read or OOM loading DB. Unrecoverable error, aborting now.\n"
+            + self.at_offset("Unexpected EOF reading RDB file")
+        )
+
+    def at_offset(self, str reason):
+        return f"Internal error in RDB reading offset {self.position} -> {reason}"
+
+    cdef uint64_t length(self) except? 0x5348:
+        cdef uint64_t length = read_length(&self.reader)
+        if self.reader.failed:
+            raise self.short_read()
+        return length
+
+    cdef bytes string(self):
+        cdef Text text
+        if not read_string(&self.reader, &text):
+            raise self.short_read()
+        try:
+            return PyBytes_FromStringAndSize(<const char *>text.data, text.n)
+        finally:
+            text_free(&text)
+
+    cdef int read_signature(self) except -1:
+        cdef const uint8_t *p
+        cdef bytes digits
+        p = self.take(SIGNATURE_BYTES)
+        if memcmp(p, b"REDIS", 5) != 0:
+            raise RdbError("Wrong signature trying to load DB from file")
+        digits = PyBytes_FromStringAndSize(<const char *>p + 5, 4)
+        self.version = int(digits) if digits.isdigit() else 0
+        if not 1 <= self.version <= RDB_VERSION:
+            version, self.version = self.version, 0
+            raise RdbError(f"Can't handle RDB format version {version}")
+        return 0
+
+    cdef int read_next(self) except -1:
+        """One opcode, or one key."""
+        cdef uint8_t opcode = self.take(1)[0]
+        cdef uint64_t number
+        if opcode == OPCODE_EXPIRETIME_MS:
+            self.expire_ms = <int64_t>load64(self.take(8))
+            if self.expire_ms < EXPIRE_NONE:
+                self.expire_ms = 0      # long ago, and no value with a meaning here
+        elif opcode == OPCODE_EXPIRETIME:
+            self.expire_ms = <int64_t>load32(self.take(4)) * 1000
+        elif opcode == OPCODE_FREQ:
+            self.frequency = self.take(1)[0]
+        elif opcode == OPCODE_IDLE:
+            number = self.length()
+            self.idle_seconds = <int64_t>min(number, <uint64_t>1 << 40)
+        elif opcode == OPCODE_SELECTDB:
+            number = self.length()
+            if number >= self.keyspace.store.database_count:
+                raise RdbError(
+                    "FATAL: Data file was created with a Redis server configured to handle more "
+                    f"than {self.keyspace.store.database_count} databases. Exiting")
+            self.database = self.keyspace.store.physical[number]
+        elif opcode == OPCODE_RESIZEDB:
+            self.length()       # tables grow without a stall: there is no need for a hint
+            self.length()
+        elif opcode == OPCODE_AUX:
+            name = self.string()
+            self.aux.append((name, self.string()))
+        elif opcode == OPCODE_FUNCTION2:
+            self.libraries.append(self.string())
+        elif opcode == OPCODE_FUNCTION_PRE_GA:
+            raise RdbError(self.at_offset("Pre-release function format not supported."))
+        elif opcode == OPCODE_MODULE_AUX:
+            raise RdbError(
+                "The RDB file contains AUX module data I can't load: no matching module "
+                f"'{module_name(self.length())}'")
+        elif opcode == OPCODE_EOF:
+            self.read_end()
+        else:
+            self.read_key(opcode)
+        return 0
+
+    cdef int read_end(self) except -1:
+        cdef uint64_t expected
+        self.sum_up()
+        if self.version >= VERSION_CHECKSUM:
+            expected = load64(self.take(CHECKSUM_BYTES))
+            if not self.checked:
+                pass
+            elif expected == 0:
+                self.remarks.append(
+                    "RDB file was saved with checksum disabled: no check performed.")
+            elif expected != self.checksum:
+                raise RdbError(
+                    f"Wrong RDB checksum expected: ({self.checksum:x}) but got ({expected:x}). "
+                    "Aborting now.\n" + self.at_offset("RDB CRC error"))
+        self.done = True
+        return 0
+
+    cdef int read_key(self, uint8_t type) except -1:
+        cdef Store *store = self.keyspace.store
+        cdef Text name
+        cdef Key key
+        if type == TYPE_MODULE or type == TYPE_MODULE_2:
+            self.refuse_module(type)
+        if not read_string(&self.reader, &name):
+            raise self.short_read()
+        key.data = <const char *>name.data
+        key.length = name.n
+        key.database = self.database
+        key.slot = key_slot(key.data, key.length)
+        try:
+            if self.slots is not None and not self.slots[key.slot]:
+                if not skip_value(type, &self.reader):
+                    self.refuse(type)
+            elif (self.expire_ms != EXPIRE_NONE and self.expire_ms < store.now_ms
+                    and not self.preamble):
+                if not skip_value(type, &self.reader):
+                    self.refuse(type)
+                self.expired += 1
+            else:
+                key.hash = store_hash(store, key.data, key.length)
+                self.read_value(type, &key)
+        finally:
+            text_free(&name)
+        self.forget_label()
+        return 0
+
+    cdef int read_value(self, uint8_t type, const Key *key) except -1:
+        cdef Store *store = self.keyspace.store
+        cdef Decoded decoded
+        cdef Entry *entry
+        cdef uint64_t before
+        if not decode_value(store, key.database, type, &self.reader, &decoded):
+            if not self.reader.empty:
+                self.refuse(type)
+            self.empty.append(PyBytes_FromStringAndSize(key.data, key.length))
+            return 0
+        before = size_of(store, key.database)
+        if decoded.type == TYPE_STRING:
+            entry = store_set_string(
+                store, key, <const char *>decoded.text.data, decoded.text.n, self.expire_ms,
+                FORM_SHORTEST)
+            text_free(&decoded.text)
+        else:
+            entry = store_set_value(
+                store, key, decoded.type, decoded.encoding, decoded.value, self.expire_ms)
+        if self.idle_seconds >= 0 or self.frequency >= 0:
+            store_set_usage(store, entry, self.idle_seconds, self.frequency)
+        self.loaded += 1
+        if store.databases[key.database].size == before and not self.replace:
+            text = PyBytes_FromStringAndSize(key.data, key.length).decode(errors="replace")
+            raise RdbError(f"RDB has duplicated key '{text}'\nDuplicated key found in RDB file")
+        return 0
+
+    cdef int refuse_module(self, uint8_t type) except -1:
+        if type == TYPE_MODULE:
+            raise RdbError(self.at_offset("Pre-release module format not supported"))
+        self.string()           # the key
+        raise RdbError(self.at_offset(
+            "The RDB file contains module data I can't load: no matching module type "
+            f"'{module_name(self.length())}'"))
+
+    cdef int refuse(self, uint8_t type) except -1:
+        if self.reader.p >= self.reader.end:
+            raise self.short_read()
+        raise RdbError(
+            self.at_offset(
+                f"a value of RDB type {type} is broken (integrity check failed), or its type "
+                "unknown"
+            )
+        )
+
+
+cdef inline uint64_t size_of(const Store *store, uint32_t database) noexcept:
+    return store.databases[database].size if store.databases[database] != NULL else 0

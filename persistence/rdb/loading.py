@@ -1,0 +1,188 @@
+"""Loading RDB files into a shard, in steps, with the log lines of redis-server.
+
+    loading = Loading(keyspace, [Source(...)], ...)
+    while not loading.step(10_000): ...     between two steps the process does something else
+
+A file is mapped, so that reading it takes no memory of our own, whatever its size; pages that have
+been read are given back. If somebody truncates the file meanwhile, the process ends.
+"""
+
+from __future__ import annotations
+
+import logging
+import mmap
+import os
+import time
+from collections.abc import Callable, Sequence
+from typing import Any, Final
+
+from persistence.files.layout import Source
+from persistence.rdb.loader import RdbError, RdbLoader
+from protocol.errors import CommandError
+from shards.keyspace.keyspace import Keyspace
+
+logger = logging.getLogger("shardis")
+
+GIVEN_BACK_BYTES: Final = 16 << 20
+"""So much of a file has been read before its pages are given back."""
+EMPTY_KEYS_LOGGED: Final = 10
+DIGITS_MAX: Final = 18
+"""Of a number that a file says of itself."""
+
+
+class LoadError(Exception):
+    """What is on disk can't be loaded; the log has the story."""
+
+
+def restore_libraries(
+    restore: Callable[[list[bytes], bytes], object], policy: bytes, codes: list[bytes]
+) -> None:
+    """Have the libraries of a file by FUNCTION RESTORE. Raises LoadError."""
+    try:
+        restore(codes, policy)
+    except CommandError as error:
+        text = error.message.decode(errors="replace")
+        logger.warning("Failed loading library, %s", text)
+        raise LoadError(text) from None
+
+
+class Loading:
+    """The files of one start. Raises LoadError, and has logged why then."""
+
+    def __init__(
+        self,
+        keyspace: Keyspace,
+        sources: Sequence[Source],
+        slots: bytes | None = None,
+        *,
+        checked: bool = True,
+        replace: bool = False,
+        preamble: bool = False,
+        on_libraries: Callable[[list[bytes]], object] = lambda texts: None,
+    ) -> None:
+        self._keyspace = keyspace
+        self._sources = list(sources)
+        self._slots = slots
+        self._options = {"checked": checked, "replace": replace, "preamble": preamble}
+        self._on_libraries = on_libraries
+        self._file: tuple[RdbLoader, mmap.mmap | bytes] | None = None
+        self._given_back = 0
+        self._read_before = 0  # bytes of the files before this one
+        self._told = 0  # of the file's aux fields
+        self.started = time.time()
+        self.expired = 0  # keys that had, and were left out
+        self._loaded = 0  # keys of the files before this one
+        self.used_memory = 0  # when the file was made
+        self.total_bytes = sum(self._size(source) for source in self._sources)
+
+    @property
+    def loaded(self) -> int:
+        """How many keys have come in."""
+        return self._loaded + (self._file[0].loaded if self._file else 0)
+
+    @property
+    def loaded_bytes(self) -> int:
+        """How much has been read."""
+        return self._read_before + (self._file[0].position if self._file else 0)
+
+    def progress(self) -> dict[str, Any]:
+        """For INFO."""
+        return {
+            "started": self.started,
+            "total_bytes": self.total_bytes,
+            "loaded_bytes": self.loaded_bytes,
+            "used_memory": self.used_memory,
+        }
+
+    def step(self, budget_us: int) -> bool:
+        """Go on for about so long; whether all is loaded."""
+        if self._file is None:
+            if not self._sources:
+                return True
+            self._open(self._sources[0])
+        assert self._file is not None
+        loader, data = self._file
+        try:
+            done = loader.step(budget_us)
+        except RdbError as error:
+            for line in str(error).splitlines():
+                logger.warning("%s", line)
+            logger.warning("Terminating server after rdb file reading failure.")
+            raise LoadError(str(error)) from None
+        finally:
+            self._tell(loader)
+        if isinstance(data, mmap.mmap) and loader.position - self._given_back > GIVEN_BACK_BYTES:
+            end = loader.position // mmap.PAGESIZE * mmap.PAGESIZE
+            data.madvise(mmap.MADV_DONTNEED, self._given_back, end - self._given_back)
+            self._given_back = end
+        if done:
+            self._close(loader)
+        return done and not self._sources
+
+    def _size(self, source: Source) -> int:
+        try:
+            return source.path.stat().st_size
+        except OSError:
+            return 0
+
+    def _open(self, source: Source) -> None:
+        data: mmap.mmap | bytes = b""
+        try:
+            descriptor = os.open(source.path, os.O_RDONLY)
+            try:
+                if os.fstat(descriptor).st_size:
+                    data = mmap.mmap(descriptor, 0, access=mmap.ACCESS_READ)
+                    data.madvise(mmap.MADV_SEQUENTIAL)
+            finally:
+                os.close(descriptor)
+        except OSError as error:
+            logger.warning(
+                "Fatal error: can't open the RDB file %s for reading: %s",
+                source.path.name,
+                error.strerror,
+            )
+            raise LoadError(str(error)) from None
+        slots = None if source.whole else self._slots
+        self._file = RdbLoader(self._keyspace, data, slots=slots, **self._options), data
+        self._given_back = self._told = 0
+
+    def _tell(self, loader: RdbLoader) -> None:
+        """Log what the file says of itself."""
+        for name, value in loader.aux[self._told :]:
+            text = value.decode("utf-8", "backslashreplace")
+            number = int(value) if value.isdigit() and len(value) <= DIGITS_MAX else 0
+            if name.startswith(b"%"):
+                logger.info("RDB '%s': %s", name.decode("utf-8", "backslashreplace"), text)
+            elif name.lower() == b"redis-ver":
+                logger.info("Loading RDB produced by version %s", text)
+            elif name.lower() == b"ctime":
+                logger.info("RDB age %d seconds", max(0, int(time.time()) - number))
+            elif name.lower() == b"used-mem":
+                logger.info("RDB memory usage when created %.2f Mb", number / (1 << 20))
+                self.used_memory += number
+            elif name.lower() == b"aof-base" and number:
+                logger.info("RDB is base AOF")
+            elif name.lower() == b"aof-preamble" and number:
+                logger.info("RDB has an AOF tail")
+        self._told = len(loader.aux)
+
+    def _close(self, loader: RdbLoader) -> None:
+        for remark in loader.remarks:
+            logger.info("%s", remark)
+        for key in loader.empty[:EMPTY_KEYS_LOGGED]:
+            shown = key.decode("utf-8", "backslashreplace")
+            logger.info("rdbLoadObject skipping empty key: %s", shown)
+        skipped = f", empty keys skipped: {len(loader.empty)}" if loader.empty else ""
+        logger.info(
+            "Done loading RDB, keys loaded: %d, keys expired: %d%s.",
+            loader.loaded,
+            loader.expired,
+            skipped,
+        )
+        if loader.libraries:
+            self._on_libraries(loader.libraries)
+        self._loaded += loader.loaded
+        self.expired += loader.expired
+        self._read_before += loader.position
+        self._file = None
+        del self._sources[0]

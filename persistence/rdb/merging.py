@@ -1,0 +1,145 @@
+"""One RDB file out of those of several shards, which redis-server loads.
+
+Files are copied as they are, without their heads and ends: a database may be selected as often as
+one likes. Each is checked against its checksum on the way.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterable
+from pathlib import Path
+from struct import pack
+from typing import BinaryIO, Final
+
+from persistence.files.crc64 import checksum
+from persistence.files.layout import sync_directory
+
+SIGNATURE_BYTES: Final = 9
+END: Final = b"\xff"
+CHECKSUM_BYTES: Final = 8
+AUX: Final = 0xFA
+LIBRARY: Final = 0xF5
+HEAD_BYTES_MAX: Final = 64 << 20
+"""Of aux fields and libraries; more is no head of a file that a shard has written."""
+PIECE_BYTES: Final = 1 << 20
+HEAD_BYTES: Final = 1024
+"""The first aux fields are in them."""
+INT_32: Final = b"\xc2"
+"""The mark of a string that is a number of 32 bits."""
+
+
+class MergeError(Exception):
+    """A file is none of ours, or damaged."""
+
+
+def merge(sources: Iterable[BinaryIO], target: Path) -> int:
+    """Write all keys of some files, which are open, to one; its size. Raises MergeError, OSError.
+
+    The target is there as a whole or not at all.
+    """
+    temporary = target.with_name(f"temp-{os.getpid()}.rdb")
+    try:
+        with temporary.open("wb") as output:
+            copied = _Output(output)
+            for number, source in enumerate(sources):
+                _copy(source, copied, with_head=number == 0)
+            copied.write(END)
+            output.write(pack("<Q", copied.checksum))
+            output.flush()
+            os.fsync(output.fileno())
+            size = output.tell()
+        os.rename(temporary, target)
+    except BaseException:
+        temporary.unlink(missing_ok=True)
+        raise
+    sync_directory(target.absolute().parent)
+    return size
+
+
+def verify(path: Path) -> None:
+    """Hold an RDB file against its checksum. O(bytes). Raises MergeError, OSError."""
+    with path.open("rb") as file, open(os.devnull, "wb") as nowhere:
+        _copy(file, _Output(nowhere), with_head=True)
+
+
+def created(path: Path) -> int:
+    """When an RDB file was made, as it says itself (ctime); 0: it does not. Raises OSError."""
+    with path.open("rb") as file:
+        head = file.read(HEAD_BYTES)
+    at = head.find(b"\x05ctime")
+    if not head.startswith(b"REDIS") or at < 0 or head[at + 6 : at + 7] != INT_32:
+        return 0
+    return int.from_bytes(head[at + 7 : at + 11], "little")
+
+
+class _Output:
+    def __init__(self, file: BinaryIO) -> None:
+        self._file = file
+        self.checksum = 0
+
+    def write(self, data: bytes) -> None:
+        self.checksum = checksum(data, self.checksum)
+        self._file.write(data)
+
+
+def _copy(file: BinaryIO, output: _Output, *, with_head: bool) -> None:
+    path = file.name
+    size = os.fstat(file.fileno()).st_size
+    head = file.read(min(size, HEAD_BYTES_MAX))
+    if size < SIGNATURE_BYTES + len(END) + CHECKSUM_BYTES or not head.startswith(b"REDIS"):
+        raise MergeError(f"{path} is no RDB file")
+    try:
+        start = _end_of_head(head)
+    except IndexError:
+        raise MergeError(f"{path} is damaged") from None
+    end = size - CHECKSUM_BYTES - len(END)
+    file.seek(0)
+    seen = 0
+    sum_of_file = 0
+    while seen < end:
+        piece = file.read(min(PIECE_BYTES, end - seen))
+        if not piece:
+            raise MergeError(f"{path} was cut short")
+        sum_of_file = checksum(piece, sum_of_file)
+        wanted = piece if with_head else piece[max(0, start - seen) :]
+        if wanted:
+            output.write(wanted)
+        seen += len(piece)
+    last = file.read()
+    found = int.from_bytes(last[1:], "little")
+    if last[:1] != END or (found and found != checksum(END, sum_of_file)):
+        raise MergeError(f"{path} is damaged")
+
+
+def _end_of_head(data: bytes) -> int:
+    """Where the first key or database is. Raises IndexError."""
+    at = SIGNATURE_BYTES
+    while data[at] in (AUX, LIBRARY):
+        strings = 2 if data[at] == AUX else 1
+        at += 1
+        for _ in range(strings):
+            at = _after_string(data, at)
+    return at
+
+
+def _after_string(data: bytes, at: int) -> int:
+    first = data[at]
+    if first < 0xC0:
+        length, at = _length(data, at)
+        return at + length
+    if first < 0xC3:
+        return at + 1 + (1 << (first - 0xC0))
+    packed, at = _length(data, at + 1)
+    _, at = _length(data, at)
+    return at + packed
+
+
+def _length(data: bytes, at: int) -> tuple[int, int]:
+    first = data[at]
+    if first < 0x40:
+        return first, at + 1
+    if first < 0x80:
+        return (first & 0x3F) << 8 | data[at + 1], at + 2
+    size = 4 if first == 0x80 else 8
+    return int.from_bytes(data[at + 1 : at + 1 + size], "big"), at + 1 + size

@@ -1,0 +1,1 @@
+"""Point-in-time snapshots of a shard, written incrementally without a fork."""

@@ -1,0 +1,194 @@
+"""What of this machine slows the server down, or may end it.
+
+`shardis-server --check-system` shows all checks, a start logs those that fail, and `shardctl
+doctor` has them for a server on its machine. `ignore-warnings` names those that are left out.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Iterator, Mapping
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any, Final
+
+from actors.system.container import memory_bytes, throttled_share
+from actors.system.descriptors import needed_descriptors
+
+GOOD_CLOCKS: Final = ("tsc", "kvm-clock", "arch_sys_counter", "hyperv_clocksource_tsc_page")
+NEVER_OVERCOMMIT: Final = "2"
+SWAPPINESS_MAX: Final = 10
+THROTTLED_SHARE_MAX: Final = 0.05
+DATA_SHARE_MAX: Final = 0.8
+"""Of the memory there is; the rest is for clients, interpreters and what malloc can't give back."""
+Settings = Mapping[str, Any]
+
+
+@dataclass(frozen=True, slots=True)
+class Machine:
+    """What the kernel says of itself and of a process, in files; tests have a folder of them."""
+
+    root: Path = Path("/")
+    process: str = "self"
+    is_privileged: bool = os.geteuid() == 0
+
+    def read(self, path: str) -> str:
+        """The text of a file; "" if it is not there."""
+        try:
+            return (self.root / path).read_text().strip()
+        except (OSError, UnicodeDecodeError):
+            return ""
+
+    def number(self, path: str, name: str) -> int | None:
+        """The first number in the line of a file that begins with this name."""
+        for line in self.read(path).splitlines():
+            if line.startswith(name):
+                found = line.removeprefix(name).strip(" :\t").split()
+                return int(found[0]) if found and found[0].isdecimal() else None
+        return None
+
+    @property
+    def group(self) -> tuple[Path, Path]:
+        """Where control groups are, and which ones the process is in."""
+        return self.root / "sys/fs/cgroup", self.root / "proc" / self.process / "cgroup"
+
+
+def clock(machine: Machine, _: Settings) -> str | None:
+    path = "sys/devices/system/clocksource/clocksource0/current_clocksource"
+    source = machine.read(path)
+    if not source or source in GOOD_CLOCKS:
+        return "" if source else None
+    return (
+        f"Each reading of the time costs a system call (clock source '{source}'). Write the name "
+        f"of another one into /{path}; available_clocksource beside it has them."
+    )
+
+
+def overcommit(machine: Machine, _: Settings) -> str | None:
+    mode = machine.read("proc/sys/vm/overcommit_memory")
+    if mode != NEVER_OVERCOMMIT:
+        return "" if mode else None
+    return (
+        "The kernel refuses memory while there is still some (vm.overcommit_memory = 2), and a "
+        "process that is refused any ends. Run 'sysctl vm.overcommit_memory=1', and put the "
+        "setting into /etc/sysctl.d."
+    )
+
+
+def huge_pages(machine: Machine, _: Settings) -> str | None:
+    path = "sys/kernel/mm/transparent_hugepage/enabled"
+    modes = machine.read(path)
+    if "[always]" not in modes:
+        return "" if modes else None
+    return (
+        "Transparent huge pages are always used, so that freed memory is given back late or never. "
+        f"Write 'madvise' into /{path}, at each start of the machine."
+    )
+
+
+def backlog(machine: Machine, settings: Settings) -> str | None:
+    allowed = machine.read("proc/sys/net/core/somaxconn")
+    if not allowed.isdecimal() or int(allowed) >= settings["tcp-backlog"]:
+        return "" if allowed else None
+    return (
+        f"The kernel keeps only {allowed} new connections waiting, not {settings['tcp-backlog']} "
+        f"(tcp-backlog). Run 'sysctl net.core.somaxconn={settings['tcp-backlog']}', and put the "
+        "setting into /etc/sysctl.d."
+    )
+
+
+def open_files(machine: Machine, settings: Settings) -> str | None:
+    for line in machine.read(f"proc/{machine.process}/limits").splitlines():
+        if line.startswith("Max open files"):
+            allowed = line.split()[4]
+            break
+    else:
+        return None
+    needed = needed_descriptors(settings["maxclients"], settings)
+    if machine.is_privileged or allowed == "unlimited" or int(allowed) >= needed:
+        return ""
+    return (
+        f"A process may open {allowed} files, which is too few for {settings['maxclients']} "
+        f"clients (maxclients). Allow {needed}: LimitNOFILE in a unit of systemd, or 'ulimit -n'."
+    )
+
+
+def swap(machine: Machine, _: Settings) -> str | None:
+    size = machine.number("proc/meminfo", "SwapTotal")
+    eagerness = machine.read("proc/sys/vm/swappiness")
+    if size is None or not eagerness.isdecimal():
+        return None
+    if not size or int(eagerness) <= SWAPPINESS_MAX:
+        return ""
+    return (
+        f"Data that are not used for a while are moved to the disk (vm.swappiness = {eagerness}), "
+        "and the next command for them waits, with all others of its shard. Run 'sysctl "
+        "vm.swappiness=1', and put the setting into /etc/sysctl.d."
+    )
+
+
+def memory(machine: Machine, settings: Settings) -> str | None:
+    available = memory_bytes(*machine.group)
+    installed = (machine.number("proc/meminfo", "MemTotal") or 0) * 1024
+    wanted, advised = settings["maxmemory"], int(available * DATA_SHARE_MAX) >> 20
+    if wanted > available * DATA_SHARE_MAX:
+        return (
+            f"Data may take {wanted >> 20} MB (maxmemory) of the {available >> 20} MB that there "
+            "are: the kernel will end a process before the limit is reached. Set maxmemory to "
+            f"{advised}mb at most."
+        )
+    if not wanted and installed and available < installed * DATA_SHARE_MAX:
+        return (
+            f"The control group (a container's, or a unit's) allows {available >> 20} MB, and the "
+            f"kernel ends a process when more is needed. Set maxmemory to {advised}mb at most."
+        )
+    return ""
+
+
+def processors(machine: Machine, _: Settings) -> str | None:
+    share = throttled_share(*machine.group)
+    if share is None or share < THROTTLED_SHARE_MAX:
+        return None if share is None else ""
+    return (
+        f"The control group has used up its processor time in {share:.0%} of all periods, and "
+        "stands still for the rest of each. Raise the limit, or start fewer shards and io-workers."
+    )
+
+
+Check = Callable[[Machine, Settings], str | None]
+"""Says what is wrong and what to do; "": nothing is; None: this machine does not tell."""
+
+CHECKS: Final[Mapping[str, Check]] = {
+    "slow-clocksource": clock,
+    "overcommit": overcommit,
+    "transparent-hugepages": huge_pages,
+    "listen-backlog": backlog,
+    "open-files": open_files,
+    "swap": swap,
+    "memory-limit": memory,
+    "processor-limit": processors,
+}
+LOGGED_ELSEWHERE: Final = ("listen-backlog", "open-files")
+"""A start says these in redis-server's words, with what it does about them."""
+
+
+def report(settings: Settings, machine: Machine | None = None) -> tuple[bool, str]:
+    """Whether all is well, and the lines of --check-system."""
+    machine = machine or Machine()
+    lines: list[str] = []
+    good = True
+    for name, check in CHECKS.items():
+        problem = check(machine, settings)
+        good = good and not problem
+        state = "skipped" if problem is None else f"WARNING:\n{problem}" if problem else "OK"
+        lines.append(f"[{name}]...{state}\n")
+    return good, "".join(lines)
+
+
+def warnings(settings: Settings, machine: Machine | None = None) -> Iterator[tuple[str, str]]:
+    """The checks that fail, with what they say, but for those in `ignore-warnings`."""
+    machine = machine or Machine()
+    ignored = settings["ignore-warnings"].lower().split()
+    for name, check in CHECKS.items():
+        if name not in ignored and (problem := check(machine, settings)):
+            yield name, problem

@@ -1,0 +1,407 @@
+"""ADMIN commands: what a client asks of the server as a whole, executed in the router process.
+
+A worker sends {"op": "admin", "caller", "args"}; `Admin.dispatch` finds the handler in the command
+table, runs it `async (admin, caller, args, reply)`, and answers {"reply": RESP bytes}. Handlers
+are in router/control/commands.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import time
+from collections import deque
+from collections.abc import Callable, Sequence
+from contextvars import ContextVar
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final
+
+from actors.ipc.control import Message
+from protocol.commands import Command, CommandTable, F
+from protocol.errors import CommandError, unknown_command, unknown_subcommand, wrong_count
+from protocol.histogram import Histograms
+from protocol.reply import Reply
+from router.acl.users import Acl
+from router.config import Config, SetError, is_sensitive, set_failed
+from router.control.clients.feed import MonitorFeed
+from router.control.clients.redirections import Redirections
+from router.control.durability.rewriting import Rewriter
+from router.control.durability.saving import SaveError, Saver
+from router.control.lifecycle.endpoint import Endpoint
+from router.control.lifecycle.restarting import Restarts
+from router.control.lifecycle.shutdown import Shutdown
+from router.control.lifecycle.workers import Workers
+from router.control.stats.ledger import Ledgers
+from router.control.supervisor.supervisor import Child, Supervisor
+from router.control.topology.claims import Claims
+from router.control.topology.growth import Growth, GrowthError
+from router.control.topology.migrations import Migrations
+from router.control.topology.moves import MoveError, Moves
+from router.control.topology.open_slots import OpenSlots
+from sessions.stats.slowlog import DIRECTIVES, REDACTED, Monitor
+
+if TYPE_CHECKING:
+    from router.control.lifecycle.upgrading import Upgrade
+
+ASK_SECONDS_MAX: Final = 5.0
+"""How long INFO waits for a busy process before it goes on without its figures."""
+SAMPLES: Final = 16
+SAMPLE_SECONDS: Final = 0.1
+
+Caller = dict[str, Any]
+_log = logging.getLogger("shardis")
+
+
+class Waits:
+    """How long a command has waited for the answers of other processes, which is not its own time.
+
+    A context manager, which may be entered again while it is.
+    """
+
+    def __init__(self) -> None:
+        self.ns = 0
+        self._depth = 0
+        self._since = 0
+
+    def __enter__(self) -> None:
+        if not self._depth:
+            self._since = time.perf_counter_ns()
+        self._depth += 1
+
+    def __exit__(self, *_: object) -> None:
+        self._depth -= 1
+        if not self._depth:
+            self.ns += time.perf_counter_ns() - self._since
+
+
+_waits: ContextVar[Waits] = ContextVar("waits")
+"""Those of the command that runs."""
+
+
+class Rates:
+    """What happens per second, averaged over the last 1.6 seconds as Redis does."""
+
+    FIGURES: Final = ("commands", "input_bytes", "output_bytes", "cycles", "cycle_us")
+
+    def __init__(self, read: Callable[[str], int]) -> None:
+        self._read = read
+        self._last = (time.monotonic(), *map(read, self.FIGURES))
+        self._samples: dict[str, deque[float]] = {
+            figure: deque([0.0] * SAMPLES, SAMPLES) for figure in self.FIGURES
+        }
+
+    def sample(self) -> None:
+        """Take one sample. O(processes)."""
+        now = (time.monotonic(), *map(self._read, self.FIGURES))
+        seconds = max(now[0] - self._last[0], 1e-6)
+        for index, figure in enumerate(self.FIGURES, 1):
+            # A process that died took its figures with it: a rate is never negative.
+            self._samples[figure].append(max(0, now[index] - self._last[index]) / seconds)
+        self._last = now
+
+    def __getitem__(self, figure: str) -> float:
+        return sum(self._samples[figure]) / SAMPLES
+
+
+class Admin:
+    """What the handlers of ADMIN commands see.
+
+    They run in the router process, one at a time for each caller. `caller` is a dict with the
+    client's id, name, address, database, resp and user.
+    """
+
+    upgrade: Upgrade  # set once the server is complete
+
+    def __init__(
+        self,
+        config: Config,
+        table: CommandTable,
+        supervisor: Supervisor,
+        apply: Callable[[dict[str, Any]], None],
+        shutdown: Shutdown,
+        endpoint: Endpoint,
+        saver: Saver,
+        rewriter: Rewriter,
+        moves: Moves,
+        growth: Growth,
+    ) -> None:
+        self.config = config
+        self.table = table
+        self.supervisor = supervisor
+        self.shutdown = shutdown
+        self.endpoint = endpoint
+        self.saver = saver
+        self.rewriter = rewriter
+        self.moves = moves  # of slots
+        rewriter.map_stays = moves.map_stays
+        self.restarts = Restarts(config, supervisor, saver, rewriter, moves)
+        self.growth = growth  # of shards
+        self.cron_paused = False  # DEBUG PAUSE-CRON
+        self.replication_id = supervisor.plan.run_id
+        self.started = time.time()
+        self.node_rates: list[Rates] = []  # of what each shard does, for its own port
+        self._begin_rates()
+        self.worker_ledgers, self.shard_ledgers = Ledgers(), Ledgers()
+        self.peak_memory = 0
+        self.functions = 0, 0  # libraries and functions, when they were last counted
+        self.pause = saver.client_pause
+        self.feed = MonitorFeed(supervisor)
+        self.redirections = Redirections(supervisor)
+        self.open_slots = OpenSlots(supervisor, moves)
+        self.claims = Claims(supervisor, self.open_slots)
+        self.migrations = Migrations(moves)
+        moves.on_owners = self.claims.heed_owners
+        self.workers = Workers(supervisor)
+        self.acl = Acl(config, table)
+        self.commands: dict[str, list[int]] = {}  # as router.stats.ProcessStats
+        self.errors: dict[str, int] = {}
+        self.monitor = Monitor(supervisor.plan.page.next_slow_id)
+        self.monitor.apply({name: config[name] for name in DIRECTIVES})
+        self.histograms = Histograms(len(table))
+        self._apply = apply
+        self._changing = asyncio.Lock()
+
+    async def ask_shards(self, request: Message) -> list[Any]:
+        """Send a control request to every shard; their answers in shard order (None: down)."""
+        return await self._ask(self.supervisor.shards, request)
+
+    async def ask_workers(self, request: Message) -> list[Any]:
+        """Send a control request to every worker; their answers in worker order."""
+        return await self._ask(self.supervisor.workers, request)
+
+    async def ask_client_holders(self, request: Message, node: int | None = None) -> list[Any]:
+        """The answers of every process that may hold connections; without those that have none.
+
+        `node`: the shard at whose own port the caller is, which speaks for its clients only.
+        """
+        supervisor = self.supervisor
+        holders = supervisor.client_holders if node is None else [supervisor.shards[node]]
+        answers = await self._ask(holders, request)
+        return [answer for answer in answers if answer is not None]
+
+    async def _ask(self, processes: Sequence[Child], request: Message) -> list[Any]:
+        with _waits.get(Waits()):
+            return await self.supervisor.ask(processes, request, ASK_SECONDS_MAX, patient=False)
+
+    async def broadcast(self, request: Message, *, patient: bool = False) -> None:
+        """Send to all workers and shards, and return when every living one has acknowledged.
+
+        A shard whose script runs for too long hears it at the end of that; `patient`: so does the
+        caller.
+        """
+        everyone = [*self.supervisor.workers, *self.supervisor.shards]
+        await self.supervisor.ask(everyone, request, patient=patient)
+
+    async def tell_users(self, message: Message) -> None:
+        """Have all processes know the users' new rights: after this nobody has more than these.
+
+        A worker that is stuck can't be told, and might go on with the old ones: it is killed.
+        """
+        # A shard with a port of its own has clients, too.
+        await self.broadcast(message, patient=bool(self.supervisor.plan.nodes))
+        for worker in self.supervisor.workers:
+            if worker.is_stuck:
+                self.supervisor.kill_child(worker)
+
+    async def change(
+        self, pairs: list[tuple[bytes, bytes]], local: bool = False, in_exec: bool = False
+    ) -> None:
+        """CONFIG SET: all pairs or none; +OK may follow once this returns. Raises SetError.
+
+        Changes are made one after the other, so that all processes see them in one order. `local`
+        says that the client is on this machine; `in_exec` that its EXEC holds locks meanwhile.
+        """
+        for may_wait in (True, False):
+            async with self._changing:
+                changes = self._check(pairs, local, in_exec)
+                if not (may_wait and self.growth.has_to_wait(changes)):
+                    await self._change(changes, in_exec)
+                    return
+            async with self.saver.busy:  # others may make changes meanwhile
+                pass
+
+    async def remove_shard(self, number: int, in_exec: bool) -> None:
+        """Have one shard less: this one. Raises GrowthError, SetError."""
+        async with self._changing:
+            count = self.growth.choose(number)
+            try:
+                changes = self._check([(b"shards", b"%d" % count)], False, in_exec)
+                await self._change(changes, in_exec)
+            except SetError:
+                self.growth.forget_choice()
+                raise
+
+    def _check(
+        self, pairs: list[tuple[bytes, bytes]], local: bool, in_exec: bool
+    ) -> dict[str, Any]:
+        """The new values. Raises SetError if they can't be had."""
+        changes = self.config.prepare(pairs, local, self.supervisor.is_loading)
+        self.workers.check(changes, in_exec)
+        self.growth.check(changes, in_exec)
+        return changes
+
+    async def _change(self, changes: dict[str, Any], in_exec: bool) -> None:
+        shards = self.config["shards"]
+        staged = self.endpoint.stage(changes)
+        try:
+            self._apply(changes)
+        except SetError:
+            staged.abandon()
+            raise
+        switched = changes.get("appendonly", self.config["appendonly"])
+        switched = switched != self.config["appendonly"]
+        if switched:
+            self.rewriter.switched(changes["appendonly"])
+        elif self.config["appendonly"] and "dir" in changes:
+            self.rewriter.place.stay(Path(changes["dir"]))
+        self.config.commit(changes)
+        self.endpoint.commit(staged)
+        self.monitor.apply({name: self.config[name] for name in DIRECTIVES})
+        if "requirepass" in changes:
+            await self.tell_users(self.acl.set_password(changes["requirepass"]))
+        self.acl.log.trim(self.config["acllog-max-len"])
+        await self.broadcast({"op": "config", "changes": changes})
+        await self.endpoint.hand_over(staged)
+        await self.saver.apply()
+        if "io-workers" in changes:
+            await self.workers.resize(changes["io-workers"])
+        if changes.get("shards", shards) != shards:
+            await self._resize_shards(changes["shards"])
+        if switched and changes["appendonly"]:
+            await self._begin_log(in_exec)
+
+    async def _resize_shards(self, count: int) -> None:
+        try:
+            await self.growth.resize(count)
+        except GrowthError as error:
+            present = {"shards": len(self.supervisor.shards)}
+            self.config.commit(present)
+            await self.broadcast({"op": "config", "changes": present})
+            raise set_failed("shards", str(error)) from None
+
+    async def _begin_log(self, in_exec: bool) -> None:
+        """appendonly yes; raises SetError, and it is off, if there can be no log."""
+        try:
+            await self.moves.keep_map()
+            await self.rewriter.begin_log(in_exec)
+        except (MoveError, SaveError):
+            off = {"appendonly": False}
+            self.rewriter.switched(False)
+            self.config.commit(off)
+            await self.broadcast({"op": "config", "changes": off})
+            raise set_failed("appendonly", "Unable to turn on AOF. Check server logs.") from None
+
+    async def dispatch(self, message: Message) -> Message:
+        """Run one ADMIN command that a worker has sent on; the answer holds its reply."""
+        caller: Caller = message["caller"]
+        args: list[bytes] = message["args"]
+        reply = Reply(caller.get("resp", 2))
+        command = self._find(args)
+        if isinstance(command, bytes):
+            self._error(reply, command)
+            return {"reply": reply.take()}
+        figures = self.commands.setdefault(command.name.lower(), [0, 0, 0, 0])
+        if not _fits(command, len(args)) or command.handler is None:
+            figures[2] += 1
+            self._error(reply, wrong_count(command.name.encode()).message)
+            return {"reply": reply.take()}
+        waits = Waits()
+        _waits.set(waits)
+        begun = time.perf_counter_ns()
+        try:
+            await command.handler(self, caller, args, reply)
+        except CommandError as error:
+            self._error(reply, error.message)
+        except Exception:
+            _log.exception("%s failed", command.name)
+            self._error(reply, b"ERR internal error")
+        figures[0] += 1
+        elapsed = max(time.perf_counter_ns() - begun - waits.ns, 0)
+        figures[1] += elapsed // 1000
+        if self.config["latency-tracking"]:
+            self.histograms.record(command.id, elapsed)
+        if elapsed // 1000 >= self.monitor.least_us:
+            self.monitor.note(
+                _without_secrets(args),
+                elapsed // 1000,
+                caller.get("id", 0),
+                caller.get("address", ""),
+                caller.get("name", b""),
+                fast=F.FAST in command.flags,
+            )
+        figures[3] += bool(reply.errors)
+        return {"reply": reply.take()}
+
+    async def sample(self) -> None:
+        """Keep the rates and the peak of the memory; runs as long as the server."""
+        while True:
+            await asyncio.sleep(SAMPLE_SECONDS)
+            if self.cron_paused:
+                continue
+            shards = range(len(self.supervisor.shards))
+            self.node_rates = [self.rates_of(shard) for shard in shards]
+            for rates in (self.rates, *self.node_rates):
+                rates.sample()
+            self.peak_memory = max(self.peak_memory, self.supervisor.plan.page.total("used_memory"))
+
+    def histogram_figures(self) -> dict[str, list[tuple[int, int]]]:
+        """Execution times of the commands that ran here: router.stats.merged_histograms."""
+        return {
+            self.table.by_id[id].name.lower(): pairs
+            for id, pairs in self.histograms.pairs().items()
+        }
+
+    def reset_stats(self) -> None:
+        """The router's own part of CONFIG RESETSTAT."""
+        self.commands.clear()
+        self.errors.clear()
+        self.histograms.clear()
+        self.worker_ledgers.reset()
+        self.shard_ledgers.reset()
+        self._begin_rates()
+
+    def _begin_rates(self) -> None:
+        page = self.supervisor.plan.page
+        self.rates = Rates(page.total)
+        self.node_rates = []
+
+    def rates_of(self, shard: int) -> Rates:
+        """What a shard does per second."""
+        if shard < len(self.node_rates):
+            return self.node_rates[shard]
+        return Rates(partial(self.supervisor.plan.page.shard, shard))
+
+    def _find(self, args: list[bytes]) -> Command | bytes:
+        """The command of these arguments, or the text of the error."""
+        name = args[0].decode("latin-1").upper()
+        if name not in self.table:
+            return unknown_command(args).message
+        command = self.table[name]
+        if command.subcommands and len(args) > 1:
+            full = f"{name}|{args[1].decode('latin-1').upper()}"
+            if full not in self.table:
+                return unknown_subcommand(args).message
+            command = self.table[full]
+        return command
+
+    def _error(self, reply: Reply, message: bytes) -> None:
+        code = message.partition(b" ")[0].decode("latin-1")
+        self.errors[code] = self.errors.get(code, 0) + 1
+        reply.error(message)
+
+
+def _fits(command: Command, count: int) -> bool:
+    return count == command.arity if command.arity > 0 else count >= -command.arity
+
+
+def _without_secrets(args: list[bytes]) -> list[bytes]:
+    """The arguments without what the slow log must not show: passwords."""
+    if [arg.lower() for arg in args[:2]] == [b"acl", b"setuser"]:
+        return [*args[:2], *[REDACTED] * (len(args) - 2)]
+    if [arg.lower() for arg in args[:2]] != [b"config", b"set"]:
+        return args
+    return [
+        REDACTED if index >= 3 and index % 2 and is_sensitive(args[index - 1]) else arg
+        for index, arg in enumerate(args)
+    ]

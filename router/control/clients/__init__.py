@@ -1,0 +1,1 @@
+"""Server-wide client state: CLIENT PAUSE, refused commands, tracking redirects, MONITOR."""

@@ -1,0 +1,51 @@
+"""Invalidation messages for a client of another process: CLIENT TRACKING REDIRECT.
+
+A process asks where a client is ("find-client"), and then sends what is for that client by the
+router ("redirect"), in order. When it is there no more, the process is told so.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    import asyncio
+
+    from actors.ipc.control import Message
+    from router.control.supervisor.supervisor import Child, Supervisor
+
+
+class Redirections:
+    def __init__(self, supervisor: Supervisor) -> None:
+        self.supervisor = supervisor
+
+    async def find(self, client: int) -> list[str | int] | None:
+        """The role and index of the process that has a client; None: nobody has it."""
+        processes = self.supervisor.client_holders
+        answers = await self.supervisor.ask(processes, {"op": "has-client", "id": client})
+        for process, has in zip(processes, answers, strict=True):
+            if has:
+                return [process.role.value, process.index]
+        return None
+
+    def send(self, origin: Child, message: Message) -> None:
+        """Hand on what is for a client of another process."""
+        role, index = message["process"]
+        group = self.supervisor.workers if role == "worker" else self.supervisor.shards
+        link = group[index].link
+        client = message["from"]
+        if link is None:
+            self._tell_broken(origin, client)
+            return
+
+        def answered(answer: asyncio.Future[bool]) -> None:
+            if answer.cancelled() or answer.exception() is not None or not answer.result():
+                self._tell_broken(origin, client)
+
+        link.start_request(
+            {"op": "redirected", "id": message["id"], "payload": message["payload"]}
+        ).add_done_callback(answered)
+
+    def _tell_broken(self, origin: Child, client: int) -> None:
+        if origin.link is not None:
+            origin.link.notify({"op": "redirection-broken", "id": client})

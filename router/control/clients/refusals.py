@@ -1,0 +1,58 @@
+"""What clients are refused for now, in every process: all while data are loaded, writes while the
+disk fails.
+
+    {"op": "refuse", "loading": bool, "writes": bytes}      to workers and shards; b"": none are
+
+A shard that starts again alone is refused for its own keys only, by the topology.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any, Final
+
+if TYPE_CHECKING:
+    from router.control.supervisor.supervisor import Supervisor
+
+NOT_SAVED: Final = (
+    b"MISCONF Redis is configured to save RDB snapshots, but it's currently unable to persist to "
+    b"disk. Commands that may modify the data set are disabled, because this instance is "
+    b"configured to report errors during writes if RDB snapshotting fails "
+    b"(stop-writes-on-bgsave-error option). Please check the Redis logs for details about the RDB "
+    b"error."
+)
+
+
+def log_failure(error: str) -> bytes:
+    """What writes are answered while the append-only file can't be written; b"": it can."""
+    return b"MISCONF Errors writing to the AOF file: " + error.encode() if error else b""
+
+
+class Refusals:
+    """One for a server. Who has something to refuse says so under a name of its own."""
+
+    def __init__(self) -> None:
+        self._writes: dict[str, bytes] = {}
+        self._told: dict[str, Any] = {}
+        self.supervisor: Supervisor | None = None
+
+    @property
+    def state(self) -> dict[str, Any]:
+        """What a process has to be told."""
+        loading = self.supervisor is not None and self.supervisor.is_loading
+        return {"loading": loading, "writes": next(iter(self._writes.values()), b"")}
+
+    async def refuse_writes(self, reason: str, message: bytes) -> None:
+        """Answer writes with this error from now on, or (b"") not for this reason any more."""
+        if message:
+            self._writes[reason] = message
+        else:
+            self._writes.pop(reason, None)
+        await self.tell()
+
+    async def tell(self) -> None:
+        """Return when every process knows what is refused now."""
+        state = self.state
+        if state != self._told and self.supervisor is not None:
+            self._told = state
+            everyone = [*self.supervisor.workers, *self.supervisor.shards]
+            await self.supervisor.ask(everyone, {"op": "refuse", **state})

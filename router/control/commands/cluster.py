@@ -1,0 +1,240 @@
+"""The subcommands of CLUSTER that change whose a slot is: see router/control/topology/open_slots.py
+and claims.py. SLOT-STATS says what they have.
+
+At the endpoint they speak for the first node, as all of CLUSTER does there.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from typing import TYPE_CHECKING, Any
+
+from protocol.commands import F, Place, Request, command
+from protocol.errors import (
+    CLUSTER_DISABLED,
+    SYNTAX,
+    CommandError,
+    bad_subcommand,
+    quoted,
+    wrong_count,
+)
+from protocol.numbers import parse_int64
+from protocol.slots import SLOTS
+
+if TYPE_CHECKING:
+    from protocol.reply import Reply
+    from router.control.admin import Admin, Caller
+
+BAD_SLOT = b"ERR Invalid or out of range slot"
+BAD_ACTION = b"ERR Invalid CLUSTER SETSLOT action or number of arguments. Try CLUSTER HELP"
+BAD_LIMIT = b"ERR Limit has to lie in between 1 and 16384 (maximum number of slots)."
+INSIDE = b"ERR CLUSTER SETSLOT is not possible in a transaction or a script"
+NOT_FROM_SCRIPT = b"ERR This Redis command is not allowed from script"
+
+
+CHANGES: dict[str, Any] = {
+    "flags": F.NO_ASYNC_LOADING | F.ADMIN | F.STALE,
+    "place": Place.ADMIN,
+}
+
+
+def node_of(admin: Admin, caller: Caller) -> int:
+    """The node that is told. Raises CommandError."""
+    if not admin.config["cluster-enabled"]:
+        raise CommandError(CLUSTER_DISABLED)
+    node: int = caller.get("node", 0)
+    return node
+
+
+def ids_of(admin: Admin) -> list[bytes]:
+    """The ids of all nodes, by their numbers."""
+    return [node[0].encode() for node in admin.supervisor.plan.nodes]
+
+
+def node_to_change(admin: Admin, caller: Caller) -> int:
+    """The same for what the node has to hear: it can't in the middle of a script of its own.
+
+    Raises CommandError.
+    """
+    if caller.get("script"):
+        raise CommandError(NOT_FROM_SCRIPT)
+    return node_of(admin, caller)
+
+
+def slot_of(word: bytes) -> int:
+    """The slot of this number. Raises CommandError."""
+    slot = parse_int64(word)
+    if slot is None or not 0 <= slot < SLOTS:
+        raise CommandError(BAD_SLOT)
+    return slot
+
+
+def single_slots(args: list[bytes]) -> list[tuple[int, int]]:
+    """The slots that ADDSLOTS and DELSLOTS name. Raises CommandError."""
+    slots = [slot_of(word) for word in args[2:]]
+    return [(slot, slot) for slot in slots]
+
+
+def slot_ranges(args: list[bytes]) -> Iterator[tuple[int, int]]:
+    """Those of ADDSLOTSRANGE and DELSLOTSRANGE, one after the other. Raises CommandError."""
+    if len(args) % 2:
+        raise wrong_count(b"|".join(args[:2]))
+    for at in range(2, len(args), 2):
+        yield slot_of(args[at]), slot_of(args[at + 1])
+
+
+@command("CLUSTER|ADDSLOTS", arity=-3, **CHANGES)
+async def addslots(admin: Admin, caller: Caller, args: list[bytes], reply: Reply) -> None:
+    """Give slots to this node. O(their keys)"""
+    await add(admin, caller, single_slots, args, reply)
+
+
+@command("CLUSTER|ADDSLOTSRANGE", arity=-4, **CHANGES)
+async def addslotsrange(admin: Admin, caller: Caller, args: list[bytes], reply: Reply) -> None:
+    """Give ranges of slots to this node. O(their keys)"""
+    await add(admin, caller, slot_ranges, args, reply)
+
+
+@command("CLUSTER|DELSLOTS", arity=-3, **CHANGES)
+async def delslots(admin: Admin, caller: Caller, args: list[bytes], reply: Reply) -> None:
+    """Take slots away from this node. O(slots)"""
+    await delete(admin, caller, single_slots, args, reply)
+
+
+@command("CLUSTER|DELSLOTSRANGE", arity=-4, **CHANGES)
+async def delslotsrange(admin: Admin, caller: Caller, args: list[bytes], reply: Reply) -> None:
+    """Take ranges of slots away from this node. O(slots)"""
+    await delete(admin, caller, slot_ranges, args, reply)
+
+
+@command(
+    "CLUSTER|SLOT-STATS",
+    arity=-4,
+    flags=F.LOADING | F.STALE,
+    place=Place.ADMIN,
+    request=Request.ALL_SHARDS,
+    tips=("nondeterministic_output",),
+)
+async def slot_stats(admin: Admin, caller: Caller, args: list[bytes], reply: Reply) -> None:
+    """Show how many keys the slots of this node have, or at the endpoint all slots. O(slots)
+
+    SLOTSRANGE first last, or ORDERBY key-count [LIMIT n] [ASC | DESC].
+    """
+    node_of(admin, caller)
+    node = caller.get("node")
+    choose = chosen_slots(args)
+    counts = await admin.moves.keys(0, node)
+    chosen = choose(counts, range(SLOTS) if node is None else admin.claims.slots_of(node))
+    reply.array(len(chosen))
+    for slot in chosen:
+        reply.array(2)
+        reply.integer(slot)
+        reply.map(1)
+        reply.bulk(b"key-count")
+        reply.integer(counts[slot])
+
+
+Choose = Callable[[Sequence[int], Iterable[int]], list[int]]
+
+
+def chosen_slots(args: list[bytes]) -> Choose:
+    """What SLOT-STATS is to show of some slots, by their counts. Raises CommandError."""
+    by = args[2].upper()
+    if by == b"SLOTSRANGE" and len(args) == 5:
+        first, last = slot_of(args[3]), slot_of(args[4])
+        if first > last:
+            text = b"ERR Start slot number %d is greater than end slot number %d"
+            raise CommandError(text % (first, last))
+        return lambda counts, slots: [slot for slot in slots if first <= slot <= last]
+    if by != b"ORDERBY":
+        raise bad_subcommand(args)
+    if args[3].lower() != b"key-count":  # what else there is needs cluster-slot-stats-enabled
+        raise CommandError(b"ERR Unrecognized sort metric for ORDERBY.")
+    limit, sign = SLOTS, -1
+    seen: set[str] = set()
+    words = iter(args[4:])
+    for word in words:
+        kind = "limit" if word.upper() == b"LIMIT" else "order"
+        value = next(words, None) if kind == "limit" else b""
+        if value is None or (kind == "order" and word.upper() not in (b"ASC", b"DESC")):
+            raise CommandError(SYNTAX)
+        if kind == "limit":
+            limit = parse_int64(value) or 0
+            if not 1 <= limit <= SLOTS:
+                raise CommandError(BAD_LIMIT)
+        else:
+            sign = 1 if word.upper() == b"ASC" else -1
+        if kind in seen:
+            raise CommandError(b"ERR Multiple filters of the same type are disallowed.")
+        seen.add(kind)
+    return lambda counts, slots: sorted(slots, key=lambda slot: (sign * counts[slot], slot))[:limit]
+
+
+Read = Callable[[list[bytes]], Iterable[tuple[int, int]]]
+
+
+async def add(admin: Admin, caller: Caller, read: Read, args: list[bytes], reply: Reply) -> None:
+    """Let this node claim the slots that are named. Raises CommandError."""
+    node = node_to_change(admin, caller)
+    slots = admin.claims.require(node, read(args), dropped=True)
+    # An EXEC holds the shard, so that nothing can move there until it has ended.
+    await admin.claims.claim(node, slots, later=bool(caller.get("exec")))
+    reply.ok()
+
+
+async def delete(admin: Admin, caller: Caller, read: Read, args: list[bytes], reply: Reply) -> None:
+    """Let this node drop the slots that are named. Raises CommandError."""
+    node = node_to_change(admin, caller)
+    await admin.claims.drop(node, admin.claims.require(node, read(args), dropped=False))
+    reply.ok()
+
+
+@command("CLUSTER|FLUSHSLOTS", arity=2, **CHANGES)
+async def flushslots(admin: Admin, caller: Caller, args: list[bytes], reply: Reply) -> None:
+    """Take all slots away from this node, which must have no keys. O(slots)"""
+    node = node_to_change(admin, caller)
+    shard = admin.supervisor.shards[node]
+    (figures,) = await admin.supervisor.ask([shard], {"op": "stats"}, patient=False)
+    if figures is None or figures["databases"].get(0, [0])[0]:
+        raise CommandError(b"ERR DB must be empty to perform CLUSTER FLUSHSLOTS.")
+    owners = admin.moves.owners
+    await admin.claims.drop(node, [slot for slot in range(SLOTS) if owners[slot] == node])
+    reply.ok()
+
+
+@command("CLUSTER|BUMPEPOCH", arity=2, tips=("nondeterministic_output",), **CHANGES)
+async def bumpepoch(admin: Admin, caller: Caller, args: list[bytes], reply: Reply) -> None:
+    """Show the epoch of this node, which never needs another one: the router decides. O(1)"""
+    node = node_of(admin, caller)
+    reply.status(b"STILL %d" % admin.supervisor.plan.nodes[node][2])
+
+
+@command("CLUSTER|SETSLOT", arity=-4, **CHANGES)
+async def setslot(admin: Admin, caller: Caller, args: list[bytes], reply: Reply) -> None:
+    """Let a node give a slot's keys away, or take them over, or end that. O(processes)"""
+    myself = node_of(admin, caller)
+    if caller.get("exec"):  # it waits for what is under way, which that is
+        raise CommandError(INSIDE)
+    slot = slot_of(args[2])
+    owner = admin.open_slots.owner(slot)
+    action = args[3].upper()
+    if action == b"STABLE" and len(args) == 4:
+        await admin.open_slots.close(myself, slot)
+    elif len(args) != 5 or action not in (b"MIGRATING", b"IMPORTING", b"NODE"):
+        raise CommandError(BAD_ACTION)
+    else:
+        if action == b"MIGRATING" and owner != myself:
+            raise CommandError(b"ERR I'm not the owner of hash slot %d" % slot)
+        if action == b"IMPORTING" and owner == myself:
+            raise CommandError(b"ERR I'm already the owner of hash slot %d" % slot)
+        ids = ids_of(admin)
+        if args[4] not in ids:
+            unknown = b"Unknown node" if action == b"NODE" else b"I don't know about node"
+            raise CommandError(b"ERR %b %b" % (unknown, quoted(args[4])))
+        peer = ids.index(args[4])
+        if action == b"NODE":
+            await admin.open_slots.assign(slot, peer)
+            await admin.claims.hear(myself, [slot])
+        else:
+            await admin.open_slots.open(myself, slot, peer, gives=action == b"MIGRATING")
+    reply.ok()

@@ -1,0 +1,79 @@
+"""The part of DEBUG that concerns the whole server; workers send it on (shards/fanout/debug)."""
+
+from __future__ import annotations
+
+import os
+import re
+from typing import TYPE_CHECKING
+
+from protocol.commands import F, Place, command
+from protocol.errors import CommandError, quoted
+from router.common.log import logger
+from router.control.commands.config import rewrite_config
+from router.control.durability.saving import SaveError
+from shards.arguments.options import word
+
+if TYPE_CHECKING:
+    from protocol.reply import Reply
+    from router.control.admin import Admin, Caller
+
+RELOAD_OPTIONS = b"ERR DEBUG RELOAD only supports the MERGE, NOFLUSH and NOSAVE options."
+NOT_RELOADED = b"ERR Error trying to load the RDB dump, check server logs."
+INSIDE = b"ERR DEBUG %b is not possible in a transaction or a script"
+LEADING_INTEGER = re.compile(rb"\s*([+-]?[0-9]+)")
+
+
+async def reload(admin: Admin, options: set[bytes]) -> None:
+    """Save all data, forget them, and load them from disk."""
+    if not options <= {b"MERGE", b"NOFLUSH", b"NOSAVE"}:
+        raise CommandError(RELOAD_OPTIONS)
+    try:
+        await admin.saver.reload(
+            save=b"NOSAVE" not in options,
+            flush=b"NOFLUSH" not in options,
+            replace=b"MERGE" in options,
+        )
+    except SaveError:
+        raise CommandError(NOT_RELOADED) from None
+
+
+@command(
+    "SHARDIS.DEBUG",
+    arity=-2,
+    flags=F.ADMIN | F.INTERNAL,
+    place=Place.ADMIN,
+)
+async def debug(admin: Admin, caller: Caller, args: list[bytes], reply: Reply) -> None:
+    """Log a line, rewrite the file, let the cron rest, ...; the worker counted arguments."""
+    subcommand = word(args[1])
+    if subcommand in (b"LOADAOF", b"RELOAD") and caller.get("exec"):
+        raise CommandError(INSIDE % subcommand)  # they wait for what is under way, which that is
+    if subcommand == b"LOG":
+        logger.warning("DEBUG LOG: %s", quoted(args[2]).decode("utf-8", "backslashreplace"))
+    elif subcommand == b"CONFIG-REWRITE-FORCE-ALL":
+        rewrite_config(admin, all_values=True)
+    elif subcommand == b"CHANGE-REPL-ID":
+        logger.info("Changing replication IDs after receiving DEBUG change-repl-id")
+        admin.replication_id = os.urandom(20).hex()
+    elif subcommand == b"AOF-FLUSH-SLEEP":
+        number = LEADING_INTEGER.match(args[2])
+        pause_us = max(int(number[1]), 0) if number is not None else 0
+        await admin.ask_shards({"op": "log-pause", "microseconds": pause_us})
+    elif subcommand == b"LOADAOF":
+        try:
+            await admin.rewriter.reload()
+        except SaveError:
+            raise CommandError(NOT_RELOADED) from None
+    elif subcommand == b"SET-DISABLE-DENY-SCRIPTS":
+        number = LEADING_INTEGER.match(args[2])
+        allowed = number is not None and int(number[1]) != 0
+        await admin.broadcast({"op": "config", "changes": {"disable-deny-scripts": allowed}})
+    elif subcommand == b"RELOAD":
+        await reload(admin, {word(option) for option in args[2:]})
+    else:
+        number = LEADING_INTEGER.match(args[2])
+        paused = number is not None and int(number[1]) != 0
+        admin.cron_paused = paused
+        await admin.broadcast({"op": "pause-cron", "paused": paused})
+        admin.shutdown.pause(paused)
+    reply.ok()

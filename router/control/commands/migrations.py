@@ -1,0 +1,184 @@
+"""CLUSTER MIGRATESLOTS and its kin, as Valkey 9 has them: whole slots move with all their keys.
+
+At a shard's port they are about the slots of that node; at the endpoint about those of all nodes.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+from cluster.slot_map import slots_in
+from protocol.commands import F, Place, command
+from protocol.errors import SYNTAX, CommandError, quoted
+from protocol.numbers import parse_int64
+from protocol.slots import SLOTS
+from router.control.commands.cluster import ids_of, node_of, slot_of
+
+if TYPE_CHECKING:
+    from protocol.reply import Reply
+    from router.control.admin import Admin, Caller
+    from router.control.topology.migrations import Migration, Ranges
+
+MIGRATES: dict[str, Any] = {
+    "flags": F.NO_ASYNC_LOADING | F.ADMIN | F.STALE,
+    "place": Place.ADMIN,
+}
+ID_BYTES = 40
+
+
+def nodes_of(admin: Admin, caller: Caller) -> list[int]:
+    """The nodes that the caller speaks to. Raises CommandError."""
+    node_of(admin, caller)
+    node = caller.get("node")
+    return list(range(len(admin.supervisor.plan.nodes))) if node is None else [node]
+
+
+class Wishes:
+    """What MIGRATESLOTS asks for: `read` checks the words in Valkey's order, with its errors."""
+
+    def __init__(self, admin: Admin, nodes: list[int]) -> None:
+        self.nodes = nodes
+        self.ids = ids_of(admin)
+        self.moving = admin.moves.moving_slots()
+        self.owners: list[int | None] = [None] * SLOTS
+        for node in range(len(self.ids)):
+            for slot in admin.claims.slots_of(node):
+                self.owners[slot] = node
+        self.seen: set[int] = set()
+        self.found: list[
+            tuple[bytes, Ranges, bytes, int]
+        ] = []  # for router/control/topology/migrations
+
+    def read(self, args: list[bytes]) -> None:
+        """SLOTSRANGE first last [first last ...] NODE id, once or more. Raises CommandError."""
+        at = 2
+        while at < len(args):
+            if args[at].upper() != b"SLOTSRANGE":
+                raise CommandError(SYNTAX)
+            at += 1
+            end = at
+            while end < len(args) and parse_int64(args[end]) is not None:
+                end += 2
+            ranges = self.ranges(args[at : min(end, len(args))])
+            source = self.source(ranges)
+            if end + 1 >= len(args) or args[end].upper() != b"NODE":
+                raise CommandError(SYNTAX)
+            self.found.append((self.ids[source], ranges, *self.target(args[end + 1], source)))
+            at = end + 2
+
+    def ranges(self, words: list[bytes]) -> Ranges:
+        """Slots that one node serves. Raises CommandError."""
+        found: list[tuple[int, int]] = []
+        owner: int | None = None
+        for at in range(0, len(words), 2):
+            first = slot_of(words[at])
+            if at + 1 == len(words):
+                raise CommandError(b"ERR No end slot for final slot range")
+            last = slot_of(words[at + 1])
+            if first > last:
+                text = b"ERR Start slot number %d is greater than end slot number %d."
+                raise CommandError(text % (first, last))
+            for slot in range(first, last + 1):
+                if self.owners[slot] is None:
+                    raise CommandError(b"ERR Slot %d has no node served." % slot)
+                if owner is not None and self.owners[slot] != owner:
+                    raise CommandError(b"ERR Requested slots span multiple shards")
+                owner = self.owners[slot]
+            for before in found:
+                if first <= before[1] and last >= before[0]:
+                    text = b"ERR Slot range %d-%d overlaps with previous range %d-%d."
+                    raise CommandError(text % (first, last, *before))
+            found.append((first, last))
+        if not found:
+            raise CommandError(b"ERR No slot ranges specified")
+        return found
+
+    def source(self, ranges: Ranges) -> int:
+        """The node that has them, if it may give them away. Raises CommandError."""
+        source = self.owners[ranges[0][0]]
+        if source is None or source not in self.nodes:
+            raise CommandError(b"ERR Slots are not served by this node.")
+        slots = slots_in(ranges)
+        for slot in slots:
+            if slot in self.moving:
+                raise CommandError(b"ERR I am already migrating slot %d." % slot)
+        if not self.seen.isdisjoint(slots):
+            raise CommandError(b"ERR Slot ranges in migrations overlap")
+        self.seen.update(slots)
+        return source
+
+    def target(self, id: bytes, source: int) -> tuple[bytes, int]:
+        """The node of this id, and its number. Raises CommandError."""
+        if len(id) != ID_BYTES:
+            raise CommandError(b"ERR Invalid node name: %b" % quoted(id))
+        if id not in self.ids:
+            raise CommandError(b"ERR Unknown node name: %b" % quoted(id))
+        if self.ids.index(id) == source:
+            raise CommandError(b"ERR Target node can not be this node.")
+        return id, self.ids.index(id)
+
+
+@command("CLUSTER|MIGRATESLOTS", arity=-4, **MIGRATES)
+async def migrateslots(admin: Admin, caller: Caller, args: list[bytes], reply: Reply) -> None:
+    """Begin to move slots to other nodes. O(slots)"""
+    from router.control.topology.moves import MoveError
+
+    nodes = nodes_of(admin, caller)
+    for gives, done in ((False, b"imported"), (True, b"migrated")):
+        if any(admin.open_slots.has_open(node, gives=gives) for node in nodes):
+            raise CommandError(b"ERR Slots are being manually %b" % done)
+    wishes = Wishes(admin, nodes)
+    wishes.read(args)
+    try:
+        admin.migrations.begin(wishes.found)
+    except MoveError as error:
+        raise CommandError(b"ERR %b" % str(error).encode()) from None
+    reply.ok()
+
+
+@command("CLUSTER|GETSLOTMIGRATIONS", arity=2, **MIGRATES)
+async def getslotmigrations(admin: Admin, caller: Caller, args: list[bytes], reply: Reply) -> None:
+    """Show which slots move by MIGRATESLOTS, or have moved. O(moves)"""
+    nodes = nodes_of(admin, caller)
+    ids = ids_of(admin)
+    found = admin.migrations.of({ids[node] for node in nodes})
+    reply.array(len(found))
+    for one in found:
+        is_export = caller.get("node") is None or one.source == ids[nodes[0]]
+        write(reply, one, b"EXPORT" if is_export else b"IMPORT")
+
+
+def write(reply: Reply, migration: Migration, operation: bytes) -> None:
+    """One entry, as the node sees it that does this."""
+    updated = int(migration.updated)
+    fields: dict[bytes, bytes | int] = {
+        b"name": migration.name,
+        b"operation": operation,
+        b"slot_ranges": b" ".join(b"%d-%d" % one for one in migration.ranges),
+        b"target_node": migration.target,
+        b"source_node": migration.source,
+        b"create_time": int(migration.created),
+        b"last_update_time": updated,
+        b"last_ack_time": updated,
+        b"state": migration.state,
+        b"message": migration.job.error.encode(),
+        b"cow_size": 0,  # nothing forks for it
+    }
+    reply.map(len(fields))
+    for name, value in fields.items():
+        reply.bulk(name)
+        if isinstance(value, bytes):
+            reply.bulk(value)
+        else:
+            reply.integer(value)
+
+
+@command("CLUSTER|CANCELSLOTMIGRATIONS", arity=2, **MIGRATES)
+async def cancelslotmigrations(
+    admin: Admin, caller: Caller, args: list[bytes], reply: Reply
+) -> None:
+    """Leave all slots where they are that move away by MIGRATESLOTS. O(moves)"""
+    ids = ids_of(admin)
+    if not admin.migrations.cancel({ids[node] for node in nodes_of(admin, caller)}):
+        raise CommandError(b"ERR No migrations ongoing")
+    reply.ok()

@@ -1,0 +1,151 @@
+"""What concerns scripts that run: SCRIPT KILL, FUNCTION KILL and FUNCTION STATS.
+
+Who runs one for too long hears nothing but the shared page, and has said there what it does.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
+
+from actors.ipc.page import ROOM_FOR_WORKERS
+from protocol.commands import F, Place, Request, Response, command
+from protocol.errors import BUSY, CommandError
+
+if TYPE_CHECKING:
+    from protocol.reply import Reply
+    from router.control.admin import Admin, Caller
+
+KILL: dict[str, Any] = {
+    "arity": 2,
+    "flags": F.NOSCRIPT | F.ALLOW_BUSY,
+    "place": Place.ADMIN,
+    "request": Request.ALL_SHARDS,
+    "response": Response.ONE_SUCCEEDED,
+    "acl": ("SCRIPTING",),
+}
+ASK_SECONDS_MAX: Final = 1.0
+"""How long a shard may take to answer that has begun a long script just now."""
+SCRIPT, FUNCTION, HAS_WRITTEN = 1, 2, 4  # actors/ipc/page.pxd, ScriptState
+UNKILLABLE = (
+    b"UNKILLABLE Sorry the script already executed write commands against the dataset. You can "
+    b"either wait the script termination or kill the server in a hard way using the SHUTDOWN "
+    b"NOSAVE command."
+)
+
+
+@command("SCRIPT|KILL", **KILL)
+async def script_kill(admin: Admin, caller: Caller, args: list[bytes], reply: Reply) -> None:
+    """End the scripts that run for too long, unless they have written. O(processes)"""
+    end(admin, SCRIPT)
+    reply.ok()
+
+
+@command("FUNCTION|KILL", **KILL)
+async def function_kill(admin: Admin, caller: Caller, args: list[bytes], reply: Reply) -> None:
+    """End the functions that run for too long, unless they have written. O(processes)"""
+    end(admin, FUNCTION)
+    reply.ok()
+
+
+@command(
+    "FUNCTION|STATS",
+    arity=2,
+    flags=F.NOSCRIPT | F.ALLOW_BUSY,
+    place=Place.ADMIN,
+    request=Request.ALL_SHARDS,
+    response=Response.SPECIAL,
+    tips=("nondeterministic_output",),
+    acl=("SCRIPTING",),
+)
+async def function_stats(admin: Admin, caller: Caller, args: list[bytes], reply: Reply) -> None:
+    """Say which function runs for too long, if one does, and how many are loaded. O(libraries)"""
+    libraries, functions = await count_functions(admin)
+    busy = running(admin)
+    notes = [admin.supervisor.plan.notes.read(one.process) for one in busy if one.state & FUNCTION]
+    if busy and not notes:
+        raise CommandError(BUSY % b"SCRIPT")
+    reply.map(2)
+    reply.bulk(b"running_script")
+    if not notes or notes[0] is None:
+        reply.null()
+    else:
+        started_ns, name, words = notes[0]
+        reply.map(3)
+        reply.bulk(b"name")
+        reply.bulk(name)
+        reply.bulk(b"command")
+        reply.array(len(words))
+        for word in words:
+            reply.bulk(word)
+        reply.bulk(b"duration_ms")
+        reply.integer((time.monotonic_ns() - started_ns) // 1_000_000)
+    reply.bulk(b"engines")
+    reply.map(1)
+    reply.bulk(b"LUA")
+    reply.map(2)
+    reply.bulk(b"libraries_count")
+    reply.integer(libraries)
+    reply.bulk(b"functions_count")
+    reply.integer(functions)
+
+
+async def count_functions(admin: Admin) -> tuple[int, int]:
+    """How many libraries and functions there are, by a shard that can answer; else as it was."""
+    busy = {one.process for one in running(admin)}
+    free = [
+        shard for shard in admin.supervisor.shards if ROOM_FOR_WORKERS + shard.index not in busy
+    ]
+    for answer in await admin.supervisor.ask(free, {"op": "stats"}, ASK_SECONDS_MAX):
+        if answer is not None:
+            admin.functions = answer["libraries"], answer["functions"]
+            break
+    return admin.functions
+
+
+class Running(NamedTuple):
+    """A process whose script runs for too long."""
+
+    state: int
+    process: int  # as in actors.notes: room for all workers stands first, then for shards
+    kill: Callable[[], None]
+
+
+def running(admin: Admin) -> list[Running]:
+    """All of them. O(processes)"""
+    page = admin.supervisor.plan.page
+    places = [
+        *((n, page.worker(n, "script"), page.set_worker, n) for n in range(page.workers)),
+        *(
+            (ROOM_FOR_WORKERS + n, page.shard(n, "script"), page.set_shard, n)
+            for n in range(page.shards)
+        ),
+    ]
+    return [
+        Running(state, process, partial(write, index, "kill", 1))
+        for process, state, write, index in places
+        if state
+    ]
+
+
+def require_none(admin: Admin) -> None:
+    """Refuse what would wait for the end of all that runs. Raises CommandError."""
+    for one in running(admin):
+        raise CommandError(BUSY % (b"SCRIPT" if one.state & SCRIPT else b"FUNCTION"))
+
+
+def end(admin: Admin, kind: int) -> None:
+    """Ask for the end of what runs. Raises CommandError if nothing can be ended."""
+    busy = running(admin)
+    if not busy:
+        raise CommandError(b"NOTBUSY No scripts in execution right now.")
+    free = [one for one in busy if not one.state & HAS_WRITTEN]
+    if not free:
+        raise CommandError(UNKILLABLE)
+    wanted = [one for one in free if one.state & kind]
+    if not wanted:
+        raise CommandError(BUSY % (b"FUNCTION" if kind == SCRIPT else b"SCRIPT"))
+    for one in wanted:
+        one.kill()

@@ -1,0 +1,117 @@
+"""Which keys are hot, and which are big: estimates of all shards (shards/inspect/survey).
+
+OBJECT FREQ and MEMORY USAGE say it of a single key. At a shard's port they are about its own keys.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any, Final
+
+from protocol.commands import F, Place, command
+from protocol.errors import SYNTAX, CommandError
+from protocol.numbers import parse_int64
+
+if TYPE_CHECKING:
+    from protocol.reply import Reply
+    from router.control.admin import Admin, Caller
+    from router.control.stats.stats import SurveyFigures
+
+COUNT: Final = 10
+COUNT_MAX: Final = 20
+"""So many a shard knows, and so many of all shards are right."""
+ABOUT_KEYS: Final[dict[str, Any]] = {
+    "flags": F.ADMIN,  # they name keys, whoever may use them
+    "place": Place.ADMIN,
+    "tips": ("nondeterministic_output",),
+}
+MEASURES: Final = {b"MEMORY": "largest", b"LENGTH": "longest"}
+
+
+def options(args: list[bytes], *names: bytes) -> dict[bytes, bytes]:
+    """What the words after a subcommand say, by their names in upper case. Raises CommandError."""
+    found = {name.upper(): value for name, value in zip(args[2::2], args[3::2], strict=False)}
+    if len(args) % 2 or len(found) * 2 != len(args) - 2 or not found.keys() <= {*names}:
+        raise CommandError(SYNTAX)
+    return found
+
+
+def count_of(given: dict[bytes, bytes]) -> int:
+    """How many keys are wanted. Raises CommandError."""
+    count = parse_int64(given.get(b"COUNT", b"%d" % COUNT))
+    if count is None or not 0 < count <= COUNT_MAX:
+        raise CommandError(b"ERR COUNT has to be between 1 and %d" % COUNT_MAX)
+    return count
+
+
+async def surveys(admin: Admin, caller: Caller) -> dict[int, SurveyFigures]:
+    """What the shards know that the caller sees."""
+    answers = await admin.ask_shards({"op": "survey", "slots": False})
+    node = caller.get("node")
+    return {
+        shard: answer
+        for shard, answer in enumerate(answers)
+        if answer is not None and node in (None, shard)
+    }
+
+
+def write_keys(reply: Reply, keys: list[dict[bytes, int | float | bytes]]) -> None:
+    """The keys with their figures, each a map."""
+    reply.bulk(b"keys")
+    reply.array(len(keys))
+    for key in keys:
+        reply.map(len(key))
+        for name, value in key.items():
+            reply.bulk(name)
+            if isinstance(value, bytes):
+                reply.bulk(value)
+            elif isinstance(value, float):
+                reply.double(value)
+            else:
+                reply.integer(value)
+
+
+@command("OBJECT|HOTKEYS", arity=-2, **ABOUT_KEYS)
+async def hotkeys(admin: Admin, caller: Caller, args: list[bytes], reply: Reply) -> None:
+    """Show the keys with the most operations: [COUNT n]. O(shards)"""
+    count = count_of(options(args, b"COUNT"))
+    known = await surveys(admin, caller)
+    found = sorted(
+        ((*entry, shard) for shard, one in known.items() for entry in one["busiest"]), reverse=True
+    )
+    reply.map(2)
+    reply.bulk(b"sampled.seconds")
+    reply.integer(int(min((one["seconds"] for one in known.values()), default=0)))
+    write_keys(
+        reply,
+        [
+            {b"key": key, b"db": database, b"shard": shard, b"ops.per-sec": round(rate, 1)}
+            for rate, database, key, shard in found[:count]
+        ],
+    )
+
+
+@command("MEMORY|BIGKEYS", arity=-2, **ABOUT_KEYS)
+async def bigkeys(admin: Admin, caller: Caller, args: list[bytes], reply: Reply) -> None:
+    """Show the keys that take the most memory, or have the most elements. O(shards)
+
+    [BY MEMORY | LENGTH] [COUNT n]. Strings have no elements.
+    """
+    given = options(args, b"COUNT", b"BY")
+    count, by = count_of(given), given.get(b"BY", b"MEMORY").upper()
+    if by not in MEASURES:
+        raise CommandError(SYNTAX)
+    known = await surveys(admin, caller)
+    entries = [
+        (*entry, shard)
+        for shard, one in known.items()
+        for entry in one[MEASURES[by]]  # type: ignore[literal-required]
+    ]
+    reply.map(2)
+    reply.bulk(b"checked.percentage")
+    reply.double(min((one["looked_at"] for one in known.values()), default=0.0))
+    keys: list[dict[bytes, int | float | bytes]] = []
+    for first, second, kind, database, key, shard in sorted(entries, reverse=True)[:count]:
+        size, length = (first, second) if by == b"MEMORY" else (second, first)
+        place = {b"key": key, b"db": database, b"shard": shard}
+        keys.append({**place, b"type": kind, b"bytes": size, b"length": length})
+    write_keys(reply, keys)

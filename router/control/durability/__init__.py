@@ -1,0 +1,1 @@
+"""Coordinates snapshots, AOF rewrites and crash recovery across all shards."""

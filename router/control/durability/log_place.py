@@ -1,0 +1,179 @@
+"""Where the append-only files are: in `dir`, unless that has changed since they were begun.
+
+As in redis-server, CONFIG SET dir leaves the files where they are, and the next rewrite makes the
+new ones in `dir`. Unlike there, a server that ends before the rewrite finds them again, and so does
+one that starts with the old `dir` afterwards: a note leads from the one to the other
+(persistence/aof/log_layout.place_of). Who writes logs holds a lock on their directory, and nobody
+follows a note to logs that are in use. Two servers with the same `dir` are as in redis-server.
+
+`find` also decides whether a start loads the logs. If they had no base yet when the server ended,
+it loads the last snapshot, and begins them again; or what was logged before, if that is younger.
+Then slots are where they were when that was logged, too.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import fcntl
+import glob
+import logging
+import os
+from pathlib import Path
+
+from persistence.aof import log_layout
+from persistence.files import layout
+from router.config import Config
+
+_log = logging.getLogger("shardis")
+
+
+class LogPlace:
+    """The directory in which the logs of all shards are, and the map of their slots."""
+
+    def __init__(self, config: Config) -> None:
+        self._config = config
+        self._elsewhere: Path | None = None
+        self._starts: set[Path] = set()  # in which the server may start again
+        self._lock: int | None = None
+        self.is_loaded = False  # the logs are, at the start
+
+    @property
+    def path(self) -> Path:
+        """That directory; without logs, the one where they would begin."""
+        return self._elsewhere or Path(self._config["dir"])
+
+    def hold(self, *, alone: bool = False) -> None:
+        """Show others that these logs are in use, until `let_go`.
+
+        alone: raises LayoutError if they are already.
+        """
+        self.let_go()
+        with contextlib.suppress(OSError):  # some file systems have no locks
+            self._lock = os.open(self.path, os.O_RDONLY | os.O_DIRECTORY)
+            try:
+                if alone:
+                    fcntl.flock(self._lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+                fcntl.flock(self._lock, fcntl.LOCK_SH | fcntl.LOCK_NB)
+            except BlockingIOError:
+                self.let_go()
+                if alone:
+                    raise layout.LayoutError(
+                        f"{self._config['dir']}/{log_layout.ELSEWHERE} leads to the append-only "
+                        f"files in {self.path}, which another server uses. Start this one in a "
+                        "directory of its own, or delete that file"
+                    ) from None
+
+    def let_go(self) -> None:
+        """Another server may use the logs."""
+        if self._lock is not None:
+            os.close(self._lock)
+            self._lock = None
+
+    def keep_start(self) -> None:
+        """The server starts in the present `dir` again, by its arguments or its file."""
+        self._starts.add(Path(self._config["dir"]))
+
+    def find(self) -> None:
+        """At the start of the server. Raises LayoutError, OSError."""
+        self.is_loaded = bool(self._config["appendonly"])
+        self.keep_start()
+        if self.is_loaded:
+            self._find_elsewhere()
+        log_layout.finish_beginning(self.path)
+        if self.is_loaded:
+            self.is_loaded = self._counts()
+        elif self._has_logs(self.path):
+            if not (self.path / layout.LOGGED_MAP).exists():
+                layout.keep_logged_map(self.path)
+            if self._has_younger_log():
+                _log.warning(
+                    "appendonly is no, so the append-only files in %s are not loaded, which are "
+                    "newer than the snapshot. If their data are wanted, end the server, and start "
+                    "it with --appendonly yes",
+                    self.path,
+                )
+        if self.is_loaded:
+            log_layout.forget_beginning(self.path)  # it would not fit what the logs become now
+            layout.restore_logged_map(self.path)
+
+    def _find_elsewhere(self) -> None:
+        directory = Path(self._config["dir"])
+        place = log_layout.place_of(directory)
+        self._elsewhere = place if place != directory else None
+        self.hold(alone=place != directory)
+        if place != directory:
+            _log.warning(
+                "The append-only files are in %s, as dir was changed while they were written. The "
+                "next rewrite moves them to %s",
+                place,
+                directory,
+            )
+
+    def _has_logs(self, directory: Path) -> bool:
+        logs = f"{glob.escape(self._config['appenddirname'])}/*.manifest"
+        return any(any(directory.glob(where)) for where in (logs, f"shard-*/{logs}"))
+
+    def _counts(self) -> bool:
+        if log_layout.are_begun(self.path):
+            return True
+        if self._has_younger_log():
+            _log.warning(
+                "The append-only files had no base yet, and there is no snapshot since they were "
+                "switched off: what was logged until then is loaded"
+            )
+            return True
+        _log.warning("The append-only files had no base yet: the last snapshot is loaded instead")
+        return False
+
+    def _has_younger_log(self) -> bool:
+        """Whether the logs from before `appendonly` was switched on are younger than snapshots."""
+        folder, file, name = (
+            str(self._config[one]) for one in ("appenddirname", "appendfilename", "dbfilename")
+        )
+        return log_layout.is_younger(self.path, folder, file, Path(self._config["dir"]), name)
+
+    def stay(self, directory: Path) -> None:
+        """`dir` is about to be this one, while logs are written."""
+        place = self.path
+        if Path(self._config["dir"]) != directory:
+            self._forget_note()
+        self._elsewhere = place if place != directory else None
+        if self._elsewhere is None:
+            return
+        try:
+            log_layout.note_place(directory, place)
+        except OSError as error:
+            _log.warning(
+                "The append-only files stay in %s until they are rewritten. A server that starts "
+                "with dir %s before that will not find them, as nothing can be written there: %s",
+                *(place, directory, error.strerror),
+            )
+
+    def _forget_note(self) -> None:
+        """Nobody starts in the present `dir` to find the logs of this server."""
+        directory = Path(self._config["dir"])
+        if directory not in (self.path, *self._starts) and not self._has_logs(directory):
+            with contextlib.suppress(OSError):  # else whoever starts there later had these logs
+                log_layout.forget_place(directory)
+
+    def leave(self, *, is_whole: bool) -> None:
+        """Nothing is logged from now on. is_whole: all was, until now."""
+        self._forget_note()
+        with contextlib.suppress(OSError):  # then the next start begins them anew
+            log_layout.finish_beginning(self.path)
+            log_layout.forget_beginning(self.path)
+            if is_whole:
+                layout.keep_logged_map(self.path)
+        self._elsewhere = None
+        self.let_go()
+
+    def move(self, directory: Path) -> None:
+        """All logs are there, too, and whole: from now on these count. Raises OSError."""
+        before = self.path
+        log_layout.forget_place(directory)
+        self._elsewhere = directory if directory != Path(self._config["dir"]) else None
+        self.hold()
+        _log.info("The append-only files are in %s now; those in %s are old", directory, before)
+        for start in {before, *self._starts} - {directory}:
+            with contextlib.suppress(OSError):  # whoever starts there finds the old ones
+                log_layout.note_place(start, directory)

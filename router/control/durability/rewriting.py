@@ -1,0 +1,465 @@
+"""Rewriting the append-only files: BGREWRITEAOF, by growth, and when `appendonly` is switched on.
+
+    prepare     each shard has its next increment, which its manifest names
+    cut         while nothing changes anywhere: all logs are synced, each shard goes on in its new
+                increment, and begins a base of what there is now
+    saved       the bases are on disk
+    finish      each has a manifest that names the new base instead of what that has in it
+    commit      that takes the place of the old one
+
+Until its commit, a log is the old base, the old increments and the new one: so it is whole
+whenever the server ends. The cut begins a new era of the logs (persistence/aof/recovery): every
+transaction before it is everywhere, as all logs were synced, so it does not matter which shards
+have committed.
+
+After `appendonly` was switched on there is no log before the first base counts (`has_base`): until
+then a shard that dies comes back with its last snapshot. After a sync has failed, nobody knows what
+the files lack. In both cases WAITAOF waits for a base (`is_whole`), which is tried until it
+succeeds.
+
+After CONFIG SET dir the new increments and bases are made in the new directory. Until all bases are
+complete the old logs count, and lead to the new increments by links (`_move`). If that fails, the
+next rewrite brings them together again, soon (`_gather`).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import os
+import shutil
+import signal
+import time
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Final
+
+from actors.ipc.control import ControlFailure, Message
+from persistence.aof import log_layout
+from persistence.aof import manifest as manifests
+from persistence.files.layout import (
+    MOVED_SLOTS,
+    SLOT_MAP,
+    LayoutError,
+    copy_slot_map,
+    forget_moved,
+    ranges_of,
+    replace_file,
+    slot_map,
+)
+from router.config import Config
+from router.control.durability.log_place import LogPlace
+from router.control.durability.recovery import Recovery
+from router.control.durability.saving import SaveError, Saver
+from router.control.supervisor.supervisor import Supervisor
+
+LOOK_SECONDS: Final = 1.0
+"""How often the growth of the files is looked at."""
+FAILURES_IN_A_ROW: Final = 3
+"""After so many, the next one waits, ever longer."""
+DELAY_MINUTES_MAX: Final = 60
+BACKUPS: Final = "backups"
+"""Below `dir`. What is there, by names that begin with"""
+UNFINISHED: Final = "temp-"
+"""is copied elsewhere, and deleted then."""
+_log = logging.getLogger("shardis")
+
+
+class Rewriter:
+    """What is rewritten of one server, and how that went."""
+
+    def __init__(
+        self,
+        config: Config,
+        supervisor: Supervisor,
+        saver: Saver,
+        recovery: Recovery,
+        place: LogPlace,
+    ) -> None:
+        self._config = config
+        self._supervisor = supervisor
+        self._saver = saver
+        self._recovery = recovery
+        self.place = place
+        self._tasks: set[asyncio.Task[None]] = set()
+        self.scheduled = False
+        self.started: float | None = None  # monotonic; None: nothing is being rewritten
+        self.last_seconds = -1
+        self.failed = False
+        self.rewrites = 0
+        self.failures = 0  # in a row
+        self.copied_bytes = 0
+        self.has_base = True  # or no log is wanted
+        self.is_whole = asyncio.Event()  # what is synced can be loaded again
+        self.is_whole.set()
+        self._switched = 0  # how often appendonly was switched
+        self.map_stays = asyncio.Lock()  # to be held while slots must not change their shard
+        self._wait_until = 0.0
+
+    def settle(self) -> bool:
+        """Whether a start loads the logs."""
+        for left in (self._directory / BACKUPS).glob(f"{UNFINISHED}*"):  # nobody copies them now
+            shutil.rmtree(left, ignore_errors=True)
+        if self.is_on and not self.place.is_loaded:
+            self._begin_anew()
+            self.scheduled = True
+        return self.place.is_loaded
+
+    @property
+    def _directory(self) -> Path:
+        return self.place.path
+
+    def begin_serving(self) -> None:
+        """All data are loaded."""
+        self._recovery.begin_serving()
+        self._gather()
+
+    @property
+    def is_on(self) -> bool:
+        """appendonly; it may still have to be begun."""
+        return bool(self._config["appendonly"])
+
+    @property
+    def in_background(self) -> bool:
+        return self.started is not None
+
+    async def start(self) -> None:
+        """Return when the cut is made; the rest follows in the background. Raises SaveError."""
+        await self._saver.busy.acquire()
+        await self._begin()
+
+    async def _begin(self) -> None:
+        """`start` for who is `busy`, which ends with the rewrite."""
+        self.scheduled = False
+        self.started = time.monotonic()
+        self.rewrites += 1
+        switched, second = self._switched, int(time.time())
+        directory = Path(self._config["dir"]) if self.has_base else self._directory
+        try:
+            if not self.has_base or directory != self._directory:
+                self._note_beginning(directory)
+            epochs = await self._cut(directory, base=True)
+        except BaseException:
+            self._saver.let_go(abandon=True)
+            self._end(None)
+            raise
+        _log.info("Background append only file rewriting started")
+        task = asyncio.get_running_loop().create_task(
+            self._finish(switched, second, directory, epochs)
+        )
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+
+    async def _cut(self, directory: Path, *, base: bool) -> list[int]:
+        """Let all logs go on in new increments, in this directory, from one moment on.
+
+        The shards that do so, by their epochs. Raises SaveError.
+        """
+        epochs, switched = self._saver.epochs, self._switched
+        await self._saver.ask_all(
+            {
+                "op": "rewrite-prepare",
+                "log": self._config["appendonly"],
+                "directory": str(directory),
+            }
+        )
+        await self._saver.ask_all({"op": "sync-log"})  # so that little is left for the cut
+
+        def cut() -> Message:
+            if switched != self._switched:
+                raise SaveError("appendonly was switched meanwhile")
+            # A cut that fails before must not count: a shard that starts later would be alone in
+            # the new era, and its parts of transactions without the others'.
+            self._recovery.era += 1
+            return {
+                "op": "rewrite-cut",
+                "era": self._recovery.era if len(self._supervisor.shards) > 1 else 0,
+                "second": int(time.time()),
+                "base": base,
+            }
+
+        # What follows must never be on the disk without what was before.
+        await self._saver.at_one_moment({"op": "settle-log"}, cut, epochs=epochs)
+        return epochs
+
+    async def begin_era(self) -> None:
+        """Settle all that the logs have, if any. The caller is `busy`. Raises SaveError."""
+        if self._config["appendonly"]:
+            await self._cut(self._directory, base=False)
+
+    async def back_up(self) -> Path:
+        """Have the logs up to now in a directory of their own, which is given. Raises SaveError."""
+        if not self._config["appendonly"] or not self.is_whole.is_set():
+            raise SaveError("there is no append-only file")
+        async with self._saver.busy, self.map_stays:
+            directory = _new_backup(self._directory)
+            await self._cut(self._directory, base=False)
+            try:
+                await self._link_logs(directory)
+            except BaseException:
+                shutil.rmtree(directory, ignore_errors=True)  # its links keep old logs on the disk
+                raise
+        _log.info("The append-only files up to now are in %s, too", directory)
+        return directory
+
+    async def _link_logs(self, directory: Path) -> None:
+        """Raises SaveError, OSError."""
+        shards = len(self._supervisor.shards)
+        message = {"op": "link-log", "target": str(directory), "shards": shards}
+        await self._saver.ask_all(message, to_the_end=True)
+        slots = ranges_of(self._supervisor.plan.slots, shards)
+        replace_file(directory / SLOT_MAP, slot_map(slots))
+        with contextlib.suppress(FileNotFoundError):
+            shutil.copy(self._directory / MOVED_SLOTS, directory)
+
+    async def _finish(
+        self, switched: int, second: int, directory: Path, epochs: Sequence[int]
+    ) -> None:
+        """`second`: no base is older."""
+        began = self.started or time.monotonic()
+        counts = False  # the new bases, in some shards at least
+        try:
+            outcomes = await self._saver.ask_all({"op": "saved"})
+            errors = [outcome["error"] for outcome in outcomes if outcome["error"]]
+            if errors:
+                raise SaveError(errors[0])
+            self.copied_bytes = sum(outcome["copied"] for outcome in outcomes)
+            await self._saver.ask_all({"op": "rewrite-finish"})
+            counts = True
+            if not self.has_base:
+                self._let_begin(switched)
+            elif directory != self._directory:
+                await self._move(directory, switched, epochs)
+            await self._saver.ask_all({"op": "rewrite-commit"})
+        except SaveError as error:
+            if not counts:
+                await self._give_up()
+            if switched != self._switched:
+                _log.warning("Background AOF rewrite terminated by signal %d", signal.SIGUSR1)
+                self._end(0.0)
+                return
+            _log.warning("Background AOF rewrite terminated with error: %s", error)
+            self._end(None)
+            return
+        try:
+            forget_moved(self._directory, second)
+        except OSError:
+            pass  # the next one can do it, too
+        except LayoutError as error:
+            _log.warning("%s: a backup does not reach back to before this slot moved", error)
+        _log.info("Background AOF rewrite finished successfully")
+        if switched == self._switched:
+            self.has_base = True
+            self.is_whole.set()
+            with contextlib.suppress(OSError):  # the next start does it
+                log_layout.finish_beginning(self._directory)
+        self._end(time.monotonic() - began)
+
+    async def _give_up(self) -> None:
+        """Return when no shard has anything left of its new base: the disk may be full."""
+        self._saver.let_go(abandon=True)
+        with contextlib.suppress(SaveError):
+            await self._saver.ask_all({"op": "rewrite-forget"}, to_the_end=True)
+
+    def _let_begin(self, switched: int) -> None:
+        """What was logged before in any shard counts no more. Raises SaveError."""
+        if switched != self._switched:
+            raise SaveError("appendonly was switched meanwhile")
+        try:
+            log_layout.let_begin(self._directory)
+        except OSError as error:
+            raise SaveError(str(error)) from None
+
+    async def _move(self, directory: Path, switched: int, epochs: Sequence[int]) -> None:
+        """The new bases and increments are the logs, and those before them are left behind.
+
+        A shard that has started since the cut writes to the old ones. Raises SaveError.
+        """
+        async with self.map_stays:
+            if switched != self._switched:
+                raise SaveError("appendonly was switched meanwhile")
+            if epochs != self._saver.epochs:
+                raise SaveError("a shard has started anew meanwhile")
+            try:
+                log_layout.let_begin(directory)
+                log_layout.finish_beginning(directory)
+                copy_slot_map(self._directory, directory)
+                self.place.move(directory)
+            except OSError as error:
+                raise SaveError(str(error)) from None
+
+    def _end(self, seconds: float | None) -> None:
+        self.started = None
+        self.failed = seconds is None
+        self.failures = 0 if seconds is not None else self.failures + 1
+        if seconds is not None:
+            self.last_seconds = int(seconds)
+        if self.failures >= FAILURES_IN_A_ROW:
+            minutes = min(2 ** (self.failures - FAILURES_IN_A_ROW), DELAY_MINUTES_MAX)
+            self._wait_until = time.monotonic() + minutes * 60
+            _log.warning(
+                "Background AOF rewrite has repeatedly failed and triggered the limit, will retry "
+                "in %d minutes",
+                minutes,
+            )
+        self.scheduled = self.scheduled or not self.is_whole.is_set()
+        if not seconds:
+            self._gather()
+        self._saver.busy.release()
+
+    def _gather(self) -> None:
+        """Have another rewrite if the last one has left the logs in two directories."""
+        if not (self.is_on and self.has_base):
+            return
+        name = str(self._config["appendfilename"])
+        with contextlib.suppress(OSError, manifests.ManifestError):  # their shard tells of that
+            for log in self._logs(self._directory):
+                for path in log_layout.strays(log, manifests.read(log, name)):
+                    self.scheduled = True
+                    _log.warning(
+                        "The append-only files in %s still need %s, as the rewrite that was to "
+                        "move them has failed. Keep it until the next one, due soon, has succeeded",
+                        log,
+                        path,
+                    )
+
+    def _logs(self, directory: Path) -> list[Path]:
+        """Where all shards have theirs, if that is the directory of the logs."""
+        folder, count = str(self._config["appenddirname"]), self._supervisor.plan.shards
+        return [
+            log_layout.log_directory(directory, folder, shard.index, count)
+            for shard in self._supervisor.shards
+        ]
+
+    def _begin_anew(self) -> None:
+        self._switched += 1
+        self.has_base = False
+        self.is_whole.clear()
+
+    def switched(self, on: bool) -> None:
+        """`appendonly` is about to be switched."""
+        if on:
+            self._begin_anew()
+            return
+        self._switched += 1
+        self.place.leave(is_whole=self.has_base)
+        self.has_base = True
+        self.is_whole.set()
+        self.scheduled = False
+        if self.in_background:
+            _log.info("Killing running AOF rewrite child: %d", self._supervisor.shards[0].pid)
+            self._saver.let_go(abandon=True)
+
+    def abandon(self) -> None:
+        """The server ends: give up a rewrite, if the logs are whole without it."""
+        if self._tasks and self.is_whole.is_set():
+            _log.warning("There is a child rewriting the AOF. Killing it!")
+            self._switched += 1
+            self._saver.let_go(abandon=True)
+
+    def distrust(self) -> None:
+        """A sync has failed: what was written before may be missing."""
+        if self._config["appendonly"]:
+            self._switched += 1  # a base that is being written may have been cut before
+            self.is_whole.clear()
+            self.scheduled = True
+
+    def _note_beginning(self, directory: Path) -> None:
+        """Have the next start know that the logs there don't count yet. Raises SaveError."""
+        name = str(self._config["appendfilename"])
+        paths = [manifests.path_of(log, name) for log in self._logs(directory)]
+        try:
+            log_layout.finish_beginning(directory)  # a shard died before it had done so
+            log_layout.note_beginning(directory, paths)
+            if directory == self._directory:
+                log_layout.forget_place(directory)
+                self.place.hold()
+        except OSError as error:
+            _log.warning("The append-only files can't be begun: %s", error.strerror)
+            raise SaveError(str(error)) from None
+
+    async def is_complete(self, seconds_max: float) -> bool:
+        """Whether the logs have all that was acknowledged, and can be loaded: they are synced.
+
+        A shard that can't answer in time has written what it has acknowledged, and syncs it at its
+        end.
+        """
+        message = {"op": "settle-log"}
+        links = [shard.link for shard in self._supervisor.shards if shard.link is not None]
+        requests = [link.start_request(message) for link in links]
+        if requests:
+            await asyncio.wait(requests, timeout=seconds_max)
+        problems = [request.exception() for request in requests if request.done()]
+        for request in requests:
+            request.cancel()
+        failed = any(isinstance(problem, ControlFailure) for problem in problems)
+        if not self.is_whole.is_set():
+            self.failures = 0  # somebody wants to end the server: a base is tried now
+        return not failed and self.is_whole.is_set()
+
+    async def begin_log(self, in_exec: bool) -> None:
+        """appendonly yes: changes are logged from the cut on, to a base of what is there.
+
+        An EXEC would wait for itself, as the cut waits for all locks. Raises SaveError.
+        """
+        if in_exec or self._saver.is_busy:
+            self._note_beginning(self._directory)
+            self.scheduled = True
+            _log.info(
+                "AOF was enabled %s. An AOF background was scheduled to start when possible.",
+                "during a transaction"
+                if in_exec
+                else "but there is already another background operation",
+            )
+            return
+        await self.start()
+
+    async def reload(self) -> None:
+        """DEBUG LOADAOF: forget all data, and load them from the logs. Raises SaveError."""
+        async with self._saver.busy:
+            await self._saver.at_one_moment({"op": "reload-log"}, alone=True)
+        _log.info("Append Only File loaded by DEBUG LOADAOF")
+
+    async def run(self) -> None:
+        """Rewrite when the files have grown enough; runs as long as the server."""
+        while True:
+            await asyncio.sleep(LOOK_SECONDS)
+            if self.in_background or self._saver.in_background:
+                continue
+            if not (self._config["appendonly"] or self.scheduled):
+                continue
+            if not all(shard.ready for shard in self._supervisor.shards):
+                continue
+            waits = self.failures and time.monotonic() < self._wait_until
+            before = self._switched, self.rewrites
+            if not ((self.scheduled and not waits) or await self._has_grown()):
+                continue
+            await self._saver.busy.acquire()  # in turn: slots that move take it again and again
+            if self._saver.is_ending or before != (self._switched, self.rewrites):
+                self._saver.busy.release()
+                continue
+            with contextlib.suppress(SaveError):
+                await self._begin()
+
+    async def _has_grown(self) -> bool:
+        percentage = int(self._config["auto-aof-rewrite-percentage"])
+        if not percentage or time.monotonic() < self._wait_until:
+            return False
+        answers = await self._supervisor.ask(
+            self._supervisor.shards, {"op": "log-sizes"}, LOOK_SECONDS
+        )
+        if not all(answers):
+            return False
+        size, base = (sum(answer[at] for answer in answers) for at in range(2))
+        growth = size * 100 // max(base, 1) - 100
+        if size <= int(self._config["auto-aof-rewrite-min-size"]) or growth < percentage:
+            return False
+        _log.info("Starting automatic rewriting of AOF on %d%% growth", growth)
+        return True
+
+
+def _new_backup(directory: Path) -> Path:
+    """A directory that is not there yet."""
+    stamp = time.strftime("%Y%m%dT%H%M%S")
+    return Path(os.path.abspath(directory), BACKUPS, f"{UNFINISHED}{stamp}-{time.monotonic_ns()}")

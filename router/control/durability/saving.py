@@ -1,0 +1,621 @@
+"""Saving the data of all shards: on request, by save points, at the end; and loading them anew.
+
+    writes pause -> every shard is held -> each makes its cut -> all go on -> all files are on disk
+    -> they count, together (persistence/files/layout)
+
+All are held before the first makes its cut, so the files show one moment, in which no transaction
+is half done. Before that, writes pause in the workers, as by CLIENT PAUSE, until no transaction is
+under way. Otherwise the two could wait for each other for ever, since a transaction of a single
+worker waits for its locks in all shards at once. With one shard there is nothing to pause for. What
+a shard does is in shards/durability/saving.py.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import os
+import signal
+import time
+from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
+from pathlib import Path
+from typing import Any, Final
+
+from actors.ipc.control import ControlClosed, ControlFailure, Message
+from persistence.aof import log_layout
+from persistence.aof import manifest as manifests
+from persistence.files import layout
+from router.config import Config
+from router.control.clients.client_pause import ClientPause
+from router.control.clients.refusals import NOT_SAVED, Refusals
+from router.control.supervisor.supervisor import Child, Supervisor
+
+HOLD_SECONDS_MAX: Final = 5.0
+"""How long shards may take to end what they have begun before saving is given up."""
+HOLD_ATTEMPT_SECONDS: Final = 0.5
+"""After so long all are let go, and asked again."""
+RETRY_SECONDS: Final = 5
+"""After a save has failed, or could not begin, save points wait for so long."""
+SAVE_POINT_SECONDS: Final = 0.25
+"""How often save points are looked at."""
+_log = logging.getLogger("shardis")
+
+
+class SaveError(Exception):
+    """Nothing was saved, or loaded; the log says why."""
+
+
+class NotNow(SaveError):
+    """A command takes too long, or a shard is down. Nothing is wrong with the disk."""
+
+
+def _not_now(why: str) -> NotNow:
+    _log.warning("Can't save the DB: %s", why)
+    return NotNow(why)
+
+
+async def _nothing() -> None:
+    pass
+
+
+class Saver:
+    """What is saved of one server, and how that went."""
+
+    def __init__(self, config: Config, supervisor: Supervisor, refusals: Refusals) -> None:
+        self._config = config
+        self._supervisor = supervisor
+        self._refusals = refusals
+        self._busy = asyncio.Lock()
+        # shard -> epoch, its changes: at the cut that was saved last, and at the last one
+        self._saved: dict[int, tuple[int, int]] = {}
+        self._cuts: dict[int, tuple[int, int]] = {}
+        self._changes_gone = 0  # of shards that have gone since
+        self._slots: tuple[layout.Ranges, ...] = ()  # that the last cut has keys of, by shard
+        self._tasks: set[asyncio.Task[None]] = set()
+        self.client_pause = ClientPause()
+        self.last_save = time.time()
+        self.failed = False  # the last one in the background,
+        self._refuses = False  # as the disk did not take it
+        self._next_try = 0.0  # save points wait until then; monotonic
+        self.last_seconds = -1
+        self.started: float | None = None  # of the one in the background; monotonic
+        self.scheduled = False
+        self._flushes = 0  # notes of FLUSHALL, of which there is one from each shard,
+        self._flushes_cut = self._flushes_saved = 0  # and how many the last cut, and file, knew of
+        self.saves = 0
+        self.copied_bytes = 0  # by the last one, of what was about to change
+        self.before_end: Callable[[], Awaitable[None]] = _nothing  # what keeps `busy` for long ends
+        self.is_ending = False  # the last save is due: nothing else begins
+        self._given_up = False  # the one in the background
+        self._saves_flushed = False  # whoever is `busy` writes the file after FLUSHALL
+        self._unfinished: list[Path] = []  # files of the last one, until they count,
+        self._target = Path(), ""  # and `dir` and `dbfilename` at its cut
+        # Where the last snapshot is that counts: CONFIG SET may have changed both since.
+        self.saved_in = self._target
+
+    def settle(self, logs: Path, *, logged: bool) -> None:
+        """Finish what an earlier server has left half done. Raises LayoutError, OSError.
+
+        logs: the directory in which they are. logged: they are loaded, and not the snapshots.
+        """
+        directory, name = self.saved_in = self._place()
+        log_layout.settle(logs)
+        log = str(self._config["appendfilename"])
+        read = partial(manifests.read, name=log)
+        log_layout.follow_map(logs, self._config["appenddirname"], read)
+        layout.settle(directory, name)
+        if logged and logs == directory:
+            self._warn_of_snapshot(directory, name)
+
+    def _place(self) -> tuple[Path, str]:
+        """Where snapshots are: the directory, and their files' name."""
+        return Path(self._config["dir"]), str(self._config["dbfilename"])
+
+    def _warn_of_snapshot(self, directory: Path, name: str) -> None:
+        """Whoever has just switched the log on in the file would miss all data."""
+        folder = self._config["appenddirname"]
+        logs = (self._config["appendfilename"], folder, f"shard-*/{folder}")
+        if any(any(directory.glob(log)) for log in logs):
+            return
+        if any(any(directory.glob(snapshot)) for snapshot in (name, f"shard-*/{name}")):
+            _log.warning(
+                "The snapshot in %s is not loaded, as appendonly is on, and the next one replaces "
+                "it. To have its data, start with appendonly no, then CONFIG SET appendonly yes",
+                directory,
+            )
+
+    async def begin(self) -> None:
+        """All data are loaded: commands are no longer refused."""
+        self.last_save = time.time()
+        self.is_ending = False  # no successor has taken over
+        await self._refusals.tell()
+
+    # Figures
+
+    def changes(self, figures: Sequence[Any]) -> int:
+        """How many changes are not saved yet, by the figures of all shards (None: it has none)."""
+        return self._unsaved([shard.get("changes", 0) if shard else 0 for shard in figures])
+
+    def _unsaved(self, counts: Sequence[int]) -> int:
+        total = self._changes_gone
+        for shard, count in zip(self._supervisor.shards, counts, strict=False):
+            epoch, saved = self._saved.get(shard.index, (0, 0))
+            total += count - (saved if epoch == shard.epoch else 0)
+        return max(total, 0)
+
+    def forget(self, shard: Child) -> None:
+        """This shard goes; what it has changed is in the others, and not saved yet."""
+        count = self._supervisor.plan.page.shard(shard.index, "changes")
+        epoch, saved = self._saved.pop(shard.index, (0, 0))
+        self._changes_gone += count - (saved if epoch == shard.epoch else 0)
+
+    def _changes_now(self) -> int:
+        page = self._supervisor.plan.page
+        return self._unsaved([page.shard(one.index, "changes") for one in self._supervisor.shards])
+
+    # Saving
+
+    @property
+    def busy(self) -> asyncio.Lock:
+        """Held by whoever writes or reads all data: one at a time."""
+        return self._busy
+
+    @property
+    def is_busy(self) -> bool:
+        """Whether something is being saved or loaded."""
+        return self._busy.locked()
+
+    @property
+    def in_background(self) -> bool:
+        return self.started is not None
+
+    async def save(self, *, keep: bool = False) -> None:
+        """Save all data, and return when they are on disk. Raises SaveError.
+
+        keep: the shards stay held; nothing changes any more, until `let_go`.
+        """
+        async with self._busy:
+            await self._save(keep=keep)
+
+    async def _save(self, *, keep: bool = False) -> None:
+        """`save` for who is `busy`."""
+        number = await self._cut(keep=keep, pid=os.getpid())
+        self.saves += 1
+        try:
+            await self._finish(number)
+        except BaseException:
+            self.let_go()
+            raise
+        self.failed = self._refuses = False
+        await self.apply()
+
+    async def save_at_the_end(self) -> None:
+        """The last save: nothing changes after it. Raises SaveError, and all goes on."""
+        self.is_ending = True
+        try:
+            self.abandon()
+            await self.before_end()
+            if not self._supervisor.is_loading:  # else there is nothing that is not on disk
+                await self.save(keep=True)
+        except BaseException:
+            self.is_ending = False
+            raise
+
+    def abandon(self) -> None:
+        """Give up a save in the background. That is no failure."""
+        if self.in_background:
+            _log.warning("There is a child saving an .rdb. Killing it!")
+            self._given_up = True
+            self.let_go(abandon=True)
+
+    def forget_unfinished(self) -> None:
+        """The server ends at once, whatever it writes."""
+        for path in self._unfinished:
+            with contextlib.suppress(OSError):
+                path.unlink()
+
+    async def save_in_background(self) -> None:
+        """Return when the cut is made. Raises SaveError if it can't be."""
+        await self._busy.acquire()
+        await self._begin_background()
+
+    async def _begin_background(self) -> None:
+        """`save_in_background` for who is `busy`, which ends with the save."""
+        scheduled, self.scheduled = self.scheduled, False
+        try:
+            number = await self._cut(keep=False)
+        except BaseException as error:
+            self._busy.release()
+            self.scheduled |= scheduled  # save points may see nothing to be saved
+            if isinstance(error, SaveError):
+                await self._note_failure(error)
+            raise
+        _log.info("Background saving started by pid %d", self._supervisor.shards[0].pid)
+        self.saves += 1
+        self._given_up = False
+        self.started = time.monotonic()
+        task = asyncio.get_running_loop().create_task(self._end_background(number, scheduled))
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+
+    async def _end_background(self, number: int, scheduled: bool) -> None:
+        began = time.monotonic()
+        try:
+            await self._finish(number)
+        except SaveError as error:
+            if self._given_up:
+                _log.warning("Background saving terminated by signal %d", signal.SIGUSR1)
+            else:
+                _log.warning("Background saving error")
+                self.failed = True
+                self.scheduled |= scheduled
+                await self._note_failure(error)
+        else:
+            _log.info("Background saving terminated with success")
+            self.last_seconds = int(time.monotonic() - began)
+            self.failed = self._refuses = False
+            await self.apply()
+        finally:
+            self.started = None
+            self._busy.release()
+
+    async def _note_failure(self, error: SaveError) -> None:
+        """Try again by and by. Writes are refused until then, if that is configured."""
+        self._next_try = time.monotonic() + RETRY_SECONDS
+        if not isinstance(error, NotNow):
+            self.failed = self._refuses = True
+            await self.apply()
+
+    async def apply(self) -> None:
+        """Refuse writes or not, by the last outcome and the configuration."""
+        stops = (
+            self._refuses and self._config["stop-writes-on-bgsave-error"] and self._config["save"]
+        )
+        await self._refusals.refuse_writes("rdb", NOT_SAVED if stops else b"")
+
+    def flushed(self, shard: Child, changes: int) -> None:
+        """FLUSHALL: a file of what was there is not wanted any more.
+
+        With save points an empty one takes its place, which is why nothing counts as changed.
+        """
+        self.abandon()
+        if self._config["save"]:
+            self._saved[shard.index] = shard.epoch, changes
+            self._flushes += 1
+
+    async def save_flushed(self, *, patiently: bool) -> None:
+        """Return when no start brings back what FLUSHALL has deleted, or that can't be saved now.
+
+        With a log that is so already, and the empty file is written in the background. So it is
+        while others are `busy`, unless one waits `patiently`: all clients may wait for this.
+        """
+        if not self._config["save"] or self._config["appendonly"]:
+            return
+        if patiently:
+            # What the shards have said of it before they answer comes first.
+            shards = self._supervisor.shards
+            await self._supervisor.ask(shards, {"op": "heartbeat"}, HOLD_SECONDS_MAX)
+        else:
+            if self.in_background and self._given_up:
+                await asyncio.wait(self._tasks)
+            if self._busy.locked() and not self._saves_flushed:
+                return
+        # Given up half-way, as its asker has died, it would be in the way of the next save.
+        await self._supervisor.to_its_end(self._save_empty(self._flushes))
+
+    async def _save_empty(self, flushes: int) -> None:
+        async with self._busy:
+            if self._flushes_saved < flushes and not self.is_ending:
+                self._saves_flushed = True
+                try:
+                    await self._save()
+                except SaveError:
+                    pass  # it is tried again
+                finally:
+                    self._saves_flushed = False
+
+    def let_go(self, *, abandon: bool = False) -> None:
+        """Let all shards go on, and maybe give up what they write."""
+        for shard in self._supervisor.shards:
+            if shard.link is not None:
+                shard.link.notify({"op": "release", "abandon": abandon})
+
+    async def _cut(self, *, keep: bool, alone: bool = False, pid: int = 0) -> int:
+        """Let each shard begin its file with the same moment; the number of this saving.
+
+        alone: nothing is read meanwhile, either. pid: who is said to write the file of a single
+        shard, instead of that. Raises SaveError.
+        """
+        shards = self._supervisor.shards
+        self._flushes_cut = self._flushes
+        self._target = directory, _ = self._place()
+        try:
+            manifest = layout.read_manifest(directory)
+        except (OSError, layout.LayoutError) as error:
+            raise self._failure(str(error)) from None
+        number = manifest.saving + 1 if manifest is not None else 1
+        self._unfinished = [self._path(shard, number, pid) for shard in shards]
+        try:
+            await self._hold(alone)
+            cuts = await asyncio.gather(
+                *(
+                    self._ask(shard, {"op": "save", "path": str(path), "keep": keep})
+                    for shard, path in zip(shards, self._unfinished, strict=True)
+                )
+            )
+        except BaseException:
+            self.let_go(abandon=True)
+            raise
+        finally:
+            await self._pause(False)
+        self._cuts = {
+            shard.index: (shard.epoch, cut["changes"])
+            for shard, cut in zip(shards, cuts, strict=True)
+        }
+        self._slots = tuple(tuple((a, b) for a, b in cut["slots"]) for cut in cuts)
+        return number
+
+    # One shard, which restarts
+
+    async def save_for_successor(self, shard: Child) -> tuple[Path, int]:
+        """Have a shard write all it has into a file that is not part of a save. Raises SaveError.
+
+        The file, and how many of its changes no save has yet. Nothing may need the shard meanwhile,
+        and nothing changes in it afterwards.
+        """
+        shards = len(self._supervisor.shards)
+        folder = layout.shard_directory(Path(self._config["dir"]), shard.index, shards)
+        path = folder / layout.FOR_SUCCESSOR
+        try:
+            await self._ask(shard, {"op": "hold", "alone": False})
+            cut = await self._ask(shard, {"op": "save", "path": str(path), "keep": True})
+            outcome = await self._ask(shard, {"op": "saved"})
+            if outcome["error"]:
+                raise SaveError(outcome["error"])
+        except BaseException:
+            if shard.link is not None:
+                shard.link.notify({"op": "release", "abandon": True})
+            raise
+        epoch, saved = self._saved.get(shard.index, (0, 0))
+        return path, cut["changes"] - (saved if epoch == shard.epoch else 0)
+
+    def take_over(self, shard: Child, unsaved: int) -> None:
+        """A shard has what its predecessor had, of which so many changes are not saved."""
+        self._saved[shard.index] = shard.epoch, -unsaved
+
+    def _path(self, shard: Child, number: int, pid: int) -> Path:
+        shards = len(self._supervisor.shards)
+        folder = layout.shard_directory(Path(self._config["dir"]), shard.index, shards)
+        return folder / (
+            f"temp-{pid or shard.pid}.rdb" if shards == 1 else layout.unfinished(number)
+        )
+
+    async def _finish(self, number: int) -> None:
+        """Wait for the files, and let them count. Raises SaveError."""
+        shards = self._supervisor.shards
+        cuts = self._cuts
+        paths = self._unfinished
+        outcomes = await asyncio.gather(
+            *(self._ask(shard, {"op": "saved"}) for shard in shards), return_exceptions=True
+        )
+        errors = [
+            outcome if isinstance(outcome, BaseException) else SaveError(outcome["error"])
+            for outcome in outcomes
+            if isinstance(outcome, BaseException) or outcome["error"]
+        ]
+        if errors:
+            for path in paths:
+                with contextlib.suppress(OSError):
+                    path.unlink()
+            raise min(errors, key=lambda error: isinstance(error, NotNow))
+        try:
+            self._commit(paths[0], number)
+        except OSError as error:
+            raise self._failure(error.strerror or str(error)) from None
+        _log.info("DB saved on disk")
+        self.saved_in = self._target
+        self._saved = cuts
+        self._changes_gone = 0
+        self._flushes_saved = self._flushes_cut
+        self.last_save = time.time()
+        self.copied_bytes = sum(outcome["copied"] for outcome in outcomes)  # type: ignore[index]
+
+    def _commit(self, path: Path, number: int) -> None:
+        directory, name = self._target
+        shards = len(self._supervisor.shards)
+        if shards == 1:
+            os.rename(path, directory / name)
+            layout.sync_directory(directory)
+            layout.commit_plain(directory)
+            return
+        before = layout.read_manifest(directory)
+        others = before.others if before is not None else ()
+        layout.commit(directory, name, layout.Manifest(self._slots, number, others))
+
+    def _failure(self, text: str) -> SaveError:
+        _log.warning("Error moving temp DB file on the final destination: %s", text)
+        return SaveError(text)
+
+    # Loading anew
+
+    async def reload(self, *, save: bool, flush: bool, replace: bool) -> None:
+        """DEBUG RELOAD: save, forget and load while nobody is served. Raises SaveError."""
+        async with self._busy:
+            try:
+                if save:
+                    await self._finish(await self._cut(keep=True, alone=True))
+                else:
+                    try:
+                        await self._hold(alone=True)
+                    finally:
+                        await self._pause(False)
+                shards = self._supervisor.shards
+                directory, name = self._target if save else self._place()
+                slots = layout.ranges_of(self._supervisor.plan.slots, len(shards))
+                outcomes = await asyncio.gather(
+                    *(
+                        self._ask(
+                            shard,
+                            {
+                                "op": "reload",
+                                "flush": flush,
+                                "replace": replace,
+                                "sources": [
+                                    [str(source.path), source.whole]
+                                    for source in layout.sources(
+                                        directory, name, slots, shard.index
+                                    )
+                                ],
+                            },
+                        )
+                        for shard in shards
+                    )
+                )
+            except (OSError, layout.LayoutError) as error:
+                raise self._failure(str(error)) from None
+            finally:
+                self.let_go()
+        errors = [outcome["error"] for outcome in outcomes if outcome["error"]]
+        if errors:
+            raise SaveError(errors[0])
+        _log.info("DB reloaded by DEBUG RELOAD")
+
+    # Shards
+
+    @property
+    def epochs(self) -> list[int]:
+        """Of all shards: they change when one dies."""
+        return [shard.epoch for shard in self._supervisor.shards]
+
+    async def at_one_moment(
+        self,
+        *questions: Message | Callable[[], Message],
+        alone: bool = False,
+        epochs: Sequence[int] | None = None,
+    ) -> list[Any]:
+        """What all shards answer to the last one, while nothing changes. Raises SaveError.
+
+        A question that depends on the moment is made then.
+        alone: nothing is read meanwhile, either.
+        epochs: of shards that were told before what this needs. One that has started since then
+        knows nothing of that, and is not held.
+        """
+        answers: list[Any] = []
+        epochs = epochs or self.epochs
+        try:
+            await self._hold(alone=alone)
+            for question in questions:
+                if self.epochs != epochs:
+                    raise SaveError("a shard has started anew meanwhile")
+                answers = await self.ask_all(question() if callable(question) else question)
+        finally:
+            self.let_go()
+            await self._pause(False)
+        return answers
+
+    async def ask_all(self, question: Message, *, to_the_end: bool = False) -> list[Any]:
+        """What all shards answer. Raises SaveError if one doesn't: at once, or when all have."""
+        answers = await asyncio.gather(
+            *(self._ask(shard, question) for shard in self._supervisor.shards),
+            return_exceptions=to_the_end,
+        )
+        for answer in answers:
+            if isinstance(answer, BaseException):
+                raise answer
+        return answers
+
+    async def _hold(self, alone: bool) -> None:
+        """Hold all shards, while writes are paused; the caller ends the pause. Raises SaveError."""
+        deadline = time.monotonic() + HOLD_SECONDS_MAX
+        paused: list[int] | None = None
+        await self._all_answer(deadline)
+        while True:
+            living = self._living
+            if living != paused:
+                paused = living
+                await self._pause(True)
+            try:
+                async with asyncio.timeout(HOLD_ATTEMPT_SECONDS):
+                    for shard in self._supervisor.shards:
+                        await self._ask(shard, {"op": "hold", "alone": alone})
+                # Had one died meanwhile, its successor would be neither paused nor held.
+                if paused == self._living:
+                    return
+            except TimeoutError:
+                pass
+            except BaseException:
+                self.let_go()
+                raise
+            self.let_go()
+            if time.monotonic() > deadline:
+                raise _not_now("a command takes too long")
+
+    async def _all_answer(self, deadline: float) -> None:
+        """Wait for a shard that is busy before others are held up for it. Raises SaveError."""
+        try:
+            async with asyncio.timeout(deadline - time.monotonic()):
+                for shard in self._supervisor.shards:
+                    await self._ask(shard, {"op": "heartbeat"})
+        except TimeoutError:
+            raise _not_now("a command takes too long") from None
+
+    @property
+    def _living(self) -> list[int]:
+        return [worker.epoch for worker in self._supervisor.workers] + self.epochs
+
+    async def _pause(self, paused: bool) -> None:
+        """Pause writes, or go back to what clients have asked for (CLIENT PAUSE)."""
+        if len(self._supervisor.shards) == 1:
+            return
+        mode, until = self.client_pause.state
+        if paused:
+            mode = mode or "write"
+            until = max(until, time.monotonic() + HOLD_SECONDS_MAX + HOLD_ATTEMPT_SECONDS)
+        everyone = [*self._supervisor.workers, *self._supervisor.shards]
+        message = {"op": "pause", "mode": mode, "until": until}
+        await self._supervisor.ask(everyone, message, HOLD_SECONDS_MAX, patient=paused)
+
+    async def _ask(self, shard: Child, message: Message) -> Any:
+        if shard.link is None or not shard.ready:
+            raise _not_now(f"{shard.name} is not ready")
+        try:
+            return await shard.link.start_request(message)
+        except ControlClosed:
+            raise _not_now(f"{shard.name} has died") from None
+        except ControlFailure as error:
+            _log.warning("%s failed at %r: %s", shard.name, message["op"], error)
+            raise SaveError(str(error)) from None
+
+    # Save points
+
+    async def run(self) -> None:
+        """Save when a save point is reached; runs as long as the server."""
+        while True:
+            await asyncio.sleep(SAVE_POINT_SECONDS)
+            if not self._why_now():
+                continue
+            await self._busy.acquire()  # in turn: slots that move take it again and again
+            reason = self._why_now()  # somebody may have saved meanwhile
+            if not reason:
+                self._busy.release()
+                continue
+            _log.info("%s. Saving...", reason)
+            with contextlib.suppress(SaveError):
+                await self._begin_background()
+
+    def _why_now(self) -> str:
+        """The reason to save; "": there is none."""
+        if self.in_background or self.is_ending or time.monotonic() < self._next_try:
+            return ""
+        if not all(shard.ready for shard in self._supervisor.shards):
+            return ""
+        if self.scheduled or self._flushes_saved < self._flushes:
+            return "A save was scheduled"
+        numbers = [int(word) for word in str(self._config["save"]).split()]
+        elapsed = time.time() - self.last_save
+        for seconds, changes in zip(numbers[::2], numbers[1::2], strict=True):
+            if elapsed > seconds and self._changes_now() >= changes:
+                return f"{changes} changes in {seconds} seconds"
+        return ""

@@ -1,0 +1,189 @@
+"""Single processes are restarted on purpose, and clients lose nothing: `Restarts`.
+
+    worker  accepts nobody any more; each client ends between two commands (sessions/host/draining),
+            and finds another worker when it connects again, or waits for the successor
+    shard   what needs it waits, as while slots move; all it has is on disk: its log is synced, or a
+            file is written for its successor, which loads that; then the commands go on
+
+One process at a time, so that the others serve.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import time
+from collections import deque
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any, Final
+
+from actors.ipc.control import ControlClosed, ControlFailure
+from router.config import Config
+from router.control.durability.rewriting import Rewriter
+from router.control.durability.saving import SaveError, Saver
+from router.control.supervisor.supervisor import Child, Role, Supervisor
+from router.control.topology.moves import MoveError, Moves
+from sessions.host.draining import FAREWELL_SECONDS
+
+HELD_SECONDS_MAX: Final = 30.0
+"""How long commands wait for a shard that loads its data; then they are answered LOADING."""
+JOBS_KEPT: Final = 100
+"""Finished ones that can still be asked about."""
+_log = logging.getLogger("shardis")
+
+
+class RestartError(Exception):
+    """The process goes on as it is; the text says why."""
+
+
+@dataclass(slots=True)
+class Job:
+    """One wish to have processes restarted, and how far it is."""
+
+    id: int
+    processes: list[Child]
+    grace_seconds: float
+    state: str = "waiting"  # "restarting", "done", "failed"
+    error: str = ""
+    done: list[dict[str, Any]] = field(default_factory=list)
+
+    def figures(self) -> dict[str, Any]:
+        """For shardctl."""
+        return {
+            "id": self.id,
+            "state": self.state,
+            "error": self.error,
+            "processes": [child.name for child in self.processes],
+            "done": self.done,
+        }
+
+
+class Restarts:
+    """What is restarted of one server, one job after the other."""
+
+    def __init__(
+        self,
+        config: Config,
+        supervisor: Supervisor,
+        saver: Saver,
+        rewriter: Rewriter,
+        moves: Moves,
+    ) -> None:
+        self._config = config
+        self._supervisor = supervisor
+        self._saver = saver
+        self._rewriter = rewriter
+        self._moves = moves
+        self.turn = asyncio.Lock()  # held while processes are made to end
+        self._tasks: set[asyncio.Task[None]] = set()
+        self._count = 0
+        self.jobs: deque[Job] = deque(maxlen=JOBS_KEPT)
+
+    def begin(self, processes: Sequence[Child], grace_seconds: float) -> Job:
+        """Restart these, one after the other, when those that were wished before are done."""
+        self._count += 1
+        job = Job(self._count, list(processes), grace_seconds)
+        self.jobs.append(job)
+        task = asyncio.get_running_loop().create_task(self._run(job))
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+        return job
+
+    async def _run(self, job: Job) -> None:
+        async with self.turn:
+            job.state = "restarting"
+            for child in job.processes:
+                began = time.monotonic()
+                try:
+                    found = await self._restart(child, job.grace_seconds)
+                except RestartError as error:
+                    job.state, job.error = "failed", f"{child.name}: {error}"
+                    _log.warning("%s was not restarted: %s", child.name, error)
+                    return
+                except Exception:
+                    job.state, job.error = "failed", "internal error, see the log"
+                    _log.exception("%s was not restarted", child.name)
+                    return
+                seconds = round(time.monotonic() - began, 3)
+                job.done.append({"name": child.name, "seconds": seconds, **found})
+            job.state = "done"
+
+    async def _restart(self, child: Child, grace_seconds: float) -> dict[str, Any]:
+        if not child.ready:
+            raise RestartError("it is down")
+        _log.info("%s is restarted", child.name)
+        late = 0
+        if child in self._supervisor.client_holders:
+            others = [worker for worker in self._supervisor.workers if worker.ready]
+            alone = child.role is Role.SHARD or others == [child]
+            answers = await self.drain([child], grace_seconds, alone=alone)
+            late = sum(answer["late"] for answer in answers)
+        held_seconds = 0.0
+        if child.role is Role.WORKER:
+            await self._supervisor.replace(child, self._end_seconds)
+        else:
+            held_seconds = await self._restart_shard(child)
+        return {"late_clients": late, "pause_ms": round(held_seconds * 1000, 1)}
+
+    @property
+    def _end_seconds(self) -> float:
+        return max(float(self._config["shutdown-timeout"]), 1.0)
+
+    async def drain(
+        self, processes: Sequence[Child], grace_seconds: float, *, alone: bool
+    ) -> list[dict[str, Any]]:
+        """Let the clients of some processes end; what those say that answer:
+        sessions/host/draining."""
+        message = {"op": "drain", "grace": grace_seconds, "alone": alone}
+        seconds_max = 2 * grace_seconds + FAREWELL_SECONDS + self._end_seconds
+        answers = await self._supervisor.ask(processes, message, seconds_max)
+        return [answer for answer in answers if answer]
+
+    async def _restart_shard(self, shard: Child) -> float:
+        """For how long commands had to wait. Raises RestartError: it goes on."""
+        logged = bool(self._config["appendonly"])
+        if logged and not self._rewriter.is_whole.is_set():
+            raise RestartError("its append-only file is still being written")
+        async with self._saver.busy:
+            unsaved = 0
+            snapshot: Path | None = None
+            if logged:
+                await self._sync(shard)  # so that little is left for later
+            replaced: asyncio.Task[None] | None = None
+            began = time.monotonic()
+            try:
+                async with self._moves.shard_held(shard):
+                    began = time.monotonic()
+                    if logged:
+                        await self._sync(shard)
+                    else:
+                        snapshot, unsaved = await self._saver.save_for_successor(shard)
+                        self._supervisor.plan.snapshots[shard.index] = str(snapshot)
+                    replaced = asyncio.ensure_future(
+                        self._supervisor.replace(shard, self._end_seconds)
+                    )
+                    await asyncio.wait([replaced], timeout=HELD_SECONDS_MAX)
+            except (MoveError, SaveError) as error:
+                raise RestartError(str(error)) from None
+            finally:
+                held_seconds = time.monotonic() - began
+                if replaced is not None:
+                    await replaced
+                self._supervisor.plan.snapshots.pop(shard.index, None)
+            if snapshot is not None:
+                self._saver.take_over(shard, unsaved)
+                with contextlib.suppress(OSError):
+                    snapshot.unlink()
+            return held_seconds
+
+    async def _sync(self, shard: Child) -> None:
+        assert shard.link is not None
+        try:
+            synced = await shard.link.start_request({"op": "sync-log"})
+        except (ControlClosed, ControlFailure) as error:
+            raise RestartError(str(error)) from None
+        if not synced:
+            raise RestartError("its append-only file can't be synced")

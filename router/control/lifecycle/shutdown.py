@@ -1,0 +1,158 @@
+"""The end of the server, decided: who asked for it, whether it is allowed, and taking it back.
+
+    signal --> requested --(nothing is being set up, the cron is not paused)--> begun
+    SHUTDOWN command ------------------------------------------------> begun, or refused
+
+What is requested can be aborted; what has begun can't: clients are already being turned away.
+With SAVE, or save points and no NOSAVE, all data are saved first, and nothing changes from then on.
+If that fails, the server goes on; FORCE says that the data may go. So it does while acknowledged
+changes may be missing in the append-only file, unless it is told NOSAVE.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import signal
+import time
+from collections.abc import Collection
+from typing import Final
+
+from router.common.log import logger
+from router.config import Config
+from router.control.durability.rewriting import Rewriter
+from router.control.durability.saving import SaveError, Saver
+
+NOW_SECONDS: Final = 1.0
+"""How long processes may take to end when nobody wants to wait: less is no orderly end."""
+DIRECTIVES: Final = {
+    signal.SIGINT: "shutdown-on-sigint",
+    signal.SIGTERM: "shutdown-on-sigterm",
+}
+
+
+class ShutdownRefused(Exception):
+    """The server cannot end without losing data; the log says why."""
+
+
+class Shutdown:
+    """The one shutdown of a server. `begun` is set when there is no way back."""
+
+    def __init__(self, config: Config, saver: Saver, rewriter: Rewriter) -> None:
+        self._config = config
+        self._saver = saver
+        self._rewriter = rewriter
+        self._tasks: set[asyncio.Task[None]] = set()
+        self._ending = asyncio.Lock()
+        self.saved = False  # nothing that clients still want may happen any more
+        self._requested: signal.Signals | None = None
+        self._paused = False
+        self._now = False
+        self._waited = 0.0  # for the logs, of shutdown-timeout
+        self.gives_up = False  # SHUTDOWN NOSAVE: scripts that run for too long end, too
+        self._signalled = False  # what a signal has asked for is under way
+        self._resting = False
+        self.begun = asyncio.Event()
+
+    def signalled(self, number: signal.Signals) -> None:
+        """A signal asks for it. A second SIGINT ends the process at once."""
+        insists = self.begun.is_set() or self._requested is not None or self._signalled
+        if insists and number is signal.SIGINT:
+            logger.warning("You insist... exiting now.")
+            self._saver.forget_unfinished()
+            os._exit(1)  # the kernel kills the children with this process
+        logger.warning("Received %s scheduling shutdown...", number.name)
+        if self.begun.is_set():
+            return
+        self._requested = number
+        if not self._paused:
+            self._begin_requested()
+
+    def pause(self, paused: bool) -> None:
+        """Let signals wait (DEBUG PAUSE-CRON), as redis-server's do for its cron."""
+        self._paused = paused
+        if not paused and self._requested is not None:
+            self._begin_requested()
+
+    def abort(self) -> bool:
+        """Take back what is requested; False when there is nothing that could be taken back."""
+        if self._requested is None:
+            return False
+        self._requested = None
+        logger.info("Shutdown manually aborted.")
+        return True
+
+    async def begin(self, flags: Collection[str]) -> None:
+        """Shut down, by these words of SHUTDOWN in lower case. Raises ShutdownRefused."""
+        logger.info("User requested shutdown...")
+        async with self._ending:
+            if not self.begun.is_set():
+                await self._begin_now(flags)
+
+    def rest(self) -> None:
+        """All processes have ended, with their data on disk: nothing has to be saved any more."""
+        self._resting = True
+        self.begun.clear()
+
+    def resume(self) -> None:
+        """They are started again."""
+        self._resting = self.saved = False
+        self.begun.clear()
+
+    async def _begin_now(self, flags: Collection[str]) -> None:
+        if self._resting:
+            self.begun.set()
+            return
+        self._now = "now" in flags
+        if not self._rewriter.has_base:
+            if "force" not in flags:
+                logger.warning("Writing initial AOF, can't exit.")
+                raise ShutdownRefused
+            logger.warning("Writing initial AOF. Exit anyway.")
+        insists = "force" in flags or "nosave" in flags
+        must_log = self._config["appendonly"] and not insists
+        begun = time.monotonic()
+        if must_log and not await self._rewriter.is_complete(self.timeout_seconds):
+            logger.warning("Error trying to write the append-only file, can't exit.")
+            raise ShutdownRefused
+        self._waited = time.monotonic() - begun
+        if "save" in flags or (self._config["save"] and "nosave" not in flags):
+            logger.info("Saving the final RDB snapshot before exiting.")
+            try:
+                await self._saver.save_at_the_end()
+                self.saved = True
+            except SaveError:
+                if "force" not in flags:
+                    logger.warning("Error trying to save the DB, can't exit.")
+                    raise ShutdownRefused from None
+                logger.warning("Error trying to save the DB. Exit anyway.")
+        else:
+            self._saver.abandon()
+        self.gives_up = "nosave" in flags
+        self.begun.set()
+
+    @property
+    def timeout_seconds(self) -> float:
+        """How long commands that are under way may take."""
+        left = 0 if self._now else self._config["shutdown-timeout"] - self._waited
+        return max(left, NOW_SECONDS)
+
+    def _begin_requested(self) -> None:
+        number, self._requested = self._requested, None
+        assert number is not None
+        task = asyncio.ensure_future(
+            self._begin_for_signal(self._config.show(DIRECTIVES[number]).split())
+        )
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+
+    async def _begin_for_signal(self, flags: Collection[str]) -> None:
+        self._signalled = True
+        try:
+            await self.begin(flags)
+        except ShutdownRefused:
+            logger.warning(
+                "Errors trying to shut down the server. Check the logs for more information."
+            )
+        finally:
+            self._signalled = False

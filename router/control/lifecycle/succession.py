@@ -1,0 +1,136 @@
+"""A server that takes the place of one that runs, as its new version: `Predecessor`.
+
+The other side is router/control/lifecycle/upgrading. They speak JSON, a packet each, over a socket
+pair that the new process has inherited:
+
+    old  {"listeners": [kind, ...]}, with their descriptors; an empty list is the last one
+    new  {"pid", "version", "data"}     its configuration is good, and it has imported everything
+    old  {"since": monotonic time}      nobody is served since then; all data are on disk
+    new  {"serves": true}
+    old  {"relieved": true}             the supervisor knows the new process, and the old one ends
+
+Until the last one, the names of the pid file and of the unix socket are the old server's. If the
+new one ends before it serves, the old one goes on.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import json
+import os
+import socket
+import time
+from collections.abc import Callable, Iterable
+from typing import Any, Final, TypeVar
+
+from actors.ipc.listening import LISTENERS_MAX, Listener, listener_from
+from protocol.version import SHARDIS_VERSION
+from router.common.listeners import ListenError, Listeners
+from router.common.log import logger
+from router.config import Config
+
+VARIABLE: Final = "SHARDIS_PREDECESSOR"
+"""In the environment of the new process: its end of the socket pair."""
+STARTED_IN: Final = os.getcwd()
+"""The directory of this process before it went to `dir`: paths in its arguments begin there."""
+PACKET_BYTES_MAX: Final = 64 << 10
+RELIEF_SECONDS_MAX: Final = 10.0
+"""For the old server to tell the supervisor; then it is believed to have gone."""
+DATA: Final = (
+    *("dir", "dbfilename", "appendonly", "appenddirname", "appendfilename", "aclfile"),
+    *("cluster-enabled", "cluster-config-file"),
+)
+"""Directives that say where the data are: the same in both servers."""
+
+GO_ON: Final = -1
+REPLACED: Final = -2
+"""How it ends for the old server, beside exit codes (router/control/lifecycle/upgrading)."""
+
+Program = TypeVar("Program")
+
+
+class UpgradeError(Exception):
+    """The old server goes on as it is; the text says why."""
+
+
+class Predecessor:
+    """The server whose place this process takes; without one, nothing here has an effect."""
+
+    def __init__(self, channel: socket.socket | None) -> None:
+        self._channel = channel
+        self.sockets: list[Listener] = []
+        self.since = 0.0
+        self.pause_seconds = 0.0  # for so long nobody was served; 0: there was no predecessor
+        if channel is not None:
+            while received := _listeners(channel):
+                self.sockets += received
+
+    @classmethod
+    def found(cls) -> Predecessor:
+        """By the environment, which is as without one afterwards."""
+        descriptor = os.environ.pop(VARIABLE, "")
+        if not descriptor:
+            return cls(None)
+        channel = socket.socket(fileno=int(descriptor))
+        channel.set_inheritable(False)
+        return cls(channel)
+
+    @property
+    def lives(self) -> bool:
+        """Whether it would go on if this process ended now."""
+        return self._channel is not None
+
+    def wait_for_turn(self, load: Callable[[], Program], config: Config) -> Callable[[], Program]:
+        """Load the program, and return when the data are this server's. Raises ListenError."""
+        if self._channel is None:
+            return load
+        program = load()
+        data = {name: config.show(name) for name in DATA}
+        with contextlib.suppress(OSError):
+            self._channel.send(pack(pid=os.getpid(), version=SHARDIS_VERSION, data=data))
+        answer = unpack(self._channel.recv(PACKET_BYTES_MAX))
+        if "since" not in answer:
+            logger.warning("The server that runs does not want to be replaced any more")
+            raise ListenError("none")
+        self.since = answer["since"]
+        return lambda: program
+
+    def forget_unused(self, groups: Iterable[Listeners]) -> None:
+        """Close the sockets that the new configuration does not want."""
+        used = [listener for listeners in groups for listener in listeners.sockets]
+        for listener in self.sockets:
+            if listener not in used:
+                listener.close()
+
+    async def relieve(self) -> None:
+        """This server serves: let the old one end, and return when it has told the supervisor."""
+        if self._channel is None:
+            return
+        self.pause_seconds = time.monotonic() - self.since
+        channel, self._channel = self._channel, None
+        channel.setblocking(False)
+        with contextlib.suppress(OSError, TimeoutError):
+            channel.send(pack(serves=True))
+            async with asyncio.timeout(RELIEF_SECONDS_MAX):
+                await asyncio.get_running_loop().sock_recv(channel, PACKET_BYTES_MAX)
+        channel.close()
+        logger.info(
+            "This server has taken over; nobody was served for %.0f ms", self.pause_seconds * 1000
+        )
+
+
+def pack(**message: Any) -> bytes:
+    """A packet."""
+    return json.dumps(message).encode()
+
+
+def unpack(packet: bytes) -> dict[str, Any]:
+    """What it says; {} if the other process has gone."""
+    return dict(json.loads(packet)) if packet else {}
+
+
+def _listeners(channel: socket.socket) -> list[Listener]:
+    data, descriptors, _, _ = socket.recv_fds(channel, PACKET_BYTES_MAX, LISTENERS_MAX)
+    kinds = unpack(data).get("listeners", [])
+    return [listener_from(*pair) for pair in zip(descriptors, kinds, strict=True)]

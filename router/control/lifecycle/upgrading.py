@@ -1,0 +1,283 @@
+"""A new version of the program takes over, while new connections wait: `Upgrade`.
+
+    prepare     the program is started anew, by the same command line; it gets the listening sockets
+                and says when its configuration is good and everything is imported
+    end         clients end between two commands (sessions/host/draining); all data are on disk; the
+                workers and shards end
+    hand over   the new server loads and serves; then the supervisor is told, and this process ends
+
+Until the end clients are served as always. If the new server fails, at any time before it serves,
+the workers and shards are started again by this process, which has its old program in memory. The
+new side is router/control/lifecycle/succession.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+import signal
+import socket
+import sys
+import time
+from collections.abc import Callable, Sequence
+from typing import Any, Final
+
+from actors.ipc.listening import LISTENERS_MAX, Listener
+from protocol.version import SHARDIS_VERSION
+from router.common.listeners import Listeners
+from router.common.log import logger
+from router.control.admin import Admin
+from router.control.durability.saving import SaveError
+from router.control.lifecycle.succession import (
+    DATA,
+    GO_ON,
+    PACKET_BYTES_MAX,
+    REPLACED,
+    STARTED_IN,
+    VARIABLE,
+    Predecessor,
+    UpgradeError,
+    pack,
+    unpack,
+)
+from router.control.process.supervision import Supervision
+from router.control.topology.members import Members
+
+PREPARE_SECONDS_MAX: Final = 60.0
+"""For the new program to be imported."""
+KILLED_SECONDS: Final = 0.1
+"""For the kernel to end what a failed successor had started, before the data are used again."""
+
+
+class Successor:
+    """The new process, which is no child of this one: it outlives it."""
+
+    def __init__(self, sockets: Sequence[Listener]) -> None:
+        """Start it. Raises OSError."""
+        self._channel, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
+        try:
+            _start_program(theirs)
+        finally:
+            theirs.close()
+        self._channel.setblocking(False)
+        for at in range(0, len(sockets), LISTENERS_MAX):
+            some = sockets[at : at + LISTENERS_MAX]
+            kinds = pack(listeners=[listener.kind for listener in some])
+            socket.send_fds(self._channel, [kinds], [listener.fileno() for listener in some])
+        self._channel.send(pack(listeners=[]))
+        self.pid = 0
+
+    async def hear(self) -> dict[str, Any]:
+        """What it says next; {} when it has ended."""
+        try:
+            packet = await asyncio.get_running_loop().sock_recv(self._channel, PACKET_BYTES_MAX)
+        except OSError:
+            return {}
+        message = unpack(packet)
+        if "pid" in message:
+            self.pid = message["pid"]
+        return message
+
+    def tell(self, **message: Any) -> None:
+        with contextlib.suppress(OSError):  # it has gone, which `hear` says
+            self._channel.send(pack(**message))
+
+    def leave(self) -> None:
+        """Have nothing to do with it any more. If it still waits for its turn, it ends."""
+        self._channel.close()
+
+
+def _start_program(channel: socket.socket) -> None:
+    """Run this program's command line again, in a process that is an orphan from the beginning.
+
+    systemd, say, is its parent then, and will notice its end.
+    """
+    command = [sys.executable, *sys.orig_argv[1:]]
+    environment = {**os.environ, VARIABLE: str(channel.fileno())}
+    between = os.fork()
+    if between:
+        os.waitpid(between, 0)
+        return
+    try:
+        if os.fork():
+            os._exit(0)
+        os.set_inheritable(channel.fileno(), True)
+        os.chdir(STARTED_IN)
+        os.execve(command[0], command, environment)
+    finally:
+        os._exit(1)  # the other end of the channel tells
+
+
+class Upgrade:
+    """The one upgrade of a server that is under way, and how the last one went."""
+
+    def __init__(
+        self,
+        admin: Admin,
+        listeners: Listeners,
+        members: Members,
+        supervision: Supervision,
+        predecessor: Predecessor,
+        go_on: Callable[[], None],
+    ) -> None:
+        """`go_on` gives this server back what it had let go, if there is no successor."""
+        self._config = admin.config
+        self._supervisor = admin.supervisor
+        self._saver = admin.saver
+        self._rewriter = admin.rewriter
+        self._shutdown = admin.shutdown
+        self._restarts = admin.restarts
+        self._listeners = listeners
+        self._members = members
+        self._supervision = supervision
+        self._go_on = go_on
+        self.predecessor = predecessor
+        self._successor: Successor | None = None
+        self._task: asyncio.Task[None] | None = None
+        self._since = 0.0
+        self.state = "none"  # "preparing", "ending", "failed"
+        self.error = ""
+
+    def figures(self) -> dict[str, Any]:
+        """For shardctl."""
+        pause = self.predecessor.pause_seconds
+        return {
+            "state": "done" if pause and self.state == "none" else self.state,
+            "error": self.error,
+            "pid": os.getpid(),
+            "version": SHARDIS_VERSION,
+            "pause_ms": round(pause * 1000, 1),
+        }
+
+    def begin(self, grace_seconds: float) -> None:
+        """Start it; `figures` tell how it goes. Raises UpgradeError."""
+        if self.state in ("preparing", "ending"):
+            raise UpgradeError("an upgrade is under way")
+        if self._supervisor.is_loading:
+            raise UpgradeError("the data are still being loaded")
+        if os.getpid() == 1:
+            raise UpgradeError("a container's first process can't be replaced: start a new one")
+        if "-" in sys.argv:
+            raise UpgradeError("a configuration from the standard input can't be read again")
+        if self._config["appendonly"] and not self._rewriter.is_whole.is_set():
+            raise UpgradeError("the append-only file is still being written")
+        self.state, self.error = "preparing", ""
+        self._task = asyncio.get_running_loop().create_task(self._run(grace_seconds))
+
+    async def _run(self, grace_seconds: float) -> None:
+        successor: Successor | None = None
+        try:
+            async with self._restarts.turn:
+                successor = await self._prepared()
+                self.state = "ending"
+                await self._end_clients(grace_seconds)
+                await self._save()
+        except Exception as error:
+            if successor is not None:
+                successor.leave()
+            if not isinstance(error, UpgradeError):
+                logger.exception("The upgrade failed")
+            self._fail(str(error) or "internal error, see the log")
+            return
+        self._successor = successor
+        self._shutdown.begun.set()
+
+    def _fail(self, reason: str) -> None:
+        self.state, self.error = "failed", reason
+        logger.warning("This server goes on, and is not replaced: %s", reason)
+
+    # Prepare
+
+    async def _prepared(self) -> Successor:
+        sockets = [*self._listeners.sockets]
+        for listening in self._members.listeners:
+            sockets += listening.sockets
+        try:
+            successor = Successor(sockets)
+        except OSError as error:
+            raise UpgradeError(f"the new one can't be started: {error.strerror}") from None
+        try:
+            async with asyncio.timeout(PREPARE_SECONDS_MAX):
+                message = await successor.hear()
+            if not message:
+                raise UpgradeError("the new one has ended at once; the log says why")
+            for name in DATA:
+                here, there = self._config.show(name), message["data"][name]
+                if here != there:
+                    raise UpgradeError(
+                        f"{name} is {here!r} here, but would be {there!r}: see CONFIG REWRITE"
+                    )
+        except TimeoutError:
+            successor.leave()
+            raise UpgradeError("the new one does not get ready") from None
+        except UpgradeError:
+            successor.leave()
+            raise
+        logger.info("Version %s takes over as process %d", message["version"], successor.pid)
+        return successor
+
+    # End
+
+    async def _end_clients(self, grace_seconds: float) -> None:
+        """Let all clients end, and accept nobody any more."""
+        began = time.monotonic()
+        holders = self._supervisor.client_holders
+        answers = await self._restarts.drain(holders, grace_seconds, alone=True)
+        self._since = max((answer["since"] for answer in answers), default=began)
+
+    async def _save(self) -> None:
+        try:
+            if self._config["appendonly"]:  # the shards sync their logs when they end
+                await self._saver.ask_all({"op": "settle-log"})
+                if not self._rewriter.is_whole.is_set():
+                    raise SaveError("a sync of the append-only file has failed")
+            else:
+                await self._saver.save_at_the_end()
+        except SaveError as error:
+            await self._supervisor.hand_listeners(self._supervisor.client_holders)
+            raise UpgradeError(f"the data can't be saved: {error}") from None
+
+    # Hand over
+
+    @property
+    def is_due(self) -> bool:
+        """Whether the server ends for a successor."""
+        return self._successor is not None
+
+    async def hand_over(self) -> int:
+        """End all processes but this one, and let the successor serve.
+
+        REPLACED: it does. GO_ON: it can't. Else the exit code, as this server was told to end.
+        """
+        successor, self._successor = self._successor, None
+        assert successor is not None
+        await self._supervisor.stop(self._shutdown.timeout_seconds)
+        self._shutdown.rest()
+        if self._members.file is not None:
+            self._members.file.close()
+        self._rewriter.place.let_go()
+        successor.tell(since=self._since)
+        serves = asyncio.ensure_future(successor.hear())
+        told_to_end = asyncio.ensure_future(self._shutdown.begun.wait())
+        await asyncio.wait([serves, told_to_end], return_when=asyncio.FIRST_COMPLETED)
+        told_to_end.cancel()
+        if not serves.done():
+            serves.cancel()
+            with contextlib.suppress(ProcessLookupError):
+                os.kill(successor.pid, signal.SIGTERM)
+            successor.leave()
+            return 0
+        if serves.result():
+            self._supervision.hand_over(successor.pid)
+            successor.tell(relieved=True)
+            successor.leave()
+            logger.warning("Process %d serves now, and this one ends", successor.pid)
+            return REPLACED
+        successor.leave()
+        await asyncio.sleep(KILLED_SECONDS)
+        self._fail("the new one has ended before it served; the log says why")
+        self._shutdown.resume()
+        self._supervisor.revive()
+        self._go_on()
+        return GO_ON

@@ -1,0 +1,1 @@
+"""Integration with the OS: process titles, OOM scores, systemd, the dashboard process."""

@@ -1,0 +1,1 @@
+"""Starts, watches and restarts child processes, and resolves in-doubt transactions."""

@@ -1,0 +1,1 @@
+"""Changes which shard owns which slot: migration, resizing, rebalancing and co-location."""

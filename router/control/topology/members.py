@@ -1,0 +1,183 @@
+"""Cluster mode at the start of the server: the shards' identities and listening sockets.
+
+Shard i listens at `port`+1+i on every address of `bind`. The router binds these sockets, as it does
+those of the endpoint, and hands each shard its own: a shard that dies loses no connection that
+waits to be accepted, and its successor listens at once.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING, Any
+
+from actors.ipc.listening import Listener
+from cluster.nodes import Identity, NodesFile, NodesFileError, require_closed
+from cluster.slot_map import Slots
+from router.common.listeners import ListenError, Listeners, Settings, Staged, of_node
+from router.common.log import logger
+from router.config import Config
+from sessions.cluster.cluster import BUS_PORT_DISTANCE, PORT_MAX
+
+if TYPE_CHECKING:
+    from router.control.supervisor.supervisor import Plan
+
+
+@dataclass(slots=True)
+class Members:
+    """What cluster mode adds to a server; empty without it."""
+
+    nodes: list[list[Any]] = field(default_factory=list)  # fields of sessions.cluster.Node
+    listeners: list[Listeners] = field(default_factory=list)  # by shard
+    file: NodesFile | None = None
+    inherited: Sequence[Listener] = ()  # sockets of an earlier server
+
+    def open(self, config: Config, slots: Slots) -> None:
+        """Become the members of the configured cluster, if any. Raises ListenError, having logged.
+
+        Whatever happened, the caller owes `close`.
+        """
+        if not config["cluster-enabled"]:
+            if config["appendonly"]:
+                _require_closed(config["cluster-config-file"])
+            return
+        shards = config["shards"]
+        ports, bus_ports = ports_of(config.values, shards)
+        for index in range(shards):
+            listening = Listeners(self.inherited)
+            listening.open(of_node(config.values, index))
+            self.listeners.append(listening)
+        file = NodesFile(config["cluster-config-file"])
+        try:
+            identities = file.open(
+                list(zip(ports, bus_ports, strict=True)), slots, logged=bool(config["appendonly"])
+            )
+        except NodesFileError as error:
+            logger.warning("The cluster configuration file %s: %s", file.path, error)
+            raise ListenError("nodes") from None
+        self.file = file
+        self._name(identities)
+
+    def add(self, config: Config, plan: Plan) -> None:
+        """One more shard is about to start. Raises ListenError, having logged, or OSError."""
+        if self.file is None:
+            return
+        index = len(self.listeners)
+        ports = ports_of(config.values, index + 1)
+        listening = Listeners()
+        listening.open(of_node(config.values, index))
+        self.listeners.append(listening)
+        plan.shard_listeners[index] = listening.sockets
+        try:
+            self._keep(list(zip(*ports, strict=True)), plan)
+        except OSError:
+            self.remove(plan)
+            raise
+
+    def let_go(self, plan: Plan, place: int | None) -> None:
+        """The last shard is about to go, and this node with it; None: they stay after all.
+
+        Raises OSError.
+        """
+        if self.file is not None:
+            self.file.let_go(place, plan.slots)
+
+    def remove(self, plan: Plan) -> None:
+        """The last shard has gone, or has not come.
+
+        Should the file still have it, the next start lets it go (`let_go`).
+        """
+        if self.file is None:
+            return
+        index = len(self.listeners) - 1
+        self.listeners.pop().close({"unixsocket": ""})
+        del plan.shard_listeners[index]
+        try:
+            self._keep(self.file.ports[:index], plan)
+        except OSError as error:
+            logger.warning(
+                "The cluster configuration file %s can't be written: %s",
+                self.file.path,
+                error.strerror,
+            )
+
+    def _keep(self, ports: Sequence[tuple[int, int]], plan: Plan) -> None:
+        assert self.file is not None
+        try:
+            self.file.resize(ports, plan.slots)
+        finally:  # it is so, whatever the file has
+            self._name(self.file.identities)
+
+    def _name(self, identities: Sequence[Identity]) -> None:
+        self.nodes[:] = [
+            [identity.id, identity.shard_id, index + 1] for index, identity in enumerate(identities)
+        ]
+
+    def go_on(self, config: Config, slots: Slots) -> None:
+        """Have the file again, after another server had it. Raises NodesFileError."""
+        if self.file is not None:
+            ports = ports_of(config.values, config["shards"])
+            self.file.open(list(zip(*ports, strict=True)), slots, logged=bool(config["appendonly"]))
+
+    def has_open_slots(self) -> bool:
+        """Whether the keys of a slot are on their way from node to node, one by one."""
+        return self.file is not None and bool(self.file.open_slots)
+
+    def stage(self, settings: Settings) -> list[Staged]:
+        """Bind what these settings need beside what is there, by shard. Raises ListenError."""
+        staged: list[Staged] = []
+        if not self.listeners:
+            return staged
+        ports_of(settings, len(self.listeners))
+        try:
+            for index, listening in enumerate(self.listeners):
+                staged.append(listening.stage(of_node(settings, index)))
+        except BaseException:
+            for one in staged:
+                one.abandon()
+            raise
+        return staged
+
+    def commit(self, staged: Sequence[Staged], settings: Settings) -> list[Listener]:
+        """Put it in force here; the sockets to close once no process accepts from them."""
+        given_up: list[Listener] = []
+        for index, (listening, one) in enumerate(zip(self.listeners, staged, strict=True)):
+            given_up += listening.commit(one, of_node(settings, index))
+        return given_up
+
+    def close(self) -> None:
+        """Listen no longer, and let the nodes file go."""
+        for listening in self.listeners:
+            listening.close({"unixsocket": ""})
+        if self.file is not None:
+            self.file.close()
+
+
+def _require_closed(path: str) -> None:
+    try:
+        require_closed(path)
+    except NodesFileError as error:
+        logger.warning("The cluster configuration file %s: %s", path, error)
+        raise ListenError("nodes") from None
+
+
+def ports_of(settings: Settings, shards: int) -> tuple[list[int], list[int]]:
+    """The ports and the bus ports of so many shards. Raises ListenError, having logged."""
+    port = settings["port"] or settings["tls-port"]
+    if not port:
+        logger.warning("cluster-enabled needs a port: the shards listen at the ports behind it")
+        raise ListenError("tcp")
+    ports = [port + 1 + index for index in range(shards)]
+    base = settings["cluster-port"] or port + BUS_PORT_DISTANCE
+    bus_ports = [base + 1 + index for index in range(shards)]
+    if max(ports[-1], bus_ports[-1], settings["tls-port"] + shards) > PORT_MAX:
+        logger.warning(
+            "The ports of %d shards behind port %d or tls-port, or their cluster bus ports (%d "
+            "higher, or behind cluster-port), exceed %d",
+            shards,
+            port,
+            BUS_PORT_DISTANCE,
+            PORT_MAX,
+        )
+        raise ListenError("tcp")
+    return ports, bus_ports

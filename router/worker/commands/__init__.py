@@ -1,0 +1,1 @@
+"""Commands whose keys span several shards, including EXEC and MIGRATE."""

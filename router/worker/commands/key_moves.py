@@ -1,0 +1,170 @@
+"""Keys that go from one shard to another, one by one: MIGRATE inside of a server, and open slots.
+
+They are moved by transactions over both shards, so that each is at one place at any moment, whoever
+dies: MIGRATE's RESTORE there and DEL here would leave it at both.
+
+The router asks a worker for it by control messages (router/control/topology/open_slots.py), as
+shards have no links to each other:
+
+    {"op": "move-keys", "keys", "source", "target", "replace"}  -> the raw reply of MIGRATE; b"":
+                                    the slot's keys do not go there
+    {"op": "gather-slot", "slot", "source", "target", "most"}   -> True when so many keys have been
+                                    moved, or the source has none any more; False: a shard is down
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from enum import Enum
+from typing import TYPE_CHECKING, Any, Final
+
+from protocol.errors import CommandError
+from protocol.replies import elements
+from router.worker.transactions.merge import integer
+from router.worker.transactions.transactions import ShardLost, Transaction, bulk
+from sessions.cluster.targets import BROKEN, NO_KEY, OK, REFUSED, Migration
+
+if TYPE_CHECKING:
+    from router.worker.host import Host
+
+OPERATIONS: Final = frozenset({"move-keys", "gather-slot"})
+KEYS_AT_ONCE: Final = 64
+"""In one transaction."""
+DATABASE: Final = 0
+"""The only one that the ports of shards know."""
+NOTHING: Final = b"$0\r\n\r\n"  # the parcel of a key that does not exist
+BUSY: Final = REFUSED + b"BUSYKEY Target key name already exists."
+
+
+class Exists(Enum):
+    """What is to be done about a key that the target has, too."""
+
+    REFUSE = 0
+    REPLACE = 1
+    DROP = 2  # the source's: the target's counts
+
+
+class Between(Transaction):
+    """A transaction over keys that are locked in two shards, whoever owns their slots."""
+
+    def __init__(self, host: Host, keys: Sequence[bytes], source: int, target: int) -> None:
+        self.ends = source, target
+        locks = dict.fromkeys(keys, True)
+        super().__init__(host, locks, DATABASE, 2, shard_of=lambda key: source)
+
+    def shards_of(self, key: bytes) -> tuple[int, int]:
+        return self.ends
+
+
+async def move_keys(
+    host: Host, keys: Sequence[bytes], source: int, target: int, exists: Exists
+) -> bytes:
+    """MIGRATE's reply. Raises CommandError, ShardLost.
+
+    If the target has some of the keys and they are refused, all others move.
+    """
+    wanted = list(dict.fromkeys(keys))
+    reply = NO_KEY
+    is_refused = False
+    for at in range(0, len(wanted), KEYS_AT_ONCE):
+        some = wanted[at : at + KEYS_AT_ONCE]
+        moved, refused = await move_some(host, some, source, target, exists)
+        reply = OK if moved else reply
+        is_refused |= refused
+    if is_refused:
+        raise CommandError(BUSY)
+    return reply
+
+
+async def move_some(
+    host: Host, keys: Sequence[bytes], source: int, target: int, exists: Exists
+) -> tuple[bool, bool]:
+    """Move keys in one transaction: whether there were any, and whether some are refused."""
+    transaction = Between(host, keys, source, target)
+    try:
+        answers = await transaction.lock(
+            quiet={
+                source: [[b"SHARDIS.LEND", key] for key in keys],
+                target: [[b"EXISTS", key] for key in keys],
+            }
+        )
+        found = {
+            key: parcel
+            for key, parcel in zip(keys, answers[source], strict=True)
+            if parcel != NOTHING
+        }
+        there = {key for key, one in zip(keys, answers[target], strict=True) if integer(one)}
+        refused = there & found.keys() if exists is Exists.REFUSE else set()
+        leave = [key for key in found if key not in refused]
+        arrive = [key for key in leave if exists is Exists.REPLACE or key not in there]
+        parts = {
+            target: [[b"SHARDIS.STORE", key, b"restore"] for key in arrive],
+            source: [[b"SHARDIS.DROP", key, b"del"] for key in leave],
+        }
+        if leave:
+            borrowed = await transaction.bring({key: found[key] for key in arrive}, target)
+            await transaction.commit(
+                {shard: part for shard, part in parts.items() if part}, borrowed={target: borrowed}
+            )
+        return bool(leave), bool(refused)
+    finally:
+        transaction.release()
+
+
+async def migrate_inside(host: Host, args: list[bytes]) -> bytes | None:
+    """MIGRATE at the endpoint to the target of open slots; None: it is for another server.
+
+    Raises CommandError, ShardLost.
+    """
+    migration = Migration.parse(args)
+    cluster = host.dispatcher.cluster
+    takers = {host.taker_of(key) for key in migration.keys}
+    if migration.copy or cluster is None or len(takers) > 1 or None in takers:
+        return None
+    target = cluster.by_id.get(await host.targets.node_of(migration))
+    if target is None or target not in takers:
+        return None
+    exists = Exists.REPLACE if migration.replace else Exists.REFUSE
+    groups: dict[int, list[bytes]] = {}
+    for key in migration.keys:
+        groups.setdefault(host.shard_of(key), []).append(key)
+    replies = [
+        await move_keys(host, keys, source, target, exists) for source, keys in groups.items()
+    ]
+    return OK if OK in replies else NO_KEY
+
+
+async def gather_slot(host: Host, slot: int, source: int, target: int, most: int | None) -> None:
+    """Bring keys of a slot to the shard that is to have them; where it has one, its counts."""
+    moved = 0
+    while most is None or moved < most:
+        command = [b"CLUSTER", b"GETKEYSINSLOT", b"%d" % slot, b"%d" % KEYS_AT_ONCE]
+        answer = await host.call(source, [command], DATABASE, 2)
+        if not answer.startswith(b"*"):
+            raise CommandError(answer[1:-2])
+        keys = [bulk(one) for one in elements(answer) or ()]
+        if not keys:
+            return
+        await move_keys(host, keys, source, target, Exists.DROP)
+        moved += len(keys)
+
+
+async def answer(host: Host, message: dict[str, Any]) -> Any:
+    """The answer to a control message whose "op" is one of OPERATIONS."""
+    source, target = message["source"], message["target"]
+    if message["op"] == "gather-slot":
+        try:
+            await gather_slot(host, message["slot"], source, target, message["most"])
+        except (CommandError, ShardLost):
+            return False
+        return True
+    ends = {(host.shard_of(key), host.taker_of(key)) for key in message["keys"]}
+    if ends != {(source, target)}:
+        return b""
+    exists = Exists.REPLACE if message["replace"] else Exists.REFUSE
+    try:
+        return await move_keys(host, message["keys"], source, target, exists)
+    except CommandError as error:
+        return b"-%b\r\n" % error.message
+    except ShardLost:  # a key that was on its way is at one of them
+        return b"-%b\r\n" % (BROKEN % b"reading")

@@ -1,0 +1,56 @@
+"""What a worker keeps for each shard: whether it is up, the message under construction, what is under way.
+
+Runs of clients (router/worker/dispatch/dispatch) and of transactions (router/worker/dispatch/coordinator) go into the same messages, in the
+order in which they are appended.
+"""
+
+from libc.stdint cimport int32_t, uint16_t, uint32_t, uint64_t
+
+from actors.ipc.page cimport SHARED_BUSY, atomic_load, page_shared
+from protocol.buffer cimport Buffer
+from protocol.envelope cimport CommandHeader, RunHeader, TransactionHeader
+from router.worker.dispatch.group_commit cimport GroupCommit
+from sessions.core.dispatcher cimport Dispatcher
+from sessions.core.session cimport Session
+
+cdef struct ShardState:
+    Buffer batch                # the message under construction; a small one may outlast the tick
+    uint32_t runs               # in the batch
+    uint32_t epoch              # incarnation
+    uint32_t messages_in_flight # sent, not yet taken and answered by the shard
+    uint32_t bulk_sent          # number of the last bulk message to it
+    uint32_t bulk_received
+    bint up
+    bint stuck                  # it does not turn (router/control/supervisor/watchdog)
+    bint due                    # its link has to be looked at: a wake-up came, or may have been eaten
+    bint bulk_due
+    uint64_t bytes_read         # of its messages; it has not been told yet
+    uint64_t bytes_in_flight    # of runs not yet complete
+    uint64_t durable            # how far its log is on disk, as it has said last
+    bint syncs                  # has done so since the answer before
+    GroupCommit group
+    uint64_t messages           # statistics
+    uint64_t commands
+
+cdef class Batches(Dispatcher):
+    cdef ShardState *shards             # owned, room for SHARDS_MAX
+    cdef readonly int32_t shard_count   # how many there are
+    cdef uint16_t owner[16384]          # slot -> shard
+    cdef public dict open_slots         # slot -> who takes it over key by key (router/worker/commands/open_slots); None: none is
+    cdef public bint strict_order       # pipeline-order strict: one shard after the other
+    cdef public uint64_t shard_bytes_max    # with more under way to a shard, its clients wait
+    cdef list full                      # (session, shard with too much in flight for which it waits)
+    # The error for a command that needs a shard with a script that runs for too long, else None.
+    cdef bytes busy(self, int32_t shard)
+    # The same for who needs others, too: they would wait for one that is stuck, or not up,
+    cdef bytes own_absence(self, int32_t shard)
+    # and, if he locks keys, for those that a script has which runs in a worker, as it needs several shards itself.
+    cdef bytes absence(self, int32_t shard)
+    # Append a run; `label` is read if its flags say that it is of a transaction.
+    cdef int append(self, int32_t shard, const RunHeader *run, const TransactionHeader *label,
+                    const CommandHeader *headers, const char *raw) except -1
+    cdef void _hold_back(self, Session session, int32_t shard)
+
+# Whether scripts run for too long somewhere.
+cdef inline bint some_are_busy(Batches batches) noexcept:
+    return batches.page is not None and atomic_load(page_shared(batches.page, SHARED_BUSY)) > 0

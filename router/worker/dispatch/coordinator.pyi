@@ -1,0 +1,35 @@
+from collections.abc import Callable
+from typing import final
+
+from persistence.commit.debts import Debts
+from persistence.commit.journal import Journal
+from router.worker.dispatch.dispatch import WorkerDispatcher
+
+class EnvelopeError(Exception):
+    """A message from a shard can't be right: nothing more of that link is taken."""
+
+@final
+class Coordinator:
+    """Drives the transactions of a worker whose parts are known beforehand."""
+
+    alone: bool  # no other worker asks for locks
+    orders_all: bool  # all that this server executes comes from here
+    logged: bool  # shards write logs
+    holders: int  # transactions of the host that have locks, and clients that wait for keys
+    journal: Journal | None
+    debts: Debts | None  # None: shards that have died have no logs
+    clock: Callable[[], int] | None  # the time in ms; None: the machine's
+    incarnation: int  # actors.boot.coordinator
+    open_max: int  # transactions; more clients wait in front of their commands
+    part_bytes_max: int  # of what one shard gets; the host sees to larger ones
+    reply_bytes_max: int  # of what shards may be expected to answer to all of them
+    def __init__(self, batches: WorkerDispatcher) -> None: ...
+    @property
+    def open(self) -> int: ...  # begun and not ended
+    @property
+    def begun(self) -> int: ...  # whoever drives them
+    def next_id(self) -> int: ...
+    def next_number(self, participants: int) -> int: ...
+    def give_up(self) -> None: ...  # what waits for shards that can't take part now
+    def trim(self) -> int: ...  # bytes that were kept and not needed since the last call
+    def check(self) -> None: ...

@@ -1,0 +1,1 @@
+"""Lua scripts that need several shards, and the script debugger."""

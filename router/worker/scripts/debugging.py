@@ -1,0 +1,165 @@
+"""Scripts that their client debugs (SCRIPT DEBUG): `debug` runs one.
+
+It runs as one that needs everything (router/worker/scripts/scripts): in this process, with the
+whole server locked. So others wait while the client thinks. After SCRIPT DEBUG YES all that the
+script has changed is put back in the end, whatever its size; after SYNC it stays.
+
+The client's session waits for the reply of EVAL all that time. What it sends meanwhile are commands
+of the debugger, which answers ahead of that reply. In the end the connection is closed, as in
+Redis.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from typing import TYPE_CHECKING, Any, Final
+
+from greenlet import getcurrent
+
+from lua.console import Console
+from lua.debugger import Debugger
+from protocol.commands import Command
+from protocol.errors import CommandError
+from router.worker.scripts.scripts import NO_SCRIPT, READ_ONLY, Attempt
+
+if TYPE_CHECKING:
+    from lua.hosted import HostedScripts
+    from router.worker.commands.multi_shard import Shards
+    from sessions.core.session import Session
+
+ASK: Final = -2
+"""A request of the script's greenlet: show these lines, and give the client's next command."""
+KEEPS: Final = 2
+"""Session.debugs after SCRIPT DEBUG SYNC."""
+WORDS_MAX: Final = 1024
+WORD_BYTES_MAX: Final = 1024
+INPUT_BYTES_MAX: Final = 1 << 20
+DIGEST_CHARACTERS: Final = 40
+PROTOCOL: Final = b"protocol error"
+TOO_MUCH: Final = b"max client buffer reached"
+NOT_BY_DIGEST: Final = b"ERR Please use EVAL instead of EVALSHA for debugging"
+
+
+class Conversation:
+    """What a client says to the debugger, and is shown."""
+
+    def __init__(self, shards: Shards) -> None:
+        self.host = shards.host
+        self.session = shards.session
+        self.input = b""
+        self.left = False
+        self.heard = asyncio.Event()
+        self.session.reader = self
+
+    def wake(self) -> None:
+        """Something has arrived."""
+        self.heard.set()
+
+    def leave(self) -> None:
+        """The client has gone, or will say no more."""
+        self.left = True
+        self.heard.set()
+
+    def show(self, lines: bytes) -> None:
+        self.session.say(lines)
+        self.host.schedule_flush()
+
+    async def ask(self, lines: bytes) -> list[bytes]:
+        """Show lines; the client's next command, or nothing if it has gone. Raises CommandError."""
+        self.show(lines)
+        while True:
+            self.heard.clear()
+            self.input += self.session.take_input()
+            words = self._take_command()
+            if words:
+                return words
+            if self.left:
+                return []
+            if len(self.input) > INPUT_BYTES_MAX:
+                raise CommandError(TOO_MUCH)
+            await self.heard.wait()
+
+    def _take_command(self) -> list[bytes]:
+        """From the input; nothing if it is not complete yet. Raises CommandError."""
+        words: list[bytes] = []
+        count, at = self._number(b"*", 0, WORDS_MAX)
+        while count and len(words) < count:
+            size, at = self._number(b"$", at, WORD_BYTES_MAX)
+            if not size or at + size + 2 > len(self.input):
+                return []
+            words.append(self.input[at : at + size])
+            at += size + 2
+        self.input = self.input[at:]
+        return words
+
+    def _number(self, kind: bytes, at: int, most: int) -> tuple[int, int]:
+        """That of a line of the protocol, and what is after it; 0: the line is not complete."""
+        end = self.input.find(b"\r\n", at)
+        if end < 0:
+            return 0, at
+        line = self.input[at:end]
+        if line[:1] != kind or len(line) > 5 or not line[1:].isdigit():
+            raise CommandError(PROTOCOL)
+        number = int(line[1:])
+        if not 0 < number <= most:
+            raise CommandError(PROTOCOL)
+        return number, end + 2
+
+
+class DebuggedAttempt(Attempt):
+    """One run of a script that is debugged."""
+
+    def __init__(self, shards: Shards, scripts: HostedScripts, conversation: Conversation) -> None:
+        super().__init__(shards, None, scripts)
+        self.conversation = conversation
+        self.keeps = shards.session.debugs == KEEPS
+        if not self.keeps:
+            self.transaction.mode = b"undone"
+
+    async def _answer(self, id: int, args: Any, resp: int) -> Any:
+        if id == ASK:
+            try:
+                return await self.conversation.ask(args)
+            except CommandError as error:  # the script ends with it
+                return error.message
+        return await super()._answer(id, args, resp)
+
+
+class ScriptEnds(Exception):
+    """Whoever runs the script wants no more of it."""
+
+
+def ask(lines: bytes) -> list[bytes]:
+    """`Conversation.ask`, from within the script."""
+    words: list[bytes] | bytes | None = getcurrent().parent.switch((ASK, lines, 0))
+    if words is None:
+        raise ScriptEnds
+    if isinstance(words, bytes):
+        raise CommandError(words)
+    return words
+
+
+def is_debugged(session: Session, command: Command) -> bool:
+    """Whether this is a script that its client wants to debug."""
+    return session.debugs != 0 and command.name.startswith("EVAL")
+
+
+async def debug(shards: Shards, command: Command, args: list[bytes]) -> bytes:
+    """The raw reply of EVAL or one of its relatives. Raises CommandError, ShardLost."""
+    if command.name.startswith("EVALSHA"):
+        raise CommandError(NOT_BY_DIGEST if len(args[1]) == DIGEST_CHARACTERS else NO_SCRIPT)
+    settings = shards.host.settings
+    console = Console(args[1], ask, int(settings.get("busy-reply-threshold", 0)))
+    scripts = shards.host.new_interpreter()
+    scripts.calls_all = bool(settings.get("disable-deny-scripts", False))
+    scripts.debugger = Debugger(console)
+    conversation = Conversation(shards)
+    try:
+        how = READ_ONLY if command.name.endswith("_RO") else 0
+        return await DebuggedAttempt(shards, scripts, conversation).run(args, how)
+    finally:
+        console.show(b"<endsession>")
+        conversation.show(console.take())
+        shards.session.reader = None
+        if not shards.session.closed:
+            shards.session.close_after_reply()

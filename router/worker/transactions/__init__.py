@@ -1,0 +1,1 @@
+"""Cross-shard transactions as a worker coordinates them: locking, commit, blocked clients."""

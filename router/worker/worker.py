@@ -1,0 +1,332 @@
+"""The I/O worker process: connections, sessions and the paths that are not hot, on one uvloop."""
+
+from __future__ import annotations
+
+import asyncio
+import gc
+import os
+import time
+from functools import partial
+from typing import Any
+
+import uvloop
+import zmq
+
+from actors.ipc.boot import Boot, Topology, coordinator, link_path
+from actors.ipc.control import ControlLink
+from actors.ipc.links import SocketLink, open_links
+from actors.ipc.zmtp import ZmtpLink
+from actors.system.diagnosis import apply_diagnosis
+from actors.system.failure import run_process
+from actors.system.figures import process_figures
+from actors.system.scheduling import apply_scheduling
+from lua.hosted import HostedScripts
+from protocol.table import NativeTable
+from router.worker.commands import key_moves
+from router.worker.host import Host
+from sessions.acl import accounts, denials
+from sessions.acl.renames import use_renames
+from sessions.cluster.cluster import Cluster
+from sessions.core.session import Session
+from sessions.host import clients
+from sessions.host.clients import sessions_of
+from sessions.host.draining import drain
+from sessions.net.admission import Admission
+from sessions.net.connections import Connections
+from sessions.push import monitors
+from sessions.stats import slowlog
+from sessions.stats.slowlog import Monitor
+
+GARBAGE_INTERVAL_SECONDS = 5.0
+CRON_SECONDS = 0.1
+IDLE_CRON_SECONDS = 0.5
+LINGER_SECONDS = 0.001
+"""How long a few replies wait for others of the same pipeline."""
+SHUTDOWN_POLL_SECONDS = 0.002
+LEAVE_POLL_SECONDS = 0.05
+LEAVE_GRACE_SECONDS = 1.0
+"""For clients of a worker that has to go to end what they have begun."""
+NO_REFUSALS = {"loading": False, "writes": b""}
+
+
+class Worker(Host):
+    """A worker process: the host, its listeners, ZeroMQ links and the control link."""
+
+    def __init__(self, boot: Boot, table: NativeTable) -> None:
+        super().__init__(table, len(boot.topology.shards), boot.config, uvloop.new_event_loop())
+        self.boot = boot
+        self.coordinator.incarnation = coordinator(boot.index, boot.epoch)
+        self.coordinator.journal = boot.journal
+        self.coordinator.debts = boot.debts
+        if boot.topology.nodes:
+            self.dispatcher.cluster = Cluster(boot.topology.nodes, self.settings)
+        self.zmq = zmq.Context(1)
+        page, index = boot.page, boot.index
+        self.connections = Connections(
+            self.dispatcher,
+            self.reactor,
+            Admission(
+                self.settings,
+                partial(page.connect, index),
+                partial(page.disconnect, index),
+                page.next_client_id,
+                self.dispatcher.accounts,
+            ),
+            self.settings,
+            self.loop,
+            self.schedule_flush,
+            self.spawn,
+        )
+        self.connections.tls.context = boot.tls
+        self.collected_at = time.monotonic()
+        self.published_input_bytes = 0
+        self.cron_us = 0
+        self.monitor = Monitor(boot.page.next_slow_id)
+        self.cron_paused = False  # DEBUG PAUSE-CRON
+        self.leaving: asyncio.Task[None] | None = None
+
+    def run(self) -> None:
+        run_process(self.loop, self._start())
+
+    async def _start(self) -> None:
+        self._apply(self.settings)
+        self.clients.set_pause(*self.settings.pop("client-pause", ("", 0.0)))
+        self.clients.hold(self.settings.pop("held-slots", None))
+        refusals = self.settings.pop("refusals", NO_REFUSALS)
+        self.scripts.refused_writes = refusals["writes"] or None
+        self.dispatcher.set_refusals(**refusals)
+        self.monitors.set_on(bool(self.settings.pop("monitored", False)))
+        self.dispatcher.change_users(self.settings.pop("users"))
+        self.dispatcher.renames = use_renames(self.native_table, self.settings.pop("renames"))
+        self.install(self.boot.topology)
+        self.set_open_slots(self.settings.pop("open-slots", ()))
+        for name in ("dropped-slots", "log-place", "saved-in"):  # shards have them
+            self.settings.pop(name, None)
+        self.connections.listen(self.boot.listeners)  # before the link, which may bring others
+        self.control = await ControlLink.connect(
+            self.boot.control, self._on_control, lambda: os._exit(1)
+        )
+        self.monitors.tell_router(self.control)
+        self.loop.add_reader(self.reactor.fileno(), self.reactor.tick)
+        self.reactor.on_linger = self._linger
+        self.reactor.on_more = partial(self.loop.call_soon, self.reactor.go_on)
+        assert self.dispatcher.subscriptions is not None
+        self.dispatcher.subscriptions.gathers = True
+        self._cron()
+        self.control.notify({"op": "ready"})
+
+    # Links
+
+    def connect(self, shard: int, epoch: int, turn: int = 0) -> tuple[SocketLink, SocketLink]:
+        path = link_path(self.boot.directory, shard, epoch, self.boot.index, self.boot.epoch, turn)
+        io_threads = bool(self.settings["zeromq-io-threads"])
+        link, bulk = open_links(self.zmq, path, bind=False, io_threads=io_threads)
+        if isinstance(link, ZmtpLink):
+            self.reactor.wait_for(link, shard)
+        else:
+            self.loop.add_reader(link.fileno(), self._answers, shard, False)
+        self.loop.add_reader(bulk.fileno(), self._answers, shard, True)
+        return link, bulk
+
+    def disconnect(self, link: SocketLink) -> None:
+        self.loop.remove_reader(link.fileno())
+        link.close()
+
+    def link_broken(self, shard: int) -> None:
+        super().link_broken(shard)
+        if self.control is not None:
+            self.control.notify({"op": "broken", "shard": shard})
+
+    def unite(self, slots: list[int], shard: int) -> None:
+        assert self.control is not None
+        self.control.notify({"op": "unite", "slots": slots, "shard": shard})
+
+    def new_interpreter(self) -> HostedScripts:
+        scripts = super().new_interpreter()
+        scripts.join(self.boot.page, self.boot.notes, self.boot.index)
+        return scripts
+
+    def _reconnect(self, shard: int, epoch: int, turn: int) -> None:
+        """Speak to a shard again that was left; not to one that has died since."""
+        if self.epochs[shard] == epoch and not self.dispatcher.is_up(shard):
+            self.dispatcher.shard_up(shard, epoch, *self.connect(shard, epoch, turn))
+            self.greet(shard)
+
+    def _answers(self, shard: int, bulk: bool) -> None:
+        """A shard's link has become readable."""
+        self.dispatcher.wake(shard, bulk)
+        self.reactor.collect()
+
+    def _linger(self) -> None:
+        self.loop.call_later(LINGER_SECONDS, self.reactor.flush_lingering)
+
+    # Connections
+
+    def accept(self, connection: Any, peer: Any) -> tuple[int, str, str] | None:
+        return self.connections.admission.accept(connection, peer)
+
+    def connection_closed(self, session: Session) -> None:
+        self.connections.admission.closed(session)
+
+    # Control
+
+    def _on_control(self, message: dict[str, Any]) -> Any:
+        match message["op"]:
+            case "topology":
+                self.install(Topology.of(message))
+            case "links":
+                self._reconnect(message["shard"], message["epoch"], message["turn"])
+            case "config":
+                self._apply(message["changes"])
+                self.connections.apply_tls(message["changes"])  # at the start it was inherited
+            case "listeners":
+                self.connections.take_over(self.boot.descriptors, message["kinds"])
+            case "heartbeat":
+                return None
+            case "stuck":
+                self.dispatcher.set_stuck(message["shards"])
+                self.give_up()
+            case "stats":
+                return self.statistics()
+            case "resetstat":
+                self.connections.reset_statistics()
+                self.cron_us = 0
+            case "histograms":
+                return self.histograms()
+            case "slowlog":
+                return {**self.monitor.answer(message), "clients": self.slow_clients}
+            case operation if operation in slowlog.OPERATIONS:
+                return self.monitor.answer(message)
+            case "leave":
+                self.connections.listen(())
+                self.leaving = self.loop.create_task(self._leave(message["seconds"]))
+            case "stay":
+                if self.leaving is not None:
+                    self.leaving.cancel()
+            case "end-commits":
+                return self.end_commits()
+            case "refuse":
+                self.scripts.refused_writes = message["writes"] or None
+                self.dispatcher.set_refusals(message["loading"], message["writes"])
+            case "open-slots":
+                self.set_open_slots(message["slots"])
+                return self.clients.settle()
+            case operation if operation in key_moves.OPERATIONS:
+                return key_moves.answer(self, message)
+            case "pause-cron":
+                self.cron_paused = bool(message["paused"])
+            case "drain":
+                return drain(self.connections, message["grace"], alone=message["alone"])
+            case "shutdown":
+                return self._shut_down(message.get("at_once", False))
+            case accounts.OPERATION:
+                self.dispatcher.change_users(message)
+                self.schedule_flush()
+            case denials.OPERATION:
+                return self.dispatcher.accounts.denials.take()
+            case operation if operation in monitors.OPERATIONS:
+                return self.monitors.answer(message)
+            case operation if operation in clients.OPERATIONS:
+                return self.clients.answer(message)
+            case operation:
+                raise ValueError(f"unknown control operation {operation!r}")
+        return None
+
+    def _apply(self, changes: dict[str, Any]) -> None:
+        self.settings.update(changes)
+        apply_diagnosis(changes)
+        self.connections.apply(changes)
+        self.coordinator.logged = bool(self.settings["appendonly"])
+        self.dispatcher.strict_order = self.settings["pipeline-order"] == "strict"
+        self.dispatcher.set_memory_limit(self.boot.page, int(self.settings["maxmemory"]))
+        limit = self.connections.client_limit()
+        self.dispatcher.set_client_limit(self.boot.page, False, self.boot.index, limit)
+        self.monitor.apply(self.settings)
+        self.dispatcher.set_monitor(self.monitor, bool(self.settings["latency-tracking"]))
+        self.reactor.spin_ns = int(self.settings.get("spin-microseconds", 0)) * 1000
+
+    async def _shut_down(self, at_once: bool) -> None:
+        """Accept nobody, finish what was admitted, end.
+
+        What waits for the router may be the SHUTDOWN itself, and who is blocked may be so for ever.
+        at_once: the data have been saved, and whatever is not answered yet never happens.
+        """
+        self.connections.listen(())
+        if not at_once:
+            for session in sessions_of(self.dispatcher):
+                session.close_after_reply()  # what it sends from now on is not executed
+            self.schedule_flush()
+        while not at_once and self._has_unanswered():  # noqa: ASYNC110
+            # An event would have to be set on the hot path, for something that happens once.
+            await asyncio.sleep(SHUTDOWN_POLL_SECONDS)
+        self.reactor.on_more = None  # there is no later turn
+        self.reactor.flush_sessions()
+        self.loop.call_soon(os._exit, 0)
+
+    async def _leave(self, seconds: float) -> None:
+        """There is one worker less: end with the last client.
+
+        Who is still here after so many seconds is disconnected between two commands.
+        """
+        deadline = time.monotonic() + seconds
+        admission = self.connections.admission
+        while sum(admission.connections.values()) and time.monotonic() < deadline:  # noqa: ASYNC110
+            await asyncio.sleep(LEAVE_POLL_SECONDS)
+        await drain(self.connections, LEAVE_GRACE_SECONDS, alone=False)
+        await self._shut_down(at_once=False)
+
+    def _has_unanswered(self) -> bool:
+        return bool(self.barriers) or any(
+            session is not None and session.unanswered and not session.blocked
+            for session in self.dispatcher.sessions
+        )
+
+    def histograms(self) -> dict[str, list[tuple[int, int]]]:
+        """Execution times of the commands that ran here: router.stats.merged_histograms."""
+        return {
+            self.table.by_id[id].name.lower(): pairs
+            for id, pairs in self.dispatcher.counts.histograms.pairs().items()
+        }
+
+    def statistics(self) -> dict[str, Any]:
+        """The answer to {"op": "stats"}: router.stats.WorkerStats."""
+        return {
+            **process_figures(),
+            **self.connections.statistics(),
+            "blocked_clients": len(self.blocked_tasks),
+            "migrate_sockets": len(self.targets.idle),
+            "cron_us": self.cron_us,
+            "lua_bytes": self.scripts.lua_bytes,
+            "links": self.dispatcher.statistics(),
+        }
+
+    def _cron(self) -> None:
+        if self.cron_paused:
+            self.loop.call_later(IDLE_CRON_SECONDS, self._cron)
+            return
+        page, index = self.boot.page, self.boot.index
+        busy = self.reactor.input_bytes != self.published_input_bytes
+        self.published_input_bytes = self.reactor.input_bytes
+        page.set_worker(index, "commands", self.dispatcher.counts.commands)
+        page.set_worker(index, "input_bytes", self.reactor.input_bytes)
+        page.set_worker(index, "output_bytes", self.reactor.output_bytes)
+        page.set_worker(index, "cycles", self.reactor.cycles)
+        page.set_worker(index, "cycle_us", self.reactor.cycle_ns // 1000)
+        now = time.monotonic()
+        self.connections.sweep()
+        self.dispatcher.evict_clients()
+        self.give_up()
+        if now - self.collected_at > GARBAGE_INTERVAL_SECONDS:
+            self.collected_at = now
+            gc.collect()
+        elapsed_ns = int((time.monotonic() - now) * 1e9)
+        self.cron_us += elapsed_ns // 1000
+        self.reactor.cycles += 1  # the loop has turned for this alone
+        self.reactor.cycle_ns += elapsed_ns
+        self.loop.call_later(CRON_SECONDS if busy else IDLE_CRON_SECONDS, self._cron)
+
+
+def worker_main(boot: Boot, table: NativeTable) -> None:
+    """The life of a worker process; ends by os._exit."""
+    apply_scheduling(boot.config["sched-batch"] == "yes", str(boot.config["worker-cpulist"]))
+    Worker(boot, table).run()

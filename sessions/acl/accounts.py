@@ -1,0 +1,221 @@
+"""The users as one process knows them: who may say AUTH with what, and what each may do.
+
+The router owns them (router/acl) and tells every process of all changes:
+
+    {"op": "users", "changed": [user, ...], "removed": [number, ...], "caller": client id}
+                            -> when all clients of this process are under the new rules
+
+A user is [number, name, enabled, nopass, [password hash, ...], [selector, ...], [channel, ...] or
+None]; the selectors are those of `Permissions.assign`. The last one names the channels that are
+left to a user who has lost some: who has subscribed to others is disconnected.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from hashlib import sha256
+from hmac import compare_digest
+from typing import TYPE_CHECKING, Any, Final
+
+from protocol.numbers import parse_int64
+from sessions.acl.denials import LUA, MULTI, TOPLEVEL, Denials
+from sessions.acl.permissions import (
+    DENIED_CHANNEL,
+    DENIED_COMMAND,
+    DENIED_KEY,
+    PERMITTED,
+    Permissions,
+)
+
+if TYPE_CHECKING:
+    from protocol.commands import Command
+    from protocol.table import NativeTable
+    from sessions.core.session import Session
+
+DEFAULT_USER: Final = b"default"
+DEFAULT_NUMBER: Final = 1
+OPERATION: Final = "users"
+PATTERNS: Final = 2
+"""What a client has subscribed to by patterns: in `Subscribed.by_kind`."""
+
+CHANGED: Final = (
+    b"NOPERM ACLs rules changed between the moment the transaction was accumulated and the EXEC "
+    b"call. This command is no longer allowed for the following reason: %b"
+)
+CHANGED_REASONS: Final = {
+    DENIED_COMMAND: b"no permission to execute the command or subcommand",
+    DENIED_KEY: b"no permission to touch the specified keys",
+    DENIED_CHANNEL: b"no permission to access one of the channels used as arguments",
+}
+SORT_DENIED: Final = b"ERR %b option of SORT denied due to insufficient ACL permissions."
+
+
+@dataclass(slots=True)
+class Account:
+    """One user."""
+
+    permissions: Permissions
+    enabled: bool = True
+    nopass: bool = True
+    passwords: tuple[bytes, ...] = ()  # SHA-256 in hexadecimal
+
+    def accepts(self, password: bytes) -> bool:
+        """Whether one may become this user by it. Takes the same time for any wrong password."""
+        if not self.enabled or self.nopass:
+            return self.enabled
+        given = sha256(password).hexdigest().encode()
+        return any([compare_digest(given, known) for known in self.passwords])
+
+
+class Accounts:
+    """All users. Without the router there is the default one, who may do everything."""
+
+    def __init__(self, table: NativeTable) -> None:
+        self.table = table
+        self.default = Account(Permissions(table, DEFAULT_NUMBER, DEFAULT_USER))
+        self.by_name: dict[bytes, Account] = {DEFAULT_USER: self.default}
+        self.by_number: dict[int, Account] = {DEFAULT_NUMBER: self.default}
+        self.denials = Denials()
+
+    @property
+    def password_required(self) -> bool:
+        """Whether a client has to say AUTH before anything else."""
+        return not (self.default.nopass and self.default.enabled)
+
+    def may_listen(self, session: Session, left: list[bytes]) -> bool:
+        """Whether a client has subscribed to nothing but the channels that its user has left."""
+        if session.subscribed is None:
+            return True
+        allowed = Permissions(self.table, 0, b"")
+        allowed.assign([(None, None, left, [])])
+        return all(
+            allowed.permits_channel(name, kind == PATTERNS)
+            for kind, names in enumerate(session.subscribed.by_kind)
+            for name in names
+        )
+
+    def apply(self, message: dict[str, Any]) -> dict[int, list[bytes]]:
+        """Take over what the router has changed; the channels left to those who have lost some."""
+        for number in message["removed"]:
+            account = self.by_number.pop(number)
+            del self.by_name[account.permissions.name]
+            account.permissions.revoke()
+        lost: dict[int, list[bytes]] = {}
+        for number, name, enabled, nopass, passwords, selectors, channels in message["changed"]:
+            account = self.by_number.get(number) or Account(Permissions(self.table, number, name))
+            self.by_name[name] = self.by_number[number] = account
+            account.enabled, account.nopass = enabled, nopass
+            account.passwords = tuple(passwords)
+            account.permissions.assign([tuple(selector) for selector in selectors])
+            if channels is not None:
+                lost[number] = channels
+        return lost
+
+    def authenticate(self, name: bytes, password: bytes) -> Permissions | None:
+        """What a client may do who says AUTH so; None: it may not become this user."""
+        account = self.by_name.get(name)
+        if account is None or not account.accepts(password):
+            return None
+        return account.permissions
+
+    def refuse(self, session: Session, command: Command, verdict: int, subject: bytes) -> bytes:
+        """Note that a client's command is refused, for what it was; the error reply."""
+        if verdict == DENIED_COMMAND:
+            subject = command.name.lower().encode()
+        context = MULTI if session.in_multi else TOPLEVEL
+        name = command.name.lower()
+        self.denials.note(verdict, context, subject, session.user, session, name)
+        return denial(session.permissions, verdict, command)
+
+    def refuse_queued(self, session: Session, command: Command, args: list[bytes]) -> bytes | None:
+        """The error of a command that was queued, and may not run at EXEC; None: it may."""
+        verdict, at = session.permissions.verdict(args)
+        if verdict == PERMITTED:
+            return sort_denial(session.permissions, args)
+        subject = command.name.lower().encode() if verdict == DENIED_COMMAND else args[at]
+        self.denials.note(verdict, MULTI, subject, session.user, session, "exec")
+        return CHANGED % CHANGED_REASONS[verdict]
+
+    def limits(self, number: int) -> bool:
+        """Whether the user who bears this number may not do everything, or is there no more."""
+        account = self.by_number.get(number)
+        return account is None or account.permissions.limited
+
+    def refuse_waiting(
+        self, number: int, args: list[bytes], client_id: int, session: Session | None
+    ) -> bytes | None:
+        """The error of a command that has waited, and may not run any more; None: it may."""
+        command = self.table.table.by_id[self.table.lookup(args)]
+        account = self.by_number.get(number)
+        if account is None:
+            return b"NOPERM The user of this command has been deleted"
+        verdict, at = account.permissions.verdict(args)
+        if verdict == PERMITTED:
+            return None
+        name = account.permissions.name
+        subject = command.name.lower().encode() if verdict == DENIED_COMMAND else args[at]
+        self.denials.note(
+            verdict, TOPLEVEL, subject, name, session or client_id, command.name.lower()
+        )
+        return denial(account.permissions, verdict, command)
+
+    def refuse_in_script(
+        self,
+        permissions: Permissions,
+        id: int,
+        verdict: int,
+        subject: bytes,
+        client_id: int,
+        session: Session | None,
+        caller: int,
+    ) -> bytes:
+        """The error of a command that a script of this user may not run; `caller`: EVAL's id."""
+        command = self.table.table.by_id[id]
+        if verdict == DENIED_COMMAND:
+            subject = command.name.lower().encode()
+        called = self.table.table.by_id[caller].name.lower()
+        self.denials.note(verdict, LUA, subject, permissions.name, session or client_id, called)
+        text = denial(permissions, verdict, command).removeprefix(b"NOPERM ")
+        return b"ACL failure in script: " + text
+
+    def of(self, number: int) -> Permissions:
+        """What the user may do who bears this number in a run: nothing, if he was deleted."""
+        account = self.by_number.get(number)
+        if account is not None:
+            return account.permissions
+        gone = Permissions(self.table, number, b"")
+        gone.revoke()
+        return gone
+
+
+def denial(permissions: Permissions, verdict: int, command: Command) -> bytes:
+    """The error reply for a command that a user may not run."""
+    if verdict == DENIED_KEY:
+        return b"NOPERM No permissions to access a key"
+    if verdict == DENIED_CHANNEL:
+        return b"NOPERM No permissions to access a channel"
+    return b"NOPERM User %b has no permissions to run the '%b' command" % (
+        permissions.name,
+        command.name.lower().encode(),
+    )
+
+
+def sort_denial(permissions: Permissions, args: list[bytes]) -> bytes | None:
+    """The error of a SORT with BY or GET, whose keys only the data tell; None: it is permitted.
+
+    It counts among the errors in the syntax, whose first one is told: those are for SORT to find.
+    """
+    if args[0].upper() not in (b"SORT", b"SORT_RO") or permissions.may_read_any_key(args):
+        return None
+    following = {b"ASC": 0, b"DESC": 0, b"ALPHA": 0, b"LIMIT": 2, b"BY": 1, b"GET": 1, b"STORE": 1}
+    at = 2
+    while at < len(args):
+        word = args[at].upper()
+        if at + following.get(word, len(args)) >= len(args) or (
+            word == b"LIMIT" and None in map(parse_int64, args[at + 1 : at + 3])
+        ):
+            return None
+        if word == b"GET" or (word == b"BY" and b"*" in args[at + 1]):
+            return SORT_DENIED % word
+        at += 1 + following[word]
+    return None

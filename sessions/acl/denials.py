@@ -1,0 +1,129 @@
+"""What one process has refused its users, for ACL LOG and INFO.
+
+    {"op": "denials"}   -> the fields of each `Denial`, oldest first; the process forgets them
+
+As in Redis, what repeats within a minute is one entry.
+"""
+
+from __future__ import annotations
+
+import time
+from dataclasses import astuple, dataclass
+from typing import TYPE_CHECKING, Any, Final
+
+from sessions.acl.permissions import DENIED_CHANNEL, DENIED_COMMAND, DENIED_KEY
+from sessions.stats.description import describe
+
+if TYPE_CHECKING:
+    from sessions.core.session import Session
+
+DENIED_AUTH: Final = 3
+REASONS: Final = {
+    DENIED_COMMAND: "command",
+    DENIED_KEY: "key",
+    DENIED_AUTH: "auth",
+    DENIED_CHANNEL: "channel",
+}
+FIGURES: Final = {reason: f"denied_{word}" for reason, word in REASONS.items()}
+TOPLEVEL: Final = "toplevel"
+MULTI: Final = "multi"
+LUA: Final = "lua"
+SIMILAR_NS: Final = 60_000_000_000
+"""Two denials of the same kind that are no further apart are one entry."""
+LOOKED_AT: Final = 10
+"""So many of the latest entries are compared with a new one."""
+OPERATION: Final = "denials"
+
+
+@dataclass(slots=True)
+class Denial:
+    """One entry of the log."""
+
+    reason: str
+    context: str  # TOPLEVEL, MULTI or LUA
+    subject: bytes  # the command, key or channel
+    user: bytes
+    client: bytes  # who it was last, as CLIENT LIST has it
+    first_ns: int
+    last_ns: int
+    count: int = 1
+    number: int = 0  # in the router's log
+
+    def resembles(self, other: Denial) -> bool:
+        return (
+            self.subject == other.subject
+            and self.reason == other.reason
+            and self.context == other.context
+            and self.user == other.user
+            and abs(self.last_ns - other.last_ns) <= SIMILAR_NS
+        )
+
+
+def add(entries: list[Denial], new: Denial, most: int) -> bool:
+    """Put an entry last, or into a similar one, which is last then; whether it is a new one."""
+    for at in range(len(entries) - 1, max(-1, len(entries) - 1 - LOOKED_AT), -1):
+        known = entries[at]
+        if known.resembles(new):
+            known.count += new.count
+            known.client, known.last_ns = new.client, new.last_ns
+            entries.append(entries.pop(at))
+            return False
+    entries.append(new)
+    del entries[: max(0, len(entries) - most)]
+    return True
+
+
+class Denials:
+    """`entries` has the latest last, and not more than `entries_max` (acllog-max-len)."""
+
+    def __init__(self) -> None:
+        self.entries: list[Denial] = []
+        self.entries_max = 128
+        self.held: list[Denial] | None = None  # of a script that may have to run again
+        self.figures = dict.fromkeys(FIGURES.values(), 0)
+
+    def note(
+        self,
+        reason: int,
+        context: str,
+        subject: bytes,
+        user: bytes,
+        client: Session | int,
+        command: str | None = None,
+    ) -> None:
+        """Note a denial; `client` is the id of one whose connection is another process's.
+
+        `command`: what the client runs, if that is not what it has begun last.
+        """
+        if isinstance(client, int):  # the router asks for the rest
+            shown = b"id=%d cmd=%b user=%b" % (client, (command or "NULL").encode(), user)
+        else:
+            shown = describe(client, command)
+        now = time.time_ns()
+        new = Denial(REASONS[reason], context, subject, user, shown, now, now)
+        if self.held is None:
+            self._add(new)
+        else:
+            self.held.append(new)
+
+    def _add(self, new: Denial) -> None:
+        self.figures[f"denied_{new.reason}"] += 1
+        add(self.entries, new, self.entries_max)
+
+    def hold(self) -> None:
+        """Keep what is noted from now on in `held`, where some may be taken out, until `settle`."""
+        self.held = []
+
+    def settle(self) -> None:
+        held, self.held = self.held or [], None
+        for one in held:
+            self._add(one)
+
+    def take(self) -> list[tuple[Any, ...]]:
+        """The entries since the last time."""
+        taken, self.entries = self.entries, []
+        return [astuple(entry) for entry in taken]
+
+    def reset(self) -> None:
+        """CONFIG RESETSTAT."""
+        self.figures = dict.fromkeys(self.figures, 0)

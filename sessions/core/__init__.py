@@ -1,0 +1,1 @@
+"""The sans-IO RESP session, and the base of the dispatchers that run its commands."""

@@ -1,0 +1,1 @@
+"""What any process with clients provides: deferred commands, client limits and draining."""

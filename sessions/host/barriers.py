@@ -1,0 +1,258 @@
+"""Commands that their session waits for, and what is sent outside a tick: the same in all hosts.
+
+A barrier is a command that its process cannot answer alone and at once: one for the router, or for
+several shards. `Barriers` runs them as tasks beside everything else. Hosts (see
+sessions.dispatcher.Dispatcher) are subclasses.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import time
+from collections.abc import Awaitable, Callable, Coroutine
+from functools import partial
+from typing import Any, TypeVar
+
+from actors.ipc.control import ControlClosed, ControlFailure, ControlLink
+from protocol.commands import Command, F, Place
+from protocol.errors import INTERNAL_ERROR, CommandError
+from sessions.cluster.targets import LoopWaits, Targets
+from sessions.commands.tracking import Send, redirections
+from sessions.core.dispatcher import Dispatcher
+from sessions.core.session import Session
+from sessions.host.clients import send_here, sessions_of
+from sessions.net.reactor import Reactor
+from sessions.push.monitors import Monitors
+
+logger = logging.getLogger("shardis")
+
+REPLICAS_AT = {"WAIT": 1, "WAITAOF": 2}
+"""Where a command that waits for replicas says how many."""
+
+NOT_INSIDE = b"-ERR SSUBSCRIBE isn't allowed for a DENY BLOCKING client\r\n"
+
+T = TypeVar("T")
+
+
+class Unanswerable(Exception):
+    """Nobody knows whether a command was executed: its client must be left without a reply."""
+
+
+class Barriers:
+    """Subclasses set `dispatcher`, `reactor` and `monitors`, and `control` once it is there."""
+
+    dispatcher: Dispatcher
+    reactor: Reactor
+    monitors: Monitors
+    control: ControlLink | None = None  # to the router
+    node: int | None = None  # the shard whose own port this is
+
+    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
+        self.loop = loop
+        self.tasks: set[asyncio.Task[Any]] = set()
+        self.targets = Targets(LoopWaits(loop), loop.call_later)  # of MIGRATE
+        self.flush_due = False
+        self.blocked_ns: dict[Session, int] = {}  # of a command that runs, while it waited for keys
+
+    async def ask_router(
+        self, session: Session, args: list[bytes], *, in_exec: bool = False, resp: int = 0
+    ) -> bytes:
+        """The raw reply of an ADMIN command.
+
+        in_exec: EXEC runs it, and holds what its transaction needs.
+        resp: of the reply, if it is not the client's, as in a script.
+        """
+        caller = {
+            "id": session.id,
+            "name": session.name,
+            "address": session.address,
+            "database": session.database,
+            "resp": resp or session.resp,
+            "user": session.user,
+            "monitors": session.viewer is not None,
+            "exec": in_exec,
+        }
+        if self.node is not None:
+            caller["node"] = self.node
+        assert self.control is not None
+        try:
+            answer = await self.control.request({"op": "admin", "caller": caller, "args": args})
+        except (ControlClosed, ControlFailure):
+            return b"-" + INTERNAL_ERROR + b"\r\n"
+        reply: bytes = answer["reply"]
+        return reply
+
+    async def wait_for_replicas(
+        self, session: Session, command: Command, args: list[bytes], reply: bytes
+    ) -> bytes:
+        """WAIT and WAITAOF: let the time pass if replicas are wanted, as there are none."""
+        raise NotImplementedError
+
+    async def ask_shards(self, session: Session, command: Command, args: list[bytes]) -> bytes:
+        """The raw reply of any other barrier. Raises CommandError, Unanswerable."""
+        raise NotImplementedError
+
+    def only_reads(self, args: list[bytes]) -> bool:
+        """Whether an EVAL, EVALSHA or FCALL is of a script that says it does not write.
+
+        It is asked for while writes are paused. If that must be found out first, the answer is no,
+        and the clients that are held look again once it is known.
+        """
+        raise NotImplementedError
+
+    def run_barrier(self, session: Session, command: Command, args: list[bytes]) -> None:
+        """Start a command; the session waits until it is answered."""
+        if F.PUBSUB in command.flags and command.place is Place.HOST:
+            self.subscribe(session, command, args)
+        else:
+            self.spawn(self.answer_barrier(session, command, args))
+
+    def subscribe(self, session: Session, command: Command, args: list[bytes]) -> None:
+        """SUBSCRIBE and its kin: answered when all shards know."""
+        subscriptions = self.dispatcher.subscriptions
+        reply = session.run_inside(command.id, args)
+        if subscriptions is None:
+            self.loop.call_soon(session.complete_barrier, reply)
+            self.schedule_flush()
+            return
+
+        def answer() -> None:
+            subscriptions.confirm(session, reply)
+            self.schedule_flush()
+
+        subscriptions.announce(session, answer)
+        self.schedule_flush()
+
+    async def subscribe_inside(
+        self, session: Session, command: Command, args: list[bytes]
+    ) -> bytes:
+        """The same as part of an EXEC: its raw reply."""
+        if command.name == "SSUBSCRIBE":  # the others may, as they always could
+            return NOT_INSIDE
+        subscriptions = self.dispatcher.subscriptions
+        reply = session.run_inside(command.id, args)
+        if subscriptions is None:
+            return reply
+        known: asyncio.Future[None] = self.loop.create_future()
+        subscriptions.announce(session, partial(known.set_result, None))
+        self.schedule_flush()
+        await known
+        if session.closed:  # it has gone while its EXEC ran
+            subscriptions.leave(session)
+        return reply
+
+    def spawn(self, coroutine: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
+        """Run a coroutine beside everything else."""
+        task = self.loop.create_task(coroutine)
+        self.tasks.add(task)
+        task.add_done_callback(self.tasks.discard)
+        return task
+
+    async def answer_barrier(self, session: Session, command: Command, args: list[bytes]) -> None:
+        """Run a command to its end and let the session go on, whatever happens."""
+        started = time.perf_counter_ns()
+        try:
+            if command.name == "MONITOR":
+                reply = await self.monitors.begin(session, self.ask_router(session, args))
+            elif command.name == "CLIENT|TRACKING":
+                reply = await self.track(session, command, args)
+            elif command.place is Place.ADMIN:
+                reply = await self.ask_router(session, args)
+                if command.name in REPLICAS_AT and not reply.startswith(b"-"):
+                    reply = await self.wait_for_replicas(session, command, args, reply)
+            else:
+                reply = await self.ask_shards(session, command, args)
+                elapsed = time.perf_counter_ns() - started - self.blocked_ns.get(session, 0)
+                self.dispatcher.count_call(session, command.id, elapsed, args, reply)
+        except Exception as error:
+            self.fail_barrier(session, command, args, error)
+            return
+        finally:
+            self.blocked_ns.pop(session, None)
+        session.complete_barrier(reply)
+        self.schedule_flush()
+
+    def fail_barrier(
+        self, session: Session, command: Command, args: list[bytes], error: Exception
+    ) -> None:
+        """End a command that has raised this."""
+        if isinstance(error, Unanswerable):
+            # As when redis-server dies: a write may or may not have happened, so no reply is true,
+            # and what is after it in the pipeline must not be executed.
+            session.abort()
+            reply = b""
+        else:
+            message = INTERNAL_ERROR
+            if isinstance(error, CommandError):
+                message = error.message
+            else:  # a mistake of ours; the client must not wait for ever
+                logger.error("%s failed", command.name, exc_info=error)
+            reply = b"-" + message + b"\r\n"
+            self.dispatcher.count_call(session, command.id, 0, args, reply)
+        session.complete_barrier(reply)
+        self.schedule_flush()
+
+    # Client-side caching
+
+    async def track(
+        self,
+        session: Session,
+        command: Command,
+        args: list[bytes],
+        tell: Callable[[], Awaitable[None]] | None = None,
+    ) -> bytes:
+        """CLIENT TRACKING: its raw reply, once the shards know what the client wants to hear.
+
+        tell: instead of `tell_wanted`.
+        """
+        trackers = self.dispatcher.trackers
+        routes = {client: await self.route_to(client, session.id) for client in redirections(args)}
+        trackers.routes = {client: send for client, send in routes.items() if send is not None}
+        before = trackers.wanted
+        reply: bytes = session.run_inside(command.id, args)
+        if trackers.wanted != before:
+            await (tell or self.tell_wanted)()
+        if session.closed:  # it has gone while this was asked for
+            trackers.leave(session, gone=True)
+        return reply
+
+    async def tell_wanted(self) -> None:
+        """Let all shards know what those clients want to hear that track: `Trackers.wanted`."""
+        raise NotImplementedError
+
+    def tracking_ended(self, gone: int, wanted: bool) -> None:
+        """A client tracks no more; it has `gone`, if that is its id. `wanted`: that has changed."""
+        raise NotImplementedError
+
+    async def route_to(self, client: int, origin: int) -> Send | None:
+        """How to send a client invalidations for another one; None: there is no such client."""
+        trackers = self.dispatcher.trackers
+        for target in sessions_of(self.dispatcher):
+            if target.id == client:
+                return partial(send_here, trackers, target)
+        process = await self.find_client(client)
+        return None if process is None else partial(self.send_there, process, client, origin)
+
+    async def find_client(self, client: int) -> list[Any] | None:
+        """The process that has a client of another process; None: there is no such client."""
+        assert self.control is not None
+        found: list[Any] | None = await self.control.request({"op": "find-client", "id": client})
+        return found
+
+    def send_there(self, process: list[Any], client: int, origin: int, payload: bytes) -> bool:
+        """Send a client of another process, by the router, what one of ours is to be told."""
+        assert self.control is not None
+        message = {"op": "redirect", "process": process, "id": client, "from": origin}
+        self.control.notify({**message, "payload": payload})
+        return True
+
+    def schedule_flush(self) -> None:
+        """Send what was queued outside a tick, once, at the end of this turn of the loop."""
+        if not self.flush_due:
+            self.flush_due = True
+            self.loop.call_soon(self._flush)
+
+    def _flush(self) -> None:
+        self.flush_due = False
+        self.reactor.flush_sessions()

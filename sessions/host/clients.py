@@ -1,0 +1,286 @@
+"""The clients of one process, for commands that are about the clients of all processes.
+
+CLIENT LIST, KILL, PAUSE, UNPAUSE and UNBLOCK run in the router, which asks every process that may
+hold connections, workers and shards alike, by control messages:
+
+    {"op": "clients", "kind", "ids"}   -> [[id, line], ...]
+    {"op": "kill", filters, "caller"}  -> how many were closed
+    {"op": "unblock", "id", "error"}   -> whether this client was blocked here, and is no more
+    {"op": "pause", "mode", "until"}   -> when nothing that the pause forbids runs any more;
+                                          with "at_once" it does not wait for that
+    {"op": "hold-slots", "slots", "shard"}
+                                       -> True when nothing runs any more that may need keys of
+                                          these slots (a byte for each), which are in that shard, or
+                                          in several (-1); None: what waits goes on. With
+                                          WRITES_HELD it is True at once: some may still change
+    {"op": "settle"}                   -> True when all that runs now has ended
+    {"op": "leave-shard", "shard"}     -> when nothing of this process is open in that shard
+    {"op": "has-client", "id"}         -> whether this client is here
+    {"op": "redirected", "id", payload} -> whether it is, and was sent another client's invalidation
+    {"op": "redirection-broken", "id"}  whom this client redirects to has gone
+
+`ClientControl` answers them for any process that has a Dispatcher.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Callable, Iterable, Iterator
+from operator import attrgetter
+from typing import TYPE_CHECKING, Any, Final
+
+from sessions.core.dispatcher import WRITES_HELD
+from sessions.stats.description import describe
+
+if TYPE_CHECKING:
+    from sessions.core.dispatcher import Dispatcher
+    from sessions.core.session import Session
+    from sessions.push.tracking import Trackers
+
+POLL_SECONDS: Final = 0.001
+OPERATIONS: Final = frozenset(
+    {
+        *("clients", "kill", "pause", "hold-slots", "settle", "leave-shard", "unblock"),
+        *("has-client", "redirected", "redirection-broken"),
+    }
+)
+PAUSE_MODES: Final = ("", "write", "all")  # each forbids more than the one before
+DESCRIBING_SECONDS: Final = 0.003
+"""After so long others are served."""
+FACTS: Final[dict[str, Callable[[Session], Any]]] = {
+    "id": attrgetter("id"),
+    "addr": attrgetter("address"),
+    "laddr": attrgetter("local_address"),
+    "kind": attrgetter("kind"),
+    "user": attrgetter("user"),
+}
+"""What CLIENT KILL's filters are about."""
+
+
+def holds_only_writes(slots: bytes | None) -> bool:
+    """Whether keys of these slots, which are held, may be read."""
+    return slots is not None and WRITES_HELD in slots
+
+
+def sessions_of(dispatcher: Dispatcher) -> Iterator[Session]:
+    """The clients of this process; calls of its own are none."""
+    for session in dispatcher.sessions:
+        if session is not None and session.id and not session.closed:
+            yield session
+
+
+async def describe_clients(
+    dispatcher: Dispatcher, kind: str | None = None, ids: Iterable[int] | None = None
+) -> list[list[Any]]:
+    """[id, line] of the clients of this process, of one kind or some ids only. O(clients).
+
+    All others are served meanwhile.
+    """
+    wanted = None if ids is None else frozenset(ids)
+    found = [
+        session
+        for session in sessions_of(dispatcher)
+        if (kind is None or session.kind == kind) and (wanted is None or session.id in wanted)
+    ]
+    lines: list[list[Any]] = []
+    until = time.monotonic() + DESCRIBING_SECONDS
+    for session in found:
+        if not session.closed:
+            lines.append([session.id, describe(session)])
+        if time.monotonic() > until:
+            await asyncio.sleep(0)
+            until = time.monotonic() + DESCRIBING_SECONDS
+    return lines
+
+
+def kill_clients(dispatcher: Dispatcher, filters: dict[str, Any], caller: int) -> int:
+    """Close the clients that all filters hold for; how many. The caller goes after its reply."""
+    killed = 0
+    for session in list(sessions_of(dispatcher)):
+        if not _matches(session, filters, caller):
+            continue
+        killed += 1
+        if session.id == caller:
+            session.close_after_reply()
+        else:
+            session.abort()
+    return killed
+
+
+def _matches(session: Session, filters: dict[str, Any], caller: int) -> bool:
+    if session.id == caller and filters.get("skipme"):
+        return False
+    return all(FACTS[name](session) == value for name, value in filters.items() if name in FACTS)
+
+
+def send_here(trackers: Trackers, target: Session, payload: bytes) -> bool:
+    """Send a client of this process what another one redirects to it; False: it has gone."""
+    if target.closed:
+        return False
+    trackers.deliver(target, payload)
+    return True
+
+
+class ClientControl:
+    """Answers control messages about clients; `flush` sends what was queued outside a tick.
+
+    `barriers` gives the tasks that execute a client's command beyond this process at the moment.
+    """
+
+    def __init__(
+        self,
+        dispatcher: Dispatcher,
+        loop: asyncio.AbstractEventLoop,
+        flush: Callable[[], None],
+        barriers: Callable[[], Iterable[asyncio.Task[None]]] = tuple,
+    ) -> None:
+        self.dispatcher = dispatcher
+        self.loop = loop
+        self.flush = flush
+        self.barriers = barriers
+        self.timer: asyncio.TimerHandle | None = None
+        self.found: dict[int, Session] = {}  # those that were looked for
+        # (EVALSHA or FCALL, script) -> whether it says that it only reads: for the present pause
+        self.readers: dict[tuple[bytes, bytes], bool] = {}
+        # While slots change their shard: commands that begin beyond this process wait for this.
+        self.released: asyncio.Event | None = None
+        self.begun: frozenset[Any] = frozenset()  # but for the tasks of those that had begun
+        self.waiting: set[Any] = set()  # the tasks of those that do
+        self.heard: asyncio.Event | None = None  # see `_hear_shards`
+        self.on_held: Callable[[bytes | None], None] = lambda slots: None
+
+    def answer(self, message: dict[str, Any]) -> Any:
+        """The answer to a message whose "op" is one of OPERATIONS, or what yields it."""
+        match message["op"]:
+            case "clients":
+                self.dispatcher.evict_clients()  # who is shown has not been evicted
+                return describe_clients(self.dispatcher, message.get("kind"), message.get("ids"))
+            case "kill":
+                killed = kill_clients(self.dispatcher, message["filters"], message["caller"])
+                self.flush()
+                return killed
+            case "unblock":
+                return self._unblock(message["id"], message["error"])
+            case "pause":
+                return self._pause(message["mode"], message["until"], message.get("at_once", False))
+            case "hold-slots":
+                return self._hold(message["slots"], message["shard"])
+            case "settle":
+                return self.settle()
+            case "leave-shard":
+                return self._leave(message["shard"])
+            case "has-client":
+                return self.find(message["id"]) is not None
+            case "redirected":
+                target = self.find(message["id"])
+                if target is None:
+                    return False
+                self.flush()
+                return send_here(self.dispatcher.trackers, target, message["payload"])
+            case "redirection-broken":
+                session = self.dispatcher.trackers.by_id.get(message["id"])
+                if session is not None:
+                    self.dispatcher.trackers.redirection_broken(session)
+                    self.flush()
+            case operation:
+                raise ValueError(f"unknown control operation {operation!r}")
+        return None
+
+    def find(self, client: int) -> Session | None:
+        """A client by its id. O(clients), but O(1) again for the same."""
+        found = self.found.get(client)
+        if found is not None and found.id == client and not found.closed:
+            return found
+        self.found = {id: one for id, one in self.found.items() if id == one.id and not one.closed}
+        for session in sessions_of(self.dispatcher):
+            if session.id == client:
+                self.found[client] = session
+                return session
+        return None
+
+    def _unblock(self, client: int, error: bool) -> Any:
+        session = self.find(client)
+        if session is None:
+            return False
+        done = self.dispatcher.unblock(session, error)
+        self.flush()
+        return done
+
+    def set_pause(self, mode: str, until: float) -> None:
+        """Postpone commands until this time (time.monotonic), which this process ends itself."""
+        if self.timer is not None:
+            self.timer.cancel()
+            self.timer = None
+        self.readers = {}
+        left = until - time.monotonic()
+        if mode and left > 0:
+            self.dispatcher.set_pause(True, mode == "all")
+            self.timer = self.loop.call_later(left, self.set_pause, "", 0.0)
+        else:
+            self.dispatcher.set_pause(False, False)
+        self.flush()
+
+    async def _pause(self, mode: str, until: float, at_once: bool) -> None:
+        """+OK promises that nothing changes any more: what is on its way is waited for."""
+        self.set_pause(mode, until)
+        if mode and not at_once:
+            await self.settle()
+
+    # Slots that change their shard
+
+    def hold(self, slots: bytes | None) -> None:
+        """Postpone what may need keys of these slots, a byte for each; None: no longer."""
+        released, self.released = self.released, None
+        only_writes = holds_only_writes(slots)
+        if slots is not None and not only_writes:
+            self.released = asyncio.Event()
+            self.begun = frozenset(self.barriers())
+        self.dispatcher.hold_slots(slots)
+        self.on_held(None if only_writes else slots)
+        if released is not None:
+            released.set()
+        self.flush()
+
+    async def _hold(self, slots: bytes | None, shard: int) -> bool:
+        self.hold(slots)
+        return slots is None or holds_only_writes(slots) or await self.settle(shard)
+
+    async def admit(self) -> None:
+        """Return when a command that goes to several shards may begin: it might need held slots."""
+        task = asyncio.current_task()
+        while self.released is not None and task not in self.begun:
+            self.waiting.add(task)
+            await self.released.wait()
+        self.waiting.discard(task)
+
+    async def _leave(self, shard: int) -> None:
+        while self.dispatcher.is_awaited(shard):  # noqa: ASYNC110 - as above
+            await asyncio.sleep(POLL_SECONDS)
+
+    async def settle(self, shard: int = -1) -> bool:
+        """Return when all that runs now has ended, but for those that wait for keys.
+
+        shard: what others do alone may go on.
+        """
+        barriers = list(self.barriers())
+        marks = self.dispatcher.unanswered_marks(shard)
+        while not self.dispatcher.is_answered(marks):
+            await self._hear_shards()
+        while any(task in self.barriers() and task not in self.waiting for task in barriers):
+            await self._hear_shards()  # not for those that come to wait for keys
+        return True
+
+    async def _hear_shards(self) -> None:
+        """Return when shards have sent something, or after a while."""
+        if self.heard is None:
+            self.heard = asyncio.Event()
+            self.dispatcher.on_received = self._shards_heard
+            self.loop.call_later(POLL_SECONDS, self._shards_heard)
+        await self.heard.wait()
+
+    def _shards_heard(self) -> None:
+        heard, self.heard = self.heard, None
+        self.dispatcher.on_received = None
+        if heard is not None:
+            heard.set()

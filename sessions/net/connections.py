@@ -1,0 +1,152 @@
+"""The clients of one process that listens, a worker or a shard with a port of its own.
+
+`Connections` holds what both do alike, on top of the dispatcher and the reactor that differ:
+listening sockets of all kinds, TLS, the directives that concern clients, the look after idle ones,
+and the figures.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import socket
+import time
+from collections.abc import Callable, Coroutine, Mapping, Sequence
+from typing import Any, Final
+
+from actors.ipc.listening import Listener, receive_listeners
+from actors.system.descriptors import DIRECTIVES as DESCRIPTORS
+from actors.system.descriptors import allow_clients
+from sessions.core.dispatcher import Dispatcher
+from sessions.net import tls_context
+from sessions.net.admission import Admission
+from sessions.net.reactor import Reactor
+from sessions.net.tls import TlsDriver
+
+SWEEP_SECONDS_MIN: Final = 0.05
+"""A process whose cron runs more often looks after its clients no more often than this."""
+
+CLIENT_LIMIT_MIN: Final = 128 << 10
+"""With less for all clients, nobody could talk to the server any more."""
+
+
+class Connections:
+    """`settings` is the process's live configuration, by directive name; others update it."""
+
+    def __init__(
+        self,
+        dispatcher: Dispatcher,
+        reactor: Reactor,
+        admission: Admission,
+        settings: Mapping[str, Any],
+        loop: asyncio.AbstractEventLoop,
+        schedule_flush: Callable[[], None],
+        spawn: Callable[[Coroutine[Any, Any, None]], object],
+    ) -> None:
+        self.dispatcher = dispatcher
+        self.reactor = reactor
+        self.admission = admission
+        self.settings = settings
+        self.loop = loop
+        self.schedule_flush = schedule_flush
+        self.spawn = spawn
+        self.tls = TlsDriver(self, dispatcher)
+        self.listeners: Sequence[Listener] = ()
+        self.swept_at = time.monotonic()
+
+    # Listening
+
+    def listen(self, listeners: Sequence[Listener]) -> None:
+        """Accept from these, and no longer from those before."""
+        given_up, self.listeners = self.listeners, listeners
+        self.reactor.stop_listening()
+        for listener in listeners:
+            self.reactor.listen(listener, self.tls.take if listener.kind == "tls" else None)
+        for listener in given_up:
+            listener.close()
+
+    def take_over(self, channel: socket.socket | None, kinds: Sequence[str]) -> None:
+        """Accept from the listeners that the router sends. Raises OSError, ValueError."""
+        assert channel is not None
+        self.listen(receive_listeners(channel, kinds))
+
+    # Configuration
+
+    def apply(self, changes: Mapping[str, Any]) -> None:
+        """Act on changed directives; `settings` has the new values already."""
+        settings, dispatcher = self.settings, self.dispatcher
+        dispatcher.set_limits(
+            int(settings["proto-max-bulk-len"]), int(settings["client-query-buffer-limit"])
+        )
+        dispatcher.accounts.denials.entries_max = int(settings["acllog-max-len"])
+        dispatcher.set_output_limits(settings["client-output-buffer-limit"])
+        dispatcher.idle_seconds_max = int(settings["timeout"])
+        if not DESCRIPTORS.isdisjoint(changes):
+            allow_clients(settings["maxclients"], settings)
+
+    def client_limit(self) -> int:
+        """maxmemory-clients in bytes; 0: none. A percentage is of maxmemory."""
+        limit, memory = int(self.settings["maxmemory-clients"]), int(self.settings["maxmemory"])
+        if limit < 0:
+            limit = memory * -limit // 100
+        return max(limit, CLIENT_LIMIT_MIN) if limit else 0
+
+    def apply_tls(self, changes: Mapping[str, Any]) -> None:
+        """Make new TLS connections use the directives, and the files, as they are now."""
+        if not self.settings["tls-port"]:
+            self.tls.context = None
+        elif self.tls.context is None or not tls_context.DIRECTIVES.isdisjoint(changes):
+            # The router has made such a context already: it would have met and told any error.
+            with contextlib.suppress(tls_context.TlsError):
+                self.tls.context = tls_context.server_context(self.settings)
+
+    # Upkeep
+
+    def sweep(self) -> None:
+        """Look after the clients, all of them within a second; due a few times in each."""
+        now = time.monotonic()
+        elapsed = now - self.swept_at
+        if elapsed < SWEEP_SECONDS_MIN:
+            return
+        self.swept_at = now
+        self.dispatcher.trim_idle()
+        self.dispatcher.sweep(int(len(self.dispatcher.sessions) * elapsed) + 1)
+        self.schedule_flush()
+
+    # Figures
+
+    def statistics(self) -> dict[str, Any]:
+        """The figures of the clients: router.stats.ClientStats."""
+        dispatcher, reactor, admission = self.dispatcher, self.reactor, self.admission
+        counts = dispatcher.counts
+        return {
+            "processed": counts.commands,
+            "commands": counts.by_command(),
+            "errors": {code.decode(errors="replace"): n for code, n in counts.errors.items()},
+            "connections": sum(admission.connections.values()),
+            "connections_by_kind": admission.connections,
+            "failed_handshakes": self.tls.failed_handshakes,
+            "total_connections": admission.total_connections,
+            "rejected_connections": admission.rejected_connections,
+            "input_bytes": reactor.input_bytes,
+            "output_bytes": reactor.output_bytes,
+            "reads": reactor.reads,
+            "writes": reactor.writes,
+            "cycles": reactor.cycles,
+            "cycle_us": reactor.cycle_ns // 1000,
+            "cycle_us_max": reactor.cycle_ns_max // 1000,
+            **dispatcher.accounts.denials.figures,
+            **dispatcher.client_figures(),
+        }
+
+    def reset_statistics(self) -> None:
+        self.dispatcher.counts.reset()
+        self.dispatcher.accounts.denials.reset()
+        self.admission.reset_statistics()
+        self.reactor.input_bytes = 0
+        self.reactor.output_bytes = 0
+        self.reactor.reads = 0
+        self.reactor.writes = 0
+        self.reactor.cycles = 0
+        self.reactor.cycle_ns = 0
+        self.reactor.cycle_ns_max = 0

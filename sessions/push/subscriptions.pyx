@@ -1,0 +1,645 @@
+"""Subscriptions of the clients of one process; the contract is in subscriptions.pxd."""
+
+import logging
+
+cimport cython
+from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
+from cpython.dict cimport PyDict_Next
+from cpython.ref cimport PyObject
+from libc.stdint cimport int32_t, int64_t, uint8_t, uint32_t, uint64_t, uintptr_t
+from libc.stdlib cimport free, malloc
+from libc.string cimport memcmp, memcpy, memset
+
+from protocol.buffer cimport Buffer, buffer_append, buffer_free
+from protocol.envelope cimport (
+    MESSAGE_FORWARD, MESSAGE_READ, MESSAGE_SUBSCRIBE, FORWARD_KNOWN, FORWARD_LOST, FORWARD_MESSAGE,
+    FORWARD_MISSED, FORWARD_SHARD_MESSAGE, TO_CHANNEL, TO_PATTERN, TO_SHARD_CHANNEL, ForwardEntry,
+    ForwardHeader, ReadHeader, SubscribeHeader, SubscriptionEntry,
+)
+from protocol.glob cimport glob_match
+from protocol.native cimport CLOCK_MONOTONIC, clock_ns, likely, out_of_memory, unlikely
+from protocol.reply cimport Reply, reply_bulk
+from protocol.slots cimport key_slot
+from sessions.buffers.arrival cimport monotonic_time
+from sessions.buffers.output cimport Block, Output, block_new, output_append_block
+from sessions.buffers.ring cimport ring_is_empty
+from sessions.core.session cimport (
+    ATTENTION_SUBSCRIBED, CLASS_NORMAL, CLASS_PUBSUB, STATE_CLOSED, Session, Subscribed,
+)
+
+cdef enum:
+    MESSAGE_KEEP_BYTES = 65536
+    SHARED_BYTES_MIN = 16384    # of a message: several clients share one copy
+    GATHERED_MIN = 4            # clients: for fewer, messages are not gathered
+    GATHERED_BYTES_MAX = 65536
+    GATHERED_SHARED_MIN = 1024  # of what was gathered: a copy for each of many takes longer
+    LEFT_MAX = 1000             # names that a client has unsubscribed from are remembered
+
+cdef dict WORDS = {             # -> kind, and whether it is one more
+    b"subscribe": (TO_CHANNEL, True),
+    b"unsubscribe": (TO_CHANNEL, False),
+    b"psubscribe": (TO_PATTERN, True),
+    b"punsubscribe": (TO_PATTERN, False),
+    b"ssubscribe": (TO_SHARD_CHANNEL, True),
+    b"sunsubscribe": (TO_SHARD_CHANNEL, False),
+}
+
+logger = logging.getLogger("shardis")
+
+
+cdef struct Shared:             # a large message that several clients are sent; it follows
+    uint64_t users
+
+
+cdef void release_shared(void *block) noexcept nogil:
+    cdef Shared *shared = <Shared *><uintptr_t>(<Block *>block).context[0]
+    shared.users -= 1
+    if shared.users == 0:
+        free(shared)
+
+
+cdef Shared *share(const Buffer *message) noexcept nogil:
+    """A copy for many, with us as its first user."""
+    cdef Shared *shared = <Shared *>malloc(sizeof(Shared) + message.used)
+    if shared == NULL:
+        out_of_memory(message.used)
+    shared.users = 1
+    memcpy(shared + 1, message.data, message.used)
+    return shared
+
+
+cdef void append_shared(Output *output, Shared *shared, size_t n) noexcept nogil:
+    cdef Block *block = block_new()
+    shared.users += 1
+    block.data = <char *>(shared + 1)
+    block.size = n
+    block.context[0] = <uint64_t><uintptr_t>shared
+    block.release = release_shared
+    block.ready = True
+    output_append_block(output, block)
+
+
+@cython.final
+cdef class Change:
+    cdef bint hears(self, int32_t shard):
+        """Whether the client is among those that this shard counts."""
+        return (shard in self.missing) != self.joins
+
+
+@cython.final
+cdef class Subscriptions:
+    def __cinit__(self, dispatcher):
+        self.dispatcher = dispatcher
+        self.by_kind = [{}, {}, {}]
+        self.changes = {}
+        self.waiting = []
+        self.speaking = set()
+
+    def __dealloc__(self):
+        for i in range(2):
+            buffer_free(&self.forms[i])
+            buffer_free(&self.gathered[i])
+
+    # -- what a client hears
+
+    def change(self, Session session not None, bytes word not None, list names not None,
+               Reply reply not None):
+        """Subscribe a client, or the opposite, and write the confirmations. O(names)
+
+        `announce` is due.
+        """
+        cdef Subscribed mine = session.subscribed
+        cdef Change change = Change.__new__(Change)
+        cdef dict heard, receivers
+        if mine is None:
+            mine = session.subscribed = Subscribed()
+        change.kind, change.joins = WORDS[word]
+        change.session = session
+        change.names = {}
+        self.channel = None
+        self.speaks(session)
+        heard = mine.by_kind[change.kind]
+        if not names:
+            names = list(heard) or [None]
+        for name in names:
+            if name is not None and (name in heard) != change.joins:
+                change.names[name] = None
+                receivers = (<dict>self.by_kind[change.kind]).setdefault(name, {})
+                receivers[session] = change
+                if change.joins:
+                    heard[name] = None
+                else:
+                    del heard[name]
+            reply.push(3)
+            reply.bulk(word)
+            reply.bulk_or_null(name)
+            if change.kind == TO_SHARD_CHANNEL:
+                reply.integer(len(heard))
+            else:
+                reply.integer(
+                    len(mine.by_kind[<int>TO_CHANNEL]) + len(mine.by_kind[<int>TO_PATTERN]))
+        mine.change = change
+        if change.joins and mine.after_reply is None:
+            mine.after_reply = []
+        note(session)
+
+    def announce(self, Session session not None, done):
+        """Tell the shards what `change` has changed. `done()` is called once they know, never now.
+
+        The caller then answers the client, and lets `complete_barrier` send the rest.
+        """
+        cdef Subscribed mine = session.subscribed
+        cdef Change change = None
+        if mine is not None:
+            change = mine.change
+            mine.change = None
+        if change is None:
+            self.dispatcher.host.loop.call_soon(done)
+            return
+        change.done = done
+        change.missing = set(self.dispatcher.hearing_shards())
+        if not change.names or not change.missing:
+            self.dispatcher.host.loop.call_soon(self._finish_later, change)
+            return
+        self.number = (self.number + 1) & 0x7FFFFFFF or 1
+        change.number = self.number
+        self.changes[self.number] = change
+        entries = b"".join([
+            entry_for(change.kind, name, 1 if change.joins else -1) for name in change.names])
+        since = monotonic_time(session.asked_ns) if change.joins else 0
+        if since and mine.left:
+            for name in change.names:
+                since = max(since, mine.left.pop((change.kind, name), 0))
+        for shard in list(change.missing):
+            self.dispatcher.send_subscriptions(shard, change.number, entries, since)
+
+    def confirm(self, Session session not None, bytes reply not None):
+        """Answer a command that has changed what a client hears; even with CLIENT REPLY OFF."""
+        cdef Subscribed mine = session.subscribed
+        if mine is None or reply.startswith(b"-"):
+            session.complete_barrier(reply)
+            return
+        mine.after_reply = [(0, reply), *(mine.after_reply or ())]
+        session.complete_barrier(b"")
+
+    def _finish_later(self, Change change):
+        self._finish(change)
+
+    cdef int _known(self, Change change, int32_t shard) except -1:
+        change.missing.discard(shard)
+        if not change.missing:
+            self._finish(change)
+        return 0
+
+    cdef int _finish(self, Change change) except -1:
+        """All shards know: what the client hears from now on is no exception any more."""
+        cdef dict names = self.by_kind[change.kind]
+        cdef dict receivers
+        cdef Subscribed mine = change.session.subscribed
+        if mine is not None and not change.joins:
+            if mine.left is None or len(mine.left) >= LEFT_MAX:
+                mine.left = {}
+            time_ns = clock_ns(CLOCK_MONOTONIC)
+            for name in change.names:
+                mine.left[change.kind, name] = time_ns
+        self.changes.pop(change.number, None)
+        self.channel = None
+        for name in change.names:
+            receivers = names.get(name)
+            if receivers is None or receivers.get(change.session) is not change:
+                continue                # the client has gone meanwhile
+            if change.joins:
+                receivers[change.session] = None
+            else:
+                del receivers[change.session]
+                if not receivers:
+                    del names[name]
+        change.done()
+        return 0
+
+    def leave(self, Session session not None):
+        """A client has gone, or was reset: it hears nothing more. O(its subscriptions)"""
+        cdef Subscribed mine = session.subscribed
+        cdef dict names, receivers
+        cdef list entries = []
+        cdef int kind
+        if mine is None:
+            return
+        self.channel = None
+        self.speaking.discard(session)
+        for kind in range(3):
+            names = self.by_kind[kind]
+            for name in <dict>mine.by_kind[kind]:
+                receivers = names[name]
+                del receivers[session]
+                if not receivers:
+                    del names[name]
+                entries.append(entry_for(kind, name, -1))
+        session.subscribed = None
+        note(session)
+        if entries:
+            data = b"".join(entries)
+            for shard in self.dispatcher.hearing_shards():
+                self.dispatcher.send_subscriptions(shard, 0, data)
+
+    def leave_slots(self, bytes slots not None):
+        """These are another node's by now, a byte for each, 1: it is one. Who hears a shard channel
+        of theirs hears it no more, and is told so. O(shard channels)"""
+        cdef dict names = self.by_kind[<int>TO_SHARD_CHANNEL]
+        cdef dict receivers
+        cdef list entries = []
+        cdef const uint8_t *lost = <const uint8_t *>PyBytes_AS_STRING(slots)
+        cdef bytes name
+        self.release()
+        for name in list(names):
+            if not lost[key_slot(PyBytes_AS_STRING(name), PyBytes_GET_SIZE(name))]:
+                continue
+            receivers = names[name]
+            for session, change in list(receivers.items()):
+                if change is None or (<Change>change).joins:    # else it leaves by itself
+                    del receivers[session]
+                    end_shard_channel(session, name)
+                    entries.append(entry_for(TO_SHARD_CHANNEL, name, -1))
+            if not receivers:
+                del names[name]
+        if entries:
+            self.channel = None
+            data = b"".join(entries)
+            for shard in self.dispatcher.hearing_shards():
+                self.dispatcher.send_subscriptions(shard, 0, data)
+
+    # -- shards that come and go
+
+    def shard_up(self, int32_t shard, bint awaited=False):
+        """Tell a new incarnation all that this process wants to hear. O(subscriptions)
+
+        `awaited`: it has had predecessors, and serves nobody before it has heard from everybody.
+        """
+        cdef int kind
+        cdef Change change
+        cdef list entries = []
+        for kind in range(3):
+            for name, receivers in (<dict>self.by_kind[kind]).items():
+                clients = 0
+                for change in (<dict>receivers).values():
+                    clients += change is None or change.joins
+                if clients:
+                    entries.append(entry_for(kind, name, clients))
+        if entries or awaited:
+            self.dispatcher.send_subscriptions(shard, 0, b"".join(entries))
+
+    def shard_down(self, int32_t shard):
+        """What it has not answered yet, nobody waits for."""
+        cdef Change change
+        for change in list(self.changes.values()):
+            if shard in change.missing:
+                self._known(change, shard)
+
+    # -- messages
+
+    cdef int take(self, int32_t shard, const char *data, size_t n) except -1:
+        """Forward entries. Raises ValueError for what can't be right."""
+        cdef ForwardEntry entry
+        cdef size_t size
+        while n:
+            if unlikely(n < sizeof(ForwardEntry)):
+                raise ValueError("a forward entry that is cut off")
+            memcpy(&entry, data, sizeof(ForwardEntry))
+            size = <size_t>entry.channel + entry.message
+            if unlikely(size > n - sizeof(ForwardEntry)):
+                raise ValueError("a forward entry that is longer than its message")
+            data += sizeof(ForwardEntry)
+            if self.sorts:
+                self.waiting.append((
+                    entry.time_ns, len(self.waiting), shard,
+                    PyBytes_FromStringAndSize(<const char *>&entry, sizeof(entry)),
+                    PyBytes_FromStringAndSize(data, size),
+                ))
+            else:
+                self._entry(shard, &entry, data)
+            data += size
+            n -= sizeof(ForwardEntry) + size
+        return 0
+
+    def hear(self, int32_t shard, uint32_t epoch, bytes message not None):
+        """A message of a shard, for processes that are told nothing else; `deliver_all` is due."""
+        cdef const ForwardHeader *header = <const ForwardHeader *>PyBytes_AS_STRING(message)
+        if (
+            len(message) >= <Py_ssize_t>sizeof(ForwardHeader) and header.kind == MESSAGE_FORWARD
+            and header.epoch == epoch
+        ):
+            self.take(
+                shard, PyBytes_AS_STRING(message) + sizeof(ForwardHeader),
+                len(message) - sizeof(ForwardHeader))
+
+    def deliver_all(self):
+        """`deliver`, for hosts in Python."""
+        self.deliver()
+
+    cdef int deliver(self) except -1:
+        """What has come from all shards, in the order in which it was published."""
+        cdef list waiting = self.waiting
+        cdef ForwardEntry entry
+        self.waiting = []
+        waiting.sort()
+        for _, _, shard, head, body in waiting:
+            memcpy(&entry, PyBytes_AS_STRING(head), sizeof(ForwardEntry))
+            self._entry(shard, &entry, PyBytes_AS_STRING(body))
+        return 0
+
+    cdef int _entry(self, int32_t shard, const ForwardEntry *entry, const char *body) except -1:
+        cdef Change change
+        if likely(entry.kind == FORWARD_MESSAGE or entry.kind == FORWARD_SHARD_MESSAGE):
+            self.time_ns = entry.time_ns
+            self.publish(
+                entry.kind, body, entry.channel, body + entry.channel, entry.message, shard)
+        elif entry.kind == FORWARD_KNOWN:
+            change = self.changes.get(entry.number)
+            if change is not None:
+                self._known(change, shard)
+        elif entry.kind == FORWARD_MISSED:
+            change = self.changes.get(entry.number)
+            if change is not None and change.session.subscribed is not None:
+                self._catch_up(change, entry, body)
+        elif entry.kind == FORWARD_LOST:
+            self.close_all()
+        return 0
+
+    cdef int _catch_up(self, Change change, const ForwardEntry *entry, const char *body) except -1:
+        """After the answer to its SUBSCRIBE, a client gets a message that was faster. O(names)"""
+        cdef Subscribed mine = change.session.subscribed
+        cdef bytes channel = PyBytes_FromStringAndSize(body, entry.channel)
+        cdef bytes message = bulk(PyBytes_FromStringAndSize(body + entry.channel, entry.message))
+        cdef bytes push
+        if mine.after_reply is None:
+            return 0                # it was reset meanwhile
+        if change.kind == TO_PATTERN:
+            names = [
+                name for name in change.names
+                if glob_match(name, PyBytes_GET_SIZE(name), body, entry.channel, False)
+            ]
+        else:
+            names = [channel] if channel in change.names else []
+        for name in names:
+            push = push_head(change.kind, name, channel) + message
+            if change.session.resp != 2:
+                push = b">" + push[1:]
+            mine.after_reply.append((entry.time_ns, push))
+            mine.catches_up = True      # others may have come before it
+        return 0
+
+    def close_all(self):
+        """Messages were lost: as in Redis, who can't keep up is closed."""
+        cdef Session session
+        sessions = {
+            session for names in self.by_kind for found in (<dict>names).values()
+            for session in <dict>found
+        }
+        if sessions:
+            logger.warning(
+                "Closing %d subscribers: this process did not keep up with their messages",
+                len(sessions),
+            )
+        for session in sessions:
+            session.abort()
+
+    cdef int64_t publish(self, uint8_t kind, const char *channel, size_t n, const char *message,
+                         size_t m, int32_t shard) except -1:
+        """Push a message to those who hear it; how many.
+
+        O(receivers), and O(patterns) for another channel than the last one.
+        """
+        cdef Buffer *out = &self.forms[0]
+        cdef int64_t count = 0
+        cdef bytes head
+        cdef dict receivers
+        if (
+            self.channel is None or kind != self.channel_kind
+            or n != <size_t>PyBytes_GET_SIZE(self.channel)
+            or memcmp(channel, PyBytes_AS_STRING(self.channel), n) != 0
+        ):
+            self._find_audience(kind, channel, n)
+        for head, receivers in self.audience:
+            self.forms[0].used = self.forms[1].used = 0
+            buffer_append(out, PyBytes_AS_STRING(head), PyBytes_GET_SIZE(head))
+            reply_bulk(out, message, m)
+            if len(receivers) >= GATHERED_MIN and self.gathers and self._gather(receivers):
+                count += len(receivers)
+                continue
+            self.release()
+            count += self._push(receivers, shard, self.forms)
+        if unlikely(out.size > MESSAGE_KEEP_BYTES):
+            buffer_free(&self.forms[0])
+            buffer_free(&self.forms[1])
+        return count
+
+    cdef bint _gather(self, dict receivers) except -1:
+        """Keep the message for all of these, unless something else is to be sent to one. O(1)"""
+        cdef size_t start = self.gathered[1].used
+        cdef int i
+        if len(self.audience) > 1 or self.forms[0].used >= SHARED_BYTES_MIN:
+            return False
+        if not self._all_listen():
+            return False
+        if self.gathered_for is not receivers or start > GATHERED_BYTES_MAX:
+            self.release()
+            self.gathered_for = receivers
+            start = 0
+        for i in range(2):
+            buffer_append(&self.gathered[i], self.forms[0].data, self.forms[0].used)
+        self.gathered[1].data[start] = c">"
+        return True
+
+    cdef bint _all_listen(self) except -1:
+        """Whether all clients that hear something have been answered all that they have sent."""
+        cdef Session session
+        while self.speaking:
+            session = self.speaking.pop()
+            if not (session.state & STATE_CLOSED) and (
+                session.state or not ring_is_empty(&session.ring) or session.input.buffer.used
+                or (session.subscribed is not None and session.subscribed.after_reply is not None)
+            ):
+                self.speaking.add(session)
+                return False
+        return True
+
+    def speaks(self, Session session not None):
+        """A client that hears something has sent something: its reply comes after what it heard."""
+        if self.gathers:
+            self.release()
+            self.speaking.add(session)
+
+    def settle(self):
+        """Something else is about to be sent to a client that hears something."""
+        self.release()
+
+    cdef int release(self) except -1:
+        """Put what was gathered into the receivers' outputs. O(receivers)"""
+        cdef int i
+        if self.gathered[0].used:
+            self._push(self.gathered_for, -1, self.gathered)
+            for i in range(2):
+                self.gathered[i].used = 0
+                if self.gathered[i].size > MESSAGE_KEEP_BYTES:
+                    buffer_free(&self.gathered[i])
+            self.gathered_for = None
+        return 0
+
+    cdef int _find_audience(self, uint8_t kind, const char *channel, size_t n) except -1:
+        """Look up who hears a channel. O(patterns)"""
+        cdef bytes name = PyBytes_FromStringAndSize(channel, n), pattern
+        self.channel = None
+        self.audience = []
+        receivers = (<dict>self.by_kind[kind]).get(name)
+        if receivers is not None:
+            self.audience.append((push_head(kind, name, name), receivers))
+        if kind == TO_CHANNEL:
+            for pattern, receivers in (<dict>self.by_kind[<int>TO_PATTERN]).items():
+                if glob_match(PyBytes_AS_STRING(pattern), PyBytes_GET_SIZE(pattern),
+                              channel, n, False):
+                    self.audience.append((push_head(TO_PATTERN, pattern, name), receivers))
+        self.channel = name
+        self.channel_kind = kind
+        return 0
+
+    cdef int64_t _push(self, dict receivers, int32_t shard, Buffer *forms) except -1:
+        """Put this into the outputs of those that hear the shard; how many.
+
+        The second form is made when somebody wants it, unless it is there.
+        """
+        cdef PyObject *key = NULL
+        cdef PyObject *value = NULL
+        cdef Py_ssize_t position = 0
+        cdef Session session
+        cdef Output *output
+        cdef Buffer *form
+        cdef int64_t count = 0
+        cdef size_t shared_min = GATHERED_SHARED_MIN if forms == self.gathered else SHARED_BYTES_MIN
+        cdef bint large = forms[0].used >= shared_min and len(receivers) > 1
+        cdef Shared *shared[2]
+        cdef int i
+        shared[0] = shared[1] = NULL
+        while PyDict_Next(receivers, &position, &key, &value):
+            if unlikely(value != <PyObject *>None) and not (<Change>value).hears(shard):
+                continue
+            count += 1
+            session = <Session>key
+            if unlikely(session.state & STATE_CLOSED):
+                continue
+            if unlikely(session.subscribed is None):
+                continue                # it was reset while it left
+            i = 0 if session.resp == 2 else 1
+            form = &forms[i]
+            if form.used == 0:
+                buffer_append(form, forms[0].data, forms[0].used)
+                form.data[0] = c">"
+            if unlikely(session.subscribed.after_reply is not None):
+                session.subscribed.after_reply.append(
+                    (self.time_ns, PyBytes_FromStringAndSize(form.data, form.used)))
+                continue
+            output = session.push_output(shard)
+            # One that is slow gets a copy of what is small: it may come to have many.
+            if unlikely(large) and (forms[0].used >= SHARED_BYTES_MIN or output.first == NULL):
+                if shared[i] == NULL:
+                    shared[i] = share(form)
+                append_shared(output, shared[i], form.used)
+            else:
+                buffer_append(&output.tail, form.data, form.used)
+        for i in range(2):
+            if shared[i] != NULL:
+                shared[i].users -= 1
+                if shared[i].users == 0:
+                    free(shared[i])
+        return count
+
+    # -- for tests
+
+    @property
+    def figures(self):
+        """How many channels, patterns and shard channels are heard here."""
+        return (
+            len(self.by_kind[<int>TO_CHANNEL]), len(self.by_kind[<int>TO_PATTERN]),
+            len(self.by_kind[<int>TO_SHARD_CHANNEL]))
+
+    def check(self):
+        """Raise AssertionError if an invariant is broken. O(all)"""
+        cdef Session session
+        cdef bint hears, joins
+        for kind, names in enumerate(self.by_kind):
+            for name, receivers in (<dict>names).items():
+                assert receivers
+                for session, change in (<dict>receivers).items():
+                    hears = (
+                        session.subscribed is not None and name in session.subscribed.by_kind[kind])
+                    joins = change is None or (<Change>change).joins
+                    assert hears == joins
+
+
+cdef bytes bulk(bytes data):
+    return b"$%d\r\n%b\r\n" % (len(data), data)
+
+
+cdef bytes push_head(uint8_t kind, bytes name, bytes channel):
+    """How a message begins, in RESP2, for who has subscribed to this name."""
+    if kind == TO_PATTERN:
+        return b"*4\r\n$8\r\npmessage\r\n" + bulk(name) + bulk(channel)
+    return b"*3\r\n" + bulk(b"message" if kind == TO_CHANNEL else b"smessage") + bulk(channel)
+
+
+def subscribe_message(uint32_t epoch, uint32_t number, bytes entries not None, int64_t since_ns=0):
+    """What tells a shard of changes; it answers with `number` if that is not 0.
+
+    `since_ns`: when the client had sent its SUBSCRIBE, in monotonic time, if that is known.
+    """
+    cdef SubscribeHeader header
+    memset(&header, 0, sizeof(header))
+    header.kind = MESSAGE_SUBSCRIBE
+    header.epoch = epoch
+    header.number = number
+    header.since_ns = since_ns
+    return PyBytes_FromStringAndSize(<const char *>&header, sizeof(header)) + entries
+
+
+def read_message(uint32_t epoch, uint64_t n):
+    """What tells a shard that so many bytes of its messages were read."""
+    cdef ReadHeader header
+    memset(&header, 0, sizeof(header))
+    header.kind = MESSAGE_READ
+    header.epoch = epoch
+    header.bytes = n
+    return PyBytes_FromStringAndSize(<const char *>&header, sizeof(header))
+
+
+cdef bytes entry_for(uint8_t kind, bytes name, int32_t clients):
+    cdef SubscriptionEntry entry
+    memset(&entry, 0, sizeof(entry))
+    entry.clients = clients
+    entry.length = <uint32_t>len(name)
+    entry.kind = kind
+    return PyBytes_FromStringAndSize(<const char *>&entry, sizeof(entry)) + name
+
+
+cdef int end_shard_channel(Session session, bytes name) except -1:
+    """Let a client know that it has left a shard channel, without having asked for it."""
+    cdef Subscribed mine = session.subscribed
+    cdef dict heard = mine.by_kind[<int>TO_SHARD_CHANNEL]
+    cdef bytes push
+    del heard[name]
+    note(session)
+    push = b"%b3\r\n$12\r\nsunsubscribe\r\n%b:%d\r\n" % (
+        b"*" if session.resp == 2 else b">", bulk(name), len(heard))
+    if mine.after_reply is not None:
+        mine.after_reply.append((clock_ns(CLOCK_MONOTONIC), push))
+    else:
+        session.push_after_reads(-1, PyBytes_AS_STRING(push), PyBytes_GET_SIZE(push), NULL, 0)
+    return 0
+
+
+cdef void note(Session session):
+    """Its class, and what it may do in RESP2, follow from whether it has subscribed to anything."""
+    if session.subscribed is not None and any(session.subscribed.by_kind):
+        session.attention |= ATTENTION_SUBSCRIBED
+        session.output_class = CLASS_PUBSUB
+    else:
+        session.attention &= ~<uint32_t>ATTENTION_SUBSCRIBED
+        session.output_class = CLASS_NORMAL

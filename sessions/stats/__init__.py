@@ -1,0 +1,1 @@
+"""What a process records about its clients: command stats, slow log, MONITOR, CLIENT LIST."""

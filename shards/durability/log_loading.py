@@ -1,0 +1,251 @@
+"""The files of a log on their way into a shard: the base, then the increments.
+
+    loading = LogLoading(runner, values, directory, manifest, on_libraries)
+    await loading.load()        in steps, between which the process answers
+
+What is wrong with a file is said in redis-server's words, the line that counts last.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import mmap
+import time
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any, Final
+
+from persistence.aof import manifest as manifests
+from persistence.aof.manifest import Manifest, ManifestError, Part
+from persistence.files.disk import make_directory, rename_file, truncate_to
+from persistence.rdb.loader import RdbError, RdbLoader
+from persistence.rdb.loading import LoadError
+from shards.execution.batch.replay import Replay, ReplayError
+from shards.execution.call.runner import Runner
+
+LOAD_STEP_US: Final = 20_000
+"""How long a loading shard works before it looks at its control link."""
+GIVEN_BACK_BYTES: Final = 16 << 20
+"""So much of a file has been read before its pages are given back."""
+
+logger = logging.getLogger("shardis")
+
+
+def read_manifest(directory: Path, name: str) -> Manifest:
+    """The manifest of a log; an empty one if there is none. Raises LoadError."""
+    try:
+        return manifests.read(directory, name)
+    except ManifestError as error:
+        logger.warning("*** FATAL AOF MANIFEST FILE ERROR ***")
+        logger.warning(
+            "%s. Mend %s by hand, or restore a backup", error, manifests.path_of(directory, name)
+        )
+        raise LoadError(str(error)) from None
+    except OSError as error:
+        path = manifests.path_of(directory, name)
+        logger.warning(
+            "Fatal error: can't open the AOF manifest file %s for reading: %s", path, error.strerror
+        )
+        raise LoadError(str(error)) from None
+
+
+def take_over_old_file(place: Path, directory: Path, manifest: Manifest) -> Manifest:
+    """The manifest of a log, whose base a single file of Redis before 7.0 becomes if there is one.
+
+    Again if that was interrupted. Raises LoadError.
+    """
+    name = manifest.name
+    old = place / name
+    begun = (
+        manifest.base is not None
+        and not manifest.increments
+        and manifest.base.name == name
+        and not (directory / name).exists()
+    )
+    if not old.is_file() or (manifest.parts and not begun):
+        return manifest
+    try:
+        make_directory(directory)
+        manifest = Manifest(name, base=Part(name, 1, manifests.BASE), base_sequence=1)
+        manifests.write(directory, manifest)
+        rename_file(old, directory / name)
+    except OSError as error:
+        logger.warning(
+            "Error trying to move the old AOF file %s into dir %s: %s",
+            name,
+            directory.name,
+            error.strerror,
+        )
+        raise LoadError(str(error)) from None
+    logger.info(
+        "Successfully migrated an old-style AOF file (%s) into the AOF directory (%s).",
+        name,
+        directory.name,
+    )
+    return manifest
+
+
+class LogLoading:
+    """See the module. `values` are those of all directives."""
+
+    def __init__(
+        self,
+        runner: Runner,
+        values: dict[str, Any],
+        directory: Path,
+        manifest: Manifest,
+        on_libraries: Callable[[list[bytes]], object],
+    ) -> None:
+        self._runner = runner
+        self._values = values
+        self._directory = directory
+        self._parts = manifest.parts
+        self._on_libraries = on_libraries
+        self._started = time.time()
+        self._loaded_bytes = self._position = 0
+        self.sizes = [self._size_of(part) for part in self._parts]
+
+    async def load(self) -> None:
+        """Replay the files. Raises LoadError."""
+        for at, (part, size) in enumerate(zip(self._parts, self.sizes, strict=True)):
+            started = time.monotonic()
+            if size:
+                await self._load_file(part, is_last=not any(self.sizes[at + 1 :]))
+            self._loaded_bytes += size
+            self._position = 0
+            kind = "base" if part.kind == manifests.BASE else "incr"
+            logger.info(
+                "DB loaded from %s file %s: %.3f seconds",
+                kind,
+                part.name,
+                time.monotonic() - started,
+            )
+
+    def progress(self) -> dict[str, Any]:
+        """How far it is, for INFO."""
+        return {
+            "started": self._started,
+            "total_bytes": sum(self.sizes),
+            "loaded_bytes": self._loaded_bytes + self._position,
+            "used_memory": 0,
+        }
+
+    def _size_of(self, part: Part) -> int:
+        try:
+            return (self._directory / part.name).stat().st_size
+        except OSError as error:
+            logger.warning(
+                "Fatal error: the append log file %s can't be read: %s", part.name, error.strerror
+            )
+            raise LoadError(str(error)) from None
+
+    async def _load_file(self, part: Part, is_last: bool) -> None:
+        path = self._directory / part.name
+        try:
+            with path.open("rb") as file:
+                data = mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ)
+        except OSError as error:
+            logger.warning(
+                "Fatal error: can't open the append log file %s for reading: %s",
+                part.name,
+                error.strerror,
+            )
+            raise LoadError(str(error)) from None
+        data.madvise(mmap.MADV_SEQUENTIAL)
+        start = 0
+        if data[:5] == b"REDIS":
+            start = await self._load_preamble(part, data)
+        replay = Replay(self._runner, data, start)
+        await self._replay(part, replay, data)
+        truncated, valid, in_multi = replay.truncated, replay.valid, replay.in_multi
+        replay.close()
+        data.close()
+        if truncated:
+            self._truncate(part, valid, in_multi, is_last)
+
+    async def _load_preamble(self, part: Part, data: mmap.mmap) -> int:
+        """Load the RDB file that a log may begin with; where it ends."""
+        logger.info("Reading RDB base file on AOF loading...")
+        loader = RdbLoader(
+            self._runner.keyspace, data, preamble=True, checked=bool(self._values["rdbchecksum"])
+        )
+        try:
+            while not loader.step(LOAD_STEP_US):
+                await self._pause(loader.position)
+        except RdbError as error:
+            for line in str(error).splitlines():
+                logger.warning("%s", line)
+            logger.warning(
+                "Error reading the RDB base file %s, AOF loading aborted. Put back a whole one, or "
+                "restore a backup",
+                part.name,
+            )
+            raise LoadError(str(error)) from None
+        if loader.libraries:
+            self._on_libraries(loader.libraries)
+        return loader.position
+
+    async def _replay(self, part: Part, replay: Replay, data: mmap.mmap) -> None:
+        given_back = 0
+        try:
+            while not replay.step(LOAD_STEP_US):
+                await self._pause(replay.offset)
+                if replay.offset - given_back > GIVEN_BACK_BYTES:
+                    end = replay.offset // mmap.PAGESIZE * mmap.PAGESIZE
+                    data.madvise(mmap.MADV_DONTNEED, given_back, end - given_back)
+                    given_back = end
+        except ReplayError as error:
+            if str(error).startswith("Unknown command"):
+                logger.warning("%s reading the append only file %s", error, part.name)
+            else:
+                logger.warning("At offset %d: %s", error.offset, error)
+                logger.warning(
+                    "Bad file format reading the append only file %s: make a backup of your AOF "
+                    "file, then use ./redis-check-aof --fix <filename.manifest>",
+                    part.name,
+                )
+            raise LoadError(str(error)) from None
+        if replay.errors:
+            logger.warning(
+                "%d commands of %s were answered with errors, the first one: %s",
+                replay.errors,
+                part.name,
+                (replay.first_error or b"").decode(errors="replace"),
+            )
+
+    async def _pause(self, position: int) -> None:
+        """Let the control link have its turn."""
+        self._position = position
+        await asyncio.sleep(0)
+
+    def _truncate(self, part: Part, valid: int, in_multi: bool, is_last: bool) -> None:
+        """The end of a file is missing: go on without the command that it cuts."""
+        if in_multi:
+            logger.warning("Revert incomplete MULTI/EXEC transaction in AOF file %s", part.name)
+        if self._values["aof-load-truncated"]:
+            logger.warning("!!! Warning: short read while loading the AOF file %s!!!", part.name)
+            if not is_last:
+                # Its end is not cut off: the next start would go on without it, and say nothing.
+                logger.warning(
+                    "Fatal error: the truncated file is not the last file. Put back a whole %s, or "
+                    "restore a backup: what follows depends on what is missing",
+                    part.name,
+                )
+                raise LoadError("a file is truncated that is not the last one")
+            logger.warning("!!! Truncating the AOF %s at offset %d !!!", part.name, valid)
+            try:
+                truncate_to(self._directory / part.name, valid)
+            except OSError as error:
+                logger.warning("Error truncating the AOF file %s: %s", part.name, error.strerror)
+                raise LoadError(str(error)) from None
+            logger.warning("AOF %s loaded anyway because aof-load-truncated is enabled", part.name)
+            return
+        logger.warning(
+            "Unexpected end of file reading the append only file %s. You can: 1) Make a backup of "
+            "your AOF file, then use ./redis-check-aof --fix <filename.manifest>. 2) Alternatively "
+            "you can set the 'aof-load-truncated' configuration option to yes and restart the "
+            "server.",
+            part.name,
+        )
+        raise LoadError("the end of the log is missing")

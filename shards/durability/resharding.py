@@ -1,0 +1,181 @@
+"""Another number of shards: the logs that are there are written anew before anybody is served.
+
+    all look at what is there -> the first one settles what was under way (persistence/aof/recovery)
+    -> each loads some of the old logs, whole, one after the other, and writes the keys of each new
+    shard to a piece -> each joins its pieces to the base of its log -> all count at once
+    (persistence/aof/log_layout)
+
+An old log is run as a whole in one place, since its commands may name keys that belong to
+different shards from now on. Then each shard loads its new log, as at any start.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import os
+import shutil
+from collections.abc import Awaitable, Callable
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+from persistence.aof.log_layout import BEING_MADE, commit, log_directory, owner_of
+from persistence.aof.logged import Logged
+from persistence.aof.manifest import Manifest, write
+from persistence.aof.parts import LogError
+from persistence.aof.recovery import Report, verdicts
+from persistence.files.disk import create_file, sync_now, write_now
+from persistence.files.layout import LayoutError, read_slot_map, slots_mask
+from persistence.rdb.loading import LoadError
+from persistence.rdb.merging import MergeError, merge
+from persistence.snapshot.snapshot import Snapshot
+from protocol.slots import SLOTS
+from shards.durability.log_loading import LogLoading, read_manifest, take_over_old_file
+from shards.execution.call.runner import Runner
+from shards.migration.moving import ALL_SLOTS
+
+STEP_US = 20_000
+"""How long a piece is written before the control link has its turn."""
+
+logger = logging.getLogger("shardis")
+
+
+class Resharding:
+    """One shard's part of it. `numbers`: its index, how many shards there are, and were."""
+
+    def __init__(
+        self,
+        runner: Runner,
+        values: dict[str, Any],
+        directory: Path,
+        numbers: tuple[int, int, int],
+        *,
+        ask: Callable[[dict[str, Any]], Awaitable[Any]] | None,
+        cut: Callable[..., Snapshot],
+        slots_of: Callable[[int], bytes | None],
+        on_libraries: Callable[[list[bytes]], object],
+    ) -> None:
+        self._runner = runner
+        self._values = values
+        self._directory = directory
+        self._index, self._shards, self._before = numbers
+        self._ask = ask
+        self._cut = cut
+        self._slots_of = slots_of
+        self._on_libraries = on_libraries
+        self._name = str(values["appendfilename"])
+        self._folder = str(values["appenddirname"])
+        self._loading: LogLoading | None = None
+
+    async def run(self) -> None:
+        """Return when the new logs are in their places. Raises LoadError."""
+        logger.info(
+            "The number of shards was %d, now it is %d: writing the append-only files anew",
+            self._before,
+            self._shards,
+        )
+        try:
+            await self._together("looked at")
+            if self._index == 0:
+                await asyncio.to_thread(self._settle)
+            await self._together("settled")
+            for old in range(self._index, self._before, self._shards):
+                await self._split(old)
+            await self._together("split")
+            await asyncio.to_thread(self._join)
+            await self._together("joined")
+            if self._index == 0:
+                shutil.rmtree(self._pieces)
+                commit(self._directory)
+            await self._together("moved")
+        except (OSError, LayoutError, LogError, MergeError) as error:
+            logger.warning("The append-only files can't be written anew: %s", error)
+            raise LoadError(str(error)) from None
+
+    def progress(self) -> dict[str, Any] | None:
+        """How far it has loaded, for INFO."""
+        return self._loading.progress() if self._loading is not None else None
+
+    async def _together(self, step: str) -> None:
+        """Return when all shards are as far."""
+        if self._ask is not None:
+            await self._ask({"op": "together", "step": step})
+
+    @property
+    def _pieces(self) -> Path:
+        return self._directory / BEING_MADE / "pieces"
+
+    def _old(self, shard: int) -> tuple[Path, Manifest]:
+        """The log of a shard there was."""
+        directory = log_directory(self._directory, self._folder, shard, self._before)
+        return directory, read_manifest(directory, self._name)
+
+    def _settle(self) -> None:
+        """Let the old logs agree on the transactions that count, and make room for the new."""
+        if self._before == 1:
+            directory, manifest = self._old(0)
+            take_over_old_file(self._directory, directory, manifest)
+        else:
+            logs = [Logged.read(*self._old(shard)) for shard in range(self._before)]
+            reports = [Report(log.era[0], log.is_intact, log.numbers) for log in logs]
+            for log, verdict in zip(logs, verdicts(reports), strict=True):
+                log.mend(verdict)
+        shutil.rmtree(self._directory / BEING_MADE, ignore_errors=True)
+        self._pieces.mkdir(parents=True)
+
+    async def _split(self, old: int) -> None:
+        """Load an old log, and write the keys of each new shard to a piece."""
+        loading = self._loading = LogLoading(
+            self._runner, self._values, *self._old(old), self._on_libraries
+        )
+        await loading.load()
+        self._forget_foreign(old)
+        for shard in range(self._shards):
+            slots = self._slots_of(shard) or ALL_SLOTS
+            await self._write(self._pieces / f"{old}-{shard}.rdb", slots)
+        for database in range(int(self._values["databases"])):
+            self._runner.keyspace.flush(database)
+
+    def _forget_foreign(self, old: int) -> None:
+        """Leave out what a log has of slots that had gone to another shard."""
+        slots = read_slot_map(self._directory)
+        if slots is None or len(slots) != self._before:
+            return
+        keyspace = self._runner.keyspace
+        own = slots_mask(slots[old])
+        for database in range(int(self._values["databases"])):
+            for slot in range(SLOTS) if keyspace.size(database) else ():
+                if not own[slot]:
+                    for key in keyspace.slot_keys(
+                        database, slot, keyspace.slot_size(database, slot)
+                    ):
+                        keyspace.clear(database, key)
+
+    async def _write(self, path: Path, slots: bytes) -> None:
+        descriptor = create_file(path)
+        try:
+            snapshot = self._cut(partial(write_now, descriptor), is_base=True, slots=slots)
+            try:
+                while not snapshot.step(STEP_US):  # noqa: ASYNC110 - the control link has its turn
+                    await asyncio.sleep(0)
+            finally:
+                snapshot.close()
+            await asyncio.to_thread(sync_now, descriptor)
+        finally:
+            os.close(descriptor)
+
+    def _join(self) -> None:
+        """Make the base of this shard's log from its pieces."""
+        made = self._directory / BEING_MADE / "new"
+        directory = log_directory(made, self._folder, self._index, self._shards)
+        directory.mkdir(parents=True, exist_ok=True)
+        manifest = Manifest(self._name, owner=owner_of(self._index, self._shards))
+        base = manifest.new_base(is_rdb=True)
+        pieces = [self._pieces / f"{old}-{self._index}.rdb" for old in range(self._before)]
+        with contextlib.ExitStack() as files:
+            merge(
+                (files.enter_context(piece.open("rb")) for piece in pieces), directory / base.name
+            )
+        write(directory, manifest)

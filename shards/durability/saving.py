@@ -1,0 +1,292 @@
+"""A shard's part of saving and loading: what the router asks for by control messages.
+
+    {"op": "hold", "alone"}     -> when nothing of a transaction is half done here, and nothing
+                                changes any more (alone: nor is anything read)
+    {"op": "save", "path", "keep"}      -> {"changes", "keys", "slots"}: the cut is made, with keys
+                                of these slots (persistence/files/layout.Ranges). The shard goes on,
+                                unless it is kept; the file is written meanwhile
+    {"op": "saved"}             -> {"error", "bytes", "copied"}: the file is on disk, or is not
+    {"op": "reload", "sources", "flush", "replace"}     (held) -> {"error"}: DEBUG RELOAD
+    {"op": "release", "abandon"}        the shard goes on; abandon: a file that is being written is
+                                given up
+
+The router holds all shards before it lets any make its cut: so all files show one moment, in which
+each transaction has happened everywhere or nowhere (router/control/durability/saving.py).
+
+A thread compresses and writes what the shard has collected (persistence/snapshot/snapshot_file).
+While clients are served the shard walks for a twentieth of its time (shards/durability/pace), and
+the thread works for a quarter of it. What clients change ahead of the walk comes on top of that.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import time
+from collections.abc import Callable
+from functools import partial
+from pathlib import Path
+from typing import Any, Final
+
+from persistence.files.layout import Source, ranges_in
+from persistence.rdb.loading import LoadError, Loading, restore_libraries
+from persistence.snapshot.snapshot import Snapshot
+from persistence.snapshot.snapshot_file import SnapshotFile
+from protocol.version import REDIS_VERSION
+from shards.durability.pace import Pace
+from shards.execution.batch.executor import Executor
+from shards.keyspace.keyspace import Keyspace
+
+UNSERVED_STEP_US: Final = 4_000
+"""While nobody is served."""
+WAITING_BYTES_MAX: Final = 4 << 20
+"""Of what the thread that writes the file has not written yet: then it is given no more."""
+LOOK_SECONDS: Final = 0.004
+
+OPERATIONS: Final = frozenset({"hold", "release", "save", "saved", "reload"})
+logger = logging.getLogger("shardis")
+
+
+class Saving:
+    """One shard's snapshots for files, and its reloads."""
+
+    def __init__(
+        self,
+        keyspace: Keyspace,
+        executor: Executor,
+        values: dict[str, Any],
+        *,
+        own_slots: Callable[[], bytes | None],
+        kept_slots: Callable[[], bytes | None],
+        on_released: Callable[[], None],
+    ) -> None:
+        self.keyspace = keyspace
+        self.executor = executor
+        self.values = values  # of all directives
+        self.own_slots = own_slots  # what is loaded,
+        self.kept_slots = kept_slots  # and saved: keys of open slots may be at either end
+        self.on_released = on_released  # commands may go on that had to wait
+        self.on_late: Callable[[], object] = lambda: None  # a hold waits for what has begun
+        self.ticket: Any = None
+        self.granted: asyncio.Future[None] | None = None  # of a ticket that waits
+        self.snapshot: Snapshot | None = None
+        self.task: asyncio.Task[dict[str, Any]] | None = None
+        self.libraries: Callable[[], list[bytes]] = list  # of functions, to be saved
+        self.on_libraries: Callable[[list[bytes]], object] = lambda texts: None
+        self.restore_libraries: Callable[[list[bytes], bytes], object] = lambda codes, policy: None
+        self.loaded = 0  # keys, by the last load
+        self.expired = 0
+
+    def answer(self, message: dict[str, Any]) -> Any:
+        """The answer to a message whose "op" is one of OPERATIONS, or what yields it."""
+        match message["op"]:
+            case "hold":
+                return self.hold(message["alone"])
+            case "release":
+                if message["abandon"] and self.task is not None:
+                    # Once it has begun: a task that never ran would leave its file.
+                    asyncio.get_running_loop().call_soon(_cancel, self.task)
+                self.release()
+                return None
+            case "save":
+                return self.save(Path(message["path"]), message["keep"])
+            case "saved":
+                return self.saved()
+            case "reload":
+                return self.reload(message)
+            case operation:
+                raise ValueError(f"unknown control operation {operation!r}")
+
+    # Holding the shard
+
+    def hold(self, alone: bool) -> asyncio.Future[None] | None:
+        """Let nobody change anything; what yields when all that has begun has ended, unless now.
+
+        It asks for the lock at once: a `release` may be the next message.
+        """
+        assert self.ticket is None, "the router saves one thing at a time"
+        granted = self.granted = asyncio.get_running_loop().create_future()
+        lock = self.executor.lock_alone if alone else self.executor.lock_reads
+        self.ticket = lock(lambda _: granted.set_result(None))
+        if self.ticket.granted:
+            return None
+        self.on_late()
+        return granted
+
+    def release(self) -> None:
+        """Let commands go on."""
+        if self.ticket is not None:
+            ticket, self.ticket = self.ticket, None
+            if self.granted is not None:
+                self.granted.cancel()
+            self.executor.unlock(ticket)
+            self.on_released()
+
+    # Saving
+
+    def save(self, path: Path, keep: bool, *, is_base: bool = False) -> dict[str, Any]:
+        """Make the cut, now; `saved` has the outcome. is_base: of a log."""
+        assert self.task is None or self.task.done() or self.task.cancelling(), "one at a time"
+        changes = self.keyspace.changes
+        keys = 0
+        try:
+            kind = "aof-rewrite" if is_base else "rdb-save"
+            path.parent.mkdir(exist_ok=True)
+            synced = bool(self.values[f"{kind}-incremental-fsync"])
+            file = SnapshotFile(path, bool(self.values["rdbchecksum"]), synced)
+            self.snapshot = self.cut(file, is_base=is_base)
+            keys = self.snapshot.keys
+            self.task = asyncio.ensure_future(self._write(self.snapshot, file, keep))
+        except OSError as error:
+            logger.warning(
+                "Failed opening the temp RDB file %s (in server root dir %s) for saving: %s",
+                path.name,
+                path.parent,
+                error.strerror,
+            )
+            self.task = asyncio.ensure_future(_failed(error.strerror or str(error)))
+        if not keep:
+            self.release()
+        return {"changes": changes, "keys": keys, "slots": ranges_in(self.kept_slots())}
+
+    def cut(
+        self,
+        write: Callable[[bytes], object] | SnapshotFile,
+        *,
+        is_base: bool = False,
+        slots: bytes | None = None,
+    ) -> Snapshot:
+        """A snapshot of this moment, by the configuration.
+
+        is_base: of a log (aof-base). slots: of these only (a byte for each); None: of all that have
+        keys here.
+        """
+        aux = [
+            (b"redis-ver", REDIS_VERSION.encode()),
+            (b"redis-bits", b"64"),
+            (b"ctime", b"%d" % int(time.time())),
+            (b"used-mem", b"%d" % self.keyspace.used_memory),
+            (b"aof-base", b"%d" % is_base),
+        ]
+        return Snapshot(
+            self.keyspace,
+            write,
+            aux=aux,
+            libraries=self.libraries(),
+            compress=bool(self.values["rdbcompression"]),
+            checked=bool(self.values["rdbchecksum"]),
+            policy=str(self.values["maxmemory-policy"]).encode(),
+            own_slots=self.kept_slots() if slots is None else slots,
+        )
+
+    async def saved(self) -> dict[str, Any]:
+        """The outcome of the last save."""
+        assert self.task is not None
+        return await asyncio.shield(self.task)
+
+    async def _write(self, snapshot: Snapshot, file: SnapshotFile, kept: bool) -> dict[str, Any]:
+        problem = ""
+        try:
+            await self._walk(snapshot, file, kept)
+            await _until_idle(file)
+            file.raise_if_failed()
+        except OSError as error:
+            problem = error.strerror or str(error)
+            operation = "fsync" if file.in_sync else "rdbSaveRio"
+            logger.warning("Write error while saving DB to the disk(%s): %s", operation, problem)
+        except asyncio.CancelledError:
+            problem = "given up"
+        finally:
+            snapshot.close()
+            if self.snapshot is snapshot:
+                self.snapshot = None
+            if problem:
+                file.give_up()
+                with contextlib.suppress(OSError):
+                    file.path.unlink()
+            # What the disk is at can't be given up, and it may take long: clients are served.
+            await _until_idle(file)
+            file.close()
+        return {"error": problem, "bytes": file.written, "copied": snapshot.copied_bytes}
+
+    async def _walk(self, snapshot: Snapshot, file: SnapshotFile, kept: bool) -> None:
+        runner = self.executor.runner
+        pace = Pace(time.monotonic(), runner.commands_processed)
+        while True:
+            step_us = pace.next_step_us(time.monotonic(), runner.commands_processed)
+            file.gentle = pace.is_busy and not kept
+            if file.waiting > WAITING_BYTES_MAX:
+                await asyncio.sleep(LOOK_SECONDS)
+                continue
+            # Keys that are about to change are written at once, so a delay delays only the others.
+            delay_us = int(self.values["rdb-key-save-delay"])
+            before = snapshot.written
+            if snapshot.step(1 if delay_us > 0 else UNSERVED_STEP_US if kept else step_us):
+                return
+            pace.ended(time.monotonic())
+            if delay_us > 0:
+                await asyncio.sleep((snapshot.written - before) * delay_us / 1e6)
+            else:
+                await asyncio.sleep(0 if kept else pace.pause_seconds)
+
+    # Loading
+
+    async def load(self, loading: Loading) -> None:
+        """Load files while the process goes on answering. Raises LoadError."""
+        self.executor.runner.refresh_time()
+        while True:
+            delay_us = int(self.values["key-load-delay"])
+            before = loading.loaded
+            if loading.step(1 if delay_us > 0 else UNSERVED_STEP_US):
+                break
+            await asyncio.sleep(max(0, loading.loaded - before) * delay_us / 1e6)
+        self.loaded = loading.loaded
+        self.expired = loading.expired
+
+    async def reload(self, message: dict[str, Any]) -> dict[str, Any]:
+        """DEBUG RELOAD: replace what is here by what is on disk."""
+        if message["flush"]:
+            for database in range(int(self.values["databases"])):
+                self.keyspace.flush(database)
+            self.restore_libraries([], b"FLUSH")
+        policy = b"REPLACE" if message["replace"] or message["flush"] else b"APPEND"
+        loading = Loading(
+            self.keyspace,
+            [Source(Path(path), whole) for path, whole in message["sources"]],
+            self.own_slots(),
+            checked=bool(self.values["rdbchecksum"]),
+            replace=message["replace"],
+            on_libraries=partial(restore_libraries, self.restore_libraries, policy),
+        )
+        try:
+            await self.load(loading)
+        except LoadError as error:
+            return {"error": str(error)}
+        return {"error": ""}
+
+    def figures(self) -> dict[str, Any]:
+        """For INFO."""
+        snapshot = self.snapshot
+        return {
+            "loaded": self.loaded,
+            "expired": self.expired,
+            "saving": None
+            if snapshot is None
+            else [snapshot.written, snapshot.keys, snapshot.copied_bytes, snapshot.pending_bytes],
+        }
+
+
+def _cancel(task: asyncio.Task[dict[str, Any]]) -> None:
+    if not task.cancelling():  # its end can't be cancelled
+        task.cancel()
+
+
+async def _until_idle(file: SnapshotFile) -> None:
+    """Return when all that was given is on the disk, or given up."""
+    while file.is_busy:  # noqa: ASYNC110  a thread of low priority must not take the GIL to tell
+        await asyncio.sleep(LOOK_SECONDS)
+
+
+async def _failed(text: str) -> dict[str, Any]:
+    return {"error": text}

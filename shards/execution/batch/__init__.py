@@ -1,0 +1,1 @@
+"""Runs batches of commands from workers or the AOF, and sends the replies."""

@@ -1,0 +1,408 @@
+"""Replay: the commands of a log, run again when a shard starts.
+
+They go through `run_one` like all others, as commands of the server's own: nothing is counted or
+refused, and a key expires only when the log says so. What is between MULTI
+and EXEC runs only if EXEC is there. Annotations are passed over; the part of a transaction over
+several shards (persistence/aof/log) is run as a whole or not at all.
+"""
+
+from protocol.commands import F, Place
+
+cimport cython
+from cpython.buffer cimport PyBUF_SIMPLE, PyBuffer_Release, PyObject_GetBuffer
+from cpython.bytes cimport PyBytes_FromStringAndSize
+from libc.stdint cimport INT64_MAX, int32_t, int64_t, uint8_t, uint16_t, uint32_t, uint64_t
+from libc.stdlib cimport free, malloc, realloc
+from libc.string cimport memchr, memcmp, memset
+
+from protocol.buffer cimport Buffer, buffer_free
+from protocol.envelope cimport RUN_INTERNAL
+from protocol.native cimport CLOCK_MONOTONIC, clock_ns, likely, out_of_memory, unlikely
+from protocol.numbers cimport parse_int64
+from protocol.resp cimport (
+    SCAN_COMMAND, SCAN_MORE, Limits, Progress, Scan, scan, scan_free, scan_init,
+)
+from protocol.slots cimport key_slot
+from protocol.table cimport KEYS_DECLARED, KEYS_RANGE, CommandSpec, NativeTable, takes
+from shards.execution.call.runner cimport RAN_BLOB, Call, Runner
+from shards.execution.batch.waiting cimport Transaction
+from shards.keyspace.keyspace cimport Key, Store, blob_release, store_hash
+from shards.keyspace.keyspace cimport (
+    store_find, store_prefetch_bucket, store_prefetch_entry, store_prefetch_table,
+)
+from shards.lane.effects cimport effects_begin, effects_end
+from shards.lane.handler cimport Arg
+
+cdef enum:
+    WINDOW = 16                 # commands whose keys are prefetched together
+    ARGS_FIRST = 1024
+    ANNOTATION_BYTES_MAX = 1024
+    LINE_BYTES_MAX = 65536      # of a length
+    ROUND = 64                  # windows between two looks at the clock
+    OUT_KEEP_BYTES = 1 << 20
+
+
+cdef uint8_t PLACE_SHARD = Place.SHARD.value
+cdef uint8_t PLACE_FANOUT = Place.FANOUT.value
+cdef uint32_t FLAG_PROTECTED = F.PROTECTED.value
+cdef uint32_t FLAG_INTERNAL = F.INTERNAL.value
+
+
+class ReplayError(Exception):
+    """The log can't be right from `offset` on; the text says what is there."""
+
+    def __init__(self, text, offset):
+        super().__init__(text)
+        self.offset = offset
+
+
+def run_part(Runner runner not None, bytes raw not None, uint64_t number, uint32_t database,
+             int64_t time_ms):
+    """Run commands as one part of a transaction, at its time, logged as such. O(these)"""
+    cdef Replay part = Replay(runner, raw)
+    cdef Transaction transaction = Transaction.__new__(Transaction)
+    part.database = database
+    transaction.number = number
+    runner.context.transaction = transaction    # which has what its commands borrow
+    part.time_ms = time_ms
+    effects_begin(part.store, database, NULL, 0, 0, number)
+    try:
+        part.step(0)
+    finally:
+        effects_end(part.store)
+        runner.context.transaction = None
+        runner.start_batch()
+
+
+def run_followed(Runner runner not None, bytes raw not None, uint32_t database, bytes key not None):
+    """Run what another shard has logged of a key that is on its way here, hidden. O(the commands)
+
+    It is logged as if a client had sent it, and nothing else tells of it. False: one has failed, or
+    the key is not here any more, and would have come back as a part of itself.
+    """
+    cdef Replay commands = Replay(runner, raw)
+    cdef Store *store = commands.store
+    cdef Key native = runner.keyspace.key(key, database)
+    if store_find(store, &native) == NULL:
+        return False
+    cdef uint64_t changes = store.changes, hits = store.hits, misses = store.misses
+    commands.database = database
+    commands.step(0)
+    store.changes = changes
+    store.hits = hits
+    store.misses = misses
+    return commands.errors == 0
+
+
+cdef struct Step:
+    Call call
+    uint32_t args_at            # in the pool
+
+
+@cython.final
+cdef class Replay:
+    """The commands of `data` (from `start` on), on their way into a runner's keyspace."""
+
+    cdef Runner runner
+    cdef Store *store
+    cdef NativeTable table
+    cdef Py_buffer view
+    cdef const char *data
+    cdef Scan scanned
+    cdef Limits limits
+    cdef Step steps[WINDOW]
+    cdef uint32_t count
+    cdef Arg *args
+    cdef uint32_t args_size
+    cdef uint32_t args_used
+    cdef Buffer out
+    cdef uint32_t database
+    cdef int64_t time_ms                # when all of it happens; 0: now
+    cdef readonly size_t size
+    cdef readonly size_t offset         # of the next command
+    cdef readonly size_t valid          # what is before it is whole
+    cdef readonly bint truncated        # the end is missing, from `valid` on
+    cdef readonly bint in_multi         # that is an EXEC
+    cdef size_t exec_at                 # where the EXEC is of the MULTI that runs; 0: none does
+    cdef readonly uint64_t commands
+    cdef readonly uint64_t errors       # commands that were answered with one
+    cdef readonly bytes first_error
+    cdef int32_t select_id
+    cdef int32_t multi_id
+    cdef int32_t exec_id
+
+    def __cinit__(self, Runner runner not None, data, size_t start=0):
+        PyObject_GetBuffer(data, &self.view, PyBUF_SIMPLE)
+        self.runner = runner
+        self.store = runner.shard.store
+        self.table = runner.table
+        self.data = <const char *>self.view.buf
+        self.size = self.view.len
+        self.offset = self.valid = start
+        scan_init(&self.scanned)
+        self.limits.bulk_bytes_max = INT64_MAX // 2
+        self.limits.inline_bytes_max = LINE_BYTES_MAX
+        self.args_size = ARGS_FIRST
+        self.args = <Arg *>malloc(ARGS_FIRST * sizeof(Arg))
+        if self.args == NULL:
+            raise MemoryError
+        table = self.table.table
+        self.select_id = table["SELECT"].id
+        self.multi_id = table["MULTI"].id
+        self.exec_id = table["EXEC"].id
+
+    def __dealloc__(self):
+        free(self.args)
+        buffer_free(&self.out)
+        scan_free(&self.scanned)
+        if self.view.obj is not None:
+            PyBuffer_Release(&self.view)
+
+    def close(self):
+        """Let the data go."""
+        if self.view.obj is not None:
+            PyBuffer_Release(&self.view)
+        self.data = NULL
+        self.size = self.offset = 0
+
+    def step(self, int64_t budget_us):
+        """Go on for about so long (0: to the end); whether all has been run. Raises ReplayError."""
+        cdef int64_t until = clock_ns(CLOCK_MONOTONIC) + budget_us * 1000
+        cdef int windows = 0
+        cdef bint more = True
+        cdef bint native = self.runner.native_lane
+        cdef uint32_t guards = self.runner.guards
+        cdef int64_t bulk_bytes_max = self.runner.shard.bulk_bytes_max
+        settings = self.runner.context.settings
+        settings_bytes_max = settings.proto_max_bulk_len
+        self._set_clock()
+        self.runner.guards = 0
+        self.runner.native_lane = True
+        self.store.replaying = self.time_ms == 0    # else it has never run, and says when a key has gone
+        if self.store.replaying:                    # the limit may have been higher then
+            self.runner.shard.bulk_bytes_max = settings.proto_max_bulk_len = INT64_MAX
+        try:
+            while more:
+                more = self._gather()
+                self._run()
+                windows += 1
+                if windows == ROUND:
+                    windows = 0
+                    self._set_clock()
+                    if budget_us and clock_ns(CLOCK_MONOTONIC) >= until:
+                        break
+        finally:
+            self.store.replaying = False
+            self.runner.shard.bulk_bytes_max = bulk_bytes_max
+            settings.proto_max_bulk_len = settings_bytes_max
+            self.runner.guards = guards
+            self.runner.native_lane = native
+            if self.out.size > OUT_KEEP_BYTES:
+                buffer_free(&self.out)
+        return not more
+
+    cdef int _set_clock(self) except -1:
+        self.runner.start_batch()
+        if self.time_ms:
+            self.runner.freeze_time(self.time_ms)
+        return 0
+
+    cdef int _scan(self, size_t at) except -1:
+        """Look at the command there: SCAN_COMMAND, or SCAN_MORE if its end is missing."""
+        cdef Progress progress
+        cdef int found
+        memset(&progress, 0, sizeof(progress))
+        if self.data[at] != c"*":
+            raise ReplayError("no command", at)
+        found = scan(&self.scanned, &progress, &self.limits, self.data + at, self.size - at)
+        if found != SCAN_COMMAND and found != SCAN_MORE:
+            text = self.scanned.error[:self.scanned.error_length]
+            raise ReplayError(text.decode(errors="replace"), at)
+        return found
+
+    cdef bint _gather(self) except -1:
+        """Fill the window; False at the end of the log."""
+        cdef int32_t id
+        cdef int found
+        cdef const char *raw
+        self.count = 0
+        self.args_used = 0
+        while self.count < WINDOW:
+            if self.offset >= self.size:
+                return False
+            raw = self.data + self.offset
+            if unlikely(raw[0] == c"#"):
+                if not self._pass_annotation():
+                    return False
+                continue
+            found = self._scan(self.offset)
+            if unlikely(found == SCAN_MORE):
+                self.truncated = True
+                return False
+            if unlikely(self.scanned.argc == 0):
+                raise ReplayError("an empty command", self.offset)
+            id = self.table.lookup(raw, self.scanned.spans, self.scanned.argc)
+            if unlikely(id < 0):
+                name = PyBytes_FromStringAndSize(
+                    raw + self.scanned.spans[0].offset,
+                    min(self.scanned.spans[0].length, <size_t>128),
+                )
+                raise ReplayError(
+                    f"Unknown command '{name.decode(errors='replace')}'", self.offset)
+            if unlikely(not takes(&self.table.specs[id], self.scanned.argc)):
+                name = self.table.table.by_id[id].name
+                raise ReplayError(f"wrong number of arguments for '{name}'", self.offset)
+            if unlikely(id == self.select_id):
+                self._select(raw)
+            elif unlikely(id == self.multi_id):
+                # Its commands run when they come up, as nobody looks on: all that counts is that
+                # EXEC is there.
+                self.exec_at = self._find_exec(self.offset + self.scanned.length)
+                if self.exec_at == 0:
+                    self.truncated = self.in_multi = True
+                    return False
+                self._scan(self.offset)
+            elif unlikely(id == self.exec_id):
+                self.exec_at = 0
+            elif unlikely(not self._runs_here(id)):
+                self._note_error(b"ERR %b is nothing that a log can do"
+                                 % self.table.table.by_id[id].name.encode())
+            else:
+                self._take(raw, id)
+            self.offset += self.scanned.length
+            if likely(self.exec_at == 0):
+                self.valid = self.offset
+        return True
+
+    cdef inline bint _runs_here(self, int32_t id) noexcept:
+        """Whether a command is a log's; others expect a client, a worker or the router."""
+        cdef const CommandSpec *spec = &self.table.specs[id]
+        if spec.flags & FLAG_INTERNAL:
+            return self.time_ms != 0        # a part of a transaction as the worker has sent it
+        return (spec.place == PLACE_SHARD or spec.place == PLACE_FANOUT) \
+            and not spec.flags & FLAG_PROTECTED
+
+    cdef int _note_error(self, bytes message) except -1:
+        self.errors += 1
+        if self.first_error is None:
+            self.first_error = message
+        return 0
+
+    cdef size_t _find_exec(self, size_t at) except? 1:
+        """Where the next EXEC is; 0: there is none."""
+        while at < self.size:
+            if self.data[at] == c"#":
+                at = self._line_end(at)
+                if at == 0:
+                    return 0
+                continue
+            if self._scan(at) == SCAN_MORE:
+                return 0
+            if self.scanned.argc == 1 and self.table.lookup(
+                    self.data + at, self.scanned.spans, 1) == self.exec_id:
+                return at
+            at += self.scanned.length
+        return 0
+
+    cdef size_t _line_end(self, size_t at) except? 1:
+        cdef size_t n = min(self.size - at, <size_t>ANNOTATION_BYTES_MAX)
+        cdef const char *end = <const char *>memchr(self.data + at, c"\n", n)
+        if end == NULL:
+            if n < ANNOTATION_BYTES_MAX:
+                return 0
+            raise ReplayError("an annotation that does not end", at)
+        return end + 1 - self.data
+
+    cdef bint _pass_annotation(self) except -1:
+        cdef size_t end = self._line_end(self.offset)
+        if end == 0:
+            self.truncated = True
+            return False
+        if end - self.offset > 5 and memcmp(self.data + self.offset, b"#TXN ", 5) == 0:
+            words = PyBytes_FromStringAndSize(self.data + self.offset, end - self.offset).split()
+            if len(words) == 4 and words[3].isdigit() and int(words[3]) > self.size - end:
+                self.truncated = True       # the part is closed, or it isn't there
+                return False
+        self.offset = end
+        if self.exec_at == 0:
+            self.valid = end
+        return True
+
+    cdef int _select(self, const char *raw) except -1:
+        cdef int64_t number = -1
+        if self.scanned.argc == 2:
+            parse_int64(raw + self.scanned.spans[1].offset, self.scanned.spans[1].length, &number)
+        if number < 0 or number >= self.store.database_count:
+            raise ReplayError("SELECT of a database that is not there", self.offset)
+        self.database = <uint32_t>number
+        return 0
+
+    cdef int _take(self, const char *raw, int32_t id) except -1:
+        """Put the scanned command into the window."""
+        cdef Step *step = &self.steps[self.count]
+        cdef Call *call = &step.call
+        cdef const CommandSpec *spec = &self.table.specs[id]
+        cdef uint32_t argc = self.scanned.argc, i, first = 0
+        cdef uint32_t index[64]
+        cdef int32_t found
+        cdef Arg *args
+        memset(call, 0, sizeof(Call))
+        if self.args_used + argc > self.args_size:
+            self.args_size = max(self.args_size * 2, self.args_used + argc)
+            self.args = <Arg *>realloc(self.args, self.args_size * sizeof(Arg))
+            if self.args == NULL:
+                out_of_memory(self.args_size * sizeof(Arg))
+        step.args_at = self.args_used
+        args = self.args + self.args_used
+        self.args_used += argc
+        for i in range(argc):
+            args[i].data = raw + self.scanned.spans[i].offset
+            args[i].length = self.scanned.spans[i].length
+        if likely(spec.key_mode == KEYS_RANGE):
+            first = spec.key_first
+        elif spec.key_mode == KEYS_DECLARED:
+            found = self.table.key_indexes(id, raw, self.scanned.spans, argc, index, 64)
+            first = index[0] if found > 0 else 0
+        call.id = <uint16_t>id
+        call.flags = RUN_INTERNAL
+        call.resp = 2
+        call.database = self.database
+        call.argv.argc = argc
+        call.argv.raw = raw
+        call.argv.raw_length = self.scanned.length
+        call.argv.key.data = raw
+        call.argv.key.database = self.store.physical[self.database]
+        if likely(0 < first < argc):
+            call.keyed = True
+            call.argv.key.data = args[first].data
+            call.argv.key.length = args[first].length
+            call.argv.key.slot = key_slot(args[first].data, args[first].length)
+            call.argv.key.hash = store_hash(self.store, args[first].data, args[first].length)
+            store_prefetch_table(self.store, &call.argv.key)
+        self.count += 1
+        return 0
+
+    cdef int _run(self) except -1:
+        cdef Runner runner = self.runner
+        cdef Call *call
+        cdef uint32_t i
+        for i in range(self.count):
+            if likely(self.steps[i].call.keyed):
+                store_prefetch_bucket(self.store, &self.steps[i].call.argv.key)
+        for i in range(self.count):
+            if likely(self.steps[i].call.keyed):
+                store_prefetch_entry(self.store, &self.steps[i].call.argv.key)
+        runner.shard.adopt = NULL
+        for i in range(self.count):
+            call = &self.steps[i].call
+            call.argv.args = self.args + self.steps[i].args_at
+            call.argv.key.database = self.store.physical[call.database]    # SWAPDB may have run
+            self.out.used = 0
+            if unlikely(runner.run_one(call, &self.out) & RAN_BLOB):
+                blob_release(runner.shard.blob)
+                runner.shard.blob = NULL
+            if unlikely(self.out.used and self.out.data[0] == c"-"):
+                self._note_error(PyBytes_FromStringAndSize(self.out.data + 1, self.out.used - 3))
+        self.commands += self.count
+        self.count = 0
+        return 0

@@ -1,0 +1,1 @@
+"""Runs a single command, and serves the blocked clients that it wakes."""

@@ -1,0 +1,36 @@
+from collections.abc import Callable
+from typing import final
+
+from sessions.acl.accounts import Accounts
+from sessions.core.session import Session
+from shards.execution.state.blocking import Blocking
+
+def with_time_left(args: list[bytes], left_ms: int) -> list[bytes]:
+    """A blocking command that waits for so long; 0: for ever."""
+
+class Answerer: ...
+class TicketOffice: ...
+
+@final
+class Serving:
+    """The commands of one shard that wait."""
+
+    accounts: Accounts | None
+    on_deadline: Callable[[], None] | None
+    on_answered: Callable[[], None] | None
+    @property
+    def blocking(self) -> Blocking: ...
+    def expire(self) -> int:
+        """Answer those whose time is up; the next deadline in Unix ms, or 0."""
+    def leave_slots(
+        self, slots: bytes, moved: Callable[[int, Session], bytes] | None = None
+    ) -> None:
+        """These slots (a byte for each) have another shard: who waits for their keys is let go."""
+    def forget_link(self, link: int) -> None:
+        """The worker has gone, and all its clients with it. O(waiters)"""
+    def register(
+        self, id: int, link: int, database: int, wants: int, group: bytes | None, keys: list[bytes]
+    ) -> None: ...
+    def pause(self, id: int, paused: bool) -> None: ...
+    def take_answered(self) -> list[Session]:
+        """The sessions at the port that may go on."""

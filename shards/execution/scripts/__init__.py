@@ -1,0 +1,1 @@
+"""Runs Lua scripts inside a shard, directly or speculatively."""

@@ -1,0 +1,51 @@
+from collections.abc import Callable
+from typing import Any, final
+
+from actors.ipc.notes import Notes
+from actors.ipc.page import SharedPage
+from protocol.reply import Reply
+from sessions.acl.accounts import Accounts
+from shards.execution.batch.executor import Executor
+from shards.execution.call.runner import Runner
+from shards.lane.handler import NativeLane
+
+@final
+class ShardScripts:
+    """The scripts of one shard incarnation."""
+
+    busy_ms: int  # busy-reply-threshold
+    # (database, key) is told of what redis.set_repl has kept out of the log.
+    unlogged: Callable[[int, bytes], object] | None
+    accounts: Accounts | None  # of the users for whom they run
+    @property
+    def functions(self) -> Any: ...  # lua.functions.Functions
+    def __init__(self, runner: Runner, bytes_max: int) -> None: ...
+    # The raw reply of a command for the router, by arguments, database, RESP version, client's id.
+    ask_router: Callable[[list[bytes], int, int, int], bytes] | None
+    calls_all: bool  # commands that scripts may not call, too
+    refused_writes: bytes | None  # the error that writes get, as nothing can be saved
+    def only_reads(self, how: bytes, name: bytes) -> bool | None: ...
+    def set_down(self, down: bool, reads_when_down: bool) -> None: ...
+    @property
+    def runs(self) -> bool: ...
+    @property
+    def statistics(self) -> dict[str, int]: ...
+    def join(
+        self,
+        executor: Executor,
+        page: SharedPage | None = None,
+        notes: Notes | None = None,
+        index: int = 0,
+    ) -> None: ...
+    def rehearse(
+        self,
+        headers: bytes,
+        raw: bytes,
+        undeclared: list[bytes],
+        parcels: list[bytes],
+        reply: Reply,
+    ) -> None: ...
+    def run(self, arguments: list[bytes], how: int, reply: Reply) -> None: ...
+
+def register(lane: NativeLane) -> None:
+    """Add the native handlers of EVAL and its relatives."""

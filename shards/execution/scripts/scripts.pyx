@@ -1,0 +1,817 @@
+"""Run scripts in a shard; see scripts.pxd."""
+
+import logging
+
+from lua.flags import ScriptFlags
+from lua.session import ScriptSession
+from persistence.migration.parcel import end_small, unpack, unpack_small
+from protocol.commands import F, Place
+from protocol.errors import INTERNAL_ERROR, CommandError
+from shards.lane.context import NeedKeys
+
+cimport cython
+from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
+from libc.stdint cimport int32_t, int64_t, uint8_t, uint16_t, uint32_t, uint64_t
+from libc.stdlib cimport calloc, free, malloc, realloc
+from libc.string cimport memset
+
+from lua.interpreter cimport CALL_DONE, CALL_ENDS, CALL_REFUSED, RUN_ENDED, Caller
+from lua.machine cimport SCRIPT_CROSS_SLOT, SCRIPT_WROTE, Machine
+from actors.ipc.page cimport WORKERS_MAX, SharedPage, page_shard
+from lua.functions cimport Functions
+from lua.scripts cimport (
+    EVALUATE_DIGEST, EVALUATE_FUNCTION, EVALUATE_READ_ONLY, Scripts,
+)
+from protocol.buffer cimport Buffer, buffer_append, buffer_free
+from protocol.envelope cimport RUN_NO_TOUCH, CommandHeader
+from protocol.native cimport likely, out_of_memory, ticks, unlikely
+from protocol.reply cimport Reply, reply_error
+from protocol.resp cimport SCAN_COMMAND, Limits, Progress, scan, scan_free, scan_init
+from protocol.slots cimport key_slot
+from protocol.table cimport EXTRACT_MIGRATE, KEYS_DECLARED, KEYS_RANGE, CommandSpec
+from shards.execution.batch.executor cimport Executor
+from shards.execution.state.locks cimport Locks, Ticket
+from shards.execution.batch.parked cimport ParkedRuns, is_untouched
+from shards.execution.scripts.rehearsals cimport REHEARSED_KEYS_MAX, Rehearsal, spent_ns
+from shards.execution.undo.reversals cimport Way, new_ways
+from shards.execution.call.runner cimport (
+    CALL_PORT, GUARD_MEMORY, GUARD_SLOTS, GUARD_TRACKING, RAN_BLOB, Call, Runner, owns_slot,
+)
+from shards.execution.undo.undo cimport Undo
+from shards.execution.batch.waiting cimport Transaction
+from shards.keyspace.keyspace cimport (
+    REMOVED_EXPIRED, Entry, Key, Store, blob_release, store_find, store_hash,
+)
+from shards.keyspace.store cimport store_is_expired, store_prefetch_all, store_remove
+from sessions.stats.feed cimport Feed
+from sessions.core.session cimport Session
+from shards.lane.channels cimport Channels
+from shards.lane.context cimport Context
+from shards.lane.handler cimport NATIVE_DONE, NATIVE_ELSEWHERE, Arg, Argv, NativeLane, Shard
+
+cdef enum:
+    KEY_INDEXES_MAX = 256       # only the first key is looked for here
+    ARGS_KEEP = 4096
+    # A script that has needed nothing from elsewhere so many times is trusted not to: what it changes is
+    # copied only up to this size.
+    CALLS_MIN = 100
+    VALUE_BYTES_MAX = 64 << 10
+    # What scripts that are rehearsed together may call and reply, and how long they may take. A single one may call
+    # so much, and take longer.
+    REHEARSED_BYTES_MAX = 60 << 10
+    REHEARSED_NS_MAX = 2_000_000
+    KEY_WORD_BYTES_MIN = 6      # of an argument in RESP: $0, and two ends of lines
+
+cdef dict HOW = {
+    "EVAL": 0, "EVALSHA": EVALUATE_DIGEST, "FCALL": EVALUATE_FUNCTION,
+    "EVAL_RO": EVALUATE_READ_ONLY, "EVALSHA_RO": EVALUATE_DIGEST | EVALUATE_READ_ONLY,
+    "FCALL_RO": EVALUATE_FUNCTION | EVALUATE_READ_ONLY,
+}
+
+cdef uint32_t FLAG_WRITE = F.WRITE
+cdef uint32_t FLAG_ARBITRARY_KEYS = F.TOUCHES_ARBITRARY_KEYS
+cdef uint32_t FLAG_PUBSUB = F.PUBSUB
+cdef uint32_t NO_WRITES = ScriptFlags.NO_WRITES
+cdef uint8_t PLACE_SHARD = Place.SHARD.value
+cdef uint8_t PLACE_FANOUT = Place.FANOUT.value
+cdef uint8_t PLACE_ADMIN = Place.ADMIN.value
+cdef uint8_t PLACE_SESSION = Place.SESSION.value
+cdef bytes SOURCE = b"lua"           # who MONITOR says has called
+cdef const char *NOT_HERE = b"This Redis command is not allowed from script"
+cdef const char *NOT_LOCAL = b"Script attempted to access a non local key in a cluster node"
+cdef const char *DOWN = b"Script attempted to execute a command while the cluster is down"
+cdef const char *DOWN_READS = (
+    b"Script attempted to execute a write command while the cluster is down and readonly")
+cdef const char *NOT_ONE_SLOT = b"Script attempted to access keys that do not hash to the same slot"
+
+cdef bytes NOT_WITHOUT_NATIVES = b"ERR Scripts over several shards need the native lane"
+cdef bytes HALF_DONE = (
+    b"ERR The script has changed a large key, and only then used one of another shard for the first time. "
+    b"It ended there")
+
+logger = logging.getLogger("shardis")
+
+
+@cython.final
+cdef class ShardScripts(Caller):
+    """The scripts of one shard incarnation."""
+
+    def __cinit__(self, Runner runner not None, size_t bytes_max):
+        self.runner = runner
+        self.scripts = Scripts(runner.table, self, bytes_max)
+        self.functions = Functions(runner.table, self, bytes_max)
+        self.session = ScriptSession(runner.context.table, runner.context.databases, runner.context.settings)
+        self.undo = Undo(runner.keyspace)
+        self.calls = <uint32_t *>calloc(runner.table.count, sizeof(uint32_t))
+        self.called = <uint16_t *>calloc(runner.table.count, sizeof(uint16_t))
+        if self.calls == NULL or self.called == NULL:
+            raise MemoryError
+        self.failures = []
+        self.ways = new_ways(runner.table.table)
+        self.how = <uint8_t *>calloc(runner.table.count, sizeof(uint8_t))
+        if self.how == NULL:
+            raise MemoryError
+        for name, how in HOW.items():
+            if name in runner.table.table:
+                self.how[runner.table.table[name].id] = how
+        scan_init(&self.scan)
+        runner.shard.scripts = <void *>self
+        runner.context.scripts = self
+
+    def __dealloc__(self):
+        free(self.args)
+        free(self.words)
+        free(self.how)
+        free(self.ways)
+        free(self.calls)
+        free(self.called)
+        scan_free(&self.scan)
+
+    def run(self, list arguments not None, int how, Reply reply not None):
+        """`evaluate` for the Python handlers."""
+        if self._run(arguments, how, <uint8_t>reply.resp, reply.out):
+            raise CommandError(NOT_WITHOUT_NATIVES)
+
+    cdef bint _run(self, list arguments, int how, uint8_t resp, Buffer *out) except -1:
+        """Whether it has to run elsewhere."""
+        cdef Call call
+        cdef list kept = arguments
+        cdef uint32_t i, argc = <uint32_t>len(arguments)
+        cdef Arg *args = <Arg *>realloc(NULL, argc * sizeof(Arg))
+        if args == NULL:
+            raise MemoryError
+        for i in range(argc):
+            args[i].data = PyBytes_AS_STRING(kept[i])
+            args[i].length = PyBytes_GET_SIZE(kept[i])
+        memset(&call, 0, sizeof(call))
+        call.id = <uint16_t>self.runner.table.lookup_list(kept)
+        call.tracker = self.runner.tracker
+        call.argv.args = args
+        call.argv.argc = argc
+        call.database = self.runner.shard.database
+        call.flags = self.runner.shard.flags
+        call.user = self.runner.user
+        call.resp = resp
+        ended = self.evaluate(&call, how, out) == NATIVE_ELSEWHERE
+        free(args)
+        return ended
+
+    def rehearse(self, bytes headers not None, bytes raw not None, list undeclared not None,
+                 list parcels not None, Reply reply not None):
+        """Run scripts one after another, with other shards' keys; put back all that they have done.
+
+        See SHARDIS.REHEARSE. All keys that are ours are locked for the transaction that runs.
+        """
+        cdef Runner runner = self.runner
+        cdef Context context = runner.context
+        cdef int database = context.database
+        cdef Rehearsal rehearsal
+        cdef Buffer replies
+        cdef uint32_t ran = 0
+        cdef list lent = []
+        cdef dict aside = {}
+        # Who listens would hear of everything twice.
+        if runner.guards & GUARD_TRACKING or (context.feed is not None and (<Feed>context.feed).on):
+            reply.array(0)
+            return
+        self._meet_keys(headers, raw)
+        for key in undeclared:
+            context.meet(key)
+        memset(&replies, 0, sizeof(replies))
+        rehearsal = Rehearsal(runner, (<Transaction>context.transaction).ticket, database)
+        counts = runner.counts()
+        try:
+            for some in parcels:
+                lent += unpack_small(context, some, rehearsal.large, aside)
+            runner.lend(lent)
+            self.published = self.parked.answers.channels.mark()
+            self.undo.spare(0)
+            self.undo.begin()
+            self.rehearsal = rehearsal
+            if self.accounts is not None:
+                self.accounts.denials.hold()
+            try:
+                ran = self._run_all(headers, raw, <uint8_t>reply.resp, &replies)
+            finally:
+                self.rehearsal = None
+                self._settle_denials(rehearsal.lacking)
+                self._end_counting(True)    # of one that has not come to its end
+                self.undo.put_back()
+                self.parked.answers.channels.take_since(self.published)
+                self.parked.serving.take_notes()
+        finally:
+            context.database = database
+            used = [end_small(context, some) for some in parcels]
+            for key, parcel in aside.items():
+                unpack(context, key, parcel)
+            runner.end_loan()
+            answers = PyBytes_FromStringAndSize(replies.data, replies.used)
+            buffer_free(&replies)
+        if rehearsal.lacking:
+            runner.take_back_counts(counts)
+            reply.array(2)
+            reply.integer(0)
+            reply.bulks(list(rehearsal.lacking))
+            return
+        if ran == 0:
+            reply.array(1)
+            reply.integer(2 if rehearsal.needs_large else self.is_unknown)
+            return
+        reply.array(4)
+        reply.bulk(answers)
+        reply.bulk(PyBytes_FromStringAndSize(rehearsal.headers.data, rehearsal.headers.used))
+        reply.bulk(PyBytes_FromStringAndSize(rehearsal.raw.data, rehearsal.raw.used))
+        reply.bulks(used)
+
+    cdef int _settle_denials(self, bint ended) except -1:
+        """Note whatever users were denied; not if it is tried again: `ended`."""
+        if self.accounts is not None:
+            if ended:
+                self.accounts.denials.held.clear()
+            self.accounts.denials.settle()
+        return 0
+
+    cdef uint32_t _split(self, const char *raw, size_t n) except 0:
+        """Make `words` the arguments of a command, which its worker has scanned; how many."""
+        cdef Progress progress
+        cdef Limits limits
+        cdef uint32_t i
+        memset(&progress, 0, sizeof(progress))
+        memset(&limits, 0, sizeof(limits))
+        limits.bulk_bytes_max = limits.inline_bytes_max = n
+        if scan(&self.scan, &progress, &limits, raw, n) != SCAN_COMMAND or self.scan.argc == 0:
+            raise AssertionError("a worker sent a broken script")
+        if self.scan.argc > self.words_size:
+            self.words = <Arg *>realloc(self.words, self.scan.argc * sizeof(Arg))
+            if self.words == NULL:
+                out_of_memory(self.scan.argc * sizeof(Arg))
+            self.words_size = self.scan.argc
+        for i in range(self.scan.argc):
+            self.words[i].data = raw + self.scan.spans[i].offset
+            self.words[i].length = self.scan.spans[i].length
+        return self.scan.argc
+
+    cdef int _meet_keys(self, bytes headers, bytes raw) except -1:
+        """Remove those of our keys that have expired: that is not put back. O(keys)"""
+        cdef Runner runner = self.runner
+        cdef const CommandHeader *header = <const CommandHeader *>PyBytes_AS_STRING(headers)
+        cdef const char *data = PyBytes_AS_STRING(raw)
+        cdef uint32_t indexes[REHEARSED_KEYS_MAX]
+        cdef const Arg *arg
+        cdef Entry *entry
+        cdef Key *keys
+        cdef Key *key
+        cdef Store *store = runner.shard.store
+        cdef uint32_t i, argc, count = 0
+        cdef int32_t j
+        keys = <Key *>malloc((PyBytes_GET_SIZE(raw) // KEY_WORD_BYTES_MIN + 1) * sizeof(Key))
+        if keys == NULL:
+            raise MemoryError
+        for i in range(<uint32_t>(PyBytes_GET_SIZE(headers) // sizeof(CommandHeader))):
+            argc = self._split(data, header[i].length)
+            for j in range(runner.table.key_indexes(
+                    header[i].id, data, self.scan.spans, argc, indexes, REHEARSED_KEYS_MAX)):
+                arg = &self.words[indexes[j]]
+                key = &keys[count]
+                key.slot = key_slot(arg.data, arg.length)
+                if not owns_slot(runner, key.slot):
+                    continue
+                key.data = arg.data
+                key.length = arg.length
+                key.hash = store_hash(store, arg.data, arg.length)
+                key.database = store.physical[runner.shard.database]
+                count += 1
+            data += header[i].length
+        store_prefetch_all(store, keys, count)
+        for i in range(count):
+            entry = store_find(store, &keys[i])
+            if entry != NULL and store_is_expired(store, entry):
+                store_remove(store, &keys[i], entry, REMOVED_EXPIRED)
+        free(keys)
+        return 0
+
+    cdef uint32_t _run_all(self, bytes headers, bytes raw, uint8_t resp, Buffer *out) except? 0xFFFFFFFF:
+        """How many have run: the next one can't be rehearsed (if it is the first), or may be another time.
+
+        Unless some lack keys.
+        """
+        cdef Rehearsal rehearsal = self.rehearsal
+        cdef Runner runner = self.runner
+        cdef const CommandHeader *header = <const CommandHeader *>PyBytes_AS_STRING(headers)
+        cdef const char *data = PyBytes_AS_STRING(raw)
+        cdef int64_t first_ns = spent_ns()
+        cdef size_t start, headers_used, raw_used
+        cdef uint64_t hits, misses
+        cdef uint32_t i, count = <uint32_t>(PyBytes_GET_SIZE(headers) // sizeof(CommandHeader))
+        cdef uint32_t ran = count
+        cdef Call call
+        cdef bint ended
+        runner.begun = ticks()
+        memset(&call, 0, sizeof(call))
+        call.tracker = runner.tracker
+        call.database = runner.shard.database
+        call.flags = runner.shard.flags
+        call.user = runner.user
+        call.client_id = self.parked.answers.run.client_id
+        call.resp = resp
+        rehearsal.began_ns = first_ns
+        held = [] if self.accounts is None else self.accounts.denials.held
+        for i in range(count):
+            denials = len(held)
+            start = out.used
+            headers_used = rehearsal.headers.used
+            raw_used = rehearsal.raw.used
+            hits = runner.shard.store.hits
+            misses = runner.shard.store.misses
+            call.id = header[i].id
+            call.argv.argc = self._split(data, header[i].length)
+            call.argv.args = self.words
+            data += header[i].length
+            self.is_unknown = False
+            ended = self.evaluate(&call, self.how[call.id], out) == NATIVE_ELSEWHERE
+            if ended or rehearsal.raw.used > REHEARSED_BYTES_MAX:
+                self._end_counting(True)
+                rehearsal.headers.used = headers_used
+                rehearsal.raw.used = raw_used
+                out.used = start
+                runner.shard.store.hits = hits
+                runner.shard.store.misses = misses
+                del held[denials:]
+                if not rehearsal.lacking:
+                    return i
+                ran = min(ran, i)       # it will run again; those after it say what they lack
+                continue
+            self._end_counting(False)
+            if runner.shard.counted:            # its worker counts that error, with the script
+                runner.shard.counted = False
+                line = PyBytes_FromStringAndSize(out.data + start, out.used - start).partition(b"\r")[0]
+                self._take_back_error(line[1:].partition(b" ")[0])
+            rehearsal.began_ns = spent_ns()
+            if (rehearsal.raw.used > REHEARSED_BYTES_MAX // 2 or out.used > REHEARSED_BYTES_MAX
+                    or rehearsal.began_ns - first_ns > REHEARSED_NS_MAX):
+                return min(ran, i + 1)
+        return ran
+
+    cdef int evaluate(self, const Call *outer, int how, Buffer *out) noexcept:
+        cdef Runner runner = self.runner
+        cdef Shard shard = runner.shard
+        cdef uint64_t begun = runner.begun, next_ms_ticks = runner.next_ms_ticks
+        cdef size_t start = out.used
+        cdef bint ended = False, on_cluster, holds
+        memset(&self.inner, 0, sizeof(Call))
+        self.inner.flags = outer.flags & (RUN_NO_TOUCH | CALL_PORT)
+        self.inner.database = outer.database
+        self.inner.user = outer.user
+        self.inner.client_id = outer.client_id
+        self.inner.tracker = outer.tracker
+        self.inner.transaction = outer.transaction
+        self.inner.session = outer.session
+        self.turn += 1
+        self.slot = <int32_t>outer.argv.key.slot if outer.keyed else -1
+        self.act_for(outer.user, outer.client_id, <Session>outer.session if outer.session != NULL else None)
+        self.command = outer.id
+        self.feed = runner.context.feed
+        if likely(self.feed is not None and not self.feed.on):
+            self.feed = None
+        runner.next_ms_ticks = <uint64_t>-1     # its clock stands still
+        runner.depth += 1
+        runner.shard.adopt = NULL
+        # With other shards beside this one, what is missing here may be there.
+        self.may_move = runner.guards & GUARD_SLOTS and not outer.flags & CALL_PORT
+        holds = self.limited and self.may_move and self.rehearsal is None
+        if unlikely(holds):
+            self.accounts.denials.hold()
+        on_cluster = outer.flags & CALL_PORT != 0
+        self.is_full = runner.guards & GUARD_MEMORY and not runner.memory_limit.make_room()
+        try:
+            # What can't be rehearsed may well run here.
+            if how & EVALUATE_FUNCTION:
+                self.functions.may_move = self.may_move and self.rehearsal is None
+                self.functions.cluster = on_cluster
+                self.functions.is_full = self.is_full
+                ended = self.functions.evaluate(
+                    outer.argv.args, outer.argv.argc, how & EVALUATE_READ_ONLY, outer.resp, out
+                ) == RUN_ENDED
+            else:
+                self.scripts.may_move = self.may_move and self.rehearsal is None
+                self.scripts.cluster = on_cluster
+                self.scripts.is_full = self.is_full
+                ended = self.scripts.evaluate(
+                    outer.argv.args, outer.argv.argc, how, outer.resp, out) == RUN_ENDED
+        except CommandError as error:
+            ended = self.is_unknown = self.may_move and error.message.startswith(b"NOSCRIPT")
+            out.used = start
+            if not ended:
+                reply_error(out, PyBytes_AS_STRING(error.message), PyBytes_GET_SIZE(error.message))
+        except Exception:
+            logger.exception("a script failed")
+            out.used = start
+            reply_error(out, PyBytes_AS_STRING(<bytes>INTERNAL_ERROR), PyBytes_GET_SIZE(<bytes>INTERNAL_ERROR))
+        if unlikely(holds):
+            self._settle_denials(ended)
+        if self.undo.begun and self.rehearsal is None:
+            if ended and self.undo.log.incomplete:
+                ended = False
+                reply_error(out, PyBytes_AS_STRING(HALF_DONE), PyBytes_GET_SIZE(HALF_DONE))
+                self.undo.forget()
+            elif ended:
+                self.undo.put_back()
+                self.parked.answers.channels.take_since(self.published)
+            else:
+                self.undo.forget()
+        if unlikely(self.feed is not None):
+            if ended:
+                self.feed.retract()     # its worker will note what it calls
+            else:
+                self.feed.settle()
+            self.feed = None
+        if (self.called_count or self.failures) and self.rehearsal is None:
+            self._end_counting(ended)
+        runner.depth -= 1
+        runner.shard = shard
+        runner.shard.counted = (
+            not ended and self.machine != NULL and self.machine.counted and out.data[start] == c"-")
+        self.machine = NULL
+        runner.shard.store.no_touch = outer.flags & RUN_NO_TOUCH != 0
+        runner.begun = begun
+        runner.next_ms_ticks = next_ms_ticks
+        if unlikely(self.args_size > ARGS_KEEP):
+            free(self.args)
+            self.args = NULL
+            self.args_size = 0
+        return NATIVE_ELSEWHERE if ended else NATIVE_DONE
+
+    cdef int call(self, Machine *m, int32_t id) noexcept:
+        cdef int result
+        self.machine = m
+        try:
+            result = self._call(id)
+        except NeedKeys:
+            return self._call_elsewhere()
+        except Exception:
+            logger.exception("a script's command failed")
+            m.refusal = b"internal error"
+            return CALL_REFUSED
+        return result
+
+    cdef int _call(self, int32_t id) except -1:
+        cdef Runner runner = self.runner
+        cdef Machine *m = self.machine
+        cdef const CommandSpec *spec = &runner.table.specs[id]
+        cdef Call *call = &self.inner
+        cdef uint32_t first = 0, i
+        cdef uint32_t indexes[KEY_INDEXES_MAX]
+        cdef const char *raw = m.raw.data
+        cdef uint64_t changes = 0
+        cdef bint keyed = False
+        if unlikely(spec.place != PLACE_SHARD):
+            if spec.place == PLACE_SESSION:
+                return self._call_session(id)
+            if self.may_move:
+                return CALL_ENDS
+            if spec.place != PLACE_FANOUT:
+                if spec.place == PLACE_ADMIN and self.ask_router is not None:
+                    return self._call_router(id)
+                m.refusal = NOT_HERE
+                return CALL_REFUSED
+        if unlikely(self.may_move and (
+                spec.extractor == EXTRACT_MIGRATE       # its worker need not hold up the shard
+                or spec.flags & FLAG_ARBITRARY_KEYS)):  # SCAN: others have some, too
+            return CALL_ENDS
+        if unlikely(self.args_size < m.argc):
+            self.args = <Arg *>realloc(self.args, 2 * m.argc * sizeof(Arg))
+            if self.args == NULL:
+                out_of_memory(2 * m.argc * sizeof(Arg))
+            self.args_size = 2 * m.argc
+        for i in range(m.argc):
+            self.args[i].data = raw + m.spans[i].offset
+            self.args[i].length = m.spans[i].length
+        if likely(spec.key_mode == KEYS_RANGE):
+            first = spec.key_first
+            keyed = first < m.argc
+        elif spec.key_mode == KEYS_DECLARED:
+            keyed = runner.table.key_indexes(id, raw, m.spans, m.argc, indexes, KEY_INDEXES_MAX) > 0
+            first = indexes[0] if keyed else 0
+        call.argv.args = self.args
+        call.argv.argc = m.argc
+        call.argv.raw = raw
+        call.argv.raw_length = m.raw.used
+        call.id = <uint16_t>id
+        call.keyed = keyed
+        call.resp = m.resp
+        call.argv.key.database = runner.shard.store.physical[call.database]
+        if likely(keyed):
+            call.argv.key.data = self.args[first].data
+            call.argv.key.length = self.args[first].length
+            call.argv.key.slot = key_slot(self.args[first].data, self.args[first].length)
+            call.argv.key.hash = store_hash(
+                runner.shard.store, self.args[first].data, self.args[first].length)
+            if unlikely(runner.guards) and (
+                    runner.is_foreign(call.argv.key.data, call.argv.key.length, call.argv.key.slot)
+                    or runner.foreign(call)):
+                if self.rehearsal is not None:
+                    self.rehearsal.note_lacking(call)
+                return self._call_elsewhere()
+            if unlikely(call.flags & CALL_PORT) and self._leaves_slot(call):
+                return CALL_REFUSED
+        else:
+            call.argv.key.data = raw
+            call.argv.key.length = 0
+            call.argv.key.hash = 0
+            if unlikely(call.flags & CALL_PORT) and spec.flags & FLAG_PUBSUB and spec.route_at:
+                # A shard channel has a slot, as a key has.
+                call.argv.key.slot = key_slot(self.args[1].data, self.args[1].length)
+                if not owns_slot(runner, call.argv.key.slot):
+                    return self._call_elsewhere()
+                if self._leaves_slot(call):
+                    return CALL_REFUSED
+        if unlikely(self.rehearsal is not None):
+            if not self.rehearsal.admits(spec, call, m.replication != 0):
+                return CALL_ENDS
+        elif unlikely(self.may_move):
+            if self._is_locked(spec, call):
+                return CALL_ENDS
+            if not self.undo.begun:
+                self.undo.spare(VALUE_BYTES_MAX if m.calls > CALLS_MIN else 0)
+                self.undo.begin()
+                self.published = self.parked.answers.channels.mark()
+        if unlikely(self.is_full) and self.lacks_memory(m, spec.flags):
+            return CALL_REFUSED
+        if spec.flags & FLAG_WRITE:
+            m.flags |= SCRIPT_WROTE
+            if self.undo.active and self.ways[id]:
+                self.undo.foresee(<Way>self.ways[id], &call.argv)
+        mark = None
+        if unlikely(m.replication == 0):
+            mark = runner.context.effects.log_mark()
+            changes = runner.shard.store.changes
+        if unlikely(runner.run_one(call, &m.reply) & RAN_BLOB):
+            buffer_append(&m.reply, runner.shard.blob.data, runner.shard.blob.length)
+            buffer_append(&m.reply, b"\r\n", 2)
+            blob_release(runner.shard.blob)
+            runner.shard.blob = NULL
+        self.undo.end_foresight()
+        if self.may_move:
+            self._count_call(id)
+            if unlikely(m.reply.data[0] == c"-"):
+                self._count_failure(id, &m.reply)
+        if unlikely(self.rehearsal is not None):
+            self.rehearsal.note(spec, call, &m.reply)
+        if unlikely(mark is not None):
+            runner.context.effects.rewind_log(mark)
+            if self.unlogged is not None and runner.shard.store.changes != changes:
+                for key in self._keys_of(call):
+                    self.unlogged(call.database, key)
+        if unlikely(self.feed is not None):
+            self._note(id)
+        return CALL_DONE
+
+    cdef bint interrupt(self, Machine *m) noexcept:
+        return (self.rehearsal is not None and self.rehearsal.is_slow()) or self.is_killed(m)
+
+    cdef int _call_elsewhere(self) except -1:
+        """A key is another shard's: the worker runs the whole script, or there is an error."""
+        if self.may_move:
+            return CALL_ENDS
+        if not self._is_down():
+            self.machine.refusal = NOT_LOCAL
+        return CALL_REFUSED
+
+    cdef bint _is_down(self) noexcept:
+        """Whether the cluster's state refuses the command that is called at this shard's own port."""
+        cdef bint writes = self.runner.table.specs[self.machine.called].flags & FLAG_WRITE != 0
+        if likely(not self.down) or not self.inner.flags & CALL_PORT or (self.reads_when_down and not writes):
+            return False
+        self.machine.refusal = DOWN_READS if self.reads_when_down else DOWN
+        return True
+
+    cdef list _keys_of(self, const Call *call):
+        cdef const Argv *argv = &call.argv
+        cdef uint32_t i
+        words = [PyBytes_FromStringAndSize(argv.args[i].data, argv.args[i].length) for i in range(argv.argc)]
+        return [words[at] for at in self.runner.table.keys(call.id, words)]
+
+    cdef bint _leaves_slot(self, const Call *call) except -1:
+        """Whether a node of a Redis Cluster would refuse a command for the slots of its keys."""
+        cdef const CommandSpec *spec = &self.runner.table.specs[call.id]
+        cdef const Argv *argv = &call.argv
+        if spec.key_mode != KEYS_RANGE or spec.key_first != spec.key_last:
+            for key in self._keys_of(call):
+                if key_slot(PyBytes_AS_STRING(key), PyBytes_GET_SIZE(key)) != argv.key.slot:
+                    self.machine.refusal = NOT_LOCAL
+                    return True
+        if self._is_down():
+            return True
+        if self.machine.flags & SCRIPT_CROSS_SLOT:
+            return False
+        if self.slot < 0:
+            self.slot = <int32_t>argv.key.slot
+        elif self.slot != <int32_t>argv.key.slot:
+            self.machine.refusal = NOT_ONE_SLOT
+            return True
+        return False
+
+    cdef bint _is_locked(self, const CommandSpec *spec, const Call *call) except -1:
+        """Whether a transaction has locked what a command needs. Nobody waits in the middle of a script."""
+        cdef Ticket ticket
+        cdef Ticket running = self.parked.answers.running
+        cdef Locks locks = self.parked.locks
+        if likely(locks.tickets == 0) or is_untouched(self.parked, spec, &call.argv.key):
+            return False
+        arguments = [
+            PyBytes_FromStringAndSize(call.argv.args[i].data, call.argv.args[i].length)
+            for i in range(call.argv.argc)
+        ]
+        ticket = self.parked.ticket_of(call.id, arguments, None)
+        return locks.blocks(ticket) and (running is None or not locks.frees(running, ticket))
+
+    cdef int _call_session(self, int32_t id) except -1:
+        """A command that no key or shard is needed for."""
+        cdef Machine *m = self.machine
+        cdef Reply reply = Reply(m.resp)
+        cdef uint32_t i
+        session = self.session
+        if self.session_turn != self.turn:
+            self.session_turn = self.turn
+            session.freeze(self.runner.shard.store.now_ms)
+            session.come_by(<Session>self.inner.session if self.inner.session != NULL else None)
+        session.database = self.inner.database
+        session.resp = m.resp
+        arguments = [
+            PyBytes_FromStringAndSize(m.raw.data + m.spans[i].offset, m.spans[i].length)
+            for i in range(m.argc)
+        ]
+        try:
+            self.runner.table.table.by_id[id].handler(session, arguments, reply)
+        except CommandError as error:
+            reply.take()
+            reply.error(error.message)
+        self.inner.database = session.database
+        answer = reply.take()
+        buffer_append(&m.reply, PyBytes_AS_STRING(answer), PyBytes_GET_SIZE(answer))
+        self.runner.note_unblocked(<uint16_t>id, &m.reply)
+        if self.may_move:
+            self._count_call(id)
+            if m.reply.data[0] == c"-":
+                self._count_failure(id, &m.reply)
+        if unlikely(self.feed is not None):
+            self._note(id)
+        return CALL_DONE
+
+    cdef int _call_router(self, int32_t id) except -1:
+        """INFO and its like: the router answers, and may want this shard's own figures for that."""
+        cdef Runner runner = self.runner
+        cdef Machine *m = self.machine
+        cdef int64_t now_ms = runner.shard.store.now_ms
+        cdef uint64_t begun = runner.begun, next_ms_ticks = runner.next_ms_ticks
+        cdef uint32_t i
+        arguments = [
+            PyBytes_FromStringAndSize(m.raw.data + m.spans[i].offset, m.spans[i].length)
+            for i in range(m.argc)
+        ]
+        try:
+            answer = self.ask_router(arguments, self.inner.database, m.resp, self.inner.client_id)
+        finally:
+            runner.shard.store.now_ms = now_ms
+            runner.begun = begun
+            runner.next_ms_ticks = next_ms_ticks
+        buffer_append(&m.reply, PyBytes_AS_STRING(answer), PyBytes_GET_SIZE(answer))
+        if unlikely(self.feed is not None):
+            self._note(id)
+        return CALL_ENDS if self.is_killed(m) else CALL_DONE
+
+    cdef int _note(self, int32_t id) except -1:
+        """Show MONITOR what was called."""
+        cdef Machine *m = self.machine
+        self.feed.note(<uint32_t>id, SOURCE, self.inner.database, m.raw.data, m.spans, m.argc)
+        return 0
+
+    cdef void note_refusal(self, Machine *m) noexcept:
+        """Count it as redis-server counts an error that a script has caused."""
+        cdef bytes text = m.refusal
+        self.machine = m
+        code = text[1:].partition(b" ")[0] if text.startswith(b"-") else b"ERR"
+        self.runner.errors[code] = self.runner.errors.get(code, 0) + 1
+        if m.called >= 0:
+            self.runner.rejected[m.called] += 1
+        if self.may_move:
+            self.failures.append((m.called, code, True))
+
+    cdef void _count_call(self, int32_t id) noexcept:
+        if self.calls[id] == 0:
+            self.called[self.called_count] = <uint16_t>id
+            self.called_count += 1
+        self.calls[id] += 1
+
+    cdef int _count_failure(self, int32_t id, const Buffer *reply) except -1:
+        cdef bytes line = PyBytes_FromStringAndSize(reply.data, reply.used).partition(b"\r")[0]
+        self.failures.append((id, line[1:].partition(b" ")[0], False))
+        return 0
+
+    cdef int _end_counting(self, bint ended) except -1:
+        """The script is over; `ended`: it runs elsewhere, where all that it calls is counted anew."""
+        cdef Runner runner = self.runner
+        cdef uint32_t i
+        cdef int32_t id
+        for i in range(self.called_count):
+            id = self.called[i]
+            if ended:
+                runner.calls[id] -= self.calls[id]
+                runner.commands_processed -= self.calls[id]
+            self.calls[id] = 0
+        self.called_count = 0
+        failures, self.failures = self.failures, []
+        for id, code, refused in failures if ended else ():
+            self._take_back_error(code)
+            if not refused:
+                runner.failed[id] -= 1
+            elif id >= 0:
+                runner.rejected[id] -= 1
+        return 0
+
+    cdef int _take_back_error(self, bytes code) except -1:
+        self.runner.errors[code] -= 1
+        if not self.runner.errors[code]:
+            del self.runner.errors[code]
+        return 0
+
+    @property
+    def runs(self):
+        """Whether a script has called the present command."""
+        return self.runner.depth > 0
+
+    def only_reads(self, bytes how not None, bytes name not None):
+        """Whether a script (EVALSHA) or a function (FCALL) declares no-writes; None: it is not known."""
+        if how == b"FCALL":
+            function = self.functions.function(name)
+            flags = None if function is None else function.flags
+        else:
+            flags = self.scripts.flags_of(name)
+        return None if flags is None else flags & NO_WRITES != 0
+
+    def set_down(self, bint down, bint reads_when_down):
+        """At this shard's own port scripts may not reach keys while the cluster is down, or not write."""
+        self.down = down
+        self.reads_when_down = reads_when_down
+
+    @property
+    def statistics(self):
+        """For INFO: see router.stats.ShardStats."""
+        libraries = self.functions.libraries.values()
+        return {
+            "lua_bytes": self.scripts.interpreter.used,
+            "scripts": len(self.scripts),
+            "script_bytes": self.scripts.bytes,
+            "function_lua_bytes": self.functions.used,
+            "functions": sum([len(library.functions) for library in libraries]),
+            "libraries": len(libraries),
+            "library_bytes": sum([len(library.code) for library in libraries]),
+        }
+
+    def join(self, Executor executor not None, SharedPage page=None, notes=None, int index=0):
+        """Mind what is locked in this shard, and tell the server of scripts that run for long."""
+        self.parked = executor.parked
+        self.page = page
+        self.notes = notes
+        if page is not None:
+            self.process = <int>WORKERS_MAX + index
+            self.figures = page_shard(page, index)
+
+
+# -- the native handlers: argv is the first field of the Call that it belongs to
+
+cdef int evaluate(Shard *shard, const Argv *argv, int how, Buffer *out) noexcept:
+    return (<ShardScripts>shard.scripts).evaluate(<const Call *>argv, how, out)
+
+
+cdef int eval_(Shard *shard, const Argv *argv, Buffer *out) noexcept:
+    return evaluate(shard, argv, 0, out)
+
+
+cdef int evalsha(Shard *shard, const Argv *argv, Buffer *out) noexcept:
+    return evaluate(shard, argv, EVALUATE_DIGEST, out)
+
+
+cdef int eval_ro(Shard *shard, const Argv *argv, Buffer *out) noexcept:
+    return evaluate(shard, argv, EVALUATE_READ_ONLY, out)
+
+
+cdef int evalsha_ro(Shard *shard, const Argv *argv, Buffer *out) noexcept:
+    return evaluate(shard, argv, EVALUATE_DIGEST | EVALUATE_READ_ONLY, out)
+
+
+cdef int fcall(Shard *shard, const Argv *argv, Buffer *out) noexcept:
+    return evaluate(shard, argv, EVALUATE_FUNCTION, out)
+
+
+cdef int fcall_ro(Shard *shard, const Argv *argv, Buffer *out) noexcept:
+    return evaluate(shard, argv, EVALUATE_FUNCTION | EVALUATE_READ_ONLY, out)
+
+
+def register(NativeLane lane not None):
+    lane.add("EVAL", eval_)
+    lane.add("EVALSHA", evalsha)
+    lane.add("EVAL_RO", eval_ro)
+    lane.add("EVALSHA_RO", evalsha_ro)
+    lane.add("FCALL", fcall)
+    lane.add("FCALL_RO", fcall_ro)

@@ -1,0 +1,1 @@
+"""Per-shard state beside the data: locks, blocked clients, watches, tracking, maxmemory."""

@@ -1,0 +1,1 @@
+"""Rollback of scripts and transactions that have not committed."""

@@ -1,0 +1,1 @@
+"""Commands that a worker or a shard's port fans out to the processes concerned."""

@@ -1,0 +1,1 @@
+"""A shard's side of slot migration, as source or target."""

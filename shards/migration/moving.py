@@ -1,0 +1,687 @@
+"""Slots that change their shard, as one shard sees it; driven by router/control/topology/moves.
+
+    source  slots-leave   note from now on what changes in these slots. "keys": how many to read
+                          at once, about; 0: what fits
+            slots-read    the next keys: those that are there, then those that have changed since
+                          (into actors/ipc/passage; what is too long for that comes in parts, each
+                          "cut" but for the last one). With "seals": all of them, and then the slots
+                          are refused, and hidden. After the time "until" it does nothing
+            slots-left    the slots of the keys that have changed since; all, if these are many
+    target  slots-await   when all is deleted that these slots have left here; how many keys there
+                          are all the same, which no move has brought
+            slots-put     keep these keys, hidden: nobody counts, lists or serves them. With
+                          "sealed" they were the last ones, and the slots are served.
+                          "until" as above
+    both    slots-unseal  not yet: the source goes on with its slots
+            topology      these slots are that shard's from now on: the source forgets their keys
+                          by and by
+            open-slots    the keys of these slots come or go one by one
+                          (router/control/topology/open_slots.py)
+            slots-stay, slots-drop      the move is given up
+            slots-size    as slots-await, at any time
+            slots-count   -> how many keys each slot has, in four bytes for each: in all databases,
+                          or in one
+            slots-have    which of these keys are here: a byte for each
+
+Keys travel as items of persistence/migration/transfer. A large one comes in pieces, as it was when
+the first one was sent; then come the commands that have changed it since
+(shards/migration/following). It is sent anew when it has got another value meanwhile.
+
+The target logs the keys that it is given as if somebody had set them, the source deletes those that
+have gone. After a crash in between, a log has keys of other shards; `forget_foreign` deletes them.
+
+What the runner is told of slots is told here only: those that the shard owns, without the sealed
+ones, and over them those that are open.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import sys
+import time
+from array import array
+from collections import deque
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
+from enum import IntEnum
+from functools import partial
+from itertools import islice
+from typing import Any, Final
+
+from actors.ipc.control import cut
+from actors.ipc.passage import PLACE_BYTES, Passage
+from persistence.migration.parcel import Parcel
+from persistence.migration.piece_log import PieceLog
+from persistence.migration.transfer import WHOLE, Cargo, forget, item, keep
+from persistence.rdb.dump import as_restore
+from protocol.slots import SLOTS, key_slot, mask_of
+from sessions.core.session import Session
+from shards.commands.cluster import GIVES
+from shards.execution.batch.executor import Executor
+from shards.execution.batch.replay import run_followed
+from shards.execution.call.runner import Runner
+from shards.execution.state.locks import Locks
+from shards.migration.following import Following
+from shards.migration.leaving import Changes
+
+OPERATIONS: Final = frozenset(
+    {
+        *("slots-leave", "slots-read", "slots-left", "slots-unseal", "slots-stay"),
+        *("slots-await", "slots-put", "slots-drop", "slots-size", "slots-count", "slots-have"),
+    }
+)
+STEP_SECONDS: Final = 0.001
+"""How long the shard works for a move before others have their turn."""
+BYTES_AT_ONCE: Final = 512 << 10
+"""Of keys in one message."""
+KEYS_AT_ONCE: Final = 128
+"""Deleted in one step."""
+RETRY_SECONDS: Final = 0.001
+"""After a transaction had the whole shard."""
+HURRY_BYTES: Final = 16 << 20
+"""With more commands that wait to be sent after a large value, copying it does not rest."""
+WEIGHED_MAX: Final = 256
+"""So many changed keys are weighed to know how much there is to be sent again."""
+
+ALL_SLOTS: Final = b"\1" * SLOTS
+
+
+class Kind(IntEnum):
+    """What the bytes of an item are."""
+
+    WHOLE = WHOLE  # the key's parcel; b"": there is no such key
+    PIECE = 1  # of a large one
+    LAST = 2  # it is complete
+    GIVEN_UP = 3  # it has another value by now, and comes again
+    COMMANDS = 4  # that have changed a large one since it was copied
+
+
+def without(slots: bytes, others: bytes) -> bytes:
+    """These slots but for others: a byte for each, 1: it is one. O(slots), but fast"""
+    left = int.from_bytes(slots) & ~int.from_bytes(others)
+    return left.to_bytes(SLOTS)
+
+
+def named(slots: bytes) -> list[int]:
+    """The numbers of these slots."""
+    found = []
+    at = slots.find(1)
+    while at >= 0:
+        found.append(at)
+        at = slots.find(1, at + 1)
+    return found
+
+
+class Place:
+    """What the functions of persistence.parcel need of a context."""
+
+    def __init__(self, keyspace: Any) -> None:
+        self.keyspace = keyspace
+        self.database = 0
+
+
+class Leaving:
+    """The keys of some slots on their way out."""
+
+    def __init__(self, runner: Runner, locks: Locks, slots: list[int]) -> None:
+        self.slots = slots
+        self.keyspace = runner.keyspace
+        self.locks = locks
+        self.changes = Changes(runner.keyspace)
+        self.following = Following(self.changes, runner)
+        self.cargo = Cargo(runner.keyspace)
+        self.parts: deque[bytes] = deque()  # what was taken from it, for the passage
+        self.listed = False  # all that was there has been sent
+        self.unfinished: tuple[int, bytes] | None = None  # the large key that is on its way,
+        self.sent_bytes = 0  # and how much of it has gone
+        self.begun: set[tuple[int, bytes]] = set()  # large keys that were on their way
+        self.is_again = False  # the unfinished one was
+        self.sealed = False
+        self.keys_at_once = sys.maxsize
+        self.steps = self._steps()
+
+    def close(self) -> None:
+        self.following.close()
+        self.changes.close()
+
+    @property
+    def is_done(self) -> bool:
+        """Whether nothing has changed since the last keys."""
+        return (
+            self.listed
+            and self.unfinished is None
+            and not self.parts
+            and not self.changes.keys
+            and not self.following.waiting_bytes
+        )
+
+    @property
+    def is_listed(self) -> bool:
+        """Whether all keys have been sent, though some have changed since."""
+        return self.listed and (self.unfinished is None or self.is_again)
+
+    def left_bytes(self) -> int:
+        """About how much is to be sent yet, but for what never was. O(1)"""
+        weighed = sum(
+            self.keyspace.memory_usage(database, key) or len(key)
+            for database, key in islice(self.changes.keys, WEIGHED_MAX)
+        )
+        left = weighed * max(len(self.changes.keys), WEIGHED_MAX) // WEIGHED_MAX
+        if self.unfinished is not None:
+            size = self.keyspace.memory_usage(*self.unfinished) or 0
+            left += max(size - self.sent_bytes, 0)
+        return left + sum(map(len, self.parts)) + self.following.waiting_bytes
+
+    def left_slots(self) -> list[int]:
+        """The slots of what is to be sent again; all of them if that is many keys. O(1)"""
+        keys = [key for _, key in islice(self.changes.keys, WEIGHED_MAX)]
+        if len(keys) == WEIGHED_MAX:
+            return self.slots
+        if self.unfinished is not None:
+            keys.append(self.unfinished[1])
+        keys += [key for _, key in self.following.keys]
+        return sorted({key_slot(key) for key in keys})
+
+    def load(self, *, all_there_are: bool) -> None:
+        """Take the next keys: what fits one message, and a step's time. O(the keys)"""
+        until = time.perf_counter() + STEP_SECONDS
+        cargo = self.cargo
+        keys = cargo.keys
+        while next(self.steps):
+            if cargo.size >= BYTES_AT_ONCE:
+                break
+            is_enough = cargo.keys - keys >= self.keys_at_once or time.perf_counter() >= until
+            if is_enough and not all_there_are:
+                break
+        self.parts = cut(cargo.take(), PLACE_BYTES)
+
+    def _steps(self) -> Iterator[bool]:
+        """Add some keys in each step: all there are, then the changed ones; False: none for now."""
+        changes = self.changes
+        for slot in self.slots:
+            changes.watch(slot)
+            for database in self.keyspace.slot_databases(slot):
+                cursor = 0
+                begun: set[bytes] = set()  # large keys: the walk may show them again
+                while True:
+                    cursor, large = self.cargo.add_slot(database, slot, cursor, begun)
+                    begun.update(large)
+                    for key in large:
+                        yield from self._send_large(database, key)
+                    yield True
+                    if cursor == 0:
+                        break
+        self.listed = True
+        locked = 0  # large keys that were passed over, one after the other
+        while True:
+            commands = self.following.take()
+            if commands is not None:
+                database, key, text = commands
+                self.cargo.add(database, key, Kind.COMMANDS, text)
+                yield True
+                continue
+            if locked >= len(changes.keys):
+                locked = 0
+                yield False
+                continue
+            database, key = next(iter(changes.keys))
+            del changes.keys[database, key]
+            if self.cargo.add_key(database, key):
+                yield True
+            elif self._is_locked(key):
+                changes.keys[database, key] = None
+                locked += 1
+                continue
+            else:
+                yield from self._send_large(database, key)
+            locked = 0
+
+    def _is_locked(self, key: bytes) -> bool:
+        """Whether it may have changes that are not logged yet, or will be undone."""
+        return self.locks.has_whole or self.locks.is_locked(key)
+
+    def _send_large(self, database: int, key: bytes) -> Iterator[bool]:
+        """Add a large key piece by piece, as it is by now."""
+        changes, cargo, following = self.changes, self.cargo, self.following
+        if self._is_locked(key):
+            changes.keys[database, key] = None
+            return
+        changes.keys.pop((database, key), None)
+        lent = following.begin(database, key)
+        if isinstance(lent, bytes):  # it has become a small one
+            cargo.add(database, key, Kind.WHOLE, lent)
+            cargo.keys += 1
+            yield True
+            return
+        self.unfinished = database, key
+        self.is_again = self.unfinished in self.begun
+        self.begun.add(self.unfinished)
+        self.sent_bytes = 0
+        while following.is_copying:
+            data = lent.next_piece()
+            if not data:
+                following.copied()
+                self.unfinished = None
+                cargo.add(database, key, Kind.LAST, b"")
+                cargo.keys += 1
+                yield True
+                return
+            self.sent_bytes += len(data)
+            cargo.add(database, key, Kind.PIECE, data)
+            yield True
+        self.unfinished = None
+        cargo.add(database, key, Kind.GIVEN_UP, b"")
+
+
+class Moving:
+    """See the module. `owned`: a byte for each slot, 1 for those of this shard; None: all are.
+
+    `moved(slot, session)` makes the error for a client at the shard's own port.
+
+    The passage is told whether slots are refused, or served, before the topology says so. It is
+    told before the `clock` is asked whether there is time for that: so once the time is up, it
+    knows whether that has happened.
+    """
+
+    def __init__(
+        self,
+        runner: Runner,
+        executor: Executor,
+        owned: bytes | None,
+        *,
+        moved: Callable[[int, Session], bytes],
+        call_later: Callable[[float, Callable[[], None]], object],
+        on_released: Callable[[], object],
+        passage: Passage,
+        shard: int,
+        clock: Callable[[], float] = time.monotonic,
+    ) -> None:
+        self._runner = runner
+        self._executor = executor
+        self._keyspace = runner.keyspace
+        self._context = runner.context
+        self._moved = moved
+        self._call_later = call_later
+        self._on_released = on_released  # others may go on
+        self._passage = passage
+        self._note_sealed = partial(passage.note_sealed, shard)
+        self._note_sealed(False)  # whatever an earlier process has noted
+        self._clock = clock
+        self.owned = owned
+        self._open: Mapping[int, bool] = {}  # slot -> whether its keys go, instead of coming
+        self._leaving: Leaving | None = None
+        self._place: Any = Place(runner.keyspace)
+        self._parcel: Parcel | None = None  # a large key on its way in,
+        self._parcel_of = 0, b""  # its database and name
+        self._parts: list[bytes] = []  # of what is too long for the passage
+        self._coming: list[int] = []  # the slots of `slots-await`
+        self._arrived = False  # they are served, though the topology does not say so yet
+        self._hidden: set[int] = set()  # slots whose keys are not counted
+        self._doomed: deque[int] = deque()  # those of them whose keys are to be deleted
+        self._rest = (0, 0)  # where to go on in the first one
+        self._freed: asyncio.Event | None = None  # of some of them all keys are deleted
+        self._exchanges = -1  # of databases, when slots began to come; -1: none do
+        self._tell_runner()
+
+    # Which slots there are
+
+    @property
+    def kept(self) -> bytes | None:
+        """The slots that have keys here, or may: a byte for each; None: all, and only here.
+
+        It is GIVES if they are on their way to another shard, one by one.
+        """
+        if not self._open:
+            return self.owned
+        found = bytearray(self.owned or ALL_SLOTS)
+        for slot, gives in self._open.items():
+            if bool(found[slot]) == gives:  # else it has got its new owner
+                found[slot] = GIVES if gives else 1
+        return bytes(found)
+
+    def _tell_runner(self) -> None:
+        kept = self.kept
+        if self._sealed or self._arrived:
+            served = bytearray(kept or ALL_SLOTS)
+            for slot in self._sealed:
+                served[slot] = 0
+            for slot in self._coming if self._arrived else ():
+                served[slot] = 1
+            kept = bytes(served)
+        self._runner.set_slots(kept)
+
+    @property
+    def _sealed(self) -> list[int]:
+        """The slots that are refused, though the topology does not say so yet."""
+        return self._leaving.slots if self._leaving is not None and self._leaving.sealed else []
+
+    def open(self, slots: Mapping[int, bool]) -> None:
+        """The keys of these slots go to other shards (True) or come from there, one by one."""
+        self._open = dict(slots)
+        self._tell_runner()
+
+    async def free(self, slots: Iterable[int]) -> None:
+        """Return when these slots have nothing here that is to be deleted."""
+        wanted = {*slots}
+        while not wanted.isdisjoint(self._doomed):
+            if self._freed is None:
+                self._freed = asyncio.Event()
+            await self._freed.wait()
+
+    def _show(self, slots: Iterable[int]) -> None:
+        found = self._hidden.intersection(slots)
+        self._hidden -= found
+        self._keyspace.show_slots(found)
+
+    def _hide(self, slots: Iterable[int]) -> None:
+        found = set(slots) - self._hidden
+        self._hidden |= found
+        self._keyspace.hide_slots(found)
+        self._runner.memory_limit.evictor.forget()  # it may have chosen some of these keys
+
+    def answer(self, message: dict[str, Any]) -> Any:
+        """The answer to a control message whose "op" is one of OPERATIONS, or what yields it."""
+        self._runner.refresh_time()
+        match message["op"]:
+            case "slots-read" | "slots-put" if not self._is_in_time(message):
+                return None  # nobody listens any more
+            case "slots-leave":
+                return self._begin(message["slots"], message["keys"])
+            case "slots-read":
+                return self._read(message)
+            case "slots-left":
+                return self._leaving.left_slots() if self._leaving is not None else []
+            case "slots-unseal":
+                self._unseal()
+            case "slots-stay":
+                self._stay()
+            case "slots-await":
+                return self._await(message["slots"])
+            case "slots-size":
+                return self._size(message["slots"])
+            case "slots-put":
+                return self._put(message)
+            case "slots-drop":
+                self._drop(message["slots"])
+            case "slots-count":
+                return self._count(message.get("database"))
+            case "slots-have":
+                return bytes(map(self._has, message["keys"]))
+        return None
+
+    def _is_in_time(self, message: dict[str, Any]) -> bool:
+        return "until" not in message or self._clock() < message["until"]
+
+    def _count(self, database: int | None) -> bytes:
+        """O(slots)"""
+        counts = array("I", bytes(4 * SLOTS))
+        kept = self.kept
+        for one in range(self._context.databases) if database is None else (database,):
+            for slot in range(SLOTS) if self._keyspace.size(one) else ():
+                if kept is None or kept[slot]:
+                    counts[slot] += self._keyspace.slot_size(one, slot)
+        return counts.tobytes()
+
+    # The source
+
+    def _begin(self, slots: list[int], keys_at_once: int) -> None:
+        self._stay()
+        self._leaving = Leaving(self._runner, self._executor.locks, slots)
+        self._leaving.keys_at_once = keys_at_once or sys.maxsize
+
+    def _read(self, message: dict[str, Any]) -> dict[str, Any]:
+        """The next keys, and how far it is. O(the keys)"""
+        place, seals = message["place"], message.get("seals", False)
+        leaving = self._leaving
+        if leaving is None or leaving.changes.is_void:
+            return {"void": True}
+        keys = leaving.cargo.keys
+        if not leaving.parts:
+            leaving.load(all_there_are=seals)
+        part = leaving.parts.popleft()
+        self._passage.write(place, part)
+        return {
+            "place": place,
+            "bytes": len(part),
+            "cut": bool(leaving.parts),
+            "keys": leaving.cargo.keys - keys,
+            "void": False,
+            "listed": leaving.is_listed,
+            "hurries": leaving.following.waiting_bytes > HURRY_BYTES,
+            "done": leaving.is_done,
+            "left": leaving.left_bytes() if leaving.is_listed else 0,
+            "sealed": seals and self._seal(message),
+            "commands": self._runner.commands_processed,
+        }
+
+    def _seal(self, message: dict[str, Any]) -> bool:
+        """Let nobody change the keys any more; False: some are locked, or have changed."""
+        leaving = self._leaving
+        if leaving is None or leaving.changes.is_void or not leaving.is_done:
+            return False
+        locks = self._executor.locks
+        if locks.has_whole or locks.concerns_slots(leaving.slots):  # an EXEC at our port has it all
+            return False
+        self._note_sealed(True)
+        if not self._is_in_time(message):
+            self._note_sealed(False)
+            return False
+        leaving.sealed = True
+        self._hide(leaving.slots)
+        self._tell_runner()
+        # Who waits for these keys is sent to the target; at our own port, when the topology says
+        # where that is.
+        sealed = mask_of(leaving.slots)
+        self._let_go(sealed)
+        self._executor.serving.leave_slots(sealed)
+        self._executor.serve_waiters()
+        return True
+
+    def _let_go(self, slots: bytes) -> None:
+        """What clients have read of these slots is no longer looked after here. O(such keys)"""
+        self._executor.watches.leave_slots(slots)
+        self._executor.tracking.leave_slots(slots)
+
+    def _stay(self) -> None:
+        """The slots of `slots-leave` stay here."""
+        self._unseal()
+        if self._leaving is not None:
+            self._leaving.close()
+            self._leaving = None
+
+    def _unseal(self) -> None:
+        """Whatever the last keys have changed here is as it was before them."""
+        if self._leaving is not None and self._leaving.sealed:
+            self._show(self._leaving.slots)
+            self._leaving.sealed = False
+            self._tell_runner()
+        if self._arrived:
+            self._hide(self._coming)
+            self._arrived = False
+            self._tell_runner()
+        self._note_sealed(False)
+
+    # The target
+
+    async def _size(self, slots: list[int]) -> int:
+        await self.free(slots)
+        return self._keys_in(slots)
+
+    def _keys_in(self, slots: Iterable[int]) -> int:
+        size = self._keyspace.slot_size
+        return sum(size(one, slot) for slot in slots for one in self._keyspace.slot_databases(slot))
+
+    async def _await(self, slots: list[int]) -> int:
+        self._give_up_parcel()
+        self._parts.clear()
+        self._exchanges = -1
+        await self.free(slots)
+        # A FLUSHALL of a transaction that has the whole shard may be logged later than what comes.
+        granted = asyncio.get_running_loop().create_future()
+        ticket = self._executor.lock_keys({}, lambda _: granted.set_result(None))
+        try:
+            if not ticket.granted:
+                await granted
+            size = self._keys_in(slots)
+            if not size:
+                self._coming = slots
+                self._hide(slots)
+                self._exchanges = self._keyspace.exchanges
+        finally:
+            self._executor.unlock(ticket)
+            self._on_released()
+        return size
+
+    def _put(self, message: dict[str, Any]) -> bool:
+        """Keep the next keys, and serve the slots after the last; False: all has to be sent anew.
+
+        O(bytes)
+
+        None may be missing, as after a FLUSHALL at our own port, or in a process that began since.
+        """
+        if self._exchanges != self._keyspace.exchanges:
+            return False
+        self._parts.append(self._passage.read(message["place"], message["bytes"]))
+        if message["cut"]:
+            return True
+        items = b"".join(self._parts)
+        self._parts.clear()
+        offset = keep(self._context, items, 0)
+        while offset < len(items):
+            database, key, kind, data, offset = item(items, offset)
+            if not self._keep_piece(database, key, kind, data):
+                return False
+            offset = keep(self._context, items, offset)
+        if message["sealed"]:
+            self._note_sealed(True)
+            if not self._is_in_time(message):
+                self._note_sealed(False)
+                return False
+            self._show(self._coming)
+            self._arrived = True
+            self._tell_runner()
+        return True
+
+    def _keep_piece(self, database: int, key: bytes, kind: int, data: bytes) -> bool:
+        self._place.database = database
+        if kind == Kind.GIVEN_UP:
+            self._give_up_parcel()
+            return True
+        if kind == Kind.COMMANDS:
+            return run_followed(self._runner, data, database, key)
+        if self._parcel is None:
+            self._parcel_of = database, key
+            log = PieceLog(self._keyspace, database, key) if self._context.logs else None
+            self._parcel = Parcel(log)
+        if kind == Kind.PIECE:
+            self._parcel.add(self._place, data)
+            return True
+        slot = (key_slot(key),)
+        is_logged = self._parcel.is_logged
+        self._show(slot)
+        self._parcel.put(self._place, key)
+        self._hide(slot)
+        if self._context.logs and not is_logged:
+            self._context.propagate(as_restore(self._context, key, database), database)
+        self._parcel = None
+        return True
+
+    def _give_up_parcel(self) -> None:
+        """A large key that is on its way does not come, if there is one."""
+        if self._parcel is None:
+            return
+        self._parcel = None
+        if self._context.logs:
+            database, key = self._parcel_of
+            # SWAPDB may have given what is logged to another database, or is logged only later.
+            is_swapped = self._exchanges != self._keyspace.exchanges
+            for one in range(self._context.databases) if is_swapped else (database,):
+                self._context.propagate([b"DEL", key], one)
+
+    def _drop(self, slots: Iterable[int]) -> None:
+        """The slots of `slots-put` do not come after all."""
+        self._unseal()
+        self._give_up_parcel()
+        self._parts.clear()
+        self._exchanges = -1
+        self._forget(slot for slot in slots if slot in self._hidden)
+
+    # Both
+
+    def own(self, owned: bytes | None) -> None:
+        """These slots are this shard's from now on."""
+        if owned == self.owned:
+            return
+        before, now = (slots or ALL_SLOTS for slots in (self.owned, owned))
+        self.owned = owned
+        sealed = mask_of(self._sealed)  # of these nobody has read anything since
+        self._stay()
+        self._exchanges = -1
+        lost, won = without(before, now), without(now, before)
+        gone = named(lost)
+        self._show(named(won))
+        self._hide(gone)
+        self._tell_runner()
+        if gone:
+            if lost != sealed:
+                self._let_go(lost)
+            self._executor.serving.leave_slots(lost, self._moved)
+            self._forget(gone)
+        self._executor.serve_waiters()  # whoever was told something above hears it now
+
+    def forget_foreign(self) -> int:
+        """Delete what a log has left of others' slots; how many of these there are. O(slots)"""
+        found = [
+            slot
+            for slot, is_kept in enumerate(self.kept or ())
+            if not is_kept and self._keyspace.slot_databases(slot)
+        ]
+        self._hide(found)
+        self._forget(found)
+        return len(found)
+
+    def _has(self, key: bytes) -> bool:
+        return self._keyspace.type(0, key, counted=False) is not None
+
+    async def forget_others(self, ask_router: Callable[[dict[str, Any]], Awaitable[Any]]) -> None:
+        """Leave out what a snapshot has of open slots' keys that are at the other end by now.
+
+        O(keys of these slots)
+        """
+        for slot, gives in list(self._open.items()):
+            for database in self._keyspace.slot_databases(slot):
+                size = self._keyspace.slot_size(database, slot)
+                keys = self._keyspace.slot_keys(database, slot, size)
+                for at in range(0, len(keys), KEYS_AT_ONCE):
+                    some = keys[at : at + KEYS_AT_ONCE]
+                    others = bytes([not gives]) * len(some)  # only keys of database 0 move
+                    if not database:
+                        others = await ask_router({"op": "others-keys", "slot": slot, "keys": some})
+                    for key, is_others in zip(some, others, strict=True):
+                        if is_others:
+                            self._keyspace.clear(database, key)
+
+    def _forget(self, slots: Iterable[int]) -> None:
+        """Delete the keys of hidden slots by and by."""
+        begins = not self._doomed
+        self._doomed.extend(slots)
+        if begins and self._doomed:
+            self._call_later(0, self._delete_some)
+
+    def _delete_some(self) -> None:
+        if self._executor.locks.has_whole:  # who has emptied a database may put its keys back
+            self._call_later(RETRY_SECONDS, self._delete_some)
+            return
+        until = time.perf_counter() + STEP_SECONDS
+        self._runner.refresh_time()
+        while self._doomed:
+            left = forget(self._context, self._doomed[0], KEYS_AT_ONCE, *self._rest)
+            if left is None:
+                self._hidden.discard(self._doomed.popleft())
+                if self._freed is not None:
+                    self._freed.set()
+                    self._freed = None
+            self._rest = left or (0, 0)
+            if time.perf_counter() >= until:
+                break
+        if self._doomed:
+            self._call_later(0, self._delete_some)

@@ -1,0 +1,1 @@
+"""A shard's own port, where cluster clients bypass the workers."""

@@ -1,0 +1,395 @@
+"""A shard's own port: cluster-aware clients are served by the shard itself, without a worker.
+
+`ShardPort` is the host of a LocalDispatcher (see sessions.dispatcher.Dispatcher), and owns the
+listening sockets that the router has bound for this shard. Everything runs in the shard's one
+thread; what only the router can answer (CONFIG, INFO) goes over the shard's control link.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import AsyncIterator, Mapping, Sequence
+from contextlib import asynccontextmanager, nullcontext
+from functools import partial
+from operator import gt
+from typing import Any, Final
+
+from actors.ipc.boot import Topology
+from actors.ipc.control import ControlLink
+from actors.ipc.page import SharedPage
+from lua.flags import only_reads
+from persistence.files.layout import slots_mask
+from protocol.commands import Command, Place
+from protocol.errors import UNBLOCKED, CommandError
+from protocol.requests import encode
+from protocol.slots import SLOTS
+from protocol.table import NativeTable
+from sessions.cluster.cluster import DROPPED, DROPPED_ANOTHERS, Cluster
+from sessions.core.session import Session
+from sessions.host.barriers import REPLICAS_AT, Barriers
+from sessions.host.clients import ClientControl
+from sessions.net.admission import Admission
+from sessions.net.connections import Connections
+from sessions.net.reactor import Reactor
+from sessions.push.monitors import Monitors
+from shards.execution.batch.executor import Executor
+from shards.execution.scripts.scripts import ShardScripts
+from shards.fanout.debug import debug
+from shards.lane.effects import Gathering
+from shards.port.dispatcher import LocalDispatcher
+from shards.port.hearing import Hearing
+from shards.port.migration import migrate_keys
+
+LINK_PORT: Final = 0xFFFFFFFF
+"""As the shard numbers the links of its workers (shards/execution/state/blocking)."""
+DATABASES: Final = 1
+"""A node of a cluster has one."""
+ROUNDS_MAX: Final = 8
+"""How often a tick of busy clients looks again before the event loop, and with it the workers'
+links, have their turn. Answers are there at once, so a look is cheaper than a turn of the loop."""
+
+
+def without(
+    ranges: Sequence[tuple[int, int, int]], dropped: bytes, node: int
+) -> list[tuple[int, int, int]]:
+    """These ranges of slots without those that a node has dropped:
+    router/control/topology/claims.py. O(slots)"""
+    found = []
+    for first, last, owner in ranges:
+        mark = DROPPED if owner == node else DROPPED_ANOTHERS
+        start = first
+        for slot in range(first, last + 1):
+            if dropped[slot] == mark:
+                if start < slot:
+                    found.append((start, slot - 1, owner))
+                start = slot + 1
+        if start <= last:
+            found.append((start, last, owner))
+    return found
+
+
+class ShardPort(Barriers):
+    """The connections of one shard. `settings` is its live configuration, by directive name."""
+
+    dispatcher: LocalDispatcher
+
+    def __init__(
+        self,
+        table: NativeTable,
+        executor: Executor,
+        settings: dict[str, Any],
+        *,
+        index: int,
+        nodes: Sequence[Sequence[Any]],
+        page: SharedPage,
+        loop: asyncio.AbstractEventLoop,
+        tls: Any,
+    ) -> None:
+        self.settings = settings
+        self.databases = DATABASES
+        self.index = self.node = index
+        self.page = page
+        self.scripts: ShardScripts = executor.runner.context.scripts
+        super().__init__(loop)
+        self.cluster = Cluster(nodes, settings, myself=index, is_node=True)
+        self.dispatcher = LocalDispatcher(table, executor, index)
+        self.dispatcher.host = self
+        self.dispatcher.cluster = self.cluster
+        self.hearing = Hearing(self, index)
+        self.dispatcher.subscriptions = self.hearing.subscriptions
+        admission = Admission(
+            settings,
+            partial(page.connect_shard, index),
+            partial(page.disconnect_shard, index),
+            page.next_client_id,
+            self.dispatcher.accounts,
+        )
+        self.reactor = Reactor(self.dispatcher, admission.accept)
+        self.reactor.rounds_max = ROUNDS_MAX
+        self.reactor.stamps = True
+        self.connections = Connections(
+            self.dispatcher,
+            self.reactor,
+            admission,
+            settings,
+            loop,
+            self.schedule_flush,
+            self.spawn,
+        )
+        self.connections.tls.context = tls
+        self.clients = ClientControl(self.dispatcher, loop, self.schedule_flush)
+        self.monitors = Monitors(self.dispatcher.feed, self.dispatcher, self.schedule_flush)
+        self.topology: Topology | None = None
+        self.dropped: bytes | None = None  # see router/control/topology/claims.py
+        self.owned = bytes(SLOTS)  # a byte for each slot, 1: it is this node's
+        self.waits: dict[int, asyncio.Future[bytes]] = {}  # for replicas: the reply, by slot
+        self.in_vain: dict[int, bytes] = {}  # what they get if nothing else ends it
+
+    def serve(self, control: ControlLink) -> None:
+        """Serve clients from now on."""
+        self.control = control
+        self.loop.add_reader(self.reactor.fileno(), self.reactor.tick)
+
+    def install(self, topology: Topology) -> None:
+        """Redirect by these slots, but for those that the node has dropped."""
+        self.topology = topology
+        slots = topology.slots
+        if self.dropped is not None:
+            slots = without(slots, self.dropped, self.index)
+        self.cluster.set_nodes(topology.nodes)
+        self.cluster.update(slots, topology.shards, time.time_ns() // 1_000_000)
+        self.dispatcher.set_slots(slots)
+        owned, self.owned = self.owned, slots_mask(self.cluster.owned(self.index))
+        if owned != self.owned:
+            self.hearing.subscriptions.leave_slots(bytes(map(gt, owned, self.owned)))
+            self.schedule_flush()
+        self.refresh()
+
+    def drop_slots(self, slots: bytes | None) -> None:
+        """CLUSTER DELSLOTS: a byte for each slot, see router/control/topology/claims.py; None: all
+        are known."""
+        self.dropped = slots
+        assert self.topology is not None
+        self.install(self.topology)
+
+    def set_open_slots(self, states: Sequence[Sequence[int]]) -> None:
+        """CLUSTER SETSLOT: the keys of slots go to other nodes, or come from there."""
+        self.cluster.set_open(states)
+        gives = {(slot, node) for node, slot, peer, gives in states if gives and peer == self.index}
+        self.dispatcher.set_open(
+            state for state in self.cluster.open if state[2] or state[:2] in gives
+        )
+
+    def apply(self, changes: Mapping[str, Any]) -> None:
+        """CONFIG SET: `settings` has the new values already."""
+        self.connections.apply(changes)
+        self.refresh()
+
+    def refresh(self) -> None:
+        """See whether the cluster is down by now; due now and then, as time makes it so."""
+        down = self.cluster.is_down(time.time_ns() // 1_000_000)
+        reads_when_down = bool(self.settings["cluster-allow-reads-when-down"])
+        self.dispatcher.set_down(down, reads_when_down)
+        self.scripts.set_down(down, reads_when_down)
+
+    def closed(self, session: Session) -> None:
+        self.end_waiting(session, b"")
+        if session.id:  # else it was ours
+            session.unwatch()
+            self.connections.admission.closed(session)
+
+    def finish(self) -> None:
+        """Accept nobody any more, and answer what has come."""
+        self.connections.listen(())
+        self.reactor.tick()
+
+    def only_reads(self, args: list[bytes]) -> bool:
+        name = args[0].upper()
+        return (
+            only_reads(args[1]) if name == b"EVAL" else bool(self.scripts.only_reads(name, args[1]))
+        )
+
+    # Commands that waited
+
+    def schedule_resume(self) -> None:
+        """A client that waited has been answered: it goes on when nothing is being executed."""
+        self.loop.call_soon(self._resume)
+
+    def _resume(self) -> None:
+        for session in self.dispatcher.executor.serving.take_answered():
+            if not session.closed:
+                session.resume()
+        self.schedule_flush()
+
+    # WAIT and WAITAOF: with no replicas, only time, CLIENT UNBLOCK or its end helps a client
+
+    async def wait_for_replicas(
+        self, session: Session, command: Command, args: list[bytes], reply: bytes
+    ) -> bytes:
+        if int(args[REPLICAS_AT[command.name]]) <= 0 or session.closed:
+            return reply
+        slot, timeout_ms = session.slot, int(args[-1])
+        self.waits[slot] = self.loop.create_future()
+        self.in_vain[slot] = reply
+        timer = None
+        if timeout_ms:
+            timer = self.loop.call_later(timeout_ms / 1000, self.end_waiting, session, reply)
+        session.begin_waiting()
+        self.schedule_flush()
+        try:
+            return await self.waits[slot]
+        finally:
+            session.waits_for_keys = False
+            del self.waits[slot], self.in_vain[slot]
+            if timer is not None:
+                timer.cancel()
+
+    def end_waiting(self, session: Session, reply: bytes) -> bool:
+        """Answer a client that waits for replicas; False: it does not, or no more."""
+        answer = self.waits.get(session.slot)
+        if answer is None or answer.done():
+            return False
+        answer.set_result(reply)
+        return True
+
+    def unblock(self, session: Session, error: bool) -> bool:
+        """CLIENT UNBLOCK of a client that waits for replicas."""
+        reply = b"-%b\r\n" % UNBLOCKED if error else self.in_vain.get(session.slot, b"")
+        return self.end_waiting(session, reply)
+
+    # What this port cannot do alone
+
+    async def ask_shards(self, session: Session, command: Command, args: list[bytes]) -> bytes:
+        if command.name == "EXEC":
+            return await execute(self, session, args)
+        if command.name == "MIGRATE":
+            return await migrate_keys(self, args)
+        return await debug(Node(self, session), args)
+
+    # Client-side caching
+
+    async def tell_wanted(self) -> None:
+        self._tell_wanted()
+
+    def _tell_wanted(self) -> None:
+        on, *prefixes = self.dispatcher.trackers.wanted
+        self.dispatcher.executor.tracking.listen(LINK_PORT, on == b"1", prefixes)
+
+    def tracking_ended(self, gone: int, wanted: bool) -> None:
+        if wanted:
+            self._tell_wanted()
+        if gone:
+            self.dispatcher.executor.tracking.forget(gone)
+
+    @asynccontextmanager
+    async def alone(self) -> AsyncIterator[None]:
+        """Hold the whole shard for what runs inside."""
+        executor = self.dispatcher.executor
+        granted = self.loop.create_future()
+        ticket = executor.lock_alone(lambda _: granted.set_result(None))
+        try:
+            if not ticket.granted:
+                await granted
+            yield
+        finally:
+            executor.unlock(ticket)
+            self.schedule_flush()
+
+    def call(self, args: Sequence[bytes], resp: int, record: Gathering | None = None) -> bytes:
+        """Run a command of our own here and now, in the node's one database; the raw reply.
+
+        record: of the EXEC that it is part of.
+        """
+        session = self.dispatcher.open_session(0)
+        session.pinned = self.index
+        session.resp = resp
+        self.dispatcher.gathers = record is not None
+        with record or nullcontext():
+            session.push(encode(args))
+        self.dispatcher.gathers = False
+        reply = session.take_output()
+        session.closed_by_driver()
+        return reply
+
+    # Upkeep and figures
+
+    def statistics(self) -> dict[str, Any]:
+        """Of its clients: router.stats.ClientStats."""
+        return {**self.connections.statistics(), "migrate_sockets": len(self.targets.idle)}
+
+    def cron(self) -> None:
+        """Due a few times a second."""
+        self.refresh()
+        self.connections.sweep()
+        self.dispatcher.evict_clients()
+        self.page.set_shard(self.index, "input_bytes", self.reactor.input_bytes)
+        self.page.set_shard(self.index, "output_bytes", self.reactor.output_bytes)
+
+
+async def execute(port: ShardPort, session: Session, exec_args: list[bytes]) -> bytes:
+    """EXEC of commands among which are some that only the router can answer; the raw reply.
+
+    The shard is held for it alone meanwhile. Raises CommandError.
+    """
+    async with port.alone():
+        refusal = port.dispatcher.refusal_of_exec(session)
+        if refusal is not None:
+            session.discard()
+            raise CommandError(refusal)
+        if session.watched and not port.dispatcher.executor.watches.unchanged(session.id):
+            session.discard()
+            port.monitors.note_exec(session, [], exec_args)
+            return b"*-1\r\n" if session.resp == 2 else b"_\r\n"
+        session.unwatch()
+        commands, _ = session.take_queue()
+        runner = port.dispatcher.executor.runner
+        record = Gathering(runner.keyspace, runner.context.channels)
+        try:
+            replies = [await run_inside(port, session, id, args, record) for id, args in commands]
+        finally:
+            record.end()
+        port.monitors.note_exec(session, [], exec_args)
+        return b"*%d\r\n%b" % (len(replies), b"".join(replies))
+
+
+async def run_inside(
+    port: ShardPort, session: Session, id: int, args: list[bytes], record: Gathering
+) -> bytes:
+    """Run one command of such an EXEC, which is one record of the log; the raw reply."""
+    denied = session.denial_in_exec(id, args)
+    if denied is not None:
+        return b"-%b\r\n" % denied
+    command = session.table.by_id[id]
+    try:
+        if command.place is Place.ADMIN:
+            return await port.ask_router(session, args, in_exec=True)
+        if command.name == "CLIENT|TRACKING":
+            return await port.track(session, command, args)
+        if command.place is Place.HOST:  # SUBSCRIBE and its kin
+            return await port.subscribe_inside(session, command, args)
+        if command.place is Place.SESSION:
+            return session.run_inside(id, args)
+        if command.name == "DEBUG":
+            return await debug(Node(port, session, record), args)
+        if command.name == "MIGRATE":
+            return await migrate_keys(port, args, record)
+        started = time.perf_counter_ns()
+        reply = port.call(args, session.resp, record)
+        elapsed = time.perf_counter_ns() - started
+        port.dispatcher.count_call(session, id, elapsed, args, reply)
+        return reply
+    except CommandError as error:
+        return b"-%b\r\n" % error.message
+    finally:
+        port.monitors.note(session, id, session.database, args)
+
+
+class Node:
+    """This node as DEBUG sees the shards that it concerns: shards.process.debug.Targets."""
+
+    def __init__(self, port: ShardPort, session: Session, record: Gathering | None = None) -> None:
+        self.port = port
+        self.session = session
+        self.record = record  # of the EXEC that it is asked in
+        self.settings = port.settings
+        self.resp = session.resp
+        self.databases = port.databases
+        self.count = 1
+
+    def of(self, key: bytes) -> int:
+        return 0
+
+    async def run(self, shard: int, args: Sequence[bytes]) -> bytes:
+        return self.port.call(args, self.resp, self.record)
+
+    async def everywhere(self, args: Sequence[Sequence[bytes]]) -> bytes:
+        return await self.run(0, args[0])
+
+    def slots_of(self, shard: int) -> bytes:
+        """A byte for each slot, 1 if it is this node's."""
+        return self.port.owned
+
+    async def ask_router(self, args: list[bytes]) -> bytes:
+        in_exec = self.record is not None
+        return await self.port.ask_router(self.session, args, in_exec=in_exec)

@@ -1,0 +1,114 @@
+"""Logs that are taken back to a moment: all shards alike, with transactions whole."""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+
+import pytest
+
+from persistence.aof.backup import BackupError, check, cut_at
+from persistence.aof.log_layout import are_begun, log_directory, note_beginning, owner_of
+from persistence.aof.manifest import Manifest, write
+from shardctl.backup import restore
+from shardctl.files import import_
+
+NAME = "appendonly.aof"
+
+
+def command(*words: str) -> bytes:
+    text = "".join(f"${len(word)}\r\n{word}\r\n" for word in words)
+    return f"*{len(words)}\r\n{text}".encode()
+
+
+def stamp(second: int) -> bytes:
+    return b"#TS:%d\r\n" % second
+
+
+def part(number: int, data: bytes) -> bytes:
+    """Of a transaction over two shards."""
+    return b"#TXN %d 2 %d\r\n%b" % (number, len(data), data)
+
+
+ERA = b"#ERA 1 boot everysec\r\n"
+A, B, C = (command("SET", name, "1") for name in "abc")
+
+
+def logs(directory: Path, *shards: list[bytes]) -> list[Path]:
+    """A log for each shard, with these increments."""
+    places = []
+    for index, increments in enumerate(shards):
+        log = log_directory(directory, "appendonlydir", index, len(shards))
+        log.mkdir(parents=True)
+        manifest = Manifest(NAME, owner=owner_of(index, len(shards)))
+        for data in increments:
+            (log / manifest.add_increment().name).write_bytes(data)
+        write(log, manifest)
+        places.append(log)
+    return places
+
+
+def content(log: Path) -> bytes:
+    return b"".join(path.read_bytes() for path in sorted(log.glob("*.incr.aof")))
+
+
+def test_what_was_logged_later_goes(tmp_path: Path) -> None:
+    first = stamp(10) + A + stamp(12) + B
+    (log,) = logs(tmp_path, [first, C + stamp(13) + A, stamp(14) + B])
+    check(tmp_path)
+    cut_at(tmp_path, 12)
+    assert content(log) == first + C
+    assert (log / f"{NAME}.manifest").read_text().count("file") == 2
+    cut_at(tmp_path, 11)
+    assert content(log) == stamp(10) + A
+
+
+def test_a_transaction_that_was_not_complete_then_ends_all_logs(tmp_path: Path) -> None:
+    one, other = logs(
+        tmp_path,
+        [ERA + stamp(10) + part(1, A) + stamp(11) + part(2, A) + B],
+        [ERA + stamp(10) + part(1, C) + B + stamp(12) + part(2, C)],
+    )
+    cut_at(tmp_path, 11)
+    assert content(one) == ERA + stamp(10) + part(1, A) + stamp(11)
+    assert content(other) == ERA + stamp(10) + part(1, C) + B
+
+
+def test_without_timestamps_there_is_no_way_back(tmp_path: Path) -> None:
+    logs(tmp_path, [A])
+    with pytest.raises(BackupError, match="aof-timestamp-enabled"):
+        cut_at(tmp_path, 12)
+
+
+def test_a_file_that_is_cut_short_or_missing_is_found(tmp_path: Path) -> None:
+    (log, _) = logs(tmp_path, [A], [B])
+    path = log / f"{NAME}.1.incr.aof"
+    path.write_bytes(A[:-1])
+    with pytest.raises(BackupError, match="cut short"):
+        check(tmp_path)
+    path.unlink()
+    with pytest.raises(BackupError, match="missing"):
+        check(tmp_path)
+    (log / f"{NAME}.manifest").unlink()
+    with pytest.raises(BackupError, match="all shards"):
+        check(tmp_path)
+
+
+def test_what_is_restored_or_imported_is_on_the_disk(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The files that it replaces are deleted, and whoever has it may delete the copy."""
+    synced = set()
+    monkeypatch.setattr(os, "fsync", lambda descriptor: synced.add(os.fstat(descriptor).st_ino))
+    data, source = tmp_path / "data", tmp_path / "backup"
+    data.mkdir()
+    logs(source, [A], [B])
+    note_beginning(data, [data / "appendonlydir" / NAME])
+    restore.callback(source, data, None, force=False)  # type: ignore[misc]
+    assert are_begun(data), "the next start loads them"
+    dump = tmp_path / "dump.rdb"
+    dump.write_bytes(b"REDIS0011")
+    import_.callback(dump, data, "dump.rdb", force=False)  # type: ignore[misc]
+    there = [data, *data.rglob("*")]
+    assert len(there) == 10
+    assert not [path for path in there if path.stat().st_ino not in synced]

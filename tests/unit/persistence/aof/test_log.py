@@ -1,0 +1,60 @@
+"""The log's files, without a server; tests/integration/test_appendonly.py has the rest."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from persistence.aof.log import Log
+from persistence.aof.parts import find_parts
+from persistence.files.disk import Disk, open_for_append
+from shards.execution.batch.replay import run_part
+from tests.support.resp_client import encode
+from tests.support.shard import Shard
+
+
+def test_each_file_begins_with_the_time_of_its_cut(tmp_path: Path) -> None:
+    """Without it `restore --at` took a file for one that was written without timestamps."""
+    disk = Disk()
+    log = Log(Shard().keyspace, disk)
+    log.timestamps = True
+    second = 4_000_000_000
+    for name in ("one", "two"):
+        log.switch(open_for_append(tmp_path / name))
+        log.stamp(second)
+    log.close()
+    disk.close()
+    for name in ("one", "two"):
+        assert (tmp_path / name).read_bytes() == b"#TS:%d\r\n" % second
+
+
+def test_always_leaves_nothing_unsynced_in_a_file_that_is_done(tmp_path: Path) -> None:
+    """A sync of the next file was taken for one of both, so that a power failure could lose it."""
+    disk = Disk()
+    shard = Shard()
+    log = Log(shard.keyspace, disk)
+    log.on_synced = lambda: None
+    log.always = True
+    log.switch(open_for_append(tmp_path / "one"))
+    log.attach()
+    shard.call("SET", "key", "value")
+    log.flush()
+    assert log.synced < log.written
+    log.switch(open_for_append(tmp_path / "two"))
+    assert log.synced == log.written == (tmp_path / "one").stat().st_size
+    log.close()
+    disk.close()
+
+
+def test_the_only_part_of_a_transaction_shows_that_it_has_run(tmp_path: Path) -> None:
+    """Its shard died before it had answered, and ran it again: an INCR counted twice."""
+    disk = Disk()
+    shard = Shard()
+    log = Log(shard.keyspace, disk)
+    log.switch(open_for_append(tmp_path / "one"))
+    log.attach()
+    number = 7 << 12 | 1
+    run_part(shard.executor.runner, encode("INCR", "key"), number, 0, 1_700_000_000_000)
+    log.close()
+    disk.close()
+    ((found, participants, *_),) = find_parts((tmp_path / "one").read_bytes())[1]
+    assert (found, participants) == (number, 1)

@@ -1,0 +1,84 @@
+"""What is said of machines that a test describes, as the kernel would, in files."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from router.common.system import CHECKS, Machine, report, warnings
+from router.config import Config
+
+GOOD = {
+    "sys/devices/system/clocksource/clocksource0/current_clocksource": "tsc\n",
+    "proc/sys/vm/overcommit_memory": "0\n",
+    "sys/kernel/mm/transparent_hugepage/enabled": "always [madvise] never\n",
+    "proc/sys/net/core/somaxconn": "4096\n",
+    "proc/self/limits": "Max cpu time  unlimited\nMax open files  1024  524288  files\n",
+    "proc/sys/vm/swappiness": "1\n",
+    "proc/meminfo": "MemTotal:  8000000 kB\nSwapTotal:  2000000 kB\n",
+    "proc/self/cgroup": "0::/unit\n",
+    "sys/fs/cgroup/unit/memory.max": "max\n",
+    "sys/fs/cgroup/unit/cpu.stat": "usage_usec 5\nnr_periods 1000\nnr_throttled 2\n",
+}
+BAD = {
+    "slow-clocksource": {
+        "sys/devices/system/clocksource/clocksource0/current_clocksource": "hpet\n"
+    },
+    "overcommit": {"proc/sys/vm/overcommit_memory": "2\n"},
+    "transparent-hugepages": {
+        "sys/kernel/mm/transparent_hugepage/enabled": "[always] madvise never\n"
+    },
+    "listen-backlog": {"proc/sys/net/core/somaxconn": "128\n"},
+    "open-files": {"proc/self/limits": "Max open files  1024  4096  files\n"},
+    "swap": {"proc/sys/vm/swappiness": "60\n"},
+    "memory-limit": {"sys/fs/cgroup/unit/memory.max": f"{64 << 20}\n"},
+    "processor-limit": {"sys/fs/cgroup/unit/cpu.stat": "nr_periods 100\nnr_throttled 30\n"},
+}
+
+
+@pytest.fixture
+def config() -> Config:
+    config = Config()
+    config.values.update({"shards": 2, "io-workers": 2})
+    return config
+
+
+def machine(root: Path, **files: str) -> Machine:
+    for path, text in {**GOOD, **files}.items():
+        (root / path).parent.mkdir(parents=True, exist_ok=True)
+        (root / path).write_text(text)
+    return Machine(root, is_privileged=False)
+
+
+def test_a_machine_that_is_well_set_up_is_good(tmp_path: Path, config: Config) -> None:
+    good, text = report(config.values, machine(tmp_path))
+    assert good, text
+    assert text == "".join(f"[{name}]...OK\n" for name in CHECKS)
+
+
+def test_what_a_machine_does_not_tell_is_skipped(tmp_path: Path, config: Config) -> None:
+    good, text = report(config.values, Machine(tmp_path))
+    assert good, text
+    assert text.count("skipped") == len(CHECKS) - 1  # there is always some memory
+
+
+@pytest.mark.parametrize("name", CHECKS)
+def test_one_thing_that_is_wrong_is_found_alone(name: str, tmp_path: Path, config: Config) -> None:
+    bad = machine(tmp_path, **BAD[name])
+    assert [found for found, _ in warnings(config.values, bad)] == [name]
+    good, text = report(config.values, bad)
+    assert not good
+    assert f"[{name}]...WARNING:\n" in text
+    config.load(f"ignore-warnings 'something-else {name}'")
+    assert not list(warnings(config.values, bad))
+
+
+def test_a_limit_that_the_group_can_not_hold_is_said(tmp_path: Path, config: Config) -> None:
+    limited = machine(tmp_path, **{"sys/fs/cgroup/unit/memory.max": f"{1000 << 20}\n"})
+    config.load("maxmemory 900mb")
+    ((name, text),) = warnings(config.values, limited)
+    assert name == "memory-limit"
+    assert "Set maxmemory to 800mb at most" in text
+    config.load("maxmemory 800mb")
+    assert not list(warnings(config.values, limited))

@@ -1,0 +1,86 @@
+"""When a server with an append-only file may end, or give its place to another."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from typing import Any
+from unittest.mock import AsyncMock, Mock
+
+import pytest
+
+from actors.ipc.control import ControlFailure
+from router.control.durability.rewriting import Rewriter
+from router.control.lifecycle.shutdown import Shutdown, ShutdownRefused
+from router.control.lifecycle.succession import UpgradeError
+from router.control.lifecycle.upgrading import Upgrade
+
+CONFIG: Any = {"appendonly": True, "save": "", "shutdown-timeout": 10}
+
+
+def server(settle: Callable[[Rewriter], None]) -> tuple[Rewriter, Mock]:
+    """One whose only shard does this when it is told to settle its log."""
+
+    async def ask(message: dict[str, Any]) -> None:
+        if message["op"] == "settle-log":
+            settle(rewriter)
+
+    def start_request(message: dict[str, Any]) -> asyncio.Future[None]:
+        return asyncio.ensure_future(ask(message))
+
+    saver = Mock(ask_all=ask)
+    supervisor = Mock(shards=[Mock(link=Mock(start_request=start_request))])
+    supervisor.hand_listeners = AsyncMock()
+    rewriter = Rewriter(CONFIG, supervisor, saver, Mock(), Mock())
+    return rewriter, Mock(config=CONFIG, supervisor=supervisor, saver=saver, rewriter=rewriter)
+
+
+def can_write(rewriter: Rewriter) -> None:
+    """Also what expires while no command may write, as the disk is nearly full."""
+
+
+def cannot_write(rewriter: Rewriter) -> None:
+    raise ControlFailure("No space left on device")
+
+
+def cannot_sync(rewriter: Rewriter) -> None:
+    """The shard says so before it answers."""
+    rewriter.distrust()
+
+
+@pytest.mark.parametrize(
+    ("settle", "flags", "ends"),
+    [
+        (can_write, [], True),
+        (cannot_write, [], False),
+        (cannot_sync, [], False),
+        (cannot_sync, ["nosave"], True),
+        (cannot_sync, ["force"], True),
+    ],
+)
+def test_a_server_ends_when_its_log_has_all(
+    settle: Callable[[Rewriter], None], flags: list[str], ends: bool
+) -> None:
+    """After a sync had failed it ended, though nobody knew what the log lacked."""
+
+    async def end() -> bool:
+        rewriter, admin = server(settle)
+        shutdown = Shutdown(CONFIG, admin.saver, rewriter)
+        try:
+            await shutdown.begin(flags)
+        except ShutdownRefused:
+            assert not shutdown.begun.is_set()
+            return False
+        return shutdown.begun.is_set()
+
+    assert asyncio.run(end()) == ends
+
+
+def test_no_other_server_takes_over_a_log_whose_sync_has_failed() -> None:
+    async def save() -> None:
+        _, admin = server(cannot_sync)
+        upgrade = Upgrade(admin, Mock(), Mock(), Mock(), Mock(), Mock())
+        await upgrade._save()
+
+    with pytest.raises(UpgradeError, match="a sync of the append-only file has failed"):
+        asyncio.run(save())

@@ -1,0 +1,110 @@
+"""What a start waits for; tests/integration/test_supervisor.py has real processes."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from unittest.mock import AsyncMock, Mock
+
+import pytest
+
+from router.control.supervisor.supervisor import Child, LoadFailed, Role, StartError, Supervisor
+
+
+async def pass_on() -> None:
+    """Let the others run until they wait."""
+    for _ in range(20):
+        await asyncio.sleep(0)
+
+
+class Start:
+    """Two shards that load their data, and have to agree about them."""
+
+    def __init__(self, monkeypatch: pytest.MonkeyPatch, workers: int = 0) -> None:
+        plan = Mock(shards=2, workers=workers, slots=[], nodes=[])
+        plan.page.shard.return_value = 0
+        self.supervisor = Supervisor(plan)
+        monkeypatch.setattr(self.supervisor, "_fork", AsyncMock())
+        monkeypatch.setattr(self.supervisor, "_first_ready", AsyncMock())
+        monkeypatch.setattr("router.control.supervisor.supervisor.SHORT_LOAD_SECONDS", 0)
+        for shard in self.supervisor.shards:
+            shard.process, shard.loading = Mock(), True
+
+    def end(self, shard: Child) -> None:
+        """As `_died` leaves it."""
+        shard.unloadable, shard.loading = shard.loading, False
+        shard.process, shard.ready = None, False
+        shard.changed.set()
+
+    def load(self, shard: Child) -> None:
+        self.supervisor._requested(shard, shard.epoch, {"op": "ready"})
+
+
+@pytest.mark.parametrize("index", [0, 1])
+@pytest.mark.parametrize("is_loaded", [False, True])
+def test_a_start_ends_with_any_shard(
+    monkeypatch: pytest.MonkeyPatch, index: int, is_loaded: bool
+) -> None:
+    """It looked at the first one only, which waited for the log of one that had ended."""
+
+    async def scenario() -> None:
+        start = Start(monkeypatch)
+        shard = start.supervisor.shards[index]
+        starting = asyncio.create_task(start.supervisor.start())
+        await pass_on()
+        assert not starting.done()
+        if is_loaded:
+            start.load(shard)
+            await pass_on()
+        start.end(shard)
+        with pytest.raises(StartError) as error:
+            await asyncio.wait_for(starting, 10)
+        assert isinstance(error.value, LoadFailed) is not is_loaded
+
+    asyncio.run(scenario())
+
+
+def test_a_start_ends_when_all_shards_have_their_data(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def scenario() -> None:
+        start = Start(monkeypatch)
+        starting = asyncio.create_task(start.supervisor.start())
+        for shard in reversed(start.supervisor.shards):
+            await pass_on()
+            assert not starting.done()
+            start.load(shard)
+        await asyncio.wait_for(starting, 10)
+        assert not start.supervisor.is_loading
+
+    asyncio.run(scenario())
+
+
+def test_shards_come_and_go_while_workers_start(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The first worker's clients got LOADING when one was added; one that died was the end."""
+    sentinel, other = os.pipe()
+
+    async def scenario() -> None:
+        start = Start(monkeypatch, workers=1)
+        supervisor = start.supervisor
+        shards = tuple(supervisor.shards)
+        monkeypatch.setattr(supervisor, "_restart", AsyncMock())
+        for shard in shards:
+            start.load(shard)
+        worker_ready = asyncio.Event()
+        monkeypatch.setattr(supervisor, "_first_ready", lambda child: worker_ready.wait())
+        starting = asyncio.create_task(supervisor.start())
+        await pass_on()
+        supervisor.shards.append(Child(Role.SHARD, 2, joined=False))
+        assert not supervisor.is_loading
+        shards[0].process = Mock(sentinel=sentinel, exitcode=-9)
+        supervisor._died(shards[0])
+        await pass_on()
+        supervisor._restart.assert_awaited_once_with(shards[0])  # type: ignore[attr-defined]
+        assert not starting.done()
+        worker_ready.set()
+        await asyncio.wait_for(starting, 10)
+
+    try:
+        asyncio.run(scenario())
+    finally:
+        os.close(sentinel)
+        os.close(other)

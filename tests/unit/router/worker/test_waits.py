@@ -1,0 +1,21 @@
+"""A command's own time is that without its waits, however many of them there are at once."""
+
+from __future__ import annotations
+
+import itertools
+import time
+
+import pytest
+
+from router.control.admin import Waits
+
+
+def test_waits_that_overlap_count_once(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(time, "perf_counter_ns", itertools.count(0, 10).__next__)
+    waits = Waits()
+    with waits, waits:
+        pass
+    assert waits.ns == 10
+    with waits:
+        pass
+    assert waits.ns == 20

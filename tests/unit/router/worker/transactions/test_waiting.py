@@ -1,0 +1,55 @@
+"""A client that waits for keys of several shards, while one of its slots is about to move."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from protocol.slots import key_slot, mask_of
+from router.worker.transactions.waiting import Wait
+
+COMMAND = [b"BLMOVE", b"source", b"target", b"LEFT", b"LEFT", b"0"]
+
+
+async def nothing(*_: object) -> None:
+    pass
+
+
+@pytest.mark.parametrize(("held", "leaves"), [(b"source", 1), (b"target", 1), (b"other", 0)])
+def test_it_has_no_turn_while_any_of_its_keys_moves(held: bytes, leaves: int) -> None:
+    """With a turn it would have asked the shard of the target, which refuses the slot by then."""
+    turns: list[tuple[int, int, bool]] = []
+    host: Any = SimpleNamespace(
+        coordinator=SimpleNamespace(next_id=lambda: 7, holders=0),
+        dispatcher=SimpleNamespace(send_turn=lambda *turn: turns.append(turn)),
+        waits={},
+        waits_by_slot={},
+        queues=Counter(),
+        shard_of=lambda key: 3,
+        held=None,
+        begin_waiting=lambda wait: None,
+        end_waiting=lambda wait: None,
+    )
+    transaction: Any = SimpleNamespace(
+        database=0, hop=nothing, together=lambda hops: asyncio.gather(*hops)
+    )
+    session: Any = SimpleNamespace(resp=2, slot=0)
+
+    async def wait_for_it() -> None:
+        host.loop = asyncio.get_running_loop()
+        wait = Wait(host, session, COMMAND, moves=False, keys=(1, 2))
+        await wait.register(transaction, b"list", [b"source"], 0)
+        waiting = asyncio.create_task(wait.turn())
+        await asyncio.sleep(0)
+        host.held = mask_of([key_slot(held)])
+        wait.hold()
+        assert turns == [(3, 7, True)] * leaves
+        wait.stop(b"")
+        await waiting
+        wait.end()
+
+    asyncio.run(wait_for_it())

@@ -1,0 +1,440 @@
+"""The reactor, over real sockets; the test plays the shards."""
+
+from __future__ import annotations
+
+import contextlib
+import re
+import select
+import socket
+from collections.abc import Iterator
+from functools import partial
+from pathlib import Path
+from typing import Any
+from unittest.mock import patch
+
+import pytest
+
+from protocol.commands import Command
+from sessions.host.clients import kill_clients
+from shards.lane.channels import Channels
+from tests.support.envelopes import FORWARD_HEADER, MESSAGE_FORWARD
+from tests.support.resp_client import encode
+from tests.support.rig import Client, Rig, reply_to
+
+MIB = 1 << 20
+
+
+@pytest.fixture
+def rig() -> Rig:
+    return Rig(2)
+
+
+@pytest.fixture
+def connection(rig: Rig, tmp_path: Path) -> Iterator[socket.socket]:
+    listener = socket.socket(socket.AF_UNIX)
+    listener.bind(str(tmp_path / "socket"))
+    listener.listen()
+    listener.setblocking(False)
+    rig.reactor.listen(listener)
+    client = socket.socket(socket.AF_UNIX)
+    client.connect(str(tmp_path / "socket"))
+    client.setblocking(False)
+    rig.tick()
+    yield client
+    client.close()
+    rig.tick()
+    rig.reactor.stop_listening()
+    listener.close()
+    assert rig.taken() == 0
+
+
+def received(connection: socket.socket) -> bytes | None:
+    """What has come; None: nothing, b"": the end."""
+    with contextlib.suppress(BlockingIOError):
+        return connection.recv(MIB)
+    return None
+
+
+def test_a_half_closed_client_gets_its_replies_before_the_end(
+    rig: Rig, connection: socket.socket
+) -> None:
+    connection.sendall(encode("GET", rig.key(0)) + encode("PING"))
+    connection.shutdown(socket.SHUT_WR)
+    rig.tick()
+    rig.tick()
+    assert received(connection) is None
+    (run,) = rig.shards[0].runs()
+    rig.shards[0].answer(reply_to(run, b"$1\r\nv\r\n"))
+    rig.tick()
+    assert received(connection) == b"$1\r\nv\r\n+PONG\r\n"
+    assert received(connection) == b""
+
+
+def test_a_half_closed_client_gets_the_reply_of_its_barrier(
+    rig: Rig, connection: socket.socket
+) -> None:
+    connection.sendall(encode("RENAMENX", rig.key(0), rig.key(1)) + encode("PING"))
+    connection.shutdown(socket.SHUT_WR)
+    rig.tick()
+    rig.tick()
+    ((session, _, _),) = rig.barriers
+    session.complete_barrier(b":1\r\n")
+    rig.tick()
+    assert received(connection) == b":1\r\n+PONG\r\n"
+    assert received(connection) == b""
+
+
+def test_what_a_pause_holds_back_is_forgotten_when_the_client_goes(
+    rig: Rig, connection: socket.socket
+) -> None:
+    rig.dispatcher.set_pause(True, False)
+    connection.sendall(encode("GET", rig.key(0)) + encode("SET", rig.key(0), "v"))
+    connection.shutdown(socket.SHUT_WR)
+    rig.tick()
+    rig.tick()
+    (run,) = rig.shards[0].runs()
+    rig.shards[0].answer(reply_to(run, b"$1\r\nv\r\n"))
+    rig.tick()
+    assert received(connection) == b"$1\r\nv\r\n"
+    assert received(connection) == b""
+    rig.dispatcher.set_pause(False, False)
+    rig.tick()
+    assert rig.shards[0].runs() == []
+
+
+def test_what_stands_behind_a_large_reply_keeps_no_processor_busy(
+    rig: Rig, connection: socket.socket
+) -> None:
+    """It can't be written before that, however much room the socket has."""
+    connection.sendall(encode("GET", rig.key(0)) + encode("PING"))
+    rig.tick()
+    (run,) = rig.shards[0].runs()
+    rig.shards[0].answer(reply_to(run, b"", bulk=1))
+    rig.tick()
+    assert received(connection) is None
+    assert not select.select([rig.reactor.fileno()], [], [], 0)[0]
+    rig.shards[0].bulk.post(b"$70000\r\n" + b"x" * 70_000 + b"\r\n")
+    rig.tick()
+    reply = received(connection)
+    assert reply is not None
+    assert reply.endswith(b"x\r\n+PONG\r\n")
+
+
+def test_a_large_reply_is_written_in_turns(rig: Rig) -> None:
+    """The socket of a client that reads as fast is never full: others would wait for all of it."""
+    with socket.create_server(("127.0.0.1", 0)) as listener, socket.socket() as client:
+        listener.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 8 * MIB)
+        listener.setblocking(False)
+        client.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 8 * MIB)
+        client.connect(listener.getsockname())
+        rig.reactor.listen(listener)
+        rig.tick()
+        client.sendall(encode("GET", rig.key(0)))
+        rig.tick()
+        (run,) = rig.shards[0].runs()
+        rig.shards[0].answer(reply_to(run, b"", bulk=1))
+        rig.shards[0].bulk.post(b"x" * 3 * MIB)
+        rig.tick()
+        rig.tick()
+        assert 0 < rig.reactor.output_bytes <= 2 * MIB
+        left = 3 * MIB
+        while left:
+            rig.tick()
+            left -= len(client.recv(MIB))
+        client.close()
+        rig.tick()
+        rig.reactor.stop_listening()
+    assert rig.taken() == 0
+
+
+def test_clients_may_be_closed_whose_events_are_under_way(rig: Rig, tmp_path: Path) -> None:
+    """A batch of events names sessions by address: freed too early, one would be a wild read."""
+    listener = socket.socket(socket.AF_UNIX)
+    listener.bind(str(tmp_path / "many"))
+    listener.listen()
+    listener.setblocking(False)
+    rig.reactor.listen(listener)
+    clients = [socket.socket(socket.AF_UNIX) for _ in range(20)]
+    for client in clients:
+        client.connect(str(tmp_path / "many"))
+    rig.tick()
+
+    callers = []
+
+    def close_all(session: Any, command: Command, args: list[bytes]) -> None:
+        kill_clients(rig.dispatcher, {"skipme": True}, session.id)
+        callers.append(session)
+
+    # Each needs a number of its own: the rig gives all that connect the same.
+    for number, session in enumerate(filter(None, rig.dispatcher.sessions), 1):
+        session.id = number
+    rig.run_barrier = close_all  # type: ignore[method-assign]
+    for client in clients:
+        client.sendall(encode("CLIENT", "KILL", "TYPE", "normal") + encode("PING"))
+    rig.tick()
+    (caller,) = callers
+    caller.complete_barrier(b":20\r\n")
+    rig.tick()
+    assert rig.taken() == 1
+    answers = []
+    for client in clients:
+        with contextlib.suppress(ConnectionResetError):
+            answers.append(received(client))
+    assert [answer for answer in answers if answer] == [b":20\r\n+PONG\r\n"]
+    for client in clients:
+        client.close()
+    rig.tick()
+    rig.reactor.stop_listening()
+    listener.close()
+
+
+def test_a_half_closed_client_that_is_held_back_is_not_forgotten(
+    rig: Rig, connection: socket.socket
+) -> None:
+    """With all answered that was admitted, it was closed although more was in its input."""
+    connection.sendall(encode("SET", rig.key(0), "v"))
+    for other in [rig.client() for _ in range(70)]:
+        for _ in range(17):
+            other.session.push(encode("SET", rig.key(0), b"v" * 60_000))
+    rig.tick()
+    connection.sendall(encode("PING"))
+    rig.tick()
+    own = next(run for run in rig.shards[0].runs() if run.client == 0)
+    rig.shards[0].answer(reply_to(own, b"+OK\r\n"))
+    rig.tick()
+    assert received(connection) == b"+OK\r\n"
+    connection.shutdown(socket.SHUT_WR)
+    rig.tick()
+    assert received(connection) is None
+    rig.dispatcher.shard_down(0)
+    rig.tick()
+    assert received(connection) == b"+PONG\r\n"
+    assert received(connection) == b""
+
+
+def test_a_client_that_resets_is_forgotten(rig: Rig, connection: socket.socket) -> None:
+    connection.sendall(encode("GET", rig.key(0)))
+    rig.tick()
+    connection.close()
+    rig.tick()
+    rig.tick()
+    (run,) = rig.shards[0].runs()
+    rig.shards[0].answer(reply_to(run, b"$-1\r\n"))
+    rig.tick()
+    assert rig.taken() == 0
+
+
+def test_a_reply_larger_than_the_socket_takes_comes_in_pieces(
+    rig: Rig, connection: socket.socket
+) -> None:
+    value = b"x" * (3 * MIB)
+    connection.sendall(encode("GET", rig.key(0)))
+    rig.tick()
+    (run,) = rig.shards[0].runs()
+    rig.shards[0].answer(reply_to(run, b"$%d\r\n%b\r\n" % (len(value), value)))
+    rig.tick()
+    whole = b""
+    for _ in range(1000):
+        whole += received(connection) or b""
+        rig.tick()
+    assert whole == b"$%d\r\n%b\r\n" % (len(value), value)
+
+
+def subscribe(rig: Rig, client: Client) -> None:
+    """To news."""
+    client.session.push(encode("SUBSCRIBE", "news"))
+    session, command, args = rig.barriers.pop()
+    reply = session.run_inside(command.id, args)
+    subscriptions = rig.dispatcher.subscriptions
+    subscriptions.announce(session, partial(subscriptions.confirm, session, reply))
+    for shard in range(2):
+        subscriptions.shard_down(shard)  # it need not know
+    for _ in range(4):  # those that hear something are written to in turns
+        rig.tick()
+    assert client.take() == b"*3\r\n$9\r\nsubscribe\r\n$4\r\nnews\r\n:1\r\n"
+
+
+def test_many_subscribers_are_written_to_in_turns(rig: Rig) -> None:
+    turns: list[bool] = []
+    rig.reactor.on_more = lambda: turns.append(True)
+    rig.reactor.hearers_max = 2
+    subscriptions, channels = rig.dispatcher.subscriptions, Channels()
+    clients = [rig.client() for _ in range(5)]
+    for client in clients:
+        subscribe(rig, client)
+    channels.subscribe(0, 0, b"news", 1)
+    turns.clear()
+
+    def publish() -> None:
+        channels.send(b"news", b"x")
+        subscriptions.hear(0, 1, FORWARD_HEADER.pack(MESSAGE_FORWARD, 1) + channels.take(0))
+        subscriptions.deliver_all()
+        rig.reactor.go_on()
+
+    def taken() -> list[int]:
+        return [client.take().count(b"message") for client in clients]
+
+    publish()
+    assert taken() == [1, 1, 0, 0, 0]
+    publish()  # those that have been told wait for the others now
+    assert taken() == [0, 0, 2, 2, 0]
+    rig.reactor.go_on()
+    assert taken() == [1, 0, 0, 0, 2]
+    assert len(turns) == 3
+    rig.reactor.go_on()
+    assert taken() == [0, 1, 0, 0, 0]
+    assert len(turns) == 3
+    for client in clients:
+        subscriptions.leave(client.session)
+
+
+class Audience:
+    """Five subscribers, to whom messages are sent together, two in a turn."""
+
+    def __init__(self, rig: Rig) -> None:
+        self.rig = rig
+        self.turns = 0
+        rig.reactor.on_more = self.turn
+        rig.reactor.hearers_max = 2
+        rig.dispatcher.subscriptions.gathers = True
+        self.clients = [rig.client() for _ in range(5)]
+        for client in self.clients:
+            subscribe(rig, client)
+            rig.reactor.tick()
+        self.channels = Channels()
+        for channel in (b"news", b"else"):
+            self.channels.subscribe(0, 0, channel, 1)
+        self.turns = 0
+
+    def turn(self) -> None:
+        self.turns += 1
+
+    def hear(self, *messages: bytes, channel: bytes = b"news") -> None:
+        """They come from a shard; nobody has been written to yet."""
+        for message in messages:
+            self.channels.send(channel, message)
+        subscriptions = self.rig.dispatcher.subscriptions
+        subscriptions.hear(0, 1, FORWARD_HEADER.pack(MESSAGE_FORWARD, 1) + self.channels.take(0))
+        subscriptions.deliver_all()
+
+    def tick(self) -> list[str]:
+        """What each has been sent in the next turn, a letter for a message."""
+        self.rig.reactor.go_on()
+        return [
+            "".join(re.findall(r"\n([a-zA-Z])\r", client.take().decode()))
+            for client in self.clients
+        ]
+
+    def leave(self) -> None:
+        for client in self.clients:
+            self.rig.dispatcher.subscriptions.leave(client.session)
+
+
+@pytest.fixture
+def heard(rig: Rig) -> Iterator[Audience]:
+    found = Audience(rig)
+    yield found
+    found.leave()
+
+
+def test_messages_for_many_are_gathered_while_they_are_written_to(heard: Audience) -> None:
+    heard.hear(b"a", b"b")
+    assert heard.tick() == ["ab", "ab", "", "", ""]
+    heard.hear(b"c")
+    assert heard.tick() == ["", "", "ab", "ab", ""]
+    heard.hear(b"d")
+    assert heard.tick() == ["", "", "", "", "ab"]
+    assert heard.turns == 3
+    assert heard.tick() == ["cd", "cd", "", "", ""]
+    assert [heard.tick() for _ in range(2)][1] == ["", "", "", "", "cd"]
+    assert heard.turns == 5
+    assert heard.tick() == [""] * 5
+
+
+def test_ticks_for_other_reasons_ask_for_no_further_turns(heard: Audience) -> None:
+    """Each turn would ask for the next one, so there would be ever more, and no time for timers."""
+    heard.hear(b"a")
+    for _ in range(2):
+        heard.rig.reactor.tick()
+    assert heard.turns == 1
+    assert heard.tick() == ["a"] * 5
+    assert heard.turns == 1
+
+
+def test_who_waits_for_much_that_was_gathered_has_no_copy_of_it(heard: Audience) -> None:
+    messages = [b"%04d" % number + b"x" * 96 for number in range(20)]
+    heard.hear(*messages)
+    heard.rig.reactor.tick()
+    waiting = heard.clients[-1].session
+    assert waiting.output_bytes > len(b"".join(messages))
+    assert waiting.buffer_figures()["rbs"] < len(messages[0])
+    for _ in range(3):
+        heard.rig.reactor.tick()
+    for client in heard.clients:
+        assert re.findall(rb"\n(\d{4}x+)\r", client.take()) == messages
+
+
+def test_what_a_subscriber_is_sent_keeps_its_order(heard: Audience) -> None:
+    first, second = heard.clients[:2]
+    second.session.resp = 3
+    heard.hear(b"a")
+    heard.tick()
+    heard.hear(b"b")
+    second.session.push(encode("PING", "P"))  # the answer comes after what was published before
+    heard.hear(b"c")
+    first.session.show(b"+\nM\r\n")
+    heard.hear(b"d", channel=b"else")
+    heard.hear(b"e")
+    for _ in range(6):
+        heard.rig.reactor.tick()
+    received = [re.findall(rb"\n([a-zA-Z])\r", client.take()) for client in heard.clients]
+    assert [b"".join(words) for words in received] == [b"bcMe", b"bPce", b"abce", b"abce", b"abce"]
+
+
+def test_who_subscribes_hears_nothing_from_before(heard: Audience) -> None:
+    heard.hear(b"a")
+    heard.tick()
+    heard.hear(b"b")
+    late = heard.rig.client()
+    subscribe(heard.rig, late)
+    heard.clients.append(late)
+    heard.hear(b"c")
+    assert ["".join(words) for words in zip(*(heard.tick() for _ in range(6)), strict=True)] == [
+        *["bc"] * 2, *["abc"] * 3, "c"
+    ]  # fmt: skip
+    assert heard.rig.dispatcher.subscriptions.check() is None
+
+
+def test_who_is_told_of_a_subscribers_end_need_not_wait_for_the_next_event(rig: Rig) -> None:
+    turns: list[bool] = []
+    rig.reactor.on_more = lambda: turns.append(True)
+    subscriber, other = rig.client(), rig.client()
+    subscribe(rig, subscriber)
+    turns.clear()
+    with patch.object(subscriber, "flush_session", lambda session: other.session.show(b"+gone")):
+        subscriber.session.push(encode("PING"))
+        rig.reactor.tick()
+    assert turns == [True]
+    rig.reactor.tick()
+    assert other.take() == b"+gone"
+    assert turns == [True]
+    rig.dispatcher.subscriptions.leave(subscriber.session)
+
+
+def test_few_replies_wait_a_moment_for_the_rest_of_their_pipeline(
+    rig: Rig, connection: socket.socket
+) -> None:
+    started: list[bool] = []
+    rig.reactor.on_linger = lambda: started.append(True)
+    connection.sendall(encode("GET", rig.key(0)) + encode("GET", rig.key(1)))
+    rig.tick()
+    first, second = rig.shards[0].runs()[0], rig.shards[1].runs()[0]
+    rig.shards[0].answer(reply_to(first, b"$1\r\na\r\n"))
+    rig.tick()
+    assert received(connection) is None
+    assert started == [True]
+    rig.reactor.flush_lingering()
+    assert received(connection) == b"$1\r\na\r\n"
+    rig.shards[1].answer(reply_to(second, b"$1\r\nb\r\n"))
+    rig.tick()
+    assert received(connection) == b"$1\r\nb\r\n"

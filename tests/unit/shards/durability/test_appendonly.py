@@ -1,0 +1,349 @@
+"""The log of a shard without a process; tests/integration/test_appendonly.py has the rest."""
+
+from __future__ import annotations
+
+import asyncio
+import errno
+import gc
+import os
+import select
+from collections.abc import Coroutine, Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from actors.ipc.mailbox import MemoryLink
+from persistence.files.disk_trace import trace_disk, trace_records, untrace_disk
+from persistence.rdb.loader import RdbError
+from persistence.snapshot.snapshot import Snapshot
+from shards.durability.appendonly import AppendOnly
+from shards.execution.batch.replay import run_part
+from tests.support.power import SETTINGS, Disk
+from tests.support.resp_client import encode
+from tests.support.shard import Shard, Word, run
+
+
+class Logged:
+    """A shard that logs, and the worker's end of its link."""
+
+    def __init__(self, directory: Path, policy: str) -> None:
+        self.shard = Shard(workers=0)
+        self.values = {
+            **SETTINGS,
+            "appendfsync": policy,
+            "no-appendfsync-on-rewrite": False,
+            "aof-disable-auto-gc": False,
+            "databases": 16,
+        }
+        executor, keyspace = self.shard.executor, self.shard.keyspace
+        self.log = AppendOnly(
+            keyspace, executor.runner, self.values, directory, on_released=lambda number: None
+        )
+        self.log.cut = lambda write, is_base: Snapshot(keyspace, write)
+        self.log.on_trouble = self.trouble_told
+        self.trouble = ""
+        self.log.open()
+        main, bulk = MemoryLink.pair("main"), MemoryLink.pair("bulk")
+        link = self.log.wrap(main[1])
+        self.log.links[executor.add_links(link, bulk[1])] = link
+        self.shard.links.append(main[0])
+
+    def trouble_told(self, reason: str) -> None:
+        self.trouble = reason
+
+    def answered(self, *args: Word, database: int = 0) -> bool:
+        self.shard.send(run([list(args)], database=database))
+        return bool(self.shard.parts())
+
+    def set(self, name: str, value: object) -> None:
+        self.values[name] = value
+        self.log.apply({name: value})
+
+    def fill_disk(self) -> None:
+        """Nothing more can be written to this file."""
+        self.log.log.switch(os.open("/dev/full", os.O_WRONLY))
+
+    def end_syncs(self) -> None:
+        """Let the disk end what it was asked for."""
+        disk = self.log.disk
+        while disk.waiting or select.select([disk], [], [], 0)[0]:
+            if select.select([disk], [], [], 0.01)[0]:
+                disk.collect()
+
+    def do(self, work: Coroutine[Any, Any, None]) -> None:
+        """Something that waits for the disk."""
+
+        async def done() -> None:
+            disk = self.log.disk
+            asyncio.get_running_loop().add_reader(disk.fileno(), disk.collect)
+            await work
+
+        asyncio.run(done())
+
+    def begin_anew(self, root: Path | None = None) -> bytes:
+        """Go on in a new file; what that has after a write."""
+        self.do(self.log.prepare(log=True, root=root or self.log.root))
+        self.log.go_on(0, 0)
+        self.answered("SET", "last", "1")
+        return (self.log.directory / self.log.manifest.increments[-1].name).read_bytes()
+
+
+@pytest.fixture
+def logged(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[Logged]:
+    logged = Logged(tmp_path, getattr(request, "param", "everysec"))
+    yield logged
+    logged.log.disk.close()
+
+
+@pytest.mark.parametrize("logged", ["always"], indirect=True)
+def test_who_waits_for_a_sync_is_answered_when_that_is_not_promised_any_more(
+    logged: Logged,
+) -> None:
+    """All clients of that worker waited for ever, as no sync followed the one under way."""
+    log = logged.log.log
+    log.annotate(b"#")
+    log.flush()
+    log.start_sync()
+    assert not logged.answered("SET", "a", 1), "it waits for the next sync"
+    logged.set("appendfsync", "no")
+    logged.end_syncs()
+    assert logged.shard.parts()
+
+
+@pytest.mark.parametrize("logged", ["always"], indirect=True)
+@pytest.mark.parametrize("works", [True, False])
+def test_a_sync_that_an_answer_waits_for_is_made_whatever_is_promised_by_then(
+    logged: Logged, works: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Commands that ran while `always` ended waited for a sync that nobody began."""
+    codes: list[int] = []
+    monkeypatch.setattr(os, "_exit", codes.append)
+    log = logged.log.log
+    log.annotate(b"#")
+    log.flush()
+    log.start_sync()
+    assert not logged.answered("SET", "a", 1), "it waits for the next sync"
+    log.always = False
+    if works:
+        logged.end_syncs()
+        assert logged.shard.parts()
+    else:
+        log.on_sync_problem(errno.EIO)
+    assert bool(codes) != works
+
+
+@pytest.mark.parametrize("logged", ["always"], indirect=True)
+def test_the_disk_knows_when_syncs_are_not_promised_any_more(
+    logged: Logged, tmp_path: Path
+) -> None:
+    """A log that had lost its end was taken for whole, as it said `always`."""
+    logged.log.era = 1
+    trace = tmp_path / "trace"
+    trace.mkdir()
+    trace_disk(trace)
+    try:
+        logged.set("appendfsync", "no")
+    finally:
+        untrace_disk()
+    kinds = [(record[0], b" no\r\n" in record[3]) for record in trace_records(trace)]
+    assert kinds == [("written", True), ("sync begun", False), ("sync ended", False)]
+
+
+def test_what_could_not_be_written_is_not_in_the_next_log(logged: Logged) -> None:
+    """That begins with a base which has it: INCR counted twice after a restart."""
+    logged.fill_disk()
+    logged.answered("INCR", "n")
+    logged.set("appendonly", False)
+    logged.set("appendonly", True)
+    assert b"INCR" not in logged.begin_anew()
+
+
+def test_a_log_that_is_off_refuses_no_writes(logged: Logged) -> None:
+    """Its last sync may fail after that."""
+    logged.answered("SET", "a", 1)
+    logged.log.log.start_sync()
+    logged.set("appendonly", False)
+    logged.log.log.on_sync_problem(errno.EIO)
+    assert logged.trouble == ""
+
+
+@pytest.mark.parametrize("logged", ["always"], indirect=True)
+def test_nobody_waits_for_a_log_that_is_off(logged: Logged) -> None:
+    """Its last sync had failed: clients waited for ever, and so did the router."""
+
+    async def switch_off() -> None:
+        log = logged.log.log
+        log.annotate(b"#")
+        log.flush()
+        log.start_sync()
+        assert not logged.answered("SET", "a", 1), "it waits for the next sync"
+        waiting = asyncio.create_task(logged.log.sync())
+        await asyncio.sleep(0)
+        logged.set("appendonly", False)
+        log.on_sync_problem(errno.EIO)
+        assert logged.shard.parts()
+        assert not await asyncio.wait_for(waiting, 10)
+
+    asyncio.run(switch_off())
+
+
+def test_logs_go_on_in_new_files_only_with_all_before_written(logged: Logged) -> None:
+    """The new file had it otherwise, beside a base that has it, too: INCR counted twice."""
+    logged.answered("SET", "a", 1)
+    logged.do(logged.log.settle())
+    logged.fill_disk()
+    logged.answered("INCR", "a")
+    with pytest.raises(OSError, match="No space left"):
+        logged.do(logged.log.settle())
+
+
+def test_what_could_not_be_written_before_a_cut_keeps_its_database(logged: Logged) -> None:
+    """Nothing changes then, but keys may still expire."""
+    logged.fill_disk()
+    logged.answered("SET", "a", 1, database=3)
+    after = logged.begin_anew()
+    assert after.index(b"$6\r\nSELECT\r\n$1\r\n3\r\n") < after.index(b"$1\r\na\r\n")
+
+
+def test_a_log_that_is_off_begins_no_file(logged: Logged) -> None:
+    """A rewrite had ended before its cut, and left one that the next rewrite went on in."""
+    logged.do(logged.log.prepare(log=True, root=logged.log.root))
+    logged.set("appendonly", False)
+    logged.do(logged.log.prepare(log=False, root=logged.log.root))
+    logged.log.go_on(0, 0)
+    assert not logged.log.on
+
+
+def test_a_log_that_is_switched_off_while_it_is_loaded_stays_off(logged: Logged) -> None:
+    logged.set("appendonly", False)
+    logged.log.open()
+    assert not logged.log.on
+
+
+def test_a_part_that_is_owed_finds_no_expired_key(logged: Logged) -> None:
+    """INCR went on from a value that had gone, and its result went with that."""
+    shard = logged.shard
+    shard.call("SET", "n", 5, "PXAT", shard.now_ms + 10)
+    shard.now_ms += 20
+    run_part(shard.executor.runner, encode("INCR", "n"), 1 << 12 | 2, 0, shard.now_ms)
+    assert shard.call("GET", "n") == b"$1\r\n1\r\n"
+
+
+@pytest.mark.parametrize("is_finished", [False, True])
+def test_a_base_that_is_not_wanted_any_more_takes_no_room(
+    logged: Logged, is_finished: bool
+) -> None:
+    before = sorted(logged.log.directory.iterdir())
+    logged.begin_anew()
+    logged.log.begin_base().write_bytes(b"base")
+    if is_finished:
+        logged.do(logged.log.finish_base())
+    logged.do(logged.log.forget_base())
+    left = sorted(logged.log.directory.iterdir())
+    assert [path for path in left if path not in before] == [
+        logged.log.directory / "appendonly.aof.2.incr.aof"
+    ]
+    logged.log.begin_base().write_bytes(b"base")
+    logged.do(logged.log.finish_base())
+    logged.do(logged.log.commit_base())
+    assert (logged.log.directory / "appendonly.aof.2.base.rdb").read_bytes() == b"base"
+
+
+def test_a_rewrite_that_fails_leaves_no_file_open(logged: Logged, tmp_path: Path) -> None:
+    """Each one on a full disk took a descriptor."""
+
+    def opened() -> list[str]:
+        gc.collect()
+        files = map(os.path.realpath, Path("/proc/self/fd").iterdir())
+        return sorted(file for file in files if file.startswith(str(logged.log.directory)))
+
+    before = opened()
+    trace = tmp_path / "trace"
+    trace.mkdir()
+    trace_disk(trace)
+    (trace / "faults").write_text(f"write {errno.ENOSPC} manifest\n")
+    try:
+        with pytest.raises(OSError, match="No space left"):
+            logged.do(logged.log.prepare(log=True, root=logged.log.root))
+    finally:
+        untrace_disk()
+    logged.values["aof-use-rdb-preamble"] = False
+    logged.log.begin_base().write_bytes(b"no RDB file")
+    with pytest.raises(RdbError):
+        logged.do(logged.log.finish_base())
+    assert opened() == before
+
+
+def test_a_manifest_names_no_file_that_a_power_failure_takes(
+    logged: Logged, tmp_path: Path
+) -> None:
+    """The next start missed the increment, as the directory to which the log moves was not synced.
+
+    The manifest is in the old one.
+    """
+    trace, root = tmp_path / "trace", tmp_path / "new"
+    trace.mkdir()
+    root.mkdir()
+    trace_disk(trace)
+    try:
+        logged.do(logged.log.prepare(log=True, root=root))
+    finally:
+        untrace_disk()
+    increment = root / "appendonlydir" / "appendonly.aof.2.incr.aof"
+    disk = Disk()
+    for record in trace_records(trace):
+        if record[0] == "renamed" and record[3].endswith(b".manifest"):
+            break
+        disk.take(record)
+    assert str(increment) in disk.synced
+
+
+@pytest.mark.parametrize("has_links", [True, False])
+def test_a_backup_has_the_files_that_are_in_two_directories(
+    logged: Logged, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, has_links: bool
+) -> None:
+    """It had a symbolic link to the one in the other directory, whose file is deleted later."""
+
+    def refuse(*_: object) -> None:
+        raise OSError(errno.EXDEV, "")
+
+    if not has_links:
+        monkeypatch.setattr(os, "link", refuse)
+    (tmp_path / "new").mkdir()
+    logged.begin_anew(tmp_path / "new")
+    logged.do(logged.log.settle())
+    logged.begin_anew()  # the rewrite that was to move the log has failed
+    logged.do(logged.log.link(tmp_path / "backup", 1))
+    copies = list((tmp_path / "backup" / "appendonlydir").glob("*.aof"))
+    assert sorted(path.name for path in copies) == [
+        "appendonly.aof.1.incr.aof",
+        "appendonly.aof.2.incr.aof",
+    ]
+    for copy in copies:
+        assert not copy.is_symlink()
+        assert copy.read_bytes() == (logged.log.directory / copy.name).read_bytes()
+    assert b"last" in (tmp_path / "backup/appendonlydir/appendonly.aof.2.incr.aof").read_bytes()
+
+
+def test_what_a_killed_process_has_left_of_a_base_is_deleted(logged: Logged) -> None:
+    before = sorted(logged.log.directory.iterdir())
+    for ending in ("aof", "commands"):
+        (logged.log.directory / f"temp-rewriteaof-bg-1.{ending}").touch()
+    logged.log.forget_unfinished()
+    assert sorted(logged.log.directory.iterdir()) == before
+
+
+def test_a_shard_that_cannot_load_its_log_again_ends(
+    logged: Logged, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """It went on without its data, and logged nothing of what followed."""
+
+    def leave(code: int) -> None:
+        raise SystemExit(code)
+
+    monkeypatch.setattr(os, "_exit", leave)
+    logged.answered("SET", "a", 1)
+    (logged.log.directory / logged.log.manifest.increments[0].name).unlink()
+    with pytest.raises(SystemExit):
+        logged.do(logged.log.reload())

@@ -1,0 +1,100 @@
+"""What a shard does with the router's messages about saving; the files are tested elsewhere."""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+from pathlib import Path
+
+import pytest
+
+from actors.ipc.control import ControlFailure, ControlLink
+from shards.durability.saving import Saving
+from tests.support.shard import Shard
+
+SETTINGS = {
+    "rdbchecksum": True,
+    "rdbcompression": True,
+    "rdb-save-incremental-fsync": True,
+    "rdb-key-save-delay": 0,
+    "maxmemory-policy": "noeviction",
+}
+
+
+class Links:
+    """A shard and the router's end of its control link."""
+
+    def __init__(self) -> None:
+        self.shard = Shard()
+        self.saving = Saving(
+            self.shard.keyspace,
+            self.shard.executor,
+            dict(SETTINGS),
+            own_slots=lambda: None,
+            kept_slots=lambda: None,
+            on_released=lambda: None,
+        )
+
+    async def __aenter__(self) -> ControlLink:
+        near, far = socket.socketpair()
+        self.ends = [
+            await ControlLink.connect(far, self.saving.answer),
+            await ControlLink.connect(near),
+        ]
+        return self.ends[1]
+
+    async def __aexit__(self, *_: object) -> None:
+        for end in self.ends:
+            end.close()
+        for end in self.ends:
+            await end.wait_closed()
+
+
+def test_a_release_is_for_the_hold_before_it() -> None:
+    """A shard read both after a long command, let go first, and was held with no one to end it."""
+
+    async def scenario() -> None:
+        links = Links()
+        async with links as router:
+            late = router.start_request({"op": "hold", "alone": False})
+            router.notify({"op": "release", "abandon": False})
+            await router.request({"op": "hold", "alone": True}, 10)
+            assert late.done(), "it has an answer"
+            assert links.shard.executor.locks.has_whole
+            links.saving.release()
+        assert not links.shard.executor.locks.has_whole, "nothing else is held"
+
+    asyncio.run(scenario())
+
+
+def test_who_waits_for_a_hold_that_is_let_go_hears_of_it() -> None:
+    async def scenario() -> None:
+        links = Links()
+        ticket = links.shard.executor.lock_alone(lambda _: None)  # something is under way
+        async with links as router:
+            late = router.start_request({"op": "hold", "alone": False})
+            router.notify({"op": "release", "abandon": False})
+            with pytest.raises(ControlFailure, match="cancelled"):
+                await asyncio.wait_for(late, 10)
+        links.shard.executor.unlock(ticket)
+        assert not links.shard.executor.locks.has_whole
+
+    asyncio.run(scenario())
+
+
+def test_a_save_that_is_given_up_at_once_has_an_outcome(tmp_path: Path) -> None:
+    """There was none, ever: appendonly yes and no in one moment ended all saving."""
+
+    async def scenario() -> None:
+        links = Links()
+        path = tmp_path / "temp-1.rdb"
+        async with links as router:
+            cut = router.start_request({"op": "save", "path": str(path), "keep": False})
+            for _ in range(2):
+                router.notify({"op": "release", "abandon": True})
+            await cut
+            assert (await router.request({"op": "saved"}, 10))["error"] == "given up"
+        assert links.saving.snapshot is None
+        assert not path.exists()
+
+    asyncio.run(scenario())

@@ -1,0 +1,56 @@
+"""Commands out of a log: what is refused, and what is only counted."""
+
+from __future__ import annotations
+
+import pytest
+
+from shards.execution.batch.replay import Replay, ReplayError
+from tests.support.resp_client import encode
+from tests.support.shard import Shard
+
+
+def replay(shard: Shard, *lines: str) -> Replay:
+    found = Replay(shard.executor.runner, b"".join(encode(*line.split()) for line in lines))
+    assert found.step(0)
+    return found
+
+
+@pytest.mark.parametrize("line", ["RPUSH", "SET k", "GET k x", "XGROUP CREATE"])
+def test_a_command_with_too_few_or_many_arguments_is_none(line: str) -> None:
+    """Its handler would look for arguments behind the last one."""
+    shard = Shard()
+    with pytest.raises(ReplayError, match="wrong number of arguments") as failed:
+        replay(shard, "SET a 1", line)
+    assert failed.value.offset == len(encode("SET", "a", "1"))
+
+
+@pytest.mark.parametrize(
+    "line", ["PING", "CONFIG SET maxmemory 1", "OBJECT HOTKEYS", "DEBUG SLEEP 9", "SHARDIS.USED k"]
+)
+def test_what_needs_a_client_a_worker_or_the_router_is_passed_over(line: str) -> None:
+    shard = Shard()
+    found = replay(shard, "SET a 1", line, "SET b 1")
+    assert found.errors == 1
+    assert b"is nothing that a log can do" in (found.first_error or b"")
+    assert shard.call("EXISTS", "a", "b") == b":2\r\n"
+
+
+def test_an_approximate_trim_is_logged_as_an_exact_one_with_its_limit() -> None:
+    """As redis-server does it. Such an XADD was answered with an error, and its entry was lost."""
+    shard = Shard()
+    lines = [f"XADD s MAXLEN = 3 LIMIT 100 {number}-1 f v" for number in range(1, 6)]
+    assert replay(shard, *lines, "XTRIM s MINID = 4-1 LIMIT 1").errors == 0
+    assert shard.call("XLEN", "s") == b":2\r\n"
+    assert shard.call("XTRIM", "s", "MAXLEN", "=", 1, "LIMIT", 1).startswith(b"-ERR syntax error")
+
+
+def test_a_string_may_be_longer_than_what_clients_may_write_now() -> None:
+    shard = Shard()
+    shard.executor.runner.set_limits(100)
+    shard.context.settings.proto_max_bulk_len = 100
+    found = replay(
+        shard, "SETRANGE a 200 x", "APPEND a y", "SETBIT b 2000 1", "BITFIELD b SET u1 3000 1"
+    )
+    assert found.errors == 0
+    assert (shard.call("STRLEN", "a"), shard.call("STRLEN", "b")) == (b":202\r\n", b":376\r\n")
+    assert shard.call("APPEND", "a", "z").startswith(b"-ERR string exceeds maximum")
