@@ -10,7 +10,7 @@ TESTS ?= tests
 CONFIG ?= configs/shardis.conf
 DASHBOARD ?= 8379
 SHARDIS_BUILD ?= release
-JOBS ?= 2
+JOBS ?= $(shell nproc)
 
 # Tests wait as much as they compute, so three processes keep two processors busy, a file at a time.
 # `ARGS="-n 0"` runs them in one process, as a debugger needs it. pytest-benchmark, where it is
@@ -148,7 +148,7 @@ clean:
 	@$(INSTALL) $$($(PY) scripts/dependencies.py check)
 	@touch $@
 
-$(BUILT): .stamps/run setup.py $(KERNELS)
+$(BUILT): .stamps/run setup.py scripts/extensions.py $(KERNELS)
 	@rm -f .stamps/built-*
 	@SHARDIS_BUILD=$(SHARDIS_BUILD) SHARDIS_JOBS=$(JOBS) $(PY) setup.py -q build_ext --inplace
 	@touch $@

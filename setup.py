@@ -5,8 +5,7 @@ SHARDIS_BUILD selects the mode:
   debug    bounds checks, assertions and live-node counters
   asan     debug under AddressSanitizer and UBSan; run with LD_PRELOAD=libasan
   trace    debug with line tracing, for coverage
-A tree remembers its mode in build/mode: after a switch everything is built anew.
-SHARDIS_CACHE names a folder in which Cython keeps what it has translated, for several trees.
+SHARDIS_JOBS limits the parallel jobs (default: all CPUs). scripts/extensions.py has the cache.
 
 What is installed has one name, `shardis`: all other packages are in a folder of it
 (shardis/entry.py).
@@ -44,6 +43,17 @@ JOBS = int(os.environ.get("SHARDIS_JOBS", "0")) or len(os.sched_getaffinity(0))
 # Others, as those that make an sdist or ask for the version, need neither Cython nor a compiler.
 COMPILING = {"build", "build_ext", "install", "develop", "editable_wheel", "bdist_wheel"}
 PRIVATE = runpy.run_path(str(ROOT / "shardis" / "entry.py"))["FOLDER"]
+EXTENSIONS = runpy.run_path(str(ROOT / "scripts" / "extensions.py"))
+DIRECTIVES = {
+    "language_level": 3,
+    "boundscheck": CHECKED,
+    "wraparound": False,
+    "cdivision": True,
+    "initializedcheck": CHECKED,
+    "linetrace": MODE == "trace",
+    "embedsignature": True,
+    "auto_pickle": False,
+}
 
 
 class InstallUnderOneName(install_lib):
@@ -60,28 +70,30 @@ class InstallUnderOneName(install_lib):
         ]
 
 
+class Build(EXTENSIONS["CachedBuild"]):
+    """Compiles the extensions in the selected mode."""
+
+    jobs = JOBS
+    directives = DIRECTIVES
+
+
 def kernels() -> list[Extension]:
-    """One extension for each .pyx, named by its path."""
+    """One extension for each .pyx, named by its path, and Cython's shared utility module."""
+    sources = {
+        ".".join(path.relative_to(ROOT).with_suffix("").parts): [str(path.relative_to(ROOT))]
+        for package in PACKAGES
+        for path in sorted((ROOT / package.removesuffix("*")).rglob("*.pyx"))
+    }
     return [
         Extension(
-            ".".join(path.relative_to(ROOT).with_suffix("").parts),
-            [str(path.relative_to(ROOT))],
+            name,
+            files,
             extra_compile_args=[*FLAGS, "-fno-strict-aliasing", "-Wno-unreachable-code"],
             extra_link_args=LINK,
             libraries=["dl"],
         )
-        for package in PACKAGES
-        for path in sorted((ROOT / package.removesuffix("*")).rglob("*.pyx"))
+        for name, files in {EXTENSIONS["SHARED_UTILITY"]: [], **sources}.items()
     ]
-
-
-def mode_has_changed() -> bool:
-    """Whether the last build in this tree was of another mode; notes this one's."""
-    note = ROOT / "build" / "mode"
-    before = note.read_text() if note.exists() else "release"
-    note.parent.mkdir(exist_ok=True)
-    note.write_text(MODE)
-    return before != MODE
 
 
 def refuse_without_compiler() -> None:
@@ -92,36 +104,10 @@ def refuse_without_compiler() -> None:
         sys.exit("\n".join(["shardis has to be compiled, which is not possible here:", *missing]))
 
 
-def translated() -> list[Extension]:
-    """The kernels as C."""
-    from Cython.Build import cythonize
-
-    return cythonize(
-        kernels(),
-        include_path=[str(ROOT)],
-        nthreads=JOBS,
-        force=True if ANEW else None,
-        cache=os.environ.get("SHARDIS_CACHE") or None,
-        compiler_directives={
-            "language_level": 3,
-            "boundscheck": CHECKED,
-            "wraparound": False,
-            "cdivision": True,
-            "initializedcheck": CHECKED,
-            "linetrace": MODE == "trace",
-            "embedsignature": True,
-            "auto_pickle": False,
-        },
-    )
-
-
-COMPILES = bool(COMPILING.intersection(sys.argv)) and "--skip-build" not in sys.argv
-if COMPILES:
+if COMPILING.intersection(sys.argv) and "--skip-build" not in sys.argv:
     refuse_without_compiler()
-ANEW = COMPILES and mode_has_changed()
 setup(
     license="BSD-3-Clause",
-    cmdclass={"install_lib": InstallUnderOneName},
-    options={"build_ext": {"parallel": JOBS, "force": ANEW}},
-    ext_modules=translated() if COMPILES else kernels(),
+    cmdclass={"install_lib": InstallUnderOneName, "build_ext": Build},
+    ext_modules=kernels(),
 )
