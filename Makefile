@@ -10,6 +10,7 @@ TESTS ?= tests
 CONFIG ?= configs/shardis.conf
 DASHBOARD ?= 8379
 SHARDIS_BUILD ?= release
+ORACLES ?= redis72
 JOBS ?= $(shell nproc)
 
 # Tests wait as much as they compute, so three processes keep two processors busy, a file at a time.
@@ -27,10 +28,10 @@ BUILT := .stamps/built-$(SHARDIS_BUILD)
 PY = $(shell cat .stamps/python)
 INSTALL = $(PY) -m pip install --quiet --disable-pip-version-check
 
-.PHONY: help build serve man docs release test check check-style check-types check-stubs check-tree bench asan debug soak clean
+.PHONY: help build serve man docs release oracles test check check-style check-types check-stubs check-tree bench asan debug soak clean
 
 help:
-	@echo "make build | serve | man | docs | release | test | check | bench | asan | debug | soak | clean"
+	@echo "make build | serve | man | docs | release | oracles | test | check | bench | asan | debug | soak | clean"
 
 build: $(BUILT)
 
@@ -50,10 +51,13 @@ release: .stamps/release
 	@$(PY) -m scripts.release dist
 	@ls dist/*
 
-test: $(BUILT) .stamps/test
+oracles: .stamps/python
+	@$(PY) -m scripts.oracles $(ORACLES)
+
+test: $(BUILT) .stamps/test oracles
 	@$(PY) -m pytest $(SHARED) $(TESTS) $(ARGS)
 
-soak: $(BUILT) .stamps/test
+soak: $(BUILT) .stamps/test oracles
 	@$(PY) -m pytest -m slow $(TESTS) $(ARGS)
 	@SHARDIS_EXAMPLES=soak $(PY) -m pytest $(SHARED) tests/property tests/unit $(ARGS)
 
@@ -77,6 +81,7 @@ check-tree: $(BUILT) .stamps/test
 	@$(PY) -m pytest -q tests/meta/test_layers.py tests/meta/test_tree.py
 
 bench: $(BUILT)
+	@$(PY) -m scripts.oracles redis72 redis8 valkey9
 	@$(PY) -m bench.macro $(ARGS)
 
 # The sanitizers need their own objects, so they get their own copy of the tree. First the kernels'
@@ -84,7 +89,7 @@ bench: $(BUILT)
 # commands beside redis-server, for tests of the plain tree. As it has a debug build's checks, too, a
 # command that breaks the contract of effects ends its shard. Kernels' tests share no servers, so that
 # they need not stay together by files, of which one alone takes minutes.
-asan: $(BUILT) .stamps/test
+asan: $(BUILT) .stamps/test oracles
 	@mkdir -p build/asan && rm -rf build/asan/tests
 	@git ls-files -z --cached --others --exclude-standard --deduplicate \
 	    | while IFS= read -r -d '' file; do test ! -e "$$file" || printf '%s\0' "$$file"; done \
@@ -103,7 +108,7 @@ asan: $(BUILT) .stamps/test
 
 # A debug build in a copy of the tree: a shard ends when a command breaks the contract of effects, or
 # a native handler declines after it has touched something.
-debug: $(BUILT) .stamps/test
+debug: $(BUILT) .stamps/test oracles
 	@mkdir -p build/debug && rm -rf build/debug/tests
 	@git ls-files -z --cached --others --exclude-standard --deduplicate \
 	    | while IFS= read -r -d '' file; do test ! -e "$$file" || printf '%s\0' "$$file"; done \

@@ -1,0 +1,111 @@
+"""Find or install the servers that tests and benchmarks compare against.
+
+    python -m scripts.oracles [redis72] [redis8] [valkey9]
+
+Packages come from conda-forge, through whichever of micromamba, mamba and conda is on PATH, and go
+into build/oracles/NAME. SHARDIS_ORACLES names another folder. Without an installer, a matching
+server on PATH is used. A missing server is not an error: whatever needs it is skipped.
+"""
+
+from __future__ import annotations
+
+import argparse
+import os
+import re
+import shutil
+import subprocess
+import sys
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final
+
+INSTALLERS: Final = ("micromamba", "mamba", "conda")
+INSTALL_SECONDS_MAX: Final = 600
+
+
+@dataclass(frozen=True, slots=True)
+class Release:
+    """A release series of a server."""
+
+    program: str  # also the name of its conda-forge package
+    series: str
+    accepted: tuple[str, ...]  # version prefixes that may substitute for the series
+
+
+RELEASES: Final = {
+    "redis72": Release("redis-server", "7.2", ("7.2.", "7.0.")),
+    "redis8": Release("redis-server", "8.8", ("8.",)),
+    "valkey9": Release("valkey-server", "9.1", ("9.",)),
+}
+
+
+def find(name: str = "redis72") -> Path | None:
+    """Return the server of a release in RELEASES: the private copy, else a match on PATH."""
+    release = RELEASES[name]
+    for folder in (_prefix(name) / "bin", *os.get_exec_path()):
+        server = Path(folder, release.program).absolute()
+        if version(server).startswith(release.accepted):
+            return server
+    return None
+
+
+def tool(program: str) -> Path | None:
+    """Return redis-cli, redis-benchmark or the like: the private 7.2 copy, else any on PATH."""
+    found = shutil.which(program, path=_prefix("redis72") / "bin") or shutil.which(program)
+    return Path(found) if found else None
+
+
+def version(server: Path) -> str:
+    """Return a version such as "7.2.11", or "" if the server is missing or does not run."""
+    try:
+        shown = subprocess.run([server, "--version"], capture_output=True, text=True, check=False)
+    except OSError:
+        return ""
+    # Some distributions install Valkey under the name redis-server.
+    if shown.stdout.startswith("Valkey") and server.name == "redis-server":
+        return ""
+    match = re.search(r" v=(\S+)", shown.stdout)
+    return match[1] if match else ""
+
+
+def advice(name: str = "redis72") -> str:
+    """Tell the user how to get a missing server."""
+    release = RELEASES[name]
+    return (
+        f"{release.program} {release.series} not found. Install it, or install micromamba, mamba"
+        f" or conda and run `make oracles ORACLES={name}`."
+    )
+
+
+def install(name: str) -> None:
+    """Install the private copy if it is missing and an installer is on PATH."""
+    release, prefix = RELEASES[name], _prefix(name)
+    installer = next(filter(None, map(shutil.which, INSTALLERS)), None)
+    if installer is None or version(prefix / "bin" / release.program):
+        return
+    package = f"{release.program}={release.series}"
+    print(f"Installing {package} from conda-forge into {prefix}", flush=True)
+    command = [installer, "create", "--yes", "--quiet", "--prefix", str(prefix)]
+    command += ["--override-channels", "--channel", "conda-forge", package]
+    try:
+        subprocess.run(command, stdin=subprocess.DEVNULL, timeout=INSTALL_SECONDS_MAX, check=True)
+    except (OSError, subprocess.SubprocessError) as error:
+        print(f"Could not install {package}: {error}", file=sys.stderr)
+
+
+def _prefix(name: str) -> Path:
+    folder = os.environ.get("SHARDIS_ORACLES") or Path(__file__).parents[1] / "build" / "oracles"
+    return Path(folder, name).absolute()
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description="Install the servers to compare against.")
+    parser.add_argument("names", nargs="+", choices=RELEASES)
+    for name in parser.parse_args().names:
+        install(name)
+        server = find(name)
+        print(f"Using {server} ({version(server)})" if server else advice(name))
+
+
+if __name__ == "__main__":
+    main()
