@@ -16,12 +16,12 @@ import sys
 from collections.abc import Sequence
 from typing import Final, TextIO
 
-from actors.system.container import processors
 from protocol.version import REDIS_VERSION, SHARDIS_VERSION
 from router.common.log import LineFormatter
 from router.common.system import report
 from router.config import Config, ConfigError, FileUnreadable
 from router.config.reader import read_text, source_text
+from router.config.sizing import resolve_sizing
 from router.config.words import quote_word, split_words
 
 PROGRAM: Final = "shardis-server"
@@ -94,13 +94,7 @@ def read_command_line(arguments: Sequence[str]) -> Config:
         raise Finished(1, f"{LineFormatter().format(record)}\n") from None
     except ConfigError as error:
         raise Finished(1, f"{error}\n", error=True) from None
-    available = processors()
-    for name in ("shards", "io-workers"):
-        if not config[name]:
-            config.derive(name, available)
-    if config["sched-batch"] == "auto":
-        crowded = config["shards"] + config["io-workers"] > available
-        config.derive("sched-batch", "yes" if crowded else "no")
+    resolve_sizing(config)
     if checks_only:
         good, text = report(config.values)
         raise Finished(0 if good else 1, text)

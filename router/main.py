@@ -36,6 +36,7 @@ from router.common.log import logger
 from router.common.system import LOGGED_ELSEWHERE, warnings
 from router.config import Config, set_failed
 from router.config.directives import BY_NAME
+from router.config.sizing import resolve_sizing
 from router.control.durability.log_place import LogPlace
 from router.control.lifecycle.shutdown import Shutdown
 from router.control.lifecycle.succession import GO_ON, REPLACED, Predecessor
@@ -43,6 +44,7 @@ from router.control.process.oom import OomScore
 from router.control.process.supervision import READY, STATUS_READY, STOPPING, Supervision
 from router.control.process.titles import TemplateError, child_title, expand, name_router
 from router.control.topology.members import Members
+from router.control.topology.stored import stored_shards
 
 if TYPE_CHECKING:
     from actors.ipc.boot import Boot
@@ -142,6 +144,7 @@ def run(config: Config, load: Callable[[], Program]) -> int:
         load = predecessor.wait_for_turn(load, config)
         place = LogPlace(config)
         place.find()
+        _keep_stored_shards(config, place)
         slots = first_slots(place.path, config["shards"])
         members.open(config, slots)
         predecessor.forget_unused([listeners, *members.listeners])
@@ -197,6 +200,15 @@ def run(config: Config, load: Callable[[], Program]) -> int:
     if code == 0:
         logger.warning("shardis is now ready to exit, bye bye...")
     return code
+
+
+def _keep_stored_shards(config: Config, place: LogPlace) -> None:
+    """With `shards 0`, use the count of the data directory. Raises TooFewDescriptors."""
+    default = config["shards"]
+    resolve_sizing(config, stored_shards(config, place))
+    if config["shards"] != default:
+        logger.info("Keeping the shard count of the data directory: %d", config["shards"])
+        config.values["maxclients"] = clients_at_start(config["maxclients"], config.values)
 
 
 async def _serve(

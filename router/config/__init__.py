@@ -6,6 +6,7 @@
     pending     which of them nothing acts on yet, and whether they are refused
     reader      files to lines, with Redis's errors
     values      Config: the values, loading, CONFIG GET and SET
+    sizing      default shard and worker counts
     rewriter    CONFIG REWRITE
 
 How a directive gets its effect:

@@ -64,6 +64,10 @@ class Config:
         self.derived.setdefault(name, self.values[name])
         self.values[name] = value
 
+    def requested(self, name: str) -> Any:
+        """The value as configured, before `derive` resolved it."""
+        return self.derived.get(name, self.values[name])
+
     # Before the start
 
     def load(self, text: str) -> None:
@@ -249,7 +253,7 @@ class Config:
                 directive.name,
                 directive.kind.rewrite(
                     directive.name,
-                    self.derived.get(directive.name, self.values[directive.name]),
+                    self.requested(directive.name),
                     self._unwritten(directive),
                 ),
             )

@@ -12,9 +12,9 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from actors.system.container import processors
 from router.common.log import logger
 from router.config import set_failed
+from router.config.sizing import default_workers
 from router.control.supervisor.supervisor import StartError, Supervisor
 
 LEAVE_SECONDS_MAX: Final = 60.0
@@ -30,11 +30,11 @@ class Workers:
     def check(self, changes: dict[str, Any], in_exec: bool) -> None:
         """Whether CONFIG SET may change their number now. Raises SetError.
 
-        0 means as many as there are processors. An EXEC would wait for itself.
+        0 means the default for this machine. An EXEC would wait for itself.
         """
         if "io-workers" not in changes:
             return
-        changes["io-workers"] = changes["io-workers"] or processors()
+        changes["io-workers"] = changes["io-workers"] or default_workers()
         if in_exec and changes["io-workers"] != len(self._supervisor.workers):
             raise set_failed("io-workers", "can't be changed by a transaction")
 

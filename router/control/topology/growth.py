@@ -27,11 +27,11 @@ import shutil
 from functools import partial
 from typing import Any, Final
 
-from actors.system.container import processors
 from cluster.balance import make_plan, mixed_loads
 from persistence.aof.log_layout import log_directory
 from router.common.listeners import ListenError
 from router.config import Config, set_failed
+from router.config.sizing import default_shards
 from router.control.durability.recovery import Recovery
 from router.control.durability.rewriting import Rewriter
 from router.control.durability.saving import SaveError, Saver
@@ -85,11 +85,12 @@ class Growth:
     def check(self, changes: dict[str, Any], in_exec: bool) -> None:
         """Whether CONFIG SET may change the number now. Raises SetError.
 
-        0 means as many as there are processors. An EXEC would wait for itself.
+        0 means the default for this machine. An EXEC would wait for itself.
         """
         if "shards" not in changes:
             return
-        changes["shards"] = changes["shards"] or processors()
+        if not changes["shards"]:
+            changes["shards"] = default_shards(cluster=self._config["cluster-enabled"])
         if changes["shards"] == self._config["shards"]:
             return
         if in_exec:

@@ -14,9 +14,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from actors.system.container import processors
 from actors.system.scheduling import parse_cpulist
-from router import command_line
 from router.command_line import Finished, option_lines, read_command_line
 from router.config import (
     DIRECTIVES,
@@ -27,6 +25,7 @@ from router.config import (
     Mark,
     SetError,
     is_sensitive,
+    sizing,
 )
 from router.config.directives import BY_NAME, LINES_ONLY, OWN
 from router.config.kinds import memory_bytes, memory_text
@@ -340,7 +339,7 @@ def test_a_rewritten_file_keeps_comments_and_order(tmp_path: Path) -> None:
 def test_processes_chosen_by_the_machine_are_not_written_down(tmp_path: Path) -> None:
     (tmp_path / "a.conf").write_text("io-workers 3\nshards 0\n")
     config = read_command_line(["a.conf"])
-    assert config["shards"] == processors()
+    assert config["shards"] == sizing.default_shards()
     config.rewrite()
     assert "io-workers 3\nshards 0\n" in (tmp_path / "a.conf").read_text()
 
@@ -582,7 +581,7 @@ def test_a_shard_begins_with_the_defaults_of_the_directives() -> None:
 def test_processes_that_share_processors_run_in_batches(
     processors: int, batch: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(command_line, "processors", lambda: processors)
+    monkeypatch.setattr(sizing, "processors", lambda: processors)
     config = read_command_line(["--shards", "2", "--io-workers", "1"])
     assert config["sched-batch"] == batch
     assert read_command_line(["--sched-batch", "no"])["sched-batch"] == "no"

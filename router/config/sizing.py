@@ -1,0 +1,37 @@
+"""Default process counts: what `shards 0`, `io-workers 0` and `sched-batch auto` resolve to."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from actors.system.container import processors
+from router.config.values import Config
+
+SHARD_CPU_SHARE: Final = 0.4
+"""Shards use about a quarter of the server's CPU time without pipelining and about half with
+pipelines of 16 (redis-benchmark: SET, GET, LPUSH, HSET, ZADD). The workers use the rest."""
+
+
+def default_shards(*, cluster: bool = False) -> int:
+    """The shard count for a new data directory.
+
+    In cluster mode clients connect to the shards directly, so there is one per CPU.
+    """
+    cpus = processors()
+    return cpus if cluster else max(min(cpus, 2), round(cpus * SHARD_CPU_SHARE))
+
+
+def default_workers() -> int:
+    """One worker for each CPU outside the shards' share."""
+    return max(1, processors() - default_shards())
+
+
+def resolve_sizing(config: Config, stored_shards: int = 0) -> None:
+    """Resolve the automatic values. Call it again once the shard count on disk is known."""
+    if not config.requested("shards"):
+        config.derive("shards", stored_shards or default_shards(cluster=config["cluster-enabled"]))
+    if not config.requested("io-workers"):
+        config.derive("io-workers", default_workers())
+    if config.requested("sched-batch") == "auto":
+        oversubscribed = config["shards"] + config["io-workers"] > processors()
+        config.derive("sched-batch", "yes" if oversubscribed else "no")
