@@ -48,6 +48,7 @@ from dashboard.requests import (
 )
 from dashboard.sampler import Sampler
 from dashboard.visitors import Gate, Overrun, Visitor, Visitors
+from shardctl.escaping import printable
 from shardctl.figures import SERVING
 
 STATIC: Final = Path(__file__).parent / "static"
@@ -287,7 +288,7 @@ class Pages:
         """Who is signed in, and what for: what a page begins with."""
         return JSONResponse(
             {
-                "user": visitor.credentials.name,
+                "user": printable(visitor.credentials.name),
                 "may_leave": visitor.credentials != Credentials(),  # others would be let in again
                 "rights": visitor.rights,
                 "csrf": visitor.csrf,

@@ -8,6 +8,8 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
+from shardctl.escaping import printable
+
 TIMEOUT_SECONDS: Final = 10.0
 """Longer than INFO waits for a process that is busy."""
 REPLY_BYTES_MAX: Final = 64 << 20
@@ -143,7 +145,7 @@ class Connection:
         if kind == b"+":
             return text
         if kind == b"-":
-            return Refusal(text.decode("utf-8", "replace"))
+            return Refusal(printable(text))
         number = int(text)
         if kind == b":":
             return number

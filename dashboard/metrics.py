@@ -8,6 +8,7 @@ all. A process that has not answered since it began has none.
 from __future__ import annotations
 
 import time
+from collections import Counter
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
@@ -25,6 +26,7 @@ from prometheus_client.registry import Collector
 from dashboard.connection import Connection, Credentials, Refusal, Target, Word
 from dashboard.figures import Look, percentiles_of
 from shardctl.client import ProtocolError
+from shardctl.escaping import printable
 from shardctl.figures import SERVING, Process, parse_fields, parse_info
 
 CONTENT_TYPE: Final = "text/plain; version=0.0.4; charset=utf-8"
@@ -311,9 +313,12 @@ class Scrape(Collector):
                 )
         yield from (calls, duration, failed, rejected, percentiles)
         errors = labelled("errors_total", "Error replies by their first word.", ["err"])
+        counts: Counter[str] = Counter()  # two codes may escape to the same label
         for name, text in self._look.info.items():
             if name.startswith("errorstat_"):
-                errors.add_metric([name.removeprefix("errorstat_")], parse_fields(text)["count"])
+                counts[printable(name.removeprefix("errorstat_"))] += parse_fields(text)["count"]
+        for code, count in counts.items():
+            errors.add_metric([code], count)
         yield errors
 
     def _command_durations(self) -> Metric:

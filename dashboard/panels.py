@@ -15,7 +15,8 @@ from dashboard.requests import body_of, is_local
 from dashboard.visitors import Visitor
 from protocol.slots import SLOTS, key_slot
 from router.config import BY_NAME, NOT_ACTED_ON, Mark
-from shardctl.figures import parse_fields, parse_info
+from shardctl.escaping import printable
+from shardctl.figures import parse_clients, parse_fields, parse_info
 
 SLOW_SHOWN: Final = 100
 CLIENTS_SHOWN: Final = 500
@@ -33,10 +34,10 @@ WORDS: Final = ("addr", "name", "flags", "cmd", "user", "lib-name")
 
 
 def readable(data: bytes | None) -> str:
-    """Bytes as text: what is no UTF-8 as \\\\xHH, and not too long."""
-    text = (data or b"").decode("utf-8", "backslashreplace")
-    rest = len(text) - TEXT_CHARACTERS_MAX
-    return f"{text[:TEXT_CHARACTERS_MAX]}... ({rest} more)" if rest > 0 else text
+    """Escape and truncate untrusted bytes for display."""
+    text = (data or b"").decode("utf-8", "surrogateescape")
+    shown, rest = printable(text[:TEXT_CHARACTERS_MAX]), len(text) - TEXT_CHARACTERS_MAX
+    return f"{shown}... ({rest} more)" if rest > 0 else shown
 
 
 def unescaped(text: str) -> bytes:
@@ -153,14 +154,13 @@ async def slow_log(request: Request, visitor: Visitor) -> Response:
 
 async def clients(request: Request, visitor: Visitor) -> Response:
     """The connections that take the most memory."""
-    lines = (await visitor.call("CLIENT", "LIST")).decode("utf-8", "backslashreplace").splitlines()
+    text = (await visitor.call("CLIENT", "LIST")).decode("utf-8", "surrogateescape")
     found = []
-    for line in lines:
-        fields = dict(field.partition("=")[::2] for field in line.split(" "))
+    for fields in parse_clients(text):
         found.append(
             {
                 **{name: int(fields.get(name) or 0) for name in NUMBERS},
-                **{name: fields.get(name, "") for name in WORDS},
+                **{name: printable(fields.get(name, "")) for name in WORDS},
             }
         )
     found.sort(key=lambda client: -client["tot-mem"])

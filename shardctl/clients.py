@@ -9,6 +9,7 @@ import click
 
 from shardctl import render
 from shardctl.client import Client, ProtocolError, Target
+from shardctl.figures import parse_clients
 from shardctl.options import EXIT_NO, print_json, server_command
 
 ORDERS: Final = {"idle": "idle", "age": "age", "memory": "tot-mem"}
@@ -22,10 +23,9 @@ def connected(client: Client) -> list[dict[str, Any]]:
     if not isinstance(text, str):
         raise ProtocolError("the answer to CLIENT LIST is not a text")
     found = []
-    for line in text.splitlines():
+    for line in parse_clients(text):
         fields: dict[str, Any] = {}
-        for word in line.split(" "):
-            name, _, value = word.partition("=")
+        for name, value in line.items():
             fields[name] = int(value) if name in NUMBERS and value.isdecimal() else value
         if fields.get("id") != own:
             found.append(fields)
@@ -61,7 +61,7 @@ def clients(
     Exits with 1 when nobody matches.
     """
     patterns = {"addr": addr, "name": name, "user": acl_user, "cmd": command.lower()}
-    with Client(target) as client:
+    with Client(target, exact=not as_json) as client:
         found = [
             one
             for one in connected(client)

@@ -9,6 +9,7 @@ import click
 
 from shardctl.client import Client, ProtocolError, Target
 from shardctl.completion import directives
+from shardctl.escaping import printable
 from shardctl.options import EXIT_NO, print_json, server_command
 
 
@@ -113,4 +114,4 @@ def quoted(value: str) -> str:
         return value
     text = value.replace("\\", "\\\\").replace('"', '\\"')
     text = text.replace("\n", "\\n").replace("\r", "\\r").replace("\t", "\\t")
-    return f'"{text}"'
+    return f'"{printable(text)}"'

@@ -54,7 +54,8 @@ class Status:
 
 def parse_info(text: str) -> dict[str, str]:
     """INFO's fields by name; sections and empty lines are left out."""
-    lines = (line.strip() for line in text.splitlines())
+    # Not splitlines(): it also splits at characters that error codes may contain, such as U+2028.
+    lines = (line.removesuffix("\r") for line in text.split("\n"))
     pairs = (line.partition(":") for line in lines if line and not line.startswith("#"))
     return {name: value for name, _, value in pairs}
 
@@ -64,6 +65,12 @@ def parse_fields(value: str) -> dict[str, Any]:
     return {
         name: _number(text) for name, _, text in (item.partition("=") for item in value.split(","))
     }
+
+
+def parse_clients(text: str) -> list[dict[str, str]]:
+    """The fields of each line of CLIENT LIST."""
+    lines = filter(None, text.split("\n"))
+    return [dict(field.partition("=")[::2] for field in line.split(" ")) for line in lines]
 
 
 def _number(text: str) -> Any:

@@ -19,6 +19,7 @@ import click
 from click.core import ParameterSource
 
 from shardctl.client import TIMEOUT_SECONDS, ProtocolError, ServerError, Target
+from shardctl.escaping import printable
 
 EXIT_NO: Final = 1
 EXIT_USAGE: Final = 2
@@ -131,7 +132,7 @@ def _fail(target: Target, as_json: bool, error: Exception, code: int) -> None:
     if as_json:
         print_json({"error": str(error), "exit_code": code})
     else:
-        click.echo(f"{target}: {error}", err=True)
+        click.echo(printable(f"{target}: {error}"), err=True)
     click.get_current_context().exit(code)
 
 
@@ -141,5 +142,5 @@ def print_json(value: Any) -> None:
 
 def refuse(reason: str) -> NoReturn:
     """End with the reason why not."""
-    click.echo(reason, err=True)
+    click.echo("\n".join(map(printable, reason.split("\n"))), err=True)
     sys.exit(EXIT_NO)

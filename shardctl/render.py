@@ -7,6 +7,7 @@ from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
 from shardctl.client import Target
+from shardctl.escaping import printable
 from shardctl.figures import Process, Status
 from shardctl.key_slots import SLOTS
 
@@ -116,19 +117,26 @@ def table(columns: Sequence[str], rows: Iterable[Sequence[Any]]) -> Table:
         justify: Any = "right" if name.endswith(" >") else "left"
         made.add_column(name.removesuffix(" >"), justify=justify, no_wrap=name != columns[-1])
     for row in rows:
-        made.add_row(*(Text(str(cell)) for cell in row))  # none of it is markup
+        made.add_row(*(Text(printable(str(cell))) for cell in row))  # none of it is markup
     return made
 
 
 def command(words: Sequence[str]) -> str:
     """A command in one line, as it could be typed, and no longer than is of use."""
-    text = " ".join(word if word.isprintable() and word else repr(word) for word in words)
+    text = " ".join(map(_argument, words))
     return text if len(text) <= COMMAND_CHARACTERS_MAX else text[:COMMAND_CHARACTERS_MAX] + " ..."
+
+
+def _argument(word: str) -> str:
+    """Quote an argument if redis-cli would need it quoted."""
+    if word and word.isprintable() and not any(char in word for char in " \"'"):
+        return word
+    return '"' + printable(word.replace("\\", "\\\\").replace('"', '\\"')) + '"'
 
 
 def wrapped(text: str, indent: int) -> str:
     """A text in lines that fit a page, all but the first one indented."""
-    lines = textwrap.wrap(text, PAGE_COLUMNS - indent, break_on_hyphens=False)
+    lines = textwrap.wrap(printable(text), PAGE_COLUMNS - indent, break_on_hyphens=False)
     return ("\n" + " " * indent).join(lines)
 
 

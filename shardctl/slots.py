@@ -6,6 +6,7 @@ import click
 
 from shardctl import render
 from shardctl.client import Client, Target
+from shardctl.escaping import printable
 from shardctl.figures import SERVING, take_status
 from shardctl.key_slots import SLOTS, Owners, key_slot
 from shardctl.options import EXIT_NO, print_json, server_command
@@ -28,8 +29,8 @@ def slots(target: Target, as_json: bool, keys: tuple[str, ...]) -> None:
         if as_json:
             print_json(owners)
         else:
-            for one in owners:
-                click.echo(f"{one['key']}  slot {one['slot']}  shard {one['shard']}")
+            for key, slot in found:
+                click.echo(f"{printable(key)}  slot {slot}  shard {shards.of(slot)}")
         concerned = {one["shard"] for one in owners}
     else:
         if as_json:

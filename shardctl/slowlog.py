@@ -54,7 +54,7 @@ def slowlog(target: Target, as_json: bool, count: int, slowest: bool, reset: boo
     commands that took more than slowlog-log-slower-than microseconds, without the time that they
     waited themselves.
     """
-    with Client(target) as client:
+    with Client(target, exact=not as_json) as client:
         found = entries(client, -1 if slowest else count)
         if reset:
             client.call("SLOWLOG", "RESET")

@@ -58,7 +58,7 @@ def hot(target: Target, as_json: bool, count: int, wait: float) -> None:
 
     Estimates, from samples of the last ten seconds.
     """
-    with Client(target) as client:
+    with Client(target, exact=not as_json) as client:
         words = ("OBJECT", "HOTKEYS", "COUNT", str(count))
         keys = ask(client, wait, "sampled.seconds", SAMPLED_SECONDS, *words)["keys"]
     for key in keys:
@@ -94,7 +94,7 @@ def big(target: Target, as_json: bool, by: str, count: int, wait: float) -> None
 
     The shards look at all keys by and by; 'bigkeys' asks for each one, and knows the types' totals.
     """
-    with Client(target) as client:
+    with Client(target, exact=not as_json) as client:
         words = ("MEMORY", "BIGKEYS", "BY", by, "COUNT", str(count))
         found = ask(client, wait, "checked.percentage", 100, *words)
     checked = float(found["checked.percentage"])

@@ -204,5 +204,5 @@ def test_a_server_that_does_not_answer_is_down() -> None:
 
 def test_bytes_that_are_no_text_stay_readable() -> None:
     assert readable("<b>é</b>".encode()) == "<b>é</b>"
-    assert readable(b"\xff\x00") == "\\xff\x00"
+    assert readable(b"\xff\x00") == "\\xff\\x00"
     assert readable(b"x" * 500).endswith("... (100 more)")
