@@ -148,9 +148,9 @@ class Worker(Host):
 
     def _reconnect(self, shard: int, epoch: int, turn: int) -> None:
         """Speak to a shard again that was left; not to one that has died since."""
-        if self.epochs[shard] == epoch and not self.dispatcher.is_up(shard):
+        if self.shard_client.epochs[shard] == epoch and not self.dispatcher.is_up(shard):
             self.dispatcher.shard_up(shard, epoch, *self.connect(shard, epoch, turn))
-            self.greet(shard)
+            self.tracking.greet(shard)
 
     def _answers(self, shard: int, bulk: bool) -> None:
         """A shard's link has become readable."""
@@ -185,7 +185,7 @@ class Worker(Host):
                 return None
             case "stuck":
                 self.dispatcher.set_stuck(message["shards"])
-                self.give_up()
+                self.transactions.give_up()
             case "stats":
                 return self.statistics()
             case "resetstat":
@@ -204,7 +204,7 @@ class Worker(Host):
                 if self.leaving is not None:
                     self.leaving.cancel()
             case "end-commits":
-                return self.end_commits()
+                return self.transactions.end_commits()
             case "refuse":
                 self.scripts.refused_writes = message["writes"] or None
                 self.dispatcher.set_refusals(message["loading"], message["writes"])
@@ -212,7 +212,7 @@ class Worker(Host):
                 self.set_open_slots(message["slots"])
                 return self.clients.settle()
             case operation if operation in key_moves.OPERATIONS:
-                return key_moves.answer(self, message)
+                return key_moves.answer(self.transactions, message)
             case "pause-cron":
                 self.cron_paused = bool(message["paused"])
             case "drain":
@@ -293,7 +293,7 @@ class Worker(Host):
         return {
             **process_figures(),
             **self.connections.statistics(),
-            "blocked_clients": len(self.blocked_tasks),
+            "blocked_clients": len(self.blocked.tasks),
             "migrate_sockets": len(self.targets.idle),
             "cron_us": self.cron_us,
             "lua_bytes": self.scripts.lua_bytes,
@@ -315,7 +315,7 @@ class Worker(Host):
         now = time.monotonic()
         self.connections.sweep()
         self.dispatcher.evict_clients()
-        self.give_up()
+        self.transactions.give_up()
         if now - self.collected_at > GARBAGE_INTERVAL_SECONDS:
             self.collected_at = now
             gc.collect()

@@ -70,7 +70,7 @@ class Queues:
             for key in shard.keyspace.keys(0):
                 there.update(item.value for item in parse(shard.run(["LRANGE", key, 0, -1])).value)
         for worker in self.world.workers:
-            assert not worker.host.waits
+            assert not worker.host.blocked.waits
         every = there + self.given
         assert not every or max(every.values()) == 1, "an element is in two places"
         assert set(every) <= self.sent

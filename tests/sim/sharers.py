@@ -52,7 +52,7 @@ class Sharer:
     def go(self) -> None:
         if not self.worker.alive:
             successor = self.world.workers[self.worker.index]
-            if not all(successor.host.epochs):  # it does not accept anybody yet
+            if not all(successor.host.shard_client.epochs):  # it does not accept anybody yet
                 self.world.clock.after(500, self.go)
                 return
             self.reconnect()

@@ -148,7 +148,7 @@ class SimHost(Host):
         self.coordinator.clock = worker.world.clock.now_ms
         options = worker.world.options
         if options.transactions_max is not None:
-            self.transactions = asyncio.Semaphore(options.transactions_max)
+            self.transactions.semaphore = asyncio.Semaphore(options.transactions_max)
             self.coordinator.open_max = options.transactions_max
         if options.shard_bytes_max is not None:
             self.dispatcher.shard_bytes_max = options.shard_bytes_max
@@ -207,7 +207,7 @@ class SimWorker:
             bulk.close()
         self.host.loop.abandoned = True  # type: ignore[attr-defined]
         self.host.loop.ready.clear()  # type: ignore[attr-defined]
-        for task in (*self.host.tasks, *self.host.blocked_tasks):
+        for task in (*self.host.tasks, *self.host.blocked.tasks):
             task.get_coro().close()
         for session in self.host.dispatcher.sessions:
             if session is not None and session.id:
@@ -238,10 +238,10 @@ class SimWorker:
         if not self.alive or topology.version < self.heard:
             return  # a successor has started with the newest, and the link never goes back
         self.heard = topology.version
-        before = list(self.host.epochs)
+        before = list(self.host.shard_client.epochs)
         self.host.install(topology)
         self.world.note(f"worker{self.index} hears {topology.version}: {topology.shards}")
-        for shard, (old, new) in enumerate(zip(before, self.host.epochs, strict=True)):
+        for shard, (old, new) in enumerate(zip(before, self.host.shard_client.epochs, strict=True)):
             if new and old != new:
                 self.world.outages[self.index, shard][-1][1] = self.world.clock.now_us
         self.host.loop.run_ready()  # type: ignore[attr-defined]
@@ -495,7 +495,7 @@ class World:
         for worker in self.workers:
             worker.host.loop.abandoned = True  # type: ignore[attr-defined]
             worker.host.loop.ready.clear()  # type: ignore[attr-defined]
-            for task in (*worker.host.tasks, *worker.host.blocked_tasks):
+            for task in (*worker.host.tasks, *worker.host.blocked.tasks):
                 task.get_coro().close()
 
     def live(self) -> None:

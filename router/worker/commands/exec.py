@@ -24,28 +24,26 @@ import time
 from collections.abc import Callable, Collection, Iterator, Mapping
 from functools import partial
 from itertools import groupby
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from protocol.commands import Command, F, Place
 from protocol.errors import LOADING, CommandError
 from protocol.replies import replies as cut_up
-from router.worker.commands.multi_shard import ALSO, SPECIAL, Shards, locked_alone, run_over_shards
-from router.worker.transactions.merge import integer
-from router.worker.transactions.transactions import (
+from protocol.run_flags import (
     MULTI,
     NO_TOUCH,
     QUIET,
+)
+from router.worker.commands.multi_shard import ALSO, SPECIAL, locked_alone, run_over_shards
+from router.worker.transactions.merge import integer
+from router.worker.transactions.scope import Shards
+from router.worker.transactions.shard_client import (
     Client,
     Commands,
     Run,
     ShardLost,
-    Transaction,
-    loan,
 )
-
-if TYPE_CHECKING:
-    from router.worker.host import Host
-    from sessions.core.session import Session
+from router.worker.transactions.transactions import Transaction, loan
 
 CHANGED: Final = {2: b"*-1\r\n", 3: b"_\r\n"}
 ABORTED: Final = b"EXECABORT Transaction discarded because of: "
@@ -92,7 +90,7 @@ class Plan:
         self.is_simple = (
             None not in self.homes
             and not rechecked
-            and shards.host.dispatcher.open_slots is None  # which keys of these are where?
+            and shards.dispatcher.open_slots is None  # which keys of these are where?
         )
         # One for all messages, which keeps their order.
         homes = [home for home in self.homes if home is not None and home != ANYWHERE]
@@ -128,18 +126,18 @@ class Plan:
         return homes.pop() if len(homes) == 1 and command.name not in SPECIAL else None
 
 
-async def execute(host: Host, session: Session, exec_args: list[bytes]) -> bytes:
+async def execute(shards: Shards, exec_args: list[bytes]) -> bytes:
     """Run what a session has queued; the raw reply of EXEC. Raises CommandError, ShardLost."""
+    session = shards.session
     queued, watched = session.take_queue()
     by_id = session.table.by_id
     commands = [(by_id[id], args) for id, args in queued]
-    shards = Shards(host, session)
     homes = (shards.of(key) == shard or place == ALSO for (place, key), shard in watched.items())
     if not all(homes):
         # One has changed its shard, where nobody has watched it, or its shard has died.
         for shard in set(watched.values()):
-            host.unwatch(session, shard)
-        host.monitors.note_exec(session, [], exec_args)
+            shards.shard_client.unwatch(session, shard)
+        shards.host.monitors.note_exec(session, [], exec_args)
         return CHANGED[session.resp]
     permissions = session.permissions
     rechecked = permissions.limited and any(permissions.verdict(args)[0] for _, args in commands)
@@ -161,8 +159,8 @@ async def attempt(
     exec_args: list[bytes],
 ) -> bytes:
     """Lock what is planned and run all; the raw reply. Raises UnlockedKeys with nothing done."""
-    host, session = shards.host, shards.session
-    shown = host.monitors
+    session = shards.session
+    shown = shards.host.monitors
     transaction = shards.transaction(plan.keys)
     if plan.alone or plan.reads_all:
         transaction.lock_shards(range(shards.count), alone=plan.alone)
@@ -174,7 +172,7 @@ async def attempt(
             assert home is not None
             parts.setdefault(home, []).append(args)
     try:
-        async with host.transactions:
+        async with shards.context.semaphore:
             unchanged = {
                 shard: [[b"SHARDIS.UNCHANGED", b"%d" % session.id]] for shard in plan.watching
             }
@@ -182,7 +180,7 @@ async def attempt(
                 answers = await transaction.lock(quiet=unchanged, parts=parts)
             except CommandError as error:
                 for shard in plan.watching:  # they may not hear the last words
-                    host.unwatch(session, shard)
+                    shards.shard_client.unwatch(session, shard)
                 shown.note_exec(session, [], exec_args)
                 raise CommandError(ABORTED + error.message) from error
             if not all(integer(answers[shard][0]) for shard in plan.watching):
@@ -203,7 +201,7 @@ async def attempt(
             if plan.writes:
                 await transaction.keep()
             for call in inside.calls:
-                host.dispatcher.count_call(session, *call)
+                shards.dispatcher.count_call(session, *call)
             for note in inside.notes:
                 note()
             shown.note_exec(session, [], exec_args)
@@ -228,7 +226,7 @@ async def run_parts(
     replies = [next(answers[home]) for home in plan.homes if home is not None]
     share = (time.perf_counter_ns() - started) // max(1, len(commands))
     for (command, args), reply in zip(commands, replies, strict=True):
-        shards.host.dispatcher.count_call(shards.session, command.id, share, args, reply)
+        shards.dispatcher.count_call(shards.session, command.id, share, args, reply)
     return replies
 
 
@@ -245,7 +243,7 @@ class Inside(Shards):
     """The shards as a command sees them that runs inside of an EXEC: all it needs is locked."""
 
     def __init__(self, outer: Shards, transaction: Transaction) -> None:
-        super().__init__(outer.host, outer.session)
+        super().__init__(outer.services, outer.session)
         self.outer = transaction
         self.locked: Collection[bytes] | None = None  # None: all that any command could need
         self.calls: list[Call] = []  # to be counted once all has run
@@ -271,7 +269,7 @@ class Inside(Shards):
         keys = [args[at] for at in positions or ()]
         unknown: dict[tuple[int, int], list[bytes]] = {}  # by source and target
         for key in dict.fromkeys(keys):
-            target = self.host.taker_of(key)
+            target = self.shard_client.taker_of(key)
             if target is not None and (self.database, key) not in self.homes:
                 unknown.setdefault((super().of(key), target), []).append(key)
         for (source, target), some in unknown.items():
@@ -300,10 +298,10 @@ class Inside(Shards):
         return await self.host.ask_router(self.session, args, in_exec=True, resp=self.resp)
 
     async def tell_wanted(self) -> None:
-        """As `Host.tell_wanted`, whose messages would wait for the locks that are held here."""
-        self.host.told_inside += 1
+        """As `TrackingSync.tell_wanted`, whose messages would wait for the locks held here."""
+        self.services.tracking.told_inside += 1
         nested = self.transaction({})
-        listen: Run = (NO_TOUCH | MULTI, [self.host.listen_command])
+        listen: Run = (NO_TOUCH | MULTI, [self.services.tracking.listen_command])
         hops = [nested.hop(shard, listen) for shard in range(self.count)]
         for answer in await nested.together(hops):
             nested.require(answer)
@@ -311,7 +309,7 @@ class Inside(Shards):
     async def run_row(self, home: int | None, row: list[Queued]) -> list[bytes]:
         """The replies of commands that follow each other. Raises ShardLost."""
         denied = self.session.denial_in_exec
-        one_by_one = self.host.dispatcher.open_slots is not None or self.session.permissions.limited
+        one_by_one = self.dispatcher.open_slots is not None or self.session.permissions.limited
         if home is None or one_by_one:
             return [
                 await self.run_command(home, command, args)
@@ -352,7 +350,7 @@ class Inside(Shards):
         try:
             if command.place is Place.ADMIN:
                 return await self.ask_router(args)
-            if self.host.dispatcher.open_slots is not None:
+            if self.dispatcher.open_slots is not None:
                 home = await self.locate(command, args)
             if home is not None:
                 reply = await self.run_locked(home, [args])
@@ -379,7 +377,7 @@ class Nested(Transaction):
         shard_of: Callable[[bytes], int],
     ) -> None:
         super().__init__(
-            outer.host, keys, database, resp, user=user, client=client, shard_of=shard_of
+            outer.context, keys, database, resp, user=user, client=client, shard_of=shard_of
         )
         self.outer = outer
         self.id = outer.id

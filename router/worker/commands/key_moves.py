@@ -16,16 +16,17 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from enum import Enum
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from protocol.errors import CommandError
 from protocol.replies import elements
+from router.worker.transactions.context import TransactionContext
 from router.worker.transactions.merge import integer
-from router.worker.transactions.transactions import ShardLost, Transaction, bulk
-from sessions.cluster.targets import BROKEN, NO_KEY, OK, REFUSED, Migration
-
-if TYPE_CHECKING:
-    from router.worker.host import Host
+from router.worker.transactions.shard_client import (
+    ShardLost,
+)
+from router.worker.transactions.transactions import Transaction, bulk
+from sessions.cluster.targets import BROKEN, NO_KEY, OK, REFUSED, Migration, Targets
 
 OPERATIONS: Final = frozenset({"move-keys", "gather-slot"})
 KEYS_AT_ONCE: Final = 64
@@ -47,17 +48,19 @@ class Exists(Enum):
 class Between(Transaction):
     """A transaction over keys that are locked in two shards, whoever owns their slots."""
 
-    def __init__(self, host: Host, keys: Sequence[bytes], source: int, target: int) -> None:
+    def __init__(
+        self, context: TransactionContext, keys: Sequence[bytes], source: int, target: int
+    ) -> None:
         self.ends = source, target
         locks = dict.fromkeys(keys, True)
-        super().__init__(host, locks, DATABASE, 2, shard_of=lambda key: source)
+        super().__init__(context, locks, DATABASE, 2, shard_of=lambda key: source)
 
     def shards_of(self, key: bytes) -> tuple[int, int]:
         return self.ends
 
 
 async def move_keys(
-    host: Host, keys: Sequence[bytes], source: int, target: int, exists: Exists
+    context: TransactionContext, keys: Sequence[bytes], source: int, target: int, exists: Exists
 ) -> bytes:
     """MIGRATE's reply. Raises CommandError, ShardLost.
 
@@ -68,7 +71,7 @@ async def move_keys(
     is_refused = False
     for at in range(0, len(wanted), KEYS_AT_ONCE):
         some = wanted[at : at + KEYS_AT_ONCE]
-        moved, refused = await move_some(host, some, source, target, exists)
+        moved, refused = await move_some(context, some, source, target, exists)
         reply = OK if moved else reply
         is_refused |= refused
     if is_refused:
@@ -77,10 +80,10 @@ async def move_keys(
 
 
 async def move_some(
-    host: Host, keys: Sequence[bytes], source: int, target: int, exists: Exists
+    context: TransactionContext, keys: Sequence[bytes], source: int, target: int, exists: Exists
 ) -> tuple[bool, bool]:
     """Move keys in one transaction: whether there were any, and whether some are refused."""
-    transaction = Between(host, keys, source, target)
+    transaction = Between(context, keys, source, target)
     try:
         answers = await transaction.lock(
             quiet={
@@ -111,59 +114,64 @@ async def move_some(
         transaction.release()
 
 
-async def migrate_inside(host: Host, args: list[bytes]) -> bytes | None:
+async def migrate_inside(
+    context: TransactionContext, targets: Targets, args: list[bytes]
+) -> bytes | None:
     """MIGRATE at the endpoint to the target of open slots; None: it is for another server.
 
     Raises CommandError, ShardLost.
     """
     migration = Migration.parse(args)
-    cluster = host.dispatcher.cluster
-    takers = {host.taker_of(key) for key in migration.keys}
+    cluster = context.dispatcher.cluster
+    takers = {context.shard_client.taker_of(key) for key in migration.keys}
     if migration.copy or cluster is None or len(takers) > 1 or None in takers:
         return None
-    target = cluster.by_id.get(await host.targets.node_of(migration))
+    target = cluster.by_id.get(await targets.node_of(migration))
     if target is None or target not in takers:
         return None
     exists = Exists.REPLACE if migration.replace else Exists.REFUSE
     groups: dict[int, list[bytes]] = {}
     for key in migration.keys:
-        groups.setdefault(host.shard_of(key), []).append(key)
+        groups.setdefault(context.shard_client.shard_of(key), []).append(key)
     replies = [
-        await move_keys(host, keys, source, target, exists) for source, keys in groups.items()
+        await move_keys(context, keys, source, target, exists) for source, keys in groups.items()
     ]
     return OK if OK in replies else NO_KEY
 
 
-async def gather_slot(host: Host, slot: int, source: int, target: int, most: int | None) -> None:
+async def gather_slot(
+    context: TransactionContext, slot: int, source: int, target: int, most: int | None
+) -> None:
     """Bring keys of a slot to the shard that is to have them; where it has one, its counts."""
     moved = 0
     while most is None or moved < most:
         command = [b"CLUSTER", b"GETKEYSINSLOT", b"%d" % slot, b"%d" % KEYS_AT_ONCE]
-        answer = await host.call(source, [command], DATABASE, 2)
+        answer = await context.shard_client.call(source, [command], DATABASE, 2)
         if not answer.startswith(b"*"):
             raise CommandError(answer[1:-2])
         keys = [bulk(one) for one in elements(answer) or ()]
         if not keys:
             return
-        await move_keys(host, keys, source, target, Exists.DROP)
+        await move_keys(context, keys, source, target, Exists.DROP)
         moved += len(keys)
 
 
-async def answer(host: Host, message: dict[str, Any]) -> Any:
+async def answer(context: TransactionContext, message: dict[str, Any]) -> Any:
     """The answer to a control message whose "op" is one of OPERATIONS."""
     source, target = message["source"], message["target"]
     if message["op"] == "gather-slot":
         try:
-            await gather_slot(host, message["slot"], source, target, message["most"])
+            await gather_slot(context, message["slot"], source, target, message["most"])
         except (CommandError, ShardLost):
             return False
         return True
-    ends = {(host.shard_of(key), host.taker_of(key)) for key in message["keys"]}
+    shards = context.shard_client
+    ends = {(shards.shard_of(key), shards.taker_of(key)) for key in message["keys"]}
     if ends != {(source, target)}:
         return b""
     exists = Exists.REPLACE if message["replace"] else Exists.REFUSE
     try:
-        return await move_keys(host, message["keys"], source, target, exists)
+        return await move_keys(context, message["keys"], source, target, exists)
     except CommandError as error:
         return b"-%b\r\n" % error.message
     except ShardLost:  # a key that was on its way is at one of them

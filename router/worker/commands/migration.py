@@ -8,14 +8,11 @@ Keys that are copied are read at one moment, and locked no longer.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING
 
 from router.worker.transactions.merge import integer, is_null
+from router.worker.transactions.scope import Shards
 from router.worker.transactions.transactions import Transaction, bulk
 from sessions.cluster.targets import Migration, Value, migrate
-
-if TYPE_CHECKING:
-    from router.worker.commands.multi_shard import Shards
 
 
 class LockedKeys:

@@ -19,21 +19,24 @@ from __future__ import annotations
 import asyncio
 import re
 from collections import Counter
-from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import nullcontext
-from typing import TYPE_CHECKING, Any, Final
+from typing import Final
 
 from protocol.commands import Command, F, Keys, Place, Request, Response
 from protocol.errors import OUT_OF_MEMORY, SYNTAX, WRONG_TYPE, CommandError, wrong_count
-from protocol.key_specs import key_positions
 from protocol.numbers import parse_int64
 from protocol.replies import elements
-from protocol.slots import SLOTS, key_slot
+from protocol.run_flags import (
+    MULTI,
+    NO_TOUCH,
+    QUIET,
+)
+from protocol.slots import SLOTS
 from router.worker.commands.migration import migrate_keys
 from router.worker.dispatch.dispatch import LOST_WATCH
 from router.worker.transactions.merge import (
     agg_logical_or,
-    all_succeeded,
     first_error,
     integer,
     interleave,
@@ -42,25 +45,15 @@ from router.worker.transactions.merge import (
     merge,
 )
 from router.worker.transactions.merge import random_key as pick_random_key
-from router.worker.transactions.transactions import (
-    MULTI,
-    NO_TOUCH,
-    QUIET,
-    Client,
+from router.worker.transactions.scope import Shards
+from router.worker.transactions.shard_client import (
     ShardAbsent,
-    Transaction,
-    bulk,
 )
+from router.worker.transactions.transactions import Transaction, bulk
 from router.worker.transactions.waiting import Wait, null
 from shards.arguments.timeouts import timeout_ms
 from shards.commands.stream import BAD_ID, NEW_WITHOUT_GROUP, read_id
 from shards.fanout.debug import debug
-
-if TYPE_CHECKING:
-    from router.worker.host import Host
-    from sessions.core.session import Session
-
-    Reply = asyncio.Future[bytes]
 
 ROUNDS_MAX: Final = 16  # of a command that asks for more keys
 NULL: Final = {2: b"$-1\r\n", 3: b"_\r\n"}
@@ -74,128 +67,19 @@ SCAN_COUNT: Final = 10  # keys that a step visits, unless told otherwise
 CURSOR: Final = re.compile(rb"[+-]?\d{1,20}")
 SCAN_END: Final = b"$1\r\n0\r\n"  # the cursor that ends a scan
 RANGES_AT_ONCE: Final = 64  # of slots, in one step of a scan
-ANY_USE: Final = Keys(1, flags="RW")  # of a key whose use nothing says
 LOOKED_AT: Final = {b"-%b\r\n" % error for error in (WRONG_TYPE, BAD_ID, NEW_WITHOUT_GROUP)}
 """Of XREAD, once it has looked at the stream; all other errors come before."""
 
 
-class Shards:
-    """The shards as one session's command sees them."""
-
-    def __init__(self, host: Host, session: Session) -> None:
-        self.host = host
-        self.session = session
-        self.database = session.database
-        self.resp = session.resp
-        self.count = len(host.epochs)
-        self.databases = host.databases
-        self.wait: Wait | None = None  # of a command that blocks
-        self.reads = True  # no more than that, so what it reads may be remembered for the client
-
-    @property
-    def client(self) -> Client:
-        return self.session.id, self.session.tracks and self.reads
-
-    def of(self, key: bytes) -> int:
-        return self.host.dispatcher.shard_of(key_slot(key))
-
-    def run(self, shard: int, *commands: Sequence[bytes]) -> Reply:
-        """The raw replies of commands on one shard, in one run; an error reply is a reply."""
-        return self.host.call(
-            shard,
-            commands,
-            self.database,
-            self.resp,
-            no_touch=self.session.no_touch,
-            client=self.client,
-            user=self.session.permissions.number,
-        )
-
-    def transaction(self, keys: dict[bytes, bool]) -> Transaction:
-        """A transaction over these keys, each locked alone (True) or shared."""
-        return Transaction(
-            self.host,
-            keys,
-            self.database,
-            self.resp,
-            no_touch=self.session.no_touch,
-            user=self.session.permissions.number,
-            wait=self.wait,
-            client=self.client,
-        )
-
-    def keys(self, command: Command, args: list[bytes]) -> list[int] | None:
-        """The positions of a command's keys, as the hot path finds them."""
-        return self.host.native_table.keys(command.id, args)
-
-    def uses(self, command: Command, args: list[bytes]) -> list[tuple[int, Keys]]:
-        """The same with their specs: those say what a key is used for, not which are keys."""
-        specs = dict(key_positions(command, args) or ())
-        return [(at, specs.get(at, ANY_USE)) for at in self.keys(command, args) or ()]
-
-    def require(self, shards: Iterable[int]) -> None:
-        """Refuse a command whole before a part of it runs. Raises CommandError."""
-        self.host.require(shards)
-
-    async def execute(
-        self,
-        parts: Mapping[int, Sequence[Sequence[bytes]]],
-        *,
-        writes: bool,
-        keys: Collection[bytes] = (),
-    ) -> dict[int, list[bytes]]:
-        """Run commands as one transaction over the keys, or whole shards, that they name.
-
-        The replies of each shard. Raises CommandError, ShardLost.
-        """
-        transaction = self.transaction({})
-        try:
-            return await transaction.execute(parts, writes=writes, keys=keys)
-        finally:
-            transaction.release()
-
-    async def on_all(self, *commands: Sequence[bytes], writes: bool = False) -> list[list[bytes]]:
-        """Run commands on each shard as one transaction; the replies by shard, then command."""
-        answers = await self.execute(dict.fromkeys(range(self.count), commands), writes=writes)
-        return [answers[shard] for shard in range(self.count)]
-
-    async def everywhere(self, args: Sequence[Sequence[bytes]]) -> bytes:
-        """Run a command on each shard; the first error, or the first reply. Raises CommandError."""
-        self.require(range(self.count))
-        return all_succeeded(
-            await asyncio.gather(*(self.run(shard, one) for shard, one in enumerate(args)))
-        )
-
-    def slots_of(self, shard: int) -> bytes:
-        """A byte for each slot, 1 if it is this shard's; b"": all are."""
-        if self.count == 1:
-            return b""
-        return bytes(self.host.dispatcher.shard_of(slot) == shard for slot in range(SLOTS))
-
-    @property
-    def settings(self) -> dict[str, Any]:
-        return self.host.settings
-
-    async def ask_router(self, args: list[bytes]) -> bytes:
-        # The router may wait for all that works on shards: not for who has asked it.
-        task = asyncio.current_task()
-        assert task is not None
-        self.host.barriers.discard(task)
-        return await self.host.ask_router(self.session, args)
-
-
-async def run_multi_shard(
-    host: Host, session: Session, command: Command, args: list[bytes]
-) -> bytes:
+async def run_multi_shard(shards: Shards, command: Command, args: list[bytes]) -> bytes:
     """The reply of a command with keys on several shards, or that has to run on all of them."""
-    shards = Shards(host, session)
     shards.reads = F.READONLY in command.flags
     special = SPECIAL.get(command.name)
     if special is debug or special is migrate_keys:  # nobody has to wait for room behind these
         return await special(shards, args)
     if F.BLOCKING in command.flags and may_wait(command, args) and shards.keys(command, args):
         return await wait_for_keys(shards, command, args)
-    async with host.transactions:
+    async with shards.context.semaphore:
         return await run_over_shards(shards, command, args)
 
 
@@ -205,11 +89,11 @@ async def run_over_shards(shards: Shards, command: Command, args: list[bytes]) -
     if special is not None:
         return await special(shards, args)
     if F.NO_MANDATORY_KEYS in command.flags:
-        return await shards.host.scripts.run(shards, command, args)
+        return await shards.services.run_script(shards, command, args)
     if command.place is Place.FANOUT:
         replies = await shards.on_all(args, writes=F.WRITE in command.flags)
         if command.name == "FLUSHALL":
-            shards.host.flushed.add(shards.session.id)
+            shards.services.flushed.add(shards.session.id)
         return merge(command.response, [reply for (reply,) in replies])
     if command.request is Request.MULTI_SHARD and command.name not in TRANSACTIONS:
         return await split(shards, command, args)
@@ -239,13 +123,14 @@ async def wait_for_keys(shards: Shards, command: Command, args: list[bytes]) -> 
     It waits beside all others, so that those that could end it find room. Once it has its turn,
     others wait for the keys that are locked for it: it must not wait for room behind them.
     """
-    host = shards.host
     run = TRANSACTIONS[command.name]
     keys = shards.keys(command, args) or ()
     moves, reads = run is move_element, run is read_streams
-    wait = shards.wait = Wait(host, shards.session, args, moves=moves, reads=reads, keys=keys)
+    wait = shards.wait = Wait(
+        shards.services.blocked, shards.session, args, moves=moves, reads=reads, keys=keys
+    )
     try:
-        async with host.transactions:
+        async with shards.context.semaphore:
             reply = await run(shards, command, args)
         while True:
             if not wait.is_put_off and (not wait.registered or not is_null(reply)):
@@ -253,7 +138,7 @@ async def wait_for_keys(shards: Shards, command: Command, args: list[bytes]) -> 
             answer = await wait.turn()
             if answer is not None:
                 return answer
-            if F.DENYOOM in command.flags and host.dispatcher.is_full:
+            if F.DENYOOM in command.flags and shards.dispatcher.is_full:
                 raise CommandError(OUT_OF_MEMORY)
             try:
                 async with wait.as_reader() if reads else nullcontext():
@@ -778,7 +663,7 @@ async def random_key(shards: Shards, args: list[bytes]) -> bytes:
     """Each key with the same chance: a shard is chosen by how many keys it has."""
     answers = await shards.on_all(args, [b"DBSIZE"])
     sizes = [0 if is_error(size) else integer(size) for _, size in answers]
-    return pick_random_key([reply for reply, _ in answers], sizes, shards.host.chance)
+    return pick_random_key([reply for reply, _ in answers], sizes, shards.services.chance)
 
 
 async def scan(shards: Shards, args: list[bytes]) -> bytes:
@@ -801,7 +686,7 @@ async def scan(shards: Shards, args: list[bytes]) -> bytes:
 async def scan_step(shards: Shards, transaction: Transaction, args: list[bytes]) -> bytes:
     # As C reads it: -1 is the highest cursor, which is never handed out.
     cursor = int(args[1]) % (1 << 64) if CURSOR.fullmatch(args[1]) else 0
-    order = shards.host.ranges
+    order = shards.shard_client.ranges
     slot = cursor % SLOTS if cursor else 0
     first = at = next(i for i, (_, last, _) in enumerate(order) if slot <= last)
     ranges = Counter(shard for _, _, shard in order)
@@ -858,7 +743,7 @@ async def keys_of_slot(shards: Shards, args: list[bytes]) -> bytes:
     slot = parse_int64(args[2])
     if slot is None or not 0 <= slot < SLOTS:
         slot = 0
-    shard = shards.host.dispatcher.shard_of(slot)
+    shard = shards.dispatcher.shard_of(slot)
     answers = await shards.execute({shard: [args]}, writes=False)
     return answers[shard][0]
 
@@ -870,15 +755,15 @@ async def watch(shards: Shards, args: list[bytes]) -> bytes:
     also: dict[tuple[int, bytes], int] = {}
     for key in args[1:]:
         homes.setdefault(shards.of(key), []).append(key)
-        taker = shards.host.taker_of(key)
+        taker = shards.shard_client.taker_of(key)
         if taker is not None:  # the key may be there, or go there
             homes.setdefault(taker, []).append(key)
             also[ALSO, key] = taker
-    absence = shards.host.dispatcher.absence_of(homes, locks=False)
+    absence = shards.dispatcher.absence_of(homes, locks=False)
     if absence is not None:
         raise ShardAbsent(absence)
     id = b"%d" % session.id
-    epochs = {shard: shards.host.epochs[shard] for shard in homes}
+    epochs = {shard: shards.shard_client.epochs[shard] for shard in homes}
     watched = {(session.database, key): shards.of(key) for key in args[1:]} | also
     replies = await asyncio.gather(
         *(shards.run(shard, [b"SHARDIS.WATCH", id, *keys]) for shard, keys in homes.items())
@@ -886,7 +771,7 @@ async def watch(shards: Shards, args: list[bytes]) -> bytes:
     before = session.watched or {}
     if (
         any(before.get(key, shard) != shard for key, shard in watched.items())  # it has moved
-        or any(shards.host.epochs[shard] != epoch for shard, epoch in epochs.items())
+        or any(shards.shard_client.epochs[shard] != epoch for shard, epoch in epochs.items())
     ):
         watched |= LOST_WATCH
     session.note_watched(watched)

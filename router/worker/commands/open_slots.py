@@ -9,18 +9,16 @@ All commands go this way meanwhile, but for those with a single key of another s
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from protocol.commands import Command, F, Place
 from protocol.slots import key_slot
 from router.worker.commands.exec import Inside
 from router.worker.commands.key_moves import migrate_inside
 from router.worker.commands.multi_shard import locked_alone, may_wait, run_over_shards
+from router.worker.transactions.scope import Shards
+from router.worker.transactions.transactions import Transaction
 from router.worker.transactions.waiting import Wait, null
-
-if TYPE_CHECKING:
-    from router.worker.commands.multi_shard import Shards
-    from router.worker.transactions.transactions import Transaction
 
 LOOK_SECONDS: Final = 0.02
 """How often a command looks again that waits for keys."""
@@ -57,22 +55,22 @@ class Looks:
 async def run_where_keys_are(shards: Shards, command: Command, args: list[bytes]) -> bytes:
     """The raw reply of a command with keys. Raises CommandError, ShardLost."""
     if command.name == "MIGRATE":
-        reply = await migrate_inside(shards.host, args)
+        reply = await migrate_inside(shards.context, shards.host.targets, args)
         if reply is not None:
             return reply
     if F.BLOCKING not in command.flags or not may_wait(command, args):
-        async with shards.host.transactions:
+        async with shards.context.semaphore:
             return await attempt(shards, command, args)
     looks = Looks(args)
     wait: Wait | None = None
     try:
         while True:
-            async with shards.host.transactions:
+            async with shards.context.semaphore:
                 reply = await attempt(shards, command, looks.args, looks)
             if looks.timeout_ms < 0:
                 return reply
             if wait is None:
-                wait = Wait(shards.host, shards.session, args, moves=False)
+                wait = Wait(shards.services.blocked, shards.session, args, moves=False)
                 keys = shards.keys(command, args) or ()
                 wait.slots = frozenset(key_slot(args[at]) for at in keys)  # may change their shard
                 wait.limit(looks.timeout_ms, null(shards.resp))

@@ -3,7 +3,7 @@ from typing import final
 
 from persistence.commit.debts import Debts
 from persistence.commit.journal import Journal
-from router.worker.dispatch.dispatch import WorkerDispatcher
+from sessions.core.dispatcher import Dispatcher
 
 class EnvelopeError(Exception):
     """A message from a shard can't be right: nothing more of that link is taken."""
@@ -23,7 +23,7 @@ class Coordinator:
     open_max: int  # transactions; more clients wait in front of their commands
     part_bytes_max: int  # of what one shard gets; the host sees to larger ones
     reply_bytes_max: int  # of what shards may be expected to answer to all of them
-    def __init__(self, batches: WorkerDispatcher) -> None: ...
+    def __init__(self, batches: Dispatcher) -> None: ...
     @property
     def open(self) -> int: ...  # begun and not ended
     @property

@@ -12,6 +12,7 @@ Redis.
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final
 
 from greenlet import getcurrent
@@ -21,10 +22,10 @@ from lua.debugger import Debugger
 from protocol.commands import Command
 from protocol.errors import CommandError
 from router.worker.scripts.scripts import NO_SCRIPT, READ_ONLY, Attempt
+from router.worker.transactions.scope import Shards
 
 if TYPE_CHECKING:
     from lua.hosted import HostedScripts
-    from router.worker.commands.multi_shard import Shards
     from sessions.core.session import Session
 
 ASK: Final = -2
@@ -144,13 +145,18 @@ def is_debugged(session: Session, command: Command) -> bool:
     return session.debugs != 0 and command.name.startswith("EVAL")
 
 
-async def debug(shards: Shards, command: Command, args: list[bytes]) -> bytes:
+async def debug(
+    shards: Shards,
+    command: Command,
+    args: list[bytes],
+    new_interpreter: Callable[[], HostedScripts],
+) -> bytes:
     """The raw reply of EVAL or one of its relatives. Raises CommandError, ShardLost."""
     if command.name.startswith("EVALSHA"):
         raise CommandError(NOT_BY_DIGEST if len(args[1]) == DIGEST_CHARACTERS else NO_SCRIPT)
-    settings = shards.host.settings
+    settings = shards.settings
     console = Console(args[1], ask, int(settings.get("busy-reply-threshold", 0)))
-    scripts = shards.host.new_interpreter()
+    scripts = new_interpreter()
     scripts.calls_all = bool(settings.get("disable-deny-scripts", False))
     scripts.debugger = Debugger(console)
     conversation = Conversation(shards)

@@ -28,14 +28,19 @@ UNFIT_RUNS of the script.
 
 from __future__ import annotations
 
+import asyncio
 import time
 from collections import OrderedDict, deque
+from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final
 
-from protocol.commands import Command
+from protocol.commands import Command, CommandTable
 from protocol.replies import elements
 from protocol.replies import replies as cut_up
 from protocol.requests import encode
+from protocol.run_flags import (
+    MULTI,
+)
 from router.worker.scripts.client_scripts import (
     ClientScripts,
     give_replies,
@@ -45,11 +50,13 @@ from router.worker.scripts.client_scripts import (
 )
 from router.worker.scripts.key_names import Wanted
 from router.worker.scripts.uniting import Uniting
+from router.worker.transactions.context import TransactionContext
 from router.worker.transactions.merge import integer
-from router.worker.transactions.transactions import KEY_BYTES_MAX, MULTI, Transaction, bulk
+from router.worker.transactions.transactions import KEY_BYTES_MAX, Transaction, bulk
+from sessions.host.barriers import Barriers
+from sessions.host.clients import ClientControl
 
 if TYPE_CHECKING:
-    from router.worker.host import Host
     from sessions.core.session import Session
 
 NAME: Final = "SHARDIS.NAME"
@@ -81,8 +88,23 @@ And the client, if its user may not do everything: the log of denials names it.
 class Rehearsals:
     """Those of one worker."""
 
-    def __init__(self, host: Host) -> None:
+    def __init__(
+        self,
+        host: Barriers,
+        context: TransactionContext,
+        clients: ClientControl,
+        table: CommandTable,
+        *,
+        add_barrier: Callable[[asyncio.Task[None]], None],
+        run_unbatched: Callable[[Session, Command, list[bytes]], None],
+        unite: Callable[[list[int], int], None],
+    ) -> None:
         self.host = host
+        self.context = context
+        self.clients = clients
+        self.table = table
+        self.add_barrier = add_barrier
+        self.run_unbatched = run_unbatched
         self.arrived: list[tuple[Session, Command, list[bytes], bool]] = []
         self.waiting: dict[Kind, deque[ClientScripts]] = {}  # while transactions are under way,
         self.under_way: dict[Kind, int] = {}  # so many
@@ -93,7 +115,7 @@ class Rehearsals:
         self.wanted: OrderedDict[int, Wanted] = OrderedDict()  # by those that use undeclared keys
         # By the first key of a transaction: what each home was lent the last time.
         self.lent: OrderedDict[bytes, dict[int, int]] = OrderedDict()
-        self.uniting = Uniting(host.unite)
+        self.uniting = Uniting(unite)
 
     def slots_moved(self) -> None:
         """Other keys are together now."""
@@ -106,12 +128,12 @@ class Rehearsals:
         if not has_shard and not self._admits(session):
             return False
         if not self.arrived:
-            self.host.add_barrier(self.host.spawn(self._sort()))
+            self.add_barrier(self.host.spawn(self._sort()))
         self.arrived.append((session, command, args, has_shard))
         return True
 
     def _admits(self, session: Session) -> bool:
-        host, dispatcher = self.host, self.host.dispatcher
+        dispatcher = self.context.dispatcher
         if self.pause:
             self.pause -= 1
             return False
@@ -121,14 +143,14 @@ class Rehearsals:
             or session.no_touch
             or dispatcher.feed.on
             or dispatcher.open_slots is not None
-            or host.clients.released is not None
+            or self.clients.released is not None
         )
 
     async def _sort(self) -> None:
         """Put those that have come to others of their kind, with what their clients sent next."""
         arrived, self.arrived = self.arrived, []
         for session, command, args, has_shard in arrived:
-            one = ClientScripts(self.host.dispatcher, session, command, args, has_shard)
+            one = ClientScripts(self.context.dispatcher, session, command, args, has_shard)
             unfit = self._is_unfit if self.unfit else None
             if not self._admits(session) or not one.gather(
                 encode(args), CLIENT_SCRIPTS_MAX, BYTES_MAX, KEY_BYTES_MAX, unfit
@@ -146,7 +168,7 @@ class Rehearsals:
 
     def _begin(self, kind: Kind) -> None:
         self.under_way[kind] = self.under_way.get(kind, 0) + 1
-        self.host.add_barrier(self.host.spawn(self._run_all(kind)))
+        self.add_barrier(self.host.spawn(self._run_all(kind)))
 
     def _is_unfit(self, name: bytes) -> bool:
         runs = self.unfit.pop(hash(name), 0)
@@ -161,13 +183,13 @@ class Rehearsals:
         while waiting:
             together = self._next(waiting)
             # More than go together; but nothing begins while somebody waits for all to end.
-            is_free = host.clients.released is None
+            is_free = self.clients.released is None
             if waiting and is_free and self.under_way[kind] < UNDER_WAY_MAX:
                 self._begin(kind)
             count = sum(map(len, together))
             started = time.perf_counter_ns()
             try:
-                async with host.transactions:
+                async with self.context.semaphore:
                     replies = await self._run(kind, together)
             except Exception as error:
                 for one in together:
@@ -206,7 +228,7 @@ class Rehearsals:
             self.host.schedule_flush()
         else:
             one.put_back(1)
-            self.host.run_alone(one.session, one.command, one.args)
+            self.run_unbatched(one.session, one.command, one.args)
 
     async def _run(self, kind: Kind, together: list[ClientScripts]) -> bytes:
         """The replies of the first scripts, one after another; the last ones may not have run yet.
@@ -215,8 +237,8 @@ class Rehearsals:
         """
         keys = keys_by_shard(together)
         if not keys:  # a name of their own is locked, so that they have a home
-            name = b"%d" % self.host.coordinator.begun
-            keys[self.host.shard_of(name)] = [name]
+            name = b"%d" % self.context.coordinator.begun
+            keys[self.context.shard_client.shard_of(name)] = [name]
         scripts = {hash(one.args[1]) for one in together}
         wants_more = not scripts.isdisjoint(self.wanted)
         undeclared = self.expected(together, keys) if wants_more else {}
@@ -255,8 +277,8 @@ class Rehearsals:
         expected: dict[int, list[bytes]] = {}
         size = 0
         for key in found:
-            shard = self.host.shard_of(key)
-            if key not in declared and self.host.dispatcher.is_up(shard):
+            shard = self.context.shard_client.shard_of(key)
+            if key not in declared and self.context.dispatcher.is_up(shard):
                 size += len(key) + WORD_BYTES
                 if size > UNDECLARED_BYTES_MAX // 2:
                     break
@@ -341,14 +363,14 @@ class Rehearsed:
     ) -> None:
         _, database, resp, user, client = kind
         self.rehearsals = rehearsals
-        self.host = rehearsals.host
+        self.context = rehearsals.context
         self.together = together
         self.undeclared = undeclared  # keys, by shard, that have turned out to be needed
         self.wanted = wanted  # by these scripts, until now
         self.rounds: list[list[bytes]] = []  # the undeclared keys that each rehearsal has lacked
         self.home = home
         self.transaction = Transaction(
-            self.host, {}, database, resp, user=user, client=(client, False)
+            self.context, {}, database, resp, user=user, client=(client, False)
         )
         self.transaction.flags |= MULTI
         self.lenders: list[int] = []  # the shard of each of
@@ -356,16 +378,16 @@ class Rehearsed:
         # It may lock more keys after the first ones: nobody may read without locks meanwhile.
         self.wants_more = wants_more
         if wants_more:
-            self.host.begin_moving()
+            self.context.begin_moving()
 
     def end(self) -> None:
         self.transaction.release()
         if self.wants_more:
-            self.host.end_moving()
+            self.context.end_moving()
 
     async def lock(self, keys: dict[int, list[bytes]], *, more: bool) -> bool:
         """Have these keys locked, and lent to home; False: some are not free, of `more`."""
-        table = self.host.table
+        table = self.rehearsals.table
         parts = {
             shard: with_keys(table[NAME if shard == self.home else GIVE], some)
             for shard, some in keys.items()
@@ -436,7 +458,7 @@ class Rehearsed:
         more: dict[int, list[bytes]] = {}
         for key in dict.fromkeys([*lacking, *expected[: max(0, MORE_KEYS_MAX - len(lacking))]]):
             if key not in known:
-                more.setdefault(self.host.shard_of(key), []).append(key)
+                more.setdefault(self.context.shard_client.shard_of(key), []).append(key)
         return more
 
     async def execute(self, replies: bytes, headers: bytes, raw: bytes, used: bytes) -> bytes:
@@ -448,7 +470,7 @@ class Rehearsed:
             if keys:
                 words = transaction.last_words.setdefault(shard, [])
                 words.append([b"SHARDIS.USED", keys])
-        parts = self.host.dispatcher.parts_of(bulk(headers), bulk(raw))
+        parts = self.context.dispatcher.parts_of(bulk(headers), bulk(raw))
         if len(parts) > 1:
             await transaction.prepare(parts)
             await transaction.commit()

@@ -17,7 +17,8 @@ import contextlib
 import hashlib
 import time
 from collections import OrderedDict
-from typing import TYPE_CHECKING, Any, Final
+from collections.abc import Callable
+from typing import Any, Final
 
 from greenlet import greenlet
 
@@ -26,14 +27,16 @@ from lua.session import ScriptSession
 from protocol.commands import Command, Place
 from protocol.errors import CommandError
 from protocol.reply import Reply
+from protocol.run_flags import (
+    MULTI,
+)
 from router.worker.commands.exec import Inside
 from router.worker.commands.multi_shard import SPECIAL
 from router.worker.transactions.merge import is_null
-from router.worker.transactions.transactions import MULTI
-
-if TYPE_CHECKING:
-    from router.worker.commands.multi_shard import Shards
-    from router.worker.host import Host
+from router.worker.transactions.scope import Shards
+from router.worker.transactions.shard_client import (
+    ShardClient,
+)
 
 NO_SCRIPT: Final = b"NOSCRIPT No matching script. Please use EVAL."
 DIGEST: Final = 1
@@ -54,8 +57,11 @@ class MoreKeys(Exception):
 class ScriptHost:
     """The interpreters of one worker, and what it has learned about scripts."""
 
-    def __init__(self, host: Host) -> None:
-        self.host = host
+    def __init__(
+        self, shard_client: ShardClient, new_interpreter: Callable[[], HostedScripts]
+    ) -> None:
+        self.shard_client = shard_client
+        self.new_interpreter = new_interpreter
         self.idle: list[HostedScripts] = []
         self.places = asyncio.Semaphore(INTERPRETERS_MAX)
         self.needs: OrderedDict[bytes, None] = OrderedDict()
@@ -86,14 +92,14 @@ class ScriptHost:
         # Inside of an EXEC it has all locks, for which those wait that have the places.
         async with contextlib.nullcontext() if isinstance(shards, Inside) else self.places:
             if not self.idle:
-                self.idle.append(self.host.new_interpreter())
+                self.idle.append(self.new_interpreter())
                 self.interpreters.append(self.idle[-1])
             scripts = self.idle.pop()
-            settings = self.host.settings
+            settings = shards.settings
             scripts.busy_ms = int(settings.get("busy-reply-threshold", 0))
             scripts.calls_all = bool(settings.get("disable-deny-scripts", False))
             scripts.refused_writes = self.refused_writes
-            scripts.is_full = self.host.dispatcher.is_full
+            scripts.is_full = shards.dispatcher.is_full
             try:
                 if library:
                     scripts.require_library(library, args[1])
@@ -112,12 +118,12 @@ class ScriptHost:
 
     async def only_reads(self, how: bytes, name: bytes) -> bool | None:
         """Whether a script or function declares no-writes; None: no shard knows it."""
-        host = self.host
+        shards = self.shard_client
         answers = await asyncio.gather(
             *(
-                host.call(shard, [[b"SHARDIS.READS", how, name]], 0, 2)
-                for shard in range(len(host.epochs))
-                if host.dispatcher.is_up(shard)
+                shards.call(shard, [[b"SHARDIS.READS", how, name]], 0, 2)
+                for shard in range(len(shards.epochs))
+                if shards.dispatcher.is_up(shard)
             ),
             return_exceptions=True,
         )
@@ -162,8 +168,8 @@ class Attempt:
         self.inside = Inside(shards, self.transaction)
         self.undoable = not isinstance(shards, Inside)  # inside of an EXEC that puts back
         self.keeps = True  # what it changes; else that is put back at the end
-        host = shards.host
-        self.session = ScriptSession(host.table, host.databases, host.settings)
+        self.table = shards.services.native_table.table
+        self.session = ScriptSession(self.table, shards.databases, shards.settings)
         self.session.database = shards.database
         self.session.freeze()
         self.called: list[tuple[int, int, list[bytes]]] = []  # for MONITOR
@@ -194,7 +200,7 @@ class Attempt:
             self.shards.calls += self.inside.calls
             return
         code = reply.partition(b" ")[0] if self.scripts.counted else b""
-        count_call = self.shards.host.dispatcher.count_call
+        count_call = self.shards.dispatcher.count_call
         for call in reversed(self.inside.calls):
             is_own = code.startswith(b"-") and call[-1].startswith(code)
             count_call(self.shards.session, *call, counted=is_own)
@@ -203,7 +209,7 @@ class Attempt:
 
     async def _converse(self, args: list[bytes], how: int) -> bytes:
         runner = greenlet(self.scripts.evaluate)
-        accounts = self.shards.host.dispatcher.accounts
+        accounts = self.shards.dispatcher.accounts
         request: Any = runner.switch(args, how, self.shards.session, accounts)
         while not runner.dead:
             try:
@@ -219,7 +225,7 @@ class Attempt:
         if args is None:
             await asyncio.sleep(0)
             return b""
-        answer = await self._run(self.shards.host.table.by_id[id], args, resp)
+        answer = await self._run(self.table.by_id[id], args, resp)
         if self.shards.host.monitors.feed.on:
             self.called.append((id, self.session.database, args))
         return answer

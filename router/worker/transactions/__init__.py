@@ -1,1 +1,1 @@
-"""Cross-shard transactions as a worker coordinates them: locking, commit, blocked clients."""
+"""What cross-shard commands are built on: shard calls, locking and commit, blocked clients."""

@@ -1,6 +1,6 @@
 """One transaction over several shards, as its coordinator drives it (a worker).
 
-    transaction = Transaction(host, {key: alone, ...}, database, resp)
+    transaction = Transaction(context, {key: alone, ...}, database, resp)
     try:
         answers = await transaction.lock(quiet=..., reads=..., parts=...)
         replies = await transaction.commit({shard: [command, ...]}, borrowed=...)
@@ -45,39 +45,38 @@ from collections.abc import (
     Sequence,
 )
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final, Protocol
 
 from protocol.errors import LOADING, CommandError
 from protocol.replies import replies as cut_up
 from protocol.requests import encode
+from protocol.run_flags import (
+    COMMIT,
+    KEYS,
+    LOCKS,
+    NO_TOUCH,
+    PLAIN,
+    PREPARE,
+    QUIET,
+    RELEASE,
+    UNDO,
+    WAIT,
+)
+from router.worker.transactions.context import TransactionContext
 from router.worker.transactions.merge import integer, is_error
-from sessions.buffers.queue import CommandQueue
+from router.worker.transactions.shard_client import (
+    NOBODY,
+    Client,
+    Command,
+    Commands,
+    Line,
+    Run,
+    ShardAbsent,
+    ShardLost,
+    replies_of,
+)
+from sessions.core.session import Session
 from sessions.host.barriers import Unanswerable
-
-if TYPE_CHECKING:
-    from router.worker.host import Host, Line
-    from router.worker.transactions.waiting import Wait
-
-Command = Sequence[bytes]
-Commands = Sequence[Command] | CommandQueue
-Run = tuple[int, Commands]
-"""The flags of a run, and its commands."""
-Client = tuple[int, bool]
-"""For whom commands run: its id, and whether the keys that they read are remembered for it."""
-NOBODY: Final[Client] = (0, False)
-
-PLAIN: Final = 0
-NO_TOUCH: Final = 2
-LOCKS: Final = 32
-PREPARE: Final = 64
-COMMIT: Final = 128
-RELEASE: Final = 256
-QUIET: Final = 512
-KEYS: Final = 2048
-WAIT: Final = 4096
-MULTI: Final = 8192
-UNDO: Final = 16384
-"""Flags of a run: protocol/envelope.pxd."""
 
 OK: Final = b"+OK\r\n"
 REFUSED: Final = (
@@ -91,20 +90,27 @@ KEY_BYTES_MAX: Final = 16 << 10
 """The same for the keys that it names; with more, whole shards are locked."""
 OWED_BYTES_MAX: Final = 64 << 20
 """Of the commands of a part that is noted to be run again."""
-TRANSACTIONS_MAX: Final = 1024
-"""Transactions that a worker has open at once; more wait before they ask for locks."""
-
-
-class ShardLost(Unanswerable):
-    """A shard died with a call unanswered; whether it was executed is unknown."""
-
-
-class ShardAbsent(CommandError):
-    """A shard that is needed can take part in nothing now: it is down, busy or stuck."""
 
 
 class ClientGone(Unanswerable):
     """Its client has gone while a command waited for keys: nothing may be taken for it."""
+
+
+class Waiter(Protocol):
+    """A blocked command, as seen by the transactions that retry it."""
+
+    id: int  # shared by all of its attempts
+    session: Session
+
+    @property
+    def registered(self) -> bool:
+        """Whether it is in the wait queues of its keys."""
+
+    def pause(self, transaction: Transaction, granted: Iterable[int]) -> None:
+        """Suspend wake-ups, which take locks, while the transaction waits for locks."""
+
+    def before_release(self, transaction: Transaction) -> None:
+        """Resume wake-ups when the transaction releases its locks."""
 
 
 class Transaction:
@@ -112,26 +118,27 @@ class Transaction:
 
     def __init__(
         self,
-        host: Host,
+        context: TransactionContext,
         keys: Mapping[bytes, bool],
         database: int,
         resp: int,
         *,
         no_touch: bool = False,
         user: int = 0,
-        wait: Wait | None = None,
+        wait: Waiter | None = None,
         client: Client = NOBODY,
         shard_of: Callable[[bytes], int] | None = None,
     ) -> None:
-        self.host = host
-        self.shard_of = shard_of or host.shard_of
+        self.context = context
+        self.shard_client = context.shard_client
+        self.shard_of = shard_of or self.shard_client.shard_of
         self.client = client
         self.user = user  # the number of whom it works for
         self.wait = wait  # of a command that waits for its keys, and tries again under one id
         self.database = database
         self.resp = resp
         self.flags = NO_TOUCH if no_touch else PLAIN
-        self.id = host.coordinator.next_id() if wait is None else wait.id
+        self.id = context.coordinator.next_id() if wait is None else wait.id
         self.number = 0
         self.time_ms = 0
         self.groups: dict[int, dict[bytes, bool]] = {}
@@ -152,7 +159,7 @@ class Transaction:
     def shards_of(self, key: bytes) -> Iterable[int]:
         """Where to lock a key: in two shards while its slot is open
         (router/worker/commands/open_slots.py)."""
-        target = self.host.taker_of(key)
+        target = self.shard_client.taker_of(key)
         return (self.shard_of(key),) if target is None else (self.shard_of(key), target)
 
     def holds(self, shard: int) -> bool:
@@ -169,9 +176,9 @@ class Transaction:
         line = self.lines.get(shard)
         if line is None:
             if not self.lines:
-                self.host.coordinator.holders += 1
-            self.epochs[shard] = self.host.epochs[shard]
-            line = self.lines[shard] = self.host.open_line(
+                self.context.coordinator.holders += 1
+            self.epochs[shard] = self.shard_client.epochs[shard]
+            line = self.lines[shard] = self.shard_client.open_line(
                 shard, self.database, self.resp, self.user, self.client
             )
         return line
@@ -342,16 +349,16 @@ class Transaction:
     @contextmanager
     def _asking(self, shards: Iterable[int]) -> Iterator[None]:
         """While these are asked for locks. Raises CommandError if one can't take part, then too."""
-        self.host.require(shards)
-        self.host.asking.add(self)
+        self.shard_client.require(shards)
+        self.context.asking.add(self)
         try:
             yield
         finally:
-            self.host.asking.discard(self)
+            self.context.asking.discard(self)
 
     def give_up(self) -> None:
         """Have whoever waits for a shard that can't take part now hear of that."""
-        absence = self.host.dispatcher.absence_of(self.lines)
+        absence = self.context.dispatcher.absence_of(self.lines)
         if absence is not None:
             for line in self.lines.values():
                 line.give_up(ShardAbsent(absence))
@@ -375,7 +382,7 @@ class Transaction:
         """All answers of each, the clock first, or what refuses."""
         # Without another worker, all requests are made in one order: nobody can wait in a circle.
         # But for locks of one that waits for its turn, which a shard may have taken meanwhile.
-        alone = self.host.coordinator.alone
+        alone = self.context.coordinator.alone
         waits = alone and (self.wait is None or not self.wait.registered)
         answers = await self._ask_all(shards, ask, waits)
         if any(answer[0] == REFUSED for answer in answers.values()) and not waits:
@@ -455,12 +462,12 @@ class Transaction:
         if self.wait is not None and self.wait.session.closed:
             raise ClientGone
         self._require_participants()
-        with self.host.committing():
+        with self.context.committing():
             return await self._execute_parts(parts, borrowed)
 
     def _require_participants(self) -> None:
         """Raises CommandError if a shard has died since it was first spoken to."""
-        if any(self.host.epochs[shard] != epoch for shard, epoch in self.epochs.items()):
+        if any(self.shard_client.epochs[shard] != epoch for shard, epoch in self.epochs.items()):
             raise CommandError(LOADING)
 
     async def _execute_parts(
@@ -468,7 +475,7 @@ class Transaction:
         parts: Mapping[int, Commands],
         borrowed: Mapping[int, Mapping[bytes, bytes]],
     ) -> dict[int, list[bytes]]:
-        self.number = self.host.coordinator.next_number(len({*parts, *self.prepared}))
+        self.number = self.context.coordinator.next_number(len({*parts, *self.prepared}))
         agent = next(iter(parts), None)
         others = [shard for shard in parts if shard != agent]
         if others:
@@ -486,8 +493,8 @@ class Transaction:
                 replies[agent] = answer[sum(len(run[1]) for run in loans) :]
                 self.require(replies[agent])
             except (ShardLost, CommandError):
-                if self.host.coordinator.debts is not None:
-                    self.host.coordinator.debts.disown(agent, self.number)
+                if self.context.coordinator.debts is not None:
+                    self.context.coordinator.debts.disown(agent, self.number)
                 raise
         rest = {**self.prepared, **{shard: parts[shard] for shard in others}}
         lent = {shard: [run[1][0] for run in loan(keys)] for shard, keys in borrowed.items()}
@@ -529,8 +536,8 @@ class Transaction:
     async def keep(self) -> None:
         """Commit what has run in undo mode, in all shards. Raises ShardLost if one has died."""
         self._require_participants()
-        self.number = self.host.coordinator.next_number(len(self.lines))
-        with self.host.committing():
+        self.number = self.context.coordinator.next_number(len(self.lines))
+        with self.context.committing():
             keep: Run = (COMMIT | UNDO | NO_TOUCH, [[b"SHARDIS.COMMIT"]])
             await self.together(
                 self._execute(shard, keep, self.ran.get(shard, [])) for shard in self.lines
@@ -538,7 +545,7 @@ class Transaction:
 
     def _owe(self, shard: int, commands: Commands) -> None:
         """A shard has died that was to execute these: it does so before it serves again."""
-        coordinator = self.host.coordinator
+        coordinator = self.context.coordinator
         if coordinator.debts is None or not coordinator.logged:
             return
         if size_of(commands) > OWED_BYTES_MAX or any(
@@ -572,19 +579,13 @@ class Transaction:
         if not self.in_doubt:  # else all shards are about to load their logs
             self.let_go()
         if self.lines:
-            self.host.coordinator.holders -= 1
+            self.context.coordinator.holders -= 1
         for line in self.lines.values():
             line.close()
 
     def usage_in(self, shard: int) -> list[bytes]:
         pairs = zip(self.usage[::2], self.usage[1::2], strict=True)
         return [word for pair in pairs if self.shard_of(pair[0]) == shard for word in pair]
-
-
-def replies_of(run: Run) -> int:
-    """How many replies a run gets: one for each command that it executes, and its clock."""
-    flags, commands = run
-    return (0 if flags & PREPARE else len(commands)) + (flags & KEYS != 0)
 
 
 def size_of(commands: Commands) -> int:

@@ -12,22 +12,33 @@ XREAD takes nothing, so its turn locks nothing: it leaves all queues, and tries 
 
 Nothing is taken before all locks are granted, and none of it for a client that has gone. The places
 in the queues stay until the end, whatever ends it: a reply, the time, CLIENT UNBLOCK, the client,
-or one of the shards. A claim that comes later is let go by `Host.claimed`. When this process dies,
-the shards forget its places and its turns (router/control/supervisor/fence).
+or one of the shards. A claim that comes later is let go by `BlockedClients.claimed`. When this
+process dies, the shards forget its places and its turns (router/control/supervisor/fence).
 """
 
 from __future__ import annotations
 
 import asyncio
+import time
+from collections import Counter
 from collections.abc import Iterable
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
+from weakref import WeakValueDictionary
 
 from protocol.errors import UNBLOCKED
+from protocol.run_flags import (
+    NO_TOUCH,
+    RELEASE,
+)
 from protocol.slots import key_slot
-from router.worker.transactions.transactions import ShardLost, Transaction
+from router.worker.transactions.context import TransactionContext
+from router.worker.transactions.shard_client import (
+    ShardLost,
+)
+from router.worker.transactions.transactions import Transaction
+from sessions.host.barriers import Barriers
 
 if TYPE_CHECKING:
-    from router.worker.host import Host
     from sessions.core.session import Session
 
 
@@ -45,7 +56,7 @@ class Wait:
 
     def __init__(
         self,
-        host: Host,
+        blocked: BlockedClients,
         session: Session,
         args: list[bytes],
         *,
@@ -53,12 +64,14 @@ class Wait:
         reads: bool = False,
         keys: Iterable[int] = (),
     ) -> None:
-        self.host = host
+        self.blocked = blocked
+        self.context = blocked.context
+        self.loop = blocked.host.loop
         self.session = session
         self.args = args
         self.moves = moves  # something from one shard to another
         self.reads = reads  # and takes nothing: its turns lock nothing
-        self.id = host.coordinator.next_id()
+        self.id = self.context.coordinator.next_id()
         self.shards: list[int] = []  # where it has places
         self.queue: tuple[int | bytes, ...] = ()  # its database, and the keys that it waits for
         self.keys = keys
@@ -77,8 +90,8 @@ class Wait:
         assert task is not None
         self.task = task
         self.asked: list[tuple[bytes, asyncio.Future[bool]]] = []  # by CLIENT UNBLOCK
-        host.waits[self.id] = host.waits_by_slot[session.slot] = self
-        host.coordinator.holders += 1
+        blocked.waits[self.id] = blocked.waits_by_slot[session.slot] = self
+        self.context.coordinator.holders += 1
 
     @property
     def registered(self) -> bool:
@@ -87,7 +100,7 @@ class Wait:
 
     def joins(self, keys: Iterable[bytes]) -> bool:
         """Whether it comes anew, and others of this worker wait for the same keys."""
-        return not self.shards and self.host.queues[self.session.database, *keys] > 0
+        return not self.shards and self.blocked.queues[self.session.database, *keys] > 0
 
     # The transaction that tries
 
@@ -108,15 +121,15 @@ class Wait:
             return
         groups: dict[int, list[bytes]] = {}
         for key in dict.fromkeys(keys):
-            groups.setdefault(self.host.shard_of(key), []).append(key)
+            groups.setdefault(self.context.shard_client.shard_of(key), []).append(key)
         self.slots = frozenset(key_slot(self.args[at]) for at in self.keys)
         if self.timer is None:  # else it has had places before, in other shards
             self.limit(timeout_ms, self.in_vain)
         self.shards = sorted(groups)
         self.queue = (transaction.database, *keys)
-        self.host.queues[self.queue] += 1
+        self.blocked.queues[self.queue] += 1
         if self.moves:
-            self.host.begin_moving()
+            self.context.begin_moving()
         readers = [] if group is None else [b"GROUP", group]
         await transaction.together(
             transaction.hop(shard, (0, [[b"SHARDIS.WAIT", wanted, *readers, b"KEYS", *names]]))
@@ -127,7 +140,7 @@ class Wait:
         """Wait for so long, 0: for ever, and then be answered this."""
         self.in_vain = in_vain
         if timeout_ms:
-            self.timer = self.host.loop.call_later(timeout_ms / 1000, self.stop, in_vain)
+            self.timer = self.loop.call_later(timeout_ms / 1000, self.stop, in_vain)
 
     def pause(self, transaction: Transaction, granted: Iterable[int]) -> None:
         """It will wait for locks, and so must not be given turns, which are locks, elsewhere."""
@@ -136,7 +149,7 @@ class Wait:
                 words = [b"SHARDIS.TURN", b"PAUSE"]
                 transaction.last_words.setdefault(shard, []).append(words)
             else:
-                self.host.dispatcher.send_turn(shard, self.id, False)
+                self.context.dispatcher.send_turn(shard, self.id, False)
         self.paused = bool(self.shards)
 
     def before_release(self, transaction: Transaction) -> None:
@@ -150,7 +163,7 @@ class Wait:
 
     async def turn(self) -> bytes | None:
         """Wait for the next turn; or the reply that ends the waiting. Raises ShardLost."""
-        self.host.begin_waiting(self)
+        self.blocked.begin_waiting(self)
         try:
             while True:
                 if self.lost:
@@ -168,11 +181,11 @@ class Wait:
                         self.leave()  # it tries like one that comes anew
                     self.has_turn = self.is_put_off = False
                     return None
-                self.changed = self.host.loop.create_future()
+                self.changed = self.loop.create_future()
                 await self.changed
         finally:
             self.changed = None
-            self.host.end_waiting(self)
+            self.blocked.end_waiting(self)
 
     def _change(self) -> None:
         if self.changed is not None and not self.changed.done():
@@ -182,7 +195,7 @@ class Wait:
 
     @property
     def _is_held(self) -> bool:
-        held = self.host.held
+        held = self.blocked.held
         return held is not None and any(held[slot] for slot in self.slots)
 
     def hold(self) -> None:
@@ -200,13 +213,13 @@ class Wait:
     def leave(self) -> None:
         """Leave the queues, and any turn."""
         for shard in self.shards:
-            self.host.dispatcher.send_turn(shard, self.id, True)
+            self.context.dispatcher.send_turn(shard, self.id, True)
         if self.moves and self.shards:
-            self.host.end_moving()
+            self.context.end_moving()
         if self.shards:
-            self.host.queues[self.queue] -= 1
-            if not self.host.queues[self.queue]:
-                del self.host.queues[self.queue]
+            self.blocked.queues[self.queue] -= 1
+            if not self.blocked.queues[self.queue]:
+                del self.blocked.queues[self.queue]
         self.shards = []
         self.paused = self.has_turn = False
 
@@ -214,12 +227,12 @@ class Wait:
         """A shard that it needs can take part in nothing now: try again a little later."""
         self.leave()
         self.is_put_off = True
-        self.host.loop.call_later(ABSENCE_SECONDS, self.claimed)
+        self.loop.call_later(ABSENCE_SECONDS, self.claimed)
 
     def as_reader(self) -> asyncio.Semaphore:
         """To be held while it reads again: the places of those who wait for the same keys."""
         places = asyncio.Semaphore(WOKEN_READERS_MAX)
-        return self.host.woken_readers.setdefault(self.queue, places)
+        return self.blocked.woken_readers.setdefault(self.queue, places)
 
     def claimed(self) -> None:
         """A shard has locked its keys for it."""
@@ -239,22 +252,98 @@ class Wait:
 
     def unblock(self, error: bool) -> asyncio.Future[bool]:
         """CLIENT UNBLOCK: whether that was what has ended it."""
-        future: asyncio.Future[bool] = self.host.loop.create_future()
+        future: asyncio.Future[bool] = self.loop.create_future()
         self.asked.append((b"-%b\r\n" % UNBLOCKED if error else self.in_vain, future))
         self._change()
         return future
 
     def end(self) -> None:
         """It waits no more: leave the queues, and any turn."""
-        if self.host.waits.pop(self.id, None) is not None:
-            self.host.coordinator.holders -= 1
-        self.host.waits_by_slot.pop(self.session.slot, None)
+        if self.blocked.waits.pop(self.id, None) is not None:
+            self.context.coordinator.holders -= 1
+        self.blocked.waits_by_slot.pop(self.session.slot, None)
         if self.timer is not None:
             self.timer.cancel()
         for _, future in self.asked:
             if not future.done():
                 future.set_result(False)
         self.leave()
+
+
+class BlockedClients:
+    """All `Wait`s of a worker. `barriers` is the host's set of tasks in flight on shards."""
+
+    def __init__(
+        self, host: Barriers, context: TransactionContext, barriers: set[asyncio.Task[None]]
+    ) -> None:
+        self.host = host
+        self.context = context
+        self.barriers = barriers
+        self.tasks: dict[asyncio.Task[Any], Wait] = {}  # blocked now, rather than retrying
+        self.waits: dict[int, Wait] = {}  # by transaction id
+        self.waits_by_slot: dict[int, Wait] = {}  # by their session's slot
+        self.queues: Counter[tuple[int | bytes, ...]] = Counter()  # how many wait for the same keys
+        self.woken_readers: WeakValueDictionary[object, asyncio.Semaphore] = WeakValueDictionary()
+        self.held: bytes | None = None  # slots paused for a migration, a byte for each
+
+    def begin_waiting(self, wait: Wait) -> None:
+        """Mark the client blocked, so CLIENT PAUSE and shutdown do not wait for it."""
+        wait.session.begin_waiting()
+        self.host.schedule_flush()
+        task = wait.task
+        wait.is_barrier = task in self.barriers
+        self.barriers.discard(task)
+        self.host.tasks.discard(task)
+        self.tasks[task] = wait
+        wait.since_ns = time.perf_counter_ns()
+
+    def end_waiting(self, wait: Wait) -> None:
+        """It goes on, or has ended."""
+        session = wait.session
+        session.waits_for_keys = False
+        blocked_ns = time.perf_counter_ns() - wait.since_ns
+        self.host.blocked_ns[session] = self.host.blocked_ns.get(session, 0) + blocked_ns
+        task = wait.task
+        del self.tasks[task]
+        if wait.is_barrier:
+            self.barriers.add(task)
+        self.host.tasks.add(task)
+
+    def input_ended(self, session: Session) -> None:
+        """A client sends no more: as in Redis it waits no longer, either."""
+        wait = self.waits_by_slot.get(session.slot)
+        if wait is not None:
+            if session.waits_for_keys:
+                session.forget_input()
+            wait.stop(b"")
+
+    def unblock(self, session: Session, error: bool) -> asyncio.Future[bool]:
+        """CLIENT UNBLOCK of one that waits: whether that is what ends it."""
+        return self.waits_by_slot[session.slot].unblock(error)
+
+    def claimed(self, shard: int, id: int) -> None:
+        """Wake the command this shard reserved keys for. If it is gone, release the locks."""
+        wait = self.waits.get(id)
+        if wait is not None:
+            wait.claimed()
+            return
+        line = self.context.shard_client.open_line(shard, 0, 2)
+        line.send((id, 0, 0), [(RELEASE | NO_TOUCH, [[b"SHARDIS.RELEASE"]])])
+        line.close()
+
+    def hold(self, slots: bytes | None) -> None:
+        """Let nobody have a turn for keys of slots that change their shard, until they have."""
+        if slots is None:
+            for wait in list(self.waits.values()):
+                wait.settle()
+        self.held = slots
+        for wait in list(self.waits.values()) if slots is not None else ():
+            wait.hold()
+
+    def lose(self, shard: int) -> None:
+        """Fail the commands that are blocked on a shard that has died."""
+        for wait in list(self.waits.values()):
+            wait.lose(shard)
 
 
 def null(resp: int) -> bytes:

@@ -208,7 +208,9 @@ def test_a_command_that_is_refused_a_key_waits_at_one_shard_after_the_other(
 def short_keys(host: PlayedHost, count: int) -> list[bytes]:
     """Keys of the first shard, whose names take less room than what is around them in RESP."""
     keys = (b"%d" % i for i in itertools.count())
-    return list(itertools.islice((key for key in keys if host.shard_of(key) == 0), count))
+    return list(
+        itertools.islice((key for key in keys if host.shard_client.shard_of(key) == 0), count)
+    )
 
 
 def test_a_request_for_locks_never_goes_by_the_bulk_link(host: PlayedHost) -> None:
@@ -260,7 +262,7 @@ def test_shards_are_let_go_when_another_one_does_not_turn(host: PlayedHost) -> N
     for shard in (1, 2):
         answered(host, shard, CLOCK + b":0\r\n")
     host.dispatcher.set_stuck([0])
-    host.give_up()
+    host.transactions.give_up()
     host.tick()
     assert client.take() == LOADING + b"+PONG\r\n"
     for shard in (1, 2):

@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 import asyncio
-from collections import Counter
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
 from protocol.slots import key_slot, mask_of
-from router.worker.transactions.waiting import Wait
+from router.worker.transactions.waiting import BlockedClients, Wait
 
 COMMAND = [b"BLMOVE", b"source", b"target", b"LEFT", b"LEFT", b"0"]
 
@@ -23,30 +23,24 @@ async def nothing(*_: object) -> None:
 def test_it_has_no_turn_while_any_of_its_keys_moves(held: bytes, leaves: int) -> None:
     """With a turn it would have asked the shard of the target, which refuses the slot by then."""
     turns: list[tuple[int, int, bool]] = []
-    host: Any = SimpleNamespace(
+    context: Any = SimpleNamespace(
         coordinator=SimpleNamespace(next_id=lambda: 7, holders=0),
         dispatcher=SimpleNamespace(send_turn=lambda *turn: turns.append(turn)),
-        waits={},
-        waits_by_slot={},
-        queues=Counter(),
-        shard_of=lambda key: 3,
-        held=None,
-        begin_waiting=lambda wait: None,
-        end_waiting=lambda wait: None,
+        shard_client=SimpleNamespace(shard_of=lambda key: 3),
     )
     transaction: Any = SimpleNamespace(
         database=0, hop=nothing, together=lambda hops: asyncio.gather(*hops)
     )
-    session: Any = SimpleNamespace(resp=2, slot=0)
+    session: Any = Mock(resp=2, slot=0)
 
     async def wait_for_it() -> None:
-        host.loop = asyncio.get_running_loop()
-        wait = Wait(host, session, COMMAND, moves=False, keys=(1, 2))
+        host = Mock(loop=asyncio.get_running_loop(), blocked_ns={})
+        blocked = BlockedClients(host, context, set())
+        wait = Wait(blocked, session, COMMAND, moves=False, keys=(1, 2))
         await wait.register(transaction, b"list", [b"source"], 0)
         waiting = asyncio.create_task(wait.turn())
         await asyncio.sleep(0)
-        host.held = mask_of([key_slot(held)])
-        wait.hold()
+        blocked.hold(mask_of([key_slot(held)]))
         assert turns == [(3, 7, True)] * leaves
         wait.stop(b"")
         await waiting

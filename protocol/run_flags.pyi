@@ -1,0 +1,13 @@
+from typing import Final
+
+PLAIN: Final[int]
+NO_TOUCH: Final[int]
+LOCKS: Final[int]
+PREPARE: Final[int]
+COMMIT: Final[int]
+RELEASE: Final[int]
+QUIET: Final[int]
+KEYS: Final[int]
+WAIT: Final[int]
+MULTI: Final[int]
+UNDO: Final[int]

@@ -1,0 +1,15 @@
+"""The flags of a run, for Python code. They are defined by `RunFlag` in envelope.pxd."""
+
+from protocol cimport envelope
+
+PLAIN = 0
+NO_TOUCH = envelope.RUN_NO_TOUCH
+LOCKS = envelope.RUN_LOCKS
+PREPARE = envelope.RUN_PREPARE
+COMMIT = envelope.RUN_COMMIT
+RELEASE = envelope.RUN_RELEASE
+QUIET = envelope.RUN_QUIET
+KEYS = envelope.RUN_KEYS
+WAIT = envelope.RUN_WAIT
+MULTI = envelope.RUN_MULTI
+UNDO = envelope.RUN_UNDO

@@ -1,0 +1,84 @@
+"""State shared by a worker's cross-shard transactions: admission, ordering, commits in flight."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Final, Protocol
+
+from router.worker.transactions.shard_client import (
+    ShardClient,
+)
+from sessions.host.barriers import Barriers
+
+TRANSACTIONS_MAX: Final = 1024
+"""Transactions that a worker has open at once; more wait before they ask for locks."""
+
+
+class LockRequester(Protocol):
+    """A transaction that is waiting for locks."""
+
+    def give_up(self) -> None:
+        """Abort if one of its shards is unavailable."""
+
+
+class TransactionContext:
+    """One per worker."""
+
+    def __init__(self, host: Barriers, shard_client: ShardClient) -> None:
+        self.host = host
+        self.shard_client = shard_client
+        self.dispatcher = shard_client.dispatcher
+        self.coordinator = self.dispatcher.coordinator
+        self.semaphore = asyncio.Semaphore(TRANSACTIONS_MAX)
+        self.asking: set[LockRequester] = set()
+        self.commits: set[asyncio.Future[None]] = set()  # in flight
+        self.workers = 1  # in the whole server
+        self.moving = 0  # blocked commands and scripts that rule out lock-free reads
+
+    @contextmanager
+    def committing(self) -> Iterator[None]:
+        """While a transaction is executed, until it is noted what a dead shard owes to it."""
+        ended = self.host.loop.create_future()
+        self.commits.add(ended)
+        try:
+            yield
+        finally:
+            self.commits.discard(ended)
+            ended.set_result(None)
+
+    async def end_commits(self) -> None:
+        """Return when those that are under way have ended."""
+        if self.commits:
+            await asyncio.wait(set(self.commits))
+
+    def give_up(self) -> None:
+        """Refuse what waits for shards that can't take part now: others wait for its locks."""
+        if self.dispatcher.absence_of(range(len(self.shard_client.epochs))) is None:
+            return
+        self.coordinator.give_up()
+        for transaction in list(self.asking):
+            transaction.give_up()
+        self.host.schedule_flush()
+
+    def set_order(self) -> None:
+        """Whether all that is executed is ordered by this process alone.
+
+        A shard locks keys by itself for a client that waits. Where such a client will change two
+        shards, others must not read these without locks.
+        """
+        self.coordinator.alone = self.workers == 1
+        self.dispatcher.hears_all = self.coordinator.alone and self.dispatcher.cluster is None
+        self.host.reactor.stamps = not self.dispatcher.hears_all
+        self.coordinator.orders_all = (
+            self.coordinator.alone and self.dispatcher.cluster is None and not self.moving
+        )
+
+    def begin_moving(self) -> None:
+        self.moving += 1
+        self.set_order()
+
+    def end_moving(self) -> None:
+        self.moving -= 1
+        self.set_order()

@@ -1,0 +1,64 @@
+"""Client-side caching: tells the shards which invalidations this worker's clients need."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+
+from router.worker.transactions.shard_client import (
+    ShardClient,
+    ShardLost,
+)
+from sessions.host.barriers import Barriers
+
+
+class TrackingSync:
+    """Keeps every shard's copy of `Trackers.wanted` current, also across shard restarts."""
+
+    def __init__(self, host: Barriers, shard_client: ShardClient) -> None:
+        self.host = host
+        self.shard_client = shard_client
+        self.dispatcher = shard_client.dispatcher
+        self.told_inside = 0  # updates sent from within an EXEC
+
+    async def tell_wanted(self) -> None:
+        await asyncio.gather(
+            *(self._tell_wanted(shard) for shard in range(len(self.shard_client.epochs)))
+        )
+
+    async def _tell_wanted(self, shard: int) -> None:
+        if self.dispatcher.is_up(shard):
+            listen, told_inside = self.listen_command, self.told_inside
+            with contextlib.suppress(ShardLost):
+                await self.shard_client.call(shard, [listen], 0, 2)
+            if self.told_inside != told_inside and self.listen_command != listen:
+                # An EXEC has told it more, and held up this, which has made the shard forget that.
+                await self._tell_anew(shard)
+
+    @property
+    def listen_command(self) -> list[bytes]:
+        return [b"SHARDIS.LISTEN", *self.dispatcher.trackers.wanted]
+
+    def greet(self, shard: int) -> None:
+        """A shard serves: let it know what it must to serve our clients."""
+        if self.dispatcher.trackers.by_id:
+            self.host.spawn(self._tell_anew(shard))
+
+    async def _tell_anew(self, shard: int) -> None:
+        """It may have changed keys before it knew who wants to hear of that."""
+        await self._tell_wanted(shard)
+        self.dispatcher.trackers.forget_all()
+        self.host.schedule_flush()
+
+    def tracking_ended(self, gone: int, wanted: bool) -> None:
+        # Not now: a session may be in the middle of its input, and its scanner is that of all.
+        self.host.loop.call_soon(self._tracking_ended, gone, wanted)
+
+    def _tracking_ended(self, gone: int, wanted: bool) -> None:
+        if wanted:
+            self.host.spawn(self.tell_wanted())
+        for shard in range(len(self.shard_client.epochs)) if gone else ():
+            if self.dispatcher.is_up(shard):
+                self.shard_client.call(
+                    shard, [[b"SHARDIS.UNTRACK", b"%d" % gone]], 0, 2
+                ).add_done_callback(asyncio.Future.exception)
