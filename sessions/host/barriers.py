@@ -39,6 +39,10 @@ class Unanswerable(Exception):
     """Nobody knows whether a command was executed: its client must be left without a reply."""
 
 
+class Rejected(CommandError):
+    """A command was refused before it ran: it counts in rejected_calls, not failed_calls."""
+
+
 class Barriers:
     """Subclasses set `dispatcher`, `reactor` and `monitors`, and `control` once it is there."""
 
@@ -189,7 +193,10 @@ class Barriers:
             else:  # a mistake of ours; the client must not wait for ever
                 logger.error("%s failed", command.name, exc_info=error)
             reply = b"-" + message + b"\r\n"
-            self.dispatcher.count_call(session, command.id, 0, args, reply)
+            if isinstance(error, Rejected):
+                self.dispatcher.counts.count_rejection(command.id, message)
+            else:
+                self.dispatcher.count_call(session, command.id, 0, args, reply)
         session.complete_barrier(reply)
         self.schedule_flush()
 

@@ -52,6 +52,11 @@ cdef class CommandCounts:
         self.failed[id] += 1
         self.count_error(PyBytes_AS_STRING(message), PyBytes_GET_SIZE(message))
 
+    def count_rejection(self, int32_t id, bytes message not None):
+        """Count a command that was refused with this error instead of being executed."""
+        self.rejected[id] += 1
+        self.count_error(PyBytes_AS_STRING(message), PyBytes_GET_SIZE(message))
+
     def reset(self):
         """CONFIG RESETSTAT."""
         cdef size_t size = self.table.count * sizeof(uint64_t)

@@ -121,6 +121,20 @@ def test_who_waits_for_a_key_gets_what_is_pushed(server: Shardis, slot_move: Mov
         assert client.read_reply().endswith(b"\r\nx\r\n")
 
 
+def test_a_blocked_client_loses_access_with_its_user(server: Shardis, slot_move: Move) -> None:
+    queue = f"{TAG}queue"
+    slot_move.open()
+    with server.client() as client, server.client() as admin:
+        admin.call("ACL", "SETUSER", "u", "on", "nopass", "~*", "+@all")
+        client.call("AUTH", "u", "any")
+        client.send(encode("BLPOP", queue, 0))
+        assert client.is_quiet(0.1)
+        admin.call("ACL", "SETUSER", "u", "resetkeys")
+        admin.call("RPUSH", queue, "x")
+        assert client.read_reply().startswith(b"-NOPERM ")
+        assert admin.call("LLEN", queue) == b":1\r\n"
+
+
 def test_the_end_of_the_state_brings_keys_back(server: Shardis, slot_move: Move) -> None:
     a, b, queue = f"{TAG}a", f"{TAG}b", f"{TAG}queue"
     count = ("CLUSTER", "COUNTKEYSINSLOT", SLOT)

@@ -131,6 +131,7 @@ async def wait_for_keys(shards: Shards, command: Command, args: list[bytes]) -> 
     )
     try:
         async with shards.context.semaphore:
+            shards.check_acl(args)  # it may have been blocked in a shard that lost the slot
             reply = await run(shards, command, args)
         while True:
             if not wait.is_put_off and (not wait.registered or not is_null(reply)):
@@ -138,6 +139,7 @@ async def wait_for_keys(shards: Shards, command: Command, args: list[bytes]) -> 
             answer = await wait.turn()
             if answer is not None:
                 return answer
+            shards.check_acl(args)
             if F.DENYOOM in command.flags and shards.dispatcher.is_full:
                 raise CommandError(OUT_OF_MEMORY)
             try:

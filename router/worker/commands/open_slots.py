@@ -66,6 +66,7 @@ async def run_where_keys_are(shards: Shards, command: Command, args: list[bytes]
     try:
         while True:
             async with shards.context.semaphore:
+                shards.check_acl(args)
                 reply = await attempt(shards, command, looks.args, looks)
             if looks.timeout_ms < 0:
                 return reply

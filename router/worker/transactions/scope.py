@@ -21,7 +21,7 @@ from router.worker.transactions.tracking import TrackingSync
 from router.worker.transactions.transactions import Transaction
 from router.worker.transactions.waiting import BlockedClients, Wait
 from sessions.core.session import Session
-from sessions.host.barriers import Barriers
+from sessions.host.barriers import Barriers, Rejected
 
 ANY_USE: Final = Keys(1, flags="RW")  # of a key whose use nothing says
 
@@ -105,6 +105,14 @@ class Shards:
     def require(self, shards: Iterable[int]) -> None:
         """Refuse a command whole before a part of it runs. Raises CommandError."""
         self.shard_client.require(shards)
+
+    def check_acl(self, args: list[bytes]) -> None:
+        """Raise Rejected if the user has lost the right to a command while it was blocked."""
+        session, user = self.session, self.session.permissions
+        if user.limited:
+            denial = session.accounts.refuse_waiting(user.number, args, session.id, session)
+            if denial is not None:
+                raise Rejected(denial)
 
     async def execute(
         self,
