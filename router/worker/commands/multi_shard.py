@@ -258,7 +258,7 @@ async def at_home(shards: Shards, command: Command, args: list[bytes]) -> bytes:
         needed = set(bulks(parts[0]))
         singly |= needed & keys.keys()
         keys |= dict.fromkeys(needed - keys.keys(), False)
-    raise CommandError(b"TRYAGAIN The keys that the command needs change all the time")
+    raise CommandError(b"TRYAGAIN The set of keys needed by this command keeps changing")
 
 
 def home_preference(position: tuple[int, Keys]) -> tuple[bool, bool, int]:

@@ -804,16 +804,16 @@ cdef class Coordinator:
         if part.client < self.by_slot_size:
             transaction = self.by_slot[part.client]
         if unlikely(transaction == NULL):
-            raise EnvelopeError(f"it answers client {part.client}, who is unknown")
+            raise EnvelopeError(f"reply for unknown client {part.client}")
         participant = self._participant(transaction, shard)
         if unlikely(
             transaction.phase == PHASE_FREE or part.sequence >> HOP_BITS != transaction.serial
             or participant == NULL or (ended and part.flags & PART_BULK)
         ):
-            raise EnvelopeError("it answers a transaction that has not asked it")
+            raise EnvelopeError("reply from a shard that is not in the transaction")
         if hop == HOP_RELEASE:
             if unlikely(participant.releases == 0 or part.flags & PART_BULK):
-                raise EnvelopeError("it answers a release that was not sent")
+                raise EnvelopeError("reply to a release that was never sent")
             if ended:
                 self.batches.shards[shard].bytes_in_flight -= RELEASE_BYTES
                 participant.releases -= 1
@@ -821,7 +821,7 @@ cdef class Coordinator:
                 self._end_if_done(transaction)
             return 0
         if unlikely(not participant.asked or participant.done or hop != hop_of(transaction.phase)):
-            raise EnvelopeError("it answers a hop that was not asked for")
+            raise EnvelopeError("unsolicited transaction reply")
         buffer_append(&participant.reply.tail, data, part.bytes)
         if unlikely(participant.reply.first != NULL or participant.reply.tail.used != part.bytes):
             data = NULL
@@ -894,9 +894,9 @@ cdef class Coordinator:
         else:
             if transaction.phase == PHASE_LOCKING:
                 if not read_number(data, 0, n, c":", &time_ms, &participant.begin):
-                    raise EnvelopeError("it grants locks without its clock")
+                    raise EnvelopeError("lock grant without a timestamp")
                 if transaction.writes and participant.begin != n:
-                    raise EnvelopeError("it answers what it should only have kept")
+                    raise EnvelopeError("reply to commands that were only prepared")
             if transaction.phase != PHASE_LOCKING or not transaction.writes:
                 self._check_reply(transaction, participant, data)
         participant.asked = False
@@ -1124,7 +1124,7 @@ cdef class Coordinator:
         cdef size_t end = 0
         cdef int64_t number = 0
         if unlikely(n < participant.begin + 3 or data[n - 2] != c"\r" or data[n - 1] != c"\n"):
-            raise EnvelopeError("it answers nothing")
+            raise EnvelopeError("empty reply")
         if transaction.policy == POLICY_IN_ORDER:
             end = participant.begin
             for number in range(participant.items):
@@ -1132,13 +1132,13 @@ cdef class Coordinator:
                 if <Py_ssize_t>end < 0:
                     break
             if end != n:
-                raise EnvelopeError("it answers another number of commands")
+                raise EnvelopeError("reply count does not match the command count")
             return 0
         if unlikely(data[participant.begin] == c"-"):
             return 0
         if transaction.policy == POLICY_SUM:
             if not read_number(data, participant.begin, n, c":", &number, &end) or end != n:
-                raise EnvelopeError("it answers no number")
+                raise EnvelopeError("expected an integer reply")
             return 0
         if transaction.policy == POLICY_SUCCEEDED:
             return 0
@@ -1146,7 +1146,7 @@ cdef class Coordinator:
             not read_number(data, participant.begin, n, c"*", &number, &participant.cursor)
             or number != participant.items
         ):
-            raise EnvelopeError("it answers another number of keys")
+            raise EnvelopeError("reply length does not match the key count")
         end = participant.cursor
         while number:
             end = element_end(data, end, n)
@@ -1154,7 +1154,7 @@ cdef class Coordinator:
                 break
             number -= 1
         if end != n:
-            raise EnvelopeError("it answers what are no strings")
+            raise EnvelopeError("expected bulk string replies")
         return 0
 
     cdef int _answer(self, Transaction *transaction, Output *output) except -1:

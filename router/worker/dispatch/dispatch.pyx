@@ -127,7 +127,7 @@ cdef class WorkerDispatcher(Batches):
         if count == self.shard_count:
             return
         if not 0 < count <= <int32_t>SHARDS_MAX:
-            raise ValueError(f"{count} shards")
+            raise ValueError(f"invalid shard count {count}")
         while len(self.links) < count:
             self.links.append(None)
             self.bulk_links.append(None)
@@ -497,7 +497,7 @@ cdef class WorkerDispatcher(Batches):
         for i in range(len(headers) // sizeof(CommandHeader)):
             memcpy(&header, PyBytes_AS_STRING(headers) + i * sizeof(CommandHeader), sizeof(CommandHeader))
             if header.length > <size_t>(end - data) or header.slot >= SLOTS or header.id >= self.table.count:
-                raise EnvelopeError("commands that can't be")
+                raise EnvelopeError("malformed command headers")
             shard = self.owner[header.slot]
             queue = parts.get(shard)
             if queue is None:
@@ -700,7 +700,7 @@ cdef class WorkerDispatcher(Batches):
         ):
             id = self.table.lookup_list(split_command(raw))
         if id < 0:
-            raise EnvelopeError("it gives a command back that nobody knows")
+            raise EnvelopeError("unknown command returned for rerouting")
         return id
 
     cdef int _take_back(self, Session session, const Pending *pending, const PartHeader *part,
@@ -712,11 +712,11 @@ cdef class WorkerDispatcher(Batches):
         """
         cdef int32_t id
         if part.status != PART_DONE or not (part.bytes or session.slot in self.scripts):
-            raise EnvelopeError("it gives back what it has not been given")
+            raise EnvelopeError("command returned for rerouting was never sent")
         if part.bytes:
             id = self._returned(raw, part.bytes)
             if self.scan.length != part.bytes:
-                raise EnvelopeError("it gives more than one command back")
+                raise EnvelopeError("more than one command returned for rerouting")
             self.scripts[session.slot] = id, PyBytes_FromStringAndSize(raw, part.bytes)
         session.state |= STATE_BARRIER
         if pending.muted and not session.reply_off:     # CLIENT REPLY SKIP was said before it
@@ -1042,7 +1042,7 @@ cdef class WorkerDispatcher(Batches):
                         finally:
                             message_release(&message)
                         if unlikely(broken is not None):
-                            logger.error("Shard %d is left, as what it sends can't be right: %s", i, broken)
+                            logger.error("Disconnecting from shard %d after a protocol error: %s", i, broken)
                             broken = None
                             self.host.link_broken(i)
                             break
@@ -1119,7 +1119,7 @@ cdef class WorkerDispatcher(Batches):
         cdef Output *output
         cdef Session session
         if unlikely(n < sizeof(ForwardHeader)):     # the shortest one
-            raise EnvelopeError(f"a message of {n} bytes")
+            raise EnvelopeError(f"invalid message ({n} bytes)")
         if unlikely(<uint8_t>data[0] == MESSAGE_CLAIM):
             return self._take_claim(shard, data, n)
         if unlikely(<uint8_t>data[0] == MESSAGE_FORWARD):
@@ -1127,7 +1127,7 @@ cdef class WorkerDispatcher(Batches):
                 return 0
             return self._take_forwards(shard, data + sizeof(ForwardHeader), n - sizeof(ForwardHeader))
         if unlikely(n < sizeof(ReplyHeader)):
-            raise EnvelopeError(f"a message of {n} bytes")
+            raise EnvelopeError(f"invalid message ({n} bytes)")
         memcpy(&header, data, sizeof(ReplyHeader))
         if header.epoch != state.epoch or header.kind != MESSAGE_REPLIES:
             return 0
@@ -1137,11 +1137,11 @@ cdef class WorkerDispatcher(Batches):
         data += sizeof(ReplyHeader)
         while data < end:
             if unlikely(<size_t>(end - data) < sizeof(PartHeader)):
-                raise EnvelopeError("a part that is cut off")
+                raise EnvelopeError("truncated reply chunk header")
             memcpy(&part, data, sizeof(PartHeader))
             data += sizeof(PartHeader)
             if unlikely(part.bytes > <size_t>(end - data)):
-                raise EnvelopeError("a part that is longer than its message")
+                raise EnvelopeError("reply chunk is longer than its message")
             if unlikely(part.client == <uint32_t>INVALIDATIONS):
                 self._take_invalidations(shard, data, part.bytes)
                 data += part.bytes
@@ -1161,10 +1161,10 @@ cdef class WorkerDispatcher(Batches):
                 continue
             session = <Session>self.slots[part.client]
             if unlikely(not ring_has(&session.ring, part.sequence)):
-                raise EnvelopeError(f"it answers run {part.sequence}, which is not open")
+                raise EnvelopeError(f"reply to request {part.sequence}, which is not in flight")
             pending = ring_at(&session.ring, part.sequence)
             if unlikely(pending.shard != shard or pending.done or part.commands > pending.commands):
-                raise EnvelopeError(f"it answers run {part.sequence}, which is not its own to answer so")
+                raise EnvelopeError(f"wrong shard or status in reply to request {part.sequence}")
             if unlikely(part.flags & PART_ELSEWHERE):
                 if session.attention & ATTENTION_SCRIPT and part.bytes:
                     part.flags &= ~<uint8_t>PART_ELSEWHERE
@@ -1215,7 +1215,7 @@ cdef class WorkerDispatcher(Batches):
         """A shard has locked keys for a command that waits for them."""
         cdef ClaimHeader header
         if unlikely(n != sizeof(ClaimHeader)):
-            raise EnvelopeError(f"a claim of {n} bytes")
+            raise EnvelopeError(f"invalid wake-up message ({n} bytes)")
         memcpy(&header, data, sizeof(ClaimHeader))
         if header.epoch == self.shards[shard].epoch:
             self.host.claimed(shard, header.id)

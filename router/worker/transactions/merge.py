@@ -35,7 +35,7 @@ def integer(reply: bytes) -> int:
     digits = reply[1:-2]
     unsigned = digits[1:] if digits[:1] == b"-" else digits
     if reply[:1] != b":" or reply[-2:] != b"\r\n" or not unsigned.isdigit() or len(unsigned) > 19:
-        raise ReplyError("not an integer")
+        raise ReplyError("expected an integer reply")
     return int(digits)
 
 
@@ -58,7 +58,7 @@ def aggregate(replies: Sequence[bytes], combine: Callable[[Iterable[int]], int])
         return b":%d\r\n" % combine(integer(reply) for reply in replies)
     rows = [_elements(reply) for reply in replies]
     if len({len(row) for row in rows}) != 1:
-        raise ReplyError("arrays of different lengths")
+        raise ReplyError("array replies differ in length")
     columns = zip(*rows, strict=True)
     return array(aggregate(column, combine) for column in columns)
 
@@ -109,7 +109,7 @@ def merge(policy: Response, replies: Sequence[bytes]) -> bytes:
     if policy is Response.DEFAULT:
         return concatenate(replies)
     if policy is Response.SPECIAL:
-        raise ReplyError("a special policy is the command's own")
+        raise ReplyError("the special response policy needs a command-specific merge")
     return POLICIES[policy](replies)
 
 
@@ -130,7 +130,7 @@ def concatenate(replies: Sequence[bytes]) -> bytes:
         return replies[0]
     kind = full[0][:1]
     if any(reply[:1] != kind for reply in full):
-        raise ReplyError("aggregates of different kinds")
+        raise ReplyError("aggregate replies differ in type")
     return array((item for reply in full for item in _elements(reply)), kind)
 
 
@@ -146,12 +146,12 @@ def interleave(replies: Sequence[bytes], positions: Sequence[Sequence[int]]) -> 
     for reply, places in zip(replies, positions, strict=True):
         found = _elements(reply)
         if len(found) != len(places):
-            raise ReplyError(f"{len(found)} elements for {len(places)} positions")
+            raise ReplyError(f"expected {len(places)} elements, got {len(found)}")
         for place, item in zip(places, found, strict=True):
             items[place] = item
     complete = [item for item in items if item is not None]
     if len(complete) != len(items):
-        raise ReplyError("a position without an element")
+        raise ReplyError("merged reply is missing an element")
     return array(complete)
 
 
@@ -178,5 +178,5 @@ def random_key(replies: Sequence[bytes], sizes: Sequence[int], random: Random) -
 def _elements(reply: bytes) -> list[bytes]:
     found = elements(reply)
     if found is None:
-        raise ReplyError("a null instead of an array")
+        raise ReplyError("expected an array reply, got null")
     return found
