@@ -54,15 +54,15 @@ from shardctl.figures import SERVING
 STATIC: Final = Path(__file__).parent / "static"
 CSRF_HEADER: Final = "x-csrf-token"
 DENIALS: Final = {
-    "WRONGPASS": "This name and password do not fit.",
-    "NOAUTH": "The server wants a password.",
-    "NOPERM": "This user may not run INFO, without which there is nothing to see.",
+    "WRONGPASS": "Incorrect username or password.",
+    "NOAUTH": "Authentication required.",
+    "NOPERM": "This user needs permission to run INFO to use the dashboard.",
 }
 NOT_WELCOME: Final = (
-    "The server has no password, so it is only shown on its own machine, at an address or as "
-    "localhost. Set requirepass, or protected-mode no."
+    "The server has no password, so the dashboard must be opened locally, by IP address or as "
+    "localhost. For remote access, set requirepass or disable protected-mode."
 )
-TOO_MANY: Final = "Too many attempts to sign in come from this address."
+TOO_MANY: Final = "Too many sign-in attempts from this address."
 HEADERS: Final = {
     "content-security-policy": (
         "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data:; "
@@ -178,7 +178,7 @@ class Pages:
                     raise HTTPException(401, _told(refusal)) from None
                 raise HTTPException(403 if refusal.is_denial else 400, str(refusal)) from None
             except OSError as error:
-                raise HTTPException(503, f"The server does not answer: {error}") from None
+                raise HTTPException(503, f"Cannot reach the server: {error}") from None
 
         return handle
 
@@ -205,7 +205,7 @@ class Pages:
             if visitor is not None:
                 require_own_page(request)
                 if not secrets.compare_digest(token.encode(), visitor.csrf.encode()):
-                    raise HTTPException(403, "The page is out of date: load it again.")
+                    raise HTTPException(403, "Invalid session token. Reload the page.")
             answer = await reading(request)
             self.sampler.look_now()
             return answer
@@ -263,7 +263,7 @@ class Pages:
         except Refusal as refusal:
             raise HTTPException(401, _told(refusal)) from None
         except OSError as error:
-            raise HTTPException(503, f"The server does not answer: {error}") from None
+            raise HTTPException(503, f"Cannot reach the server: {error}") from None
         return answer
 
     async def _is_open(self) -> bool:

@@ -112,7 +112,7 @@ async def serve(sockets: list[socket.socket], settings: Settings) -> None:
     tasks = [asyncio.ensure_future(task) for task in (sampler.run(), sweep())]
     for task in tasks:
         task.add_done_callback(_end_on_failure)
-    logger.info("The dashboard is at %s://%s/", scheme, describe(sockets[0]))
+    logger.info("Dashboard available at %s://%s/", scheme, describe(sockets[0]))
     await server.serve(sockets)
 
 
@@ -125,7 +125,7 @@ def read_line() -> bytes:
 def _end_on_failure(task: asyncio.Future[None]) -> None:
     """Without figures it is of no use: the router starts it again."""
     if not task.cancelled() and task.exception() is not None:
-        logger.critical("The dashboard ends by an error", exc_info=task.exception())
+        logger.critical("Dashboard exiting after an unexpected error", exc_info=task.exception())
         os._exit(1)
 
 
@@ -154,7 +154,7 @@ def main(arguments: list[str]) -> int:
         with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
             runner.run(serve(sockets, settings))
     except (OSError, TlsError) as error:
-        logger.error("The dashboard cannot serve: %s", error)
+        logger.error("Dashboard failed to start: %s", error)
     return 1
 
 

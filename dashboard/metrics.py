@@ -148,19 +148,19 @@ COUNTERS: Final = {
     "acl_access_denied_channel": "acl_access_denied_channel_total",
 }
 OF_SHARDS: Final = (
-    ("slots", "slots", "Slots that the shard owns."),
+    ("slots", "slots", "Hash slots owned by the shard."),
     ("keys", "keys", "Keys in the shard."),
-    ("memory_used_bytes", "used_memory", "What its data take."),
-    ("memory_used_rss_bytes", "rss", "What the process takes."),
-    ("connections", "connections", "Clients at the shard's own port."),
-    ("blocked_clients", "blocked", "Commands that wait in the shard."),
-    ("queued_bytes", "queued_bytes", "Commands on their way to the shard."),
-    ("saved_percent", "saved_perc", "Of its keys, by a snapshot under way."),
-    ("commands_processed_total", "commands", "Commands that it has run."),
-    ("keyspace_hits_total", "hits", "Keys that were found."),
-    ("keyspace_misses_total", "misses", "Keys that were not."),
-    ("expired_keys_total", "expired", "Keys that have expired."),
-    ("evicted_keys_total", "evicted", "Keys that had to go for others."),
+    ("memory_used_bytes", "used_memory", "Memory allocated for the shard's data."),
+    ("memory_used_rss_bytes", "rss", "Resident set size of the shard process."),
+    ("connections", "connections", "Clients connected directly to the shard's port."),
+    ("blocked_clients", "blocked", "Clients blocked on the shard's keys."),
+    ("queued_bytes", "queued_bytes", "Size of the commands in flight to the shard."),
+    ("saved_percent", "saved_perc", "Progress of the current snapshot; 100 if none is running."),
+    ("commands_processed_total", "commands", "Commands processed by the shard."),
+    ("keyspace_hits_total", "hits", "Successful key lookups."),
+    ("keyspace_misses_total", "misses", "Failed key lookups."),
+    ("expired_keys_total", "expired", "Keys deleted on expiry."),
+    ("evicted_keys_total", "evicted", "Keys evicted because of maxmemory."),
 )
 """Names after `shardis_shard_`, and the fields in INFO."""
 LIMITS: Final = ("client-output-buffer-limit", "io-threads")
@@ -183,8 +183,8 @@ class Down(Collector):
         self._reason = reason
 
     def collect(self) -> Iterator[Metric]:
-        yield gauge("redis_up", "Whether the server has answered.", 0)
-        error = labelled("exporter_last_scrape_error", "1, and what went wrong.", ["err"])
+        yield gauge("redis_up", "1 if the server responded to the scrape.", 0)
+        error = labelled("exporter_last_scrape_error", "1 if the scrape failed.", ["err"])
         error.add_metric([self._reason], 1)
         yield error
 
@@ -211,18 +211,20 @@ class Scrape(Collector):
 
     def collect(self) -> Iterator[Metric]:
         look = self._look
-        yield gauge("redis_up", "Whether the server has answered.", 1)
-        error = labelled("exporter_last_scrape_error", "1, and what went wrong.", ["err"])
+        yield gauge("redis_up", "1 if the server responded to the scrape.", 1)
+        error = labelled("exporter_last_scrape_error", "1 if the scrape failed.", ["err"])
         error.add_metric([""], 0)
         yield error
-        yield gauge("redis_exporter_last_scrape_duration_seconds", "Until it has.", self._seconds)
+        yield gauge(
+            "redis_exporter_last_scrape_duration_seconds", "Scrape duration.", self._seconds
+        )
         yield gauge(
             "redis_start_time_seconds",
-            "When the server was started.",
+            "Server start time as a Unix timestamp.",
             round(time.time() - look.number("uptime_in_seconds")),
         )
         info = GaugeMetricFamily(
-            "redis_instance_info", "What the server is, in its labels.", labels=INSTANCE
+            "redis_instance_info", "Server version, mode and identity.", labels=INSTANCE
         )
         info.add_metric([look.info.get(name, "") for name in INSTANCE], 1)
         yield info
@@ -255,10 +257,16 @@ class Scrape(Collector):
         """Directives; redis_exporter has one of the buffers' limits as three figures."""
         limits = self._extras.limits
         if "io-threads" in limits:
-            yield gauge("redis_config_io_threads", "io-threads", float(limits["io-threads"]))
+            yield gauge(
+                "redis_config_io_threads", "CONFIG GET io-threads", float(limits["io-threads"])
+            )
         name = "config_client_output_buffer_limit"
-        size = labelled(f"{name}_bytes", "What a client may leave unread.", ["class", "limit"])
-        duration = labelled(f"{name}_overcome_seconds", "And how long.", ["class", "limit"])
+        size = labelled(f"{name}_bytes", "Client output buffer limit.", ["class", "limit"])
+        duration = labelled(
+            f"{name}_overcome_seconds",
+            "Time a client may exceed the soft limit.",
+            ["class", "limit"],
+        )
         words = limits.get("client-output-buffer-limit", "").split()
         for kind, hard, soft, seconds in zip(*(words[at::4] for at in range(4)), strict=True):
             size.add_metric([kind, "hard"], float(hard))
@@ -278,9 +286,9 @@ class Scrape(Collector):
 
     def _databases(self) -> Iterator[Metric]:
         families = {
-            "keys": labelled("db_keys", "Keys of a database.", ["db"]),
-            "expires": labelled("db_keys_expiring", "Its keys with a TTL.", ["db"]),
-            "avg_ttl": labelled("db_avg_ttl_seconds", "The mean of their TTLs.", ["db"]),
+            "keys": labelled("db_keys", "Keys per database.", ["db"]),
+            "expires": labelled("db_keys_expiring", "Keys with a TTL per database.", ["db"]),
+            "avg_ttl": labelled("db_avg_ttl_seconds", "Average TTL per database.", ["db"]),
         }
         for name, text in self._look.info.items():
             if name.startswith("db") and name[2:].isdigit():
@@ -291,12 +299,18 @@ class Scrape(Collector):
         yield from families.values()
 
     def _commands(self) -> Iterator[Metric]:
-        calls = labelled("commands_total", "Calls of a command.", ["cmd"])
-        duration = labelled("commands_duration_seconds_total", "Time it took.", ["cmd"])
-        failed = labelled("commands_failed_calls_total", "Calls that gave an error.", ["cmd"])
-        rejected = labelled("commands_rejected_calls_total", "Calls refused before.", ["cmd"])
+        calls = labelled("commands_total", "Calls per command.", ["cmd"])
+        duration = labelled(
+            "commands_duration_seconds_total", "Total execution time per command.", ["cmd"]
+        )
+        failed = labelled(
+            "commands_failed_calls_total", "Calls that failed during execution.", ["cmd"]
+        )
+        rejected = labelled(
+            "commands_rejected_calls_total", "Calls rejected before execution.", ["cmd"]
+        )
         percentiles = SummaryMetricFamily(
-            "redis_latency_percentiles_usec", "Percentiles of its time.", labels=["cmd"]
+            "redis_latency_percentiles_usec", "Latency percentiles per command.", labels=["cmd"]
         )
         for name, figures in self._look.status.commands.items():
             calls.add_metric([name], figures["calls"])
@@ -312,7 +326,7 @@ class Scrape(Collector):
                     value,
                 )
         yield from (calls, duration, failed, rejected, percentiles)
-        errors = labelled("errors_total", "Error replies by their first word.", ["err"])
+        errors = labelled("errors_total", "Error replies per error code.", ["err"])
         counts: Counter[str] = Counter()  # two codes may escape to the same label
         for name, text in self._look.info.items():
             if name.startswith("errorstat_"):
@@ -324,7 +338,7 @@ class Scrape(Collector):
     def _command_durations(self) -> Metric:
         """How many calls of each command took at most so many microseconds."""
         family = HistogramMetricFamily(
-            "redis_commands_latencies_usec", "How long a command took.", labels=["cmd"]
+            "redis_commands_latencies_usec", "Latency histogram per command.", labels=["cmd"]
         )
         durations, commands = self._extras.durations, self._look.status.commands
         for word, figures in zip(durations[::2], durations[1::2], strict=True):
@@ -339,17 +353,23 @@ class Scrape(Collector):
 
     def _events(self) -> Iterator[Metric]:
         newest = next(iter(self._extras.slow), None)
-        yield gauge("redis_slowlog_length", "Slow commands that are kept.", self._extras.slow_count)
+        yield gauge("redis_slowlog_length", "Entries in the slow log.", self._extras.slow_count)
         yield gauge(
-            "redis_slowlog_last_id", "The number of the newest.", newest[0] if newest else 0
+            "redis_slowlog_last_id", "ID of the latest slow log entry.", newest[0] if newest else 0
         )
         yield gauge(
             "redis_last_slow_execution_duration_seconds",
-            "How long the newest took.",
+            "Duration of the latest slow log entry.",
             newest[2] / 1e6 if newest else 0,
         )
-        last = labelled("latency_spike_last", "When something was slow last.", ["event_name"])
-        took = labelled("latency_spike_duration_seconds", "How long it took.", ["event_name"])
+        last = labelled(
+            "latency_spike_last", "Unix time of the latest latency spike.", ["event_name"]
+        )
+        took = labelled(
+            "latency_spike_duration_seconds",
+            "Duration of the latest latency spike.",
+            ["event_name"],
+        )
         for name, second, milliseconds, *_ in self._extras.spikes:
             last.add_metric([name.decode()], second)
             took.add_metric([name.decode()], milliseconds / 1000)
@@ -365,20 +385,20 @@ class Scrape(Collector):
             yield family
         unsynced = GaugeMetricFamily(
             "shardis_shard_unsynced_seconds",
-            "How long changes have waited for the disk, at most.",
+            "Age of the oldest AOF write awaiting fsync.",
             labels=["shard"],
         )
         for shard in shards:
             unsynced.add_metric([str(shard["index"])], shard["unsynced_ms"] / 1000)
         yield unsynced
         up = GaugeMetricFamily(
-            "shardis_process_up", "Whether a process answers.", labels=["process", "state"]
+            "shardis_process_up", "1 if the process is serving.", labels=["process", "state"]
         )
         restarts = CounterMetricFamily(
-            "shardis_process_restarts", "How often it was started again.", labels=["process"]
+            "shardis_process_restarts", "Restarts per process.", labels=["process"]
         )
         cpu = CounterMetricFamily(
-            "shardis_process_cpu_seconds", "Processor time it took.", labels=["process"]
+            "shardis_process_cpu_seconds", "CPU time per process.", labels=["process"]
         )
         for process in status.processes:
             name = name_of(process)
@@ -388,7 +408,7 @@ class Scrape(Collector):
                 cpu.add_metric([name], process["cpu"])
         yield from (up, restarts, cpu)
         connections = GaugeMetricFamily(
-            "shardis_worker_connections", "Clients of a worker.", labels=["worker"]
+            "shardis_worker_connections", "Client connections per worker.", labels=["worker"]
         )
         for worker in filter(is_known, status.workers):
             connections.add_metric([str(worker["index"])], worker["connections"])
@@ -399,7 +419,7 @@ class Scrape(Collector):
         """The execution times of each shard, in steps of a power of two microseconds."""
         family = HistogramMetricFamily(
             "shardis_shard_command_duration_seconds",
-            "How long the commands of a shard took.",
+            "Command execution time per shard.",
             labels=["shard"],
         )
         for shard, histogram in zip(self._look.status.shards, self._look.histograms, strict=True):
@@ -467,7 +487,7 @@ async def scrape(target: Target, credentials: Credentials | None) -> bytes:
         finally:
             connection.close()
     except (OSError, ProtocolError) as error:
-        return written(Down(str(error) or "the server does not answer"))
+        return written(Down(str(error) or "the server is not responding"))
     return written(Scrape(look, extras, time.monotonic() - began))
 
 

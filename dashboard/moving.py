@@ -46,7 +46,7 @@ async def plan(request: Request, visitor: Visitor) -> Response:
     """What would give each shard its share."""
     by = request.query_params.get("by", "keys")
     if by not in MEASURES:
-        raise HTTPException(400, f"It is one of {', '.join(MEASURES)}.")
+        raise HTTPException(400, f"'by' must be one of {', '.join(MEASURES)}.")
     return JSONResponse(await asyncio.to_thread(_planned, cast("Client", Line(visitor)), by))
 
 
@@ -69,7 +69,7 @@ async def move(request: Request, visitor: Visitor) -> Response:
     """Begin to move slots: those of a plan, or others."""
     wanted = (await body_of(request)).get("moves")
     if not isinstance(wanted, list) or not all(isinstance(one, dict) for one in wanted):
-        raise HTTPException(400, "A list of moves is expected.")
+        raise HTTPException(400, "Expected a list of moves.")
     numbers = [
         await visitor.call("BGSAVE", "MOVE", str(one.get("to")), str(one.get("slots")))
         for one in wanted
@@ -81,5 +81,5 @@ async def stay(request: Request, visitor: Visitor) -> Response:
     """Leave what has not moved where it is."""
     number = (await body_of(request)).get("id")
     if not await visitor.call("BGSAVE", "STAY", str(number)):
-        raise HTTPException(404, "This move has ended already.")
+        raise HTTPException(404, "This move has already finished.")
     return JSONResponse({})

@@ -57,7 +57,7 @@ async def keys_of_slot(request: Request, visitor: Visitor) -> Response:
     """The first keys of a slot in all databases, with what is known of them."""
     slot = request.path_params["slot"]
     if slot >= SLOTS:
-        raise HTTPException(404, f"There are {SLOTS} slots, from 0.")
+        raise HTTPException(404, f"Slot must be between 0 and {SLOTS - 1}.")
     databases = DATABASE_LINE.findall((await visitor.call("INFO", "keyspace")).decode())
     keys: list[tuple[int, bytes]] = []
     answers: list[Any] = []
@@ -202,9 +202,9 @@ async def kill_client(request: Request, visitor: Visitor) -> Response:
     """Close one connection."""
     number = (await body_of(request)).get("id")
     if not isinstance(number, int):
-        raise HTTPException(400, "The number of the client is missing.")
+        raise HTTPException(400, "Missing client ID.")
     if not await visitor.call("CLIENT", "KILL", "ID", number):
-        raise HTTPException(404, "This client has gone already.")
+        raise HTTPException(404, "This client has already disconnected.")
     return JSONResponse({})
 
 
@@ -213,7 +213,7 @@ async def configure(request: Request, visitor: Visitor) -> Response:
     given = await body_of(request)
     name, value = given.get("name"), given.get("value")
     if not isinstance(name, str) or not isinstance(value, str):
-        raise HTTPException(400, "A name and a value are expected.")
+        raise HTTPException(400, "Expected a name and a value.")
     directive = BY_NAME.get(name.lower())
     # To the server, all that comes through here is from its own machine.
     if (
@@ -222,6 +222,6 @@ async def configure(request: Request, visitor: Visitor) -> Response:
         and not is_local(request)
         and (await visitor.call("CONFIG", "GET", LOCAL_ONLY))[1:] == [b"local"]
     ):
-        raise HTTPException(403, f"{LOCAL_ONLY} is local: change this on the server's machine.")
+        raise HTTPException(403, f"{LOCAL_ONLY} allows this change only from localhost.")
     await visitor.call("CONFIG", "SET", name, value)
     return JSONResponse({})

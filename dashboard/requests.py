@@ -30,9 +30,9 @@ def require_own_page(request: Request) -> None:
     except ValueError:  # it is no URL
         foreign = True
     if foreign or request.headers.get("sec-fetch-site", "same-origin") != "same-origin":
-        raise HTTPException(403, "This was not sent by a page of the dashboard.")
+        raise HTTPException(403, "Cross-origin requests are not allowed.")
     if not request.headers.get("content-type", "").startswith("application/json"):
-        raise HTTPException(415, "Only JSON is taken.")
+        raise HTTPException(415, "Content-Type must be application/json.")
 
 
 def is_literal(request: Request) -> bool:
@@ -86,7 +86,7 @@ def basic_credentials(request: Request) -> Credentials | None:
     try:
         user, _, password = base64.b64decode(text, validate=True).decode().partition(":")
     except (binascii.Error, UnicodeDecodeError):
-        raise HTTPException(400, "The authorization can't be read.") from None
+        raise HTTPException(400, "Malformed Authorization header.") from None
     return Credentials(user, password)
 
 
@@ -96,16 +96,16 @@ async def body_of(request: Request) -> dict[str, Any]:
     async for part in request.stream():
         data += part
         if len(data) > BODY_BYTES_MAX:
-            raise HTTPException(413, "That is too long.")
+            raise HTTPException(413, "Request body too large.")
     try:
         found = json.loads(data or b"{}")
     except (ValueError, RecursionError):
         found = None
     if not isinstance(found, dict):
-        raise HTTPException(400, "A JSON object is expected.")
+        raise HTTPException(400, "Expected a JSON object.")
     try:
         for value in found.values():
             encoded(str(value))
     except UnicodeEncodeError:
-        raise HTTPException(400, "This text can't be written as bytes.") from None
+        raise HTTPException(400, "The request contains invalid Unicode.") from None
     return found

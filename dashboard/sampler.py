@@ -51,7 +51,7 @@ class Sampler:
         self.slot_history = SlotHistory()
         self.frame: dict[str, Any] = {}  # what the page was shown last; empty: nothing yet
         self.look: Look | None = None
-        self.problem = "The server has not been asked yet."  # "": it has answered
+        self.problem = "Connecting to the server."  # "": it has answered
         self.is_refused = False  # it lives, but does not want to tell
         self._is_told = False  # the log knows of the problem
         self.connection: Connection | None = None
@@ -151,7 +151,7 @@ class Sampler:
 
     async def _connected(self) -> Connection:
         """A connection that may ask for INFO. Raises Refusal, OSError."""
-        refusal = Refusal("NOAUTH Nobody has told the dashboard a password.")
+        refusal = Refusal("NOAUTH No credentials are configured for the dashboard.")
         for credentials in self.credentials():
             try:
                 connection = await Connection.open(self.target, credentials)
@@ -176,10 +176,10 @@ class Sampler:
             look = Look.of(text)
         except (Refusal, OSError, ProtocolError, KeyError) as error:
             if not self._is_told:
-                logger.warning("The dashboard gets no figures: %s", error or type(error).__name__)
+                logger.warning("Dashboard cannot collect stats: %s", error or type(error).__name__)
             self._is_told = True
             self.is_refused = isinstance(error, Refusal)
-            self.problem = str(error) or "The server does not answer."
+            self.problem = str(error) or "The server is not responding."
             self._recent.clear()
             self._minute.clear()
             self.look = None

@@ -34,7 +34,7 @@ def keys(client: Client, pattern: str, pause_seconds: float) -> Iterator[Key]:
         while True:
             answer = client.call("SCAN", cursor, "MATCH", pattern, "COUNT", str(STEP))
             if not isinstance(answer, list) or len(answer) != 2:
-                raise ProtocolError("the answer to SCAN is not what it should be")
+                raise ProtocolError("unexpected reply to SCAN")
             cursor, names = answer
             kinds = client.call_all([("TYPE", key) for key in names])
             sizes = client.call_all([("MEMORY", "USAGE", key) for key in names])
@@ -51,22 +51,21 @@ def keys(client: Client, pattern: str, pause_seconds: float) -> Iterator[Key]:
 
 @click.command()
 @click.option(
-    "-n", "--count", default=20, show_default=True, type=click.IntRange(1), help="How many keys."
+    "-n", "--count", default=20, show_default=True, type=click.IntRange(1), help="Keys to show."
 )
-@click.option("--match", "pattern", default="*", show_default=True, help="Only keys like this.")
+@click.option("--match", "pattern", default="*", show_default=True, help="Key glob pattern.")
 @click.option(
     "--pause",
     "pause_ms",
     default=0,
     type=click.IntRange(0, 10_000),
-    help=f"Milliseconds to wait after each {STEP} keys, to leave the server more time.",
+    help=f"Milliseconds to sleep after every {STEP} keys, to reduce server load.",
 )
 @server_command
 def bigkeys(target: Target, as_json: bool, count: int, pattern: str, pause_ms: int) -> None:
-    """Find the keys that take most memory, and how much each type takes.
+    """Scan for the largest keys and total the memory by type.
 
-    Looks at all keys, by SCAN. Sizes of collections are estimated from some of their elements, as
-    by MEMORY USAGE.
+    Visits every key with SCAN. Collection sizes are estimates from MEMORY USAGE.
     """
     types: dict[str, list[int]] = {}
     largest: list[Key] = []

@@ -115,7 +115,7 @@ class Client:
         if not line:
             raise ConnectionError("the server closed the connection")
         if not line.endswith(b"\r\n") or depth > DEPTH_MAX:
-            raise ProtocolError("the answer is not RESP")
+            raise ProtocolError("the reply is not RESP")
         kind, text = line[:1], line[1:-2].decode("utf-8", "replace")
         if kind == b"+":
             return text
@@ -124,14 +124,14 @@ class Client:
         try:
             number = int(text)
         except ValueError:
-            raise ProtocolError("the answer is not RESP") from None
+            raise ProtocolError("the reply is not RESP") from None
         if kind == b":":
             return number
         if kind == b"$" and number < BULK_BYTES_MAX:
             return self._bulk(number)
         if kind == b"*" and number < BULK_BYTES_MAX:
             return None if number < 0 else [self._reply(depth + 1) for _ in range(number)]
-        raise ProtocolError("the answer is not RESP")
+        raise ProtocolError("the reply is not RESP")
 
     def _bulk(self, length: int) -> str | None:
         if length < 0:

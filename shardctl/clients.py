@@ -21,7 +21,7 @@ def connected(client: Client) -> list[dict[str, Any]]:
     own = client.call("CLIENT", "ID")
     text = client.call("CLIENT", "LIST")
     if not isinstance(text, str):
-        raise ProtocolError("the answer to CLIENT LIST is not a text")
+        raise ProtocolError("unexpected reply to CLIENT LIST")
     found = []
     for line in parse_clients(text):
         fields: dict[str, Any] = {}
@@ -33,15 +33,17 @@ def connected(client: Client) -> list[dict[str, Any]]:
 
 
 @click.command()
-@click.option("--addr", default="*", metavar="PATTERN", help="Only these addresses: '10.1.*'.")
-@click.option("--name", default="*", metavar="PATTERN", help="Only these names (CLIENT SETNAME).")
-@click.option("--acl-user", default="*", metavar="PATTERN", help="Only these users.")
-@click.option("--command", default="*", metavar="PATTERN", help="Only with this last command.")
-@click.option("--idle", default=0, type=click.IntRange(0), help="Only idle for so many seconds.")
-@click.option("--sort", type=click.Choice(list(ORDERS)), help="The most first.")
-@click.option("-n", "--count", default=0, type=click.IntRange(0), help="Only so many; 0: all.")
-@click.option("--kill", is_flag=True, help="End the connections that are shown, after a question.")
-@click.option("--yes", is_flag=True, help="With --kill: don't ask.")
+@click.option("--addr", default="*", metavar="PATTERN", help="Filter by address, e.g. '10.1.*'.")
+@click.option("--name", default="*", metavar="PATTERN", help="Filter by client name.")
+@click.option("--acl-user", default="*", metavar="PATTERN", help="Filter by ACL username.")
+@click.option("--command", default="*", metavar="PATTERN", help="Filter by last command.")
+@click.option("--idle", default=0, type=click.IntRange(0), help="Minimum idle time in seconds.")
+@click.option("--sort", type=click.Choice(list(ORDERS)), help="Sort by this field, highest first.")
+@click.option(
+    "-n", "--count", default=0, type=click.IntRange(0), help="Clients to show; 0 for all."
+)
+@click.option("--kill", is_flag=True, help="Kill the listed connections (asks for confirmation).")
+@click.option("--yes", is_flag=True, help="Skip the confirmation for --kill.")
 @server_command
 def clients(
     target: Target,
@@ -56,9 +58,9 @@ def clients(
     kill: bool,
     yes: bool,
 ) -> None:
-    """Show who is connected, with the last command of each.
+    """List or kill client connections.
 
-    Exits with 1 when nobody matches.
+    Exits with 1 if no client matches.
     """
     patterns = {"addr": addr, "name": name, "user": acl_user, "cmd": command.lower()}
     with Client(target, exact=not as_json) as client:
@@ -78,7 +80,7 @@ def clients(
             render.show(render.table(columns, [_cells(one) for one in found]))
         if found and kill:
             if not yes:
-                click.confirm(f"End {len(found)} connections?", abort=True, err=True)
+                click.confirm(f"Kill {len(found)} connection(s)?", abort=True, err=True)
             for one in found:
                 client.call("CLIENT", "KILL", "ID", str(one["id"]))
     click.get_current_context().exit(0 if found else EXIT_NO)

@@ -13,10 +13,13 @@ SHELLS: Final = ("bash", "zsh", "fish")
 @click.command()
 @click.argument("shell", type=click.Choice(SHELLS))
 def completion(shell: str) -> None:
-    """Print what a shell needs to complete the words of shardctl.
+    """Print a shell completion script.
 
-    For bash, put into ~/.bashrc: eval "$(shardctl completion bash)". For zsh the same with zsh in
-    ~/.zshrc; for fish: shardctl completion fish > ~/.config/fish/completions/shardctl.fish
+    For bash, add this to ~/.bashrc: eval "$(shardctl completion bash)"
+
+    For zsh, add this to ~/.zshrc: eval "$(shardctl completion zsh)"
+
+    For fish, run: shardctl completion fish > ~/.config/fish/completions/shardctl.fish
     """
     root = click.get_current_context().find_root().command
     chosen = get_completion_class(shell)

@@ -86,7 +86,7 @@ def status_from(text: str, now: float | None = None) -> Status:
     """The status in the text of INFO everything. Raises ProtocolError for another server's."""
     info = parse_info(text)
     if "shardis_version" not in info:
-        raise ProtocolError("the server there is not shardis")
+        raise ProtocolError("the server is not shardis")
     try:
         shards, workers = (
             [_process(kind, index, info[f"{kind}{index}"]) for index in range(int(info[many]))]
@@ -115,7 +115,7 @@ def status_from(text: str, now: float | None = None) -> Status:
             taken=time.monotonic() if now is None else now,
         )
     except (KeyError, ValueError, TypeError) as error:
-        raise ProtocolError(f"INFO lacks or garbles {error}") from None
+        raise ProtocolError(f"missing or invalid INFO field: {error}") from None
 
 
 def _process(kind: str, index: int, value: str) -> Process:
@@ -140,7 +140,7 @@ def take_status(client: Client) -> Status:
     """The status now. Raises ServerError, ProtocolError, OSError."""
     text = client.call("INFO", "everything")
     if not isinstance(text, str):
-        raise ProtocolError("the answer to INFO is not a text")
+        raise ProtocolError("unexpected reply to INFO")
     return status_from(text)
 
 

@@ -31,7 +31,7 @@ def commands(client: Client) -> list[dict[str, Any]]:
     """Calls and percentiles of execution times in µs by command, the most time in all first."""
     text = client.call("INFO", "commandstats", "latencystats")
     if not isinstance(text, str):
-        raise ProtocolError("the answer to INFO is not a text")
+        raise ProtocolError("unexpected reply to INFO")
     info = parse_info(text)
     found = []
     for field, value in info.items():
@@ -50,21 +50,21 @@ def commands(client: Client) -> list[dict[str, Any]]:
     default=15,
     show_default=True,
     type=click.IntRange(0),
-    help="How many commands.",
+    help="Commands to show.",
 )
 @click.option(
     "--pings",
     default=100,
     show_default=True,
     type=click.IntRange(1, 1_000_000),
-    help="How often to measure the way there and back.",
+    help="Number of PINGs used to measure the round-trip time.",
 )
 @server_command
 def latency(target: Target, as_json: bool, count: int, pings: int) -> None:
-    """Show how long commands take, and the way to the server.
+    """Show round-trip time, command latency and latency spikes.
 
-    Commands are in the order of the time that all their calls took. Events are what kept a process
-    longer than latency-monitor-threshold milliseconds, which is 0, for never, by default.
+    Commands are sorted by total execution time. Spikes are recorded only if
+    latency-monitor-threshold is set; it is off by default.
     """
     with Client(target) as client:
         trips = round_trips(client, pings)
@@ -75,7 +75,7 @@ def latency(target: Target, as_json: bool, count: int, pings: int) -> None:
                 for name, when, latest, worst in client.call("LATENCY", "LATEST")
             ]
         except (TypeError, ValueError):
-            raise ProtocolError("the answer to LATENCY is not what it should be") from None
+            raise ProtocolError("unexpected reply to LATENCY LATEST") from None
     if as_json:
         print_json({"round_trip_ms": trips, "commands": found, "events": events})
         return
@@ -95,4 +95,4 @@ def latency(target: Target, as_json: bool, count: int, pings: int) -> None:
             + [f"{one[name]:,}" for name in ("latest_ms", "worst_ms")]
             for one in events
         ]
-        render.show("", render.table(("event", "latest", "ms >", "worst ms >"), rows))
+        render.show("", render.table(("event", "latest", "ms >", "max ms >"), rows))

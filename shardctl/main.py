@@ -30,10 +30,10 @@ from shardctl.upgrade import upgrade
 @click.version_option(SHARDIS_VERSION, prog_name="shardctl")
 @with_connection
 def main() -> None:
-    """Look after shardis servers.
+    """Monitor and administer shardis servers.
 
-    Exit codes: 0 done and all is well, 1 the answer is no (a process is down, nothing matches), 2 a
-    wrong command line, 3 no server answers there, 4 the server refuses.
+    Exit codes: 0 success, 1 failed check or operation (e.g. a process is down, or nothing
+    matches), 2 usage error, 3 server unreachable, 4 error reply from the server.
     """
 
 

@@ -35,7 +35,7 @@ CONNECTION: Final = (
         default="127.0.0.1",
         show_default=True,
         envvar="SHARDCTL_HOST",
-        help="Where the server listens.",
+        help="Server hostname.",
     ),
     click.option(
         "-p",
@@ -44,29 +44,33 @@ CONNECTION: Final = (
         show_default=True,
         type=click.IntRange(1, 65535),
         envvar="SHARDCTL_PORT",
-        help="Its port.",
+        help="Server port.",
     ),
-    click.option("-s", "--socket", "path", default="", help="A unix socket instead."),
-    click.option("--user", default="", envvar="SHARDCTL_USER", help="Who to be; with a password."),
+    click.option(
+        "-s", "--socket", "path", default="", help="Unix socket path (overrides host and port)."
+    ),
+    click.option("--user", default="", envvar="SHARDCTL_USER", help="ACL username."),
     click.option(
         "-a",
         "--password",
         default="",
         envvar=["SHARDCTL_PASSWORD", "REDISCLI_AUTH"],
-        help="Others on this machine see it here: SHARDCTL_PASSWORD in the environment is safer.",
+        help="Password. Prefer SHARDCTL_PASSWORD: other local users can see command arguments.",
     ),
     click.option("--tls", is_flag=True, help="Connect with TLS."),
-    click.option("--cacert", "ca_file", default="", help="Whom to trust, instead of the system's."),
-    click.option("--cert", "certificate_file", default="", help="A certificate to show."),
-    click.option("--key", "key_file", default="", help="The private key of the certificate."),
-    click.option("--insecure", is_flag=True, help="With TLS: talk to whoever answers."),
+    click.option(
+        "--cacert", "ca_file", default="", help="CA certificate file (default: system CAs)."
+    ),
+    click.option("--cert", "certificate_file", default="", help="Client certificate file."),
+    click.option("--key", "key_file", default="", help="Client private key file."),
+    click.option("--insecure", is_flag=True, help="Skip TLS certificate verification."),
     click.option(
         "--timeout",
         "timeout_seconds",
         default=TIMEOUT_SECONDS,
         show_default=True,
         type=click.FloatRange(min=0, min_open=True),
-        help="Seconds to wait for an answer.",
+        help="Connection and reply timeout in seconds.",
     ),
     click.option("--json", "as_json", is_flag=True, help="Print JSON."),
 )
@@ -96,7 +100,7 @@ def server_command(function: Command) -> Command:
         found = {name: options.pop(name) for name in names}
         files = found["certificate_file"] or found["key_file"] or found["ca_file"]
         if (files or insecure) and not found["tls"]:
-            raise click.UsageError("--cacert, --cert, --key and --insecure need --tls")
+            raise click.UsageError("--cacert, --cert, --key and --insecure require --tls")
         target = Target(verify=not insecure, **found)
         try:
             return function(*args, target=target, as_json=as_json, **options)

@@ -35,4 +35,4 @@ def server_in(directory: Path) -> int:
 def require_stopped(directory: Path) -> None:
     """End with the reason if a server runs there: it would go on in files that don't count."""
     if pid := server_in(directory):
-        refuse(f"A server uses {directory} (process {pid}): end it first.")
+        refuse(f"{directory} is in use by a server (pid {pid}). Stop it first.")

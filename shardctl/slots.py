@@ -16,9 +16,9 @@ from shardctl.options import EXIT_NO, print_json, server_command
 @click.argument("keys", nargs=-1, metavar="[KEY]...")
 @server_command
 def slots(target: Target, as_json: bool, keys: tuple[str, ...]) -> None:
-    """Show which shard owns which hash slots; with KEYs, slot and shard of each.
+    """Show slot ownership, or the slot and shard of each KEY.
 
-    Exits with 1 when a slot has no owner, or the shard of one is down.
+    Exits with 1 if a slot is unassigned or its shard is down.
     """
     with Client(target) as client:
         status = take_status(client)

@@ -32,7 +32,7 @@ def entries(client: Client, count: int) -> list[Entry]:
             for _, when, us, words, address, name in client.call("SLOWLOG", "GET", str(count))
         ]
     except (TypeError, ValueError):
-        raise ProtocolError("the answer to SLOWLOG is not what it should be") from None
+        raise ProtocolError("unexpected reply to SLOWLOG GET") from None
 
 
 @click.command()
@@ -42,17 +42,16 @@ def entries(client: Client, count: int) -> list[Entry]:
     default=20,
     show_default=True,
     type=click.IntRange(min=-1),
-    help="How many; -1 for all.",
+    help="Entries to show; -1 for all.",
 )
-@click.option("--slowest", is_flag=True, help="The slowest first, not the newest.")
-@click.option("--reset", is_flag=True, help="Forget all entries afterwards.")
+@click.option("--slowest", is_flag=True, help="Sort by duration instead of newest first.")
+@click.option("--reset", is_flag=True, help="Clear the slow log after reading it.")
 @server_command
 def slowlog(target: Target, as_json: bool, count: int, slowest: bool, reset: bool) -> None:
-    """Show the commands that took long.
+    """Show the slow log.
 
-    While one runs, the other clients of its shard wait. The server remembers slowlog-max-len
-    commands that took more than slowlog-log-slower-than microseconds, without the time that they
-    waited themselves.
+    A slow command delays all other commands on its shard. The server keeps the last slowlog-max-len
+    commands that ran longer than slowlog-log-slower-than microseconds, excluding queueing time.
     """
     with Client(target, exact=not as_json) as client:
         found = entries(client, -1 if slowest else count)
@@ -73,4 +72,4 @@ def slowlog(target: Target, as_json: bool, count: int, slowest: bool, reset: boo
         ]
         for entry in found
     ]
-    render.show(render.table(("when", "ms >", "client", "command"), rows))
+    render.show(render.table(("time", "ms >", "client", "command"), rows))

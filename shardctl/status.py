@@ -30,13 +30,13 @@ def as_json_object(status: Status) -> dict[str, Any]:
     default=SAMPLE_SECONDS,
     show_default=True,
     type=click.FloatRange(0, 60),
-    help="Seconds between the two looks that give cpu and ops/s; 0 for one look without them.",
+    help="Seconds over which to measure CPU and ops/s; 0 to skip them.",
 )
 @server_command
 def status(target: Target, as_json: bool, sample_seconds: float) -> None:
-    """Show the processes of a running server.
+    """Show the state and resource usage of each process.
 
-    Exits with 0 when all of them are up, with 1 when one is down.
+    Exits with 1 if any process is down.
     """
     with Client(target) as client:
         found = take_status(client)

@@ -66,21 +66,21 @@ def looks(target: Target, interval_seconds: float) -> Generator[Look, None, None
     default=INTERVAL_SECONDS,
     show_default=True,
     type=click.FloatRange(min=0.1),
-    help="Seconds between looks.",
+    help="Refresh interval in seconds.",
 )
 @click.option(
     "-n",
     "--count",
     default=0,
     type=click.IntRange(min=0),
-    help="End after so many looks; 0 goes on until Ctrl-C.",
+    help="Exit after this many refreshes; 0 runs until Ctrl-C.",
 )
 @server_command
 def top(target: Target, as_json: bool, interval_seconds: float, count: int) -> None:
-    """Watch the processes and the busiest commands of a running server.
+    """Show a live view of processes and the busiest commands.
 
-    With --json, one object a line for each look. Ends by Ctrl-C with 0, or after --count looks with
-    the code of the last one: 1 when a process is down, 3 when the server does not answer.
+    With --json, prints one line per refresh. Ctrl-C exits with 0. With --count, the exit code
+    reflects the last refresh: 1 if a process is down, 3 if the server is unreachable.
     """
     code = 0
     with contextlib.suppress(KeyboardInterrupt):
@@ -124,7 +124,7 @@ def _pictures(target: Target) -> Iterator[Any]:
     if not console.is_terminal:  # one picture below the other
         yield lambda look: render.show(_picture(target, look), "")
         return
-    waiting = Text(f"{target}: looking ...")
+    waiting = Text(f"{target}: connecting...")
     with Live(waiting, console=console, screen=True, auto_refresh=False) as live:
         yield lambda look: live.update(_picture(target, look), refresh=True)
 
@@ -134,5 +134,5 @@ def _picture(target: Target, look: Look) -> Any:
 
     status, commands, problem = look
     if status is None:
-        return Text(f"{target}: {problem}; trying again", style="red")
+        return Text(f"{target}: {problem}; retrying", style="red")
     return render.screen(target, status, commands)

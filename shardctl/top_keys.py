@@ -20,21 +20,21 @@ COUNT = click.option(
     default=10,
     show_default=True,
     type=click.IntRange(1, 20),
-    help="How many keys.",
+    help="Keys to show.",
 )
 WAIT = click.option(
     "--wait",
     default=10.0,
     show_default=True,
     type=click.FloatRange(0),
-    help="Seconds for which the shards may go on to find out, if nobody has asked lately.",
+    help="Maximum seconds to wait for the shards to collect key statistics.",
 )
 
 
 def as_dict(answer: Any) -> dict[str, Any]:
     """A map, which RESP2 has as a list. Raises ProtocolError."""
     if not isinstance(answer, list) or len(answer) % 2:
-        raise ProtocolError("the answer is not what it should be")
+        raise ProtocolError("unexpected reply: expected a map")
     return dict(zip(answer[::2], answer[1::2], strict=True))
 
 
@@ -54,9 +54,9 @@ def ask(client: Client, wait: float, progress: str, enough: float, *words: str) 
 @WAIT
 @server_command
 def hot(target: Target, as_json: bool, count: int, wait: float) -> None:
-    """Show the keys with the most operations.
+    """Show the most frequently accessed keys.
 
-    Estimates, from samples of the last ten seconds.
+    Rates are estimated by sampling the last 10 seconds.
     """
     with Client(target, exact=not as_json) as client:
         words = ("OBJECT", "HOTKEYS", "COUNT", str(count))
@@ -84,15 +84,16 @@ def hot(target: Target, as_json: bool, count: int, wait: float) -> None:
     type=click.Choice(["memory", "length"]),
     default="memory",
     show_default=True,
-    help="What makes a key big; the length is the number of elements.",
+    help="Rank by memory usage or by number of elements.",
 )
 @COUNT
 @WAIT
 @server_command
 def big(target: Target, as_json: bool, by: str, count: int, wait: float) -> None:
-    """Show the keys that take the most memory, or have the most elements.
+    """Show the largest keys by memory or length.
 
-    The shards look at all keys by and by; 'bigkeys' asks for each one, and knows the types' totals.
+    Shards scan their keys in the background. For a full client-side scan with totals by type, use
+    'bigkeys'.
     """
     with Client(target, exact=not as_json) as client:
         words = ("MEMORY", "BIGKEYS", "BY", by, "COUNT", str(count))
@@ -111,4 +112,4 @@ def big(target: Target, as_json: bool, by: str, count: int, wait: float) -> None
     ]
     render.show(render.table(("memory >", "length >", "type", "shard >", "db >", "key"), rows))
     if checked < 100:
-        click.echo(f"So far {checked:.0f} % of the keys were looked at; ask again later.", err=True)
+        click.echo(f"Partial result: {checked:.0f}% of keys scanned. Try again later.", err=True)

@@ -19,7 +19,7 @@ function update(frame) {
     return;
   }
   const { server } = frame;
-  say(find("#server"), `port ${server.port}${server.cluster ? ", cluster" : ""} · version ${server.version}, as Redis ${server.redis} · up ${duration(server.uptime)}`);
+  say(find("#server"), `port ${server.port}${server.cluster ? ", cluster" : ""} · version ${server.version} (Redis ${server.redis}) · up ${duration(server.uptime)}`);
   document.title = `${frame.alerts.length ? `(${frame.alerts.length}) ` : ""}shardis ${server.port}`;
   tiles.update(frame);
   processes.update(frame);
@@ -27,7 +27,7 @@ function update(frame) {
   moves.update(frame);
   const save = find("#save");
   save.disabled = frame.saving.in_background;
-  say(save, save.disabled ? "Saving ..." : "Save snapshot");
+  say(save, save.disabled ? "Saving..." : "Save snapshot");
 }
 
 /** Follow the frames; when they end, find out why, and begin anew. */
@@ -37,7 +37,7 @@ function follow() {
   events.onmessage = (event) => update(JSON.parse(event.data));
   events.onerror = () => {
     find("#health").dataset.level = "critical";
-    say(find("#health"), "The dashboard does not answer");
+    say(find("#health"), "Connection lost, reconnecting");
     if (events.readyState === EventSource.CLOSED) setTimeout(begin, RETRY_SECONDS * 1000);
   };
 }
@@ -83,7 +83,7 @@ find("#theme").addEventListener("click", () => {
 
 find("#save").addEventListener("click", () => confirm({
   title: "Save a snapshot now?",
-  text: "All data are written to disk in the background (BGSAVE). Clients go on meanwhile.",
+  text: "Writes the dataset to disk in the background (BGSAVE). The server keeps serving clients.",
   yes: "Save", action: () => ask("save", {}),
 }));
 

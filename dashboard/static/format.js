@@ -51,7 +51,7 @@ export function duration(seconds) {
   return parts.slice(0, 2).join(" ");
 }
 
-export const percent = (value) => (known(value) ? `${value < 10 ? value.toFixed(1) : Math.round(value)} %` : UNKNOWN);
+export const percent = (value) => (known(value) ? `${value < 10 ? value.toFixed(1) : Math.round(value)}%` : UNKNOWN);
 
 /** A time of day; with the date if it was not today. */
 export function clock(seconds) {

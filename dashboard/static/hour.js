@@ -40,8 +40,8 @@ export function draw() {
   map.width = COLUMNS;
   map.height = MINUTES;
   map.getContext("2d").putImageData(picture, 0, 0);
-  map.setAttribute("aria-label", `${measure.title} of the slots in the last hour. Arrow keys go through slots and minutes.`);
-  say(find("#tape .axis"), `${measure.title} of the last hour, newest on top`);
+  map.setAttribute("aria-label", `${measure.title} per slot over the last hour. Use the arrow keys to select slots and minutes.`);
+  say(find("#tape .axis"), `${measure.title} over the last hour, newest on top`);
 }
 
 async function refresh() {
@@ -67,7 +67,7 @@ function describe({ column, ago }) {
   return [
     `Slots ${first} to ${first + TOGETHER - 1}`,
     clock(Math.floor(taken / 60 - ago) * 60).replace(/:\d\d$/, ""),
-    value === undefined ? "nobody looked" : measure.show(value),
+    value === undefined ? "no data" : measure.show(value),
   ];
 }
 

@@ -23,7 +23,7 @@ form.addEventListener("submit", async (event) => {
     if (answer.ok) return location.replace("/");
     problem.textContent = (await answer.json()).error;
   } catch {
-    problem.textContent = "The dashboard does not answer.";
+    problem.textContent = "Cannot reach the dashboard.";
   }
   button.disabled = false;
   form.elements.password.select();

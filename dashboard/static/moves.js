@@ -38,7 +38,7 @@ function tell(jobs) {
   find("#moving").hidden = !jobs.length;
   find("#moving progress").max = sum("slots") || 1;
   find("#moving progress").value = sum("slots_moved");
-  say(find("#moving span"), `${count(sum("slots_moved"))} of ${count(sum("slots"))} slots have moved`);
+  say(find("#moving span"), `${count(sum("slots_moved"))} of ${count(sum("slots"))} slots moved`);
 }
 
 const begin = async (moves) => {
@@ -49,10 +49,10 @@ const begin = async (moves) => {
 
 const PLAN = [
   { title: "Shard", left: true, text: (row) => `Shard ${row.shard}` },
-  { title: "Now", text: (row) => short(row.before) },
-  { title: "Then", text: (row) => short(row.after) },
-  { title: "Gives", text: (row) => (row.gives ? `${count(row.gives)} slots` : "") },
-  { title: "Gets", text: (row) => (row.gets ? `${count(row.gets)} slots` : "") },
+  { title: "Before", text: (row) => short(row.before) },
+  { title: "After", text: (row) => short(row.after) },
+  { title: "Outgoing", text: (row) => (row.gives ? `${count(row.gives)} slots` : "") },
+  { title: "Incoming", text: (row) => (row.gets ? `${count(row.gets)} slots` : "") },
 ];
 
 /** Show what would give each shard its share, and do it if that is wanted. */
@@ -61,7 +61,7 @@ function rebalance() {
   let plan = { moves: [] };
   const look = async (by) => {
     allow(false);
-    place.replaceChildren(element("p", { class: "quiet" }, by === "memory" || by === "operations" ? "Looking for three seconds ..." : "Looking ..."));
+    place.replaceChildren(element("p", { class: "quiet" }, by === "memory" || by === "operations" ? "Sampling for 3 seconds..." : "Planning..."));
     try {
       const found = await ask(`plan?by=${by}`);
       if (by !== choice.querySelector("select").value) return;
@@ -70,7 +70,7 @@ function rebalance() {
       return place.replaceChildren(element("p", { class: "problem" }, error.message));
     }
     if (!plan.moves.length) {
-      return place.replaceChildren(element("p", {}, `They are balanced: the fullest shard has ${plan.skew.toFixed(2)} times its share.`));
+      return place.replaceChildren(element("p", {}, `Already balanced: the largest share is ${plan.skew.toFixed(2)}× the average.`));
     }
     const slots = (name, shard) => plan.moves.reduce((total, move) => total + (move[name] === shard ? move.count : 0), 0);
     const table = element("table");
@@ -79,13 +79,13 @@ function rebalance() {
     place.replaceChildren(table);
     allow(true);
   };
-  const choice = field("Each shard is to have its share of the", "keys", {
+  const choice = field("Balance by", "keys", {
     options: Object.entries(BY).map(([value, text]) => ({ value, text })),
     change: (event) => look(event.target.value),
   });
   confirm({
-    title: "Rebalance the shards", yes: "Move the slots", content: [choice, place], ready: false,
-    text: "Slots move to other shards with their keys. Clients are served meanwhile.",
+    title: "Rebalance shards", yes: "Apply plan", content: [choice, place], ready: false,
+    text: "Migrates slots and their keys between shards. The server keeps serving clients.",
     action: () => begin(plan.moves),
   });
   look("keys");
@@ -96,10 +96,10 @@ function move(slots) {
   const options = Array.from({ length: shards }, (_, shard) => ({ value: shard, text: `Shard ${shard}` }));
   confirm({
     title: "Move slots to another shard", yes: "Move",
-    text: "They go with their keys. Clients are served meanwhile.",
+    text: "Migrates the slots and their keys. The server keeps serving clients.",
     content: [
-      field("Slots, as in 0-99,200", slots, { required: "", pattern: "\\d{1,5}(-\\d{1,5})?(,\\d{1,5}(-\\d{1,5})?)*" }),
-      field("To", 0, { options }),
+      field("Slots (e.g. 0-99,200)", slots, { required: "", pattern: "\\d{1,5}(-\\d{1,5})?(,\\d{1,5}(-\\d{1,5})?)*" }),
+      field("Target shard", 0, { options }),
     ],
     action: (chosen, to) => begin([{ slots: chosen, to }]),
   });
@@ -107,13 +107,13 @@ function move(slots) {
 
 export function stayButton(job) {
   return element("button", {
-    "aria-label": `End move ${job.id}`,
+    "aria-label": `Stop move ${job.id}`,
     click: () => confirm({
-      title: "End this move?", yes: "End it",
-      text: `What has moved to shard ${job.target} stays there, the other slots stay where they are.`,
+      title: "Stop this move?", yes: "Stop move",
+      text: `Slots already moved stay on shard ${job.target}. The rest will not be moved.`,
       action: () => ask("moves/stay", { id: job.id }),
     }),
-  }, "End");
+  }, "Stop");
 }
 
 export const update = (frame) => (shards = frame.shards.length);

@@ -20,13 +20,13 @@ const LARGEST = [
   { title: "Length", text: (row) => `${short(row.length)} ${plural(row.type)}` },
 ];
 const BUSIEST = [
-  { title: "Busiest keys", wide: true, node: (row) => keyButton(row) },
-  { title: "Ops/s", hint: "About, from samples of the last seconds", text: (row) => short(row.ops_per_sec) },
+  { title: "Hot keys", wide: true, node: (row) => keyButton(row) },
+  { title: "Ops/s", hint: "Estimated by sampling the last 10 seconds", text: (row) => short(row.ops_per_sec) },
   { title: "Shard", text: (row) => count(row.shard) },
 ];
 const SLOW = [
   { title: "Time", left: true, text: (row) => clock(row.time) },
-  { title: "Took", text: (row) => microseconds(row.microseconds) },
+  { title: "Duration", text: (row) => microseconds(row.microseconds) },
   { title: "Command", wide: true, code: true, text: (row) => row.command },
   { title: "Client", left: true, text: (row) => row.name || row.address },
 ];
@@ -47,8 +47,8 @@ const MOVES = [
   { title: "Slots", text: (row) => `${count(row.slots_moved)} of ${count(row.slots)}` },
   { title: "Keys", text: (row) => short(row.keys) },
   { title: "Size", text: (row) => bytes(row.bytes) },
-  { title: "Took", text: (row) => `${row.seconds.toFixed(1)} s` },
-  { title: "Longest wait", hint: "Of commands for these slots", text: (row) => `${row.pause_ms_max} ms` },
+  { title: "Duration", text: (row) => `${row.seconds.toFixed(1)} s` },
+  { title: "Max pause", hint: "Longest time that commands on these slots were paused", text: (row) => `${row.pause_ms_max} ms` },
   { title: "", wide: true, text: (row) => row.error },
   { title: "", node: (row) => moves.stayButton(row) },
 ];
@@ -56,7 +56,7 @@ const CONFIG = [
   { title: "Directive", left: true, code: true, text: (row) => row.name },
   { title: "Value", wide: true, code: true, text: (row) => row.value || '""', mark: (row) => (row.value === row.default || row.secret ? "" : "high") },
   { title: "Default", left: true, code: true, text: (row) => (row.value === row.default ? "" : row.default || '""') },
-  { title: "", left: true, text: (row) => (row.idle ? "without effect" : row.fixed ? "at the start only" : "") },
+  { title: "", left: true, text: (row) => (row.idle ? "no effect" : row.fixed ? "requires restart" : "") },
   { title: "", node: (row) => changeButton(row) },
 ];
 
@@ -64,7 +64,7 @@ const VIEWS = {
   keys: {
     path: "keys",
     draw(found, place) {
-      if (!found.largest.length && !found.busiest.length) return nothing(place, "No keys, or none that this user may see.");
+      if (!found.largest.length && !found.busiest.length) return nothing(place, "No keys found yet, or this user lacks permission to list them.");
       const [largest, busiest] = tables(place, 2, "pair");
       fill(largest, LARGEST, matching(found.largest, (row) => row.key), (row) => `${row.db} ${row.key}`);
       fill(busiest, BUSIEST, matching(found.busiest, (row) => row.key), (row) => `${row.db} ${row.key}`);
@@ -73,7 +73,7 @@ const VIEWS = {
   slowlog: {
     path: "slowlog",
     draw(found, place) {
-      if (!found.length) return nothing(place, "No command has taken longer than slowlog-log-slower-than.");
+      if (!found.length) return nothing(place, "The slow log is empty.");
       fill(tables(place, 1)[0], SLOW, matching(found, (row) => `${row.command} ${row.address} ${row.name}`), (row) => row.id);
     },
   },
@@ -87,7 +87,7 @@ const VIEWS = {
   moves: {
     path: "moves",
     draw(found, place) {
-      if (!found.length) return nothing(place, "No slots have moved since the server's start.");
+      if (!found.length) return nothing(place, "No slots have moved since startup.");
       const rows = matching(found, (row) => `${row.id} ${row.state} shard ${row.target} ${row.error}`);
       const [table] = tables(place, 1);
       fill(table, MOVES, rows, (row) => row.id);
@@ -146,10 +146,10 @@ function killButton(row) {
     "aria-label": `Disconnect ${row.addr}`,
     click: () => confirm({
       title: "Disconnect this client?",
-      text: `${row.addr}${row.name ? ` (${row.name})` : ""}, user ${row.user}. It may connect again.`,
+      text: `${row.addr}${row.name ? ` (${row.name})` : ""}, user ${row.user}. The client may reconnect.`,
       yes: "Disconnect", action,
     }),
-  }, "Kill");
+  }, "Disconnect");
 }
 
 function changeButton(row) {
@@ -164,7 +164,7 @@ function changeButton(row) {
       const now = found.find((one) => one.name === row.name) || row;
       confirm({
         title: `Change ${row.name}`, content: [field("New value", now.secret ? "" : now.value)],
-        text: "It holds until the server ends; CONFIG REWRITE writes it into the file.",
+        text: "Takes effect immediately. Run CONFIG REWRITE to keep the change after a restart.",
         yes: "Change", action,
       });
     },

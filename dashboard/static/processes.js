@@ -13,18 +13,18 @@ const shard = (show) => (row) => (row.kind === "shard" ? show(row) : "");
 const PROCESSES = [
   { title: "Process", left: true, node: (row) => name(row) },
   { title: "State", left: true, node: () => element("span", { class: "state" }) },
-  { title: "CPU", hint: "Of one core", text: (row) => percent(row.cpu), mark: (row) => (row.cpu > 90 ? "high" : "") },
+  { title: "CPU", hint: "100% is one core", text: (row) => percent(row.cpu), mark: (row) => (row.cpu > 90 ? "high" : "") },
   { title: "Ops/s", text: (row) => short(row.ops), mark: ours("ops") },
-  { title: "p50", hint: "Half of its commands took no longer", text: shard((row) => microseconds(row.p50)) },
-  { title: "p99", hint: "99 % of its commands took no longer", text: shard((row) => microseconds(row.p99)) },
+  { title: "p50", hint: "Median execution time over the last 10 seconds", text: shard((row) => microseconds(row.p50)) },
+  { title: "p99", hint: "99th percentile of execution time over the last 10 seconds", text: shard((row) => microseconds(row.p99)) },
   { title: "Memory", hint: "Of data; of workers and the router, all", text: (row) => bytes(row.memory ?? row.resident), mark: ours("memory") },
   { title: "Keys", text: shard((row) => short(row.keys)), mark: ours("keys") },
   { title: "Slots", text: shard((row) => count(row.slots)) },
   { title: "Clients", text: (row) => (known(row.clients) ? count(row.clients) : "") },
-  { title: "Blocked", hint: "Commands that wait for keys", text: shard((row) => count(row.blocked)) },
-  { title: "Queue", hint: "Commands on their way to the shard", text: shard((row) => bytes(row.queued)), mark: (row) => (row.queued > 16 << 20 ? "high" : "") },
-  { title: "Fsync", hint: "How long changes have waited for the disk", text: shard((row) => fsync(row)), mark: (row) => (row.unsynced > 3000 ? "bad" : "") },
-  { title: "Snapshot", hint: "Of its keys, by the snapshot under way", text: shard((row) => snapshot(row)) },
+  { title: "Blocked", hint: "Clients blocked on keys", text: shard((row) => count(row.blocked)) },
+  { title: "Queue", hint: "Size of the commands in flight to the shard", text: shard((row) => bytes(row.queued)), mark: (row) => (row.queued > 16 << 20 ? "high" : "") },
+  { title: "Fsync", hint: "Age of the oldest AOF write awaiting fsync", text: shard((row) => fsync(row)), mark: (row) => (row.unsynced > 3000 ? "bad" : "") },
+  { title: "Snapshot", hint: "Progress of the current snapshot", text: shard((row) => snapshot(row)) },
   { title: "Restarts", text: (row) => (row.kind === "router" ? "" : count(row.restarts)), mark: (row) => (row.restarts ? "high" : "") },
 ];
 
@@ -32,13 +32,13 @@ const COMMANDS = [
   { title: "Command", left: true, text: (row) => row.command.replace("|", " ").toUpperCase() },
   { title: "Calls/s", text: (row) => short(row.calls_per_second) },
   { title: "Mean", text: (row) => microseconds(row.microseconds_per_call) },
-  { title: "p50", hint: "Since the start, or CONFIG RESETSTAT", text: (row) => microseconds(row.p50) },
-  { title: "p99", hint: "Since the start, or CONFIG RESETSTAT", text: (row) => microseconds(row.p99) },
-  { title: "p99.9", hint: "Since the start, or CONFIG RESETSTAT", text: (row) => microseconds(row["p99.9"]) },
+  { title: "p50", hint: "Since startup or CONFIG RESETSTAT", text: (row) => microseconds(row.p50) },
+  { title: "p99", hint: "Since startup or CONFIG RESETSTAT", text: (row) => microseconds(row.p99) },
+  { title: "p99.9", hint: "Since startup or CONFIG RESETSTAT", text: (row) => microseconds(row["p99.9"]) },
 ];
 
 let saving = {};
-const fsync = (row) => (!saving.log ? "off" : row.unsynced ? `${(row.unsynced / 1000).toFixed(1)} s` : "done");
+const fsync = (row) => (!saving.log ? "off" : row.unsynced ? `${(row.unsynced / 1000).toFixed(1)} s` : "synced");
 const snapshot = (row) => (saving.in_background ? percent(Math.min(row.saved, 100)) : "–");
 
 function name(row) {
@@ -77,8 +77,8 @@ export function update(frame) {
   fill(find("#commands table"), COMMANDS, frame.commands, (row) => row.command);
   warn(frame);
   say(find("#saving"), [
-    saving.in_background ? "A snapshot is being written." : `Last snapshot ${clock(saving.last)}, ${short(saving.changes)} changes since.`,
-    `The append-only file is ${saving.log ? "on" : "off"}.`,
+    saving.in_background ? "Snapshot in progress." : `Last snapshot ${clock(saving.last)}, ${short(saving.changes)} changes since.`,
+    `AOF is ${saving.log ? "on" : "off"}.`,
   ].join(" "));
 }
 
@@ -90,11 +90,11 @@ function warn({ alerts, server }) {
   list.replaceChildren(...alerts.map((alert) => element("li", {},
     element("strong", { class: "level", "data-level": alert.level }, alert.text),
     element("small", {}, alert.advice))));
-  if (!alerts.length) list.append(element("li", { class: "quiet" }, "Nothing exceeds its limits."));
+  if (!alerts.length) list.append(element("li", { class: "quiet" }, "No active alerts."));
   const health = find("#health");
   const worst = alerts[0]?.level || "good";
   health.dataset.level = worst;
   const many = alerts.length > 1 ? `${alerts.length} alerts` : "1 alert";
   if (known(server.loaded)) say(health, `Loading data, ${percent(server.loaded)}`);
-  else say(health, worst === "good" ? "All is well" : many);
+  else say(health, worst === "good" ? "Healthy" : many);
 }

@@ -98,7 +98,7 @@ function explain(least, most) {
     context.fillRect(at, 0, 1, 1);
   });
   const { show } = MEASURES[measure];
-  legend.replaceChildren(most ? element("span", {}, show(least), bar, show(most)) : "Nothing so far");
+  legend.replaceChildren(most ? element("span", {}, show(least), bar, show(most)) : "No data yet");
 }
 
 const describe = (slot) => [
@@ -154,14 +154,14 @@ export async function open(slot) {
   find("#slot").dataset.slot = slot;
   say(find("#slot-title"), `Slot ${slot}`);
   say(find("#slot-figures"), describe(slot).slice(1).join(" · ") + (owners[slot] < 0 ? "" : ` · shard ${owners[slot]}`));
-  place.replaceChildren(element("p", { class: "quiet" }, "Looking ..."));
+  place.replaceChildren(element("p", { class: "quiet" }, "Loading..."));
   if (!find("#slot").open) find("#slot").showModal();
   try {
     const { keys, complete } = await ask(`slots/${slot}`);
-    if (!keys.length) return place.replaceChildren(element("p", { class: "quiet" }, "No key is in this slot."));
+    if (!keys.length) return place.replaceChildren(element("p", { class: "quiet" }, "This slot is empty."));
     const table = element("table");
     fill(table, KEYS, keys);
-    place.replaceChildren(table, complete ? "" : element("p", { class: "nothing" }, `The first ${keys.length} keys.`));
+    place.replaceChildren(table, complete ? "" : element("p", { class: "nothing" }, `Showing the first ${keys.length} keys.`));
   } catch (error) {
     place.replaceChildren(element("p", { class: "problem" }, error.message));
   }

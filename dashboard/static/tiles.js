@@ -10,30 +10,30 @@ const TILES = [
   {
     title: "Operations per second", series: ["ops"], format: short,
     value: (totals) => count(totals.ops),
-    more: (totals) => (known(totals.hits) ? `${percent(totals.hits)} of reads hit` : `${short(totals.keys)} keys`),
+    more: (totals) => (known(totals.hits) ? `${percent(totals.hits)} hit rate` : `${short(totals.keys)} keys`),
   },
   {
-    title: "Time of a command, p99", series: ["p99"], format: microseconds,
+    title: "Latency (p99)", series: ["p99"], format: microseconds,
     value: (totals) => microseconds(totals.p99),
-    more: (totals) => (known(totals.p50) ? `half within ${microseconds(totals.p50)}` : "none ran"),
+    more: (totals) => (known(totals.p50) ? `p50 ${microseconds(totals.p50)}` : "no commands"),
   },
   {
-    title: "Memory of data", series: ["memory"], format: bytes,
+    title: "Data memory", series: ["memory"], format: bytes,
     value: (totals) => bytes(totals.memory),
     more: (totals) => (totals.memory_limit ? `of ${bytes(totals.memory_limit)}` : `${short(totals.keys)} keys`),
   },
   {
     title: "Clients", series: ["clients"], format: count,
     value: (totals) => count(totals.clients),
-    more: (totals) => (totals.blocked ? `${count(totals.blocked)} wait` : `of ${short(totals.clients_limit)}`),
+    more: (totals) => (totals.blocked ? `${count(totals.blocked)} blocked` : `of ${short(totals.clients_limit)}`),
   },
   {
-    title: "Sent", series: ["sent", "received"], format: rate,
+    title: "Network out", series: ["sent", "received"], format: rate,
     value: (totals) => rate(totals.sent),
-    more: (totals) => `${rate(totals.received)} received`,
+    more: (totals) => `${rate(totals.received)} in`,
   },
   {
-    title: "Processor time", series: ["cpu"], format: percent,
+    title: "CPU", series: ["cpu"], format: percent,
     value: (totals) => percent(totals.cpu),
     more: () => "of one core",
   },

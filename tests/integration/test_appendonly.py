@@ -339,7 +339,7 @@ def test_a_backup_is_of_one_moment_and_any_server_restores_it(tmp_path: Path) ->
             write_something(client, 2, 50)
         later = digest(server)
         refused = shardctl(None, "restore", backup, data, "--force")
-        assert (refused.returncode, "end it first" in refused.stderr) == (1, True)
+        assert (refused.returncode, "Stop it first" in refused.stderr) == (1, True)
     with started(ours(data, *stamped, shards=3)) as server:
         assert digest(server) == later
     now = int(time.time())

@@ -97,7 +97,7 @@ def test_without_signing_in_there_is_nothing_to_see_or_do(browser: Browser) -> N
 def test_a_wrong_password_is_refused_and_the_right_one_is_not(browser: Browser) -> None:
     answer = browser.sign_in("default", "wrong")
     assert (answer.status, browser.cookies) == (401, {})
-    assert "do not fit" in answer.json["error"]
+    assert "Incorrect username or password" in answer.json["error"]
     answer = browser.sign_in("default", PASSWORD)
     assert answer.status == 200
     cookie = answer.headers["set-cookie"].lower()
@@ -172,7 +172,7 @@ def test_protected_directives_are_for_the_server_s_own_machine(
     change = {"name": "DBfilename", "value": "other.rdb"}
     remote = {"x-csrf-token": browser.csrf, "x-forwarded-for": "10.0.0.7"}
     answer = browser.request("/api/config", change, remote)
-    assert (answer.status, "server's machine" in answer.json["error"]) == (403, True)
+    assert (answer.status, "only from localhost" in answer.json["error"]) == (403, True)
     assert client.call("CONFIG", "GET", "dbfilename").endswith(b"dump.rdb\r\n")
     assert browser.act("config", change).status == 200
     assert client.call("CONFIG", "SET", "dbfilename", "dump.rdb") == b"+OK\r\n"
@@ -495,7 +495,7 @@ def test_it_is_healthy_without_being_told_a_password(own_server: Start) -> None:
         client.call("CLIENT", "KILL", "TYPE", "normal", "SKIPME", "yes")
         until(lambda: "unknown" in browser.request("/healthz").json)
         assert browser.request("/healthz").status == 200
-        assert "The dashboard gets no figures: NOAUTH" in server.log()
+        assert "Dashboard cannot collect stats: NOAUTH" in server.log()
 
 
 def test_while_data_load_it_says_so(own_server: Start) -> None:

@@ -91,7 +91,7 @@ def sign_in(page: Page, user: str = "default", password: str = PASSWORD) -> None
 
 def test_the_password_decides(page: Page) -> None:
     sign_in(page, password="wrong")
-    expect(page.get_by_role("alert")).to_contain_text("do not fit")
+    expect(page.get_by_role("alert")).to_contain_text("Incorrect username or password")
     page.get_by_label("Password").fill(PASSWORD)
     page.keyboard.press("Enter")
     expect(page.get_by_role("heading", name="Processes")).to_be_visible()
@@ -149,7 +149,7 @@ def test_a_slot_shows_its_keys(page: Page) -> None:
 def test_the_last_hour_of_the_slots_is_below_them(page: Page) -> None:
     sign_in(page)
     page.locator("#measure").get_by_text("Keys").click()
-    hour = page.get_by_role("application", name="Keys of the slots in the last hour")
+    hour = page.get_by_role("application", name="Keys per slot over the last hour")
     text = page.locator("#slot-text")
     hour.focus()
     keys_of_the_second_column = re.compile(r"^Slots 32 to 63, \d\d:\d\d, [\d.]+ keys$")
@@ -161,7 +161,7 @@ def test_the_last_hour_of_the_slots_is_below_them(page: Page) -> None:
         page.wait_for_timeout(100)
     expect(text).to_have_text(keys_of_the_second_column)
     page.keyboard.press("PageDown")
-    expect(text).to_contain_text("nobody looked")
+    expect(text).to_contain_text("no data")
 
 
 def test_shards_are_rebalanced_behind_a_question(page: Page, server: tuple[Shardis, int]) -> None:
@@ -172,7 +172,7 @@ def test_shards_are_rebalanced_behind_a_question(page: Page, server: tuple[Shard
     expect(dialog).to_be_hidden()
     page.get_by_role("button", name="Move slots").click()
     dialog.get_by_label("Slots").fill("0-4095")
-    dialog.get_by_label("To").select_option("Shard 1")
+    dialog.get_by_label("Target shard").select_option("Shard 1")
     dialog.get_by_role("button", name="Move").click()
     moves = page.locator("#panel tbody tr")
     expect(moves.first).to_contain_text("done")
@@ -181,16 +181,16 @@ def test_shards_are_rebalanced_behind_a_question(page: Page, server: tuple[Shard
     slots = table.get_by_role("row").filter(has_text="Shard 1").locator("td").nth(8)
     expect(slots).to_have_text("12,288")
     page.get_by_role("button", name="Rebalance").click()
-    dialog.get_by_label("Each shard").select_option("slots")
+    dialog.get_by_label("Balance by").select_option("slots")
     expect(dialog.get_by_role("row").filter(has_text="Shard 1")).to_contain_text("4,096 slots")
-    dialog.get_by_role("button", name="Move the slots").click()
+    dialog.get_by_role("button", name="Apply plan").click()
     expect(moves).to_have_count(2)
     expect(moves.first).to_contain_text("done")
     expect(slots).to_have_text("8,192")
     page.get_by_role("button", name="Rebalance").click()
-    dialog.get_by_label("Each shard").select_option("slots")
-    expect(dialog).to_contain_text("They are balanced")
-    expect(dialog.get_by_role("button", name="Move the slots")).to_be_disabled()
+    dialog.get_by_label("Balance by").select_option("slots")
+    expect(dialog).to_contain_text("Already balanced")
+    expect(dialog.get_by_role("button", name="Apply plan")).to_be_disabled()
 
 
 def test_a_page_that_nobody_sees_has_no_connection(page: Page) -> None:
@@ -252,7 +252,7 @@ def test_who_may_only_look_sees_no_actions(page: Page) -> None:
     expect(page.get_by_role("tab", name="Moves")).to_be_hidden()
     page.get_by_role("tab", name="Configuration").click()
     expect(page.locator("#panel")).to_contain_text("no permissions")
-    assert page.get_by_role("button", name=re.compile("Change|Kill")).count() == 0
+    assert page.get_by_role("button", name=re.compile("Change|Disconnect")).count() == 0
 
 
 def test_dark_and_light_are_kept(page: Page) -> None:
@@ -261,7 +261,7 @@ def test_dark_and_light_are_kept(page: Page) -> None:
     ground = "getComputedStyle(document.body).backgroundColor"
     expect(page.get_by_role("heading", name="Processes")).to_be_visible()
     light = page.evaluate(ground)
-    page.get_by_role("button", name="Dark or light").click()
+    page.get_by_role("button", name="Toggle dark mode").click()
     dark = page.evaluate(ground)
     assert dark != light
     page.reload()

@@ -110,11 +110,11 @@ def test_the_busiest_commands_are_those_of_the_time_between() -> None:
     ("text", "problem"),
     [
         ("redis_version:7.2.6\r\n", "not shardis"),
-        (info().replace("used_memory:2048", "used_memory:much"), "garbles"),
-        (info().replace("workers:1", "workers:2"), "lacks or garbles 'worker1'"),
+        (info().replace("used_memory:2048", "used_memory:much"), "invalid INFO"),
+        (info().replace("workers:1", "workers:2"), "invalid INFO field: 'worker1'"),
         (info().replace(",cpu=0.25", ""), "cpu of worker 0"),
-        (info().replace("slots_0-8191", "slots_some"), "garbles"),
-        (info().replace("keys=3", "keys=few"), "garbles"),
+        (info().replace("slots_0-8191", "slots_some"), "invalid INFO"),
+        (info().replace("keys=3", "keys=few"), "invalid INFO"),
     ],
 )
 def test_another_server_is_told_apart(text: str, problem: str) -> None:
