@@ -309,7 +309,7 @@ async def _serve(
                 "saved-in": [str(saver.saved_in[0]), saver.saved_in[1]],
                 "client-pause": admin.pause.state,
                 "monitored": admin.feed.on,
-                "held-slots": moves.held,
+                "held-slots": moves.holds.held,
                 "users": admin.acl.snapshot(),
                 "renames": renames,
                 "refusals": refusals.state,

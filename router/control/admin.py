@@ -37,8 +37,9 @@ from router.control.supervisor.supervisor import Child, Supervisor
 from router.control.topology.claims import Claims
 from router.control.topology.growth import Growth, GrowthError
 from router.control.topology.migrations import Migrations
-from router.control.topology.moves import MoveError, Moves
+from router.control.topology.moves import Moves
 from router.control.topology.open_slots import OpenSlots
+from router.control.topology.retry import MoveError
 from sessions.stats.slowlog import DIRECTIVES, REDACTED, Monitor
 
 if TYPE_CHECKING:
@@ -134,7 +135,7 @@ class Admin:
         self.saver = saver
         self.rewriter = rewriter
         self.moves = moves  # of slots
-        rewriter.map_stays = moves.map_stays
+        rewriter.map_stays = moves.ownership.lock
         self.restarts = Restarts(config, supervisor, saver, rewriter, moves)
         self.growth = growth  # of shards
         self.cron_paused = False  # DEBUG PAUSE-CRON
@@ -151,7 +152,7 @@ class Admin:
         self.open_slots = OpenSlots(supervisor, moves)
         self.claims = Claims(supervisor, self.open_slots)
         self.migrations = Migrations(moves)
-        moves.on_owners = self.claims.heed_owners
+        moves.ownership.on_owners = self.claims.heed_owners
         self.workers = Workers(supervisor)
         self.acl = Acl(config, table)
         self.commands: dict[str, list[int]] = {}  # as router.stats.ProcessStats
@@ -283,7 +284,7 @@ class Admin:
     async def _begin_log(self, in_exec: bool) -> None:
         """appendonly yes; raises SetError, and it is off, if there can be no log."""
         try:
-            await self.moves.keep_map()
+            await self.moves.ownership.keep_map()
             await self.rewriter.begin_log(in_exec)
         except (MoveError, SaveError):
             off = {"appendonly": False}

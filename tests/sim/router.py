@@ -15,7 +15,8 @@ from actors.ipc.control import ControlClosed, Message
 from actors.ipc.passage import Passage
 from protocol.slots import mask_of
 from router.control.durability.log_place import LogPlace
-from router.control.topology.moves import Job, Moves
+from router.control.topology.job import Job
+from router.control.topology.moves import Moves
 from shards.migration.moving import Moving
 from tests.sim.clock import VirtualLoop
 from tests.sim.world import Options, SimShard, SimWorker, World
@@ -233,7 +234,7 @@ class MovingWorld(World):
         self.close_controls()
         for worker in self.workers:
             if worker not in self.controls:
-                worker.host.clients.hold(self.moves.held)
+                worker.host.clients.hold(self.moves.holds.held)
 
     def close_controls(self) -> None:
         for process, control in self.controls.items():

@@ -12,7 +12,7 @@ import pytest
 
 from actors.ipc.control import Message
 from protocol.slots import mask_of
-from router.control.topology import moves
+from router.control.topology import copier, cutover, holds, moves, retry
 from sessions.core.dispatcher import WRITES_HELD
 from shards.migration import moving
 from shards.migration.moving import Leaving, Moving
@@ -37,7 +37,7 @@ def test_every_client_gets_what_the_model_says(deaths: int, tmp_path: Path) -> N
 def test_what_always_changes_moves_while_nobody_may_write(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
-    monkeypatch.setattr(moves, "PAUSE_BYTES_MAX", -1)  # whatever is left is too much
+    monkeypatch.setattr(cutover, "PAUSE_BYTES_MAX", -1)  # whatever is left is too much
     for seed in seeds(10):
         world = MovingWorld(seed, CALM, tmp_path)
         world.run()
@@ -79,8 +79,8 @@ def test_writes_wait_on_while_something_takes_too_long(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     """They went on once, and changed what had just been copied."""
-    copy_rest = moves.Moves._copy_rest
-    monkeypatch.setattr(moves, "PAUSE_BYTES_MAX", -1)
+    copy_rest = copier.Copier.copy_rest
+    monkeypatch.setattr(cutover, "PAUSE_BYTES_MAX", -1)
     monkeypatch.setattr(Leaving, "left_slots", lambda leaving: leaving.slots[:1])
     for seed in seeds(5):
         late = iter(range(3))
@@ -88,9 +88,9 @@ def test_writes_wait_on_while_something_takes_too_long(
         async def copy_rest_and_wait(*args: Any, late: Iterator[int] = late) -> None:
             await copy_rest(*args)
             if next(late, None) is not None:
-                raise moves.Again("a command takes too long")
+                raise retry.Again("a command takes too long")
 
-        monkeypatch.setattr(moves.Moves, "_copy_rest", copy_rest_and_wait)
+        monkeypatch.setattr(copier.Copier, "copy_rest", copy_rest_and_wait)
         world = Watched(seed, tmp_path)
         world.run()
         assert [job.state for job in world.jobs] == ["done"]
@@ -139,7 +139,7 @@ def test_nobody_waits_for_a_busy_shard(operation: str, tmp_path: Path) -> None:
         assert [job.state for job in world.jobs] == ["done"]
         if world.pauses_us:  # else all these slots were there already
             assert world.times == 0
-            assert max(world.pauses_us) < 2 * moves.HELD_SECONDS_MAX * 1e6
+            assert max(world.pauses_us) < 2 * holds.HELD_SECONDS_MAX * 1e6
 
 
 MANY = keys_of_all_shards(150)

@@ -121,7 +121,7 @@ class Wishes:
 @command("CLUSTER|MIGRATESLOTS", arity=-4, **MIGRATES)
 async def migrateslots(admin: Admin, caller: Caller, args: list[bytes], reply: Reply) -> None:
     """Begin to move slots to other nodes. O(slots)"""
-    from router.control.topology.moves import MoveError
+    from router.control.topology.retry import MoveError
 
     nodes = nodes_of(admin, caller)
     for gives, done in ((False, b"imported"), (True, b"migrated")):

@@ -65,7 +65,7 @@ async def move_slots(admin: Admin, caller: Caller, args: list[bytes], reply: Rep
     STAY number         leave what has not moved where it is: 1, or 0 if there is nothing of it
     """
     from router.control.topology.growth import GrowthError
-    from router.control.topology.moves import MoveError
+    from router.control.topology.retry import MoveError
 
     try:
         match args[1].upper(), *args[2:]:

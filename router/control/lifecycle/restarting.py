@@ -25,7 +25,8 @@ from router.config import Config
 from router.control.durability.rewriting import Rewriter
 from router.control.durability.saving import SaveError, Saver
 from router.control.supervisor.supervisor import Child, Role, Supervisor
-from router.control.topology.moves import MoveError, Moves
+from router.control.topology.moves import Moves
+from router.control.topology.retry import MoveError
 from sessions.host.draining import FAREWELL_SECONDS
 
 HELD_SECONDS_MAX: Final = 30.0
@@ -155,7 +156,7 @@ class Restarts:
             replaced: asyncio.Task[None] | None = None
             began = time.monotonic()
             try:
-                async with self._moves.shard_held(shard):
+                async with self._moves.ownership.shard_held(shard):
                     began = time.monotonic()
                     if logged:
                         await self._sync(shard)

@@ -36,8 +36,10 @@ from router.control.durability.recovery import Recovery
 from router.control.durability.rewriting import Rewriter
 from router.control.durability.saving import SaveError, Saver
 from router.control.supervisor.supervisor import Child, StartError, Supervisor
+from router.control.topology.job import Job
 from router.control.topology.members import Members
-from router.control.topology.moves import Again, Job, MoveError, Moves
+from router.control.topology.moves import Moves
+from router.control.topology.retry import Again, MoveError
 
 LOOK_SECONDS: Final = 0.05
 """How often it looks whether the slots have arrived."""
@@ -176,7 +178,7 @@ class Growth:
                 raise
             try:
                 join = partial(supervisor.join, shard)
-                await self._moves.resize(number + 1, partial(self._prepare, shard), join)
+                await self._moves.ownership.resize(number + 1, partial(self._prepare, shard), join)
             finally:
                 if shard.joined:
                     self._recovery.shards = number + 1
@@ -253,7 +255,7 @@ class Growth:
             number = shard.index
             self._members.let_go(supervisor.plan, self._chosen[0] if self._chosen else number)
             try:
-                await self._moves.resize(
+                await self._moves.ownership.resize(
                     number, self._begin_era, partial(supervisor.join, shard, joined=False)
                 )
             except BaseException:

@@ -13,10 +13,11 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
 from cluster.slot_map import slots_in
-from router.control.topology.moves import MoveError
+from router.control.topology.retry import MoveError
 
 if TYPE_CHECKING:
-    from router.control.topology.moves import Job, Moves
+    from router.control.topology.job import Job
+    from router.control.topology.moves import Moves
 
 KEPT: Final = 100
 """Finished ones that are still shown, less those that are not finished."""

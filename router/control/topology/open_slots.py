@@ -38,7 +38,9 @@ from typing import TYPE_CHECKING, Any, Final
 
 from cluster.nodes import NodesFile, NodesFileError
 from protocol.errors import CommandError
-from router.control.topology.moves import HELD_SECONDS_MAX, MoveError, Moves, in_time
+from router.control.topology.holds import HELD_SECONDS_MAX
+from router.control.topology.moves import Moves
+from router.control.topology.retry import MoveError, in_time
 
 if TYPE_CHECKING:
     from actors.ipc.control import Message
@@ -62,7 +64,7 @@ class OpenSlots:
     def __init__(self, supervisor: Supervisor, moves: Moves) -> None:
         self._supervisor = supervisor
         self._moves = moves
-        moves.is_open = self.is_open
+        moves.ownership.is_open = self.is_open
         self._states: dict[tuple[int, int], tuple[int, bool]] = {}  # (node, slot) -> other, gives
         self._file: NodesFile | None = None
         self.dropped: Callable[[], dict[int, int]] = dict  # see router/control/topology/claims
@@ -176,7 +178,7 @@ class OpenSlots:
                     await self._sizes(slot)  # earlier keys of it may have to be deleted first
                     require = partial(self._require_none, slot, owner)
                     await require()
-                    await self._moves.assign([slot], owner, require)
+                    await self._moves.ownership.assign([slot], owner, require)
                 except MoveError as error:
                     raise CommandError(b"ERR %b" % str(error).encode()) from None
                 finally:
@@ -230,7 +232,9 @@ class OpenSlots:
             await self._tell_shards()
             count = (await self._sizes(slot))[taker]
             await self._gather(slot, taker, owner, count)  # while all is served: more may come
-            await self._moves.undisturbed([slot], partial(self._end_gathered, node, slot, taker))
+            await self._moves.ownership.undisturbed(
+                [slot], partial(self._end_gathered, node, slot, taker)
+            )
         except MoveError as error:
             raise CommandError(b"ERR %b" % str(error).encode()) from None
         finally:
@@ -240,7 +244,7 @@ class OpenSlots:
     async def _end_gathered(self, node: int, slot: int, taker: int) -> None:
         async with in_time(HELD_SECONDS_MAX):
             await self._gather(slot, taker, self.owner(slot))
-        await self._moves.sync_logs()
+        await self._moves.ownership.sync_logs()
         await self._forget([(node, slot)])
 
     async def _gather(self, slot: int, source: int, target: int, most: int | None = None) -> None:

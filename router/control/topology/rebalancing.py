@@ -17,7 +17,8 @@ from typing import TYPE_CHECKING, Final
 
 from cluster.balance import make_plan
 from protocol.slots import SLOTS
-from router.control.topology.moves import SLOTS_AT_ONCE, MoveError
+from router.control.topology.moves import SLOTS_AT_ONCE
+from router.control.topology.retry import MoveError
 
 if TYPE_CHECKING:
     from router.config import Config
@@ -136,7 +137,9 @@ class Rebalancing:
     async def _move_some(self, owners: Sequence[int], loads: Sequence[float], shards: int) -> int:
         """Move some slots of the plan; how many. Raises MoveError."""
         for slots, _, target in make_plan(owners, loads, [1.0] * shards).moves:
-            some = [slot for slot in last_of(slots, loads) if not self._moves.is_open(slot)]
+            some = [
+                slot for slot in last_of(slots, loads) if not self._moves.ownership.is_open(slot)
+            ]
             if some:
                 await self._moves.bring(some, target)
                 return len(some)

@@ -15,7 +15,7 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
 from protocol.slots import SLOTS
-from router.control.topology.moves import MoveError
+from router.control.topology.retry import MoveError
 
 if TYPE_CHECKING:
     from router.config import Config

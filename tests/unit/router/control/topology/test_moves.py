@@ -5,14 +5,16 @@ from __future__ import annotations
 import asyncio
 from types import SimpleNamespace
 from typing import Any
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, patch
 
 import pytest
 
 from actors.ipc.control import Message
 from protocol.slots import SLOTS
-from router.control.topology import moves
-from router.control.topology.moves import Again, Job, MoveError, Moves
+from router.control.topology import copier, moves
+from router.control.topology.job import Job
+from router.control.topology.moves import Moves
+from router.control.topology.retry import Again, MoveError
 
 
 class Idle(Moves):
@@ -53,10 +55,10 @@ def test_moves_that_wait_are_known_however_many(monkeypatch: pytest.MonkeyPatch)
 def test_no_shard_goes_while_a_slot_is_open() -> None:
     """It may have been opened just before, and the last shard may have its keys."""
     wishes = Idle()
-    wishes.is_open = lambda slot: slot == 5
+    wishes.ownership.is_open = lambda slot: slot == 5
     nothing = AsyncMock()
     with pytest.raises(Again, match="a slot is open"):
-        asyncio.run(wishes._try_to_resize(1, nothing, nothing))
+        asyncio.run(wishes.ownership._try_to_resize(1, nothing, nothing))
     nothing.assert_not_called()
 
 
@@ -110,7 +112,8 @@ class Copying(Idle):
 
     async def copy(self, job: Job) -> int:
         shard: Any = None
-        return await self._copy(job, shard, shard, 10)
+        with patch.object(copier, "ask", self._ask):
+            return await self._copier.copy(job, shard, shard, 10)
 
 
 def test_copying_is_as_slow_as_it_is_to_be() -> None:

@@ -25,14 +25,12 @@ class Moves:
 
     def __init__(self, owners: list[int], keys: list[int]) -> None:
         self.owners = owners
+        self.ownership = SimpleNamespace(is_open=lambda slot: False)
         self.counts = keys
         self.steps: list[int] = []
 
     async def keys(self) -> list[int]:
         return self.counts
-
-    def is_open(self, slot: int) -> bool:
-        return False
 
     async def bring(self, slots: list[int], target: int) -> None:
         for slot in slots:

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from protocol.slots import SLOTS
-from router.control.topology.moves import MoveError
+from router.control.topology.retry import MoveError
 from router.control.topology.uniting import STAYS_SECONDS, Uniting
 
 

@@ -1,0 +1,139 @@
+"""Copying the keys of migrating slots from the source shard to the target."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import time
+from itertools import cycle
+from typing import Any, Final
+
+from actors.ipc.control import Message
+from actors.ipc.passage import PLACES
+from router.control.supervisor.supervisor import Child
+from router.control.topology.holds import HELD_SECONDS_MAX, Holds
+from router.control.topology.job import Job
+from router.control.topology.retry import (
+    Again,
+    Lost,
+    MoveError,
+    ask,
+)
+
+LATE_SECONDS: Final = 0.01
+"""After that a shard that has not begun does not begin any more."""
+REST_BYTES_MAX: Final = 256 << 10
+"""With less to be sent again, the slots are held."""
+IDLE_COMMANDS_MAX: Final = 10
+"""With more of them from one step of copying to the next, it rests,"""
+REST_FACTOR: Final = 3.0
+"""so many times as long as it works."""
+REST_SECONDS_MAX: Final = 0.2
+"""Between two looks whether a job that copies slowly is cancelled."""
+LOCKED_SECONDS: Final = 0.001
+"""Before it is asked again for keys that are locked."""
+EMPTIED: Final = "a database was emptied or swapped"
+
+
+class Copier:
+    """Copies at the job's rate, or at full speed while commands are paused."""
+
+    def __init__(self, holds: Holds) -> None:
+        self._holds = holds
+
+    async def copy(
+        self, job: Job, giver: Child, taker: Child, seconds: float, *, rests: bool = True
+    ) -> int:
+        """Copy keys until little is left that has changed; how many bytes about.
+
+        It rests now and then while there are other commands. Raises MoveError, Lost.
+        """
+        deadline = time.monotonic() + seconds
+        left = 0
+        kept: asyncio.Task[bool] | None = None
+        places = cycle(range(PLACES))
+        commands = -1
+        try:
+            while job.state == "moving":
+                await self._pace(job)  # not after the last keys: what is left would grow meanwhile
+                began = time.monotonic()
+                found = await ask(giver, {"op": "slots-read", "place": next(places)})
+                if kept is not None and not await kept:
+                    found["void"] = True
+                kept = None
+                if found["void"]:
+                    raise Lost(EMPTIED)
+                if found["bytes"]:
+                    self._charge(job, found["bytes"])
+                    kept = asyncio.ensure_future(self._keep(job, taker, found))
+                left = found["left"]
+                if found["done"] or (
+                    found["listed"] and (left <= REST_BYTES_MAX or time.monotonic() > deadline)
+                ):
+                    break
+                if found["listed"] and not found["bytes"]:  # what is left is locked
+                    await asyncio.sleep(LOCKED_SECONDS)
+                elif (
+                    rests
+                    and not found["hurries"]
+                    and 0 <= commands < found["commands"] - IDLE_COMMANDS_MAX
+                ):
+                    await asyncio.sleep(REST_FACTOR * (time.monotonic() - began))
+                commands = found["commands"]
+            if kept is not None and not await kept:
+                raise Lost(EMPTIED)
+            return left
+        finally:
+            if kept is not None:
+                with contextlib.suppress(Lost, MoveError):
+                    await kept
+
+    async def copy_rest(self, job: Job, giver: Child, taker: Child, deadline: float) -> None:
+        while True:
+            found = await ask_in_time(giver, {"op": "slots-read", "place": 0, "seals": True})
+            # The last time even without keys: what came earlier must still be there.
+            if found["void"] or (
+                (found["bytes"] or found["sealed"])
+                and not await self._keep(job, taker, found, in_time=True)
+            ):
+                raise Lost(EMPTIED)
+            if found["sealed"]:
+                return
+            if (found["done"] or not found["bytes"]) and time.monotonic() > deadline:
+                raise Again("keys are locked for too long")
+
+    async def _keep(
+        self, job: Job, taker: Child, found: dict[str, Any], *, in_time: bool = False
+    ) -> bool:
+        job.keys += found["keys"]
+        job.bytes += found["bytes"]
+        part = {name: found[name] for name in ("place", "bytes", "cut", "sealed")}
+        request = ask_in_time if in_time else ask
+        return bool(await request(taker, {"op": "slots-put", **part}))
+
+    def _charge(self, job: Job, copied: int) -> None:
+        """Count bytes towards the job's rate, unless commands wait for them."""
+        if job.bytes_per_second and self._holds.held is None:
+            now = asyncio.get_running_loop().time()
+            job.copied_until = max(job.copied_until, now) + copied / job.bytes_per_second
+
+    async def _pace(self, job: Job) -> None:
+        """Rest until what was copied is not too much, unless the job is cancelled."""
+        clock = asyncio.get_running_loop().time
+        left = job.copied_until - clock()
+        while job.state == "moving" and self._holds.held is None and left > 0:
+            await asyncio.sleep(min(left, REST_SECONDS_MAX))
+            left = job.copied_until - clock()
+
+
+async def ask_in_time(shard: Child, message: Message) -> Any:
+    """`ask` while commands wait. Raises Lost if it takes too long."""
+    until = asyncio.get_running_loop().time() + HELD_SECONDS_MAX
+    try:
+        async with asyncio.timeout_at(until + LATE_SECONDS):
+            answer = await ask(shard, {**message, "until": until})
+    except TimeoutError:
+        answer = None
+    if answer is None:
+        raise Lost(f"{shard.name} is busy")
+    return answer

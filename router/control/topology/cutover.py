@@ -1,0 +1,155 @@
+"""The last step of a slot migration: pause, copy the rest, switch the owner."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import time
+from typing import Final
+
+from router.config import Config
+from router.control.supervisor.supervisor import Child, Supervisor
+from router.control.topology.copier import REST_BYTES_MAX, Copier
+from router.control.topology.holds import HELD_SECONDS_MAX, Holds
+from router.control.topology.job import Job
+from router.control.topology.ownership import Change, Ownership
+from router.control.topology.retry import (
+    RETRY_SECONDS,
+    RETRY_SECONDS_MAX,
+    Again,
+    Lost,
+    MoveError,
+    ask,
+)
+
+PAUSE_BYTES_MAX: Final = 16 << 20
+"""With more than that, the writes are held first, while it is copied once more."""
+WRITES_HELD_SECONDS_MAX: Final = 60.0
+"""After so long everything waits until the rest is copied: transactions may have changed it."""
+WRITES_HELD_STEP_SECONDS: Final = 1.0
+"""So often it is asked which slots' writes have to wait."""
+SEALS_MAX: Final = 10
+"""Before writes go on, and what they change is copied anew."""
+
+
+class Cutover:
+    """Hands slots to their target. Until the slot map is committed they stay with the source."""
+
+    def __init__(
+        self,
+        config: Config,
+        supervisor: Supervisor,
+        holds: Holds,
+        copier: Copier,
+        ownership: Ownership,
+    ) -> None:
+        self._config = config
+        self._supervisor = supervisor
+        self._holds = holds
+        self._copier = copier
+        self._ownership = ownership
+
+    async def flip(self, job: Job, giver: Child, taker: Child, slots: list[int], left: int) -> None:
+        """Hold these slots' commands, copy the rest, and give them their new owner.
+
+        left: about how many bytes that is. Raises MoveError, Again, Lost.
+        """
+        logged = bool(self._config["appendonly"])
+        if logged:
+            await self._ownership.sync(self._supervisor.shards)  # so that little is left for later
+        for shard in (giver, taker):
+            await ask(shard, {"op": "heartbeat"})  # nobody has to wait yet if it is busy
+        async with self._ownership.lock:
+            change = self._ownership.change_of(slots, taker.index)
+            change.prepare()
+            await self._hold_and_apply(job, giver, taker, slots, change, left, logged=logged)
+            change.finish()
+
+    async def _hold_and_apply(
+        self,
+        job: Job,
+        giver: Child,
+        taker: Child,
+        slots: list[int],
+        change: Change,
+        left: int,
+        *,
+        logged: bool,
+    ) -> None:
+        processes = self._incarnations()
+        began = time.monotonic()
+        try:
+            if left > PAUSE_BYTES_MAX:
+                await self._seal_after_writes(job, giver, taker, slots, logged=logged)
+            else:
+                await self._seal(job, giver, taker, slots, logged=logged)
+            if logged:
+                await self._ownership.sync_logs()
+            if processes != self._incarnations():
+                raise Again("a process has died")
+            await self._ownership.apply(change)
+        except BaseException:
+            await self._unseal(giver, taker)  # before anybody goes on
+            raise
+        finally:
+            await self._holds.release()
+            job.pauses.append(time.monotonic() - began)
+        await self._supervisor.informed((giver, taker))
+
+    def _incarnations(self) -> list[tuple[int, bool]]:
+        everyone = [*self._supervisor.workers, *self._supervisor.shards]
+        return [(process.epoch, process.ready) for process in everyone]
+
+    async def _seal(
+        self, job: Job, giver: Child, taker: Child, slots: list[int], *, logged: bool
+    ) -> None:
+        """Have the target hold all there is of these slots, while nobody uses them."""
+        await self._holds.hold(slots, giver.index, idle=(giver, taker))
+        await self._copier.copy_rest(job, giver, taker, time.monotonic() + HELD_SECONDS_MAX)
+        if logged:
+            # What is logged after a transaction that others lack is lost with it in a power
+            # failure (persistence/aof/recovery): so none is under way when all sync.
+            await self._holds.settle({"op": "settle"})
+
+    async def _seal_after_writes(
+        self, job: Job, giver: Child, taker: Child, slots: list[int], *, logged: bool
+    ) -> None:
+        """The same, after what always changes there was copied while its writes waited.
+
+        If something that runs takes too long for that, the writes wait on: else all would have to
+        be copied again. Raises MoveError, Again, Lost.
+        """
+        held: set[int] = set()
+        deadline = time.monotonic() + WRITES_HELD_SECONDS_MAX
+        delay = RETRY_SECONDS
+        for seals_left in reversed(range(SEALS_MAX)):
+            await self._copy_held(job, giver, taker, held, deadline)
+            try:
+                await self._seal(job, giver, taker, slots, logged=logged)
+            except Again:
+                if not seals_left:
+                    raise
+            else:
+                return
+            await self._unseal(giver, taker)
+            await self._holds.hold_writes(held)
+            await asyncio.sleep(delay)
+            delay = min(delay * 1.5, RETRY_SECONDS_MAX)
+
+    async def _unseal(self, giver: Child, taker: Child) -> None:
+        for shard in (giver, taker):
+            if self._supervisor.plan.passage.is_sealed(shard.index):
+                with contextlib.suppress(Lost, MoveError):
+                    await ask(shard, {"op": "slots-unseal"})
+
+    async def _copy_held(
+        self, job: Job, giver: Child, taker: Child, held: set[int], deadline: float
+    ) -> None:
+        """Copy until little is left. Writes to the slots where that is wait, and are in `held`."""
+        left = REST_BYTES_MAX + 1
+        while left > REST_BYTES_MAX and time.monotonic() < deadline:
+            held.update(await ask(giver, {"op": "slots-left"}))
+            await self._holds.hold_writes(held)
+            left = await self._copier.copy(job, giver, taker, WRITES_HELD_STEP_SECONDS, rests=False)
+            if job.state != "moving":
+                raise Again("cancelled")

@@ -1,0 +1,80 @@
+"""Pausing the commands that use some slots, in every process that has clients."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterable, Sequence
+from typing import Final
+
+from actors.ipc.control import Message
+from protocol.slots import mask_of
+from router.control.supervisor.supervisor import Child, Supervisor
+from router.control.topology.retry import (
+    Again,
+    Lost,
+    ask,
+    in_time,
+)
+from sessions.core.dispatcher import WRITES_HELD
+
+HELD_SECONDS_MAX: Final = 0.2
+"""How long what had begun may take to end, or a shard to answer; then commands go on."""
+
+
+class Holds:
+    """The paused slots. Callers take `Ownership.lock`, so there is one pause at a time."""
+
+    def __init__(self, supervisor: Supervisor) -> None:
+        self._supervisor = supervisor
+        self.held: bytes | None = None  # slots whose commands wait, a byte for each
+
+    async def hold(
+        self, slots: Iterable[int], shard: int = -1, how: int = 1, *, idle: Sequence[Child] = ()
+    ) -> None:
+        self.held = mask_of(slots, how)  # whoever starts meanwhile holds them, too
+        await self.settle({"op": "hold-slots", "slots": self.held, "shard": shard}, idle)
+
+    async def hold_writes(self, slots: set[int]) -> None:
+        """Have commands wait that name keys of these slots and may change them, and no others."""
+        if slots:
+            await self.hold(slots, how=WRITES_HELD)
+        else:
+            await self.release()
+
+    async def drain_shard(self, shard: Child, mask: bytes) -> None:
+        try:
+            self.held = mask
+            await self.settle({"op": "hold-slots", "slots": mask, "shard": -1})
+            # Who waits for keys there gets the command back, and waits with the others.
+            async with in_time(HELD_SECONDS_MAX):
+                await ask(shard, {"op": "hand-back"})
+            await self.settle({"op": "leave-shard", "shard": shard.index})
+        except (Again, Lost):
+            await self.release()  # until the next attempt
+            raise
+
+    async def settle(self, message: Message, idle: Sequence[Child] = ()) -> None:
+        """Return when all that runs in the processes with clients has ended. Raises Again.
+
+        idle: shards that have to answer, too.
+        """
+        links = [process.link for process in self._supervisor.client_holders]
+        asked = [link.start_request(message) for link in links if link is not None]
+        if not asked:
+            raise Again("there is no process with clients")
+        for link in (shard.link for shard in idle):
+            links.append(link)
+            if link is not None:
+                asked.append(link.start_request({"op": "heartbeat"}))
+        done, late = await asyncio.wait(asked, timeout=HELD_SECONDS_MAX)
+        for answer in late:
+            answer.cancel()
+        if late:
+            raise Again("a command takes too long")
+        if len(asked) < len(links) or any(answer.exception() for answer in done):
+            raise Again("a process has died")
+
+    async def release(self) -> None:
+        self.held = None
+        holders = self._supervisor.client_holders
+        await self._supervisor.ask(holders, {"op": "hold-slots", "slots": None, "shard": -1})

@@ -1,0 +1,265 @@
+"""The slot map of a running server, and how a change to it is committed.
+
+`Ownership.assign` is how a slot gets another owner when redis-cli has moved its keys one by one
+(router/control/topology/open_slots).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import time
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
+from functools import partial
+from pathlib import Path
+from typing import Final
+
+from cluster.slot_map import Slots, owners_of, ranges_of
+from persistence.files import layout
+from protocol.slots import SLOTS
+from router.config import Config
+from router.control.durability.log_place import LogPlace
+from router.control.supervisor.supervisor import Child, Supervisor
+from router.control.topology.holds import HELD_SECONDS_MAX, Holds
+from router.control.topology.retry import (
+    Again,
+    MoveError,
+    ask,
+    in_time,
+    insist,
+)
+from sessions.core.dispatcher import SHARD_AWAY
+
+SYNC_SECONDS_MAX: Final = 2.0
+"""For logs that were synced just before to be synced again, while commands wait."""
+
+_log = logging.getLogger("shardis")
+
+
+class Ownership:
+    """Which shard owns each slot. Changes are made one at a time."""
+
+    def __init__(
+        self, config: Config, supervisor: Supervisor, place: LogPlace, holds: Holds
+    ) -> None:
+        self._config = config
+        self._supervisor = supervisor
+        self._place = place
+        self._holds = holds
+        self.is_open: Callable[[int], bool] = lambda slot: False  # set by OpenSlots
+        self.on_owners: Callable[[], Awaitable[None]] | None = None  # called after each change
+        self.lock = asyncio.Lock()  # held to change the map, or to keep it from changing
+        self.map_is_kept = False
+
+    @property
+    def owners(self) -> list[int]:
+        """The shard of each slot."""
+        return owners_of(self._supervisor.plan.slots)
+
+    async def keep_map(self) -> None:
+        """Have the present map on the disk: from now on logs may have keys of others' slots.
+
+        Raises MoveError.
+        """
+        async with self.lock:
+            change = self.change_of((), 0)
+            change.prepare()
+            change.commit()
+            self.map_is_kept = bool(self._config["appendonly"])
+
+    async def assign(
+        self, slots: list[int], shard: int, require: Callable[[], Awaitable[None]]
+    ) -> None:
+        """From now on these slots belong to that shard, which has their keys.
+
+        `require` raises what speaks against that, while nobody uses them. Returns when all
+        processes know. Raises MoveError: then nothing has changed.
+        """
+        await self._change(partial(self._try_to_assign, slots, shard, require))
+
+    async def undisturbed(self, slots: list[int], action: Callable[[], Awaitable[None]]) -> None:
+        """Do something while no client uses these slots. Raises MoveError: it was not done."""
+
+        async def attempt() -> None:
+            await self.sync_logs()  # so that little is left for later
+            try:
+                await self._holds.hold(slots)
+                await action()
+            finally:
+                await self._holds.release()
+
+        await self._change(attempt)
+
+    async def resize(
+        self,
+        count: int,
+        prepare: Callable[[], Awaitable[None]],
+        tell: Callable[[], Awaitable[None]],
+    ) -> None:
+        """From now on there are so many shards: what is more or less has no slots.
+
+        Nothing that concerns several shards runs while `prepare` does what comes before that, and
+        `tell` lets all processes know. `prepare` may be called again. Raises MoveError.
+        """
+        await self._change(partial(self._try_to_resize, count, prepare, tell))
+
+    @contextlib.asynccontextmanager
+    async def shard_held(self, shard: Child) -> AsyncIterator[None]:
+        """Commands that may need this shard wait meanwhile, and nothing is open there.
+
+        Raises MoveError if something takes too long.
+        """
+        mask = bytes(SHARD_AWAY * (owner == shard.index) for owner in self.owners)
+        async with self.lock:
+            try:
+                await insist(partial(self._holds.drain_shard, shard, mask))
+                yield
+            finally:
+                await self._holds.release()
+
+    async def sync_logs(self) -> None:
+        """Have all that is logged on the disk, if there are logs. Raises MoveError, Again, Lost.
+
+        Who decides where the keys of an open slot are does it first, while the slot is held: no
+        transaction is under way then. Otherwise a power failure might take back the last ones that
+        moved keys, after the decision was written.
+        """
+        if self._config["appendonly"]:
+            async with in_time(SYNC_SECONDS_MAX):
+                await self.sync(self._supervisor.shards)
+
+    async def sync(self, shards: Sequence[Child]) -> None:
+        outcomes = await asyncio.gather(*(ask(shard, {"op": "sync-log"}) for shard in shards))
+        if not all(outcomes):
+            raise Again("the append-only files are not in use yet, or can't be synced")
+
+    def change_of(self, slots: Iterable[int], shard: int, count: int = 0) -> Change:
+        logged = bool(self._config["appendonly"])
+        return Change(self._place.path, self._supervisor, slots, shard, count, logged=logged)
+
+    async def apply(self, change: Change) -> None:
+        """Make it so. Each process hears of it before it is told to go on."""
+        change.commit()
+        self._supervisor.broadcast_topology()
+        await asyncio.sleep(0)  # it is sent at the end of this turn of the loop
+        if self.on_owners is not None:
+            await self.on_owners()
+
+    async def _change(self, attempt: Callable[[], Awaitable[None]]) -> None:
+        """Try a change of the map again and again. Raises MoveError."""
+
+        async def attempt_alone() -> None:
+            async with self.lock:
+                await attempt()
+
+        await insist(attempt_alone)
+
+    async def _try_to_assign(
+        self, slots: list[int], shard: int, require: Callable[[], Awaitable[None]]
+    ) -> None:
+        await self.sync_logs()  # so that little is left for later
+        change = self.change_of(slots, shard)
+        change.prepare()
+        try:
+            await self._holds.hold(slots)
+            async with in_time(HELD_SECONDS_MAX):
+                await require()
+            await self.sync_logs()
+            await self.apply(change)
+            await self._supervisor.informed(self._supervisor.shards)
+        finally:
+            await self._holds.release()
+        change.finish()
+
+    async def _try_to_resize(
+        self,
+        count: int,
+        prepare: Callable[[], Awaitable[None]],
+        tell: Callable[[], Awaitable[None]],
+    ) -> None:
+        if any(owner >= count for owner in self.owners):
+            raise MoveError(f"more than {count} shards own slots")
+        # None will be opened while a shard is to go, but one may have been just before.
+        if count < len(self._supervisor.shards) and any(map(self.is_open, range(SLOTS))):
+            raise Again("a slot is open: its keys move one by one")
+        change = self.change_of((), 0, count)
+        change.prepare()
+        try:
+            await self._holds.hold(())
+            await prepare()
+            change.commit()
+            await tell()
+        finally:
+            await self._holds.release()
+        change.finish()
+
+
+class Change:
+    """Another map of the slots, in steps: what takes long comes before commands are held, or after.
+
+    With a log the file must be there before anybody acts on it: each shard's log has what was its
+    at the time. Without, it only says how the slots were dealt out last.
+    """
+
+    def __init__(
+        self,
+        directory: Path,
+        supervisor: Supervisor,
+        slots: Iterable[int],
+        shard: int,
+        count: int,
+        *,
+        logged: bool,
+    ) -> None:
+        """`count`: how many shards there will be; 0: as many as there are."""
+        plan = self._plan = supervisor.plan
+        self._shards = count or len(supervisor.shards)
+        self._logged = logged
+        self._path = directory / layout.SLOT_MAP
+        self._beside: Path | None = None
+        owners = owners_of(plan.slots)
+        before = [-1] * SLOTS
+        for slot in slots:
+            before[slot], owners[slot] = owners[slot], shard
+        self.slots = ranges_of(owners)
+        self._moved = [slots for slots in ranges_of(before) if slots[2] >= 0]  # whose they were
+
+    def _text(self, slots: Slots) -> str:
+        began = self._plan.shards if self._logged and self._plan.shards != self._shards else 0
+        return layout.slot_map(layout.ranges_of(slots, self._shards), began)
+
+    def prepare(self) -> None:
+        """Raises MoveError."""
+        if self._logged:
+            try:
+                self._beside = layout.write_beside(self._path, self._text(self.slots))
+            except OSError as error:
+                raise self._failure(error) from None
+
+    def commit(self) -> None:
+        """From here on it is so. Raises MoveError: it is not."""
+        if self._beside is not None:
+            try:
+                # First, and it does no harm if the change fails: the slots were theirs until now.
+                if self._moved:
+                    layout.note_moved(self._path.parent, int(time.time()), self._moved)
+                layout.put_in_place(self._beside, self._path)
+            except OSError as error:
+                with contextlib.suppress(OSError):  # it may have its name already
+                    layout.replace_file(self._path, self._text(self._plan.slots))
+                raise self._failure(error) from None
+        self._plan.slots = self.slots
+
+    def finish(self) -> None:
+        """Write what need not be there earlier."""
+        try:
+            if self._beside is None:
+                layout.replace_file(self._path, self._text(self.slots))
+            elif self._moved:
+                layout.sync_moved(self._path.parent)
+        except OSError as error:
+            _log.warning("%s", self._failure(error))
+
+    def _failure(self, error: OSError) -> MoveError:
+        return MoveError(f"{self._path} can't be written: {error.strerror}")

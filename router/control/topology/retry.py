@@ -1,0 +1,63 @@
+"""Errors of a topology change, and how its steps are retried."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import AsyncIterator, Awaitable, Callable
+from typing import Any, Final
+
+from actors.ipc.control import ControlClosed, ControlFailure, Message
+from router.control.supervisor.supervisor import Child
+
+ATTEMPTS_MAX: Final = 20
+RETRY_SECONDS: Final = 0.05
+RETRY_SECONDS_MAX: Final = 1.0
+
+
+class MoveError(Exception):
+    """The slots stay where they are; the text says why."""
+
+
+class Again(Exception):
+    """Not now, but maybe in a moment."""
+
+
+class Lost(Exception):
+    """What was copied is of no use: begin anew."""
+
+
+async def ask(shard: Child, message: Message) -> Any:
+    if shard.link is None or not shard.ready:
+        raise Lost(f"{shard.name} is down")
+    try:
+        return await shard.link.start_request(message)
+    except ControlClosed:
+        raise Lost(f"{shard.name} is down") from None
+    except ControlFailure as error:
+        raise MoveError(f"{shard.name} failed: {error}") from None
+
+
+@contextlib.asynccontextmanager
+async def in_time(seconds: float) -> AsyncIterator[None]:
+    """Raises Again if what is inside takes longer than that; it must not matter how far it is."""
+    try:
+        async with asyncio.timeout(seconds):
+            yield
+    except TimeoutError:
+        raise Again("a shard is busy") from None
+
+
+async def insist(attempt: Callable[[], Awaitable[None]]) -> None:
+    """Make an attempt again and again while it raises Again or Lost. Raises MoveError."""
+    delay, why = RETRY_SECONDS, ""
+    for _ in range(ATTEMPTS_MAX):
+        try:
+            await attempt()
+        except (Again, Lost) as reason:
+            why = str(reason)
+        else:
+            return
+        await asyncio.sleep(delay)
+        delay = min(delay * 1.5, RETRY_SECONDS_MAX)
+    raise MoveError(why)
