@@ -377,7 +377,19 @@ async def _serve(
         dashboard.open()
         _write_pidfile(pidfile)
 
-    admin.upgrade = Upgrade(admin, listeners, members, supervision, predecessor, go_on)
+    admin.upgrade = Upgrade(
+        config,
+        supervisor,
+        saver,
+        rewriter,
+        shutdown,
+        admin.restarts,
+        listeners,
+        members,
+        supervision,
+        predecessor,
+        go_on,
+    )
     _handle_signals(shutdown)
     for number in early_signals:
         shutdown.signalled(number)

@@ -15,7 +15,7 @@ from collections.abc import Callable, Sequence
 from contextvars import ContextVar
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from actors.ipc.control import Message
 from protocol.commands import Command, CommandTable, F
@@ -31,6 +31,7 @@ from router.control.durability.saving import SaveError, Saver
 from router.control.lifecycle.endpoint import Endpoint
 from router.control.lifecycle.restarting import Restarts
 from router.control.lifecycle.shutdown import Shutdown
+from router.control.lifecycle.upgrading import Upgrade
 from router.control.lifecycle.workers import Workers
 from router.control.stats.ledger import Ledgers
 from router.control.supervisor.supervisor import Child, Supervisor
@@ -41,9 +42,6 @@ from router.control.topology.moves import Moves
 from router.control.topology.open_slots import OpenSlots
 from router.control.topology.retry import MoveError
 from sessions.stats.slowlog import DIRECTIVES, REDACTED, Monitor
-
-if TYPE_CHECKING:
-    from router.control.lifecycle.upgrading import Upgrade
 
 ASK_SECONDS_MAX: Final = 5.0
 """How long INFO waits for a busy process before it goes on without its figures."""

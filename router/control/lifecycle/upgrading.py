@@ -27,8 +27,11 @@ from actors.ipc.listening import LISTENERS_MAX, Listener
 from protocol.version import SHARDIS_VERSION
 from router.common.listeners import Listeners
 from router.common.log import logger
-from router.control.admin import Admin
-from router.control.durability.saving import SaveError
+from router.config import Config
+from router.control.durability.rewriting import Rewriter
+from router.control.durability.saving import SaveError, Saver
+from router.control.lifecycle.restarting import Restarts
+from router.control.lifecycle.shutdown import Shutdown
 from router.control.lifecycle.succession import (
     DATA,
     GO_ON,
@@ -42,6 +45,7 @@ from router.control.lifecycle.succession import (
     unpack,
 )
 from router.control.process.supervision import Supervision
+from router.control.supervisor.supervisor import Supervisor
 from router.control.topology.members import Members
 
 PREPARE_SECONDS_MAX: Final = 60.0
@@ -114,7 +118,12 @@ class Upgrade:
 
     def __init__(
         self,
-        admin: Admin,
+        config: Config,
+        supervisor: Supervisor,
+        saver: Saver,
+        rewriter: Rewriter,
+        shutdown: Shutdown,
+        restarts: Restarts,
         listeners: Listeners,
         members: Members,
         supervision: Supervision,
@@ -122,12 +131,12 @@ class Upgrade:
         go_on: Callable[[], None],
     ) -> None:
         """`go_on` gives this server back what it had let go, if there is no successor."""
-        self._config = admin.config
-        self._supervisor = admin.supervisor
-        self._saver = admin.saver
-        self._rewriter = admin.rewriter
-        self._shutdown = admin.shutdown
-        self._restarts = admin.restarts
+        self._config = config
+        self._supervisor = supervisor
+        self._saver = saver
+        self._rewriter = rewriter
+        self._shutdown = shutdown
+        self._restarts = restarts
         self._listeners = listeners
         self._members = members
         self._supervision = supervision
