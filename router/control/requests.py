@@ -1,0 +1,65 @@
+"""Requests that workers and shards send to the control process."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Any
+
+from actors.ipc.control import Message
+from router.control.admin import Admin
+from router.control.clients.refusals import Refusals, log_failure
+from router.control.durability.libraries import libraries_beside
+from router.control.durability.recovery import OPERATIONS, Recovery
+from router.control.supervisor.supervisor import (
+    Child,
+    Role,
+)
+from router.control.topology.uniting import Uniting
+
+
+@dataclass(frozen=True, slots=True)
+class Requests:
+    """Routes each control message to the component that answers it."""
+
+    admin: Admin
+    recovery: Recovery
+    refusals: Refusals
+    uniting: Uniting
+
+    def answer(self, child: Child, message: Message) -> Any:
+        """The reply, or an awaitable of it. Raises ValueError for an unknown operation."""
+        admin = self.admin
+        supervisor, saver, rewriter = admin.supervisor, admin.saver, admin.rewriter
+        if message.get("op") == "admin":
+            message["caller"]["process"] = child
+            return supervisor.to_its_end(admin.dispatch(message))
+        if message.get("op") == "move-keys":
+            return supervisor.to_its_end(admin.open_slots.move_keys(message))
+        if message.get("op") == "others-keys":
+            return admin.open_slots.others_keys(child.index, message)
+        if message.get("op") == "find-client":
+            return admin.redirections.find(message["id"])
+        if message.get("op") == "redirect":
+            admin.redirections.send(child, message)
+            return None
+        if message.get("op") == "feed-due":
+            admin.feed.due.set()
+            return None
+        if message.get("op") == "unite":
+            self.uniting.unite(message["slots"], message["shard"])
+            return None
+        if message.get("op") == "libraries":
+            return libraries_beside(supervisor, child)
+        if message.get("op") in OPERATIONS:
+            return self.recovery.answer(child, message)
+        if message.get("op") == "flushed":
+            saver.flushed(child, message["changes"])
+            return None
+        if message.get("op") == "save-flushed":
+            return saver.save_flushed(patiently=child.role is Role.WORKER)
+        if message.get("op") == "log-lost":
+            rewriter.distrust()
+            return None
+        if message.get("op") == "log-problem":
+            return self.refusals.refuse_writes(f"aof {child.index}", log_failure(message["error"]))
+        raise ValueError(f"{child.name} asks for {message.get('op')!r}")

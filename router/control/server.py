@@ -1,0 +1,281 @@
+"""The control process: assembles its components, then runs them until shutdown."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+import signal
+from dataclasses import dataclass
+from functools import partial
+from typing import Any, Final
+
+from actors.ipc.listening import Listener
+from actors.ipc.notes import Notes
+from actors.ipc.page import ROOM_FOR_SHARDS, ROOM_FOR_WORKERS, SharedPage
+from cluster.slot_map import Slots, write_anew
+from persistence.files.layout import LayoutError
+from router.acl.users import UsersError
+from router.common.daemon import write_pidfile
+from router.common.listeners import Listeners
+from router.common.log import logger
+from router.config import Config
+from router.control.admin import Admin
+from router.control.clients.refusals import Refusals
+from router.control.durability.log_place import LogPlace
+from router.control.durability.recovery import Recovery
+from router.control.durability.rewriting import Rewriter
+from router.control.durability.saving import Saver
+from router.control.lifecycle.endpoint import Endpoint
+from router.control.lifecycle.shutdown import Shutdown
+from router.control.lifecycle.succession import GO_ON, Predecessor
+from router.control.lifecycle.upgrading import Upgrade
+from router.control.process.banner import say_ready
+from router.control.process.dashboard import Dashboard
+from router.control.process.supervision import READY, STATUS_READY, STOPPING, Supervision
+from router.control.process.titles import child_title
+from router.control.program import Program
+from router.control.requests import Requests
+from router.control.settings import RouterSettings
+from router.control.supervisor.supervisor import (
+    LoadFailed,
+    Plan,
+    StartError,
+    Supervisor,
+)
+from router.control.supervisor.watchdog import Watchdog
+from router.control.topology.growth import Growth
+from router.control.topology.members import Members
+from router.control.topology.moves import Moves
+from router.control.topology.rebalancing import Rebalancing
+from router.control.topology.uniting import Uniting
+from sessions.acl.renames import RenameError, renames_of
+
+LONG_START_SECONDS: Final = 2.0
+"""After so long the dashboard starts, too, and shows how far the data are."""
+
+
+@dataclass(frozen=True, slots=True)
+class Startup:
+    """What router.main acquires before the event loop starts, and releases after it ends."""
+
+    listeners: Listeners
+    members: Members
+    place: LogPlace
+    slots: Slots
+    context: Any
+    directory: str
+    descriptors: frozenset[int]
+    supervision: Supervision
+    early_signals: list[signal.Signals]
+    predecessor: Predecessor
+    pidfile: str
+
+
+async def serve(config: Config, program: Program, startup: Startup) -> int:
+    """Run the server. Returns the exit code, or REPLACED after an upgrade."""
+    listeners, members = startup.listeners, startup.members
+    place, supervision = startup.place, startup.supervision
+    try:
+        renames = renames_of(config.lines.get("rename-command", []), program.table)
+    except RenameError as error:
+        logger.critical("The configuration can't be followed: %s", error)
+        return 1
+    shards, workers = config["shards"], config["io-workers"]
+    recovery = Recovery(shards)
+    refusals = Refusals()
+    supervisor = Supervisor(
+        Plan(
+            directory=startup.directory,
+            page=SharedPage(workers, shards),
+            notes=Notes(ROOM_FOR_WORKERS + ROOM_FOR_SHARDS),
+            hash_seed=os.urandom(16),
+            run_id=os.urandom(20).hex(),
+            slots=startup.slots,
+            workers=workers,
+            shards=shards,
+            worker_main=program.worker_main,
+            shard_main=program.shard_main,
+            listeners=listeners.sockets,
+            tls=startup.context,
+            configuration=lambda: {
+                **config.snapshot(),
+                "appendonly": config["appendonly"] and rewriter.has_base,
+                "log-place": str(place.path),
+                "saved-in": [str(saver.saved_in[0]), saver.saved_in[1]],
+                "client-pause": admin.pause.state,
+                "monitored": admin.feed.on,
+                "held-slots": moves.holds.held,
+                "users": admin.acl.snapshot(),
+                "renames": renames,
+                "refusals": refusals.state,
+                "open-slots": admin.open_slots.state,
+                "closing-slot": admin.open_slots.closing,
+                "dropped-slots": admin.claims.state,
+            },
+            on_request=lambda child, message: requests.answer(child, message),
+            on_doubt=recovery.begin_anew,
+            on_shard_ready=recovery.shard_ready,
+            keep_descriptors=startup.descriptors,
+            title=partial(child_title, config),
+            shard_listeners={
+                index: listening.sockets for index, listening in enumerate(members.listeners)
+            },
+            nodes=members.nodes,
+        )
+    )
+    recovery.settlement = supervisor.settlement
+    refusals.supervisor = supervisor
+    saver = Saver(config, supervisor, refusals)
+    moves = Moves(config, supervisor, saver, place)
+    uniting = Uniting(config, moves)
+    rewriter = Rewriter(config, supervisor, saver, recovery, place)
+    growth = Growth(config, supervisor, saver, rewriter, recovery, moves, members)
+
+    async def end_others() -> None:
+        rewriter.abandon()
+        await growth.stop()
+        await moves.stop()
+
+    saver.before_end = end_others
+    shutdown = Shutdown(config, saver, rewriter)
+    dashboard = Dashboard(config)
+    dashboard.open()
+    router = RouterSettings(config, supervisor, dashboard)
+    endpoint = Endpoint(listeners, members, supervisor, config)
+    try:
+        admin = Admin(
+            config,
+            program.table,
+            supervisor,
+            router.apply,
+            shutdown,
+            endpoint,
+            saver,
+            rewriter,
+            moves,
+            growth,
+        )
+    except UsersError as error:
+        logger.critical("Aborting the start because of ACL errors: %s", error)
+        return 1
+    requests: Requests = Requests(admin, recovery, refusals, uniting)
+    if members.file is not None:
+        admin.claims.keep_in(members.file)
+
+    def go_on() -> None:
+        """No other server has taken over: have again what it was to have."""
+        plan = supervisor.plan
+        with contextlib.suppress(OSError, LayoutError):  # the start will say so
+            place.find()
+            write_anew(place.path, plan.slots, len(supervisor.shards), plan.shards)
+        plan.shards = len(supervisor.shards)  # the logs are named by it from now on
+        members.go_on(config, supervisor.plan.slots)
+        dashboard.open()
+        write_pidfile(startup.pidfile)
+
+    admin.upgrade = Upgrade(
+        config,
+        supervisor,
+        saver,
+        rewriter,
+        shutdown,
+        admin.restarts,
+        listeners,
+        members,
+        supervision,
+        startup.predecessor,
+        go_on,
+    )
+    _handle_signals(shutdown)
+    for number in startup.early_signals:
+        shutdown.signalled(number)
+    with contextlib.suppress(OSError):  # logged; a server that cannot be adjusted serves
+        router.adjust_oom_score(config.values)
+    try:
+        code = GO_ON
+        while code == GO_ON:
+            code = await _run_until(
+                shutdown, config, supervisor, admin, dashboard, listeners.sockets, supervision
+            )
+        return code
+    finally:
+        supervisor.kill()  # children ignore SIGTERM: none may be left to be waited for at exit
+
+
+async def _run_until(
+    shutdown: Shutdown,
+    config: Config,
+    supervisor: Supervisor,
+    admin: Admin,
+    dashboard: Dashboard,
+    listeners: list[Listener],
+    supervision: Supervision,
+) -> int:
+
+    logger.info("Server initialized")
+    try:
+        logged = admin.rewriter.settle()
+        admin.saver.settle(admin.rewriter.place.path, logged=logged)
+    except (OSError, LayoutError) as error:
+        logger.critical("Fatal error loading the DB: %s. Exiting.", error)
+        return 1
+    starting = asyncio.ensure_future(supervisor.start())
+    stopping = asyncio.ensure_future(shutdown.begun.wait())
+    await asyncio.wait(
+        [starting, stopping], timeout=LONG_START_SECONDS, return_when=asyncio.FIRST_COMPLETED
+    )
+    showing = asyncio.ensure_future(dashboard.run())
+    await asyncio.wait([starting, stopping], return_when=asyncio.FIRST_COMPLETED)
+    if starting.done():
+        try:
+            starting.result()
+        except LoadFailed:
+            return 1  # the shard has said why, as redis-server does, in its last line
+        except StartError as error:
+            logger.critical("The server cannot start: %s", error)
+            return 1
+        admin.rewriter.begin_serving()
+        await admin.saver.begin()
+        say_ready(listeners, config["shards"], config["io-workers"])
+        await admin.upgrade.predecessor.relieve()
+        supervision.tell(STATUS_READY, READY)
+        watchdog = Watchdog(supervisor, lambda: stuck_timeouts(config))
+        upkeep = (
+            admin.sample(),
+            watchdog.run(),
+            admin.saver.run(),
+            admin.rewriter.run(),
+            Rebalancing(config, supervisor, admin.moves).run(),
+        )
+        tasks = [showing, *map(asyncio.ensure_future, upkeep)]
+        await stopping
+        for task in tasks:
+            task.cancel()
+    else:
+        showing.cancel()
+        starting.cancel()
+        with contextlib.suppress(asyncio.CancelledError):
+            await starting
+    if admin.upgrade.is_due:
+        return await admin.upgrade.hand_over()
+    supervision.tell(STOPPING)
+    logger.info("Ending the processes: clients first, then workers, then shards")
+    for listener in listeners:  # whoever comes now is refused, and does not wait for nothing
+        listener.close()
+    at_once = (shutdown.gives_up and supervisor.end_scripts()) or shutdown.saved
+    await supervisor.stop(shutdown.timeout_seconds, at_once=at_once)
+    return 0
+
+
+def stuck_timeouts(config: Config) -> dict[str, int]:
+    """After how many seconds a stuck process is killed, by its role; 0: never."""
+    return {role: int(config[f"{role}-stuck-timeout"]) for role in ("worker", "shard")}
+
+
+def _handle_signals(shutdown: Shutdown) -> None:
+    loop = asyncio.get_running_loop()
+    for number in (signal.SIGTERM, signal.SIGINT):
+        loop.add_signal_handler(number, shutdown.signalled, number)
+    signal.signal(signal.SIGHUP, signal.SIG_IGN)
+    signal.signal(signal.SIGPIPE, signal.SIG_IGN)

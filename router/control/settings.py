@@ -1,0 +1,73 @@
+"""Applying CONFIG SET to the control process itself."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+from typing import Any
+
+from actors.system.descriptors import DIRECTIVES as DESCRIPTORS
+from actors.system.descriptors import allow_clients
+from actors.system.diagnosis import apply_diagnosis
+from router.config import Config, set_failed
+from router.config.directives import BY_NAME
+from router.control.process.dashboard import Dashboard
+from router.control.process.oom import OomScore
+from router.control.process.titles import TemplateError, expand, name_router
+from router.control.supervisor.supervisor import (
+    Supervisor,
+)
+
+
+class RouterSettings:
+    """What the router itself does about its directives."""
+
+    def __init__(self, config: Config, supervisor: Supervisor, dashboard: Dashboard) -> None:
+        self._config = config
+        self._supervisor = supervisor
+        self._dashboard = dashboard
+        self._oom_score = OomScore()
+
+    def apply(self, changes: dict[str, Any]) -> None:
+        """Act on changed directives, all or none of them. Raises SetError."""
+        causes = [name for name in changes if name in DESCRIPTORS]
+        if causes:
+            settings = {**self._config.values, **changes}
+            allowed = allow_clients(settings["maxclients"], settings)
+            if settings["maxclients"] > allowed:
+                raise set_failed(
+                    causes[0],
+                    "The operating system is not able to handle the specified number of clients, "
+                    f"try with {allowed}",
+                )
+        if "proc-title-template" in changes:
+            try:
+                expand(changes["proc-title-template"], self._config, "")
+            except TemplateError:
+                raise set_failed(
+                    "proc-title-template",
+                    "template format is invalid or contains unknown variables",
+                ) from None
+        adjusted = [name for name in ("oom-score-adj", "oom-score-adj-values") if name in changes]
+        if adjusted:
+            try:
+                self.adjust_oom_score({**self._config.values, **changes})
+            except OSError:
+                with contextlib.suppress(OSError):
+                    self.adjust_oom_score(self._config.values)
+                raise set_failed(
+                    adjusted[0], "Failed to set current oom_score_adj. Check server logs."
+                ) from None
+        self._dashboard.apply(changes)
+        # From here on nothing fails.
+        if "proc-title-template" in changes:
+            name_router(self._config, changes["proc-title-template"])
+        apply_diagnosis(changes)
+
+    def adjust_oom_score(self, values: dict[str, Any]) -> None:
+        """Apply `oom-score-adj` to all processes. Raises OSError, having logged it."""
+        mode, numbers = (
+            BY_NAME[name].kind.show(values[name])
+            for name in ("oom-score-adj", "oom-score-adj-values")
+        )
+        self._oom_score.apply(mode, numbers, [os.getpid(), *self._supervisor.pids()])
