@@ -79,7 +79,9 @@ def test_a_server_ends_when_its_log_has_all(
 def test_no_other_server_takes_over_a_log_whose_sync_has_failed() -> None:
     async def save() -> None:
         _, admin = server(cannot_sync)
-        upgrade = Upgrade(admin, Mock(), Mock(), Mock(), Mock(), Mock())
+        upgrade = Upgrade(
+            admin.config, admin.supervisor, admin.saver, admin.rewriter, *[Mock()] * 7
+        )
         await upgrade._save()
 
     with pytest.raises(UpgradeError, match="a sync of the append-only file has failed"):

@@ -46,7 +46,7 @@ def test_a_shard_that_dies_before_it_has_joined_does_not_join() -> None:
         Mock(busy=asyncio.Lock()),
         Mock(begin_era=begin_era),
         Mock(),
-        Mock(resize=resize),
+        Mock(ownership=Mock(resize=resize)),
         members,
     )
     with pytest.raises(GrowthError, match="shard 2 has ended"):

@@ -59,7 +59,7 @@ def test_a_worker_that_is_stuck_is_not_asked() -> None:
         for index, (ready, is_stuck) in enumerate([(False, False), (True, True), (True, False)])
     ]
     supervisor: Any = SimpleNamespace(workers=workers, ask=ask)
-    moves: Any = SimpleNamespace()
+    moves: Any = SimpleNamespace(ownership=SimpleNamespace())
     assert asyncio.run(OpenSlots(supervisor, moves).move_keys({})) == "done"
     assert asked == [2]
 
@@ -67,7 +67,9 @@ def test_a_worker_that_is_stuck_is_not_asked() -> None:
 def test_no_slot_is_opened_while_a_shard_is_to_go() -> None:
     """Its keys went with the shard."""
     shards = [SimpleNamespace(index=index, leaving=index == 1) for index in range(3)]
-    moves: Any = SimpleNamespace(owners=owners_of(BEFORE), target_of=lambda slot: None)
+    moves: Any = SimpleNamespace(
+        owners=owners_of(BEFORE), target_of=lambda slot: None, ownership=SimpleNamespace()
+    )
     open_slots = OpenSlots(SimpleNamespace(shards=shards), moves)  # type: ignore[arg-type]
     with pytest.raises(CommandError, match="Shard 1 is to go"):
         asyncio.run(open_slots.open(0, 5, 2, gives=True))
@@ -93,8 +95,7 @@ def test_shards_know_that_a_slot_closes_before_its_keys_go_back(ending: str) -> 
     moves: Any = SimpleNamespace(
         owners=owners_of(BEFORE),
         target_of=lambda slot: None,
-        undisturbed=undisturbed,
-        sync_logs=AsyncMock(),
+        ownership=SimpleNamespace(undisturbed=undisturbed, sync_logs=AsyncMock()),
     )
 
     async def scenario() -> None:
