@@ -1,4 +1,4 @@
-"""Who owns which slots when the server starts: what persistence/files/layout has kept of it."""
+"""Who owns which slots when the server starts: as stored by persistence/files/slot_files."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from itertools import compress, islice
 from operator import ne
 from pathlib import Path
 
-from persistence.files import layout
+from persistence.files import durable, layout, slot_files
 from protocol.slots import SLOTS
 
 Slots = list[tuple[int, int, int]]
@@ -17,7 +17,7 @@ Slots = list[tuple[int, int, int]]
 
 def first_slots(directory: Path, shards: int) -> Slots:
     """Who owns which slots when the server starts. Raises LayoutError, OSError."""
-    known = layout.read_slot_map(directory)
+    known = slot_files.read_slot_map(directory)
     if known is None or len(known) != shards:  # with another number, the data are dealt out anew
         bounds = [index * SLOTS // shards for index in range(shards + 1)]
         return [(bounds[index], bounds[index + 1] - 1, index) for index in range(shards)]
@@ -25,10 +25,12 @@ def first_slots(directory: Path, shards: int) -> Slots:
     for index, ranges in enumerate(known):
         for first, last in ranges:
             if any(owner >= 0 for owner in owners[first : last + 1]):
-                raise layout.LayoutError(f"{layout.SLOT_MAP} names a slot of {first}-{last} twice")
+                raise layout.LayoutError(
+                    f"{slot_files.SLOT_MAP} names a slot of {first}-{last} twice"
+                )
             owners[first : last + 1] = [index] * (last + 1 - first)
     if -1 in owners:
-        raise layout.LayoutError(f"{layout.SLOT_MAP} lacks slot {owners.index(-1)}")
+        raise layout.LayoutError(f"{slot_files.SLOT_MAP} lacks slot {owners.index(-1)}")
     return ranges_of(owners)
 
 
@@ -38,10 +40,10 @@ def write_anew(directory: Path, slots: Slots, shards: int, began: int) -> None:
     began: the number of shards that the logs are named by.
     """
     with contextlib.suppress(layout.LayoutError):
-        if layout.read_slot_map(directory) is not None:
+        if slot_files.read_slot_map(directory) is not None:
             return
-    text = layout.slot_map(layout.ranges_of(slots, shards), began if began != shards else 0)
-    layout.replace_file(directory / layout.SLOT_MAP, text)
+    text = slot_files.slot_map(layout.ranges_of(slots, shards), began if began != shards else 0)
+    durable.replace_file(directory / slot_files.SLOT_MAP, text)
 
 
 def slots_in(ranges: Iterable[tuple[int, int]]) -> list[int]:

@@ -25,7 +25,7 @@ def backup(directory: Path, target: Target, as_json: bool) -> None:
     machine, with `appendonly yes`.
     """
     from persistence.aof.backup import BackupError, check
-    from persistence.files.layout import link_or_copy, sync_below, sync_directory
+    from persistence.files.durable import link_or_copy, sync_below, sync_directory
 
     if directory.exists() and any(directory.iterdir()):
         refuse(f"{directory} is not empty.")
@@ -67,13 +67,8 @@ def restore(source: Path, directory: Path, moment: str | None, force: bool) -> N
     """
     from persistence.aof.backup import BackupError, check, cut_at, logs_in
     from persistence.aof.log_layout import forget_beginning, forget_place
-    from persistence.files.layout import (
-        LOGGED_MAP,
-        MOVED_SLOTS,
-        SLOT_MAP,
-        sync_below,
-        sync_directory,
-    )
+    from persistence.files.durable import sync_below, sync_directory
+    from persistence.files.slot_files import LOGGED_MAP, MOVED_SLOTS, SLOT_MAP
 
     second = _second(moment) if moment else None
     require_stopped(directory)

@@ -69,7 +69,8 @@ def export(
 
     A running server saves them first; it has to be on this machine.
     """
-    from persistence.files.layout import LayoutError, open_snapshot
+    from persistence.files.layout import LayoutError
+    from persistence.files.snapshot_set import open_snapshot
     from persistence.rdb.merging import MergeError, merge
 
     path = target_path / FILE if target_path.is_dir() else target_path
@@ -103,7 +104,7 @@ def import_(file: Path, directory: Path, dbfilename: str, force: bool) -> None:
     When it starts, each shard loads the keys of its slots. It has to be started with
     `appendonly no`; CONFIG SET appendonly yes begins a log then.
     """
-    from persistence.files import layout
+    from persistence.files import durable, layout, snapshot_set
 
     require_stopped(directory)
     plain = directory / dbfilename
@@ -112,7 +113,7 @@ def import_(file: Path, directory: Path, dbfilename: str, force: bool) -> None:
     directory.mkdir(exist_ok=True)
     temporary = plain.with_name(f"temp-import-{plain.name}")
     shutil.copyfile(file, temporary)
-    layout.sync_file(temporary)
-    layout.put_in_place(temporary, plain)
-    layout.commit_plain(directory)
+    durable.sync_file(temporary)
+    durable.put_in_place(temporary, plain)
+    snapshot_set.commit_plain(directory)
     click.echo(f"{plain}: to be loaded when the server starts with `appendonly no`")

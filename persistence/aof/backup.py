@@ -20,7 +20,8 @@ from persistence.aof.manifest import BASE, Manifest, ManifestError, Part, read, 
 from persistence.aof.parts import LogError, first_after, whole_until
 from persistence.aof.recovery import Report, verdicts
 from persistence.files.disk import truncate_to
-from persistence.files.layout import LayoutError, go_back
+from persistence.files.layout import LayoutError
+from persistence.files.slot_files import go_back
 from persistence.rdb.merging import MergeError, created, verify
 
 MANIFEST_ENDING = ".manifest"

@@ -12,8 +12,8 @@ and count all at once. Each step is one renaming, and `settle` goes on from wher
     dir/before-resharding   has the old logs, until the number of shards changes again
 
 When shards come and go while the server runs, the others' logs stay where they are, and keep their
-names: the map of the slots decides how many shards there are (persistence/files/layout). The next
-start puts that in order (`follow_map`), before anybody reads a log.
+names: the map of the slots decides how many shards there are (persistence/files/slot_files). The
+next start puts that in order (`follow_map`), before anybody reads a log.
 
 When logs are switched on, dir/log-begins says so until each has its first base: what is there
 before may be of a server that is long gone, and the data are in a snapshot. The next start takes
@@ -40,19 +40,9 @@ from persistence.aof.manifest import Manifest, ManifestError, write
 from persistence.aof.manifest import read as read_manifest_of
 from persistence.files.disk import make_directory, rename_file
 from persistence.files.disk import replace_file as replace_bytes
-from persistence.files.layout import (
-    LOGGED_MAP,
-    SLOT_MAP,
-    LayoutError,
-    read_began,
-    read_manifest,
-    read_slot_map,
-    replace_file,
-    shard_directory,
-    slot_map,
-    sync_directory,
-    unfinished,
-)
+from persistence.files.durable import replace_file, sync_directory
+from persistence.files.layout import LayoutError, read_manifest, shard_directory, unfinished
+from persistence.files.slot_files import LOGGED_MAP, SLOT_MAP, read_began, read_slot_map, slot_map
 from persistence.rdb.merging import created
 
 BEING_MADE: Final = "resharding"

@@ -16,7 +16,7 @@ import time
 from collections.abc import Callable, Sequence
 from typing import Any, Final
 
-from persistence.files.layout import Source
+from persistence.files.snapshot_set import Source
 from persistence.rdb.loader import RdbError, RdbLoader
 from protocol.errors import CommandError
 from shards.keyspace.keyspace import Keyspace

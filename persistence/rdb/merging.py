@@ -13,7 +13,7 @@ from struct import pack
 from typing import BinaryIO, Final
 
 from persistence.files.crc64 import checksum
-from persistence.files.layout import sync_directory
+from persistence.files.durable import sync_directory
 
 SIGNATURE_BYTES: Final = 9
 END: Final = b"\xff"

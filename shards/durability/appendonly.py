@@ -41,7 +41,8 @@ from persistence.files.disk import (
     open_for_append,
     replace_file,
 )
-from persistence.files.layout import LayoutError, link_or_copy
+from persistence.files.durable import link_or_copy
+from persistence.files.layout import LayoutError
 from persistence.rdb.loading import LoadError
 from persistence.snapshot.snapshot import Snapshot
 from shards.durability.log_loading import LogLoading, read_manifest, take_over_old_file

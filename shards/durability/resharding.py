@@ -27,7 +27,8 @@ from persistence.aof.manifest import Manifest, write
 from persistence.aof.parts import LogError
 from persistence.aof.recovery import Report, verdicts
 from persistence.files.disk import create_file, sync_now, write_now
-from persistence.files.layout import LayoutError, read_slot_map, slots_mask
+from persistence.files.layout import LayoutError, slots_mask
+from persistence.files.slot_files import read_slot_map
 from persistence.rdb.loading import LoadError
 from persistence.rdb.merging import MergeError, merge
 from persistence.snapshot.snapshot import Snapshot

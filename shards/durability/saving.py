@@ -29,7 +29,8 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
-from persistence.files.layout import Source, ranges_in
+from persistence.files.layout import ranges_in
+from persistence.files.snapshot_set import Source
 from persistence.rdb.loading import LoadError, Loading, restore_libraries
 from persistence.snapshot.snapshot import Snapshot
 from persistence.snapshot.snapshot_file import SnapshotFile

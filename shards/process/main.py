@@ -27,7 +27,7 @@ from actors.system.failure import run_process
 from actors.system.figures import process_figures
 from actors.system.scheduling import apply_scheduling
 from persistence.aof.logged_link import LoggedLink
-from persistence.files import layout
+from persistence.files import layout, slot_files, snapshot_set
 from persistence.files.disk_trace import trace_disk
 from persistence.rdb.loading import LoadError, Loading, restore_libraries
 from protocol.errors import INTERNAL_ERROR
@@ -374,11 +374,11 @@ class ShardProcess:
             seconds = time.monotonic() - started
             logger.info("DB loaded from append only file: %.3f seconds", seconds)
         directory = self.appendonly.root
-        if self.moving.forget_foreign() and layout.read_slot_map(directory) is None:
+        if self.moving.forget_foreign() and slot_files.read_slot_map(directory) is None:
             logger.warning(
                 "The append-only file has keys of slots that other shards own: %s is missing. Put "
                 "it back, it was beside the folders of the shards",
-                directory / layout.SLOT_MAP,
+                directory / slot_files.SLOT_MAP,
             )
             raise LoadError("no map of the slots")
         self.appendonly.open()
@@ -394,9 +394,9 @@ class ShardProcess:
             wanted = self.moving.kept
             slots[self.boot.index] = layout.ranges_in(wanted)
         sources = (
-            [layout.Source(Path(handed_over), whole=True)]
+            [snapshot_set.Source(Path(handed_over), whole=True)]
             if handed_over
-            else layout.sources(directory, name, slots, self.boot.index)
+            else snapshot_set.sources(directory, name, slots, self.boot.index)
         )
         if not sources:
             return

@@ -37,8 +37,9 @@ from typing import Any
 from persistence.aof import manifest as manifests
 from persistence.aof.manifest import Manifest, ManifestError
 from persistence.aof.recovery import Report, verdicts
-from persistence.files import layout
-from persistence.files.layout import LayoutError, Source
+from persistence.files import layout, slot_files
+from persistence.files.layout import LayoutError
+from persistence.files.snapshot_set import Source
 from persistence.rdb.dump import restore
 from persistence.rdb.loader import RdbLoader
 from persistence.rdb.loading import LoadError, Loading, restore_libraries
@@ -86,8 +87,8 @@ FACTS = {
         f"file {NAME}.{part} seq {part[0]} type {kind}\n" for part, kind in PARTS
     ),
     layout.MANIFEST: "saving 12\nshard 0 0-5460\nshard 1 5461-10921,16383-16383\n",
-    layout.SLOT_MAP: "saving 0\nshard 0 0-8191\nshard 1 8192-16383\nbegan 3\n",
-    layout.MOVED_SLOTS: "1700000000 0 0-511\n1700000300 1 0-511,700-800\n",
+    slot_files.SLOT_MAP: "saving 0\nshard 0 0-8191\nshard 1 8192-16383\nbegan 3\n",
+    slot_files.MOVED_SLOTS: "1700000000 0 0-511\n1700000300 1 0-511,700-800\n",
 }
 FACT_WORDS = [*COUNTS, b"9" * 5000, b" ", b"\n", b"-", b",", b"'", b'"\\x', b"\xd9\xa3", b"\0"]
 
@@ -304,11 +305,11 @@ class Tester:
         try:
             manifests.read(self.directory, NAME)
             layout.read_manifest(self.directory)
-            layout.read_slot_map(self.directory)
-            layout.read_began(self.directory)
-            layout.forget_moved(self.directory, 1_700_000_000)
+            slot_files.read_slot_map(self.directory)
+            slot_files.read_began(self.directory)
+            slot_files.forget_moved(self.directory, 1_700_000_000)
             if chance.random() < 0.01:  # it looks at all slots
-                layout.go_back(self.directory, 1_700_000_000)
+                slot_files.go_back(self.directory, 1_700_000_000)
         except (ManifestError, LayoutError):
             assert member, "a whole manifest is refused"
             return False

@@ -21,7 +21,7 @@ import os
 from pathlib import Path
 
 from persistence.aof import log_layout
-from persistence.files import layout
+from persistence.files import layout, slot_files
 from router.config import Config
 
 _log = logging.getLogger("shardis")
@@ -83,8 +83,8 @@ class LogPlace:
         if self.is_loaded:
             self.is_loaded = self._counts()
         elif self._has_logs(self.path):
-            if not (self.path / layout.LOGGED_MAP).exists():
-                layout.keep_logged_map(self.path)
+            if not (self.path / slot_files.LOGGED_MAP).exists():
+                slot_files.keep_logged_map(self.path)
             if self._has_younger_log():
                 _log.warning(
                     "appendonly is no, so the append-only files in %s are not loaded, which are "
@@ -94,7 +94,7 @@ class LogPlace:
                 )
         if self.is_loaded:
             log_layout.forget_beginning(self.path)  # it would not fit what the logs become now
-            layout.restore_logged_map(self.path)
+            slot_files.restore_logged_map(self.path)
 
     def _find_elsewhere(self) -> None:
         directory = Path(self._config["dir"])
@@ -163,7 +163,7 @@ class LogPlace:
             log_layout.finish_beginning(self.path)
             log_layout.forget_beginning(self.path)
             if is_whole:
-                layout.keep_logged_map(self.path)
+                slot_files.keep_logged_map(self.path)
         self._elsewhere = None
         self.let_go()
 

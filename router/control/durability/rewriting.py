@@ -38,14 +38,13 @@ from typing import Final
 from actors.ipc.control import ControlFailure, Message
 from persistence.aof import log_layout
 from persistence.aof import manifest as manifests
-from persistence.files.layout import (
+from persistence.files.durable import replace_file
+from persistence.files.layout import LayoutError, ranges_of
+from persistence.files.slot_files import (
     MOVED_SLOTS,
     SLOT_MAP,
-    LayoutError,
     copy_slot_map,
     forget_moved,
-    ranges_of,
-    replace_file,
     slot_map,
 )
 from router.config import Config

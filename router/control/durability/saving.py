@@ -1,7 +1,7 @@
 """Saving the data of all shards: on request, by save points, at the end; and loading them anew.
 
     writes pause -> every shard is held -> each makes its cut -> all go on -> all files are on disk
-    -> they count, together (persistence/files/layout)
+    -> they count, together (persistence/files/snapshot_set)
 
 All are held before the first makes its cut, so the files show one moment, in which no transaction
 is half done. Before that, writes pause in the workers, as by CLIENT PAUSE, until no transaction is
@@ -26,7 +26,7 @@ from typing import Any, Final
 from actors.ipc.control import ControlClosed, ControlFailure, Message
 from persistence.aof import log_layout
 from persistence.aof import manifest as manifests
-from persistence.files import layout
+from persistence.files import durable, layout, snapshot_set
 from router.config import Config
 from router.control.clients.client_pause import ClientPause
 from router.control.clients.refusals import NOT_SAVED, Refusals
@@ -105,7 +105,7 @@ class Saver:
         log = str(self._config["appendfilename"])
         read = partial(manifests.read, name=log)
         log_layout.follow_map(logs, self._config["appenddirname"], read)
-        layout.settle(directory, name)
+        snapshot_set.settle(directory, name)
         if logged and logs == directory:
             self._warn_of_snapshot(directory, name)
 
@@ -427,12 +427,12 @@ class Saver:
         shards = len(self._supervisor.shards)
         if shards == 1:
             os.rename(path, directory / name)
-            layout.sync_directory(directory)
-            layout.commit_plain(directory)
+            durable.sync_directory(directory)
+            snapshot_set.commit_plain(directory)
             return
         before = layout.read_manifest(directory)
         others = before.others if before is not None else ()
-        layout.commit(directory, name, layout.Manifest(self._slots, number, others))
+        snapshot_set.commit(directory, name, layout.Manifest(self._slots, number, others))
 
     def _failure(self, text: str) -> SaveError:
         _log.warning("Error moving temp DB file on the final destination: %s", text)
@@ -464,7 +464,7 @@ class Saver:
                                 "replace": replace,
                                 "sources": [
                                     [str(source.path), source.whole]
-                                    for source in layout.sources(
+                                    for source in snapshot_set.sources(
                                         directory, name, slots, shard.index
                                     )
                                 ],

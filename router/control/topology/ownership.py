@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Final
 
 from cluster.slot_map import Slots, owners_of, ranges_of
-from persistence.files import layout
+from persistence.files import durable, layout, slot_files
 from protocol.slots import SLOTS
 from router.config import Config
 from router.control.durability.log_place import LogPlace
@@ -216,7 +216,7 @@ class Change:
         plan = self._plan = supervisor.plan
         self._shards = count or len(supervisor.shards)
         self._logged = logged
-        self._path = directory / layout.SLOT_MAP
+        self._path = directory / slot_files.SLOT_MAP
         self._beside: Path | None = None
         owners = owners_of(plan.slots)
         before = [-1] * SLOTS
@@ -227,13 +227,13 @@ class Change:
 
     def _text(self, slots: Slots) -> str:
         began = self._plan.shards if self._logged and self._plan.shards != self._shards else 0
-        return layout.slot_map(layout.ranges_of(slots, self._shards), began)
+        return slot_files.slot_map(layout.ranges_of(slots, self._shards), began)
 
     def prepare(self) -> None:
         """Raises MoveError."""
         if self._logged:
             try:
-                self._beside = layout.write_beside(self._path, self._text(self.slots))
+                self._beside = durable.write_beside(self._path, self._text(self.slots))
             except OSError as error:
                 raise self._failure(error) from None
 
@@ -243,11 +243,11 @@ class Change:
             try:
                 # First, and it does no harm if the change fails: the slots were theirs until now.
                 if self._moved:
-                    layout.note_moved(self._path.parent, int(time.time()), self._moved)
-                layout.put_in_place(self._beside, self._path)
+                    slot_files.note_moved(self._path.parent, int(time.time()), self._moved)
+                durable.put_in_place(self._beside, self._path)
             except OSError as error:
                 with contextlib.suppress(OSError):  # it may have its name already
-                    layout.replace_file(self._path, self._text(self._plan.slots))
+                    durable.replace_file(self._path, self._text(self._plan.slots))
                 raise self._failure(error) from None
         self._plan.slots = self.slots
 
@@ -255,9 +255,9 @@ class Change:
         """Write what need not be there earlier."""
         try:
             if self._beside is None:
-                layout.replace_file(self._path, self._text(self.slots))
+                durable.replace_file(self._path, self._text(self.slots))
             elif self._moved:
-                layout.sync_moved(self._path.parent)
+                slot_files.sync_moved(self._path.parent)
         except OSError as error:
             _log.warning("%s", self._failure(error))
 

@@ -8,7 +8,7 @@ from pathlib import Path
 
 from cluster import nodes
 from persistence.aof import log_layout, manifest
-from persistence.files import layout
+from persistence.files import layout, slot_files
 from router.config import Config
 from router.control.durability.log_place import LogPlace
 
@@ -32,7 +32,7 @@ def stored_shards(config: Config, place: LogPlace) -> int:
 def _from_aof(config: Config, place: LogPlace) -> int:
     if not place.is_loaded:
         return 0
-    if layout.read_began(place.path):  # resized online: the AOF manifests have the old count
+    if slot_files.read_began(place.path):  # resized online: the AOF manifests have the old count
         return _from_slot_map(config, place)
     read = partial(manifest.read, name=config["appendfilename"])
     count = log_layout.shards_of_logs(place.path, config["appenddirname"], 0, read)
@@ -51,4 +51,4 @@ def _from_snapshot(config: Config, place: LogPlace) -> int:
 
 
 def _from_slot_map(config: Config, place: LogPlace) -> int:
-    return len(layout.read_slot_map(place.path) or ())
+    return len(slot_files.read_slot_map(place.path) or ())

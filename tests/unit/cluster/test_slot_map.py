@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from cluster.slot_map import first_slots, ranges_of
-from persistence.files import layout
+from persistence.files import durable, layout, slot_files
 
 
 def test_without_a_map_each_shard_has_an_equal_share(tmp_path: Path) -> None:
@@ -16,7 +16,9 @@ def test_without_a_map_each_shard_has_an_equal_share(tmp_path: Path) -> None:
 
 def test_what_was_written_is_read_back_for_the_same_number_of_shards(tmp_path: Path) -> None:
     slots = [(0, 9, 1), (10, 16000, 0), (16001, 16383, 1)]
-    layout.replace_file(tmp_path / layout.SLOT_MAP, layout.slot_map(layout.ranges_of(slots, 3)))
+    durable.replace_file(
+        tmp_path / slot_files.SLOT_MAP, slot_files.slot_map(layout.ranges_of(slots, 3))
+    )
     assert first_slots(tmp_path, 3) == slots
     assert first_slots(tmp_path, 2) == [(0, 8191, 0), (8192, 16383, 1)]
 
@@ -32,7 +34,7 @@ def test_what_was_written_is_read_back_for_the_same_number_of_shards(tmp_path: P
 def test_a_map_that_does_not_name_each_slot_once_is_refused(
     tmp_path: Path, text: str, problem: str
 ) -> None:
-    (tmp_path / layout.SLOT_MAP).write_text(text)
+    (tmp_path / slot_files.SLOT_MAP).write_text(text)
     with pytest.raises(layout.LayoutError, match=problem):
         first_slots(tmp_path, 2)
 

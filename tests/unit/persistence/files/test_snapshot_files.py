@@ -1,4 +1,4 @@
-"""Which files a snapshot of several shards has while others are made: layout.open_snapshot."""
+"""Which files `open_snapshot` gives while other snapshots of several shards are made."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from persistence.files import layout
+from persistence.files import durable, layout, snapshot_set
 
 SHARDS = (((0, 99),), ((100, 16383),))
 
@@ -24,9 +24,9 @@ def test_files_that_are_read_together_are_of_one_snapshot(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A save that ended while the first shard's file was copied gave the others' keys anew."""
-    layout.commit(tmp_path, "dump.rdb", write(tmp_path, 1))
-    with layout.open_snapshot(tmp_path, "dump.rdb") as files:
-        layout.commit(tmp_path, "dump.rdb", write(tmp_path, 2))
+    snapshot_set.commit(tmp_path, "dump.rdb", write(tmp_path, 1))
+    with snapshot_set.open_snapshot(tmp_path, "dump.rdb") as files:
+        snapshot_set.commit(tmp_path, "dump.rdb", write(tmp_path, 2))
         assert [file.read() for file in files] == [b"1", b"1"]
 
     opened: list[Path] = []
@@ -36,28 +36,28 @@ def test_files_that_are_read_together_are_of_one_snapshot(
         """The next save counts before the second file is opened."""
         if path.parent.name == "shard-1" and not opened:
             opened.append(path)
-            layout.commit(tmp_path, "dump.rdb", write(tmp_path, 3))
+            snapshot_set.commit(tmp_path, "dump.rdb", write(tmp_path, 3))
         return plain_open(path, *args, **more)  # type: ignore[call-overload]
 
     monkeypatch.setattr(Path, "open", open_slowly)
-    with layout.open_snapshot(tmp_path, "dump.rdb") as files:
+    with snapshot_set.open_snapshot(tmp_path, "dump.rdb") as files:
         assert [file.read() for file in files] == [b"3", b"3"]
     assert opened
 
 
 def test_a_file_counts_before_it_has_its_final_name(tmp_path: Path) -> None:
-    layout.commit(tmp_path, "dump.rdb", write(tmp_path, 1))
+    snapshot_set.commit(tmp_path, "dump.rdb", write(tmp_path, 1))
     manifest = write(tmp_path, 2)
-    layout.replace_file(tmp_path / layout.MANIFEST, manifest.text())
+    durable.replace_file(tmp_path / layout.MANIFEST, manifest.text())
     first = tmp_path / "shard-0"
     (first / layout.unfinished(2)).rename(first / "dump.rdb")
-    with layout.open_snapshot(tmp_path, "dump.rdb") as files:
+    with snapshot_set.open_snapshot(tmp_path, "dump.rdb") as files:
         assert [file.read() for file in files] == [b"2", b"2"]
 
 
 def test_the_file_of_one_shard_is_that_of_redis_server(tmp_path: Path) -> None:
-    with pytest.raises(FileNotFoundError), layout.open_snapshot(tmp_path, "my.rdb"):
+    with pytest.raises(FileNotFoundError), snapshot_set.open_snapshot(tmp_path, "my.rdb"):
         pass
     (tmp_path / "my.rdb").write_text("plain")
-    with layout.open_snapshot(tmp_path, "my.rdb") as files:
+    with snapshot_set.open_snapshot(tmp_path, "my.rdb") as files:
         assert [file.read() for file in files] == [b"plain"]

@@ -9,7 +9,7 @@ from struct import pack
 import pytest
 
 from persistence.files.crc64 import checksum
-from persistence.files.layout import Source
+from persistence.files.snapshot_set import Source
 from persistence.rdb.loader import RdbError, RdbLoader
 from persistence.rdb.loading import Loading
 from shards.keyspace.keyspace import Keyspace

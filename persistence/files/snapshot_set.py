@@ -1,0 +1,133 @@
+"""The RDB files of one snapshot: committing them together, and choosing which ones to load.
+
+A snapshot of several shards counts completely or not at all. Each shard writes a file beside the
+one that counts, with the snapshot's number in its name. When all are on disk, the manifest gets
+that number, and then the files get their final names. After a crash in between, the next start
+finishes this (`settle`).
+
+Without a manifest there is a plain dump.rdb, maybe from a redis-server: each shard loads the keys
+of its slots from it. It does the same with other shards' files if their number or their slots have
+changed. Two files have keys of a slot that was open when they were made
+(router/control/topology/open_slots): its owner loads all of them.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import BinaryIO
+
+from persistence.files.durable import replace_file, sync_directory
+from persistence.files.layout import (
+    MANIFEST,
+    LayoutError,
+    Manifest,
+    Ranges,
+    read_manifest,
+    unfinished,
+)
+
+
+def commit(directory: Path, name: str, manifest: Manifest) -> None:
+    """Let the saving that the manifest names count: all its files are on disk.
+
+    Raises OSError, also if somebody has deleted one of them: then the one before still counts.
+    """
+    for index in range(len(manifest.shards)):
+        (directory / f"shard-{index}" / unfinished(manifest.saving)).stat()
+    replace_file(directory / MANIFEST, manifest.text())
+    settle(directory, name)
+
+
+def commit_plain(directory: Path) -> None:
+    """The plain file of one shard counts, and no file of several does. Raises OSError."""
+    with contextlib.suppress(FileNotFoundError):
+        os.unlink(directory / MANIFEST)
+        sync_directory(directory)
+
+
+def settle(directory: Path, name: str) -> Manifest | None:
+    """Finish the saving that counts, and forget those that never will. Raises LayoutError, OSError.
+
+    `name` is that of the shards' files (dbfilename).
+    """
+    manifest = read_manifest(directory)
+    if manifest is None:
+        return None
+    for index in range(len(manifest.shards)):
+        folder = directory / f"shard-{index}"
+        finished = folder / unfinished(manifest.saving)
+        if finished.exists():
+            os.rename(finished, folder / name)
+            sync_directory(folder)
+        for left in folder.glob("temp-*.rdb"):
+            left.unlink()
+    return manifest
+
+
+@dataclass(frozen=True, slots=True)
+class Source:
+    """A file that a shard loads keys from; `whole`: none of them is another's."""
+
+    path: Path
+    whole: bool
+
+
+def sources(directory: Path, name: str, slots: Sequence[Ranges], index: int) -> list[Source]:
+    """Where a shard finds its keys; `slots`: those of each shard. Raises LayoutError, OSError.
+
+    A shard may want the keys of an open slot besides, which is in two files then.
+    """
+    manifest = read_manifest(directory)
+    if manifest is None:
+        plain = directory / name
+        return [Source(plain, len(slots) == 1)] if plain.exists() else []
+    if manifest.saving == 0:
+        return []
+    found = []
+    for number, ranges in enumerate(manifest.shards):
+        if _overlap(ranges, slots[index]):
+            path = directory / f"shard-{number}" / name
+            if not path.exists():
+                raise LayoutError(f"{MANIFEST} names {path}, which is not there")
+            found.append(Source(path, ranges == slots[index]))
+    return found
+
+
+@contextlib.contextmanager
+def open_snapshot(directory: Path, name: str) -> Iterator[Sequence[BinaryIO]]:
+    """The files of the snapshot that counts: all of one, though the next one replaces them.
+
+    `name` is dbfilename. Raises LayoutError, OSError.
+    """
+    with contextlib.ExitStack() as files:
+        manifest = read_manifest(directory)
+        while True:
+            found = [
+                files.enter_context(file) for file in _open_counting(directory, name, manifest)
+            ]
+            before, manifest = manifest, read_manifest(directory)
+            if manifest == before:
+                break
+            files.close()
+        yield found
+
+
+def _open_counting(directory: Path, name: str, manifest: Manifest | None) -> Iterator[BinaryIO]:
+    """Open the files that this manifest names. Raises OSError."""
+    if manifest is None:
+        yield (directory / name).open("rb")
+        return
+    for index in range(len(manifest.shards)):
+        folder = directory / f"shard-{index}"
+        try:
+            yield (folder / unfinished(manifest.saving)).open("rb")
+        except FileNotFoundError:  # it has its final name
+            yield (folder / name).open("rb")
+
+
+def _overlap(some: Ranges, others: Ranges) -> bool:
+    return any(a <= d and c <= b for a, b in some for c, d in others)
