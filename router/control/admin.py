@@ -34,7 +34,8 @@ from router.control.lifecycle.shutdown import Shutdown
 from router.control.lifecycle.upgrading import Upgrade
 from router.control.lifecycle.workers import Workers
 from router.control.stats.ledger import Ledgers
-from router.control.supervisor.supervisor import Child, Supervisor
+from router.control.supervisor.child import Child
+from router.control.supervisor.supervisor import Supervisor
 from router.control.topology.claims import Claims
 from router.control.topology.growth import Growth, GrowthError
 from router.control.topology.migrations import Migrations

@@ -10,10 +10,7 @@ from router.control.admin import Admin
 from router.control.clients.refusals import Refusals, log_failure
 from router.control.durability.libraries import libraries_beside
 from router.control.durability.recovery import OPERATIONS, Recovery
-from router.control.supervisor.supervisor import (
-    Child,
-    Role,
-)
+from router.control.supervisor.child import Child, Role
 from router.control.topology.uniting import Uniting
 
 

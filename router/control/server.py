@@ -37,12 +37,8 @@ from router.control.process.titles import child_title
 from router.control.program import Program
 from router.control.requests import Requests
 from router.control.settings import RouterSettings
-from router.control.supervisor.supervisor import (
-    LoadFailed,
-    Plan,
-    StartError,
-    Supervisor,
-)
+from router.control.supervisor.plan import Plan
+from router.control.supervisor.supervisor import LoadFailed, StartError, Supervisor
 from router.control.supervisor.watchdog import Watchdog
 from router.control.topology.growth import Growth
 from router.control.topology.members import Members

@@ -76,7 +76,7 @@ def test_the_shard_answers_again_and_neither_process_was_replaced(server: Leavin
 
 def test_it_ends_where_the_fault_does_not(server: Leaving) -> None:
     """After so many turns the two stay apart, and the log says so."""
-    from router.control.supervisor.supervisor import LINKS_ANEW_MAX
+    from router.control.supervisor.relinking import LINKS_ANEW_MAX
 
     with server.client() as client:
         limit = time.monotonic() + 3 * SECONDS_MAX

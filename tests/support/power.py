@@ -21,7 +21,7 @@ from typing import Any
 
 from persistence.snapshot.snapshot import Snapshot
 from router.control.durability.recovery import Recovery
-from router.control.supervisor.supervisor import Child, Role
+from router.control.supervisor.child import Child, Role
 from shards.durability.appendonly import AppendOnly
 from shards.execution.scripts.scripts import ShardScripts
 from tests.support.shard import Shard, Word

@@ -21,7 +21,8 @@ from actors.ipc.control import cut
 from sessions.stats.feed import merge
 
 if TYPE_CHECKING:
-    from router.control.supervisor.supervisor import Child, Supervisor
+    from router.control.supervisor.child import Child
+    from router.control.supervisor.supervisor import Supervisor
 
 ROUND_SECONDS: Final = 0.001
 """Between two rounds: lines that come in numbers cost less together."""

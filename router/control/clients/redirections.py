@@ -12,7 +12,8 @@ if TYPE_CHECKING:
     import asyncio
 
     from actors.ipc.control import Message
-    from router.control.supervisor.supervisor import Child, Supervisor
+    from router.control.supervisor.child import Child
+    from router.control.supervisor.supervisor import Supervisor
 
 
 class Redirections:

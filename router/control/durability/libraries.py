@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from typing import Final
 
-from router.control.supervisor.supervisor import Child, Supervisor
+from router.control.supervisor.child import Child
+from router.control.supervisor.supervisor import Supervisor
 
 ASK_SECONDS_MAX: Final = 5.0
 """How long a shard may take to say what it has; the next one is asked then."""

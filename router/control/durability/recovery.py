@@ -18,8 +18,8 @@ from typing import Any, Final
 
 from persistence.aof.recovery import PARTICIPANTS_MASK, Report, verdicts
 from persistence.commit.debts import Owed
+from router.control.supervisor.child import Child
 from router.control.supervisor.settlement import Settlement
-from router.control.supervisor.supervisor import Child
 
 OPERATIONS: Final = frozenset({"parts", "recover", "together"})
 

@@ -30,7 +30,8 @@ from persistence.files import durable, layout, snapshot_set
 from router.config import Config
 from router.control.clients.client_pause import ClientPause
 from router.control.clients.refusals import NOT_SAVED, Refusals
-from router.control.supervisor.supervisor import Child, Supervisor
+from router.control.supervisor.child import Child
+from router.control.supervisor.supervisor import Supervisor
 
 HOLD_SECONDS_MAX: Final = 5.0
 """How long shards may take to end what they have begun before saving is given up."""

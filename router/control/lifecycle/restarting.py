@@ -24,7 +24,8 @@ from actors.ipc.control import ControlClosed, ControlFailure
 from router.config import Config
 from router.control.durability.rewriting import Rewriter
 from router.control.durability.saving import SaveError, Saver
-from router.control.supervisor.supervisor import Child, Role, Supervisor
+from router.control.supervisor.child import Child, Role
+from router.control.supervisor.supervisor import Supervisor
 from router.control.topology.moves import Moves
 from router.control.topology.retry import MoveError
 from sessions.host.draining import FAREWELL_SECONDS

@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from actors.system.figures import processor_seconds, resident_bytes
 from router.control.stats.stats import merged_commands, merged_errors, merged_histograms
-from router.control.supervisor.supervisor import Child
+from router.control.supervisor.child import Child
 
 PROCESSOR_TIME: Final = frozenset({"cpu_user", "cpu_system"})
 COUNTERS: Final = PROCESSOR_TIME | {

@@ -15,16 +15,14 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Coroutine
-from typing import TYPE_CHECKING, Any, Final
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
+from typing import Any, Final
 
 from actors.ipc.control import ControlClosed, ControlFailure
 from persistence.commit.debts import Debts, Owed, add
 from persistence.commit.journal import Journal
+from router.control.supervisor.child import Child
 from router.control.supervisor.fence import ask_participants, end_transactions
-
-if TYPE_CHECKING:
-    from router.control.supervisor.supervisor import Child, Supervisor
 
 COMMITS_SECONDS_MAX: Final = 10.0
 """For a worker to end its commits with a dead shard; then it is killed, which settles them."""
@@ -37,13 +35,25 @@ _log = logging.getLogger("shardis")
 class Settlement:
     """Of one server's processes.
 
+    workers, shards: the supervisor's live lists.
+    kill, end: kill a process; `end` also waits for it to exit.
     on_doubt: all shards have ended, and their successors are to load their logs together.
     """
 
     def __init__(
-        self, supervisor: Supervisor, has_logs: Callable[[], bool], on_doubt: Callable[[], None]
+        self,
+        workers: Sequence[Child],
+        shards: Sequence[Child],
+        *,
+        kill: Callable[[Child], None],
+        end: Callable[[Child], Awaitable[None]],
+        has_logs: Callable[[], bool],
+        on_doubt: Callable[[], None],
     ) -> None:
-        self._supervisor = supervisor
+        self._workers = workers
+        self._shards = shards
+        self._kill = kill
+        self._end = end
         self._has_logs = has_logs
         self._on_doubt = on_doubt
         self._debts: dict[int, Debts] = {}  # by worker
@@ -65,7 +75,7 @@ class Settlement:
 
     def shard_died(self, shard: Child) -> None:
         """Have the workers end their commits. They must have been told of the death."""
-        concerned = {child for child in self._supervisor.workers if child.link is not None}
+        concerned = {child for child in self._workers if child.link is not None}
         self._concerned[shard.index] = concerned
         for worker in concerned:
             self._begin(self._end_commits(worker, concerned))
@@ -82,7 +92,7 @@ class Settlement:
 
     def worker_died(self, worker: Child, epoch: int) -> None:
         """Settle what it has left; to be called before the shards hear of a successor."""
-        shards = self._supervisor.shards
+        shards = self._shards
         debts = self.debts_of(worker.index)
         add(
             self._left,
@@ -128,7 +138,7 @@ class Settlement:
         await asyncio.shield(self._begin(self._begin_anew()))
 
     async def _begin_anew(self) -> None:
-        await asyncio.gather(*map(self._supervisor.end_child, self._supervisor.shards))
+        await asyncio.gather(*map(self._end, self._shards))
         self._on_doubt()
 
     def _begin(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
@@ -148,7 +158,7 @@ class Settlement:
         except (ControlFailure, TimeoutError):
             _log.warning("%s is killed: it does not end its commits with a dead shard", worker.name)
             if worker.link is link:
-                self._supervisor.kill_child(worker)
+                self._kill(worker)
             return
         concerned.discard(worker)
 

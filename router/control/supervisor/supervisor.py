@@ -25,27 +25,20 @@ import asyncio
 import contextlib
 import gc
 import logging
-import multiprocessing
-import os
-import signal
 import socket
-import sys
 import time
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Sequence
-from dataclasses import dataclass, field, replace
-from enum import Enum
-from functools import partial
-from multiprocessing.context import ForkProcess
+from dataclasses import replace
 from typing import Any, Final
 
 from actors.ipc.boot import Boot, Topology
-from actors.ipc.control import ControlClosed, ControlFailure, ControlLink, Message
+from actors.ipc.control import ControlLink, Message
 from actors.ipc.listening import Listener, send_listeners
-from actors.ipc.notes import Notes
-from actors.ipc.page import SharedPage
-from actors.ipc.passage import Passage
-from actors.system.process import die_with_parent, set_name, set_title
-from router.control.supervisor.fence import leave_participant
+from router.control.supervisor import requests
+from router.control.supervisor.child import Child, Role
+from router.control.supervisor.forking import fork_child
+from router.control.supervisor.plan import Plan
+from router.control.supervisor.relinking import Relinker
 from router.control.supervisor.settlement import Settlement
 
 STABLE_SECONDS: Final = 5.0
@@ -56,11 +49,6 @@ READY_SECONDS_MAX: Final = 60.0
 """How long the first start of a process may take before the server gives up."""
 SHORT_LOAD_SECONDS: Final = 0.5
 """Before there are workers, so that nobody hears of it."""
-LINKS_ANEW_MAX: Final = 16
-"""So often a worker and a shard get new links after a fault, in one life of both; the faults would
-be theirs otherwise."""
-LINKS_ANEW_SECONDS: Final = 0.1
-"""Between a fault and the new links, so that one which shows again at once takes little."""
 END_SECONDS_MAX: Final = 10.0
 """For a shard that nobody uses any more to end."""
 LINK_GRACE_SECONDS: Final = 1.0
@@ -69,92 +57,12 @@ LINK_GRACE_SECONDS: Final = 1.0
 _log = logging.getLogger("shardis")
 
 
-class Role(Enum):
-    WORKER = "worker"
-    SHARD = "shard"
-
-
 class StartError(Exception):
     """A process died, or did not get ready, while the server was starting."""
 
 
 class LoadFailed(StartError):
     """A shard has ended because it can't load its data."""
-
-
-@dataclass(slots=True, eq=False)
-class Child:
-    """One worker or shard, through all its incarnations."""
-
-    role: Role
-    index: int
-    epoch: int = 1
-    ready: bool = False
-    loading: bool = False  # it has begun, and is ready when it has its data
-    unloadable: bool = False  # it has ended by itself while loading, and said why
-    joined: bool = True  # a shard that the topology names
-    leaving: bool = False  # it ends with its last client, or slot
-    restarting: bool = False  # its successor is about to be forked
-    health: str = (
-        "up"  # while it is ready: "up", "busy" or "stuck" (router/control/supervisor/watchdog)
-    )
-    pid: int = 0  # 0: no process at the moment
-    restarts: int = 0  # after it has died
-    retires: bool = False  # it has been told to end, for a successor: that is no death
-    failures: int = 0  # deaths in a row before STABLE_SECONDS
-    started: float = 0.0
-    process: ForkProcess | None = None
-    link: ControlLink | None = None
-    descriptors: socket.socket | None = None  # our end of what brings it listeners
-    changed: asyncio.Event = field(default_factory=asyncio.Event)  # ready, or dead
-
-    @property
-    def name(self) -> str:
-        return f"{self.role.value} {self.index}"
-
-    @property
-    def state(self) -> str:
-        """As INFO has it: "down", or its health."""
-        if not self.ready:
-            return "down"
-        return "leaving" if self.leaving and self.health == "up" else self.health
-
-    @property
-    def has_successor(self) -> bool:
-        """Whether it is started again when it dies; a shard always, as it has slots."""
-        return self.role is Role.SHARD or not self.leaving
-
-    @property
-    def is_stuck(self) -> bool:
-        return self.ready and self.health == "stuck"
-
-
-@dataclass(slots=True)
-class Plan:
-    """What the supervisor is to run; the rest of the program fills it in."""
-
-    directory: str
-    page: SharedPage
-    notes: Notes  # room for all workers stands first, then for shards
-    hash_seed: bytes
-    run_id: str
-    slots: list[tuple[int, int, int]]
-    workers: int  # at the start, as all that is below
-    shards: int
-    worker_main: Callable[[Boot], None]
-    shard_main: Callable[[Boot], None]
-    listeners: list[Listener]  # of every worker
-    configuration: Callable[[], dict[str, Any]]  # a snapshot for the next process
-    on_request: Callable[[Child, Message], Any]  # what children ask, but for "ready"
-    on_doubt: Callable[[], None] = lambda: None  # all shards load their logs anew
-    on_shard_ready: Callable[[int], None] = lambda index: None  # with its data
-    keep_descriptors: frozenset[int] = frozenset()  # where crash reports go, say
-    title: Callable[[str, int], bytes] = lambda role, index: b""  # for ps; b"": the router's
-    shard_listeners: dict[int, list[Listener]] = field(default_factory=dict)  # by shard index
-    snapshots: dict[int, str] = field(default_factory=dict)  # by shard index; see Boot.snapshot
-    tls: Any = None  # the ssl.SSLContext of processes that start from now on
-    passage: Passage = field(default_factory=Passage)
-    nodes: list[list[Any]] = field(default_factory=list)  # cluster mode: fields of each node
 
 
 class Supervisor:
@@ -168,14 +76,17 @@ class Supervisor:
         self.stopping = False
         self._epochs: dict[tuple[Role, int], int] = {}  # the next one of those that have gone
         self.health_changed = asyncio.Event()  # of any child, since it was last cleared
-        self._context = multiprocessing.get_context("fork")
         self._broadcast_due = False
         self._tasks: set[asyncio.Task[Any]] = set()
         self._orders: set[asyncio.Task[Any]] = set()  # those of them that children have asked for
-        # (worker, epoch, shard, epoch): how often they have begun anew.
-        self._turns: dict[tuple[int, int, int, int], int] = {}
+        self._relinker = Relinker(self.workers, self.shards)
         self.settlement = Settlement(
-            self, lambda: bool(plan.configuration()["appendonly"]), plan.on_doubt
+            self.workers,
+            self.shards,
+            kill=self.kill_child,
+            end=self.end_child,
+            has_logs=lambda: bool(plan.configuration()["appendonly"]),
+            on_doubt=plan.on_doubt,
         )
         # Whose end is that of the start: workers until they are ready, shards until all are.
         self._beginning = set(self._children())
@@ -463,67 +374,18 @@ class Supervisor:
         patient: the end of a script that runs for too long is waited for.
         late: is given answers that come when nobody waits for them any more; they are lost else.
         """
-        children = list(children)  # there may be more or fewer of them when they have answered
-        answers = [
-            child.link.start_request(message) if child.link is not None else None
-            for child in children
-        ]
 
         def is_awaited(child: Child) -> bool:
             return not (child.is_stuck if patient else self.is_deaf(child))
 
-        await self._answered(children, answers, timeout_seconds, is_awaited)
-        results: list[Any] = []
-        for child, answer in zip(children, answers, strict=True):
-            if answer is None:
-                results.append(None)
-            elif not answer.done():
-                if late is None:
-                    answer.cancel()
-                else:
-                    answer.add_done_callback(partial(_pass_on, child, late))
-                if is_awaited(child):  # else the log has said why
-                    _log.warning("No answer from %s to %r", child.name, message.get("op"))
-                results.append(None)
-            else:
-                try:
-                    results.append(answer.result())
-                except ControlClosed:
-                    results.append(None)
-                except ControlFailure as error:
-                    _log.warning("%s failed at %r: %s", child.name, message.get("op"), error)
-                    results.append(None)
-        return results
+        return await requests.ask(
+            children, message, timeout_seconds, is_awaited, self.health_changed, late
+        )
 
     def is_deaf(self, child: Child) -> bool:
         """Whether it can't answer for long: it is stuck, or a shard whose script runs too long."""
         has_script = child.role is Role.SHARD and self.plan.page.shard(child.index, "script")
         return child.is_stuck or bool(has_script)
-
-    async def _answered(
-        self,
-        children: Sequence[Child],
-        answers: Sequence[asyncio.Future[Any] | None],
-        timeout_seconds: float | None,
-        is_awaited: Callable[[Child], bool],
-    ) -> None:
-        """Wait until every process has answered that is awaited; that may change meanwhile."""
-        deadline = None if timeout_seconds is None else time.monotonic() + timeout_seconds
-        while True:
-            waiting = {
-                answer
-                for child, answer in zip(children, answers, strict=True)
-                if answer is not None and not answer.done() and is_awaited(child)
-            }
-            left = None if deadline is None else deadline - time.monotonic()
-            if not waiting or (left is not None and left <= 0):
-                return
-            self.health_changed.clear()
-            changed = asyncio.ensure_future(self.health_changed.wait())
-            await asyncio.wait(
-                {*waiting, changed}, timeout=left, return_when=asyncio.FIRST_COMPLETED
-            )
-            changed.cancel()
 
     @property
     def client_holders(self) -> list[Child]:
@@ -555,11 +417,12 @@ class Supervisor:
                 continue
             message = {"op": "listeners", "kinds": [listener.kind for listener in listeners]}
             asked.append((child, child.epoch, child.link.start_request(message)))
-        await self._answered(
+        await requests.answered(
             [child for child, _, _ in asked],
             [answer for _, _, answer in asked],
             None,
             lambda child: not self.is_deaf(child),
+            self.health_changed,
         )
         for child, epoch, answer in asked:
             if not answer.done():
@@ -635,25 +498,7 @@ class Supervisor:
             shards_at_start=plan.shards,
             joins=not child.joined,
         )
-        kept = {0, 1, 2, child_end.fileno(), theirs.fileno(), *plan.keep_descriptors}
-        kept.update(listener.fileno() for listener in boot.listeners)
-        if boot.debts is not None:
-            kept.add(boot.debts.fileno())
-        # What multiprocessing opens from here on (its sentinel's other end) is not in the list.
-        unwanted = [fd for fd in map(int, os.listdir("/proc/self/fd")) if fd not in kept]
-        main = plan.worker_main if child.role is Role.WORKER else plan.shard_main
-        title = plan.title(child.role.value, child.index)
-        process = self._context.Process(
-            target=_child_main,
-            args=(main, boot, child.role, title, os.getpid(), unwanted),
-            daemon=True,
-        )
-        blocked = {signal.SIGTERM, signal.SIGINT}
-        signal.pthread_sigmask(signal.SIG_BLOCK, blocked)
-        try:
-            process.start()
-        finally:
-            signal.pthread_sigmask(signal.SIG_UNBLOCK, blocked)
+        process = fork_child(plan, child.role, boot, (child_end, theirs))
         child_end.close()
         theirs.close()
         child.process, child.link, child.descriptors = process, link, ours
@@ -674,7 +519,7 @@ class Supervisor:
         if not isinstance(message, dict):
             raise TypeError("a control request is a map")
         if message.get("op") == "broken":
-            self._spawn_task(self._part(child.index, epoch, int(message["shard"])))
+            self._spawn_task(self._relinker.relink(child.index, epoch, int(message["shard"])))
             return None
         if message.get("op") == "loading":
             child.loading = child.epoch == epoch
@@ -755,30 +600,6 @@ class Supervisor:
             self.settlement.shard_died(child)
         self._spawn_task(self._restart(child) if child.has_successor else self._settle_leave())
 
-    async def _part(self, worker: int, epoch: int, shard: int) -> None:
-        """A worker has left a shard that lives: let that one forget what it was sent, and both
-        begin anew.
-
-        Should one of them die meanwhile, its successor finds no links to the other one, and gets
-        them as any that starts.
-        """
-        child, peer = self.workers[worker], self.shards[shard]
-        link, peer_epoch = peer.link, peer.epoch
-        if link is None or child.epoch != epoch:
-            return
-        pair = worker, epoch, shard, peer_epoch
-        turn = self._turns[pair] = self._turns.get(pair, 0) + 1
-        with contextlib.suppress(ControlClosed):
-            await leave_participant(link, worker, epoch)
-            if turn > LINKS_ANEW_MAX:
-                _log.error("%s and %s stay apart until one of them restarts", child.name, peer.name)
-                return
-            await asyncio.sleep(LINKS_ANEW_SECONDS)
-            anew = {"op": "links", "turn": turn}
-            await link.start_request({**anew, "worker": worker, "epoch": epoch})
-            if child.link is not None and child.epoch == epoch:
-                child.link.notify({**anew, "shard": shard, "epoch": peer_epoch})
-
     async def _restart(self, child: Child) -> None:
         if child.restarting:  # it was leaving, and stays
             return
@@ -844,46 +665,3 @@ class Supervisor:
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
         return task
-
-
-def _pass_on(child: Child, late: Callable[[Child, Any], None], answer: asyncio.Future[Any]) -> None:
-    if not answer.cancelled() and answer.exception() is None:
-        late(child, answer.result())
-
-
-def _child_main(
-    main: Callable[[Boot], None],
-    boot: Boot,
-    role: Role,
-    title: bytes,
-    parent: int,
-    unwanted: list[int],
-) -> None:
-    """The first thing a forked process does: to become independent of the router's state."""
-    # The router's loop stays referenced by the frames below this one, so nothing of it is ever
-    # finalized here; its epoll set is shared with the router and must not be touched.
-    signal.set_wakeup_fd(-1)
-    asyncio.events._set_running_loop(None)
-    asyncio.set_event_loop(None)
-    for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):
-        signal.signal(number, signal.SIG_IGN)  # the router decides; Ctrl-C reaches the group
-    signal.pthread_sigmask(signal.SIG_UNBLOCK, {signal.SIGTERM, signal.SIGINT})
-    for descriptor in unwanted:
-        with contextlib.suppress(OSError):
-            os.close(descriptor)
-    try:
-        die_with_parent(signal.SIGKILL, parent)
-    except ProcessLookupError:
-        os._exit(1)
-    set_name(f"shardis-{role.value[0]}{boot.index}".encode())
-    if title:
-        set_title(title)
-    gc.freeze()
-    try:
-        main(boot)
-    except SystemExit:
-        raise
-    except BaseException:
-        _log.critical("%s %d ends by an error", role.value, boot.index, exc_info=True)
-        logging.shutdown()
-        sys.exit(1)

@@ -20,7 +20,8 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final
 
 if TYPE_CHECKING:
-    from router.control.supervisor.supervisor import Child, Supervisor
+    from router.control.supervisor.child import Child
+    from router.control.supervisor.supervisor import Supervisor
 
 LOOK_SECONDS: Final = 0.5
 STALE_LOOKS: Final = 3

@@ -10,7 +10,7 @@ from typing import Any, Final
 
 from actors.ipc.control import Message
 from actors.ipc.passage import PLACES
-from router.control.supervisor.supervisor import Child
+from router.control.supervisor.child import Child
 from router.control.topology.holds import HELD_SECONDS_MAX, Holds
 from router.control.topology.job import Job
 from router.control.topology.retry import (

@@ -8,7 +8,8 @@ import time
 from typing import Final
 
 from router.config import Config
-from router.control.supervisor.supervisor import Child, Supervisor
+from router.control.supervisor.child import Child
+from router.control.supervisor.supervisor import Supervisor
 from router.control.topology.copier import REST_BYTES_MAX, Copier
 from router.control.topology.holds import HELD_SECONDS_MAX, Holds
 from router.control.topology.job import Job

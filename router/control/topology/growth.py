@@ -35,7 +35,8 @@ from router.config.sizing import default_shards
 from router.control.durability.recovery import Recovery
 from router.control.durability.rewriting import Rewriter
 from router.control.durability.saving import SaveError, Saver
-from router.control.supervisor.supervisor import Child, StartError, Supervisor
+from router.control.supervisor.child import Child
+from router.control.supervisor.supervisor import StartError, Supervisor
 from router.control.topology.job import Job
 from router.control.topology.members import Members
 from router.control.topology.moves import Moves

@@ -8,7 +8,8 @@ from typing import Final
 
 from actors.ipc.control import Message
 from protocol.slots import mask_of
-from router.control.supervisor.supervisor import Child, Supervisor
+from router.control.supervisor.child import Child
+from router.control.supervisor.supervisor import Supervisor
 from router.control.topology.retry import (
     Again,
     Lost,

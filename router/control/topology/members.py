@@ -20,7 +20,7 @@ from router.config import Config
 from sessions.cluster.cluster import BUS_PORT_DISTANCE, PORT_MAX
 
 if TYPE_CHECKING:
-    from router.control.supervisor.supervisor import Plan
+    from router.control.supervisor.plan import Plan
 
 
 @dataclass(slots=True)

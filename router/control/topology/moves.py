@@ -34,7 +34,8 @@ from protocol.slots import SLOTS
 from router.config import Config
 from router.control.durability.log_place import LogPlace
 from router.control.durability.saving import Saver
-from router.control.supervisor.supervisor import Child, Supervisor
+from router.control.supervisor.child import Child
+from router.control.supervisor.supervisor import Supervisor
 from router.control.topology.copier import Copier
 from router.control.topology.cutover import Cutover
 from router.control.topology.holds import Holds

@@ -44,7 +44,8 @@ from router.control.topology.retry import MoveError, in_time
 
 if TYPE_CHECKING:
     from actors.ipc.control import Message
-    from router.control.supervisor.supervisor import Child, Supervisor
+    from router.control.supervisor.child import Child
+    from router.control.supervisor.supervisor import Supervisor
 
 _log = logging.getLogger("shardis")
 

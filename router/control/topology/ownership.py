@@ -20,7 +20,8 @@ from persistence.files import durable, layout, slot_files
 from protocol.slots import SLOTS
 from router.config import Config
 from router.control.durability.log_place import LogPlace
-from router.control.supervisor.supervisor import Child, Supervisor
+from router.control.supervisor.child import Child
+from router.control.supervisor.supervisor import Supervisor
 from router.control.topology.holds import HELD_SECONDS_MAX, Holds
 from router.control.topology.retry import (
     Again,

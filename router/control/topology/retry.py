@@ -8,7 +8,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import Any, Final
 
 from actors.ipc.control import ControlClosed, ControlFailure, Message
-from router.control.supervisor.supervisor import Child
+from router.control.supervisor.child import Child
 
 ATTEMPTS_MAX: Final = 20
 RETRY_SECONDS: Final = 0.05

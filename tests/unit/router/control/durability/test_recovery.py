@@ -7,7 +7,7 @@ from typing import Any
 
 from persistence.commit.debts import Owed
 from router.control.durability.recovery import Recovery
-from router.control.supervisor.supervisor import Child, Role
+from router.control.supervisor.child import Child, Role
 
 COMMAND = [5, 0, b"PING"]  # of a part: time, database, RESP
 

@@ -17,7 +17,7 @@ from router.control.clients.refusals import Refusals
 from router.control.durability.log_place import LogPlace
 from router.control.durability.rewriting import Rewriter
 from router.control.durability.saving import SaveError, Saver
-from router.control.supervisor.supervisor import Child, Role
+from router.control.supervisor.child import Child, Role
 
 
 def make_directory(path: object) -> None:

@@ -17,7 +17,8 @@ from router.control.durability import rewriting, saving
 from router.control.durability.log_place import LogPlace
 from router.control.durability.rewriting import Rewriter
 from router.control.durability.saving import NotNow, SaveError, Saver
-from router.control.supervisor.supervisor import Child, Role, Supervisor
+from router.control.supervisor.child import Child, Role
+from router.control.supervisor.supervisor import Supervisor
 
 
 @pytest.mark.parametrize(

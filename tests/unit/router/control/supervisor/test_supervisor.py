@@ -8,7 +8,8 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
-from router.control.supervisor.supervisor import Child, LoadFailed, Role, StartError, Supervisor
+from router.control.supervisor.child import Child, Role
+from router.control.supervisor.supervisor import LoadFailed, StartError, Supervisor
 
 
 async def pass_on() -> None:

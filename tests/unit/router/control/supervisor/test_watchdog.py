@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from router.control.supervisor.supervisor import Child, Role
+from router.control.supervisor.child import Child, Role
 from router.control.supervisor.watchdog import STALE_LOOKS, Watchdog
 
 

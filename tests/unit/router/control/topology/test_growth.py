@@ -10,7 +10,8 @@ from unittest.mock import AsyncMock, Mock, PropertyMock
 import pytest
 
 from router.control.admin import Admin
-from router.control.supervisor.supervisor import Child, Role, Supervisor
+from router.control.supervisor.child import Child, Role
+from router.control.supervisor.supervisor import Supervisor
 from router.control.topology.growth import Growth, GrowthError
 
 

@@ -1,0 +1,63 @@
+"""The supervisor's record of one worker or shard process."""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+from dataclasses import dataclass, field
+from enum import Enum
+from multiprocessing.context import ForkProcess
+
+from actors.ipc.control import ControlLink
+
+
+class Role(Enum):
+    WORKER = "worker"
+    SHARD = "shard"
+
+
+@dataclass(slots=True, eq=False)
+class Child:
+    """One worker or shard, through all its incarnations."""
+
+    role: Role
+    index: int
+    epoch: int = 1
+    ready: bool = False
+    loading: bool = False  # it has begun, and is ready when it has its data
+    unloadable: bool = False  # it has ended by itself while loading, and said why
+    joined: bool = True  # a shard that the topology names
+    leaving: bool = False  # it ends with its last client, or slot
+    restarting: bool = False  # its successor is about to be forked
+    health: str = (
+        "up"  # while it is ready: "up", "busy" or "stuck" (router/control/supervisor/watchdog)
+    )
+    pid: int = 0  # 0: no process at the moment
+    restarts: int = 0  # after it has died
+    retires: bool = False  # it has been told to end, for a successor: that is no death
+    failures: int = 0  # deaths in a row before STABLE_SECONDS
+    started: float = 0.0
+    process: ForkProcess | None = None
+    link: ControlLink | None = None
+    descriptors: socket.socket | None = None  # our end of what brings it listeners
+    changed: asyncio.Event = field(default_factory=asyncio.Event)  # ready, or dead
+
+    @property
+    def name(self) -> str:
+        return f"{self.role.value} {self.index}"
+
+    @property
+    def state(self) -> str:
+        """As INFO has it: "down", or its health."""
+        if not self.ready:
+            return "down"
+        return "leaving" if self.leaving and self.health == "up" else self.health
+
+    @property
+    def has_successor(self) -> bool:
+        """Whether it is started again when it dies; a shard always, as it has slots."""
+        return self.role is Role.SHARD or not self.leaving
+
+    @property
+    def is_stuck(self) -> bool:
+        return self.ready and self.health == "stuck"

@@ -1,0 +1,83 @@
+"""Forks a worker or shard, and detaches it from the router's loop, signals and descriptors."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import gc
+import logging
+import os
+import signal
+import socket
+import sys
+from collections.abc import Callable, Sequence
+from multiprocessing.context import ForkProcess
+
+from actors.ipc.boot import Boot
+from actors.system.process import die_with_parent, set_name, set_title
+from router.control.supervisor.child import Role
+from router.control.supervisor.plan import Plan
+
+_log = logging.getLogger("shardis")
+
+
+def fork_child(plan: Plan, role: Role, boot: Boot, ends: Sequence[socket.socket]) -> ForkProcess:
+    """Start a process. `ends` are its sockets to the router. Raises OSError."""
+    kept = {0, 1, 2, *(end.fileno() for end in ends), *plan.keep_descriptors}
+    kept.update(listener.fileno() for listener in boot.listeners)
+    if boot.debts is not None:
+        kept.add(boot.debts.fileno())
+    # What multiprocessing opens from here on (its sentinel's other end) is not in the list.
+    unwanted = [fd for fd in map(int, os.listdir("/proc/self/fd")) if fd not in kept]
+    main = plan.worker_main if role is Role.WORKER else plan.shard_main
+    title = plan.title(role.value, boot.index)
+    process = ForkProcess(
+        target=_child_main,
+        args=(main, boot, role, title, os.getpid(), unwanted),
+        daemon=True,
+    )
+    blocked = {signal.SIGTERM, signal.SIGINT}
+    signal.pthread_sigmask(signal.SIG_BLOCK, blocked)
+    try:
+        process.start()
+    finally:
+        signal.pthread_sigmask(signal.SIG_UNBLOCK, blocked)
+    return process
+
+
+def _child_main(
+    main: Callable[[Boot], None],
+    boot: Boot,
+    role: Role,
+    title: bytes,
+    parent: int,
+    unwanted: list[int],
+) -> None:
+    """The first thing a forked process does: to become independent of the router's state."""
+    # The router's loop stays referenced by the frames below this one, so nothing of it is ever
+    # finalized here; its epoll set is shared with the router and must not be touched.
+    signal.set_wakeup_fd(-1)
+    asyncio.events._set_running_loop(None)
+    asyncio.set_event_loop(None)
+    for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):
+        signal.signal(number, signal.SIG_IGN)  # the router decides; Ctrl-C reaches the group
+    signal.pthread_sigmask(signal.SIG_UNBLOCK, {signal.SIGTERM, signal.SIGINT})
+    for descriptor in unwanted:
+        with contextlib.suppress(OSError):
+            os.close(descriptor)
+    try:
+        die_with_parent(signal.SIGKILL, parent)
+    except ProcessLookupError:
+        os._exit(1)
+    set_name(f"shardis-{role.value[0]}{boot.index}".encode())
+    if title:
+        set_title(title)
+    gc.freeze()
+    try:
+        main(boot)
+    except SystemExit:
+        raise
+    except BaseException:
+        _log.critical("%s %d ends by an error", role.value, boot.index, exc_info=True)
+        logging.shutdown()
+        sys.exit(1)

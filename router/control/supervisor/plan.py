@@ -1,0 +1,43 @@
+"""The processes to run, and the state and callbacks they start with."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from typing import Any
+
+from actors.ipc.boot import Boot
+from actors.ipc.control import Message
+from actors.ipc.listening import Listener
+from actors.ipc.notes import Notes
+from actors.ipc.page import SharedPage
+from actors.ipc.passage import Passage
+from router.control.supervisor.child import Child
+
+
+@dataclass(slots=True)
+class Plan:
+    """What the supervisor is to run; the rest of the program fills it in."""
+
+    directory: str
+    page: SharedPage
+    notes: Notes  # room for all workers stands first, then for shards
+    hash_seed: bytes
+    run_id: str
+    slots: list[tuple[int, int, int]]
+    workers: int  # at the start, as all that is below
+    shards: int
+    worker_main: Callable[[Boot], None]
+    shard_main: Callable[[Boot], None]
+    listeners: list[Listener]  # of every worker
+    configuration: Callable[[], dict[str, Any]]  # a snapshot for the next process
+    on_request: Callable[[Child, Message], Any]  # what children ask, but for "ready"
+    on_doubt: Callable[[], None] = lambda: None  # all shards load their logs anew
+    on_shard_ready: Callable[[int], None] = lambda index: None  # with its data
+    keep_descriptors: frozenset[int] = frozenset()  # where crash reports go, say
+    title: Callable[[str, int], bytes] = lambda role, index: b""  # for ps; b"": the router's
+    shard_listeners: dict[int, list[Listener]] = field(default_factory=dict)  # by shard index
+    snapshots: dict[int, str] = field(default_factory=dict)  # by shard index; see Boot.snapshot
+    tls: Any = None  # the ssl.SSLContext of processes that start from now on
+    passage: Passage = field(default_factory=Passage)
+    nodes: list[list[Any]] = field(default_factory=list)  # cluster mode: fields of each node

@@ -1,0 +1,55 @@
+"""Replaces a broken link between a worker and a shard that are both still running."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+from collections.abc import Sequence
+from typing import Final
+
+from actors.ipc.control import ControlClosed
+from router.control.supervisor.child import Child
+from router.control.supervisor.fence import leave_participant
+
+LINKS_ANEW_MAX: Final = 16
+"""So often a worker and a shard get new links after a fault, in one life of both; the faults would
+be theirs otherwise."""
+LINKS_ANEW_SECONDS: Final = 0.1
+"""Between a fault and the new links, so that one which shows again at once takes little."""
+
+_log = logging.getLogger("shardis")
+
+
+class Relinker:
+    """Reconnects pairs from the supervisor's live lists of workers and shards."""
+
+    def __init__(self, workers: Sequence[Child], shards: Sequence[Child]) -> None:
+        self._workers = workers
+        self._shards = shards
+        # (worker, epoch, shard, epoch): how often they have begun anew.
+        self._turns: dict[tuple[int, int, int, int], int] = {}
+
+    async def relink(self, worker: int, epoch: int, shard: int) -> None:
+        """A worker has left a shard that lives: let that one forget what it was sent, and both
+        begin anew.
+
+        Should one of them die meanwhile, its successor finds no links to the other one, and gets
+        them as any that starts.
+        """
+        child, peer = self._workers[worker], self._shards[shard]
+        link, peer_epoch = peer.link, peer.epoch
+        if link is None or child.epoch != epoch:
+            return
+        pair = worker, epoch, shard, peer_epoch
+        turn = self._turns[pair] = self._turns.get(pair, 0) + 1
+        with contextlib.suppress(ControlClosed):
+            await leave_participant(link, worker, epoch)
+            if turn > LINKS_ANEW_MAX:
+                _log.error("%s and %s stay apart until one of them restarts", child.name, peer.name)
+                return
+            await asyncio.sleep(LINKS_ANEW_SECONDS)
+            anew = {"op": "links", "turn": turn}
+            await link.start_request({**anew, "worker": worker, "epoch": epoch})
+            if child.link is not None and child.epoch == epoch:
+                child.link.notify({**anew, "shard": shard, "epoch": peer_epoch})

@@ -1,0 +1,81 @@
+"""Sends a request to several processes, without waiting for the ones that cannot answer."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import time
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Any
+
+from actors.ipc.control import ControlClosed, ControlFailure, Message
+from router.control.supervisor.child import Child
+
+_log = logging.getLogger("shardis")
+
+
+async def ask(
+    children: Sequence[Child],
+    message: Message,
+    timeout_seconds: float | None,
+    is_awaited: Callable[[Child], bool],
+    health_changed: asyncio.Event,
+    late: Callable[[Child, Any], None] | None,
+) -> list[Any]:
+    """Return each child's answer, or None. `health_changed` re-evaluates `is_awaited`."""
+    children = list(children)  # there may be more or fewer of them when they have answered
+    answers = [
+        child.link.start_request(message) if child.link is not None else None for child in children
+    ]
+    await answered(children, answers, timeout_seconds, is_awaited, health_changed)
+    results: list[Any] = []
+    for child, answer in zip(children, answers, strict=True):
+        if answer is None:
+            results.append(None)
+        elif not answer.done():
+            if late is None:
+                answer.cancel()
+            else:
+                answer.add_done_callback(partial(_pass_on, child, late))
+            if is_awaited(child):  # else the log has said why
+                _log.warning("No answer from %s to %r", child.name, message.get("op"))
+            results.append(None)
+        else:
+            try:
+                results.append(answer.result())
+            except ControlClosed:
+                results.append(None)
+            except ControlFailure as error:
+                _log.warning("%s failed at %r: %s", child.name, message.get("op"), error)
+                results.append(None)
+    return results
+
+
+async def answered(
+    children: Sequence[Child],
+    answers: Sequence[asyncio.Future[Any] | None],
+    timeout_seconds: float | None,
+    is_awaited: Callable[[Child], bool],
+    health_changed: asyncio.Event,
+) -> None:
+    """Wait until every process has answered that is awaited; that may change meanwhile."""
+    deadline = None if timeout_seconds is None else time.monotonic() + timeout_seconds
+    while True:
+        waiting = {
+            answer
+            for child, answer in zip(children, answers, strict=True)
+            if answer is not None and not answer.done() and is_awaited(child)
+        }
+        left = None if deadline is None else deadline - time.monotonic()
+        if not waiting or (left is not None and left <= 0):
+            return
+        health_changed.clear()
+        changed = asyncio.ensure_future(health_changed.wait())
+        await asyncio.wait({*waiting, changed}, timeout=left, return_when=asyncio.FIRST_COMPLETED)
+        changed.cancel()
+
+
+def _pass_on(child: Child, late: Callable[[Child, Any], None], answer: asyncio.Future[Any]) -> None:
+    if not answer.cancelled() and answer.exception() is None:
+        late(child, answer.result())
