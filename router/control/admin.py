@@ -26,8 +26,9 @@ from router.acl.users import Acl
 from router.config import Config, SetError, is_sensitive, set_failed
 from router.control.clients.feed import MonitorFeed
 from router.control.clients.redirections import Redirections
+from router.control.durability.errors import SaveError
 from router.control.durability.rewriting import Rewriter
-from router.control.durability.saving import SaveError, Saver
+from router.control.durability.saving import Saver
 from router.control.lifecycle.endpoint import Endpoint
 from router.control.lifecycle.restarting import Restarts
 from router.control.lifecycle.shutdown import Shutdown
@@ -145,7 +146,7 @@ class Admin:
         self.worker_ledgers, self.shard_ledgers = Ledgers(), Ledgers()
         self.peak_memory = 0
         self.functions = 0, 0  # libraries and functions, when they were last counted
-        self.pause = saver.client_pause
+        self.pause = saver.barrier.client_pause
         self.feed = MonitorFeed(supervisor)
         self.redirections = Redirections(supervisor)
         self.open_slots = OpenSlots(supervisor, moves)

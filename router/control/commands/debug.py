@@ -10,7 +10,8 @@ from protocol.commands import F, Place, command
 from protocol.errors import CommandError, quoted
 from router.common.log import logger
 from router.control.commands.config import rewrite_config
-from router.control.durability.saving import SaveError
+from router.control.durability import reloading
+from router.control.durability.errors import SaveError
 from shards.arguments.options import word
 
 if TYPE_CHECKING:
@@ -28,7 +29,9 @@ async def reload(admin: Admin, options: set[bytes]) -> None:
     if not options <= {b"MERGE", b"NOFLUSH", b"NOSAVE"}:
         raise CommandError(RELOAD_OPTIONS)
     try:
-        await admin.saver.reload(
+        await reloading.reload(
+            admin.saver,
+            admin.supervisor,
             save=b"NOSAVE" not in options,
             flush=b"NOFLUSH" not in options,
             replace=b"MERGE" in options,

@@ -258,7 +258,7 @@ def persistence(figures: Figures) -> Fields:
         ("current_save_keys_total", keys),
         (
             "rdb_changes_since_last_save",
-            saver.changes(figures.shards) if figures.node is None else 0,
+            saver.unsaved.from_stats(figures.shards) if figures.node is None else 0,
         ),
         ("rdb_bgsave_in_progress", int(saver.in_background)),
         ("rdb_last_save_time", int(saver.last_save)),

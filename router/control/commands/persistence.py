@@ -11,7 +11,7 @@ from protocol.commands import F, Place, command
 from protocol.errors import SYNTAX, CommandError
 from protocol.slots import SLOTS
 from router.config import SetError
-from router.control.durability.saving import SaveError
+from router.control.durability.errors import SaveError
 
 if TYPE_CHECKING:
     from protocol.reply import Reply

@@ -48,9 +48,10 @@ from persistence.files.slot_files import (
     slot_map,
 )
 from router.config import Config
+from router.control.durability.errors import SaveError
 from router.control.durability.log_place import LogPlace
 from router.control.durability.recovery import Recovery
-from router.control.durability.saving import SaveError, Saver
+from router.control.durability.saving import Saver
 from router.control.supervisor.supervisor import Supervisor
 
 LOOK_SECONDS: Final = 1.0
@@ -79,6 +80,7 @@ class Rewriter:
         self._config = config
         self._supervisor = supervisor
         self._saver = saver
+        self._barrier = saver.barrier
         self._recovery = recovery
         self.place = place
         self._tasks: set[asyncio.Task[None]] = set()
@@ -140,7 +142,7 @@ class Rewriter:
                 self._note_beginning(directory)
             epochs = await self._cut(directory, base=True)
         except BaseException:
-            self._saver.let_go(abandon=True)
+            self._barrier.let_go(abandon=True)
             self._end(None)
             raise
         _log.info("Background append only file rewriting started")
@@ -155,15 +157,15 @@ class Rewriter:
 
         The shards that do so, by their epochs. Raises SaveError.
         """
-        epochs, switched = self._saver.epochs, self._switched
-        await self._saver.ask_all(
+        epochs, switched = self._barrier.epochs, self._switched
+        await self._barrier.ask_all(
             {
                 "op": "rewrite-prepare",
                 "log": self._config["appendonly"],
                 "directory": str(directory),
             }
         )
-        await self._saver.ask_all({"op": "sync-log"})  # so that little is left for the cut
+        await self._barrier.ask_all({"op": "sync-log"})  # so that little is left for the cut
 
         def cut() -> Message:
             if switched != self._switched:
@@ -179,7 +181,7 @@ class Rewriter:
             }
 
         # What follows must never be on the disk without what was before.
-        await self._saver.at_one_moment({"op": "settle-log"}, cut, epochs=epochs)
+        await self._barrier.at_one_moment({"op": "settle-log"}, cut, epochs=epochs)
         return epochs
 
     async def begin_era(self) -> None:
@@ -206,7 +208,7 @@ class Rewriter:
         """Raises SaveError, OSError."""
         shards = len(self._supervisor.shards)
         message = {"op": "link-log", "target": str(directory), "shards": shards}
-        await self._saver.ask_all(message, to_the_end=True)
+        await self._barrier.ask_all(message, to_the_end=True)
         slots = ranges_of(self._supervisor.plan.slots, shards)
         replace_file(directory / SLOT_MAP, slot_map(slots))
         with contextlib.suppress(FileNotFoundError):
@@ -219,18 +221,18 @@ class Rewriter:
         began = self.started or time.monotonic()
         counts = False  # the new bases, in some shards at least
         try:
-            outcomes = await self._saver.ask_all({"op": "saved"})
+            outcomes = await self._barrier.ask_all({"op": "saved"})
             errors = [outcome["error"] for outcome in outcomes if outcome["error"]]
             if errors:
                 raise SaveError(errors[0])
             self.copied_bytes = sum(outcome["copied"] for outcome in outcomes)
-            await self._saver.ask_all({"op": "rewrite-finish"})
+            await self._barrier.ask_all({"op": "rewrite-finish"})
             counts = True
             if not self.has_base:
                 self._let_begin(switched)
             elif directory != self._directory:
                 await self._move(directory, switched, epochs)
-            await self._saver.ask_all({"op": "rewrite-commit"})
+            await self._barrier.ask_all({"op": "rewrite-commit"})
         except SaveError as error:
             if not counts:
                 await self._give_up()
@@ -257,9 +259,9 @@ class Rewriter:
 
     async def _give_up(self) -> None:
         """Return when no shard has anything left of its new base: the disk may be full."""
-        self._saver.let_go(abandon=True)
+        self._barrier.let_go(abandon=True)
         with contextlib.suppress(SaveError):
-            await self._saver.ask_all({"op": "rewrite-forget"}, to_the_end=True)
+            await self._barrier.ask_all({"op": "rewrite-forget"}, to_the_end=True)
 
     def _let_begin(self, switched: int) -> None:
         """What was logged before in any shard counts no more. Raises SaveError."""
@@ -278,7 +280,7 @@ class Rewriter:
         async with self.map_stays:
             if switched != self._switched:
                 raise SaveError("appendonly was switched meanwhile")
-            if epochs != self._saver.epochs:
+            if epochs != self._barrier.epochs:
                 raise SaveError("a shard has started anew meanwhile")
             try:
                 log_layout.let_begin(directory)
@@ -348,14 +350,14 @@ class Rewriter:
         self.scheduled = False
         if self.in_background:
             _log.info("Killing running AOF rewrite child: %d", self._supervisor.shards[0].pid)
-            self._saver.let_go(abandon=True)
+            self._barrier.let_go(abandon=True)
 
     def abandon(self) -> None:
         """The server ends: give up a rewrite, if the logs are whole without it."""
         if self._tasks and self.is_whole.is_set():
             _log.warning("There is a child rewriting the AOF. Killing it!")
             self._switched += 1
-            self._saver.let_go(abandon=True)
+            self._barrier.let_go(abandon=True)
 
     def distrust(self) -> None:
         """A sync has failed: what was written before may be missing."""
@@ -417,7 +419,7 @@ class Rewriter:
     async def reload(self) -> None:
         """DEBUG LOADAOF: forget all data, and load them from the logs. Raises SaveError."""
         async with self._saver.busy:
-            await self._saver.at_one_moment({"op": "reload-log"}, alone=True)
+            await self._barrier.at_one_moment({"op": "reload-log"}, alone=True)
         _log.info("Append Only File loaded by DEBUG LOADAOF")
 
     async def run(self) -> None:

@@ -1,13 +1,9 @@
-"""Saving the data of all shards: on request, by save points, at the end; and loading them anew.
+"""Saving the data of all shards: on request, by save points, at the end.
 
     writes pause -> every shard is held -> each makes its cut -> all go on -> all files are on disk
     -> they count, together (persistence/files/snapshot_set)
 
-All are held before the first makes its cut, so the files show one moment, in which no transaction
-is half done. Before that, writes pause in the workers, as by CLIENT PAUSE, until no transaction is
-under way. Otherwise the two could wait for each other for ever, since a transaction of a single
-worker waits for its locks in all shards at once. With one shard there is nothing to pause for. What
-a shard does is in shards/durability/saving.py.
+See barrier.py for the pause, and shards/durability/saving for a shard's part.
 """
 
 from __future__ import annotations
@@ -18,25 +14,20 @@ import logging
 import os
 import signal
 import time
-from collections.abc import Awaitable, Callable, Sequence
-from functools import partial
+from collections.abc import Awaitable, Callable
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
-from actors.ipc.control import ControlClosed, ControlFailure, Message
-from persistence.aof import log_layout
-from persistence.aof import manifest as manifests
 from persistence.files import durable, layout, snapshot_set
 from router.config import Config
-from router.control.clients.client_pause import ClientPause
 from router.control.clients.refusals import NOT_SAVED, Refusals
+from router.control.durability import startup
+from router.control.durability.barrier import HOLD_SECONDS_MAX, Barrier
+from router.control.durability.errors import NotNow, SaveError
+from router.control.durability.unsaved import UnsavedChanges
 from router.control.supervisor.child import Child
 from router.control.supervisor.supervisor import Supervisor
 
-HOLD_SECONDS_MAX: Final = 5.0
-"""How long shards may take to end what they have begun before saving is given up."""
-HOLD_ATTEMPT_SECONDS: Final = 0.5
-"""After so long all are let go, and asked again."""
 RETRY_SECONDS: Final = 5
 """After a save has failed, or could not begin, save points wait for so long."""
 SAVE_POINT_SECONDS: Final = 0.25
@@ -44,17 +35,10 @@ SAVE_POINT_SECONDS: Final = 0.25
 _log = logging.getLogger("shardis")
 
 
-class SaveError(Exception):
-    """Nothing was saved, or loaded; the log says why."""
-
-
-class NotNow(SaveError):
-    """A command takes too long, or a shard is down. Nothing is wrong with the disk."""
-
-
-def _not_now(why: str) -> NotNow:
-    _log.warning("Can't save the DB: %s", why)
-    return NotNow(why)
+def file_failure(text: str) -> SaveError:
+    """Log a problem with the snapshot files, and return the error to raise."""
+    _log.warning("Error moving temp DB file on the final destination: %s", text)
+    return SaveError(text)
 
 
 async def _nothing() -> None:
@@ -69,13 +53,11 @@ class Saver:
         self._supervisor = supervisor
         self._refusals = refusals
         self._busy = asyncio.Lock()
-        # shard -> epoch, its changes: at the cut that was saved last, and at the last one
-        self._saved: dict[int, tuple[int, int]] = {}
-        self._cuts: dict[int, tuple[int, int]] = {}
-        self._changes_gone = 0  # of shards that have gone since
+        self._cuts: dict[int, tuple[int, int]] = {}  # shard -> epoch, its changes at the last cut
         self._slots: tuple[layout.Ranges, ...] = ()  # that the last cut has keys of, by shard
         self._tasks: set[asyncio.Task[None]] = set()
-        self.client_pause = ClientPause()
+        self.barrier = Barrier(supervisor)
+        self.unsaved = UnsavedChanges(supervisor)
         self.last_save = time.time()
         self.failed = False  # the last one in the background,
         self._refuses = False  # as the disk did not take it
@@ -101,60 +83,18 @@ class Saver:
 
         logs: the directory in which they are. logged: they are loaded, and not the snapshots.
         """
-        directory, name = self.saved_in = self._place()
-        log_layout.settle(logs)
-        log = str(self._config["appendfilename"])
-        read = partial(manifests.read, name=log)
-        log_layout.follow_map(logs, self._config["appenddirname"], read)
-        snapshot_set.settle(directory, name)
-        if logged and logs == directory:
-            self._warn_of_snapshot(directory, name)
+        self.saved_in = self.place()
+        startup.settle(self._config, logs, logged=logged)
 
-    def _place(self) -> tuple[Path, str]:
+    def place(self) -> tuple[Path, str]:
         """Where snapshots are: the directory, and their files' name."""
         return Path(self._config["dir"]), str(self._config["dbfilename"])
-
-    def _warn_of_snapshot(self, directory: Path, name: str) -> None:
-        """Whoever has just switched the log on in the file would miss all data."""
-        folder = self._config["appenddirname"]
-        logs = (self._config["appendfilename"], folder, f"shard-*/{folder}")
-        if any(any(directory.glob(log)) for log in logs):
-            return
-        if any(any(directory.glob(snapshot)) for snapshot in (name, f"shard-*/{name}")):
-            _log.warning(
-                "The snapshot in %s is not loaded, as appendonly is on, and the next one replaces "
-                "it. To have its data, start with appendonly no, then CONFIG SET appendonly yes",
-                directory,
-            )
 
     async def begin(self) -> None:
         """All data are loaded: commands are no longer refused."""
         self.last_save = time.time()
         self.is_ending = False  # no successor has taken over
         await self._refusals.tell()
-
-    # Figures
-
-    def changes(self, figures: Sequence[Any]) -> int:
-        """How many changes are not saved yet, by the figures of all shards (None: it has none)."""
-        return self._unsaved([shard.get("changes", 0) if shard else 0 for shard in figures])
-
-    def _unsaved(self, counts: Sequence[int]) -> int:
-        total = self._changes_gone
-        for shard, count in zip(self._supervisor.shards, counts, strict=False):
-            epoch, saved = self._saved.get(shard.index, (0, 0))
-            total += count - (saved if epoch == shard.epoch else 0)
-        return max(total, 0)
-
-    def forget(self, shard: Child) -> None:
-        """This shard goes; what it has changed is in the others, and not saved yet."""
-        count = self._supervisor.plan.page.shard(shard.index, "changes")
-        epoch, saved = self._saved.pop(shard.index, (0, 0))
-        self._changes_gone += count - (saved if epoch == shard.epoch else 0)
-
-    def _changes_now(self) -> int:
-        page = self._supervisor.plan.page
-        return self._unsaved([page.shard(one.index, "changes") for one in self._supervisor.shards])
 
     # Saving
 
@@ -187,10 +127,14 @@ class Saver:
         try:
             await self._finish(number)
         except BaseException:
-            self.let_go()
+            self.barrier.let_go()
             raise
         self.failed = self._refuses = False
         await self.apply()
+
+    async def save_exclusively(self) -> None:
+        """Save with reads blocked too, and keep the shards held. The caller holds `busy`."""
+        await self._finish(await self._cut(keep=True, alone=True))
 
     async def save_at_the_end(self) -> None:
         """The last save: nothing changes after it. Raises SaveError, and all goes on."""
@@ -209,7 +153,7 @@ class Saver:
         if self.in_background:
             _log.warning("There is a child saving an .rdb. Killing it!")
             self._given_up = True
-            self.let_go(abandon=True)
+            self.barrier.let_go(abandon=True)
 
     def forget_unfinished(self) -> None:
         """The server ends at once, whatever it writes."""
@@ -283,7 +227,7 @@ class Saver:
         """
         self.abandon()
         if self._config["save"]:
-            self._saved[shard.index] = shard.epoch, changes
+            self.unsaved.reset_shard(shard, changes)
             self._flushes += 1
 
     async def save_flushed(self, *, patiently: bool) -> None:
@@ -317,12 +261,6 @@ class Saver:
                 finally:
                     self._saves_flushed = False
 
-    def let_go(self, *, abandon: bool = False) -> None:
-        """Let all shards go on, and maybe give up what they write."""
-        for shard in self._supervisor.shards:
-            if shard.link is not None:
-                shard.link.notify({"op": "release", "abandon": abandon})
-
     async def _cut(self, *, keep: bool, alone: bool = False, pid: int = 0) -> int:
         """Let each shard begin its file with the same moment; the number of this saving.
 
@@ -331,26 +269,26 @@ class Saver:
         """
         shards = self._supervisor.shards
         self._flushes_cut = self._flushes
-        self._target = directory, _ = self._place()
+        self._target = directory, _ = self.place()
         try:
             manifest = layout.read_manifest(directory)
         except (OSError, layout.LayoutError) as error:
-            raise self._failure(str(error)) from None
+            raise file_failure(str(error)) from None
         number = manifest.saving + 1 if manifest is not None else 1
         self._unfinished = [self._path(shard, number, pid) for shard in shards]
         try:
-            await self._hold(alone)
+            await self.barrier.hold(alone)
             cuts = await asyncio.gather(
                 *(
-                    self._ask(shard, {"op": "save", "path": str(path), "keep": keep})
+                    self.barrier.ask(shard, {"op": "save", "path": str(path), "keep": keep})
                     for shard, path in zip(shards, self._unfinished, strict=True)
                 )
             )
         except BaseException:
-            self.let_go(abandon=True)
+            self.barrier.let_go(abandon=True)
             raise
         finally:
-            await self._pause(False)
+            await self.barrier.pause(False)
         self._cuts = {
             shard.index: (shard.epoch, cut["changes"])
             for shard, cut in zip(shards, cuts, strict=True)
@@ -358,40 +296,15 @@ class Saver:
         self._slots = tuple(tuple((a, b) for a, b in cut["slots"]) for cut in cuts)
         return number
 
-    # One shard, which restarts
-
-    async def save_for_successor(self, shard: Child) -> tuple[Path, int]:
-        """Have a shard write all it has into a file that is not part of a save. Raises SaveError.
-
-        The file, and how many of its changes no save has yet. Nothing may need the shard meanwhile,
-        and nothing changes in it afterwards.
-        """
+    def folder_of(self, shard: Child) -> Path:
+        """Where a shard writes its snapshots."""
         shards = len(self._supervisor.shards)
-        folder = layout.shard_directory(Path(self._config["dir"]), shard.index, shards)
-        path = folder / layout.FOR_SUCCESSOR
-        try:
-            await self._ask(shard, {"op": "hold", "alone": False})
-            cut = await self._ask(shard, {"op": "save", "path": str(path), "keep": True})
-            outcome = await self._ask(shard, {"op": "saved"})
-            if outcome["error"]:
-                raise SaveError(outcome["error"])
-        except BaseException:
-            if shard.link is not None:
-                shard.link.notify({"op": "release", "abandon": True})
-            raise
-        epoch, saved = self._saved.get(shard.index, (0, 0))
-        return path, cut["changes"] - (saved if epoch == shard.epoch else 0)
-
-    def take_over(self, shard: Child, unsaved: int) -> None:
-        """A shard has what its predecessor had, of which so many changes are not saved."""
-        self._saved[shard.index] = shard.epoch, -unsaved
+        return layout.shard_directory(Path(self._config["dir"]), shard.index, shards)
 
     def _path(self, shard: Child, number: int, pid: int) -> Path:
-        shards = len(self._supervisor.shards)
-        folder = layout.shard_directory(Path(self._config["dir"]), shard.index, shards)
-        return folder / (
-            f"temp-{pid or shard.pid}.rdb" if shards == 1 else layout.unfinished(number)
-        )
+        is_plain = len(self._supervisor.shards) == 1
+        name = f"temp-{pid or shard.pid}.rdb" if is_plain else layout.unfinished(number)
+        return self.folder_of(shard) / name
 
     async def _finish(self, number: int) -> None:
         """Wait for the files, and let them count. Raises SaveError."""
@@ -399,7 +312,7 @@ class Saver:
         cuts = self._cuts
         paths = self._unfinished
         outcomes = await asyncio.gather(
-            *(self._ask(shard, {"op": "saved"}) for shard in shards), return_exceptions=True
+            *(self.barrier.ask(shard, {"op": "saved"}) for shard in shards), return_exceptions=True
         )
         errors = [
             outcome if isinstance(outcome, BaseException) else SaveError(outcome["error"])
@@ -414,11 +327,10 @@ class Saver:
         try:
             self._commit(paths[0], number)
         except OSError as error:
-            raise self._failure(error.strerror or str(error)) from None
+            raise file_failure(error.strerror or str(error)) from None
         _log.info("DB saved on disk")
         self.saved_in = self._target
-        self._saved = cuts
-        self._changes_gone = 0
+        self.unsaved.reset(cuts)
         self._flushes_saved = self._flushes_cut
         self.last_save = time.time()
         self.copied_bytes = sum(outcome["copied"] for outcome in outcomes)  # type: ignore[index]
@@ -434,160 +346,6 @@ class Saver:
         before = layout.read_manifest(directory)
         others = before.others if before is not None else ()
         snapshot_set.commit(directory, name, layout.Manifest(self._slots, number, others))
-
-    def _failure(self, text: str) -> SaveError:
-        _log.warning("Error moving temp DB file on the final destination: %s", text)
-        return SaveError(text)
-
-    # Loading anew
-
-    async def reload(self, *, save: bool, flush: bool, replace: bool) -> None:
-        """DEBUG RELOAD: save, forget and load while nobody is served. Raises SaveError."""
-        async with self._busy:
-            try:
-                if save:
-                    await self._finish(await self._cut(keep=True, alone=True))
-                else:
-                    try:
-                        await self._hold(alone=True)
-                    finally:
-                        await self._pause(False)
-                shards = self._supervisor.shards
-                directory, name = self._target if save else self._place()
-                slots = layout.ranges_of(self._supervisor.plan.slots, len(shards))
-                outcomes = await asyncio.gather(
-                    *(
-                        self._ask(
-                            shard,
-                            {
-                                "op": "reload",
-                                "flush": flush,
-                                "replace": replace,
-                                "sources": [
-                                    [str(source.path), source.whole]
-                                    for source in snapshot_set.sources(
-                                        directory, name, slots, shard.index
-                                    )
-                                ],
-                            },
-                        )
-                        for shard in shards
-                    )
-                )
-            except (OSError, layout.LayoutError) as error:
-                raise self._failure(str(error)) from None
-            finally:
-                self.let_go()
-        errors = [outcome["error"] for outcome in outcomes if outcome["error"]]
-        if errors:
-            raise SaveError(errors[0])
-        _log.info("DB reloaded by DEBUG RELOAD")
-
-    # Shards
-
-    @property
-    def epochs(self) -> list[int]:
-        """Of all shards: they change when one dies."""
-        return [shard.epoch for shard in self._supervisor.shards]
-
-    async def at_one_moment(
-        self,
-        *questions: Message | Callable[[], Message],
-        alone: bool = False,
-        epochs: Sequence[int] | None = None,
-    ) -> list[Any]:
-        """What all shards answer to the last one, while nothing changes. Raises SaveError.
-
-        A question that depends on the moment is made then.
-        alone: nothing is read meanwhile, either.
-        epochs: of shards that were told before what this needs. One that has started since then
-        knows nothing of that, and is not held.
-        """
-        answers: list[Any] = []
-        epochs = epochs or self.epochs
-        try:
-            await self._hold(alone=alone)
-            for question in questions:
-                if self.epochs != epochs:
-                    raise SaveError("a shard has started anew meanwhile")
-                answers = await self.ask_all(question() if callable(question) else question)
-        finally:
-            self.let_go()
-            await self._pause(False)
-        return answers
-
-    async def ask_all(self, question: Message, *, to_the_end: bool = False) -> list[Any]:
-        """What all shards answer. Raises SaveError if one doesn't: at once, or when all have."""
-        answers = await asyncio.gather(
-            *(self._ask(shard, question) for shard in self._supervisor.shards),
-            return_exceptions=to_the_end,
-        )
-        for answer in answers:
-            if isinstance(answer, BaseException):
-                raise answer
-        return answers
-
-    async def _hold(self, alone: bool) -> None:
-        """Hold all shards, while writes are paused; the caller ends the pause. Raises SaveError."""
-        deadline = time.monotonic() + HOLD_SECONDS_MAX
-        paused: list[int] | None = None
-        await self._all_answer(deadline)
-        while True:
-            living = self._living
-            if living != paused:
-                paused = living
-                await self._pause(True)
-            try:
-                async with asyncio.timeout(HOLD_ATTEMPT_SECONDS):
-                    for shard in self._supervisor.shards:
-                        await self._ask(shard, {"op": "hold", "alone": alone})
-                # Had one died meanwhile, its successor would be neither paused nor held.
-                if paused == self._living:
-                    return
-            except TimeoutError:
-                pass
-            except BaseException:
-                self.let_go()
-                raise
-            self.let_go()
-            if time.monotonic() > deadline:
-                raise _not_now("a command takes too long")
-
-    async def _all_answer(self, deadline: float) -> None:
-        """Wait for a shard that is busy before others are held up for it. Raises SaveError."""
-        try:
-            async with asyncio.timeout(deadline - time.monotonic()):
-                for shard in self._supervisor.shards:
-                    await self._ask(shard, {"op": "heartbeat"})
-        except TimeoutError:
-            raise _not_now("a command takes too long") from None
-
-    @property
-    def _living(self) -> list[int]:
-        return [worker.epoch for worker in self._supervisor.workers] + self.epochs
-
-    async def _pause(self, paused: bool) -> None:
-        """Pause writes, or go back to what clients have asked for (CLIENT PAUSE)."""
-        if len(self._supervisor.shards) == 1:
-            return
-        mode, until = self.client_pause.state
-        if paused:
-            mode = mode or "write"
-            until = max(until, time.monotonic() + HOLD_SECONDS_MAX + HOLD_ATTEMPT_SECONDS)
-        everyone = [*self._supervisor.workers, *self._supervisor.shards]
-        message = {"op": "pause", "mode": mode, "until": until}
-        await self._supervisor.ask(everyone, message, HOLD_SECONDS_MAX, patient=paused)
-
-    async def _ask(self, shard: Child, message: Message) -> Any:
-        if shard.link is None or not shard.ready:
-            raise _not_now(f"{shard.name} is not ready")
-        try:
-            return await shard.link.start_request(message)
-        except ControlClosed:
-            raise _not_now(f"{shard.name} has died") from None
-        except ControlFailure as error:
-            _log.warning("%s failed at %r: %s", shard.name, message["op"], error)
-            raise SaveError(str(error)) from None
 
     # Save points
 
@@ -617,6 +375,6 @@ class Saver:
         numbers = [int(word) for word in str(self._config["save"]).split()]
         elapsed = time.time() - self.last_save
         for seconds, changes in zip(numbers[::2], numbers[1::2], strict=True):
-            if elapsed > seconds and self._changes_now() >= changes:
+            if elapsed > seconds and self.unsaved.now() >= changes:
                 return f"{changes} changes in {seconds} seconds"
         return ""

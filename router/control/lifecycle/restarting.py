@@ -22,8 +22,10 @@ from typing import Any, Final
 
 from actors.ipc.control import ControlClosed, ControlFailure
 from router.config import Config
+from router.control.durability.errors import SaveError
+from router.control.durability.handover import save_for_successor
 from router.control.durability.rewriting import Rewriter
-from router.control.durability.saving import SaveError, Saver
+from router.control.durability.saving import Saver
 from router.control.supervisor.child import Child, Role
 from router.control.supervisor.supervisor import Supervisor
 from router.control.topology.moves import Moves
@@ -162,7 +164,7 @@ class Restarts:
                     if logged:
                         await self._sync(shard)
                     else:
-                        snapshot, unsaved = await self._saver.save_for_successor(shard)
+                        snapshot, unsaved = await save_for_successor(self._saver, shard)
                         self._supervisor.plan.snapshots[shard.index] = str(snapshot)
                     replaced = asyncio.ensure_future(
                         self._supervisor.replace(shard, self._end_seconds)
@@ -176,7 +178,7 @@ class Restarts:
                     await replaced
                 self._supervisor.plan.snapshots.pop(shard.index, None)
             if snapshot is not None:
-                self._saver.take_over(shard, unsaved)
+                self._saver.unsaved.take_over(shard, unsaved)
                 with contextlib.suppress(OSError):
                     snapshot.unlink()
             return held_seconds

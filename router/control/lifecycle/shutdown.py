@@ -20,8 +20,9 @@ from typing import Final
 
 from router.common.log import logger
 from router.config import Config
+from router.control.durability.errors import SaveError
 from router.control.durability.rewriting import Rewriter
-from router.control.durability.saving import SaveError, Saver
+from router.control.durability.saving import Saver
 
 NOW_SECONDS: Final = 1.0
 """How long processes may take to end when nobody wants to wait: less is no orderly end."""

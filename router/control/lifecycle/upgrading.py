@@ -28,8 +28,9 @@ from protocol.version import SHARDIS_VERSION
 from router.common.listeners import Listeners
 from router.common.log import logger
 from router.config import Config
+from router.control.durability.errors import SaveError
 from router.control.durability.rewriting import Rewriter
-from router.control.durability.saving import SaveError, Saver
+from router.control.durability.saving import Saver
 from router.control.lifecycle.restarting import Restarts
 from router.control.lifecycle.shutdown import Shutdown
 from router.control.lifecycle.succession import (
@@ -238,7 +239,7 @@ class Upgrade:
     async def _save(self) -> None:
         try:
             if self._config["appendonly"]:  # the shards sync their logs when they end
-                await self._saver.ask_all({"op": "settle-log"})
+                await self._saver.barrier.ask_all({"op": "settle-log"})
                 if not self._rewriter.is_whole.is_set():
                     raise SaveError("a sync of the append-only file has failed")
             else:

@@ -32,9 +32,10 @@ from persistence.aof.log_layout import log_directory
 from router.common.listeners import ListenError
 from router.config import Config, set_failed
 from router.config.sizing import default_shards
+from router.control.durability.errors import SaveError
 from router.control.durability.recovery import Recovery
 from router.control.durability.rewriting import Rewriter
-from router.control.durability.saving import SaveError, Saver
+from router.control.durability.saving import Saver
 from router.control.supervisor.child import Child
 from router.control.supervisor.supervisor import StartError, Supervisor
 from router.control.topology.job import Job
@@ -263,7 +264,7 @@ class Growth:
                 self._members.let_go(supervisor.plan, None)
                 raise
             self._recovery.shards = number
-            self._saver.forget(shard)
+            self._saver.unsaved.forget(shard)
             await supervisor.end_shard()
             self._members.remove(supervisor.plan)
             del self._chosen[:1]

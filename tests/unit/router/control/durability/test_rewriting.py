@@ -14,9 +14,10 @@ from actors.ipc.control import ControlClosed
 from persistence.aof import log_layout
 from persistence.aof.manifest import Manifest, path_of, write
 from router.control.clients.refusals import Refusals
+from router.control.durability.errors import SaveError
 from router.control.durability.log_place import LogPlace
 from router.control.durability.rewriting import Rewriter
-from router.control.durability.saving import SaveError, Saver
+from router.control.durability.saving import Saver
 from router.control.supervisor.child import Child, Role
 
 
@@ -36,7 +37,7 @@ def test_slots_keep_their_owners_while_the_logs_are_backed_up(tmp_path: Path) ->
                 begun.set()
                 await linked.wait()
 
-        saver = Mock(busy=asyncio.Lock(), ask_all=ask_all, at_one_moment=AsyncMock())
+        saver = Mock(busy=asyncio.Lock(), barrier=Mock(ask_all=ask_all, at_one_moment=AsyncMock()))
         supervisor = Mock(shards=[Mock()])
         supervisor.plan.slots = [(0, 16383, 0)]
         config = {"appendonly": True, "dir": str(tmp_path)}
@@ -45,7 +46,7 @@ def test_slots_keep_their_owners_while_the_logs_are_backed_up(tmp_path: Path) ->
         async with rewriter.map_stays:
             backup = asyncio.create_task(rewriter.back_up())
             await asyncio.sleep(0)
-            saver.at_one_moment.assert_not_called()
+            saver.barrier.at_one_moment.assert_not_called()
         await begun.wait()
         assert rewriter.map_stays.locked()
         linked.set()

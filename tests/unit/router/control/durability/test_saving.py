@@ -14,9 +14,11 @@ import pytest
 from actors.ipc.control import ControlClosed
 from router.control.clients.refusals import Refusals
 from router.control.durability import rewriting, saving
+from router.control.durability.errors import NotNow, SaveError
 from router.control.durability.log_place import LogPlace
+from router.control.durability.reloading import reload
 from router.control.durability.rewriting import Rewriter
-from router.control.durability.saving import NotNow, SaveError, Saver
+from router.control.durability.saving import Saver
 from router.control.supervisor.child import Child, Role
 from router.control.supervisor.supervisor import Supervisor
 
@@ -161,7 +163,7 @@ def test_a_reload_that_fails_lets_all_shards_go(tmp_path: Path) -> None:
     """DEBUG RELOAD on a full disk: nobody could read or write any more."""
     server = OneIsDown(tmp_path, dies_at="saved")
     with pytest.raises(SaveError):
-        asyncio.run(server.saver.reload(save=True, flush=True, replace=False))
+        asyncio.run(reload(server.saver, Mock(), save=True, flush=True, replace=False))
     for shard in server.shards:
         shard.link.notify.assert_called_with({"op": "release", "abandon": False})  # type: ignore
 

@@ -28,7 +28,7 @@ def server(settle: Callable[[Rewriter], None]) -> tuple[Rewriter, Mock]:
     def start_request(message: dict[str, Any]) -> asyncio.Future[None]:
         return asyncio.ensure_future(ask(message))
 
-    saver = Mock(ask_all=ask)
+    saver = Mock(barrier=Mock(ask_all=ask))
     supervisor = Mock(shards=[Mock(link=Mock(start_request=start_request))])
     supervisor.hand_listeners = AsyncMock()
     rewriter = Rewriter(CONFIG, supervisor, saver, Mock(), Mock())

@@ -1,0 +1,58 @@
+"""DEBUG RELOAD: replaces the data in memory with the snapshot on disk."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+
+from persistence.files import layout, snapshot_set
+from router.control.durability.errors import SaveError
+from router.control.durability.saving import Saver, file_failure
+from router.control.supervisor.supervisor import Supervisor
+
+_log = logging.getLogger("shardis")
+
+
+async def reload(
+    saver: Saver, supervisor: Supervisor, *, save: bool, flush: bool, replace: bool
+) -> None:
+    """DEBUG RELOAD: save, forget and load while nobody is served. Raises SaveError."""
+    async with saver.busy:
+        try:
+            if save:
+                await saver.save_exclusively()
+            else:
+                try:
+                    await saver.barrier.hold(alone=True)
+                finally:
+                    await saver.barrier.pause(False)
+            shards = supervisor.shards
+            directory, name = saver.saved_in if save else saver.place()
+            slots = layout.ranges_of(supervisor.plan.slots, len(shards))
+            outcomes = await asyncio.gather(
+                *(
+                    saver.barrier.ask(
+                        shard,
+                        {
+                            "op": "reload",
+                            "flush": flush,
+                            "replace": replace,
+                            "sources": [
+                                [str(source.path), source.whole]
+                                for source in snapshot_set.sources(
+                                    directory, name, slots, shard.index
+                                )
+                            ],
+                        },
+                    )
+                    for shard in shards
+                )
+            )
+        except (OSError, layout.LayoutError) as error:
+            raise file_failure(str(error)) from None
+        finally:
+            saver.barrier.let_go()
+    errors = [outcome["error"] for outcome in outcomes if outcome["error"]]
+    if errors:
+        raise SaveError(errors[0])
+    _log.info("DB reloaded by DEBUG RELOAD")

@@ -1,0 +1,55 @@
+"""Counts the changes since the last snapshot, across shard restarts and removals."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any
+
+from router.control.supervisor.child import Child
+from router.control.supervisor.supervisor import Supervisor
+
+
+class UnsavedChanges:
+    """Each shard's change counter, minus its value at the last snapshot."""
+
+    def __init__(self, supervisor: Supervisor) -> None:
+        self._supervisor = supervisor
+        self._saved: dict[int, tuple[int, int]] = {}  # shard -> epoch, counter
+        self._of_removed = 0
+
+    def of(self, shard: Child, counter: int) -> int:
+        """One shard's unsaved changes, given its counter."""
+        epoch, saved = self._saved.get(shard.index, (0, 0))
+        return counter - (saved if epoch == shard.epoch else 0)
+
+    def now(self) -> int:
+        """The total, from the shared page."""
+        return self._total([self._counter(shard) for shard in self._supervisor.shards])
+
+    def from_stats(self, stats: Sequence[Any]) -> int:
+        """The total, from the stats of all shards (None for a shard that is down)."""
+        return self._total([shard.get("changes", 0) if shard else 0 for shard in stats])
+
+    def reset(self, saved: dict[int, tuple[int, int]]) -> None:
+        """Record a snapshot: each shard's epoch and counter at the snapshot point."""
+        self._saved = saved
+        self._of_removed = 0
+
+    def reset_shard(self, shard: Child, counter: int) -> None:
+        """Treat a shard's changes up to this counter as saved."""
+        self._saved[shard.index] = shard.epoch, counter
+
+    def take_over(self, shard: Child, unsaved: int) -> None:
+        """Carry unsaved changes over to a restarted shard."""
+        self.reset_shard(shard, -unsaved)
+
+    def forget(self, shard: Child) -> None:
+        """Keep counting the changes of a removed shard, whose keys are now in other shards."""
+        self._of_removed += self.of(shard, self._counter(shard))
+        self._saved.pop(shard.index, None)
+
+    def _counter(self, shard: Child) -> int:
+        return self._supervisor.plan.page.shard(shard.index, "changes")
+
+    def _total(self, counters: Sequence[int]) -> int:
+        return max(self._of_removed + sum(map(self.of, self._supervisor.shards, counters)), 0)
