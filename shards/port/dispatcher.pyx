@@ -1,4 +1,4 @@
-"""Commands of cluster-aware clients, from a session straight into the executor; see local.pxd.
+"""Commands of cluster-aware clients, from a session straight into the executor; see dispatcher.pxd.
 
 What is refused here, and in which order, is what a node of a Redis Cluster refuses: a slot nobody
 serves, keys of different slots, a cluster that is down, keys that have gone ahead to the node that

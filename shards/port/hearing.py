@@ -8,13 +8,11 @@ from its own shard only, as from a node of a cluster.
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from actors.ipc.boot import Topology
+from sessions.host.barriers import Barriers
 from sessions.push.subscriptions import Subscriptions, read_message, subscribe_message
-
-if TYPE_CHECKING:
-    from shards.port.port import ShardPort
 
 READ_BYTES_MIN: Final = 2 << 20
 """Read from a shard: then it is told, as by a worker."""
@@ -26,7 +24,7 @@ class Hearing:
     `wake()` lets our own shard look at its links, as the one in memory wakes nobody.
     """
 
-    def __init__(self, host: ShardPort, index: int) -> None:
+    def __init__(self, host: Barriers, index: int) -> None:
         self.host = host
         self.index = index
         self.links: dict[int, tuple[int, Any]] = {}  # by shard: its epoch, the link

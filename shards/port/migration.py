@@ -7,7 +7,7 @@ this one that the keys' slot is open to, a worker moves them (router/worker/comm
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any
 
 from protocol.errors import CommandError
@@ -15,8 +15,12 @@ from protocol.slots import key_slot
 from sessions.cluster.targets import BROKEN, Migration, Value, migrate
 
 if TYPE_CHECKING:
+    from sessions.cluster.cluster import Cluster
+    from sessions.host.barriers import Barriers
+    from shards.execution.batch.executor import Executor
     from shards.lane.effects import Gathering
-    from shards.port.port import ShardPort
+
+    Call = Callable[[Sequence[bytes], int, Gathering | None], bytes]  # ShardPort.call
 
 RESP = 2
 NULL = b"$-1\r\n"
@@ -28,26 +32,36 @@ class LockedKeys:
     record: of the EXEC that it is part of, which holds the whole shard.
     """
 
-    def __init__(self, port: ShardPort, *, copy: bool, record: Gathering | None) -> None:
-        self.port = port
+    def __init__(
+        self,
+        host: Barriers,
+        executor: Executor,
+        call: Call,
+        *,
+        copy: bool,
+        record: Gathering | None,
+    ) -> None:
+        self.host = host
+        self.executor = executor
+        self.call = call
         self.record = record
         self.locks = not copy and record is None
         self.ticket: Any = None  # shards.execution.locks.Ticket
 
     async def has_any(self, keys: Sequence[bytes]) -> bool:
-        context = self.port.dispatcher.executor.runner.context
+        context = self.executor.runner.context
         return any(context.keyspace.type(0, key, counted=False) for key in keys)
 
     async def read(self, keys: Sequence[bytes], older: bool) -> list[Value]:
         if self.locks and self.ticket is None:
-            granted = self.port.loop.create_future()
-            self.ticket = self.port.dispatcher.executor.lock_keys(
+            granted = self.host.loop.create_future()
+            self.ticket = self.executor.lock_keys(
                 dict.fromkeys(keys, True), lambda _: granted.set_result(None)
             )
             if not self.ticket.granted:
                 await granted
         form = b"1" if older else b"0"
-        answers = [self.port.call([b"SHARDIS.DUMP", key, form], RESP) for key in keys]
+        answers = [self.call([b"SHARDIS.DUMP", key, form], RESP, None) for key in keys]
         return [
             Value.of(key, answer[answer.index(b"\n") + 1 : -2])
             for key, answer in zip(keys, answers, strict=True)
@@ -55,52 +69,61 @@ class LockedKeys:
         ]
 
     async def delete(self, keys: Sequence[bytes]) -> None:
-        self.port.call([b"DEL", *keys], RESP, self.record)
+        self.call([b"DEL", *keys], RESP, self.record)
 
     def release(self) -> None:
         """Let the keys go, if they are held."""
         if self.ticket is not None:
-            self.port.dispatcher.executor.unlock(self.ticket)
-            self.port.schedule_flush()
+            self.executor.unlock(self.ticket)
+            self.host.schedule_flush()
 
 
-async def move_inside(port: ShardPort, migration: Migration) -> bytes:
-    """The reply, if the slot is open between this shard and the target; else b"".
+class Migrator:
+    """Runs MIGRATE for the clients of shard `index`."""
 
-    Raises CommandError.
-    """
-    slots = {key_slot(key) for key in migration.keys[:1]}
-    if not any(slot in slots for slot, _, _ in port.cluster.open):
-        return b""
-    target = port.cluster.by_id.get(await port.targets.node_of(migration), port.index)
-    if target == port.index:
-        return b""
-    assert port.control is not None
-    reply: bytes | None = await port.control.request(
-        {
-            "op": "move-keys",
-            "keys": list(migration.keys),
-            "source": port.index,
-            "target": target,
-            "replace": migration.replace,
-        }
-    )
-    if reply is None:  # the worker that was asked has died: they may have been moved
-        raise CommandError(BROKEN % b"reading")
-    return reply
+    def __init__(
+        self, host: Barriers, executor: Executor, call: Call, cluster: Cluster, index: int
+    ) -> None:
+        self.host = host
+        self.executor = executor
+        self.call = call
+        self.cluster = cluster
+        self.index = index
 
+    async def migrate_keys(self, args: list[bytes], record: Gathering | None = None) -> bytes:
+        """The raw reply of MIGRATE. Raises CommandError."""
+        migration = Migration.parse(args)
+        if record is None and not migration.copy:
+            reply = await self._move_inside(migration)
+            if reply:
+                return reply
+        keys = LockedKeys(self.host, self.executor, self.call, copy=migration.copy, record=record)
+        try:
+            return await migrate(self.host.targets, migration, keys, asking=True)
+        finally:
+            keys.release()
 
-async def migrate_keys(
-    port: ShardPort, args: list[bytes], record: Gathering | None = None
-) -> bytes:
-    """The raw reply of MIGRATE. Raises CommandError."""
-    migration = Migration.parse(args)
-    if record is None and not migration.copy:
-        reply = await move_inside(port, migration)
-        if reply:
-            return reply
-    keys = LockedKeys(port, copy=migration.copy, record=record)
-    try:
-        return await migrate(port.targets, migration, keys, asking=True)
-    finally:
-        keys.release()
+    async def _move_inside(self, migration: Migration) -> bytes:
+        """The reply, if the slot is open between this shard and the target; else b"".
+
+        Raises CommandError.
+        """
+        slots = {key_slot(key) for key in migration.keys[:1]}
+        if not any(slot in slots for slot, _, _ in self.cluster.open):
+            return b""
+        target = self.cluster.by_id.get(await self.host.targets.node_of(migration), self.index)
+        if target == self.index:
+            return b""
+        assert self.host.control is not None
+        reply: bytes | None = await self.host.control.request(
+            {
+                "op": "move-keys",
+                "keys": list(migration.keys),
+                "source": self.index,
+                "target": target,
+                "replace": migration.replace,
+            }
+        )
+        if reply is None:  # the worker that was asked has died: they may have been moved
+            raise CommandError(BROKEN % b"reading")
+        return reply

@@ -39,7 +39,7 @@ from shards.fanout.debug import debug
 from shards.lane.effects import Gathering
 from shards.port.dispatcher import LocalDispatcher
 from shards.port.hearing import Hearing
-from shards.port.migration import migrate_keys
+from shards.port.migration import Migrator
 
 LINK_PORT: Final = 0xFFFFFFFF
 """As the shard numbers the links of its workers (shards/execution/state/blocking)."""
@@ -96,6 +96,7 @@ class ShardPort(Barriers):
         self.dispatcher = LocalDispatcher(table, executor, index)
         self.dispatcher.host = self
         self.dispatcher.cluster = self.cluster
+        self.migrator = Migrator(self, executor, self.call, self.cluster, index)
         self.hearing = Hearing(self, index)
         self.dispatcher.subscriptions = self.hearing.subscriptions
         admission = Admission(
@@ -244,7 +245,7 @@ class ShardPort(Barriers):
         if command.name == "EXEC":
             return await execute(self, session, args)
         if command.name == "MIGRATE":
-            return await migrate_keys(self, args)
+            return await self.migrator.migrate_keys(args)
         return await debug(Node(self, session), args)
 
     # Client-side caching
@@ -353,7 +354,7 @@ async def run_inside(
         if command.name == "DEBUG":
             return await debug(Node(port, session, record), args)
         if command.name == "MIGRATE":
-            return await migrate_keys(port, args, record)
+            return await port.migrator.migrate_keys(args, record)
         started = time.perf_counter_ns()
         reply = port.call(args, session.resp, record)
         elapsed = time.perf_counter_ns() - started
