@@ -18,7 +18,7 @@ How a directive gets its effect:
    `Endpoint.stage` (sockets and certificates) and `RouterSettings.apply(changes)` (the
    only places that may still refuse, by SetError, and must then have changed nothing),
    `Config.commit`, and the broadcast {"op": "config", "changes"} that ends in
-   `Worker._apply(changes)` and `ShardProcess._apply(changes)`. All living processes have
+   `Worker._apply(changes)` and `LiveConfig.apply(changes)`. All living processes have
    acknowledged it before +OK leaves, and all see changes in the same order. A process that
    starts meanwhile has them from its snapshot.
 4. `changes` holds the directives that were named, as values of their kind (bool, int, str; lists

@@ -13,6 +13,7 @@ import time
 from typing import Final
 
 from actors.system.figures import resident_bytes
+from shards.execution.batch.executor import Executor
 from shards.keyspace.keyspace import Keyspace, allocator_figures
 
 REST: Final = 50
@@ -58,3 +59,8 @@ class MemoryFigures:
             "allocator_active": max(allocated, resident - self._others),
             "overhead_memory": self._keyspace.fixed_bytes + sum(map(sum, self.indexes())),
         }
+
+
+def used_memory(executor: Executor) -> int:
+    """The shard's share of INFO's used_memory: its keys and its tracking table."""
+    return executor.runner.keyspace.used_memory + int(executor.tracking.figures[-1])

@@ -23,7 +23,7 @@ from persistence.aof.logged_link import LoggedLink
 from protocol.slots import SLOTS
 from router.acl.users import Acl
 from router.command_line import read_command_line
-from shards.process import main
+from shards.process import flush_gate
 from shards.process.main import ShardProcess
 from tests.support.envelopes import Part, read_replies, requests
 from tests.support.shard import TABLE, run
@@ -80,7 +80,7 @@ def process(directory: Path, *options: str, **given: Any) -> Iterator[ShardProce
         yield shard
     finally:
         shard.loop.close()
-        shard.zmq.destroy(0)
+        shard.links.zmq.destroy(0)
         control.close()
         other.close()
 
@@ -121,7 +121,7 @@ def test_what_comes_with_the_link_is_newer_than_what_was_given(
         client.push(b"DBSIZE\r\n")
         assert client.take_output() == b":0\r\n"
         assert not shard.monitors.feed.on
-        assert not shard.expire_from
+        assert not shard.cron.expire_from
 
 
 class Saves(Sent):
@@ -138,13 +138,13 @@ def test_answers_wait_for_the_file_after_flushall_but_not_for_long(
 ) -> None:
     """An EXEC that had just got its locks waited for the answer, and the save for it: for 5 s."""
     is_slow = why == "the disk is slow"
-    monkeypatch.setattr(main, "FLUSHED_SECONDS_MAX", 0.05 if is_slow else 1000)
+    monkeypatch.setattr(flush_gate, "FLUSHED_SECONDS_MAX", 0.05 if is_slow else 1000)
     router: Any = Saves()
 
     async def scenario(shard: ShardProcess) -> None:
-        shard.control = router
+        shard.router.control = router
         worker, link = link_worker(shard)
-        shard._tell_flushed()
+        shard.flush_gate.flushed()
         link.post(b"the answer")
         await asyncio.sleep(0)
         assert router.operations == ["flushed", "save-flushed"]
@@ -152,7 +152,7 @@ def test_answers_wait_for_the_file_after_flushall_but_not_for_long(
         if not is_slow:
             shard.executor.lock_alone(lambda _: None)
             shard._on_control({"op": "hold", "alone": False})
-        await asyncio.wait(shard.flushes)
+        await asyncio.wait(shard.flush_gate.flushes)
         await asyncio.sleep(0)
         assert worker.fetch() == b"the answer"
 

@@ -1,0 +1,55 @@
+"""Control messages about a shard's AOF: fsync, reload, backup and the steps of a rewrite."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Any, Final
+
+from shards.durability.appendonly import AppendOnly
+from shards.durability.saving import Saving
+
+OPERATIONS: Final = frozenset(
+    {
+        "sync-log",
+        "settle-log",
+        "log-sizes",
+        "log-pause",
+        "reload-log",
+        "rewrite-prepare",
+        "rewrite-cut",
+        "link-log",
+        "rewrite-finish",
+        "rewrite-commit",
+        "rewrite-forget",
+    }
+)
+
+
+def answer(appendonly: AppendOnly, saving: Saving, message: dict[str, Any]) -> Any:
+    """Handle a control message whose "op" is in OPERATIONS."""
+    match message["op"]:
+        case "sync-log":
+            return appendonly.sync()
+        case "settle-log":
+            return appendonly.settle()
+        case "log-sizes":
+            return appendonly.sizes()
+        case "log-pause":
+            appendonly.log.pause_us = message["microseconds"]
+        case "reload-log":
+            return appendonly.reload()
+        case "rewrite-prepare":
+            return appendonly.prepare(message["log"], Path(message["directory"]))
+        case "rewrite-cut":
+            appendonly.go_on(message["era"], message["second"])
+            if message["base"]:
+                saving.save(appendonly.begin_base(), keep=False, is_base=True)
+        case "link-log":
+            return appendonly.link(Path(message["target"]), message["shards"])
+        case "rewrite-finish":
+            return appendonly.finish_base()
+        case "rewrite-commit":
+            return appendonly.commit_base()
+        case "rewrite-forget":
+            return appendonly.forget_base()
+    return None

@@ -1,0 +1,142 @@
+"""A shard's periodic work: active expiry, eviction, housekeeping and published counters."""
+
+from __future__ import annotations
+
+import asyncio
+import gc
+import time
+
+from actors.ipc.boot import Boot
+from sessions.stats.slowlog import Monitor
+from shards.durability.appendonly import AppendOnly
+from shards.execution.batch.executor import Executor
+from shards.lane.context import Settings
+from shards.port.port import ShardPort
+from shards.process.memory_figures import used_memory
+from shards.process.scheduler import Scheduler
+from shards.process.surveying import Surveying
+
+EXPIRE_STEP_SECONDS = 0.001
+EXPIRE_SHARE = 1 / 3
+"""Of the time that active expiry may take: no more than redis-server's slow and fast cycles do."""
+GARBAGE_INTERVAL_SECONDS = 5.0
+"""How often Python's cycle collector runs; never inside a batch."""
+
+
+class Cron:
+    """Each job reschedules itself at its own rate."""
+
+    def __init__(
+        self,
+        boot: Boot,
+        loop: asyncio.AbstractEventLoop,
+        executor: Executor,
+        settings: Settings,
+        appendonly: AppendOnly,
+        scheduler: Scheduler,
+        surveying: Surveying,
+        monitor: Monitor,
+        port: ShardPort | None,
+    ) -> None:
+        self.boot = boot
+        self.loop = loop
+        self.executor = executor
+        self.settings = settings
+        self.appendonly = appendonly
+        self.scheduler = scheduler
+        self.surveying = surveying
+        self.monitor = monitor
+        self.port = port
+        self.runner = executor.runner
+        self.keyspace = self.runner.keyspace
+        self.expire_cycle_us = 0
+        self.cron_us = 0
+        self.collected_at = time.monotonic()
+        self.expire_from = 0.0  # CLIENT PAUSE: keys do not expire before
+        self.paused = False  # DEBUG PAUSE-CRON
+
+    def start(self) -> None:
+        self._expire()
+        self._cron()
+        self._keep_memory_limit()
+
+    def set_client_pause(self, mode: str, until: float) -> None:
+        """CLIENT PAUSE: nothing expires until then."""
+        self.expire_from = until if mode else 0.0
+        self.runner.set_paused(bool(mode))
+
+    def _cron(self) -> None:
+        period = 1 / max(1, self.settings.hz)
+        if self.paused:
+            self.loop.call_later(period, self._cron)
+            return
+        started = time.monotonic()
+        if self.expire_from and started >= self.expire_from:
+            self.set_client_pause("", 0.0)
+        self.executor.serving.blocking.rest()
+        if self.executor.tracking.sweeps:
+            self.executor.sweep_tracking()
+        self.appendonly.cron()
+        self.surveying.cron()
+        page, index = self.boot.page, self.boot.index
+        page.set_shard(index, "used_memory", used_memory(self.executor))
+        page.set_shard(index, "keys", self.keyspace.total_size)
+        page.set_shard(index, "changes", self.keyspace.changes)
+        processed = self.runner.commands_processed
+        if self.port is not None:
+            self.port.cron()
+            processed += self.port.dispatcher.counts.commands
+            page.set_shard(index, "cycles", self.port.reactor.cycles)
+            page.set_shard(index, "cycle_us", self.port.reactor.cycle_ns // 1000)
+        page.set_shard(index, "commands", processed)
+        ended = time.monotonic()
+        if ended - self.collected_at > GARBAGE_INTERVAL_SECONDS:
+            self.collected_at = ended
+            gc.collect()
+        self.cron_us += int((time.monotonic() - started) * 1e6)
+        self.loop.call_later(period, self._cron)
+
+    def _keep_memory_limit(self) -> None:
+        """Evict what is above maxmemory though no command comes: other shards may have grown."""
+        limit = self.runner.memory_limit
+        self.runner.refresh_time()
+        unfinished = limit.keep()
+        self.executor.serve_waiters()  # who is told of evicted keys need not wait for a command
+        if unfinished:
+            self.scheduler.serve_more()
+            self.loop.call_soon(self._keep_memory_limit)
+        else:
+            used = self.boot.page.total("limited_memory") if limit.maximum else 0
+            # Above it, another shard may have nothing to evict, and waits for this one.
+            near = 0.001 if used > limit.maximum else 0.01
+            pause = near if used > limit.maximum * 0.95 else 0.1
+            self.loop.call_later(pause, self._keep_memory_limit)
+
+    def _expire(self) -> None:
+        """Remove expired keys, a step in each cron period, and more while many of them have."""
+        pause = 1 / max(1, self.settings.hz)
+        # For who has the whole shard, time stands still.
+        frozen = self.paused or self.expire_from or self.executor.locks.has_whole
+        if self.settings.active_expire and not frozen:
+            budget = min(EXPIRE_STEP_SECONDS, pause * EXPIRE_SHARE)
+            unfinished = self.keyspace.expired_time_cap_reached
+            started = time.monotonic()
+            self.runner.refresh_time()
+            self.keyspace.active_expire(int(budget * 1e6), self.settings.active_expire_effort)
+            self.executor.serve_waiters()
+            self.scheduler.serve_more()
+            elapsed = time.monotonic() - started
+            self._note_expiry(elapsed)
+            self.cron_us += int(elapsed * 1e6)
+            if self.keyspace.expired_time_cap_reached != unfinished:
+                pause = min(pause, elapsed * (1 / EXPIRE_SHARE - 1))
+        self.loop.call_later(pause, self._expire)
+
+    def _note_expiry(self, seconds: float) -> None:
+        """Count what a cycle of active expiry took, and tell LATENCY of what was slow."""
+        self.expire_cycle_us += int(seconds * 1e6)
+        threshold = self.monitor.threshold_ms
+        if threshold and seconds * 1e3 >= threshold:
+            self.monitor.latency.add("expire-cycle", int(seconds * 1e3))
+        if slowest := self.keyspace.slowest_expiry():
+            self.monitor.latency.add("expire-del", slowest)

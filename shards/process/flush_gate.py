@@ -1,0 +1,73 @@
+"""Holds replies after FLUSHALL until the empty snapshot is on disk."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from functools import partial
+from typing import Any
+
+from actors.ipc.boot import Boot
+from actors.ipc.control import ControlClosed, ControlFailure
+from persistence.aof.logged_link import LoggedLink
+from shards.durability.appendonly import AppendOnly
+from shards.execution.batch.executor import Executor
+from shards.process.router_client import RouterClient
+from shards.process.scheduler import Scheduler
+
+FLUSHED_SECONDS_MAX = 1.0
+"""How long all answers wait for a slow disk after FLUSHALL."""
+
+
+class FlushGate:
+    """Needed with a single shard only; with several, the worker waits for the snapshot."""
+
+    def __init__(
+        self,
+        boot: Boot,
+        loop: asyncio.AbstractEventLoop,
+        executor: Executor,
+        values: dict[str, Any],
+        appendonly: AppendOnly,
+        scheduler: Scheduler,
+        router: RouterClient,
+    ) -> None:
+        self.boot = boot
+        self.loop = loop
+        self.executor = executor
+        self.values = values
+        self.appendonly = appendonly
+        self.scheduler = scheduler
+        self.router = router
+        self.runner = executor.runner
+        self.keyspace = self.runner.keyspace
+        self.flushes: set[asyncio.Task[None]] = set()  # each waits for the file after a FLUSHALL
+
+    def flushed(self) -> None:
+        self.router.notify({"op": "flushed", "changes": self.keyspace.changes})
+        # In a transaction its worker waits for the file: nothing can be saved before its end.
+        is_alone = len(self.boot.topology.shards) == 1 and self.runner.context.transaction is None
+        if is_alone and self.values["save"] and not self.values["appendonly"]:
+            held = list(self.appendonly.links.items())
+            for _, link in held:
+                link.hold()
+            task = self.loop.create_task(self._await_save())
+            self.flushes.add(task)
+            task.add_done_callback(partial(self._let_go, held))
+
+    async def _await_save(self) -> None:
+        """Let nobody hear of a FLUSHALL while a start would bring back what it has deleted."""
+        with contextlib.suppress(ControlClosed, ControlFailure, TimeoutError):
+            async with asyncio.timeout(FLUSHED_SECONDS_MAX):
+                await self.router.ask({"op": "save-flushed"})
+
+    def _let_go(self, held: list[tuple[int, LoggedLink]], flush: asyncio.Task[None]) -> None:
+        self.flushes.discard(flush)
+        for number, link in held:
+            if link.let_go() and self.appendonly.links.get(number) is link:
+                self.scheduler.serve(self.executor.serve, number)
+
+    def release(self) -> None:
+        """What has to end before anything is saved may wait for an answer."""
+        for flush in self.flushes:
+            flush.cancel()

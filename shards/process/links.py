@@ -1,0 +1,145 @@
+"""A shard's data links: to every worker and, in cluster mode, to the other shards' ports."""
+
+from __future__ import annotations
+
+import asyncio
+from functools import partial
+from typing import Any, Final
+
+import zmq
+
+from actors.ipc.boot import Boot, Topology, coordinator, link_path
+from actors.ipc.links import SocketLink, open_links
+from actors.ipc.mailbox import MemoryLink
+from actors.ipc.zmtp import ZmtpLink
+from shards.durability.appendonly import AppendOnly
+from shards.execution.batch.executor import Executor
+from shards.port.hearing import Hearing
+from shards.port.port import ShardPort
+from shards.process.scheduler import Scheduler
+
+OPERATIONS: Final = frozenset({"links", "fence"})
+PORTS = 1 << 12
+"""From here on, links are those of other shards' ports instead of workers'."""
+MEMBERS_SECONDS = 1.0
+"""How long a shard that has started anew waits for all workers to say what their clients hear."""
+
+
+class ShardLinks:
+    """Opens and closes links as processes come and go."""
+
+    def __init__(
+        self,
+        boot: Boot,
+        loop: asyncio.AbstractEventLoop,
+        executor: Executor,
+        values: dict[str, Any],
+        appendonly: AppendOnly,
+        scheduler: Scheduler,
+        port: ShardPort | None,
+    ) -> None:
+        self.boot = boot
+        self.loop = loop
+        self.executor = executor
+        self.values = values
+        self.appendonly = appendonly
+        self.scheduler = scheduler
+        self.port = port
+        self.runner = executor.runner
+        self.zmq = zmq.Context(1)
+        self.links: dict[int, tuple[int, int]] = {}  # worker -> (its epoch, link number)
+
+    def answer(self, message: dict[str, Any]) -> Any:
+        """Handle a control message whose "op" is in OPERATIONS."""
+        match message["op"]:
+            case "links":
+                worker, epoch = message["worker"], message["epoch"]
+                if self.links.get(worker, (0, 0))[0] <= epoch:  # else it has a successor
+                    self._link(worker, epoch, message["turn"])
+            case "fence":
+                return self._fence(message["worker"], message["epoch"], message["parts"])
+        return None
+
+    def await_members(self) -> None:
+        """After a restart, give all peers time to resubscribe before commands run."""
+        if self.boot.epoch > 1 and len(self.links) > 1:
+            self.executor.await_members([number for _, number in self.links.values()])
+            self.loop.call_later(MEMBERS_SECONDS, self.scheduler.serve_all)
+
+    def link_all(self, topology: Topology) -> None:
+        """Be reachable for all workers, and for the ports of other shards, which subscribe here."""
+        present = {worker for worker, _ in topology.workers}
+        present.update(PORTS + shard for shard, _, _ in topology.shards)
+        for gone in self.links.keys() - present:
+            self._unlink(gone)
+        for worker, epoch in topology.workers:
+            self._link(worker, epoch)
+        if self.port is not None:
+            for shard, epoch, _ in topology.shards:
+                if shard != self.boot.index:
+                    self._link(PORTS + shard, epoch)
+                    number = self.links[PORTS + shard][1]
+                    self.runner.context.channels.set_neighbour(number)
+        alone = len(topology.workers) == 1 and self.port is None
+        self.runner.context.channels.set_alone(alone)
+
+    def link_port(self, hearing: Hearing) -> None:
+        """Let the clients of our own port hear what is published, here and in other shards."""
+        link, own = MemoryLink.pair("port")
+        bulk, _ = MemoryLink.pair("port-bulk")
+        self.executor.add_links(link, bulk)
+        hearing.connect = self._connect_port
+        hearing.disconnect = self._disconnect_port
+        hearing.wake = partial(self.loop.call_soon, self.scheduler.serve_rest)
+        hearing.up(self.boot.index, self.boot.epoch, own)
+        hearing.install(self.boot.topology)
+
+    def _connect_port(self, shard: int, epoch: int) -> SocketLink:
+        """A link to another shard; nothing of it is large, so it needs no bulk link."""
+        index, own_epoch = PORTS + self.boot.index, self.boot.epoch
+        link = ZmtpLink(link_path(self.boot.directory, shard, epoch, index, own_epoch), False)
+        assert self.port is not None
+        self.loop.add_reader(link.fileno(), self.port.hearing.look)
+        return link
+
+    def _disconnect_port(self, link: SocketLink) -> None:
+        self.loop.remove_reader(link.fileno())
+        link.close()
+
+    def _link(self, worker: int, epoch: int, turn: int = 0) -> None:
+        """Be reachable for this incarnation of a worker, and no longer for earlier ones.
+
+        A `turn` other than 0 begins anew: what was on its way is forgotten.
+        """
+        known = self.links.get(worker)
+        if known is not None:
+            if known[0] == epoch and not turn:
+                return
+            self._unlink(worker)
+        directory, index, own_epoch = self.boot.directory, self.boot.index, self.boot.epoch
+        path = link_path(directory, index, own_epoch, worker, epoch, turn)
+        io_threads = bool(self.values["zeromq-io-threads"])
+        main, bulk = open_links(self.zmq, path, bind=True, io_threads=io_threads)
+        link = self.appendonly.wrap(main)
+        number = self.executor.add_links(link, bulk)
+        self.appendonly.links[number] = link
+        self.links[worker] = epoch, number
+        self.loop.add_reader(link.fileno(), self.scheduler.serve, self.executor.serve, number)
+        self.loop.add_reader(bulk.fileno(), self.scheduler.serve, self.executor.serve_bulk, number)
+
+    def _unlink(self, worker: int) -> None:
+        """Close the links to a worker that has died; what they still hold is discarded."""
+        _, number = self.links.pop(worker)
+        del self.appendonly.links[number]
+        for link in self.executor.remove_links(number):
+            self.loop.remove_reader(link.fileno())
+            link.close()
+        self.scheduler.serve_rest()  # those who waited for keys that it held have been let go on
+
+    def _fence(self, worker: int, epoch: int, parts: list[bytes]) -> list[tuple[int, int]]:
+        """Hear nothing more of a dead worker; its transactions, and whether they were executed."""
+        known = self.links.get(worker)
+        if known is not None and known[0] == epoch:
+            self._unlink(worker)
+        self.executor.adopt(parts)
+        return list(self.executor.open_transactions(coordinator(worker, epoch)).items())

@@ -1,0 +1,100 @@
+"""Applies configuration to a shard's components, at startup and on CONFIG SET."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from actors.ipc.boot import Boot
+from actors.system.diagnosis import apply_diagnosis
+from sessions.stats.slowlog import Monitor
+from shards.durability.appendonly import AppendOnly
+from shards.execution.batch.executor import Executor
+from shards.execution.scripts.scripts import ShardScripts
+from shards.lane.context import Settings
+from shards.port.port import ShardPort
+from shards.process.surveying import Surveying
+
+NEVER_MS = 10**9
+"""Nothing is slower than that: a higher latency-monitor-threshold means the same."""
+
+
+class LiveConfig:
+    """The only writer of `settings` and `values` once the shard runs."""
+
+    def __init__(
+        self,
+        boot: Boot,
+        executor: Executor,
+        scripts: ShardScripts,
+        settings: Settings,
+        values: dict[str, Any],
+        appendonly: AppendOnly,
+        surveying: Surveying,
+        monitor: Monitor,
+        port: ShardPort | None,
+    ) -> None:
+        self.boot = boot
+        self.executor = executor
+        self.scripts = scripts
+        self.settings = settings
+        self.values = values
+        self.appendonly = appendonly
+        self.surveying = surveying
+        self.monitor = monitor
+        self.port = port
+        self.runner = executor.runner
+        self.keyspace = self.runner.keyspace
+
+    def apply(self, changes: dict[str, Any]) -> None:
+        self.settings.update(changes)
+        apply_diagnosis(changes)
+        self.values.update(changes)
+        self.appendonly.apply(changes)
+        slow_ms = min(int(self.values["latency-monitor-threshold"]), NEVER_MS)
+        self.appendonly.log.slow_ns = slow_ms * 1_000_000
+        if self.port is not None:
+            self.port.apply(changes)
+        if "notify-keyspace-events" in changes:
+            self.runner.context.keyspace_events.set_classes(changes["notify-keyspace-events"])
+        if "native-lane" in changes:
+            self.runner.native_lane = bool(changes["native-lane"])
+        self.scripts.busy_ms = int(self.values["busy-reply-threshold"])
+        self.scripts.calls_all = bool(self.values.get("disable-deny-scripts", False))
+        self.runner.set_limits(self.settings.proto_max_bulk_len)
+        self.monitor.apply(self.values)
+        self.surveying.keep(self.values["key-survey"] == "always")
+        self.keyspace.watch_expiry(min(self.monitor.threshold_ms, NEVER_MS))
+        tracking = bool(self.values["latency-tracking"])
+        self.runner.set_monitor(self.monitor, tracking)
+        if self.port is not None:
+            self.port.dispatcher.set_memory_limit(self.boot.page, int(self.values["maxmemory"]))
+            limit = self.port.connections.client_limit()
+            self.port.dispatcher.set_client_limit(self.boot.page, True, self.boot.index, limit)
+            self.port.dispatcher.set_monitor(self.monitor, tracking)
+        self.share_tracking()
+        self.keyspace.set_limits(changes)
+        self.keyspace.lfu = b"lfu" in self.settings.maxmemory_policy
+        self.share_memory()
+        self.keyspace.lfu_log_factor = self.settings.lfu_log_factor
+        self.keyspace.lfu_decay_minutes = self.settings.lfu_decay_time
+
+    def share_tracking(self) -> None:
+        """Each shard has its share of the keys that clients may track."""
+        keys_max = int(self.values["tracking-table-max-keys"])
+        self.executor.tracking.keys_max = -(-keys_max // max(1, len(self.boot.topology.shards)))
+        if self.executor.tracking.attached:
+            self.executor.sweep_tracking()  # whose keys are too many now hears of it at once
+
+    def share_memory(self) -> None:
+        """Keep maxmemory, of which this shard has the share of its slots."""
+        self.runner.set_memory_limit(
+            int(self.values["maxmemory"]),
+            sum(
+                last + 1 - first
+                for first, last, owner in self.boot.topology.slots
+                if owner == self.boot.index
+            ),
+            self.settings.maxmemory_policy,
+            int(self.values["maxmemory-samples"]),
+            int(self.values["maxmemory-eviction-tenacity"]),
+        )

@@ -1,0 +1,150 @@
+"""Loads a shard's keys and function libraries at startup, from its AOF or a snapshot."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import os
+import time
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+from actors.ipc.boot import Boot
+from persistence.files import layout, slot_files, snapshot_set
+from persistence.rdb.loading import LoadError, Loading
+from shards.durability.appendonly import AppendOnly
+from shards.durability.saving import Saving
+from shards.execution.call.runner import Runner
+from shards.execution.scripts.scripts import ShardScripts
+from shards.migration.moving import Moving
+from shards.process.router_client import RouterClient
+
+LOAD_FAILED = 65  # EX_DATAERR
+PUBLISH_SECONDS = 0.1
+"""How often a shard that loads its data says what they take."""
+FAREWELL_SECONDS = 0.01
+"""For what was said last to be sent."""
+
+logger = logging.getLogger("shardis")
+
+
+class Loader:
+    """The shard keeps answering the control process while this runs."""
+
+    def __init__(
+        self,
+        boot: Boot,
+        runner: Runner,
+        scripts: ShardScripts,
+        values: dict[str, Any],
+        appendonly: AppendOnly,
+        saving: Saving,
+        moving: Moving,
+        router: RouterClient,
+        slots_of: Callable[[int], bytes | None],
+    ) -> None:
+        self.boot = boot
+        self.runner = runner
+        self.scripts = scripts
+        self.values = values
+        self.appendonly = appendonly
+        self.saving = saving
+        self.moving = moving
+        self.router = router
+        self.slots_of = slots_of
+        self.keyspace = self.runner.keyspace
+        self.saved_in: tuple[str, str] = self.values.pop("saved-in")  # the last snapshot
+        self.loading: Loading | AppendOnly | None = None  # while it has not all its data yet
+
+    async def load(self) -> None:
+        """Load the persisted data. Exits the process if that fails."""
+        publishing = asyncio.create_task(self._publish_memory())
+        await self._load()
+        publishing.cancel()
+        if self.boot.epoch > 1 and not self.values["appendonly"]:
+            await self._fetch_libraries()
+            await self.moving.forget_others(self.router.ask)
+
+    async def join(self) -> bool:
+        """Others are about to hear of this shard, which is new: it is ready. Raises LoadError."""
+        await self._fetch_libraries()
+        if self.values["appendonly"]:
+            self.appendonly.begin()
+        return True
+
+    async def _publish_memory(self) -> None:
+        """Let other shards know what is loaded, so that they do not fill its place."""
+        while True:
+            self.runner.memory_limit.publish()
+            await asyncio.sleep(PUBLISH_SECONDS)
+
+    async def _load(self) -> None:
+        """Have the data that were saved last, while the process answers the router."""
+        self.appendonly.forget_unfinished()
+        try:
+            if self.values["appendonly"]:
+                await self._load_log()
+            else:
+                await self._load_saved()
+        except (LoadError, layout.LayoutError, OSError) as error:
+            if not isinstance(error, LoadError):  # else the log has it
+                logger.warning("%s", error)
+            if not self.values["appendonly"]:
+                logger.warning("Fatal error loading the DB, check server logs. Exiting.")
+            self.router.notify({"op": "loading"})
+            await asyncio.sleep(FAREWELL_SECONDS)
+            os._exit(LOAD_FAILED)
+        finally:
+            self.loading = None
+
+    async def _fetch_libraries(self) -> None:
+        """Have the functions that all others have, which may be younger than the last snapshot."""
+        codes = await self.router.ask({"op": "libraries"})
+        functions = self.scripts.functions
+        if codes is not None and codes != functions.codes:
+            functions.restore(codes, b"FLUSH")
+
+    async def _load_log(self) -> None:
+        started = time.monotonic()
+        self.loading = self.appendonly
+        self.router.notify({"op": "loading"})
+        if await self.appendonly.load():
+            seconds = time.monotonic() - started
+            logger.info("DB loaded from append only file: %.3f seconds", seconds)
+        directory = self.appendonly.root
+        if self.moving.forget_foreign() and slot_files.read_slot_map(directory) is None:
+            logger.warning(
+                "The append-only file has keys of slots that other shards own: %s is missing. Put "
+                "it back, it was beside the folders of the shards",
+                directory / slot_files.SLOT_MAP,
+            )
+            raise LoadError("no map of the slots")
+        self.appendonly.open()
+
+    async def _load_saved(self) -> None:
+        started = time.monotonic()
+        directory, name = Path(self.saved_in[0]), self.saved_in[1]
+        handed_over = self.boot.snapshot
+        slots = [*layout.ranges_of(self.boot.topology.slots, len(self.boot.topology.shards))]
+        wanted = self.slots_of(self.boot.index)
+        if self.boot.epoch > 1:  # else the owner of an open slot begins with all of its keys
+            wanted = self.moving.kept
+            slots[self.boot.index] = layout.ranges_in(wanted)
+        sources = (
+            [snapshot_set.Source(Path(handed_over), whole=True)]
+            if handed_over
+            else snapshot_set.sources(directory, name, slots, self.boot.index)
+        )
+        if not sources:
+            return
+        loading = self.loading = Loading(
+            self.keyspace,
+            sources,
+            wanted,
+            checked=bool(self.values["rdbchecksum"]),
+            on_libraries=self.saving.on_libraries,
+        )
+        self.router.notify({"op": "loading"})
+        await self.saving.load(loading)
+        logger.info("DB loaded from disk: %.3f seconds", time.monotonic() - started)

@@ -1,0 +1,78 @@
+"""The messages that a shard sends to the control process on its own initiative."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+from functools import partial
+from typing import Any
+
+from actors.ipc.boot import Boot
+from actors.ipc.control import ControlClosed, ControlFailure, ControlLink
+from actors.ipc.page import ROOM_FOR_WORKERS
+from protocol.errors import INTERNAL_ERROR
+
+SCRIPT_SECONDS_MAX = 10.0
+"""How long a script waits for the router."""
+LOG_LOST = "log-lost"
+"""The note that a shard leaves its successor whose log may lack something."""
+
+logger = logging.getLogger("shardis")
+
+
+class RouterClient:
+    """Usable once `control` is set."""
+
+    def __init__(self, boot: Boot) -> None:
+        self.boot = boot
+        self.control: ControlLink | None = None
+
+    def notify(self, message: dict[str, Any]) -> None:
+        assert self.control is not None
+        self.control.notify(message)
+
+    async def ask(self, message: dict[str, Any]) -> Any:
+        assert self.control is not None
+        return await self.control.request(message)
+
+    def tell_trouble(self, reason: str) -> None:
+        self.notify({"op": "log-problem", "error": reason})
+
+    def tell_lost(self) -> None:
+        """Have the router see to a new base. If this process ends before, its successor tells."""
+        assert self.control is not None
+        note = partial(self.boot.notes.write, ROOM_FOR_WORKERS + self.boot.index)
+        note(LOG_LOST)
+        told = self.control.start_request({"op": "log-lost"})
+        told.add_done_callback(lambda _: note(None))
+
+    def repeat_lost(self) -> None:
+        """Report a gap in the AOF that the previous incarnation died before reporting."""
+        if self.boot.notes.read(ROOM_FOR_WORKERS + self.boot.index) == LOG_LOST:
+            self.tell_lost()
+
+    def ask_for_script(
+        self,
+        on_request: Callable[[dict[str, Any]], Any],
+        args: list[bytes],
+        database: int,
+        resp: int,
+        client: int,
+    ) -> bytes:
+        """What the router answers to a script of this shard, which waits for it."""
+        assert self.control is not None
+        caller = {"id": client, "name": b"", "address": "", "database": database, "resp": resp}
+        caller |= {"user": b"default", "monitors": False, "exec": True, "script": True}
+        if self.boot.topology.nodes:
+            caller["node"] = self.boot.index
+        request = {"op": "admin", "caller": caller, "args": args}
+        try:
+            answer = self.control.request_now(request, on_request, SCRIPT_SECONDS_MAX)
+        except (ControlClosed, ControlFailure) as error:
+            logger.warning(
+                "The control process did not answer %s called from a script: %s",
+                args[0].decode("latin-1"),
+                error,
+            )
+            return b"-" + INTERNAL_ERROR + b"\r\n"
+        return bytes(answer["reply"])

@@ -1,0 +1,126 @@
+"""The stats that a shard reports to the control process, and CONFIG RESETSTAT."""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+from actors.system.figures import process_figures
+from shards.durability.appendonly import AppendOnly
+from shards.durability.saving import Saving
+from shards.execution.batch.executor import Executor
+from shards.execution.scripts.scripts import ShardScripts
+from shards.keyspace.keyspace import allocator_figures
+from shards.port.port import ShardPort
+from shards.process.cron import Cron
+from shards.process.loader import Loader
+from shards.process.memory_figures import MemoryFigures, used_memory
+from shards.process.scheduler import Scheduler
+
+OPERATIONS: Final = frozenset({"stats", "histograms", "histogram", "malloc", "resetstat"})
+
+
+class StatsReporter:
+    """Collects the counters of the shard's components."""
+
+    def __init__(
+        self,
+        executor: Executor,
+        scripts: ShardScripts,
+        memory: MemoryFigures,
+        appendonly: AppendOnly,
+        saving: Saving,
+        loader: Loader,
+        scheduler: Scheduler,
+        cron: Cron,
+        port: ShardPort | None,
+    ) -> None:
+        self.executor = executor
+        self.scripts = scripts
+        self.memory = memory
+        self.appendonly = appendonly
+        self.saving = saving
+        self.loader = loader
+        self.scheduler = scheduler
+        self.cron = cron
+        self.port = port
+        self.runner = executor.runner
+        self.keyspace = self.runner.keyspace
+        self.lazyfreed_before = 0  # CONFIG RESETSTAT
+
+    def answer(self, message: dict[str, Any]) -> Any:
+        """Handle a control message whose "op" is in OPERATIONS."""
+        match message["op"]:
+            case "stats":
+                return self.statistics()
+            case "histograms":
+                table = self.runner.table.table
+                found = self.runner.histograms.pairs()
+                if self.port is not None:  # of other commands: those that run in the session
+                    found = {**self.port.dispatcher.counts.histograms.pairs(), **found}
+                return {table.by_id[id].name.lower(): pairs for id, pairs in found.items()}
+            case "histogram":
+                return self.runner.histograms.together()
+            case "malloc":
+                return allocator_figures()
+            case "resetstat":
+                self.runner.reset_statistics()
+                self.keyspace.reset_statistics()
+                self.lazyfreed_before = self.keyspace.lazyfreed
+                self.runner.memory_limit.reset_statistics()
+                self.cron.expire_cycle_us = 0
+                self.cron.cron_us = 0
+                self.scheduler.commands_at_once = 0
+                if self.port is not None:
+                    self.port.connections.reset_statistics()
+        return None
+
+    def statistics(self) -> dict[str, Any]:
+        """The answer to {"op": "stats"}: router.stats.ShardStats."""
+        keyspace = self.keyspace
+        self.runner.refresh_time()
+        process = process_figures()
+        memory = self.memory.statistics(process["rss"])
+        memory["overhead_memory"] += self.executor.tracking.figures[-1]
+        return {
+            **process,
+            **memory,
+            "processed": self.runner.commands_processed,
+            "commands": self.runner.command_statistics(),
+            "errors": {code.decode(errors="replace"): n for code, n in self.runner.errors.items()},
+            "used_memory": used_memory(self.executor),
+            "lazyfree_pending": keyspace.lazyfree_pending,
+            "lazyfreed": keyspace.lazyfreed - self.lazyfreed_before,
+            "expired_stale_percent": keyspace.expired_stale_percent,
+            "databases": {
+                number: [
+                    keyspace.size(number),
+                    keyspace.expiring_size(number),
+                    keyspace.average_ttl_ms(number),
+                    *self.memory.indexes()[number],
+                ]
+                for number in range(self.runner.context.databases)
+                if keyspace.size(number)
+            },
+            "hits": keyspace.hits,
+            "misses": keyspace.misses,
+            "expired": keyspace.expired,
+            "expired_time_cap_reached": keyspace.expired_time_cap_reached,
+            "evicted": self.runner.memory_limit.evictor.evicted,
+            "above_limit_ms": self.runner.memory_limit.above_ns // 1_000_000,
+            "above_limit_now_ms": self.runner.memory_limit.above_now_ns() // 1_000_000,
+            "expire_cycle_us": self.cron.expire_cycle_us,
+            "cron_us": self.cron.cron_us,
+            "commands_at_once": self.scheduler.commands_at_once,
+            "changes": keyspace.changes,
+            "tracking": self.executor.tracking.figures,
+            "subscriptions": self.runner.context.channels.figures,
+            **self.scripts.statistics,
+            "log": self.appendonly.figures(),
+            "persistence": self.saving.figures(),
+            "loading": self.loader.loading.progress() if self.loader.loading is not None else None,
+            "blocked_clients": self.executor.serving.blocking.clients
+            + (len(self.port.waits) if self.port is not None else 0),
+            "blocking_keys": self.executor.serving.blocking.waited_keys,
+            "blocking_keys_on_nokey": self.executor.serving.blocking.removal_keys,
+            **({"clients": self.port.statistics()} if self.port is not None else {}),
+        }
