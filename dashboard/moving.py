@@ -39,7 +39,7 @@ class Line:
 
 async def moves(request: Request, visitor: Visitor) -> Response:
     """The moves since the server's start, the newest first."""
-    return JSONResponse(json.loads(await visitor.call("BGSAVE", "MOVES"))[::-1])
+    return JSONResponse(json.loads(await visitor.call("SHARDIS", "MOVES"))[::-1])
 
 
 async def plan(request: Request, visitor: Visitor) -> Response:
@@ -71,7 +71,7 @@ async def move(request: Request, visitor: Visitor) -> Response:
     if not isinstance(wanted, list) or not all(isinstance(one, dict) for one in wanted):
         raise HTTPException(400, "Expected a list of moves.")
     numbers = [
-        await visitor.call("BGSAVE", "MOVE", str(one.get("to")), str(one.get("slots")))
+        await visitor.call("SHARDIS", "MOVE", str(one.get("to")), str(one.get("slots")))
         for one in wanted
     ]
     return JSONResponse({"ids": numbers})
@@ -80,6 +80,6 @@ async def move(request: Request, visitor: Visitor) -> Response:
 async def stay(request: Request, visitor: Visitor) -> Response:
     """Leave what has not moved where it is."""
     number = (await body_of(request)).get("id")
-    if not await visitor.call("BGSAVE", "STAY", str(number)):
+    if not await visitor.call("SHARDIS", "CANCEL-MOVE", str(number)):
         raise HTTPException(404, "This move has already finished.")
     return JSONResponse({})

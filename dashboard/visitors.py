@@ -31,7 +31,7 @@ RIGHTS: Final[dict[str, tuple[Word, ...]]] = {
     "save": ("BGSAVE",),
     "configure": ("CONFIG", "SET", "maxmemory", "0"),
     "kill": ("CLIENT", "KILL", "ID", "1"),
-    "move": ("BGSAVE", "MOVE", "0", "0"),
+    "move": ("SHARDIS", "MOVE", "0", "0"),
 }
 """What the page has buttons for, with a command that shows whether a user may."""
 

@@ -9,6 +9,7 @@ from pathlib import Path
 
 import click
 
+from shardctl.admin import call_admin
 from shardctl.client import Client, Target
 from shardctl.options import print_json, refuse, server_command
 from shardctl.running import require_stopped
@@ -30,7 +31,7 @@ def backup(directory: Path, target: Target, as_json: bool) -> None:
     if directory.exists() and any(directory.iterdir()):
         refuse(f"{directory} is not empty.")
     with Client(target) as client:
-        made = Path(str(client.call_patiently("BGSAVE", "BACKUP")))  # a save ends before it
+        made = Path(str(call_admin(client, "BACKUP", patiently=True)))  # waits for a save
     try:
         size = check(made)
         directory.parent.mkdir(parents=True, exist_ok=True)

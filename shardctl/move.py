@@ -12,6 +12,7 @@ from typing import Any, Final
 import click
 
 from shardctl import render
+from shardctl.admin import call_admin
 from shardctl.client import Client, Target
 from shardctl.key_slots import SLOTS
 from shardctl.options import EXIT_NO, Command, print_json, server_command
@@ -101,7 +102,7 @@ def moves(target: Target, as_json: bool, number: int | None) -> None:
     """List the moves of slots since the server's start, or cancel one."""
     with Client(target) as client:
         if number is not None:
-            cancelled = bool(client.call("BGSAVE", "STAY", str(number)))
+            cancelled = bool(call_admin(client, "CANCEL-MOVE", str(number)))
             if as_json:
                 print_json({"id": number, "cancelled": cancelled})
             else:
@@ -116,7 +117,7 @@ def moves(target: Target, as_json: bool, number: int | None) -> None:
 
 def jobs(client: Client) -> list[Job]:
     """The server's moves, the oldest first. Raises ServerError, ProtocolError, OSError."""
-    found: list[Job] = json.loads(client.call("BGSAVE", "MOVES"))
+    found: list[Job] = json.loads(call_admin(client, "MOVES"))
     return found
 
 
@@ -124,9 +125,7 @@ def run(
     client: Client, wanted: Sequence[tuple[str, int]], options: Sequence[str], *, quiet: bool
 ) -> list[Job]:
     """Have slots moved, each given with its shard; the moves, which have ended."""
-    numbers = [
-        client.call("BGSAVE", "MOVE", str(shard), slots, *options) for slots, shard in wanted
-    ]
+    numbers = [call_admin(client, "MOVE", str(shard), slots, *options) for slots, shard in wanted]
     return watch(client, lambda: (numbers, True), quiet=quiet)
 
 
@@ -141,7 +140,7 @@ def watch(
         return _watch(client, numbers, quiet)
     except KeyboardInterrupt:
         for number in numbers()[0]:
-            client.call("BGSAVE", "STAY", str(number))
+            call_admin(client, "CANCEL-MOVE", str(number))
         return _watch(client, numbers, quiet)
 
 

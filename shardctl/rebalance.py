@@ -11,6 +11,7 @@ import click
 
 from cluster.balance import Plan, make_plan
 from shardctl import render
+from shardctl.admin import call_admin
 from shardctl.client import Client, Target
 from shardctl.figures import parse_fields, parse_info, take_status
 from shardctl.key_slots import SLOTS
@@ -51,7 +52,7 @@ def parse_weights(texts: Sequence[str], shards: int) -> list[float]:
 def take_loads(client: Client, by: str) -> list[float]:
     """What each slot has of it. Raises ServerError, ProtocolError, OSError."""
     if by == "keys":
-        return list(json.loads(client.call("BGSAVE", "MOVES", "KEYS")))
+        return list(json.loads(call_admin(client, "SLOT-KEYS")))
     if by == "slots":
         return [1.0] * SLOTS
     client.call("INFO", "slotstats")  # the shards begin to look

@@ -8,6 +8,7 @@ from typing import Any, Final
 
 import click
 
+from shardctl.admin import call_admin
 from shardctl.client import Client, ServerError, Target
 from shardctl.options import EXIT_NO, print_json, server_command
 
@@ -41,7 +42,7 @@ def restart(target: Target, as_json: bool, what: str, number: int | None, grace:
         raise click.UsageError("one process has a number: 'worker 0'; 'workers' are all of them")
     with Client(target) as client:
         names = [f"{what} {number}"] if number is not None else _all(client, what)
-        wanted = client.call("SHUTDOWN", "RESTART", str(grace), *names)
+        wanted = call_admin(client, "RESTART", str(grace), *names)
     job = _finished(target, wanted)
     if as_json:
         print_json(job)
@@ -73,7 +74,7 @@ def _finished(target: Target, number: int) -> Job:
         try:
             with Client(target) as client:
                 while True:
-                    jobs = json.loads(client.call("SHUTDOWN", "RESTARTS"))
+                    jobs = json.loads(call_admin(client, "RESTARTS"))
                     failures = 0
                     (job,) = (job for job in jobs if job["id"] == number)
                     if job["state"] in ("done", "failed"):

@@ -9,6 +9,7 @@ from typing import Any
 import click
 
 from shardctl import render
+from shardctl.admin import call_admin
 from shardctl.client import Client, Target
 from shardctl.figures import take_status
 from shardctl.move import Job, watch
@@ -40,7 +41,7 @@ def shards(target: Target, as_json: bool, action: str | None, number: int | None
             client.call("CONFIG", "SET", "shards", str(wanted))
         else:
             wanted -= 1
-            client.call("BGSAVE", "SHARDS", "REMOVE", str(wanted if number is None else number))
+            call_admin(client, "REMOVE-SHARD", str(wanted if number is None else number))
         moved = watch(client, lambda: _moves(client), quiet=as_json)
         found = _figures(client)
     if as_json:
@@ -56,7 +57,7 @@ def shards(target: Target, as_json: bool, action: str | None, number: int | None
 
 def _figures(client: Client) -> dict[str, Any]:
     """router.control.topology.growth.Growth.figures."""
-    found: dict[str, Any] = json.loads(client.call("BGSAVE", "SHARDS"))
+    found: dict[str, Any] = json.loads(call_admin(client, "SHARDS"))
     return found
 
 

@@ -8,6 +8,7 @@ from typing import Any
 
 import click
 
+from shardctl.admin import call_admin
 from shardctl.client import Client, Target
 from shardctl.options import EXIT_NO, print_json, server_command
 from shardctl.restart import GRACE, LOOK_SECONDS
@@ -26,8 +27,8 @@ def upgrade(target: Target, as_json: bool, grace: int) -> None:
     connections wait until it serves with all data. If it can't, the old version goes on.
     """
     with Client(target) as client:
-        before = json.loads(client.call("SHUTDOWN", "UPGRADE"))
-        client.call("SHUTDOWN", "UPGRADE", str(grace))
+        before = json.loads(call_admin(client, "UPGRADE-STATUS"))
+        call_admin(client, "UPGRADE", str(grace))
     found = _finished(target)
     if as_json:
         print_json({**found, "version_before": before["version"]})
@@ -49,7 +50,7 @@ def _finished(target: Target) -> dict[str, Any]:
         try:
             with Client(target) as client:
                 while True:
-                    found = json.loads(client.call("SHUTDOWN", "UPGRADE"))
+                    found = json.loads(call_admin(client, "UPGRADE-STATUS"))
                     seen = time.monotonic()
                     if found["state"] in ("done", "failed"):
                         return dict(found)

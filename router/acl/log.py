@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from typing import Any
 
 from sessions.acl.denials import Denial, add
@@ -15,7 +15,7 @@ class AclLog:
         self.entries: list[Denial] = []
         self.next_number = 0
 
-    def gather(self, answers: Iterable[list[list[Any]] | None], most: int) -> None:
+    def gather(self, answers: Iterable[Sequence[Sequence[Any]] | None], most: int) -> None:
         """Put in what the processes have noted since the last time, as if it came one by one."""
         new = [Denial(*fields) for answer in answers for fields in answer or ()]
         new.sort(key=lambda entry: entry.first_ns)

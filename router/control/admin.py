@@ -18,6 +18,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from actors.ipc.control import Message
+from protocol.admin_aliases import resolve_alias
 from protocol.commands import Command, CommandTable, F
 from protocol.errors import CommandError, unknown_command, unknown_subcommand, wrong_count
 from protocol.histogram import Histograms
@@ -43,12 +44,15 @@ from router.control.topology.migrations import Migrations
 from router.control.topology.moves import Moves
 from router.control.topology.open_slots import OpenSlots
 from router.control.topology.retry import MoveError
+from sessions.acl.denials import MULTI, TOPLEVEL, Denials
+from sessions.acl.permissions import DENIED_COMMAND
 from sessions.stats.slowlog import DIRECTIVES, REDACTED, Monitor
 
 ASK_SECONDS_MAX: Final = 5.0
 """How long INFO waits for a busy process before it goes on without its figures."""
 SAMPLES: Final = 16
 SAMPLE_SECONDS: Final = 0.1
+NO_PERMISSION: Final = b"NOPERM User %b has no permissions to run the '%b' command"
 
 Caller = dict[str, Any]
 _log = logging.getLogger("shardis")
@@ -155,6 +159,7 @@ class Admin:
         moves.ownership.on_owners = self.claims.heed_owners
         self.workers = Workers(supervisor)
         self.acl = Acl(config, table)
+        self.denials = Denials()  # of aliases
         self.commands: dict[str, list[int]] = {}  # as router.stats.ProcessStats
         self.errors: dict[str, int] = {}
         self.monitor = Monitor(supervisor.plan.page.next_slow_id)
@@ -296,7 +301,8 @@ class Admin:
     async def dispatch(self, message: Message) -> Message:
         """Run one ADMIN command that a worker has sent on; the answer holds its reply."""
         caller: Caller = message["caller"]
-        args: list[bytes] = message["args"]
+        aliased = self.aliased(message["args"])
+        args: list[bytes] = aliased or message["args"]
         reply = Reply(caller.get("resp", 2))
         command = self._find(args)
         if isinstance(command, bytes):
@@ -306,6 +312,11 @@ class Admin:
         if not _fits(command, len(args)) or command.handler is None:
             figures[2] += 1
             self._error(reply, wrong_count(command.name.encode()).message)
+            return {"reply": reply.take()}
+        # The session has only checked the permission for the alias.
+        if aliased and not self.acl.permits(caller["user"], args):
+            figures[2] += 1
+            self._deny(reply, caller, command.name.lower())
             return {"reply": reply.take()}
         waits = Waits()
         _waits.set(waits)
@@ -334,6 +345,22 @@ class Admin:
         figures[3] += bool(reply.errors)
         return {"reply": reply.take()}
 
+    def aliased(self, args: list[bytes]) -> list[bytes] | None:
+        """The SHARDIS command that `args` is an older spelling of, or None.
+
+        Renaming SHARDIS disables the aliases, which would otherwise bypass the rename.
+        """
+        renames = self.config.lines.get("rename-command", [])
+        found = resolve_alias(args)
+        if found is None or any(old.upper() == "SHARDIS" for old, _ in renames):
+            return None
+        return found if _fits(self.table[f"SHARDIS|{found[1].decode()}"], len(found)) else None
+
+    def _deny(self, reply: Reply, caller: Caller, name: str) -> None:
+        user, context = caller["user"], MULTI if caller.get("exec") else TOPLEVEL
+        self.denials.note(DENIED_COMMAND, context, name.encode(), user, caller["id"], name)
+        self._error(reply, NO_PERMISSION % (user, name.encode()))
+
     async def sample(self) -> None:
         """Keep the rates and the peak of the memory; runs as long as the server."""
         while True:
@@ -357,6 +384,7 @@ class Admin:
         """The router's own part of CONFIG RESETSTAT."""
         self.commands.clear()
         self.errors.clear()
+        self.denials.reset()
         self.histograms.clear()
         self.worker_ledgers.reset()
         self.shard_ledgers.reset()

@@ -14,12 +14,14 @@ import json
 import sys
 from collections.abc import Iterator
 
+from protocol.admin_aliases import ALIASES
 from tests.support.resp_client import Node, RespClient, parse
 
 BEYOND_72 = frozenset(
     {
         *("CLUSTER|SLOT-STATS", "CLUSTER|MIGRATESLOTS", "CLUSTER|GETSLOTMIGRATIONS"),
         *("CLUSTER|CANCELSLOTMIGRATIONS", "MEMORY|BIGKEYS", "OBJECT|HOTKEYS"),
+        *("SHARDIS", "SHARDIS|HELP", *(f"SHARDIS|{name}" for name in ALIASES)),
     }
 )
 """What Redis 7.2 does not have: subcommands of later versions, and our own."""

@@ -164,14 +164,14 @@ class Load:
 def move(server: Server, slots: str, shard: int) -> dict[str, Any]:
     """Have slots in a shard; what shardctl would know of it in the end."""
     with server.client(PATIENCE_SECONDS) as client:
-        reply = client.call("BGSAVE", "MOVE", shard, slots)
+        reply = client.call("SHARDIS", "MOVE", shard, slots)
         assert reply.startswith(b":"), reply
         return finished(client, int(reply[1:]))
 
 
 def job_of(client: RespClient, number: int) -> dict[str, Any]:
     """How far it is."""
-    found = json.loads(client.call("BGSAVE", "MOVES").partition(b"\r\n")[2])
+    found = json.loads(client.call("SHARDIS", "MOVES").partition(b"\r\n")[2])
     (job,) = (job for job in found if job["id"] == number)
     return dict(job)
 

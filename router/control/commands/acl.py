@@ -258,7 +258,7 @@ async def acl_log(admin: Admin, caller: Caller, args: list[bytes], reply: Reply)
         patient=False,
         late=lambda _, answer: log.gather([answer], length),
     )
-    log.gather(answers, length)
+    log.gather([*answers, admin.denials.take()], length)
     await _describe_clients(admin, log)
     if len(args) == 3 and args[2].lower() == b"reset":
         log.entries.clear()
@@ -312,6 +312,9 @@ async def acl_dryrun(admin: Admin, caller: Caller, args: list[bytes], reply: Rep
     if len(call) != called.arity if called.arity > 0 else len(call) < -called.arity:
         raise wrong_count(name)
     verdict, at = admin.acl.verdict(user, call)
+    if verdict == PERMITTED and (aliased := admin.aliased(call)):
+        name = b"|".join(aliased[:2]).lower()
+        verdict, at = admin.acl.verdict(user, aliased)
     if verdict == PERMITTED:
         reply.ok()
     elif verdict == DENIED_COMMAND:

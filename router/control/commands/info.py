@@ -359,8 +359,9 @@ def stats(figures: Figures) -> Fields:
     if figures.node is not None:
         rates = figures.admin.rates_of(figures.node)
     tracking = [shard["tracking"] for shard in shards if shard and "tracking" in shard]
-    own = 0
+    own = own_denied = 0
     if figures.node is None:
+        own_denied = figures.admin.denials.figures["denied_command"]
         own = sum(calls for calls, *_ in figures.admin.commands.values())
     # Each shard knows all of them.
     subscriptions = max(
@@ -423,7 +424,7 @@ def stats(figures: Figures) -> Fields:
         ("reply_buffer_shrinks", 0),  # they have no fixed part that could be resized
         ("reply_buffer_expands", 0),
         ("acl_access_denied_auth", total(figures.clients, "denied_auth")),
-        ("acl_access_denied_cmd", total(figures.clients, "denied_command")),
+        ("acl_access_denied_cmd", total(figures.clients, "denied_command") + own_denied),
         ("acl_access_denied_key", total(figures.clients, "denied_key")),
         ("acl_access_denied_channel", total(figures.clients, "denied_channel")),
         # The event loops that clients are served by: those of workers and of shards with a port.

@@ -1,0 +1,40 @@
+"""The older spellings of SHARDIS subcommands, as arguments of BGSAVE and SHUTDOWN.
+
+The server still accepts them, and shardctl falls back to them for a server without SHARDIS.
+"""
+
+from __future__ import annotations
+
+from typing import Final, NamedTuple
+
+
+class Alias(NamedTuple):
+    """The words that stand for `SHARDIS <subcommand>`."""
+
+    words: str
+    has_arguments: bool
+
+
+ALIASES: Final = {
+    "BACKUP": Alias("BGSAVE BACKUP", has_arguments=False),
+    "CANCEL-MOVE": Alias("BGSAVE STAY", has_arguments=True),
+    "MOVE": Alias("BGSAVE MOVE", has_arguments=True),
+    "MOVES": Alias("BGSAVE MOVES", has_arguments=False),
+    "REMOVE-SHARD": Alias("BGSAVE SHARDS REMOVE", has_arguments=True),
+    "RESTART": Alias("SHUTDOWN RESTART", has_arguments=True),
+    "RESTARTS": Alias("SHUTDOWN RESTARTS", has_arguments=False),
+    "SHARDS": Alias("BGSAVE SHARDS", has_arguments=False),
+    "SLOT-KEYS": Alias("BGSAVE MOVES KEYS", has_arguments=False),
+    "UPGRADE": Alias("SHUTDOWN UPGRADE", has_arguments=True),
+    "UPGRADE-STATUS": Alias("SHUTDOWN UPGRADE", has_arguments=False),
+}
+
+
+def resolve_alias(args: list[bytes]) -> list[bytes] | None:
+    """The SHARDIS command that `args` spells, or None if it is not an alias."""
+    for subcommand, alias in ALIASES.items():
+        words = alias.words.encode().split()
+        head, rest = args[: len(words)], args[len(words) :]
+        if bool(rest) == alias.has_arguments and [word.upper() for word in head] == words:
+            return [b"SHARDIS", subcommand.encode(), *rest]
+    return None

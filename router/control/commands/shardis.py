@@ -1,0 +1,202 @@
+"""SHARDIS: the admin operations that Redis does not have, used by shardctl and the dashboard."""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import os
+from collections.abc import Iterator, Sequence
+from typing import TYPE_CHECKING, Any, Final
+
+from protocol.commands import F, Place, command
+from protocol.errors import SYNTAX, CommandError, quoted, unknown_subcommand
+from protocol.help import help_reply
+from protocol.slots import SLOTS
+from protocol.words import bytes_of
+from router.config import SetError
+from router.control.durability.saving import SaveError
+from router.control.lifecycle.succession import UpgradeError
+from router.control.topology.growth import GrowthError
+from router.control.topology.retry import MoveError
+
+if TYPE_CHECKING:
+    from protocol.reply import Reply
+    from router.control.admin import Admin, Caller
+
+SERVER: dict[str, Any] = {"group": "server", "place": Place.ADMIN}
+DATA: Final = F.ADMIN | F.NOSCRIPT | F.NO_ASYNC_LOADING
+LIFECYCLE: Final = F.ADMIN | F.NOSCRIPT | F.LOADING | F.STALE | F.NO_MULTI | F.ALLOW_BUSY
+
+HELP: Final = (
+    b"MOVE <shard> <slots> [RATE <bytes>] [KEYS <count>]",
+    b"    Start moving slots (such as 0-5460,7000) to a shard, and return the move ID.",
+    b"    RATE limits the bytes copied per second, KEYS the keys copied per step.",
+    b"MOVES",
+    b"    Return the pending and recent slot moves as JSON.",
+    b"CANCEL-MOVE <id>",
+    b"    Cancel a move. Slots that have already moved stay on their new shard.",
+    b"SLOT-KEYS",
+    b"    Return the key count of every slot as JSON.",
+    b"SHARDS",
+    b"    Return the shard count and the progress of a resize as JSON.",
+    b"REMOVE-SHARD <shard>",
+    b"    Start removing a shard. Its slots move to the other shards.",
+    b"BACKUP",
+    b"    Create a consistent copy of the AOF files, and return its directory.",
+    b"RESTART <grace-seconds> <process> [<process> ...]",
+    b"    Restart processes (such as 'worker 0') one at a time, and return the restart ID.",
+    b"RESTARTS",
+    b"    Return the pending and recent restarts as JSON.",
+    b"UPGRADE <grace-seconds>",
+    b"    Start replacing the running server with the installed version.",
+    b"UPGRADE-STATUS",
+    b"    Return the state of the current or last upgrade as JSON.",
+)
+
+
+@command("SHARDIS", arity=-2, **SERVER)
+async def shardis(admin: Admin, caller: Caller, args: list[bytes], reply: Reply) -> None:
+    """Manage shards, slots and processes; see its subcommands."""
+    raise unknown_subcommand(args)
+
+
+@command("SHARDIS|MOVE", arity=-4, flags=DATA, **SERVER)
+async def shardis_move(admin: Admin, caller: Caller, args: list[bytes], reply: Reply) -> None:
+    """Start moving slots (such as 0-5460,7000) to a shard, and return the move ID."""
+    try:
+        slots, pace = slots_named(args[3]), pace_named(args[4:])
+    except ValueError:
+        raise CommandError(SYNTAX) from None
+    with _as_command_error():
+        reply.integer(admin.moves.begin(slots, _integer(args[2]), **pace).id)
+
+
+@command("SHARDIS|MOVES", arity=2, flags=DATA, **SERVER)
+async def shardis_moves(admin: Admin, caller: Caller, args: list[bytes], reply: Reply) -> None:
+    """Return the pending and recent slot moves as JSON."""
+    _reply_json(reply, [job.figures() for job in admin.moves.jobs])
+
+
+@command("SHARDIS|CANCEL-MOVE", arity=3, flags=DATA, **SERVER)
+async def shardis_cancel_move(
+    admin: Admin, caller: Caller, args: list[bytes], reply: Reply
+) -> None:
+    """Cancel a move. Slots that have already moved stay on their new shard."""
+    reply.integer(admin.moves.cancel(_integer(args[2])))
+
+
+@command("SHARDIS|SLOT-KEYS", arity=2, flags=DATA, **SERVER)
+async def shardis_slot_keys(admin: Admin, caller: Caller, args: list[bytes], reply: Reply) -> None:
+    """Return the key count of every slot as JSON."""
+    _reply_json(reply, await admin.moves.keys())
+
+
+@command("SHARDIS|SHARDS", arity=2, flags=DATA, **SERVER)
+async def shardis_shards(admin: Admin, caller: Caller, args: list[bytes], reply: Reply) -> None:
+    """Return the shard count and the progress of a resize as JSON."""
+    _reply_json(reply, admin.growth.figures())
+
+
+@command("SHARDIS|REMOVE-SHARD", arity=3, flags=DATA, **SERVER)
+async def shardis_remove_shard(
+    admin: Admin, caller: Caller, args: list[bytes], reply: Reply
+) -> None:
+    """Start removing a shard. Its slots move to the other shards."""
+    with _as_command_error():
+        await admin.remove_shard(_integer(args[2]), bool(caller.get("exec")))
+    reply.ok()
+
+
+@command("SHARDIS|BACKUP", arity=2, flags=DATA, **SERVER)
+async def shardis_backup(admin: Admin, caller: Caller, args: list[bytes], reply: Reply) -> None:
+    """Create a consistent copy of the AOF files, and return its directory."""
+    try:
+        reply.bulk(os.fsencode(await admin.rewriter.back_up()))
+    except SaveError as error:
+        raise CommandError(bytes_of(f"ERR Backup failed: {error}")) from None
+
+
+@command("SHARDIS|RESTART", arity=-4, flags=LIFECYCLE, **SERVER)
+async def shardis_restart(admin: Admin, caller: Caller, args: list[bytes], reply: Reply) -> None:
+    """Restart processes (such as 'worker 0') one at a time, and return the restart ID."""
+    grace, supervisor = _seconds(args[2]), admin.supervisor
+    known = {child.name.encode(): child for child in (*supervisor.workers, *supervisor.shards)}
+    for name in args[3:]:
+        if name not in known:
+            raise CommandError(b"ERR there is no %b" % quoted(name))
+    reply.integer(admin.restarts.begin([known[name] for name in args[3:]], grace).id)
+
+
+@command("SHARDIS|RESTARTS", arity=2, flags=LIFECYCLE, **SERVER)
+async def shardis_restarts(admin: Admin, caller: Caller, args: list[bytes], reply: Reply) -> None:
+    """Return the pending and recent restarts as JSON."""
+    _reply_json(reply, [job.figures() for job in admin.restarts.jobs])
+
+
+@command("SHARDIS|UPGRADE", arity=3, flags=LIFECYCLE, **SERVER)
+async def shardis_upgrade(admin: Admin, caller: Caller, args: list[bytes], reply: Reply) -> None:
+    """Start replacing the running server with the installed version."""
+    with _as_command_error():
+        admin.upgrade.begin(_seconds(args[2]))
+    reply.ok()
+
+
+@command("SHARDIS|UPGRADE-STATUS", arity=2, flags=LIFECYCLE, **SERVER)
+async def shardis_upgrade_status(
+    admin: Admin, caller: Caller, args: list[bytes], reply: Reply
+) -> None:
+    """Return the state of the current or last upgrade as JSON."""
+    _reply_json(reply, admin.upgrade.figures())
+
+
+@command("SHARDIS|HELP", arity=2, flags=F.LOADING | F.STALE, **SERVER)
+async def shardis_help(admin: Admin, caller: Caller, args: list[bytes], reply: Reply) -> None:
+    """List the subcommands of SHARDIS."""
+    help_reply(reply, b"SHARDIS", HELP)
+
+
+def pace_named(options: Sequence[bytes]) -> dict[str, int]:
+    """How slowly slots are to move: RATE bytes a second, KEYS at once. Raises ValueError."""
+    names = {b"RATE": "bytes_per_second", b"KEYS": "keys_at_once"}
+    found: dict[str, int] = {}
+    for name, number in zip(options[::2], options[1::2], strict=True):
+        if name.upper() not in names or int(number) < 1:
+            raise ValueError
+        found[names[name.upper()]] = int(number)
+    return found
+
+
+def slots_named(text: bytes) -> list[int]:
+    """The slots in ranges like 0-5460,7000. Raises ValueError."""
+    found: list[int] = []
+    for part in text.split(b","):
+        first, _, last = part.partition(b"-")
+        found += range(min(int(first), SLOTS), min(int(last or first), SLOTS) + 1)
+    return found
+
+
+def _integer(word: bytes) -> int:
+    try:
+        return int(word)
+    except ValueError:
+        raise CommandError(SYNTAX) from None
+
+
+def _seconds(word: bytes) -> int:
+    if not word.isdigit():
+        raise CommandError(SYNTAX)
+    return _integer(word)
+
+
+def _reply_json(reply: Reply, value: object) -> None:
+    reply.bulk(json.dumps(value).encode())
+
+
+@contextlib.contextmanager
+def _as_command_error() -> Iterator[None]:
+    try:
+        yield
+    except SetError as error:
+        raise CommandError(bytes_of(str(error))) from None
+    except (GrowthError, MoveError, UpgradeError) as error:
+        raise CommandError(bytes_of(f"ERR {error}")) from None

@@ -1,0 +1,68 @@
+"""SHARDIS has its own permissions, which also guard the older spellings."""
+
+import pytest
+
+from protocol.admin_aliases import ALIASES
+from tests.support.shardctl import as_json
+
+OK = b"+OK\r\n"
+ARGUMENTS = {
+    "MOVE": ("1", "0"),
+    "CANCEL-MOVE": ("1",),
+    "REMOVE-SHARD": ("1",),
+    "RESTART": ("0", "shard 0"),
+    "UPGRADE": ("0",),
+}
+
+
+@pytest.mark.parametrize("cluster", ["no", "yes"])
+def test_bgsave_and_shutdown_grant_no_admin_operation(own_server, cluster: str) -> None:
+    server = own_server(
+        shards=2, workers=2, extra=("--cluster-enabled", "yes") * (cluster == "yes")
+    )
+    port = server.node(1) if cluster == "yes" else server
+    with server.client() as root, port.client() as user:
+        rules = ("on", ">pw", "+bgsave", "+shutdown", "+@transaction")
+        assert root.call("ACL", "SETUSER", "u", *rules) == OK
+        assert user.call("AUTH", "u", "pw") == OK
+        for name, alias in ALIASES.items():
+            denied = f"User u has no permissions to run the 'shardis|{name.lower()}' command\r\n"
+            for words in (alias.words.lower().split(), ["SHARDIS", name]):
+                call = (*words, *ARGUMENTS.get(name, ()))
+                assert user.call(*call).decode() == f"-NOPERM {denied}"
+                assert root.call("ACL", "DRYRUN", "u", *call).decode().endswith(denied)
+        assert b"acl_access_denied_cmd:%d\r" % (2 * len(ALIASES)) in root.call("INFO", "stats")
+        root.call("ACL", "LOG", "RESET")
+        assert b"-NOPERM" in user.pipeline([("MULTI",), ("BGSAVE", "MOVE", 1, 0), ("EXEC",)])[2]
+        entry = root.call("ACL", "LOG")
+        assert b"\r\nshardis|move\r\n" in entry
+        assert b" addr=" in entry
+        assert as_json(server, "moves") == []
+
+        assert root.call("ACL", "SETUSER", "u", "+shardis|move") == OK
+        assert user.call("BGSAVE", "MOVE", 1, 0) == b":1\r\n"
+        assert user.call("SHARDIS", "MOVE", 1, 1, "RATE", 1000) == b":2\r\n"
+        stats = root.call("INFO", "commandstats")
+        assert b"cmdstat_shardis|move:calls=2," in stats
+        assert b"cmdstat_bgsave" not in stats
+
+
+def test_help_and_acl_categories_list_every_subcommand(connect) -> None:
+    client = connect()
+    text, dangerous = client.call("SHARDIS", "HELP"), client.call("ACL", "CAT", "dangerous")
+    for name in ALIASES:
+        assert f"\n+{name}".encode() in text
+        assert f"\nshardis|{name.lower()}\r".encode() in dangerous
+
+
+def test_bad_arguments_are_syntax_errors(connect) -> None:
+    client = connect()
+    for line in ("MOVE x 0", "MOVE 0 a-b", "MOVE 0 0 RATE", "CANCEL-MOVE x", "UPGRADE -1"):
+        assert client.call("SHARDIS", *line.split()) == b"-ERR syntax error\r\n"
+    assert client.call("BGSAVE", "MOVE", 0) == b"-ERR syntax error\r\n"
+
+
+def test_disabling_the_command_disables_its_aliases(own_server) -> None:
+    with own_server(extra=("--rename-command", "shardis", "")).client() as client:
+        assert client.call("BGSAVE", "MOVES") == b"-ERR syntax error\r\n"
+        assert client.call("SHUTDOWN", "UPGRADE") == b"-ERR syntax error\r\n"
