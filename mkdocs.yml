@@ -23,6 +23,7 @@ not_in_nav: |
   /commands/
   /directives/
   /decisions/
+  /internals/
 validation:
   absolute_links: warn
   anchors: warn

@@ -116,7 +116,7 @@ def server_page() -> str:
         *markdown(documentation("operations")),
     ]
     others = "shardctl(1), shardis.conf(5)"
-    return page("shardis-server", 1, "a Redis-compatible server on every core", lines, others)
+    return page("shardis-server", 1, "a multi-core Redis-compatible server", lines, others)
 
 
 def help_lines(text: str | None) -> Iterator[str]:
@@ -158,11 +158,11 @@ def control_page() -> str:
         *(".SH COMMANDS", *command_lines(shardctl, "shardctl", shared)),
         *(
             ".SH OPTIONS",
-            "All commands that talk to a server take these, before or after the name.",
+            "Connection options can appear before or after the subcommand.",
         ),
         *option_lines(connection, context),
     ]
-    return page("shardctl", 1, "look after shardis servers", lines, "shardis-server(1)")
+    return page("shardctl", 1, "administer shardis servers", lines, "shardis-server(1)")
 
 
 NAMES = f"(?:{'|'.join(one.name for one in DIRECTIVES)}) "

@@ -31,22 +31,23 @@ SETTING = re.compile(r"^(?:# )?([a-z][a-z_-]+) (?!.*[.:;]$).*$")
 USAGE_CHARACTERS_MAX = 90
 PLACES = {
     Place.SESSION: "the process that holds the connection",
-    Place.SHARD: "the shard of its keys",
+    Place.SHARD: "the shard that owns its key",
     Place.ADMIN: "the router, for the whole server",
     Place.FANOUT: "all shards",
-    Place.HOST: "the process that holds the connection, which asks the shards concerned",
+    Place.HOST: "the process that holds the connection, with help from the shards",
 }
-PLACES_OF_SEVERAL = "the shard of its keys; with several shards, in all of them or in none"
+PLACES_OF_SEVERAL = "the shards that own its keys, as one transaction"
 CHAPTERS = {
-    "Use it": (
-        *("configuration", "directives", "commands", "differences"),
-        *("pubsub", "scripts", "cluster"),
+    "Usage": (
+        *("migrating", "differences", "transactions"),
+        *("scripts", "pubsub", "cluster"),
     ),
-    "Run it": (
+    "Administration": (
+        *("configuration", "sizing", "memory", "persistence"),
         *("operations", "deploy", "shardctl", "dashboard"),
-        *("persistence", "memory", "benchmarks"),
     ),
-    "Know it": ("architecture", "compatibility", "dependencies", "glossary", "decisions/README"),
+    "Reference": ("commands", "directives", "formats", "benchmarks", "compatibility", "glossary"),
+    "Development": ("architecture", "dependencies", "decisions/README"),
 }
 
 
@@ -134,8 +135,8 @@ def directive_page(directive: Directive, summary: str, explanation: str) -> Iter
     yield from (f"# {directive.name}", "", summary, "")
     pending = NOT_ACTED_ON.get(directive.name)
     if pending is not None:
-        effect = "has no effect here" if pending.taken else "can't be set here"
-        yield from ("!!! note", f"    It {effect}: {pending.reason}.", "")
+        effect = "has no effect" if pending.taken else "cannot be set"
+        yield from ("!!! note", f"    This directive {effect}: {pending.reason}.", "")
     if explanation and explanation != summary:
         yield from (explanation, "")
     marks = directive.marks
@@ -149,8 +150,8 @@ def directive_page(directive: Directive, summary: str, explanation: str) -> Iter
             ("value", values(directive)),
             ("default", f"`{directive.default}`" if directive.default else "none"),
             ("set by", when if pending is None or pending.taken else ""),
-            ("also called", f"`{directive.alias}`" if directive.alias else ""),
-            ("in Redis", "only shardis has it" if directive in OWN else ""),
+            ("alias", f"`{directive.alias}`" if directive.alias else ""),
+            ("in Redis", "not available" if directive in OWN else ""),
         ]
     )
     yield from _more(re.compile(rf"(`|--){re.escape(directive.name)}(?![\w-])"))
@@ -159,7 +160,7 @@ def directive_page(directive: Directive, summary: str, explanation: str) -> Iter
 def _more(wanted: re.Pattern[str]) -> Iterator[str]:
     found = mentions(wanted)
     if found:
-        yield from ("", "## More about it", "", *found)
+        yield from ("", "## See also", "", *found)
 
 
 # Commands
@@ -196,10 +197,11 @@ def wrapped(words: list[str]) -> Iterator[str]:
 
 
 def differences() -> list[str]:
-    """The paragraphs of docs/differences.md, for pages one folder below."""
+    """The table rows of docs/differences.md as paragraphs, for pages one folder below."""
     text = (DOCS / "differences.md").read_text()
     text = re.sub(r"\]\((?!https?:)([^)#]+\.md)", r"](../\1", text)
-    return [part.strip() for part in text.split("\n\n") if part.startswith("**")]
+    rows = re.findall(r"^\| (?!Topic |--- )(.+?) \| (.+) \|$", text, re.MULTILINE)
+    return [f"**{topic}.** {difference}" for topic, difference in rows]
 
 
 def command_page(command: Command, docs: Docs, differ: list[str]) -> Iterator[str]:
@@ -214,13 +216,13 @@ def command_page(command: Command, docs: Docs, differ: list[str]) -> Iterator[st
     place = "" if command.subcommands else PLACES[command.place]
     arity = abs(command.arity)
     categories = " ".join(f"`@{name}`" for name in categories_of(command))
-    replaced = f"since {docs.deprecated_since}, by {docs.replaced_by}"
+    replaced = f"since {docs.deprecated_since}; replaced by {docs.replaced_by}"
     yield from facts(
         [
             ("complexity", docs.complexity),
-            ("arity", f"{arity}" if command.arity > 0 else f"{arity} or more, with the name"),
+            ("arity", f"{arity}" if command.arity > 0 else f"{arity} or more, including the name"),
             ("since", f"Redis {docs.since}"),
-            ("replaced", replaced if docs.deprecated_since else ""),
+            ("deprecated", replaced if docs.deprecated_since else ""),
             ("categories", categories),
             ("runs in", PLACES_OF_SEVERAL if several else place),
         ]
@@ -242,7 +244,7 @@ def command_page(command: Command, docs: Docs, differ: list[str]) -> Iterator[st
     wanted = naming(name)
     here = [paragraph for paragraph in differ if wanted.search(paragraph)]
     if here:
-        yield from ("", "## What differs from Redis", "")
+        yield from ("", "## Differences from Redis", "")
         for paragraph in here:
             yield from (paragraph, "")
     yield from _more(wanted)
@@ -261,7 +263,7 @@ def commands_page(commands: list[tuple[Command, Docs]]) -> Iterator[str]:
             groups.setdefault(docs.group, []).append((command, docs))
     for group, members in sorted(groups.items()):
         yield from (f"## {group.replace('-', ' ').capitalize()}", "")
-        yield from ("| command | what it does |", "| --- | --- |")
+        yield from ("| Command | Description |", "| --- | --- |")
         for command, docs in members:
             yield f"| [{command.name}](commands/{page_of(command)}) | {docs.summary} |"
         yield ""
