@@ -141,7 +141,7 @@ def transport(request: pytest.FixtureRequest, server_pool: ServerPool) -> Iterat
 
 @pytest.fixture
 def shardis(server_pool: ServerPool) -> Shardis:
-    """Our server, empty, with two shards and one worker."""
+    """Our server, empty, with two shards and two workers."""
     return server_pool.get(Configuration(shards=2))
 
 

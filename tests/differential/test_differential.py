@@ -42,10 +42,11 @@ SOAK_COMMANDS = int(os.environ.get("SHARDIS_SOAK_COMMANDS", "200000"))
 ORACLE_ENDS_MAX = 3  # crashes of redis-server that a run passes over
 SEED = os.environ.get("SHARDIS_DIFF_SEED", "1")
 LANES = (True, False)
+SHAPES = ((1, 2), (2, 1), (4, 2))  # shards, workers; a single worker takes its own code paths
 # A command whose accounts are compared costs an INFO of each server.
 ACCOUNTED_COMMANDS = COMMANDS // 5
 CONFIGURATIONS = [
-    Configuration(shards=shards, native_lane=lane) for shards in (1, 2, 4) for lane in LANES
+    Configuration(shards, workers, lane) for shards, workers in SHAPES for lane in LANES
 ]
 ACCOUNTED = [Configuration(shards=shards, native_lane=lane) for shards in (1, 3) for lane in LANES]
 

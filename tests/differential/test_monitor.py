@@ -132,7 +132,7 @@ def test_commands_are_shown_as_redis_does(ours: Shardis, oracle: Oracle, name: s
 
 @pytest.mark.parametrize("name", NODE_SCRIPTS)
 def test_a_shards_own_port_shows_what_a_node_does(server_pool: ServerPool, name: str) -> None:
-    ours = server_pool.get(Configuration(extra=("--cluster-enabled", "yes")))
+    ours = server_pool.get(Configuration(shards=1, extra=("--cluster-enabled", "yes")))
     oracle = ClusterOracle()
     oracle.start()
     try:

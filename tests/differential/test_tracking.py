@@ -238,7 +238,7 @@ def test_messages_go_where_they_are_redirected(
 
 
 def test_clients_at_a_shards_port_hear_what_those_of_a_node_do(server_pool: ServerPool) -> None:
-    ours = server_pool.get(Configuration(extra=("--cluster-enabled", "yes")))
+    ours = server_pool.get(Configuration(shards=1, extra=("--cluster-enabled", "yes")))
     oracle = ClusterOracle()
     oracle.start()
     scripts = [

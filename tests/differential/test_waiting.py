@@ -220,8 +220,8 @@ def theirs(oracle_server: Oracle) -> Oracle:
 
 
 CONFIGURATIONS = [
-    Configuration(),
-    Configuration(native_lane=False),
+    Configuration(shards=1, workers=1),
+    Configuration(shards=2, workers=1, native_lane=False),
     Configuration(shards=3, workers=2),
 ]
 

@@ -20,9 +20,11 @@ from pathlib import Path
 
 import pytest
 
+from scripts.extensions import SHARED_UTILITY
 from tests.meta.sources import PROJECT, ROOT, modules, tracked
 
 BUILD_SECONDS_MAX = 1800
+EXTENSIONS = [*modules(".pyx"), Path(*SHARED_UTILITY.split("."))]
 TRY = ROOT / "scripts" / "try_installed.py"
 APPLICATION_TEST = """
 import socket
@@ -82,7 +84,7 @@ class Environment:
 def wheel(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """The wheel of the kernels as they are built in this tree."""
     place = tmp_path_factory.mktemp("wheel")
-    for source in modules(".pyx"):
+    for source in EXTENSIONS:
         for built in (ROOT / source).parent.glob(f"{source.stem}.*.so"):
             target = place / "lib" / built.relative_to(ROOT)
             target.parent.mkdir(parents=True, exist_ok=True)
@@ -168,7 +170,7 @@ def test_a_wheel_holds_every_kernel_and_what_is_read_at_run_time(wheel: Path) ->
 def check_contents(names: list[str]) -> None:
     private = [name.removeprefix("shardis/_server/") for name in names]
     built = {name.partition(".")[0] for name in private if name.endswith(".so")}
-    assert built == {str(path.with_suffix("")) for path in modules(".pyx")}
+    assert built == {str(path.with_suffix("")) for path in EXTENSIONS}
     documentation = {str(path) for path in tracked() if path.parts[:2] == ("protocol", "docs")}
     assert documentation
     assert documentation == {name for name in private if name.startswith("protocol/docs/")}

@@ -1,7 +1,7 @@
 """Start and stop the servers that tests talk to: the oracle (redis-server) and ours.
 
 Environment:
-  SHARDIS_ORACLE        a redis-server 7.2 binary to compare with; else redis-server from PATH
+  SHARDIS_ORACLE        a redis-server 7.2 binary to compare with; else see scripts/oracles.py
   SHARDIS_TEST_COMMAND  a command to run instead of ours, with {port} in it: it checks the tests
                         themselves against a server known to be right. Tests of what only our
                         server has are then skipped.
@@ -31,6 +31,9 @@ from collections import OrderedDict, deque
 from dataclasses import dataclass, replace
 from pathlib import Path
 
+import pytest
+
+from scripts import oracles
 from tests.support import certificates, processes
 from tests.support.resp_client import RespClient
 
@@ -110,6 +113,14 @@ def free_ports(count: int) -> int:
     raise ServerError(f"no {count} ports in a row are free")
 
 
+def oracle_binary() -> str:
+    """Return the redis-server to compare with, or skip the test if there is none."""
+    binary = os.environ.get("SHARDIS_ORACLE") or oracles.find()
+    if binary is None:
+        pytest.skip(oracles.advice())
+    return str(binary)
+
+
 def uses_stand_in() -> bool:
     """True when SHARDIS_TEST_COMMAND replaces our server."""
     return bool(os.environ.get("SHARDIS_TEST_COMMAND"))
@@ -119,8 +130,8 @@ def uses_stand_in() -> bool:
 class Configuration:
     """The options of our server that tests vary."""
 
-    shards: int = 1
-    workers: int = 1
+    shards: int = 2
+    workers: int = 2
     native_lane: bool = True
     extra: tuple[str, ...] = ()
     transport: str = "tcp"  # of TRANSPORTS: what `client` connects by
@@ -298,12 +309,9 @@ class Oracle(Server):
     """redis-server without persistence; DEBUG allowed."""
 
     def __init__(self, *options: str) -> None:
+        self.binary = oracle_binary()
         super().__init__("oracle")
         self.options = options
-        binary = os.environ.get("SHARDIS_ORACLE") or shutil.which("redis-server")
-        if binary is None:
-            raise ServerError("no redis-server in PATH, and SHARDIS_ORACLE is not set")
-        self.binary = binary
         self.bind = "127.0.0.1"
 
     def command(self) -> list[str]:
