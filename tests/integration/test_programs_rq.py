@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from datetime import timedelta
+from pathlib import Path
 
 import pytest
 import redis
@@ -12,6 +13,7 @@ from rq.job import JobStatus
 
 from tests.integration.programs import rq_jobs
 from tests.integration.programs.processes import Worker, running, until
+from tests.support.durable import LOGGED, ours, started
 from tests.support.servers import Configuration, Server, ServerPool
 
 JOBS = 40
@@ -104,3 +106,30 @@ def test_jobs_for_later_are_scheduled(server: Server, connection: redis.Redis) -
         for job in jobs:
             until(lambda job=job: job.get_status(refresh=True) == JobStatus.FINISHED, "the job")
         assert [job.return_value() for job in jobs] == [1, 2, 3, 4, 5]
+
+
+@pytest.mark.parametrize(("shards", "workers"), [(2, 1), (3, 2)])
+def test_a_queue_survives_kill_9_of_the_whole_server(
+    shards: int, workers: int, tmp_path: Path
+) -> None:
+    """At the kill, some jobs are finished, one is running, and the rest are queued or deferred."""
+    first, second = (ours(tmp_path, *LOGGED, shards=shards, workers=workers) for _ in range(2))
+    second.port = first.port
+    gate = tmp_path / "gate"
+    with started(first), redis.Redis(port=first.port) as connection:
+        queue = rq.Queue("durable", connection=connection)
+        jobs = [queue.enqueue(rq_jobs.note, str(n)) for n in range(5)]
+        in_flight = queue.enqueue(rq_jobs.wait_for, str(gate))
+        jobs += [queue.enqueue(rq_jobs.note, str(n)) for n in range(5, 10)]
+        consumer = worker(first, "--burst", "durable")
+        with running(consumer):
+            until(lambda: in_flight.get_status() == JobStatus.STARTED, "the job's start")
+            jobs.append(queue.enqueue(rq_jobs.note, "10", depends_on=in_flight))
+            first.kill()
+            with started(second):
+                second.wait_until_loaded()
+                gate.touch()
+                consumer.wait()
+                assert connection.lrange("marks", 0, -1) == [b"%d" % n for n in range(11)]
+                assert [job.return_value() for job in jobs] == list(range(1, 12))
+                assert in_flight.get_status() == JobStatus.FINISHED

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import os
+import time
+
 import rq
 
 
@@ -21,3 +24,9 @@ def fail_until(times: int) -> int:
     if tries < times:
         raise RuntimeError(f"try {tries}")
     return tries
+
+
+def wait_for(path: str) -> None:
+    """Stay in flight until a file exists."""
+    while not os.path.exists(path):
+        time.sleep(0.02)

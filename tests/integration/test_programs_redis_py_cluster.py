@@ -1,0 +1,28 @@
+"""Unmodified redis-py-cluster against three shards in cluster mode."""
+
+from __future__ import annotations
+
+import subprocess
+import venv
+from pathlib import Path
+
+import pytest
+
+from tests.support.durable import ours, started
+
+PROGRAM = Path(__file__).with_name("programs") / "redis_py_cluster.py"
+
+
+@pytest.mark.slow
+def test_redis_py_cluster_writes_reads_and_saves(tmp_path: Path) -> None:
+    venv.create(tmp_path / "venv", with_pip=True)
+    python = tmp_path / "venv" / "bin" / "python"
+    # redis-py 3 imports distutils, which setuptools provides from Python 3.12 on.
+    packages = ("redis-py-cluster==2.1.3", "setuptools")
+    subprocess.run([python, "-m", "pip", "install", "-q", *packages], check=True)
+    with started(ours(tmp_path, "--cluster-enabled", "yes", shards=3)) as server:
+        subprocess.run([python, PROGRAM, str(server.port + 1)], check=True, timeout=120)
+    with started(ours(tmp_path, "--cluster-enabled", "yes", shards=3)) as server:
+        server.wait_until_loaded()
+        with server.client() as client:
+            assert client.call("DBSIZE") == b":300\r\n"

@@ -1,0 +1,79 @@
+"""Data written by released versions still loads, and their interfaces still exist.
+
+SHARDIS_RELEASED names a folder of archives; docs/testing.md describes their format.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import subprocess
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import click
+import pytest
+
+from shardctl.main import main
+from tests.support.durable import digest, ours, started
+from tests.support.resp_client import bulk, parse, simple
+from tests.support.servers import ROOT, Shardis
+from tests.support.shardctl import shardctl
+
+FOLDER = Path(os.environ.get("SHARDIS_RELEASED") or ROOT.parent / "shared" / "released")
+INDEXES: dict[str, Any] = {
+    archive.name: json.loads(subprocess.check_output(["tar", "xzOf", archive, "./index.json"]))
+    for archive in sorted(FOLDER.glob("*.tar.gz"))
+}
+if not INDEXES:
+    pytest.skip("no archives of released data", allow_module_level=True)
+
+pytestmark = pytest.mark.usefixtures("ours_only")
+
+
+@pytest.mark.parametrize(
+    ("archive", "name"),
+    [(archive, name) for archive, index in INDEXES.items() for name in index["directories"]],
+)
+def test_released_data_loads(archive: str, name: str, tmp_path: Path) -> None:
+    subprocess.run(["tar", "xzf", FOLDER / archive, "-C", tmp_path], check=True)
+    entry = INDEXES[archive]["directories"][name]
+    options, (expected, greeting) = entry["options"], entry["digest_and_fcall_greet"]
+    directory = tmp_path / name
+    if name == "backup":
+        directory = tmp_path / "restored"
+        directory.mkdir()
+        restored = shardctl(None, "restore", tmp_path / name, directory)
+        assert restored.returncode == 0, restored.stderr
+    shards = int(options[options.index("--shards") + 1])
+    for _ in range(2):  # the first start may rewrite files
+        with started(ours(directory, *options, shards=shards)) as server:
+            server.wait_until_loaded()
+            assert digest(server) == simple(expected)
+            with server.client() as client:
+                assert client.call("FCALL", "greet", 0) == bulk(greeting.encode())
+            server.stop()
+
+
+def flags(command: click.Command, path: str) -> Iterator[str]:
+    context = click.Context(command)
+    yield path
+    for parameter in command.get_params(context):
+        yield from (f"{path} {flag}" for flag in parameter.opts + parameter.secondary_opts)
+    if isinstance(command, click.Group):
+        for name, subcommand in command.commands.items():
+            yield from flags(subcommand, f"{path} {name}")
+
+
+@pytest.mark.parametrize("archive", INDEXES)
+def test_released_commands_directives_and_flags_exist(archive: str, shardis: Shardis) -> None:
+    with shardis.client() as client:
+        commands = parse(client.call("COMMAND", "LIST")).value
+        directives = parse(client.call("CONFIG", "GET", "*")).value[::2]
+    offered = {
+        *(f"command {name.value.decode()}" for name in commands),
+        *(f"directive {name.value.decode()}" for name in directives),
+        *flags(main, "shardctl"),
+    }
+    assert set(INDEXES[archive]["names"]) - offered == set()

@@ -1,0 +1,60 @@
+"""The extension cache: hits, invalidation and trimming."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from scripts import extensions
+from tests.meta.sources import ROOT
+
+SETUP = """
+import sys
+from setuptools import Extension, setup
+from scripts.extensions import CachedBuild
+
+setup(
+    cmdclass={"build_ext": CachedBuild},
+    ext_modules=[Extension("one", ["one.pyx"], extra_compile_args=["-O0", "-g0", sys.argv.pop()])],
+)
+"""
+
+
+def test_an_extension_is_recompiled_only_when_an_input_changes(tmp_path: Path) -> None:
+    def compiles(clone: str, limit: int, flag: str) -> bool:
+        tree = tmp_path / clone
+        tree.mkdir()
+        (tree / "one.pyx").write_text("from bounds cimport LIMIT\nlimit = LIMIT\n")
+        (tree / "bounds.pxd").write_text(f"cdef enum:\n    LIMIT = {limit}\n")
+        output = subprocess.check_output(
+            [sys.executable, "-c", SETUP, "build_ext", "--inplace", flag],
+            cwd=tree,
+            env={**os.environ, "PYTHONPATH": str(ROOT), "SHARDIS_CACHE": str(tmp_path)},
+        )
+        assert list(tree.glob("one.*.so"))
+        return b"[1/1] Compiled one" in output
+
+    assert compiles("first", 1, "-DA")
+    assert compiles("other-pxd", 2, "-DA")
+    assert compiles("other-flag", 1, "-DB")
+    assert not compiles("same", 1, "-DA")
+
+
+def test_trimming_keeps_the_most_recently_used(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("SHARDIS_CACHE", "")
+    monkeypatch.setattr(extensions, "CACHE_BYTES_MAX", 2)
+    cache, file = extensions.Cache(tmp_path), tmp_path / "file"
+    for second, key in enumerate("abc"):
+        file.write_text(key)
+        cache.store(key, file)
+        os.utime(cache.folder / key, (second, second))
+    assert cache.restore("a", file)
+    assert file.read_text() == "a"
+    cache.trim()
+    assert [cache.restore(key, file) for key in "abc"] == [True, False, True]
