@@ -42,7 +42,7 @@ RELEASES: Final = {
 def find(name: str = "redis72") -> Path | None:
     """Return the server of a release in RELEASES: the private copy, else a match on PATH."""
     release = RELEASES[name]
-    for folder in (_prefix(name) / "bin", *os.get_exec_path()):
+    for folder in (str(_prefix(name) / "bin"), *os.get_exec_path()):
         server = Path(folder, release.program).absolute()
         if version(server).startswith(release.accepted):
             return server

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import gc
 import os
+import shutil
 import signal
 from collections.abc import Callable, Iterator
 from typing import Any
@@ -11,6 +12,8 @@ from typing import Any
 import hypothesis
 import pytest
 
+from scripts import oracles
+from shards.memory.allocation import live_blocks
 from tests.support.certificates import HAS_OPENSSL
 from tests.support.notes import LEAKS, ORACLE_ENDS
 from tests.support.resp_client import RespClient
@@ -22,6 +25,7 @@ from tests.support.servers import (
     Shardis,
     uses_stand_in,
 )
+from tests.support.skips import Skips
 
 # How long an example takes says more about what else runs than about the code. The examples are the
 # same each time, so that a failure is the change's and not the draw's; `make soak` draws new ones.
@@ -35,19 +39,6 @@ hypothesis.settings.register_profile(
     "soak", hypothesis.settings.get_profile("same"), derandomize=False, max_examples=1000
 )
 hypothesis.settings.load_profile(os.environ.get("SHARDIS_EXAMPLES", "same"))
-
-
-def live_blocks() -> int:
-    """Native blocks of this process that are alive; 0 in release builds.
-
-    When the servers are started by a command of their own (`make asan`), this process may lack what
-    their kernels need to be loaded, and tests nothing native itself.
-    """
-    if "SHARDIS_TEST_COMMAND" in os.environ:
-        return 0
-    from shards.memory.allocation import live_blocks as counted
-
-    return counted()
 
 
 class NativeBlocks:
@@ -95,7 +86,16 @@ class Notes:
             )
 
 
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption(
+        "--fail-on-skip", action="store_true", help="fail if a test is skipped for a missing tool"
+    )
+
+
 def pytest_configure(config: pytest.Config) -> None:
+    if (cli := oracles.tool("redis-cli")) and str(cli) != shutil.which("redis-cli"):
+        os.environ["PATH"] = os.pathsep.join([str(cli.parent), *os.get_exec_path()])
+    config.pluginmanager.register(Skips(fail=config.getoption("--fail-on-skip")), "skips")
     config.pluginmanager.register(NativeBlocks(), "native-blocks")
     config.pluginmanager.register(Notes(), "notes")
     # A shell's background job is deaf to interrupts, and so would be the processes under test.

@@ -6,6 +6,7 @@ With SCRIPT DEBUG YES nothing of what the script does stays, with SYNC all of it
 from __future__ import annotations
 
 import re
+import shutil
 import subprocess
 from collections.abc import Sequence
 from pathlib import Path
@@ -126,6 +127,7 @@ def test_a_script_goes_on_when_its_debugger_leaves(server_pool: ServerPool) -> N
             assert other.call("GET", "count") == left
 
 
+@pytest.mark.skipif(shutil.which("redis-cli") is None, reason="no redis-cli in PATH")
 def test_redis_cli_debugs(server_pool: ServerPool, oracle_server: Oracle, tmp_path: Path) -> None:
     """Its whole output, but for the times and ports in it."""
     path = tmp_path / "script.lua"

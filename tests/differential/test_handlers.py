@@ -11,9 +11,7 @@ to compare with; the seed is in the message of a failure.
 
 from __future__ import annotations
 
-import os
 import re
-import shutil
 import socket
 import subprocess
 import time
@@ -24,9 +22,8 @@ from random import Random
 import pytest
 
 from tests.model.context import Model
-from tests.support.servers import free_port
+from tests.support.servers import free_port, oracle_binary
 
-ORACLE = os.environ.get("SHARDIS_ORACLE") or shutil.which("redis-server")
 BULK_BYTES_MAX = 1024 * 1024  # the least that redis-server accepts
 BATCH = 50
 COMMANDS = 1500
@@ -356,11 +353,10 @@ class Oracle:
     """A redis-server of our own on a free port, and a connection to it."""
 
     def __init__(self, directory: Path) -> None:
-        assert ORACLE is not None
         self.port = free_port()
         self.process = subprocess.Popen(
             [
-                *(ORACLE, "--port", str(self.port), "--bind", "127.0.0.1", "--save", ""),
+                *(oracle_binary(), "--port", str(self.port), "--bind", "127.0.0.1", "--save", ""),
                 *(
                     "--enable-debug-command",
                     "yes",
@@ -416,8 +412,6 @@ def encoded(args: list[bytes]) -> bytes:
 
 @pytest.fixture(scope="module")
 def oracle(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Oracle]:
-    if ORACLE is None:
-        pytest.skip("no redis-server to compare with")
     server = Oracle(tmp_path_factory.mktemp("oracle"))
     yield server
     server.close()

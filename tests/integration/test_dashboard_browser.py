@@ -278,7 +278,9 @@ def test_nothing_is_wider_than_the_window(page: Page, size: str) -> None:
     assert page.evaluate("document.documentElement.scrollWidth - innerWidth") <= 0
 
 
-@pytest.mark.skipif("SHARDIS_SCREENSHOTS" not in os.environ, reason="nobody wants pictures")
+@pytest.mark.skipif(
+    "SHARDIS_SCREENSHOTS" not in os.environ, reason="SHARDIS_SCREENSHOTS is not set"
+)
 def test_pictures(page: Page, server: tuple[Shardis, int]) -> None:
     folder = Path(os.environ["SHARDIS_SCREENSHOTS"])
     over = threading.Event()

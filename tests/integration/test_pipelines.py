@@ -177,14 +177,14 @@ def test_every_byte_of_every_reply_is_as_expected(
     shards: int, workers: int, transport: str, server_pool: ServerPool
 ) -> None:
     if (transport != "tcp" or uses_stand_in()) and (shards, workers) != (2, 2):
-        pytest.skip("the same as over TCP behind the socket, or the same stand-in again")
+        pytest.skip("already covered over TCP")
     server = server_pool.get(Configuration(shards=shards, workers=workers))
     assert run_clients(server) == []
 
 
 def test_with_the_threads_of_libzmq_it_is_the_same(transport: str, server_pool: ServerPool) -> None:
     if transport != "tcp" or uses_stand_in():
-        pytest.skip("it concerns only what is behind the socket")
+        pytest.skip("already covered over TCP")
     threaded = ("--zeromq-io-threads", "yes")
     server = server_pool.get(Configuration(shards=2, workers=2, extra=threaded))
     assert run_clients(server) == []

@@ -13,7 +13,6 @@ from __future__ import annotations
 
 import contextlib
 import json
-import os
 import re
 import shlex
 import time
@@ -313,8 +312,8 @@ def test_a_script_that_does_not_end_is_killed(impatient: Server) -> None:
 def record() -> None:
     """Write down what Redis 7.2 answers otherwise than 7.0."""
     newer = Oracle()
-    del os.environ["SHARDIS_ORACLE"]
     older = Oracle()
+    older.binary = "redis-server"
     found: dict[str, dict[str, str]] = {}
     for server in (newer, older):
         server.start()

@@ -31,7 +31,7 @@ def started(server: Server) -> Iterator[Server]:
         server.kill()
 
 
-def ours(directory: Path, *options: str, shards: int = 1, workers: int = 1) -> Shardis:
+def ours(directory: Path, *options: str, shards: int = 1, workers: int = 2) -> Shardis:
     """Our server on the files of a directory."""
     extra = ("--dir", str(directory), *options)
     return Shardis(Configuration(shards=shards, workers=workers, extra=extra))

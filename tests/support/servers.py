@@ -2,6 +2,7 @@
 
 Environment:
   SHARDIS_ORACLE        a redis-server 7.2 binary to compare with; else see scripts/oracles.py
+  SHARDIS_TEST_WRAPPER  a prefix for our server's command line, which `make asan` uses
   SHARDIS_TEST_COMMAND  a command to run instead of ours, with {port} in it: it checks the tests
                         themselves against a server known to be right. Tests of what only our
                         server has are then skipped.
@@ -224,10 +225,12 @@ class Server:
     def kill(self) -> None:
         """End every process of it at once, and remove the directory that was made for it."""
         if self.process is not None:
-            for pid in self.pids():
+            pids = self.pids()
+            for pid in pids:
                 with contextlib.suppress(ProcessLookupError):
                     os.kill(pid, signal.SIGKILL)
             self.process.wait()
+            processes.wait_gone(pids, STOP_SECONDS)  # they hold ports and file locks
         shutil.rmtree(self._temporary, ignore_errors=True)
 
     def _running(self) -> subprocess.Popen[bytes]:
@@ -438,6 +441,7 @@ class Shardis(Server):
         if self.transport == "unix":
             options["--unixsocket"] = self.socket_path
         command = [
+            *shlex.split(os.environ.get("SHARDIS_TEST_WRAPPER", "")),
             *(sys.executable, "-m", "router.main"),
             *(word for pair in options.items() for word in pair),
         ]

@@ -1,0 +1,27 @@
+"""A missing oracle skips tests with advice, and fails them under --fail-on-skip."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from scripts import oracles
+from tests.meta.sources import ROOT
+
+
+@pytest.mark.parametrize(("options", "code"), [([], 0), (["--fail-on-skip", "-n1"], 1)])
+def test_a_missing_oracle_is_reported(options: list[str], code: int, tmp_path: Path) -> None:
+    (tmp_path / "test_one.py").write_text("def test_one(oracle): pass\n")
+    done = subprocess.run(
+        [sys.executable, "-m", "pytest", "-p", "tests.conftest", "--basetemp=temp", *options],
+        cwd=tmp_path,
+        env={"PATH": str(tmp_path), "SHARDIS_ORACLES": str(tmp_path), "PYTHONPATH": str(ROOT)},
+        capture_output=True,
+        text=True,
+        check=False,
+    )
+    assert done.returncode == code, done.stdout + done.stderr
+    assert f"[1] {oracles.advice()}" in done.stdout
