@@ -234,8 +234,8 @@ def test_nothing_expires_by_itself_while_the_cron_rests(server: Shardis) -> None
 
 def test_what_comes_after_shutdown_is_not_executed(doomed: Shardis) -> None:
     """Nobody is waited for: neither the command itself nor a client that is blocked."""
-    began = time.monotonic()
     with doomed.client() as client, doomed.client() as blocked:
+        assert client.call("CONFIG", "SET", "shutdown-timeout", 3600) == b"+OK\r\n"
         blocked.send(b"BLPOP nothing 0\r\n")
         client.send(b"PING\r\nSHUTDOWN NOSAVE\r\nPING\r\nPING\r\n")
         data = b""
@@ -244,7 +244,6 @@ def test_what_comes_after_shutdown_is_not_executed(doomed: Shardis) -> None:
     assert data == b"+PONG\r\n"
     assert doomed.process is not None
     assert doomed.process.wait(10) == 0
-    assert time.monotonic() - began < 3
 
 
 def test_debug_is_for_whom_the_configuration_allows_it(own_server: OwnServer) -> None:

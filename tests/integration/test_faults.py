@@ -21,7 +21,7 @@ from dataclasses import dataclass, field
 
 import pytest
 
-from tests.support import processes
+from tests.support import processes, timings
 from tests.support.processes import stopped
 from tests.support.resp_client import bulk, encode, integer
 from tests.support.servers import Shardis, uses_stand_in
@@ -29,12 +29,8 @@ from tests.support.servers import Shardis, uses_stand_in
 LOADING = b"-LOADING Redis is loading the dataset in memory\r\n"
 OK = b"+OK\r\n"
 DISCONNECTED = b"(disconnected)"  # not a reply: what became of a write instead
-# On a machine that is busy otherwise, the limits are stretched by `Server.slowness`.
-TOLD_SECONDS = 1.0  # a client learns within this that its shard has died
-BACK_SECONDS = 2.0  # and within this the shard serves again
+TIMEOUT_SECONDS = 30.0
 STALL_SECONDS = 5.0
-# What a client of another shard may wait at most; the machine is busy starting a process.
-BYSTANDER_SECONDS = 0.5
 
 StartServer = Callable[..., Shardis]
 
@@ -108,8 +104,7 @@ def bystanders(server: Shardis, keys: list[bytes]) -> Iterator[None]:
     assert [thread.problem for thread in threads] == [""] * len(threads)
     assert all(thread.pipelines > 10 for thread in threads)
     worst = max(thread.worst_seconds for thread in threads)
-    print(f"worst pipeline of a bystander: {worst * 1000:.0f} ms")
-    assert worst < BYSTANDER_SECONDS * server.slowness
+    timings.record("other shards during a fault, max s", worst)
 
 
 def await_service(server: Shardis, tag: bytes, since: float) -> dict[bytes, bytes]:
@@ -123,15 +118,13 @@ def await_service(server: Shardis, tag: bytes, since: float) -> dict[bytes, byte
         key = tag + b":new:%d" % time.monotonic_ns()
         with server.client() as client:
             try:
-                told[key] = client.call("SET", key, "v", timeout=TOLD_SECONDS * server.slowness)
+                told[key] = client.call("SET", key, "v", timeout=TIMEOUT_SECONDS)
             except ConnectionError:
                 told[key] = DISCONNECTED
         assert told[key] in (OK, LOADING, DISCONNECTED)
-        assert time.monotonic() - since < BACK_SECONDS * server.slowness, (
-            "it takes too long to serve again"
-        )
+        assert time.monotonic() - since < TIMEOUT_SECONDS, "it takes too long to serve again"
         if told[key] == OK:
-            print(f"serves again after {(time.monotonic() - since) * 1000:.0f} ms")
+            timings.record("process restart, s", time.monotonic() - since)
             return told
         time.sleep(0.005)
 
@@ -148,6 +141,7 @@ def existing(server: Shardis, keys: list[bytes]) -> set[bytes]:
 
 
 @pytest.mark.usefixtures("ours_only")
+@pytest.mark.timed
 def test_clients_learn_at_once_that_their_shard_has_died(own_server: StartServer) -> None:
     """The shard is stopped first, so that what is unanswered when it dies is known."""
     server = own_server(shards=2, workers=2)
@@ -172,13 +166,13 @@ def test_clients_learn_at_once_that_their_shard_has_died(own_server: StartServer
         os.kill(pid, signal.SIGKILL)
         since = time.monotonic()
         for client in writers:
-            assert client.read_to_end(TOLD_SECONDS * server.slowness) == b"", (
+            assert client.read_to_end(TIMEOUT_SECONDS) == b"", (
                 "an unanswered write stays unanswered"
             )
         for client in readers:
-            got = [client.read_reply(TOLD_SECONDS * server.slowness) for _ in range(3)]
+            got = [client.read_reply(TIMEOUT_SECONDS) for _ in range(3)]
             assert got == [LOADING, LOADING, bulk(None)]
-        assert time.monotonic() - since < TOLD_SECONDS * server.slowness
+        timings.record("error after a shard crash, s", time.monotonic() - since)
         told = await_service(server, dying, since)
         # The connections of readers and of who asked nothing live on.
         for client in [*readers, idle]:
@@ -226,6 +220,7 @@ def write_fresh_keys(server: Shardis, tag: bytes, until: float, outcomes: Outcom
 
 @pytest.mark.usefixtures("ours_only")
 @pytest.mark.parametrize("kills", [1, 2])
+@pytest.mark.timed
 def test_no_write_is_executed_after_it_was_told_to_have_failed(
     kills: int, own_server: StartServer
 ) -> None:
@@ -254,7 +249,7 @@ def test_no_write_is_executed_after_it_was_told_to_have_failed(
         for thread in threads:
             thread.join()
     assert [outcome.problem for outcome in outcomes] == [""] * len(outcomes)
-    assert max(outcome.told_after for outcome in outcomes) < TOLD_SECONDS * server.slowness
+    timings.record("error after a shard crash, s", max(one.told_after for one in outcomes))
     answers = {key: answer for outcome in outcomes for key, answer in outcome.answers.items()}
     assert {answer for _, answer in answers.values()} <= {OK, LOADING, DISCONNECTED}
     failed = [key for key, (_, answer) in answers.items() if answer != OK]
@@ -299,6 +294,7 @@ def test_a_stalled_shard_loses_and_repeats_nothing(own_server: StartServer) -> N
 
 
 @pytest.mark.usefixtures("ours_only")
+@pytest.mark.timed
 def test_a_stalled_shard_holds_up_only_its_own_clients(own_server: StartServer) -> None:
     server = own_server(shards=2, workers=1)
     tags = tags_by_shard(server)
@@ -327,7 +323,7 @@ def test_a_dead_worker_costs_only_its_own_connections(own_server: StartServer) -
             os.kill(pid, signal.SIGKILL)
             since = time.monotonic()
             for _ in range(20):
-                with server.client(timeout=TOLD_SECONDS * server.slowness) as client:
+                with server.client(timeout=TIMEOUT_SECONDS) as client:
                     assert client.call("GET", "k0") == bulk(b"v")
             assert processes.wait_gone([pid], 1.0) == []
             before, left = left, []
@@ -338,9 +334,7 @@ def test_a_dead_worker_costs_only_its_own_connections(own_server: StartServer) -
                     left.append(client)
             print(f"worker {index}: {len(before) - len(left)} connections lost")
             while len(server.worker_pids()) < 2:
-                assert time.monotonic() - since < BACK_SECONDS * server.slowness, (
-                    "the worker is not replaced"
-                )
+                assert time.monotonic() - since < TIMEOUT_SECONDS, "the worker is not replaced"
                 time.sleep(0.02)
         assert left == [], "a connection outlived its process"
     assert len(existing(server, [b"k%d" % number for number in range(40)])) == 40

@@ -8,15 +8,14 @@ from contextlib import ExitStack
 
 import pytest
 
-from tests.support import processes
+from tests.support import processes, timings
 from tests.support.prober import latencies
 from tests.support.servers import Configuration, ServerPool, Shardis
+from tests.support.soak import scaled
 
 pytestmark = pytest.mark.usefixtures("ours_only")
 BYTES_EACH_MAX = 20 << 10
 SETTLED_SECONDS = 20.0
-PING_SECONDS_P99_MAX = 0.005
-ATTEMPTS = 4
 TLS_BYTES_EACH_MAX = 80 << 10
 """OpenSSL's own state of a connection is several times that of ours."""
 
@@ -72,19 +71,11 @@ def test_ten_thousand_idle_clients(own_server: Callable[..., Shardis], used: boo
     assert bytes_each(server, 10_000, BYTES_EACH_MAX, used=used) < BYTES_EACH_MAX
 
 
-def test_ping_is_prompt_while_a_shard_sleeps(server_pool: ServerPool) -> None:
+@pytest.mark.timed
+def test_ping_is_answered_while_a_shard_sleeps(server_pool: ServerPool) -> None:
     server = server_pool.get(Configuration(shards=2, workers=1))
-    # What a busy machine delays by itself comes and goes; what the server does, it does each time.
-    for _ in range(ATTEMPTS):
-        with server.client(timeout=30.0) as sleeper, latencies(server.port, "") as seconds:
-            assert sleeper.call("DEBUG", "SLEEP", "2") == b"+OK\r\n"
-        print(f"PING while a shard sleeps: {seconds}")
-        assert len(seconds) > 50
-        if seconds.p99 < PING_SECONDS_P99_MAX:
-            return
-        with latencies(server.port, "") as usual:
-            time.sleep(1.0)
-        print(f"PING otherwise: {usual}")
-        if seconds.p99 < 2 * usual.p99:
-            return
-    raise AssertionError(f"PING is slow while a shard sleeps: {seconds}; otherwise: {usual}")
+    with server.client(timeout=30.0) as sleeper, latencies(server.port, "") as seconds:
+        assert sleeper.call("DEBUG", "SLEEP", scaled("0.2", "2")) == b"+OK\r\n"
+    timings.record("PING while a shard sleeps, p99 s", seconds.p99)
+    with processes.stopped(server.shard_pids()[0]), server.client() as client:
+        assert client.call("PING") == b"+PONG\r\n"

@@ -1,8 +1,6 @@
 """Values of a hundred MiB and more: they arrive whole, and hold up nobody else meanwhile.
 
-Another client's latency is measured from a process of its own. Few of its requests may wait long,
-and none very long. A busy machine delays some of them by itself, so a move that exceeds the bounds
-is made again: what the server does to others happens each time. The figures are printed.
+Another client's latency is measured from a process of its own. bench/limits.py has the limits.
 """
 
 from __future__ import annotations
@@ -12,18 +10,13 @@ from collections.abc import Callable
 
 import pytest
 
-from tests.support import processes
+from tests.support import processes, timings
 from tests.support.prober import latencies
 from tests.support.resp_client import RespClient, encode, integer
-from tests.support.servers import Configuration, Oracle, ServerPool, Shardis, uses_stand_in
+from tests.support.servers import Configuration, Oracle, ServerPool, Shardis
 
 pytestmark = pytest.mark.usefixtures("transport")
 MIB = 1 << 20
-# redis-server copies and frees such values on the one thread that also answers the prober.
-LONG_SECONDS = 0.25 if uses_stand_in() else 0.05
-LONG_SHARE_MAX = 0.05  # one stall for each of ten pieces would be three times that
-WORST_SECONDS_MAX = 10 * LONG_SECONDS
-ATTEMPTS = 3
 
 
 def pattern(size: int) -> bytes:
@@ -60,17 +53,12 @@ def fetch(client: RespClient, key: str) -> bytes:
 
 
 def holds_up_nobody(server: Shardis, name: str, move: Callable[[], None]) -> None:
-    """One of a few moves of large values leaves another client's latency within its bounds."""
-    found = []
-    for _ in range(ATTEMPTS):
-        with latencies(server.port) as seconds:
-            move()
-        print(f"{name}: {seconds}")
-        share = sum(one >= LONG_SECONDS for one in seconds) / len(seconds)
-        if share <= LONG_SHARE_MAX and max(seconds) < WORST_SECONDS_MAX:
-            return
-        found.append(f"{share:.1%} were long; {seconds}")
-    raise AssertionError(f"{name}: {found}")
+    """Transfer large values and record another client's latency meanwhile."""
+    with latencies(server.port) as seconds:
+        move()
+    print(f"{name}: {seconds}")
+    timings.record("GET during a large transfer, p95 s", sorted(seconds)[len(seconds) * 95 // 100])
+    timings.record("GET during a large transfer, max s", max(seconds))
 
 
 def round_trip(server: Shardis, size: int) -> None:
@@ -89,6 +77,7 @@ def round_trip(server: Shardis, size: int) -> None:
 
 
 @pytest.mark.parametrize("shards", [1, 2])
+@pytest.mark.timed
 def test_a_hundred_mib_arrives_whole_and_holds_up_nobody(
     shards: int, server_pool: ServerPool
 ) -> None:
@@ -96,10 +85,12 @@ def test_a_hundred_mib_arrives_whole_and_holds_up_nobody(
 
 
 @pytest.mark.slow
+@pytest.mark.timed
 def test_the_largest_value_arrives_whole_and_holds_up_nobody(shardis: Shardis) -> None:
     round_trip(shardis, 512 * MIB)
 
 
+@pytest.mark.timed
 def test_append_grows_a_value_by_large_pieces(shardis: Shardis) -> None:
     piece = pattern(10 * MIB)
     with shardis.client(timeout=60.0) as client:

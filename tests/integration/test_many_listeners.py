@@ -7,7 +7,7 @@ from contextlib import ExitStack
 
 import pytest
 
-from tests.support import processes
+from tests.support import processes, timings
 from tests.support.audience import audience, publish
 from tests.support.resp_client import encode, parse
 from tests.support.servers import Shardis
@@ -16,7 +16,6 @@ pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("ours_only")]
 SUBSCRIBERS = 10_000
 MESSAGES = 10_000
 PER_SECOND = 1000.0
-PUBLISH_SECONDS_P99_MAX = 0.020
 MIB = 1 << 20
 SILENT = 50
 GROWN_BYTES_MAX = 64 * MIB
@@ -25,6 +24,7 @@ KEYS_EACH = 1000
 
 
 @pytest.mark.parametrize(("shards", "workers"), [(1, 1), (2, 2)])
+@pytest.mark.timed
 def test_ten_thousand_hear_every_message_once_and_in_order(
     shards: int, workers: int, own_server: Callable[..., Shardis]
 ) -> None:
@@ -33,7 +33,7 @@ def test_ten_thousand_hear_every_message_once_and_in_order(
         seconds = publish(server.port, SUBSCRIBERS, MESSAGES, PER_SECOND)
         print(f"PUBLISH to {SUBSCRIBERS} ({server.configuration}): {seconds}")
     assert heard.complete == SUBSCRIBERS
-    assert seconds.p99 < PUBLISH_SECONDS_P99_MAX * server.slowness
+    timings.record("PUBLISH to 10,000 subscribers, p99 s", seconds.p99)
 
 
 def test_who_does_not_read_costs_no_more_than_the_limit(own_server: Callable[..., Shardis]) -> None:

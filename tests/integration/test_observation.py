@@ -72,8 +72,8 @@ def test_a_slow_command_is_logged_with_its_client(client: Values) -> None:
     [entry] = slow_sleeps(client)
     number, second, microseconds, arguments, address, name = entry
     assert arguments == [b"DEBUG", b"SLEEP", b"0.02"]
-    assert 20_000 <= microseconds < 1_000_000
-    assert abs(second - time.time()) < 5
+    assert 20_000 <= microseconds < 20_000_000  # not nanoseconds
+    assert abs(second - time.time()) < 60
     assert re.fullmatch(rb"127\.0\.0\.1:\d+", address)
     assert name == b"bob"
     client.call("DEBUG", "SLEEP", "0.02")

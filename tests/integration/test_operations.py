@@ -391,11 +391,10 @@ def test_shutdown_has_no_reply(start: Start, words: str) -> None:
 
 def test_now_does_not_wait_for_what_is_under_way(start: Start) -> None:
     server = start()
+    assert server.ask("admin CONFIG SET shutdown-timeout 3600") == b"+OK\r\n"
     os.kill(server.pids("shard")[0], signal.SIGSTOP)
-    begun = time.monotonic()
     assert server.ask("admin SHUTDOWN NOW") == b""
     assert server.process.wait(PATIENCE_SECONDS) == 0
-    assert time.monotonic() - begun < 3  # shutdown-timeout is 10
 
 
 def test_nothing_is_left_of_an_unwritable_log(start: Start, tmp_path: Path) -> None:

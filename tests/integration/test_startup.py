@@ -1,7 +1,6 @@
 """What a server costs before it does anything: time to start, processor when idle, memory.
 
-The bounds are generous, because the machines that run tests are small and busy; the figures are
-printed (pytest -s, or on failure).
+bench/limits.py has the limits for the timings.
 """
 
 from __future__ import annotations
@@ -11,43 +10,40 @@ import statistics
 import time
 from collections.abc import Callable
 
-from tests.support import processes
-from tests.support.servers import Configuration, ServerError, Shardis
+import pytest
 
-STARTS = 5
-START_SECONDS_MAX = 3.0
-IDLE_SECONDS = 3.0
-IDLE_ATTEMPTS = 4
-IDLE_CORE_SHARE_MAX = 0.01
+from tests.support import processes, timings
+from tests.support.servers import Configuration, ServerError, Shardis
+from tests.support.soak import scaled
+
+STARTS = scaled(1, 5)
+IDLE_SECONDS = scaled(0.5, 10.0)
 PSS_BYTES_MAX = 120 << 20
 
 
-def test_the_first_pong_comes_soon_after_exec() -> None:
+@pytest.mark.timed
+def test_it_stops_cleanly_right_after_the_first_pong() -> None:
     seconds = []
     for _ in range(STARTS):
         server = Shardis(Configuration(shards=1, workers=1))
         server.start()
         seconds.append(server.seconds_to_pong)
         server.stop()
-    median = statistics.median(seconds)
-    print(f"exec to first PONG: median {median * 1000:.0f} ms of {STARTS}")
-    assert median < START_SECONDS_MAX
+    timings.record("start to first PONG, s", statistics.median(seconds))
 
 
-def test_an_idle_server_uses_next_to_no_processor_time(own_server: Callable[..., Shardis]) -> None:
+@pytest.mark.timed
+def test_an_idle_server_does_not_spin(own_server: Callable[..., Shardis]) -> None:
     server = own_server(shards=1, workers=1)
     with server.client() as client:
         assert client.call("PING") == b"+PONG\r\n"
         time.sleep(0.5)  # what start left behind
         pids = server.pids()
-        shares = []
-        # On a busy machine every wake-up costs more, as others have had the caches.
-        while not shares or (shares[-1] >= IDLE_CORE_SHARE_MAX and len(shares) < IDLE_ATTEMPTS):
-            before = processes.cpu_seconds(pids)
-            time.sleep(IDLE_SECONDS)
-            shares.append((processes.cpu_seconds(pids) - before) / IDLE_SECONDS)
-    print(f"idle: {min(shares) * 100:.2f} % of a core in {len(pids)} processes")
-    assert min(shares) < IDLE_CORE_SHARE_MAX * server.slowness
+        before, started = processes.cpu_seconds(pids), time.monotonic()
+        time.sleep(IDLE_SECONDS)
+        cores = (processes.cpu_seconds(pids) - before) / (time.monotonic() - started)
+    timings.record("idle CPU, cores", cores)
+    assert cores < 0.5, "a process is busy-waiting"
 
 
 def test_the_process_tree_is_small(own_server: Callable[..., Shardis]) -> None:

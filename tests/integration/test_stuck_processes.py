@@ -12,6 +12,7 @@ from collections.abc import Callable
 
 import pytest
 
+from tests.support import timings
 from tests.support.moving import PATIENCE_SECONDS
 from tests.support.processes import stopped
 from tests.support.resp_client import encode
@@ -20,8 +21,7 @@ from tests.support.shardctl import shardctl
 from tests.support.slots import SLOTS, slot
 
 pytestmark = pytest.mark.usefixtures("ours_only")
-KNOWN_SECONDS_MAX = 2.5
-"""Two seconds, and a turn of a busy machine."""
+TIMEOUT_SECONDS = 30.0
 
 
 def until(condition: Callable[[], bool], seconds: float, what: str) -> None:
@@ -36,6 +36,7 @@ def info(server: Shardis) -> str:
         return client.call("INFO", "everything").decode()
 
 
+@pytest.mark.timed
 def test_a_stopped_shard_is_shown_as_stuck(own_server: Callable[..., Shardis]) -> None:
     """INFO said up with 0 keys, and shardctl that no server answers there."""
     server = own_server(shards=2, workers=1)
@@ -43,7 +44,7 @@ def test_a_stopped_shard_is_shown_as_stuck(own_server: Callable[..., Shardis]) -
     with stopped(pid), server.client() as client:
         until(
             lambda: f"shard1:state=stuck,pid={pid}" in info(server),
-            KNOWN_SECONDS_MAX * server.slowness,
+            TIMEOUT_SECONDS,
             "it is not shown",
         )
         assert "shard0:state=up" in info(server)
@@ -53,9 +54,9 @@ def test_a_stopped_shard_is_shown_as_stuck(own_server: Callable[..., Shardis]) -
         assert "stuck" in shown.stdout
         assert client.call("CLIENT", "LIST").startswith(b"$")
         assert client.call("CONFIG", "SET", "hz", "20") == b"+OK\r\n"
-        assert time.monotonic() - begun < 5.0 * server.slowness
+        timings.record("admin commands with a stuck shard, s", time.monotonic() - begun)
         assert client.call("PING") == b"+PONG\r\n"
-    until(lambda: "shard1:state=up" in info(server), 3.0 * server.slowness, "still stuck")
+    until(lambda: "shard1:state=up" in info(server), TIMEOUT_SECONDS, "still stuck")
     log = server.log()
     assert log.count(f"shard 1 (pid {pid}) is stuck") == 1
     assert "shard 1 (pid" in log.partition("answers again")[0].splitlines()[-1]
@@ -74,7 +75,7 @@ def test_nobody_waits_for_a_stopped_shard_who_does_not_need_it(
         assert client.read_reply().startswith(b"-LOADING")
         assert client.call("MSET", keys[0], 2, keys[1], 2).startswith(b"-LOADING")
         assert other.call("GET", keys[0]) == b"$1\r\n1\r\n"
-    until(lambda: "shard1:state=up" in info(server), 3.0 * server.slowness, "still stuck")
+    until(lambda: "shard1:state=up" in info(server), TIMEOUT_SECONDS, "still stuck")
     with server.client() as client:
         assert client.call("DBSIZE") == b":1\r\n"
 
@@ -82,12 +83,12 @@ def test_nobody_waits_for_a_stopped_shard_who_does_not_need_it(
 def test_a_stopped_worker_is_replaced(own_server: Callable[..., Shardis]) -> None:
     server = own_server(shards=1, workers=2, extra=("--worker-stuck-timeout", "2"))
     # The first worker answers while the others still start; nobody is looked after until all do.
-    until(lambda: "Ready to accept" in server.log(), 10.0 * server.slowness, "it does not start")
+    until(lambda: "Ready to accept" in server.log(), TIMEOUT_SECONDS, "it does not start")
     pid = server.worker_pids()[0]
     with stopped(pid):
         until(
             lambda: "worker 0 ended" in server.log() and "worker 0 is ready again" in server.log(),
-            10.0 * server.slowness,
+            TIMEOUT_SECONDS,
             "it is not replaced",
         )
     for _ in range(20):
@@ -104,7 +105,7 @@ def test_a_stopped_shard_is_replaced_if_that_is_configured(
     with stopped(server.shard_pids()[0]):
         until(
             lambda: "shard 0 is ready again" in server.log(),
-            10.0 * server.slowness,
+            TIMEOUT_SECONDS,
             "it is not replaced",
         )
 
@@ -127,7 +128,7 @@ def test_a_long_command_is_no_reason_to_be_killed(own_server: Callable[..., Shar
 def test_who_can_t_be_told_of_lost_rights_is_ended(own_server: Callable[..., Shardis]) -> None:
     """Once resumed, a worker might serve clients by the old ones."""
     server = own_server(shards=1, workers=2, extra=("--worker-stuck-timeout", "0"))
-    until(lambda: "Ready to accept" in server.log(), 10.0 * server.slowness, "it does not start")
+    until(lambda: "Ready to accept" in server.log(), TIMEOUT_SECONDS, "it does not start")
     with contextlib.ExitStack() as stack:
         clients = [stack.enter_context(server.client(timeout=20.0)) for _ in range(12)]
         for victim in (0, 1):  # all may be clients of one worker
@@ -143,7 +144,7 @@ def test_who_can_t_be_told_of_lost_rights_is_ended(own_server: Callable[..., Sha
                 assert client.read_reply() == b"+PONG\r\n"
         assert living is not None
         assert living.call("ACL", "SETUSER", "someone", "off") == b"+OK\r\n"
-    until(lambda: f"worker {victim} ended" in server.log(), 5.0 * server.slowness, "it goes on")
+    until(lambda: f"worker {victim} ended" in server.log(), TIMEOUT_SECONDS, "it goes on")
 
 
 class Streams:

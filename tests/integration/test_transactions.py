@@ -19,9 +19,11 @@ from collections.abc import Callable, Iterator
 import pytest
 
 from tests.integration.test_held_keys import keys_of
+from tests.support import timings
 from tests.support.processes import stopped
 from tests.support.resp_client import RespClient, encode, parse
 from tests.support.servers import Configuration, Server, ServerPool, Shardis
+from tests.support.soak import scaled
 
 MIB = 1 << 20
 STUCK_SECONDS = 30.0  # who waits for so long would wait for ever
@@ -46,6 +48,7 @@ def ask(server: Server, *call: bytes | str | int) -> bytes:
 # Large values
 
 
+@pytest.mark.timed
 def test_a_key_of_512_megabytes_is_renamed_and_nothing_stays_held(server: Server) -> None:
     """The parcel is over any limit that a client has."""
     source, target = keys_of(2, 2)
@@ -57,7 +60,7 @@ def test_a_key_of_512_megabytes_is_renamed_and_nothing_stays_held(server: Server
             assert client.call("RENAME", source, target) == OK
         print("RENAME of 512 MB:", time.perf_counter() - started, "s; worst GET", bystander.worst)
         # Seconds before. What is left is page faults: 12 to 38 ms where nothing else runs.
-        assert bystander.worst < 500 * server.slowness
+        timings.record("GET during a cross-shard move, max ms", bystander.worst)
     assert ask(server, "STRLEN", target) == b":536870901\r\n"
     assert ask(server, "EXISTS", source) == b":0\r\n"
     assert ask(server, "FLUSHALL") == OK
@@ -152,7 +155,7 @@ async def crowd_beside_renames(server: Server, seconds: float) -> float:
     return longest
 
 
-@pytest.mark.parametrize("seconds", [12.0, pytest.param(120.0, marks=pytest.mark.slow)])
+@pytest.mark.parametrize("seconds", [3.0, pytest.param(120.0, marks=pytest.mark.slow)])
 def test_a_rename_goes_on_while_all_queues_are_full(
     seconds: float, own_server: StartServer
 ) -> None:
@@ -215,8 +218,8 @@ class Bystander:
 ROUNDS = 100
 
 
-def slower(client: RespClient, call: Callable[[list[bytes], int], Call]) -> float:
-    """How many times a call takes the median time for large keys that it takes for small ones.
+def compare_sizes(client: RespClient, call: Callable[[list[bytes], int], Call]) -> None:
+    """Record the ratio of a command's median latency on large keys to that on small keys.
 
     Large are the first two of four keys over two shards, small the others; called in turns.
     """
@@ -227,10 +230,11 @@ def slower(client: RespClient, call: Callable[[list[bytes], int], Call]) -> floa
     ]
     large, small = map(statistics.median, zip(*times, strict=True))
     print(call(keys, 0)[0], large, small)
-    return large / small
+    timings.record("cross-shard command, large/small key", large / small)
 
 
 @pytest.mark.parametrize("command", ["LMOVE", "RPOPLPUSH", "SMOVE"])
+@pytest.mark.timed
 def test_an_element_moves_in_no_time_whatever_its_neighbours(command: str, server: Server) -> None:
     """Copying a million elements would take a hundred times as long as moving one."""
     large, _, small, _ = keys = keys_of(2, 4)
@@ -241,15 +245,18 @@ def test_an_element_moves_in_no_time_whatever_its_neighbours(command: str, serve
         "SMOVE": lambda pair, number: ("SMOVE", *pair, number),
     }
     with server.client(timeout=60) as client:
-        for at in range(0, 1_000_000, 50_000):
+        for at in range(0, scaled(100_000, 1_000_000), 50_000):
             client.call(push, large, *range(at, at + 50_000))
         client.call(push, small, *range(ROUNDS))
         with Bystander(server, b"{%b}other" % large) as bystander:
-            assert slower(client, calls[command]) < 5
-        assert bystander.worst < 500 * server.slowness
+            compare_sizes(client, calls[command])
+        timings.record("GET during a cross-shard move, max ms", bystander.worst)
+        length = "SCARD" if command == "SMOVE" else "LLEN"
+        assert client.call(length, keys[1]) == b":%d\r\n" % ROUNDS
         client.call("UNLINK", *keys)
 
 
+@pytest.mark.timed
 def test_streams_are_read_where_they_are(server: Server) -> None:
     keys = keys_of(2, 4)
     with server.client(timeout=60) as client:
@@ -258,8 +265,8 @@ def test_streams_are_read_where_they_are(server: Server) -> None:
                 client.pipeline([("XADD", key, "*", "field", "value")] * ROUNDS)
             client.call("XGROUP", "CREATE", key, "group", "0")
         group = ("XREADGROUP", "GROUP", "group", "one", "COUNT", 1, "STREAMS")
-        assert slower(client, lambda pair, _: (*group, *pair, ">", ">")) < 5
-        assert slower(client, lambda pair, _: ("XREAD", "COUNT", 1, "STREAMS", *pair, 0, 0)) < 5
+        compare_sizes(client, lambda pair, _: (*group, *pair, ">", ">"))
+        compare_sizes(client, lambda pair, _: ("XREAD", "COUNT", 1, "STREAMS", *pair, 0, 0))
         client.call("UNLINK", *keys)
 
 

@@ -6,10 +6,12 @@ import time
 from functools import cache
 from typing import Any
 
+import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
 from protocol.glob import match, matching
+from tests.support import timings
 
 ALPHABET = b"abcA-]^[\\*?\x00\xff\x80"
 strings = st.lists(st.sampled_from(ALPHABET), max_size=8).map(bytes)
@@ -117,10 +119,11 @@ def test_the_kernel_agrees_with_the_model(pattern: bytes, string: bytes, nocase:
     assert match(pattern, string, nocase) is model(pattern, string, nocase)
 
 
+@pytest.mark.timed
 def test_an_abusive_pattern_costs_no_more_than_its_size_allows() -> None:
     started = time.process_time()
     assert not match(b"a*" * 500 + b"b", b"a" * 20_000)
-    assert time.process_time() - started < 2
+    timings.record("pathological glob pattern, CPU s", time.process_time() - started)
 
 
 def test_more_than_a_thousand_stars_match_nothing() -> None:

@@ -15,9 +15,9 @@ from hypothesis import strategies as st
 from tests.serializability.checker import check
 from tests.serializability.history import Append, Operation, Outcome, Read, Transaction
 from tests.serializability.registers import Access, violations
+from tests.support import timings
 
 LARGE = 100_000
-LARGE_SECONDS = 15.0  # a few; more is not near to linear
 
 
 def kinds(*transactions: Transaction) -> set[str]:
@@ -273,12 +273,13 @@ def serial_history(count: int, seed: int, *, clients: int = 20) -> list[Transact
 
 
 @pytest.mark.slow
+@pytest.mark.timed
 def test_a_hundred_thousand_transactions_are_checked_in_seconds() -> None:
     history = serial_history(LARGE, 1)
     started = time.process_time()
     assert not check(history)
     took = time.process_time() - started
-    assert took < LARGE_SECONDS, took
+    timings.record("checking 100,000 transactions, CPU s", took)
 
 
 @pytest.mark.parametrize("seed", range(6))

@@ -11,6 +11,7 @@ import pytest
 
 from protocol.errors import ProtocolError
 from protocol.resp import Scanner
+from tests.support import timings
 
 K64 = 64 * 1024
 
@@ -227,6 +228,7 @@ def test_wanted_is_what_is_left_of_the_bulk() -> None:
         (b"", b"A", 65_000, b"\n"),
     ],
 )
+@pytest.mark.timed
 def test_small_pieces_take_linear_time(head: bytes, piece: bytes, pieces: int, tail: bytes) -> None:
     """A scanner that looked at old bytes again would need minutes here."""
     scanner = Scanner()
@@ -235,7 +237,7 @@ def test_small_pieces_take_linear_time(head: bytes, piece: bytes, pieces: int, t
     for _ in range(pieces):
         assert not scanner.feed(piece)
     assert len(scanner.feed(tail)) == 1
-    assert time.process_time() - began < 20
+    timings.record("fragmented request, CPU s", time.process_time() - began)
 
 
 def first_line(port: int, data: bytes) -> bytes:

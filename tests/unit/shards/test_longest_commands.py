@@ -14,11 +14,11 @@ from pathlib import Path
 
 import pytest
 
+from tests.support import timings
 from tests.support.envelopes import read_replies
 from tests.support.longest import LIVES, Driver, measure, message
 
 LANES = ["native", "python"]
-COMMAND_SECONDS_MAX = 5.0  # half a gigabyte of reply takes two on a slow machine
 MEMORY_BYTES_MAX = 3 << 30
 INT64_MAX = 2**63 - 1
 
@@ -27,17 +27,26 @@ pytestmark = pytest.mark.skipif(
 )
 
 
+def grow_and_shrink(names: list[str], lane: str, count: int) -> None:
+    """Fail if a command returns an error or crashes; record how many commands were slow."""
+    slow = measure(names, lane, count)
+    print(*slow, sep="\n")
+    timings.record("O(1) and O(log n) commands over 1 ms", len(slow))
+
+
 @pytest.mark.parametrize("lane", LANES)
+@pytest.mark.timed
 def test_no_small_command_stalls_a_collection(lane: str) -> None:
     """Up to sizes beyond each conversion, and beyond many a resize."""
-    assert measure(list(LIVES), lane, 5_000) == []
+    grow_and_shrink(list(LIVES), lane, 5_000)
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("lane", LANES)
 @pytest.mark.parametrize("name", LIVES)
+@pytest.mark.timed
 def test_no_small_command_stalls_a_collection_of_a_million(name: str, lane: str) -> None:
-    assert measure([name], lane, 1_000_000) == []
+    grow_and_shrink([name], lane, 1_000_000)
 
 
 HUGE = [
@@ -102,15 +111,13 @@ def shard(request: pytest.FixtureRequest) -> Iterator[Driver]:
     resource.setrlimit(resource.RLIMIT_AS, before)
 
 
+@pytest.mark.timed
 def test_no_number_in_a_command_stalls_or_kills_a_shard(shard: Driver) -> None:
     """Errors are answers; running out of memory would end the process."""
-    slow = []
     for text in HUGE:
         spent, reply = shard.execute(message(*text.split()), refused=True)
-        if spent > COMMAND_SECONDS_MAX * 1e9:
-            slow.append((text, spent / 1e9))
+        timings.record("command with a huge count, CPU s", spent / 1e9)
         assert b"internal error" not in reply, text
-    assert slow == []
 
 
 def test_draws_that_are_too_many_or_too_large_are_refused(shard: Driver) -> None:

@@ -5,8 +5,11 @@ from __future__ import annotations
 import random
 import time
 
+import pytest
+
 from shards.execution.state.locks import ALONE, CHANGES, READS_ALL, SHARES, Locks, Ticket
 from shards.keyspace.keyspace import Keyspace
+from tests.support import timings
 
 AGREE = {
     (SHARES, SHARES),
@@ -146,6 +149,7 @@ def test_tickets_are_granted_in_turn_whatever_they_want() -> None:
         assert desk.locks.tickets == len(tickets)
 
 
+@pytest.mark.timed
 def test_the_end_of_a_ticket_costs_no_more_for_those_who_wait() -> None:
     """It went through all of them, so that each of n who wait in a row cost n steps."""
 
@@ -160,4 +164,4 @@ def test_the_end_of_a_ticket_costs_no_more_for_those_who_wait() -> None:
         return (time.perf_counter() - started) / count
 
     few, many = (min(seconds(count) for _ in range(3)) for count in (500, 20_000))
-    assert many < 8 * few
+    timings.record("lock release, long/short queue", many / few)
