@@ -11,6 +11,7 @@ CONFIG ?= configs/shardis.conf
 DASHBOARD ?= 8379
 SHARDIS_BUILD ?= release
 ORACLES ?= redis72
+export SHARDIS_ORACLES ?= $(CURDIR)/build/oracles
 JOBS ?= $(shell nproc)
 
 # Tests wait as much as they compute, so three processes keep two processors busy, a file at a time.
@@ -26,12 +27,14 @@ PACKAGES := $(filter-out bench tests,$(patsubst %/__init__.py,%,$(wildcard */__i
 KERNELS := $(shell find $(PACKAGES) -name '*.pyx' -o -name '*.pxd')
 BUILT := .stamps/built-$(SHARDIS_BUILD)
 PY = $(shell cat .stamps/python)
+ABSOLUTE_PY = $(abspath $(shell command -v $(PY)))
 INSTALL = $(PY) -m pip install --quiet --disable-pip-version-check
 
 .PHONY: help build serve man docs release oracles test check check-style check-types check-stubs check-tree bench asan debug soak clean
+.PHONY: test-wheel check-cython limits asan-unit asan-server copy-asan copy-debug build-asan build-debug
 
 help:
-	@echo "make build | serve | man | docs | release | oracles | test | check | bench | asan | debug | soak | clean"
+	@echo "make build | serve | man | docs | release | oracles | test | check | bench | limits | asan | debug | soak | clean"
 
 build: $(BUILT)
 
@@ -57,16 +60,24 @@ oracles: .stamps/python
 test: $(BUILT) .stamps/test oracles
 	@$(PY) -m pytest $(SHARED) $(TESTS) $(ARGS)
 
+# Build a wheel from the sdist, install it in an empty environment and start the server.
+test-wheel: $(BUILT) .stamps/test
+	@$(PY) -m pytest -q -m slow --timeout=1800 tests/meta/test_packaging.py $(ARGS)
+
 soak: $(BUILT) .stamps/test oracles
-	@$(PY) -m pytest -m slow $(TESTS) $(ARGS)
-	@SHARDIS_EXAMPLES=soak $(PY) -m pytest $(SHARED) tests/property tests/unit $(ARGS)
+	@SHARDIS_EXAMPLES=soak $(PY) -m pytest -m "" --timeout=7200 $(TESTS) $(ARGS)
 
 # `make -k check` goes on after the first part that fails.
-check: check-style check-types check-stubs check-tree
+check: check-style check-cython check-types check-stubs check-tree
 
 check-style: .stamps/check
 	@$(PY) -m ruff check .
 	@$(PY) -m ruff format --check .
+
+# cython-lint runs pycodestyle from PATH.
+check-cython: .stamps/check
+	@PATH="$(dir $(ABSOLUTE_PY)):$$PATH" cython-lint \
+	    $(filter-out $(shell grep '^[a-z]' scripts/cython-lint-exclude.txt),$(KERNELS))
 
 check-types: .stamps/check .stamps/test
 	@$(PY) -m mypy
@@ -84,38 +95,46 @@ bench: $(BUILT)
 	@$(PY) -m scripts.oracles redis72 redis8 valkey9
 	@$(PY) -m bench.macro $(ARGS)
 
-# The sanitizers need their own objects, so they get their own copy of the tree. First the kernels'
-# tests run under them. Then a whole server does, of which any report is a failed test: it runs all
-# commands beside redis-server, for tests of the plain tree. As it has a debug build's checks, too, a
-# command that breaks the contract of effects ends its shard. Kernels' tests share no servers, so that
-# they need not stay together by files, of which one alone takes minutes.
-asan: $(BUILT) .stamps/test oracles
-	@mkdir -p build/asan && rm -rf build/asan/tests
-	@git ls-files -z --cached --others --exclude-standard --deduplicate \
-	    | while IFS= read -r -d '' file; do test ! -e "$$file" || printf '%s\0' "$$file"; done \
-	    | xargs -0 cp --preserve=timestamps --update --parents --target-directory=build/asan
-	@python=$$(command -v $(PY)); case $$python in /*) ;; *) python=$(CURDIR)/$$python ;; esac; \
-	cd build/asan && SHARDIS_BUILD=asan SHARDIS_JOBS=$(JOBS) $$python setup.py -q build_ext --inplace && \
-	LD_PRELOAD=$$(cc -print-file-name=libasan.so):$$(cc -print-file-name=libubsan.so) \
-	PYTHONMALLOC=malloc ASAN_OPTIONS=detect_leaks=0 \
-	UBSAN_OPTIONS=halt_on_error=1:print_stacktrace=1 \
-	$$python -m pytest $(SHARED) --dist worksteal -p no:cacheprovider -p no:faulthandler --capture=sys tests/unit/protocol tests/unit/actors/ipc/test_mailbox.py tests/unit/actors/ipc/test_zmtp.py tests/unit/sessions tests/unit/shards/types tests/unit/shards/execution tests/unit/shards/inspect tests/unit/shards/keyspace tests/unit/shards/process tests/unit/shards/migration tests/unit/shards/durability tests/unit/shards/port tests/unit/shards/test_*.py tests/property $(ARGS)
-	@python=$$(command -v $(PY)); case $$python in /*) ;; *) python=$(CURDIR)/$$python ;; esac; \
-	SHARDIS_TEST_COMMAND="env PYTHONPATH=$(CURDIR)/build/asan LD_PRELOAD=$$(cc -print-file-name=libasan.so):$$(cc -print-file-name=libubsan.so) \
-	PYTHONMALLOC=malloc ASAN_OPTIONS=detect_leaks=0 UBSAN_OPTIONS=halt_on_error=1:print_stacktrace=1 \
-	$$python -m router.main --bind 127.0.0.1 --shards 2 --port {port}" \
-	$$python -m pytest $(SHARED) -p no:cacheprovider -q tests/integration/test_pipelines.py tests/integration/test_multi_shard.py tests/differential/test_differential.py -k "not lookups"
+limits: $(BUILT) .stamps/test
+	@$(PY) -m bench.limits $(ARGS)
 
-# A debug build in a copy of the tree: a shard ends when a command breaks the contract of effects, or
-# a native handler declines after it has touched something.
-debug: $(BUILT) .stamps/test oracles
-	@mkdir -p build/debug && rm -rf build/debug/tests
+# Other build modes get a fresh copy of the tree. Unchanged extensions come from the cache.
+copy-asan copy-debug: copy-%:
+	@mkdir -p build/$*
+	@find build/$* -mindepth 1 -maxdepth 1 ! -name build -exec rm -rf {} +
 	@git ls-files -z --cached --others --exclude-standard --deduplicate \
 	    | while IFS= read -r -d '' file; do test ! -e "$$file" || printf '%s\0' "$$file"; done \
-	    | xargs -0 cp --preserve=timestamps --update --parents --target-directory=build/debug
-	@python=$$(command -v $(PY)); case $$python in /*) ;; *) python=$(CURDIR)/$$python ;; esac; \
-	cd build/debug && SHARDIS_BUILD=debug SHARDIS_JOBS=$(JOBS) $$python setup.py -q build_ext --inplace && \
-	$$python -m pytest $(SHARED) -p no:cacheprovider $(wildcard tests/differential tests/unit/shards tests/sim) $(ARGS)
+	    | xargs -0 cp --preserve=timestamps --parents --target-directory=build/$*
+
+build-asan build-debug: build-%: copy-% .stamps/run
+	@cd build/$* && SHARDIS_BUILD=$* SHARDIS_JOBS=$(JOBS) $(ABSOLUTE_PY) setup.py -q build_ext --inplace
+
+SANITIZED = env PYTHONPATH=$(CURDIR)/build/asan PYTHONMALLOC=malloc \
+    LD_PRELOAD=$(shell cc -print-file-name=libasan.so):$(shell cc -print-file-name=libubsan.so) \
+    ASAN_OPTIONS=detect_leaks=0 UBSAN_OPTIONS=halt_on_error=1:print_stacktrace=1
+ASAN_UNIT ?= tests/property $(addprefix tests/unit/,protocol sessions lua persistence router \
+    actors/ipc/test_mailbox.py actors/ipc/test_zmtp.py \
+    $(addprefix shards/,types execution inspect keyspace process migration durability port test_*.py))
+ASAN_SERVER ?= $(addprefix tests/integration/,test_pipelines.py test_multi_shard.py test_multi.py \
+    test_scripts.py test_dump.py test_released.py) \
+    $(addprefix tests/differential/,test_differential.py test_rdb_files.py)
+
+asan: asan-unit asan-server
+
+asan-unit: build-asan .stamps/test oracles
+	@cd build/asan && $(SANITIZED) $(ABSOLUTE_PY) -m pytest $(SHARED) --dist worksteal -q \
+	    -p no:cacheprovider -p no:faulthandler --capture=sys $(ASAN_UNIT) $(ARGS)
+
+# Only the servers are sanitized here. A sanitizer report in a server's log fails the run.
+asan-server: build-asan $(BUILT) .stamps/test oracles
+	@SHARDIS_TEST_WRAPPER="$(SANITIZED)" $(PY) -m pytest $(SHARED) -q -p no:cacheprovider \
+	    -k "not lookups" $(ASAN_SERVER) $(ARGS)
+
+# In a debug build, a shard aborts when a command breaks the contract of effects, or when a native
+# handler declines after modifying data.
+debug: build-debug .stamps/test oracles
+	@cd build/debug && $(ABSOLUTE_PY) -m pytest $(SHARED) -p no:cacheprovider \
+	    tests/differential tests/unit/shards tests/sim $(ARGS)
 
 clean:
 	rm -rf build dist .stamps .venv .mypy_cache .ruff_cache .pytest_cache *.egg-info

@@ -15,7 +15,7 @@ import pytest
 from scripts import oracles
 from shards.memory.allocation import live_blocks
 from tests.support.certificates import HAS_OPENSSL
-from tests.support.notes import LEAKS, ORACLE_ENDS
+from tests.support.notes import LEAKS, ORACLE_ENDS, SANITIZER_REPORTS
 from tests.support.resp_client import RespClient
 from tests.support.servers import (
     TRANSPORTS,
@@ -67,19 +67,20 @@ class Notes:
     def pytest_sessionfinish(self, session: pytest.Session) -> None:
         sent = getattr(session.config, "workeroutput", None)
         if sent is not None:
-            sent.update(leaks=LEAKS, oracle_ends=ORACLE_ENDS)
-        if LEAKS:
+            sent.update(leaks=LEAKS, reports=SANITIZER_REPORTS, oracle_ends=ORACLE_ENDS)
+        if LEAKS or SANITIZER_REPORTS:
             session.exitstatus = pytest.ExitCode.TESTS_FAILED
 
     @pytest.hookimpl(optionalhook=True)
     def pytest_testnodedown(self, node: Any) -> None:
         received = getattr(node, "workeroutput", {})  # a process that crashed sends none
         LEAKS.extend(received.get("leaks", ()))
+        SANITIZER_REPORTS.extend(received.get("reports", ()))
         ORACLE_ENDS.extend(received.get("oracle_ends", ()))
 
     def pytest_terminal_summary(self, terminalreporter: pytest.TerminalReporter) -> None:
-        for leak in LEAKS:
-            terminalreporter.write_line(leak, red=True)
+        for problem in LEAKS + SANITIZER_REPORTS:
+            terminalreporter.write_line(problem, red=True)
         for case in ORACLE_ENDS:
             terminalreporter.write_line(
                 f"redis-server crashed or erred in the case {case!r}", yellow=True

@@ -36,6 +36,7 @@ import pytest
 
 from scripts import oracles
 from tests.support import certificates, processes
+from tests.support.notes import SANITIZER_REPORTS
 from tests.support.resp_client import RespClient
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -53,6 +54,7 @@ HELD_PORTS_MAX = 64
 TRANSPORTS = ("tcp", "tls", "unix")
 ROLE = re.compile(r"shardis-([sw])(\d+)")
 _held: deque[socket.socket] = deque()
+SANITIZER_REPORT = re.compile(r"(ERROR: AddressSanitizer|\d: runtime error: ).{0,4000}", re.DOTALL)
 INFO_ROLE = re.compile(r"^(shard|worker)_?(\d+)[:_].*?pid[=:](\d+)", re.MULTILINE)
 
 
@@ -231,6 +233,9 @@ class Server:
                     os.kill(pid, signal.SIGKILL)
             self.process.wait()
             processes.wait_gone(pids, STOP_SECONDS)  # they hold ports and file locks
+            # The supervisor restarts an aborted process, so the test itself may not notice.
+            if report := SANITIZER_REPORT.search(self.log(sys.maxsize)):
+                SANITIZER_REPORTS.append(f"{os.environ.get('PYTEST_CURRENT_TEST')}: {report[0]}")
         shutil.rmtree(self._temporary, ignore_errors=True)
 
     def _running(self) -> subprocess.Popen[bytes]:
