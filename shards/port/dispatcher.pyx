@@ -11,7 +11,7 @@ from protocol.errors import CLUSTER_DOWN, CLUSTER_DOWN_READS, CROSS_SLOT, SLOT_U
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
 from libc.stdint cimport int32_t, uint8_t, uint16_t, uint32_t, uint64_t, uintptr_t
 from libc.stdlib cimport free, malloc, realloc
-from libc.string cimport memcmp, memset
+from libc.string cimport memcmp, memset, strlen
 
 from protocol.buffer cimport Buffer, buffer_append
 from protocol.envelope cimport (
@@ -42,6 +42,9 @@ from shards.execution.state.locks cimport Ticket
 from shards.execution.state.watches cimport Watches
 from shards.lane.effects cimport effects_begin, effects_end
 
+cdef extern from "strings.h" nogil:
+    int strncasecmp(const char *, const char *, size_t)
+
 cdef enum:
     ARGS_FIRST = 256
     ARGS_KEEP = 8192            # a larger pool is given back
@@ -57,6 +60,29 @@ cdef uint8_t PLACE_ADMIN = Place.ADMIN.value
 cdef uint8_t PLACE_HOST = Place.HOST.value
 cdef bytes EXEC_ABORTED = b"EXECABORT Transaction discarded because of previous errors."
 cdef uint32_t FLAG_BLOCKING = F.BLOCKING
+
+
+cdef bint is_option(const char *raw, const Span *span, const char *name) noexcept:
+    """Compare an argument with an option name as Redis does: up to a NUL, ignoring case."""
+    cdef size_t n = strlen(name)
+    if span.length < n or strncasecmp(raw + span.offset, name, n) != 0:
+        return False
+    return span.length == n or raw[span.offset + n] == 0
+
+
+cdef bint has_valid_read_options(const char *raw, const Span *spans, uint32_t argc) noexcept:
+    """Whether only known options precede STREAMS in an XREAD or XREADGROUP."""
+    cdef uint32_t i = 1
+    while i < argc:
+        if is_option(raw, &spans[i], b"GROUP"):
+            i += 3
+        elif is_option(raw, &spans[i], b"COUNT") or is_option(raw, &spans[i], b"BLOCK"):
+            i += 2
+        elif is_option(raw, &spans[i], b"NOACK"):
+            i += 1
+        else:
+            return is_option(raw, &spans[i], b"STREAMS")
+    return False
 
 
 cdef void release_blob_block(void *block) noexcept nogil:
@@ -128,6 +154,9 @@ cdef class LocalDispatcher(Dispatcher):
         """How many keys a command has whose specs are not one range; `indexes` says where."""
         cdef int32_t found
         cdef uint32_t argc = self.scan.argc
+        if spec.id == self.xread_id or spec.id == self.xreadgroup_id:
+            if not has_valid_read_options(raw, self.scan.spans, argc):
+                return 0  # the syntax error takes precedence over MOVED and CROSSSLOT
         if unlikely(argc > self.indexes_size):
             # No command has more keys than arguments.
             self.indexes_size = argc

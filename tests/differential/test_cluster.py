@@ -314,3 +314,15 @@ def test_scripts_at_a_node_are_answered_as_by_one_of_redis(
             if got != expected:
                 differ.append((call, got, expected))
         assert not differ, "\n".join(map(str, differ))
+
+
+@pytest.mark.parametrize("command", ["XREAD", "XREADGROUP GROUP g c"])
+def test_a_syntax_error_in_xread_precedes_redirection(
+    command: str, oracles: list[Oracle], server_pool: ServerPool
+) -> None:
+    ours = server_pool.get(Configuration(shards=SHARDS, extra=MODE)).node(0)
+    with ours.client() as mine, oracles[0].client() as other:
+        for options in ("", "x", "COUNT", "count 1 BLOCK 1 NOACK", "COUNT\0x 1", "COUNTS 1"):
+            for streams in ("a 0", "a b 0 0"):
+                call = f"{command} {options} STREAMS {streams}".split()
+                assert mine.call(*call).split()[:2] == other.call(*call).split()[:2], call
