@@ -250,6 +250,8 @@ def _inside_multi(draw: Draw, commands: list[Command]) -> list[Command]:
     """The commands, a stretch of them between MULTI and EXEC; maybe with a key watched before."""
     first = draw.randint(0, len(commands))
     last = draw.randint(first, len(commands))
+    if last < len(commands) and commands[last].name == b"XADD" and b"*" in commands[last].args:
+        last += 1  # if the XADD before it is discarded, its ID comes from the clock
     watch = [Command((b"WATCH", *draw.keys()))] if draw.chance(0.3) else []
     # What Redis 7.0 refuses and 7.2 does not would make EXEC fail in one of them only.
     between = [command for command in commands[first:last] if not _is_new(command)]

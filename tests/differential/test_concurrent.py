@@ -17,8 +17,9 @@ from tests.differential.concurrent import Interleaver, Step, shown_program
 from tests.differential.conftest import is_72
 from tests.differential.interleavings import THEMES, program
 from tests.support.servers import Configuration, Oracle, ServerPool, Shardis
+from tests.support.soak import scaled
 
-PROGRAMS = int(os.environ.get("SHARDIS_PROGRAMS", "4"))
+PROGRAMS = int(os.environ.get("SHARDIS_PROGRAMS", scaled(1, 4)))
 STEPS = int(os.environ.get("SHARDIS_PROGRAM_STEPS", "80"))
 SOAK_PROGRAMS = int(os.environ.get("SHARDIS_SOAK_PROGRAMS", "200"))
 SEED = os.environ.get("SHARDIS_DIFF_SEED", "1")

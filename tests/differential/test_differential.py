@@ -35,9 +35,10 @@ from tests.differential.machine import (
 )
 from tests.support.notes import ORACLE_ENDS
 from tests.support.servers import Configuration
+from tests.support.soak import scaled
 
-# At least 5,000 of each family that is about a type.
-COMMANDS = int(os.environ.get("SHARDIS_DIFF_COMMANDS", "5250"))
+# In the soak, at least 5,000 of each family that is about a type.
+COMMANDS = int(os.environ.get("SHARDIS_DIFF_COMMANDS", scaled(2500, 5250)))
 SOAK_COMMANDS = int(os.environ.get("SHARDIS_SOAK_COMMANDS", "200000"))
 ORACLE_ENDS_MAX = 3  # crashes of redis-server that a run passes over
 SEED = os.environ.get("SHARDIS_DIFF_SEED", "1")
