@@ -19,7 +19,7 @@ from typing import Final, TextIO
 from protocol.version import REDIS_VERSION, SHARDIS_VERSION
 from router.common.log import LineFormatter
 from router.common.system import report
-from router.config import Config, ConfigError, FileUnreadable
+from router.config import BY_NAME, Config, ConfigError, FileUnreadable
 from router.config.reader import read_text, source_text
 from router.config.sizing import resolve_sizing
 from router.config.words import quote_word, split_words
@@ -81,7 +81,7 @@ def read_command_line(arguments: Sequence[str]) -> Config:
         if words and not words[0].startswith("-"):
             config.file = os.path.join(os.getcwd(), words.pop(0))
             config.file = os.path.normpath(config.file)
-            text = read_text(config.file)
+            text = read_text(config.file, config.files)
             from_input, options = option_lines(words, first=False)
         else:
             from_input, options = option_lines(words)
@@ -94,6 +94,8 @@ def read_command_line(arguments: Sequence[str]) -> Config:
         raise Finished(1, f"{LineFormatter().format(record)}\n") from None
     except ConfigError as error:
         raise Finished(1, f"{error}\n", error=True) from None
+    names = (line.partition(" ")[0].lower() for line in options.split("\n"))
+    config.options = {BY_NAME[name].name for name in names if name in BY_NAME}
     resolve_sizing(config)
     if checks_only:
         good, text = report(config.values)

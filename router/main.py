@@ -22,6 +22,7 @@ from actors.system.descriptors import TooFewDescriptors, clients_at_start
 from actors.system.diagnosis import apply_diagnosis, keep_crash_reports
 from cluster.slot_map import first_slots
 from persistence.files.layout import LayoutError
+from router.acl.users import Acl, UsersError
 from router.command_line import Finished, read_command_line
 from router.common import log
 from router.common.daemon import become_daemon, write_pidfile
@@ -31,7 +32,8 @@ from router.common.log import logger
 from router.config import Config
 from router.config.sizing import resolve_sizing
 from router.control.durability.log_place import LogPlace
-from router.control.lifecycle.succession import REPLACED, Predecessor
+from router.control.lifecycle.runtime_state import RuntimeState
+from router.control.lifecycle.succession import REPLACED, Predecessor, UpgradeError
 from router.control.process.banner import log_startup, show_logo
 from router.control.process.supervision import Supervision
 from router.control.process.titles import name_router
@@ -84,9 +86,14 @@ def run(config: Config, load: Callable[[], Program]) -> int:
     kept = keep_crash_reports(config["logfile"])
     apply_diagnosis(config.values)
     log_startup(config)
+    predecessor = Predecessor.found()
+    try:
+        inherited = _inherit(config, load, predecessor) if predecessor.lives else None
+    except (UpgradeError, UsersError) as error:
+        predecessor.refuse(str(error))
+        return 1
     name_router(config, config["proc-title-template"])
     show_logo(config, handler)
-    predecessor = Predecessor.found()
     listeners = Listeners(predecessor.sockets)
     members = Members(inherited=predecessor.sockets)
     try:
@@ -94,7 +101,7 @@ def run(config: Config, load: Callable[[], Program]) -> int:
         context = _tls_context(config)
         check_backlog(config["tcp-backlog"])
         listeners.open(config.values)
-        load = predecessor.wait_for_turn(load, config)
+        predecessor.wait_for_turn(config)
         place = LogPlace(config)
         place.find()
         _keep_stored_shards(config, place)
@@ -116,7 +123,11 @@ def run(config: Config, load: Callable[[], Program]) -> int:
     try:
         from router.control.server import Startup, serve
 
-        program = load()
+        try:
+            program, acl = inherited or _load(config, load)
+        except UsersError as error:
+            logger.critical("Aborting the start because of ACL errors: %s", error)
+            return 1
         with contextlib.ExitStack() as stack:
             try:
                 directory = stack.enter_context(private_directory())
@@ -136,7 +147,7 @@ def run(config: Config, load: Callable[[], Program]) -> int:
                 predecessor,
                 pidfile,
             )
-            code = asyncio.run(serve(config, program, startup))
+            code = asyncio.run(serve(config, program, acl, startup))
     finally:
         members.close()
         # Else the pid file and the unix socket are those of the other server.
@@ -152,6 +163,28 @@ def run(config: Config, load: Callable[[], Program]) -> int:
     if code == 0:
         logger.warning("shardis is now ready to exit, bye bye...")
     return code
+
+
+def _load(config: Config, load: Callable[[], Program]) -> tuple[Program, Acl]:
+    """Import the server and load the configured users. Raises UsersError."""
+    program = load()
+    return program, Acl(config, program.table)
+
+
+def _inherit(
+    config: Config, load: Callable[[], Program], predecessor: Predecessor
+) -> tuple[Program, Acl]:
+    """`_load`, plus the old server's runtime changes. Raises UpgradeError, UsersError."""
+    from router.control.lifecycle.legacy_state import probe
+
+    program, acl = _load(config, load)
+    if (encoded := predecessor.fetch_state()) is not None:
+        state = RuntimeState.decode(encoded)
+    else:
+        state = probe(config, acl, predecessor.sockets, predecessor.pid)
+    state.restore(config, acl)
+    apply_diagnosis(config.values)
+    return program, acl
 
 
 def _keep_stored_shards(config: Config, place: LogPlace) -> None:

@@ -60,6 +60,19 @@ def config_set(target: Target, as_json: bool, pairs: tuple[str, ...]) -> None:
         print_json(dict(zip(pairs[::2], pairs[1::2], strict=True)))
 
 
+@config.command("rewrite")
+@server_command
+def config_rewrite(target: Target, as_json: bool) -> None:
+    """Save the running configuration to the server's config file.
+
+    ACL users are saved too, unless the server has an aclfile; use ACL SAVE for that.
+    """
+    with Client(target) as client:
+        client.call("CONFIG", "REWRITE")
+    if as_json:
+        print_json({"rewritten": True})
+
+
 @config.command("diff")
 @click.argument("file", required=False, type=click.Path(exists=True, dir_okay=False))
 @server_command
@@ -74,7 +87,7 @@ def config_diff(target: Target, as_json: bool, file: str | None) -> None:
         flat = client.call("CONFIG", "GET", *expected)
     running = dict(zip(flat[::2], flat[1::2], strict=True))
     found = {
-        name: {"value": value, "expected": expected[name]}
+        name: {"value": _redacted(name, value), "expected": _redacted(name, expected[name])}
         for name, value in sorted(running.items())
         if value != expected[name] and expected[name] != DERIVED.get(name)
     }
@@ -90,6 +103,13 @@ DERIVED: Final = {"shards": "0", "io-workers": "0", "sched-batch": "auto"}
 """Values in whose place the server shows what it made of them."""
 LOCAL: Final = re.compile(r"^\s*(?:dir|logfile)\s.*$", re.IGNORECASE | re.MULTILINE)
 """What a configuration would do where it is read."""
+
+
+def _redacted(name: str, value: str) -> str:
+    """Hide a secret, but show whether it is set."""
+    from router.config import is_sensitive
+
+    return "(redacted)" if value and is_sensitive(name.encode()) else value
 
 
 def _expected(file: str | None) -> dict[str, str]:

@@ -9,7 +9,7 @@ from typing import Any
 import click
 
 from shardctl.admin import call_admin
-from shardctl.client import Client, Target
+from shardctl.client import Client, ServerError, Target
 from shardctl.options import EXIT_NO, print_json, server_command
 from shardctl.restart import GRACE, LOOK_SECONDS
 
@@ -29,7 +29,10 @@ def upgrade(target: Target, as_json: bool, grace: int) -> None:
     with Client(target) as client:
         before = json.loads(call_admin(client, "UPGRADE-STATUS"))
         call_admin(client, "UPGRADE", str(grace))
-    found = _finished(target)
+    try:
+        found = _finished(target)
+    except ServerError as error:  # the new configuration may have other credentials
+        raise ServerError(f"{error} (the upgrade was started; see the server log)") from None
     if as_json:
         print_json({**found, "version_before": before["version"]})
     elif found["state"] == "done":

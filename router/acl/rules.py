@@ -13,7 +13,7 @@ from hashlib import sha256
 from typing import TYPE_CHECKING, Final
 
 from router.acl.catalog import Catalog, Entry
-from router.config.words import bytes_of, split_words, text_of
+from router.config.words import bytes_of, quote_word, split_words, text_of
 
 if TYPE_CHECKING:
     from sessions.acl.permissions import CompiledSelector
@@ -246,6 +246,16 @@ class User:
         words = [*self.flags, *(b"#" + password for password in self.passwords)]
         root, *others = self.selectors
         return b" ".join([*words, root.describe(), *(b"(%b)" % one.describe() for one in others)])
+
+    def definition(self) -> list[str]:
+        """The ACL SETUSER arguments that recreate this user, one per selector."""
+        root, *others = (text_of(one.describe()).split(" ") for one in self.selectors)
+        return [
+            *map(text_of, self.flags),
+            *(f"#{password.decode()}" for password in self.passwords),
+            *root,
+            *(f"({' '.join(map(quote_word, words))})" for words in others),
+        ]
 
 
 class Rules:

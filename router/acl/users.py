@@ -64,6 +64,7 @@ class Acl:
         self.users: dict[bytes, User] = {DEFAULT_USER: self._open_user()}
         self.set_password(config["requirepass"])
         self._load_configured()
+        self.loaded = self.definitions()  # the users as last loaded from or saved to a file
 
     @cached_property
     def native_table(self) -> NativeTable:
@@ -88,6 +89,14 @@ class Acl:
     def lines(self) -> list[bytes]:
         """All users as lines of a file."""
         return [b"user %b %b" % (user.name, user.describe()) for user in self.sorted()]
+
+    def definitions(self) -> dict[bytes, list[str]]:
+        """The rules of every user, by name."""
+        return {name: user.definition() for name, user in self.users.items()}
+
+    def mark_saved(self) -> None:
+        """Record that the users in effect match their file."""
+        self.loaded = self.definitions()
 
     def verdict(self, user: User, call: Sequence[bytes]) -> tuple[int, int]:
         """Whether a user may run a command, and which argument is refused; see Permissions."""
@@ -211,6 +220,7 @@ class Acl:
             self._put(user)
         if DEFAULT_USER not in self.users:
             self._put(self._open_user())
+        self.mark_saved()
         return self._message(self.users.values(), removed)
 
     def _parse(self, content: bytes, path: bytes) -> tuple[dict[bytes, User], list[bytes]]:
@@ -263,6 +273,7 @@ class Acl:
         """Write all users into the ACL file, atomically. Raises OSError."""
         path = os.path.abspath(self.config["aclfile"])
         replace_file(path, b"".join(line + b"\n" for line in self.lines()))
+        self.mark_saved()
 
 
 def lost_channels(old: User, new: User) -> list[bytes] | None:

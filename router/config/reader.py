@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import glob
+import os
 import re
 from collections.abc import Callable
 from pathlib import Path
@@ -26,10 +27,15 @@ class FileUnreadable(ConfigError):
     """A file that cannot be read; redis-server writes this into its log."""
 
 
-def read_text(path: str) -> str:
-    """The text of a file, or of all files that a pattern matches. Raises FileUnreadable."""
-    patterned = any(sign in path for sign in "*?[")
-    return "".join(map(_read, sorted(glob.glob(path)) if patterned else [path]))
+def read_text(path: str, files: list[str] | None = None) -> str:
+    """The text of a file, or of all files that a pattern matches. Raises FileUnreadable.
+
+    Their absolute paths are appended to `files`.
+    """
+    paths = sorted(glob.glob(path)) if any(sign in path for sign in "*?[") else [path]
+    if files is not None:
+        files += map(os.path.abspath, paths)
+    return "".join(map(_read, paths))
 
 
 def source_text(content: bytes) -> str:
@@ -51,7 +57,11 @@ def _read(path: str) -> str:
 
 
 def read_lines(
-    text: str, apply: Callable[[list[str]], None], finish: Callable[[], None], depth: int = 0
+    text: str,
+    apply: Callable[[list[str]], None],
+    finish: Callable[[], None],
+    files: list[str] | None = None,
+    depth: int = 0,
 ) -> None:
     """Apply the lines of a text in order, those of included files in their place.
 
@@ -73,7 +83,7 @@ def read_lines(
             if words[0] == "include" and len(words) == 2:
                 if depth >= INCLUDE_DEPTH_MAX:
                     raise ValueRefused("Files include each other without end")
-                read_lines(read_text(words[1]), apply, finish, depth + 1)
+                read_lines(read_text(words[1], files), apply, finish, files, depth + 1)
             else:
                 apply(words)
         except ValueRefused as error:

@@ -46,6 +46,10 @@ class Config:
     lines: dict[str, list[list[str]]] = field(default_factory=dict)  # "user" etc.: arguments
     derived: dict[str, Any] = field(default_factory=dict)  # the values that `derive` replaced
     given: set[str] = field(default_factory=set)  # directives that were loaded, or set later
+    files: list[str] = field(default_factory=list)  # every file read, includes too
+    options: set[str] = field(default_factory=set)  # directives set on the command line
+    changed: set[str] = field(default_factory=set)  # directives set at run time
+    loaded: dict[str, Any] = field(default_factory=dict)  # values as last loaded or rewritten
 
     def __post_init__(self) -> None:
         for directive in DIRECTIVES:
@@ -75,7 +79,8 @@ class Config:
 
         `dir` takes effect at once: relative paths after it mean files there.
         """
-        read_lines(text, self._load_words, self._check_all)
+        read_lines(text, self._load_words, self._check_all, self.files)
+        self.loaded = self.snapshot()
 
     def _load_words(self, words: list[str]) -> None:
         name, arguments = words[0], words[1:]
@@ -236,6 +241,7 @@ class Config:
                     raise set_failed(name, str(error)) from None
         self.values.update(changes)
         self.given.update(changes)
+        self.changed.update(changes)
         for name in changes:
             self.derived.pop(name, None)
 
@@ -263,6 +269,7 @@ class Config:
             new = [(name, Rewritten(one.lines, (True,) * len(one.lines))) for name, one in new]
         new.append(("user", Rewritten(tuple(users), (True,) * len(users))))
         rewrite_file(self.file, new)
+        self.loaded |= {name: self.requested(name) for name in self.values.keys() - self.options}
 
     def _unwritten(self, directive: Directive) -> Any:
         """The value that needs no line in a file; None: every value needs one."""

@@ -130,6 +130,7 @@ class Admin:
         rewriter: Rewriter,
         moves: Moves,
         growth: Growth,
+        acl: Acl,
     ) -> None:
         self.config = config
         self.table = table
@@ -158,7 +159,7 @@ class Admin:
         self.migrations = Migrations(moves)
         moves.ownership.on_owners = self.claims.heed_owners
         self.workers = Workers(supervisor)
-        self.acl = Acl(config, table)
+        self.acl = acl
         self.denials = Denials()  # of aliases
         self.commands: dict[str, list[int]] = {}  # as router.stats.ProcessStats
         self.errors: dict[str, int] = {}

@@ -15,7 +15,7 @@ from actors.ipc.notes import Notes
 from actors.ipc.page import ROOM_FOR_SHARDS, ROOM_FOR_WORKERS, SharedPage
 from cluster.slot_map import Slots, write_anew
 from persistence.files.layout import LayoutError
-from router.acl.users import UsersError
+from router.acl.users import Acl
 from router.common.daemon import write_pidfile
 from router.common.listeners import Listeners
 from router.common.log import logger
@@ -68,7 +68,7 @@ class Startup:
     pidfile: str
 
 
-async def serve(config: Config, program: Program, startup: Startup) -> int:
+async def serve(config: Config, program: Program, acl: Acl, startup: Startup) -> int:
     """Run the server. Returns the exit code, or REPLACED after an upgrade."""
     listeners, members = startup.listeners, startup.members
     place, supervision = startup.place, startup.supervision
@@ -139,22 +139,19 @@ async def serve(config: Config, program: Program, startup: Startup) -> int:
     dashboard.open()
     router = RouterSettings(config, supervisor, dashboard)
     endpoint = Endpoint(listeners, members, supervisor, config)
-    try:
-        admin = Admin(
-            config,
-            program.table,
-            supervisor,
-            router.apply,
-            shutdown,
-            endpoint,
-            saver,
-            rewriter,
-            moves,
-            growth,
-        )
-    except UsersError as error:
-        logger.critical("Aborting the start because of ACL errors: %s", error)
-        return 1
+    admin = Admin(
+        config,
+        program.table,
+        supervisor,
+        router.apply,
+        shutdown,
+        endpoint,
+        saver,
+        rewriter,
+        moves,
+        growth,
+        acl,
+    )
     requests: Requests = Requests(admin, recovery, refusals, uniting)
     if members.file is not None:
         admin.claims.keep_in(members.file)
@@ -182,6 +179,7 @@ async def serve(config: Config, program: Program, startup: Startup) -> int:
         supervision,
         startup.predecessor,
         go_on,
+        acl,
     )
     _handle_signals(shutdown)
     for number in startup.early_signals:

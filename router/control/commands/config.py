@@ -112,6 +112,8 @@ def rewrite_config(admin: Admin, all_values: bool = False) -> None:
         # With an ACL file, the users are there and nowhere else.
         users = [] if admin.config["aclfile"] else map(text_of, admin.acl.lines())
         admin.config.rewrite(all_values, list(users))
+        if not admin.config["aclfile"]:
+            admin.acl.mark_saved()
         admin.rewriter.place.keep_start()
     except OSError as error:
         _log.warning("CONFIG REWRITE failed: %s", error.strerror)

@@ -3,7 +3,11 @@
 The other side is router/control/lifecycle/upgrading. They speak JSON, a packet each, over a socket
 pair that the new process has inherited:
 
-    old  {"listeners": [kind, ...]}, with their descriptors; an empty list is the last one
+    old  {"listeners": [kind, ...]}, with their descriptors; an empty list is the last one,
+         and has "has_state" if the old server supports the next two messages
+    new  {"wants_state": true}
+    old  {"state": true}                with a memory file that holds its RuntimeState
+    new  {"error"}                      it can't take over, and exits; or else:
     new  {"pid", "version", "data"}     its configuration is good, and it has imported everything
     old  {"since": monotonic time}      nobody is served since then; all data are on disk
     new  {"serves": true}
@@ -20,9 +24,10 @@ import contextlib
 import json
 import os
 import socket
+import struct
 import time
-from collections.abc import Callable, Iterable
-from typing import Any, Final, TypeVar
+from collections.abc import Iterable
+from typing import Any, Final
 
 from actors.ipc.listening import LISTENERS_MAX, Listener, listener_from
 from protocol.version import SHARDIS_VERSION
@@ -35,6 +40,7 @@ VARIABLE: Final = "SHARDIS_PREDECESSOR"
 STARTED_IN: Final = os.getcwd()
 """The directory of this process before it went to `dir`: paths in its arguments begin there."""
 PACKET_BYTES_MAX: Final = 64 << 10
+STATE_BYTES_MAX: Final = 256 << 20
 RELIEF_SECONDS_MAX: Final = 10.0
 """For the old server to tell the supervisor; then it is believed to have gone."""
 DATA: Final = (
@@ -46,8 +52,6 @@ DATA: Final = (
 GO_ON: Final = -1
 REPLACED: Final = -2
 """How it ends for the old server, beside exit codes (router/control/lifecycle/upgrading)."""
-
-Program = TypeVar("Program")
 
 
 class UpgradeError(Exception):
@@ -62,9 +66,14 @@ class Predecessor:
         self.sockets: list[Listener] = []
         self.since = 0.0
         self.pause_seconds = 0.0  # for so long nobody was served; 0: there was no predecessor
-        if channel is not None:
-            while received := _listeners(channel):
-                self.sockets += received
+        self._has_state = False
+        while channel is not None:
+            data, descriptors, _, _ = socket.recv_fds(channel, PACKET_BYTES_MAX, LISTENERS_MAX)
+            message = unpack(data)
+            if not (kinds := message.get("listeners")):
+                self._has_state = bool(message.get("has_state"))
+                break
+            self.sockets += [listener_from(*pair) for pair in zip(descriptors, kinds, strict=True)]
 
     @classmethod
     def found(cls) -> Predecessor:
@@ -81,11 +90,37 @@ class Predecessor:
         """Whether it would go on if this process ended now."""
         return self._channel is not None
 
-    def wait_for_turn(self, load: Callable[[], Program], config: Config) -> Callable[[], Program]:
-        """Load the program, and return when the data are this server's. Raises ListenError."""
+    @property
+    def pid(self) -> int:
+        """The process ID of the old server."""
+        assert self._channel is not None
+        size = struct.calcsize("3i")
+        credentials = self._channel.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, size)
+        return int(struct.unpack("3i", credentials)[0])
+
+    def fetch_state(self) -> bytes | None:
+        """Its encoded RuntimeState, or None if it is too old to send one. Raises UpgradeError."""
+        if self._channel is None or not self._has_state:
+            return None
+        try:
+            self._channel.send(pack(wants_state=True))
+            _, (descriptor,), _, _ = socket.recv_fds(self._channel, PACKET_BYTES_MAX, 1)
+            with open(descriptor, "rb") as file:
+                return file.read(STATE_BYTES_MAX)
+        except (OSError, ValueError):
+            raise UpgradeError("the running server did not send its runtime settings") from None
+
+    def refuse(self, reason: str) -> None:
+        """Log why this process can't take over, and tell a server that understands it."""
+        logger.critical("Can't take over: %s", reason)
+        if self._channel is not None and self._has_state:
+            with contextlib.suppress(OSError):
+                self._channel.send(pack(error=reason))
+
+    def wait_for_turn(self, config: Config) -> None:
+        """Return when the data are this server's. Raises ListenError."""
         if self._channel is None:
-            return load
-        program = load()
+            return
         data = {name: config.show(name) for name in DATA}
         with contextlib.suppress(OSError):
             self._channel.send(pack(pid=os.getpid(), version=SHARDIS_VERSION, data=data))
@@ -94,7 +129,6 @@ class Predecessor:
             logger.warning("The server that runs does not want to be replaced any more")
             raise ListenError("none")
         self.since = answer["since"]
-        return lambda: program
 
     def forget_unused(self, groups: Iterable[Listeners]) -> None:
         """Close the sockets that the new configuration does not want."""
@@ -128,9 +162,3 @@ def pack(**message: Any) -> bytes:
 def unpack(packet: bytes) -> dict[str, Any]:
     """What it says; {} if the other process has gone."""
     return dict(json.loads(packet)) if packet else {}
-
-
-def _listeners(channel: socket.socket) -> list[Listener]:
-    data, descriptors, _, _ = socket.recv_fds(channel, PACKET_BYTES_MAX, LISTENERS_MAX)
-    kinds = unpack(data).get("listeners", [])
-    return [listener_from(*pair) for pair in zip(descriptors, kinds, strict=True)]

@@ -25,6 +25,7 @@ from typing import Any, Final
 
 from actors.ipc.listening import LISTENERS_MAX, Listener
 from protocol.version import SHARDIS_VERSION
+from router.acl.users import Acl
 from router.common.listeners import Listeners
 from router.common.log import logger
 from router.config import Config
@@ -32,6 +33,7 @@ from router.control.durability.errors import SaveError
 from router.control.durability.rewriting import Rewriter
 from router.control.durability.saving import Saver
 from router.control.lifecycle.restarting import Restarts
+from router.control.lifecycle.runtime_state import RuntimeState
 from router.control.lifecycle.shutdown import Shutdown
 from router.control.lifecycle.succession import (
     DATA,
@@ -70,7 +72,7 @@ class Successor:
             some = sockets[at : at + LISTENERS_MAX]
             kinds = pack(listeners=[listener.kind for listener in some])
             socket.send_fds(self._channel, [kinds], [listener.fileno() for listener in some])
-        self._channel.send(pack(listeners=[]))
+        self._channel.send(pack(listeners=[], has_state=True))
         self.pid = 0
 
     async def hear(self) -> dict[str, Any]:
@@ -83,6 +85,14 @@ class Successor:
         if "pid" in message:
             self.pid = message["pid"]
         return message
+
+    def send_state(self, state: RuntimeState) -> None:
+        """Pass it in a memory file: it holds passwords, and may not fit in a packet."""
+        with open(os.memfd_create("runtime-state"), "wb") as file:
+            file.write(state.encode())
+            file.flush()
+            file.seek(0)
+            socket.send_fds(self._channel, [pack(state=True)], [file.fileno()])
 
     def tell(self, **message: Any) -> None:
         with contextlib.suppress(OSError):  # it has gone, which `hear` says
@@ -130,6 +140,7 @@ class Upgrade:
         supervision: Supervision,
         predecessor: Predecessor,
         go_on: Callable[[], None],
+        acl: Acl,
     ) -> None:
         """`go_on` gives this server back what it had let go, if there is no successor."""
         self._config = config
@@ -142,6 +153,7 @@ class Upgrade:
         self._members = members
         self._supervision = supervision
         self._go_on = go_on
+        self._acl = acl
         self.predecessor = predecessor
         self._successor: Successor | None = None
         self._task: asyncio.Task[None] | None = None
@@ -179,9 +191,13 @@ class Upgrade:
         successor: Successor | None = None
         try:
             async with self._restarts.turn:
-                successor = await self._prepared()
+                before = self._settings()
+                successor = await self._prepared(RuntimeState.capture(self._config, self._acl))
                 self.state = "ending"
                 await self._end_clients(grace_seconds)
+                if self._settings() != before:
+                    await self._supervisor.hand_listeners(self._supervisor.client_holders)
+                    raise UpgradeError("the configuration or ACL changed meanwhile; try again")
                 await self._save()
         except Exception as error:
             if successor is not None:
@@ -193,13 +209,16 @@ class Upgrade:
         self._successor = successor
         self._shutdown.begun.set()
 
+    def _settings(self) -> object:
+        return self._config.snapshot(), self._acl.definitions()
+
     def _fail(self, reason: str) -> None:
         self.state, self.error = "failed", reason
         logger.warning("This server goes on, and is not replaced: %s", reason)
 
     # Prepare
 
-    async def _prepared(self) -> Successor:
+    async def _prepared(self, state: RuntimeState) -> Successor:
         sockets = [*self._listeners.sockets]
         for listening in self._members.listeners:
             sockets += listening.sockets
@@ -210,6 +229,16 @@ class Upgrade:
         try:
             async with asyncio.timeout(PREPARE_SECONDS_MAX):
                 message = await successor.hear()
+                if "wants_state" in message:
+                    successor.send_state(state)
+                    message = await successor.hear()
+                elif "pid" in message and state != RuntimeState():
+                    raise UpgradeError(
+                        "the installed version can't take over runtime settings; save them with "
+                        "CONFIG REWRITE or ACL SAVE first"
+                    )
+            if "error" in message:
+                raise UpgradeError(message["error"])
             if not message:
                 raise UpgradeError("the new one has ended at once; the log says why")
             for name in DATA:
@@ -221,7 +250,7 @@ class Upgrade:
         except TimeoutError:
             successor.leave()
             raise UpgradeError("the new one does not get ready") from None
-        except UpgradeError:
+        except (OSError, UpgradeError):
             successor.leave()
             raise
         logger.info("Version %s takes over as process %d", message["version"], successor.pid)

@@ -80,7 +80,7 @@ def test_no_other_server_takes_over_a_log_whose_sync_has_failed() -> None:
     async def save() -> None:
         _, admin = server(cannot_sync)
         upgrade = Upgrade(
-            admin.config, admin.supervisor, admin.saver, admin.rewriter, *[Mock()] * 7
+            admin.config, admin.supervisor, admin.saver, admin.rewriter, *[Mock()] * 8
         )
         await upgrade._save()
 

@@ -1,0 +1,110 @@
+"""Directives and ACL users changed at run time, carried across an upgrade.
+
+The new process reads the configuration files again, then does a three-way merge of each directive
+and user that was changed at run time:
+
+- If the file still says what the old process loaded or last wrote, the runtime value is kept.
+- If the entry was edited too, the file wins and the conflict is logged.
+- A conflict never leaves a user without a password who had one, or was disabled or deleted.
+"""
+
+from __future__ import annotations
+
+import json
+from dataclasses import asdict, dataclass, field
+from typing import Any
+
+from protocol.words import bytes_of, text_of
+from router.acl.rules import RuleError
+from router.acl.users import Acl
+from router.common.log import logger
+from router.config import BY_NAME, Config, Mark, SetError
+from router.config.sizing import resolve_sizing
+from router.control.lifecycle.succession import UpgradeError
+
+UserRules = list[str] | None
+"""None: the user does not exist."""
+
+
+@dataclass(slots=True)
+class RuntimeState:
+    """(value in the files, value in effect) by name. Its JSON form is read by later versions."""
+
+    directives: dict[str, tuple[str | None, str]] = field(default_factory=dict)
+    users: dict[str, tuple[UserRules, UserRules]] = field(default_factory=dict)
+
+    @classmethod
+    def capture(cls, config: Config, acl: Acl) -> RuntimeState:
+        """Everything that differs from the files."""
+        state = cls()
+        for name in sorted(config.changed):
+            loaded, current = config.loaded[name], config[name]
+            if current != loaded and is_carried(name):
+                state.directives[name] = as_text(name, loaded), as_text(name, current)
+        users = acl.definitions()
+        for user in sorted(users.keys() | acl.loaded.keys()):
+            if users.get(user) != acl.loaded.get(user):
+                state.users[text_of(user)] = acl.loaded.get(user), users.get(user)
+        return state
+
+    def encode(self) -> bytes:
+        return json.dumps(asdict(self)).encode()
+
+    @classmethod
+    def decode(cls, data: bytes) -> RuntimeState:
+        fields = json.loads(data)
+        return cls(fields["directives"], fields["users"])
+
+    def restore(self, config: Config, acl: Acl) -> None:
+        """Merge into a freshly loaded configuration. Raises UpgradeError."""
+        self._restore_users(acl)
+        self._restore_directives(config)
+
+    def _restore_directives(self, config: Config) -> None:
+        kept = []
+        for name, (loaded, current) in self.directives.items():
+            in_file = name in config.given and name not in config.options
+            if in_file and as_text(name, config.requested(name)) not in (loaded, current):
+                logger.warning("Upgrade: the edited config file overrides the value of %s", name)
+            else:
+                kept.append((bytes_of(name), bytes_of(current)))
+                logger.info("Upgrade: keeping the runtime value of %s", name)
+        try:
+            config.commit(config.prepare(kept))
+        except SetError as error:
+            raise UpgradeError(f"the new version rejects a runtime setting: {error}") from None
+        resolve_sizing(config)
+
+    def _restore_users(self, acl: Acl) -> None:
+        for shown, (loaded, current) in self.users.items():
+            name = bytes_of(shown)
+            in_file = acl.loaded.get(name)
+            would_open = is_open(in_file) and not is_open(current)
+            if in_file not in (loaded, current) and not would_open:
+                logger.warning("Upgrade: the edited configuration overrides ACL user %r", shown)
+                continue
+            logger.info("Upgrade: keeping the runtime changes to ACL user %r", shown)
+            try:
+                if current is None:
+                    acl.delete([name])
+                else:
+                    acl.set_user(name, [b"reset", *map(bytes_of, current)])
+            except RuleError as error:
+                raise UpgradeError(
+                    f"the new version rejects ACL user {shown!r}: {error.reason.decode()}"
+                ) from None
+
+
+def is_carried(name: str) -> bool:
+    """`dir` and `dbfilename` are not: an upgrade requires the config file to locate the data."""
+    return not BY_NAME[name].marks & (Mark.PROTECTED | Mark.IMMUTABLE)
+
+
+def is_open(rules: UserRules) -> bool:
+    """Whether anyone can log in as this user."""
+    return rules is not None and {"on", "nopass"} <= set(rules)
+
+
+def as_text(name: str, value: Any) -> str:
+    """A value as CONFIG SET takes it. CONFIG GET's form can omit a keyspace event class."""
+    return value if isinstance(value, str) else BY_NAME[name].kind.show(value)
