@@ -23,6 +23,7 @@ from router.acl.rules import (
     joined_selectors,
 )
 from router.common.log import logger
+from router.config.reader import normalized
 from router.config.rewriter import replace_file
 from router.config.words import bytes_of
 from sessions.acl.accounts import DEFAULT_NUMBER, DEFAULT_USER, OPERATION
@@ -205,7 +206,7 @@ class Acl:
         """Replace all users by those of the ACL file. Raises UsersError, having changed nothing."""
         path: str = self.config["aclfile"]
         try:
-            content = Path(path).read_bytes()
+            content = normalized(Path(path).read_bytes())
         except OSError as error:
             raise UsersError(
                 f"Error loading ACLs, opening file '{path}': {error.strerror}"
@@ -229,7 +230,7 @@ class Acl:
         errors: list[bytes] = []
         for number, raw in enumerate(content.split(b"\n"), 1):
             line = raw.strip(b" \t\r\n")
-            if not line:
+            if not line or line.startswith(b"#"):
                 continue
             place = b"%b:%d" % (path, number)
             keyword, *rest = line.split(b" ")

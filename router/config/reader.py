@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import codecs
 import glob
 import os
 import re
@@ -40,7 +41,16 @@ def read_text(path: str, files: list[str] | None = None) -> str:
 
 def source_text(content: bytes) -> str:
     """A source's text. As in C, a NUL hides the rest of its line, and the line's end with it."""
-    return text_of(re.sub(rb"\0[^\n]*\n?", b"", content))
+    return text_of(re.sub(rb"\0[^\n]*\n?", b"", normalized(content)))
+
+
+def normalized(content: bytes) -> bytes:
+    """Strip a byte order mark, and convert UTF-16 (from PowerShell) and CR line endings."""
+    if content.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
+        content = content.decode("utf-16", "replace").encode()
+    if b"\n" not in content:  # a leading comment would otherwise hide the whole file
+        content = content.replace(b"\r", b"\n")
+    return content.removeprefix(codecs.BOM_UTF8)
 
 
 def _read(path: str) -> str:

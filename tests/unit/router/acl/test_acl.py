@@ -74,7 +74,7 @@ def test_an_acl_file_counts_as_a_whole_or_not_at_all(tmp_path: Path) -> None:
     users.save_file()
     assert path.read_bytes() == b"".join(line + b"\n" for line in before)
     path.write_text(
-        "user alice +nosuch +none\n# no comments\nuser bob word +x\nuser bob\nuser c (~x\n"
+        "user alice +nosuch +none\nnot a user\nuser bob word +x\nuser bob\nuser c (~x\n"
     )
     with pytest.raises(UsersError) as caught:
         users.load_file()
