@@ -1,7 +1,8 @@
-"""`python -m bench.macro`: measure, print the table, keep the raw samples in bench/results/.
+"""`python -m bench.macro`: measure, print the table, keep the raw samples in build/bench/.
 
-python -m bench.macro                        throughput, all standard rows
-python -m bench.macro --quick                three rounds of short runs
+python -m bench.macro                        application workloads, memory and startup
+python -m bench.macro --publish              the same, and update bench/results and the docs
+python -m bench.macro --scenario throughput  SET, GET and INCR at several pipeline depths
 python -m bench.macro --scenario keys10m     the same over ten million loaded keys
 python -m bench.macro --scenario shapes      more workers and shards, in processor time
 python -m bench.macro --scenario memory      bytes per key
@@ -21,10 +22,12 @@ python -m bench.macro --scenario under-save     what clients that write notice o
 python -m bench.macro --scenario under-move      the same of slots that change their shard
 python -m bench.macro --scenario fragmentation  memory after keys were deleted, have grown, expired
 python -m bench.macro --scenario eviction       hit rates when a tenth of the keys fits
+python -m bench.macro --quick                three rounds of short runs
 python -m bench.macro --opt-in shardis-1+1@pinned
 python -m bench.macro --tree ../old --opt-in shardis-1+1@old
 python -m bench.macro --row "spin=--some-option 1"
 python -m bench.macro report FILE            the table of an earlier result
+python -m bench.macro publish FILE           publish an earlier result
 """
 
 from __future__ import annotations
@@ -45,7 +48,9 @@ from typing import Any, TypeVar
 from bench.macro import (
     full_memory,
     machine,
+    overview,
     persistence,
+    publish,
     pubsub,
     report,
     scenarios,
@@ -59,6 +64,7 @@ from bench.macro.cases import Case
 from bench.macro.every_command import COMMANDS
 from bench.macro.servers import (
     OPT_IN,
+    OVERVIEW,
     SHAPES,
     STANDARD,
     ServerFailed,
@@ -68,8 +74,10 @@ from bench.macro.servers import (
 )
 from bench.macro.targets import BASELINE
 from bench.macro.type_cases import BIG_ZSET, LOGGED, SCRIPTS, SEVERAL_KEYS, TYPES
+from bench.macro.workloads import WORKLOADS, Workload
+from scripts import oracles
 
-Measured = TypeVar("Measured", Case, transactions.Rate)
+Measured = TypeVar("Measured", Case, transactions.Rate, Workload)
 CASES = {
     "types": TYPES,
     "commands": COMMANDS,
@@ -96,9 +104,10 @@ PLAIN = {
     "fragmentation": full_memory.fragmentation,
     "eviction": full_memory.eviction,
 }
-RESULTS = Path(__file__).resolve().parents[1] / "results"
+RESULTS = machine.ROOT / "build" / "bench"
 # Scenario -> rounds, seconds of a run, depths: what they are unless the command line says more.
 SCENARIOS: dict[str, tuple[int, float, str]] = {
+    "overview": (3, 0.6, ""),
     "throughput": (7, 1.5, "1,16,50"),
     "keys10m": (7, 1.5, "1,16,50"),
     "shapes": (7, 1.5, "16"),
@@ -130,7 +139,7 @@ THREE_SHARDS = "shardis-2+3"
 def arguments(args: list[str] | None) -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="python -m bench.macro", description=__doc__)
     parser.formatter_class = argparse.RawDescriptionHelpFormatter
-    parser.add_argument("--scenario", choices=SCENARIOS, default="throughput")
+    parser.add_argument("--scenario", choices=SCENARIOS, default="overview")
     parser.add_argument("--rounds", type=int, help="default by scenario, with --quick at most 3")
     parser.add_argument("--seconds", type=float, help="length of a run; default by scenario")
     parser.add_argument("--quick", action="store_true", help="for day-to-day work")
@@ -158,17 +167,24 @@ def arguments(args: list[str] | None) -> argparse.Namespace:
     parser.add_argument("--keys", type=int, help="keys to draw from; default 100000")
     parser.add_argument("--memory-keys", type=int, default=2_000_000)
     parser.add_argument("--starts", type=int, default=5)
-    parser.add_argument("--idle-seconds", type=float, default=10.0)
+    parser.add_argument("--idle-seconds", type=float, default=2.0)
     parser.add_argument("--no-save", action="store_true", help="print only, keep no result file")
+    parser.add_argument("--publish", action="store_true", help="update bench/results and the docs")
     return parser.parse_args(args)
 
 
 def select(chosen: argparse.Namespace) -> list[Variant]:
     """The rows to measure, redis-server first. Exits on an unknown name."""
     trees = of_tree(chosen.tree.resolve()) if chosen.tree else ()
-    known = {variant.name: variant for variant in (*STANDARD, *OPT_IN, *trees)}
+    known = {variant.name: variant for variant in (*STANDARD, *OPT_IN, *OVERVIEW, *trees)}
     names = [variant.name for variant in STANDARD]
-    if chosen.scenario in ("types-memory", *CASES):
+    if chosen.scenario == "overview":
+        names = [BASELINE, *(variant.name for variant in OVERVIEW)]
+        for release in ("redis8", "valkey9"):
+            if oracles.find(release) is None:
+                names.remove(release)
+                scenarios.say(oracles.advice(release))
+    elif chosen.scenario in ("types-memory", *CASES):
         names = [BASELINE, TWO_SHARDS if chosen.scenario == "several" else ENDPOINT]
         if chosen.scenario == "scripts":
             names.append(TWO_SHARDS)
@@ -223,6 +239,8 @@ def measure(chosen: argparse.Namespace) -> dict[str, Any]:
         idle_seconds=chosen.idle_seconds,
     )
     facts = machine.describe()
+    if chosen.publish and (facts["dirty"] or chosen.rows or chosen.cases):
+        raise SystemExit("--publish needs a clean Git tree, and all rows and cases.")
     scenarios.say(f"seed {options.seed}; rows: {', '.join(variant.name for variant in variants)}")
     result: dict[str, Any] = {
         "scenario": chosen.scenario,
@@ -231,6 +249,8 @@ def measure(chosen: argparse.Namespace) -> dict[str, Any]:
         "rows": [variant.name for variant in variants],
         "about": {variant.name: variant.about for variant in variants},
     }
+    if chosen.scenario == "overview":
+        return {**result, **overview.overview(variants, options, select_cases(chosen, WORKLOADS))}
     if chosen.scenario in CASES:
         survey = SURVEYS.get(chosen.scenario, types.rounds_of_all)
         return {**result, **survey(variants, options, select_cases(chosen, CASES[chosen.scenario]))}
@@ -249,7 +269,7 @@ def save(result: dict[str, Any]) -> Path:
     facts = result["machine"]
     moment = re.sub(r"[^0-9T]", "", facts["time"][:19])
     name = f"{moment}-{result['scenario']}-{facts['commit']}{'-dirty' * facts['dirty']}.json"
-    RESULTS.mkdir(exist_ok=True)
+    RESULTS.mkdir(parents=True, exist_ok=True)
     path = RESULTS / name
     path.write_text(json.dumps(result, indent=1) + "\n")
     return path
@@ -265,6 +285,9 @@ def main(args: list[str] | None = None) -> int:
         for path in arguments_given[1:]:
             sys.stdout.write(report.render(json.loads(Path(path).read_text())))
         return 0
+    if arguments_given[:1] == ["publish"] and len(arguments_given) == 2:
+        publish.publish(json.loads(Path(arguments_given[1]).read_text()), machine.ROOT)
+        return 0
     chosen = arguments(arguments_given)
     signal.signal(signal.SIGTERM, _terminate)
     try:
@@ -275,6 +298,8 @@ def main(args: list[str] | None = None) -> int:
     sys.stdout.write(report.render(result))
     if not chosen.no_save:
         scenarios.say(f"raw samples: {save(result)}")
+    if chosen.publish:
+        publish.publish(result, machine.ROOT)
     return 0
 
 

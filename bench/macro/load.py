@@ -12,6 +12,7 @@ from typing import BinaryIO
 from bench.macro import process
 from bench.macro.cases import Case, wire
 from bench.macro.servers import Server, ServerFailed
+from scripts import oracles
 
 CLIENTS = 50
 VALUE_BYTES = 3
@@ -62,7 +63,8 @@ def benchmark(
     redis-benchmark ends at the first error reply, so no server looks fast by refusing.
     """
     command = [
-        *("redis-benchmark", "-h", "127.0.0.1", "-p", str(server.port), *own),
+        str(oracles.tool("redis-benchmark") or "redis-benchmark"),
+        *("-h", "127.0.0.1", "-p", str(server.port), *own),
         *("-c", str(clients), "-r", str(span), "-P", str(depth)),
         *("-n", str(requests), "--csv", *words),
     ]

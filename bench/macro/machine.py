@@ -9,6 +9,8 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
+from scripts import oracles
+
 ROOT = Path(__file__).resolve().parents[2]
 
 
@@ -42,8 +44,10 @@ def describe() -> dict[str, Any]:
         "memory_gib": round(int(memory_kib[0]) / 2**20, 1),
         "kernel": platform.release(),
         "python": platform.python_version(),
-        "redis": _output("redis-server", "--version"),
+        "redis": _output(str(oracles.find() or "redis-server"), "--version"),
         "commit": _output("git", "rev-parse", "--short=12", "HEAD") or "unknown",
         # Untracked files count too: an uncommitted kernel is a change all the same.
-        "dirty": bool(_output("git", "status", "--porcelain", "--", ".", ":!bench/results")),
+        "dirty": bool(
+            _output("git", "status", "--porcelain", "--", ".", ":!bench/results", ":!*.md")
+        ),
     }

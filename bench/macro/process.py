@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import os
+import time
 from collections import defaultdict
 from pathlib import Path
 
 PROC = Path("/proc")
-TICKS_PER_SECOND = os.sysconf("SC_CLK_TCK")
+CPUCLOCK_SCHED = 2
 
 
 def _stat(pid: int) -> list[str] | None:
@@ -41,15 +41,25 @@ def started(pid: int) -> str | None:
     return None if fields is None else fields[19]
 
 
+def name(pid: int) -> str:
+    """The name that `ps -o comm` shows. Raises OSError if the process is gone."""
+    return (PROC / str(pid) / "comm").read_text().strip()
+
+
+def own_cpu_seconds(pid: int) -> float:
+    """User and system time of one process; 0 if it is gone.
+
+    The 10 ms ticks in /proc are too coarse for short runs, so this reads the process's CPU clock.
+    """
+    try:
+        return time.clock_gettime(~pid << 3 | CPUCLOCK_SCHED)  # as clock_getcpuclockid(3) does
+    except OSError:
+        return 0.0
+
+
 def cpu_seconds(roots: list[int]) -> float:
     """User and system time of the trees, every thread included."""
-    ticks = 0
-    for root in roots:
-        for pid in tree(root):
-            fields = _stat(pid)
-            if fields is not None:
-                ticks += int(fields[11]) + int(fields[12])
-    return ticks / TICKS_PER_SECOND
+    return sum(own_cpu_seconds(pid) for root in roots for pid in tree(root))
 
 
 def _sum_kib(roots: list[int], file: str, field: str) -> int:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Any
 
 from bench.macro import (
@@ -13,6 +14,7 @@ from bench.macro import (
     under_move,
     under_save,
 )
+from bench.macro.report_overview import Overview
 from bench.macro.targets import BASELINE
 from bench.macro.throughput import TESTS, Throughput, table
 
@@ -38,7 +40,7 @@ def _head(result: dict[str, Any]) -> str:
             f"interleaved rounds (seed {options['seed']}); a ratio is the median of the ratios to "
             f"redis-server in the same round; CPU is the server's, of all its processes."
         )
-    elif "samples" in result:
+    elif "samples" in result and result["scenario"] != "overview":
         shaped = result["scenario"] == "shapes"
         clients = " or ".join(map(str, shapes.CLIENTS)) if shaped else 50
         tests = shapes.TESTS if shaped else TESTS
@@ -96,7 +98,8 @@ def _startup(result: dict[str, Any]) -> str:
     return table(["", "ready after ms", "idle CPU %", "PSS MiB", "processes"], rows)
 
 
-TABLES = {
+TABLES: dict[str, Callable[[dict[str, Any]], str]] = {
+    "overview": lambda result: Overview(result).details(),
     "types": report_types.types,
     "commands": report_types.commands,
     "bigzset": report_types.big_zset,

@@ -15,9 +15,11 @@ import tempfile
 import time
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
+from functools import cache
 from pathlib import Path
 
 from bench.macro import process
+from scripts import oracles
 
 ROOT = Path(__file__).resolve().parents[2]
 START_SECONDS_MAX = 30.0
@@ -161,16 +163,26 @@ def _stopped_on_failure(server: Server) -> Iterator[Server]:
         raise
 
 
-def _redis_command(port: int) -> list[str]:
+@cache
+def _oracle(release: str) -> str:
+    program = oracles.find(release)
+    if program is None:
+        raise ServerFailed(oracles.advice(release))
+    return str(program)
+
+
+def _redis_command(port: int, release: str = "redis72") -> list[str]:
     return [
-        *("redis-server", "--port", str(port), "--bind", "127.0.0.1"),
+        *(_oracle(release), "--port", str(port), "--bind", "127.0.0.1"),
         *("--save", "", "--appendonly", "no"),
     ]
 
 
-def start_redis(prefix: tuple[str, ...] = ()) -> Server:
+def start_redis(
+    prefix: tuple[str, ...] = (), release: str = "redis72", options: tuple[str, ...] = ()
+) -> Server:
     with _stopped_on_failure(_server()) as server:
-        server.launch(*prefix, *_redis_command(server.port))
+        server.launch(*prefix, *_redis_command(server.port, release), *options)
         server.wait_ready()
     return server
 
@@ -321,6 +333,19 @@ OPT_IN = (
     shardis(2, 3),
     shardis(4, 4),
     shardis(8, 8),
+)
+DEFAULT = "shardis-default"
+AOF_SUFFIX = "@aof"
+# A rewrite would outlast its run and compete with the next server for the CPUs.
+AOF = ("--appendonly", "yes", "--appendfsync", "everysec", "--auto-aof-rewrite-percentage", "0")
+OVERVIEW = (
+    Variant("redis8", "Redis 8, no persistence", lambda: start_redis(release="redis8")),
+    Variant("valkey9", "Valkey 9, no persistence", lambda: start_redis(release="valkey9")),
+    Variant(DEFAULT, "default process counts, no persistence", lambda: start_shardis(0, 0)),
+    shardis(2, 2),
+    Variant("redis-server@aof", "Redis with the AOF", lambda: start_redis(options=AOF)),
+    Variant(DEFAULT + AOF_SUFFIX, "the default with the AOF", lambda: start_shardis(0, 0, *AOF)),
+    shardis(2, 2, "aof", *AOF),
 )
 SHAPES = ("shardis-1+1", "shardis-2+2", "shardis-4+4", "shardis-8+8")
 

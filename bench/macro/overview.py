@@ -1,0 +1,137 @@
+"""The default scenario: application workloads, memory per key and startup, on every server."""
+
+from __future__ import annotations
+
+import os
+import random
+import shlex
+import subprocess
+import tempfile
+from collections import Counter
+from collections.abc import Sequence
+from concurrent.futures import ThreadPoolExecutor
+from functools import cache, partial
+from pathlib import Path
+from typing import Any
+
+from bench.macro import load, process, scenarios
+from bench.macro.cases import encode
+from bench.macro.scenarios import Options, say
+from bench.macro.servers import AOF_SUFFIX, Server, ServerFailed, Variant, compiled
+from bench.macro.workloads import VALUE, Workload
+from scripts import oracles
+
+BACKGROUND_CLIENTS = 4
+PRELOAD_BATCH = 500
+ROLES = {"shardis-w": "workers", "shardis-s": "shards"}
+
+
+def overview(
+    variants: Sequence[Variant], options: Options, workloads: Sequence[Workload]
+) -> dict[str, Any]:
+    """Run the workloads in interleaved rounds, then measure memory and startup."""
+    order = random.Random(options.seed)
+    samples = []
+    with tempfile.TemporaryDirectory() as folder, scenarios.session() as session:
+        generator = compiled("scripted_load.c", Path(folder))
+        for variant in variants:
+            session.start(variant)
+        labels = {name: _label(name, server) for name, server in session.servers.items()}
+        for number in range(options.rounds):
+            for workload in workloads:
+                say(f"round {number + 1} of {options.rounds}: {workload.name}")
+                for name in order.sample(list(session.servers), len(session.servers)):
+                    server = session.servers[name]
+                    sample = session.attempt(name, measure, generator, server, workload, options)
+                    if sample is not None:
+                        samples.append({"row": name, "workload": workload.name, **sample})
+    in_memory = [variant for variant in variants if not variant.name.endswith(AOF_SUFFIX)]
+    memory = scenarios.memory(in_memory, options)
+    startup = scenarios.startup(in_memory, options)
+    return {
+        "labels": labels,
+        "workloads": {workload.name: workload.about for workload in workloads},
+        "samples": samples,
+        "memory": memory["rows"],
+        "startup": startup["rows"],
+        "failed": session.failed | memory["failed"] | startup["failed"],
+    }
+
+
+def measure(
+    generator: Path, server: Server, workload: Workload, options: Options
+) -> dict[str, float]:
+    """Run a workload once and empty the server. Raises ServerFailed on any error reply."""
+    if workload.preload:
+        load.pipeline(server, _preload(options.keys))
+    drive = partial(_drive, generator, server, options)
+    before = _cpu_by_role(server)
+    with ThreadPoolExecutor() as pool:
+        foreground = pool.submit(drive, workload.commands, load.CLIENTS, workload.depth)
+        if workload.background:
+            drive(workload.background, BACKGROUND_CLIENTS, 1)
+        operations, seconds, p50_ms, p99_ms = foreground.result()
+    sample = {"rate": operations / seconds, "p50_ms": p50_ms, "p99_ms": p99_ms}
+    if not workload.background:  # its CPU time cannot be told apart from the foreground's
+        for role, used in _cpu_by_role(server).items():
+            sample[f"{role}_us"] = (used - before[role]) * 1e6 / operations
+    load.pipeline(server, [(encode([b"FLUSHALL", b"SYNC"]), 1)])
+    for path in server.directory.rglob("*.aof"):  # or writeback would slow down the next server
+        with path.open("rb") as file:
+            os.fsync(file.fileno())
+    return {name: round(value, 3) for name, value in sample.items()}
+
+
+def _drive(
+    generator: Path,
+    server: Server,
+    options: Options,
+    commands: Sequence[str],
+    clients: int,
+    depth: int,
+) -> list[float]:
+    done = subprocess.run(
+        [generator, *map(str, (server.port, clients, depth, options.seconds, options.keys))],
+        input="".join("\t".join(shlex.split(command)) + "\n" for command in commands),
+        capture_output=True,
+        text=True,
+        check=False,
+    )
+    if done.returncode:
+        raise ServerFailed(f"load generator exited with {done.returncode}: {done.stderr.strip()}")
+    return [float(number) for number in done.stdout.split()]
+
+
+@cache
+def _preload(keys: int) -> list[tuple[bytes, int]]:
+    commands = [encode([b"SET", b"k:%06d" % number, VALUE.encode()]) for number in range(keys)]
+    batches = (commands[first : first + PRELOAD_BATCH] for first in range(0, keys, PRELOAD_BATCH))
+    return [(b"".join(batch), len(batch)) for batch in batches]
+
+
+def _roles(server: Server) -> dict[int, str]:
+    """Map each of the server's PIDs to "workers", "shards" or "other"."""
+    pids = (pid for root in server.roots for pid in process.tree(root))
+    return {pid: ROLES.get(process.name(pid).rstrip("0123456789"), "other") for pid in pids}
+
+
+def _cpu_by_role(server: Server) -> dict[str, float]:
+    seconds: dict[str, float] = {}
+    for pid, role in _roles(server).items():
+        seconds[role] = seconds.get(role, 0) + process.own_cpu_seconds(pid)
+    seconds["total"] = sum(seconds.values())
+    del seconds["other"]
+    return seconds
+
+
+def _label(name: str, server: Server) -> str:
+    """A column heading that says what actually ran: the version, or the process counts."""
+    name = name.removesuffix(AOF_SUFFIX)
+    counts = Counter(_roles(server).values())
+    if counts["shards"]:
+        shape = f"{counts['workers']}+{counts['shards']}"
+        return name.replace("-", " ", 1) + ("" if shape in name else f" ({shape})")
+    program = (process.PROC / str(server.roots[0]) / "exe").resolve()
+    if program.name.startswith(("redis", "valkey")) and (version := oracles.version(program)):
+        return f"{program.name.partition('-')[0].title()} {version}"
+    return name

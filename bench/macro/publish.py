@@ -1,0 +1,40 @@
+"""The published result, and the parts of the documentation that are generated from it."""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+from typing import Any
+
+from bench.macro import report
+from bench.macro.report_overview import Overview
+
+RESULT = Path("bench/results/overview.json")
+BEGIN, END = "<!-- benchmarks:begin -->\n", "\n<!-- benchmarks:end -->"
+
+
+def pages(root: Path) -> dict[Path, str]:
+    """Return the text that each page must have to match the published result."""
+    summary = details = "No results are published for this version. Run `make bench`."
+    if (root / RESULT).exists():
+        result = json.loads((root / RESULT).read_text())
+        summary, details = Overview(result).summary(), report.render(result).strip()
+    texts = {}
+    for path, block in ((root / "README.md", summary), (root / "docs/benchmarks.md", details)):
+        text = path.read_text()
+        texts[path] = f"{text[: text.index(BEGIN)]}{BEGIN}\n{block}\n{text[text.index(END) :]}"
+    return texts
+
+
+def publish(result: dict[str, Any], root: Path) -> None:
+    """Replace the published result and update the pages. Exits if the run is unsuitable."""
+    if result["scenario"] != "overview":
+        raise SystemExit("Not published: only the overview scenario can be published.")
+    if result["failed"]:
+        raise SystemExit(f"Not published: {', '.join(result['failed'])} failed.")
+    if result["machine"]["dirty"]:
+        raise SystemExit("Not published: the tree had uncommitted changes.")
+    (root / RESULT).parent.mkdir(parents=True, exist_ok=True)
+    (root / RESULT).write_text(json.dumps(result, indent=1) + "\n")
+    for path, text in pages(root).items():
+        path.write_text(text)

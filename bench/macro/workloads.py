@@ -1,0 +1,112 @@
+"""Workloads modelled on applications. Those named `x-...` use keys on several shards."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+WAIT = ""  # ends a round trip
+VALUE = "v" * 64
+
+
+@dataclass(frozen=True, slots=True)
+class Workload:
+    """The commands of one operation. @a, @b, ... stand for random numbers (scripted_load.c)."""
+
+    name: str
+    about: str
+    commands: tuple[str, ...]
+    depth: int = 1  # operations pipelined by each client
+    preload: bool = False  # create all k:NNNNNN keys first, so that reads hit
+    background: tuple[str, ...] = ()  # run on extra connections, and not counted
+
+
+RATE_LIMIT = (
+    "local n=redis.call('incr',KEYS[1]) if n==1 then redis.call('expire',KEYS[1],60) end return n"
+)
+TRANSFER = (
+    "local b=tonumber(redis.call('get',KEYS[1]) or 0) redis.call('set',KEYS[1],b-1) "
+    "return redis.call('incr',KEYS[2])"
+)
+ADD_JOB = (
+    "local id=redis.call('incr',KEYS[1]) redis.call('hset','q:job:'..id,'data',ARGV[1]) "
+    "redis.call('xadd',KEYS[3],'maxlen','~',10000,'*','added',id) "
+    "return redis.call('lpush',KEYS[2],id)"
+)
+TAKE_JOB = (
+    "local id=redis.call('rpop',KEYS[1]) if not id then return end "
+    "local d=redis.call('hgetall','q:job:'..id) redis.call('del','q:job:'..id) "
+    "redis.call('xadd',KEYS[2],'maxlen','~',10000,'*','done',id) return d"
+)
+QUEUE = (
+    f'EVAL "{ADD_JOB}" 3 q:id q:wait q:events {VALUE}',
+    WAIT,
+    f'EVAL "{TAKE_JOB}" 2 q:wait q:events',
+)
+SET, GET = f"SET k:@a {VALUE} EX 600", "GET k:@b"
+TEN_KEYS = [f"k:@{letter}" for letter in "abcdefghij"]
+MSET = "MSET " + " ".join(f"{key} {VALUE}" for key in TEN_KEYS)
+
+WORKLOADS = (
+    Workload("cache", "`SET`, then `GET`", (SET, WAIT, GET), preload=True),
+    Workload("cache-p16", "`SET` and `GET`, in pipelines of 16", (SET, GET), 8, preload=True),
+    Workload("limiter-lua", "Lua rate limiter on one key", (f'EVAL "{RATE_LIMIT}" 1 rl:@a',)),
+    Workload(
+        "session-multi",
+        "`MULTI` on one key",
+        ("MULTI", f"HSET s:@a user {VALUE}", "EXPIRE s:@a 600", "EXEC"),
+    ),
+    Workload("x-mget10", "`MGET` of 10 keys", ("MGET " + " ".join(TEN_KEYS),), preload=True),
+    Workload("x-mset10", "`MSET` of 10 keys", (MSET,)),
+    Workload("x-mset10-p16", "`MSET` of 10 keys, in pipelines of 16", (MSET,), 16),
+    Workload(
+        "x-multi-hot",
+        "`MULTI` that enqueues a job, with three hot keys",
+        (
+            "MULTI",
+            "SADD queues default",
+            f"HSET job:@a data {VALUE}",
+            "LPUSH queue:default @a",
+            "LTRIM queue:default 0 999",
+            "INCR stat:enqueued",
+            "EXEC",
+        ),
+    ),
+    Workload(
+        "x-watch",
+        "`WATCH`, `GET` and `MULTI` on two keys",
+        ("WATCH a:@a a:@b", WAIT, "GET a:@a", WAIT, "MULTI", "DECR a:@a", "INCR a:@b", "EXEC"),
+    ),
+    Workload(
+        "x-lmove",
+        "`LPUSH`, `BLMOVE`, then `LPOP`",
+        (
+            "LPUSH pending job@a",
+            WAIT,
+            "BLMOVE pending working:@a RIGHT LEFT 1",
+            WAIT,
+            "LPOP working:@a",
+        ),
+    ),
+    Workload(
+        "x-brpop3",
+        "`LPUSH`, then `BRPOP` on three queues",
+        ("LPUSH queue:low job@a", WAIT, "BRPOP queue:critical queue:default queue:low 1"),
+    ),
+    Workload(
+        "x-rename", "`SET`, then `RENAME`", (f"SET tmp:@a@b {VALUE}", WAIT, "RENAME tmp:@a@b k:@a")
+    ),
+    Workload(
+        "x-sinter",
+        "`SADD` to two sets, then `SINTER`",
+        ("SADD t:@a 1 2 3 4", "SADD t:@b 3 4 5 6", WAIT, "SINTER t:@a t:@b"),
+    ),
+    Workload("x-lua-2keys", "Lua transfer between two keys", (f'EVAL "{TRANSFER}" 2 a:@a a:@b',)),
+    Workload("x-lua-queue", "Lua job queue with undeclared keys", QUEUE),
+    Workload(
+        "cache-beside-queue",
+        "`SET`, then `GET`, while other clients run the Lua job queue",
+        (SET, WAIT, GET),
+        preload=True,
+        background=QUEUE,
+    ),
+)

@@ -1,0 +1,100 @@
+"""The benchmark's workloads run on a real server, and a result can be published."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import asdict
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from bench.macro import machine, overview, publish
+from bench.macro.scenarios import Options
+from bench.macro.servers import DEFAULT, Server, ServerFailed, compiled, start_shardis
+from bench.macro.targets import BASELINE
+from bench.macro.workloads import WORKLOADS, Workload
+
+OPTIONS = Options(
+    rounds=3,
+    seconds=0.01,
+    depths=(),
+    seed=1,
+    keys=10_000,
+    preload=0,
+    memory_keys=1,
+    starts=1,
+    idle_seconds=1,
+)
+
+
+@pytest.fixture(scope="module")
+def generator(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    return compiled("scripted_load.c", tmp_path_factory.mktemp("load"))
+
+
+@pytest.fixture(scope="module")
+def target() -> Iterator[Server]:
+    server = start_shardis(2, 2)
+    yield server
+    server.stop()
+
+
+@pytest.fixture
+def result() -> dict[str, Any]:
+    rates = {BASELINE: (4000, 1000, 8000), DEFAULT: (9000, 2000, 1000)}
+    sample = {"workload": "x-one", "p50_ms": 1, "p99_ms": 2, "total_us": 5}
+    return {
+        "scenario": "overview",
+        "machine": machine.describe() | {"dirty": False},
+        "options": asdict(OPTIONS),
+        "rows": list(rates),
+        "labels": {row: row for row in rates},
+        "workloads": {"x-one": "`MGET`"},
+        "samples": [{**sample, "row": row, "rate": rate} for row in rates for rate in rates[row]],
+        "memory": {row: {"rss_per_key": 60, "used_per_key": 50} for row in rates},
+        "startup": {
+            row: {"pss_bytes": 1, "ready_seconds": 1, "idle_cpu_percent": 1} for row in rates
+        },
+        "failed": {},
+    }
+
+
+@pytest.mark.parametrize("workload", WORKLOADS, ids=lambda workload: workload.name)
+def test_a_workload_reports_cpu_time_by_role(
+    generator: Path, target: Server, workload: Workload
+) -> None:
+    sample = overview.measure(generator, target, workload, OPTIONS)
+    cpu = {name for name in sample if name.endswith("_us")}
+    assert cpu == (set() if workload.background else {"total_us", "workers_us", "shards_us"})
+    assert min(sample.values()) > 0
+
+
+def test_an_error_inside_exec_fails_the_run(generator: Path, target: Server) -> None:
+    workload = Workload("wrong", "", ("MULTI", "SET wrong 1", "LPOP wrong", "EXEC"))
+    with pytest.raises(ServerFailed, match="WRONGTYPE"):
+        overview.measure(generator, target, workload, OPTIONS)
+
+
+def test_publishing_replaces_only_the_marked_blocks(result: dict[str, Any], tmp_path: Path) -> None:
+    readme, page = tmp_path / "README.md", tmp_path / "docs/benchmarks.md"
+    page.parent.mkdir()
+    for path in (readme, page):
+        path.write_text(f"before\n{publish.BEGIN}stale{publish.END}\nafter\n")
+    publish.publish(result, tmp_path)
+    assert "| Cross-shard `MGET` | 0.50 | 1.00 | - |" in readme.read_text()
+    assert "| x-one | **4.0k** 5.0 µs | **2.0k** 5.0 µs |" in page.read_text()
+    for path, text in publish.pages(tmp_path).items():
+        assert path.read_text() == text
+        assert {"before", "stale", "after"} & set(text.split()) == {"before", "after"}
+
+
+@pytest.mark.parametrize(
+    "flaw", [{"failed": {DEFAULT: "crashed"}}, {"machine": {"dirty": True}}, {"scenario": "types"}]
+)
+def test_an_unsuitable_run_is_not_published(
+    result: dict[str, Any], flaw: dict[str, Any], tmp_path: Path
+) -> None:
+    with pytest.raises(SystemExit, match="Not published"):
+        publish.publish(result | flaw, tmp_path)
+    assert not list(tmp_path.iterdir())

@@ -1,0 +1,16 @@
+"""The documented figures are those of the one published benchmark run."""
+
+from __future__ import annotations
+
+from bench.macro import publish
+from tests.meta.sources import ROOT
+
+
+def test_the_pages_match_the_published_result() -> None:
+    for path, text in publish.pages(ROOT).items():
+        assert path.read_text() == text, f"run: python -m bench.macro publish {publish.RESULT}"
+
+
+def test_no_other_result_is_kept() -> None:
+    result = ROOT / publish.RESULT
+    assert set(result.parent.glob("*")) <= {result}
