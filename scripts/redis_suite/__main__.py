@@ -1,0 +1,50 @@
+"""Run the Redis test suite against this tree and generate docs/compatibility.md.
+
+python -m scripts.redis_suite CHECKOUT              run all units and write the page
+python -m scripts.redis_suite CHECKOUT unit/auth    run some units and print their results
+python -m scripts.redis_suite --render              write the page from the saved logs
+"""
+
+from __future__ import annotations
+
+import argparse
+import signal
+import sys
+from pathlib import Path
+
+from scripts.redis_suite import page, runner
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(
+        prog="python -m scripts.redis_suite",
+        description=__doc__,
+        formatter_class=argparse.RawDescriptionHelpFormatter,
+    )
+    parser.add_argument("checkout", nargs="?", type=Path, help="Redis 7.2 source tree")
+    parser.add_argument("units", nargs="*", help="units to run (default: all)")
+    parser.add_argument("--render", action="store_true", help="use the saved logs")
+    parser.add_argument("--logs", type=Path, help="log directory (default: in build/redis-suite)")
+    parser.add_argument(
+        "--jobs", type=int, default=4, choices=range(1, runner.JOBS_MAX + 1), help="parallel units"
+    )
+    parser.add_argument("--timeout", type=int, default=300, help="seconds allowed per unit")
+    options = parser.parse_args()
+    if options.render == bool(options.checkout):
+        parser.error("pass either a checkout or --render")
+    logs = options.logs or runner.ROOT / "build/redis-suite" / ("some" if options.units else "all")
+    if options.checkout:
+        signal.signal(signal.SIGTERM, lambda number, _: sys.exit(128 + number))
+        runner.run(options.checkout, options.units, logs, options.jobs, options.timeout)
+    elif not (logs / runner.MANIFEST).exists():
+        parser.error(f"no finished run in {logs}")
+    text = page.render(logs)
+    if options.units:
+        print(text)
+    else:
+        (runner.ROOT / "docs/compatibility.md").write_text(text)
+        print(f"Wrote docs/compatibility.md from the logs in {logs}")
+
+
+if __name__ == "__main__":
+    main()

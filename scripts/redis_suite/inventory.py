@@ -1,0 +1,68 @@
+"""List the tests in a unit's Tcl source, and decide which of them to skip.
+
+The suite prints nothing for tests inside a skipped or aborted block, so only the source can tell
+how many there are.
+"""
+
+from __future__ import annotations
+
+import re
+from dataclasses import dataclass
+
+from scripts.redis_suite import known
+
+TEST = re.compile(r'^[ \t]*test +(?:"((?:\\.|[^"\\])*)"|\{(.*?)\}|(\S+)) +[{\\]', re.MULTILINE)
+TAGS = re.compile(r'^(?![ \t]*#).*?\btags +(?:\{|\[list |")([^}\]\n]*)', re.MULTILINE)
+SUBSTITUTION = re.compile(r"\$\{[^}]*\}|\$(?:::)?\w+|\[.*\]|\\.")
+
+
+@dataclass(frozen=True, slots=True)
+class Definition:
+    """One `test` command, which may run several times in a loop."""
+
+    name: str
+    pattern: str  # matches the name after variable substitution, in both Python and Tcl
+    skip: str  # the reason, or empty
+
+
+def definitions(unit: str, source: str) -> list[Definition]:
+    """Return the unit's tests in source order."""
+    skipped_blocks = [
+        (range(match.start(), _command_end(source, match.start())), known.SKIPPED_TAGS[tag])
+        for match in TAGS.finditer(source)
+        for tag in match[1].replace('"', " ").split()
+        if tag in known.SKIPPED_TAGS
+    ]
+    found = []
+    for match in TEST.finditer(source):
+        name = match[1] or match[2] or match[3]
+        literals = [name] if match[2] else SUBSTITUTION.split(name)
+        body = source[match.end() : _command_end(source, match.start())]
+        skip = (
+            known.lookup(known.SKIPPED_UNITS, unit)
+            or next((why for block, why in skipped_blocks if match.start() in block), "")
+            or known.lookup(known.SKIPPED_CODE, body)
+        )
+        found.append(Definition(name, ".*".join(map(re.escape, literals)), skip))
+    return found
+
+
+def skip_patterns(tests: list[Definition]) -> list[str]:
+    """Return regexes for the suite's skip file.
+
+    The suite skips by name, so a pattern that also matches a wanted test is left out.
+    """
+    wanted = [test.name for test in tests if not test.skip]
+    patterns = [f"^{test.pattern}$" for test in tests if test.skip]
+    exact = [one for one in patterns if not any(re.match(one, name) for name in wanted)]
+    return [*exact, *known.DISRUPTIVE]
+
+
+def _command_end(source: str, start: int) -> int:
+    """Find the first unescaped newline outside braces."""
+    depth = 0
+    for token in re.compile(r"\\.|[{}\n]", re.DOTALL).finditer(source, start):
+        depth += {"{": 1, "}": -1}.get(token[0], 0)
+        if token[0] == "\n" and depth <= 0:
+            return token.start()
+    return len(source)

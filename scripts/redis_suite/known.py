@@ -1,0 +1,82 @@
+"""Which tests are skipped, and why others fail. Except for the tags, keys are regexes."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+
+REPLICATION = "Needs replication"
+SKIPPED_TAGS = {
+    "repl": REPLICATION,
+    "needs:repl": REPLICATION,
+    "slow": "Tagged as slow by the suite",
+    "large-memory": "Needs several gigabytes of memory",
+}
+SKIPPED_UNITS = {
+    r"^integration/(block-repl|replication|psync2|failover|shutdown)|^unit/wait": REPLICATION,
+    r"^unit/cluster/": "Needs a cluster of separate servers",
+    r"^unit/tls": "Needs the suite's TLS mode",
+}
+# Matched against the body of a test.
+SKIPPED_CODE = {
+    r"(?i)\s(replicaof|slaveof) (?!no one)\S|attach_to_replication_stream": REPLICATION,
+    r'(?i)get_nonloopback|set bind "?[*9]|migrate [\d.]+ 6379': (
+        "Uses an address other than the test servers' loopback ports"
+    ),
+}
+
+BUSY = "A slow script makes only its own shard reply `-BUSY`."
+NO_FORK = "The test expects a forked child process, but shardis saves without forking."
+FILE_LAYOUT = "The test accesses the RDB or AOF at Redis's path, but each shard has its own files."
+TRACKING_LIMIT = "`tracking-table-max-keys` is divided among the shards."
+BUFFERS = "The test measures Redis's per-client buffers, which shardis allocates only on demand."
+
+# Names of tests that fail and then hang or break their unit. They count as failed without running.
+DISRUPTIVE = {
+    "^(MULTI|EXEC|MULTI-EXEC body|just EXEC) and script timeout": BUSY,
+    "^Server is able to evacuate enough keys": TRACKING_LIMIT,
+    "^Tracking invalidation message of eviction keys should be before response": (
+        "The invalidation for an evicted key is sent after the reply."
+    ),
+    "^Client output buffer hard limit is enforced": (
+        "The test fills the socket buffers a few bytes at a time, and times out before the limit."
+    ),
+}
+
+# Matched against "unit: test name".
+FAILURES = {
+    "slave buffer are counted|replica buffer don't induce": "The test needs replication.",
+    "MULTI with FLUSHALL and AOF": FILE_LAYOUT,
+    "^unit/(querybuf|replybufsize)|evict clients in right order": BUFFERS,
+    "eviction due to .* client eviction: false|eviction feedback loop": (
+        "Client buffers count towards `maxmemory-clients`, but not towards `maxmemory`."
+    ),
+    "avoid client eviction when client is freed": (
+        "The test pauses the server with SIGSTOP, which stops only the router process."
+    ),
+    "^integration/corrupt-dump:": (
+        "The test expects a corrupt payload to be accepted. shardis always validates payloads."
+    ),
+    "Crash report generated on DEBUG SEGFAULT": "`DEBUG` refuses to crash the server.",
+    "No response for multi commands in pipeline": (
+        "`DEBUG SLEEP` blocks the shards, but the workers keep answering commands such as `PING`."
+    ),
+    "AOF multiple rewrite failures|failed bgsave prevents writes|Test child sending info": NO_FORK,
+    "Don't rehash if redis has child process": NO_FORK,
+    "Temp rdb will be deleted if we use bg_unlink": (
+        "At shutdown, the listening socket closes slightly later than the client connections."
+    ),
+    "SRANDMEMBER with a dict containing long chain": (
+        "The test inspects Redis's chained hash table, which shardis does not use."
+    ),
+    "LATENCY of expire events": "Large values are freed in the background, so no spike occurs.",
+    "FLUSHDB ASYNC can reclaim memory": "The data takes less memory than the test expects.",
+    "EVAL timeout with slow verbatim Lua script from AOF": (
+        "During `DEBUG LOADAOF`, other clients wait instead of getting `-LOADING`."
+    ),
+}
+
+
+def lookup(reasons: Mapping[str, str], text: str) -> str:
+    """Return the reason for the first pattern found in the text, or an empty string."""
+    return next((reason for pattern, reason in reasons.items() if re.search(pattern, text)), "")

@@ -1,0 +1,59 @@
+"""Turn a unit's log into passed, failed, skipped and unreached tests."""
+
+from __future__ import annotations
+
+import re
+from collections import Counter
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+
+from scripts.redis_suite import known
+from scripts.redis_suite.inventory import Definition
+
+EVENT = re.compile(r"^\[(ok|err|skip|ignore|exception)\]: (.*)$", re.MULTILINE)
+HUNG = re.compile(r"^sock\w+ => \(IN PROGRESS\) (.*)$", re.MULTILINE)
+SUFFIX = re.compile(
+    r" \(\d+ ms\)$| in tests/\S+\.tcl$|(?:^|: )(?:Tag: (\S+) denied|large memory flag.*)$"
+)
+FINISHED = re.compile(r"^\[\d+/\d+ done\]", re.MULTILINE)
+
+
+@dataclass(slots=True)
+class Result:
+    """The outcome of one unit."""
+
+    passed: int = 0
+    failed: list[str] = field(default_factory=list)
+    skipped: Counter[str] = field(default_factory=Counter)  # by reason
+    not_reached: int = 0
+    note: str = ""
+
+
+def parse(log: str, tests: Sequence[Definition]) -> Result:
+    """Count the tests in the log, and once each the definitions that it never mentions."""
+    result = Result(failed=HUNG.findall(log))
+    reported = set(result.failed)
+    for status, text in EVENT.findall(log):
+        suffix, name = SUFFIX.search(text), SUFFIX.sub("", text)
+        reported.add(name)
+        if status == "ok":
+            result.passed += 1
+        elif status == "exception" or (status == "err" and not suffix):
+            result.note = "Error outside a test"
+        elif status == "err" or (status == "skip" and known.lookup(known.DISRUPTIVE, name)):
+            result.failed.append(name)
+        elif status == "skip":
+            reasons = (test.skip for test in tests if re.fullmatch(test.pattern, name))
+            result.skipped[next(filter(None, reasons), "Other")] += 1
+        elif name and suffix:  # without a name it is a whole block, which is counted below
+            result.skipped[known.SKIPPED_TAGS[suffix[1] or "large-memory"]] += 1
+    for test in tests:
+        if any(re.fullmatch(test.pattern, name) for name in reported):
+            continue
+        if test.skip:
+            result.skipped[test.skip] += 1
+        else:
+            result.not_reached += 1
+    if log and not FINISHED.search(log):
+        result.note = "Timed out" if "[TIMEOUT]" in log or "unit timed out" in log else "Aborted"
+    return result

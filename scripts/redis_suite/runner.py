@@ -1,0 +1,145 @@
+"""Run units in parallel, each in a private copy of the suite, and save their output."""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import os
+import re
+import shlex
+import shutil
+import signal
+import subprocess
+import sys
+import tempfile
+import time
+from collections.abc import Sequence
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import asdict
+from pathlib import Path
+from queue import SimpleQueue
+from threading import Event
+
+from bench.macro import machine
+from scripts import oracles
+from scripts.redis_suite import known
+from scripts.redis_suite.inventory import Definition, definitions, skip_patterns
+
+ROOT = machine.ROOT
+MANIFEST = "run.json"
+SHARDS, WORKERS = 3, 2
+TOOLS = ("redis-cli", "redis-benchmark", "redis-check-aof", "redis-check-rdb")
+JOBS_MAX = 8
+# The suite also uses the 32 ports below each range, and every port + 10000.
+FIRST_PORT, PORT_STRIDE, PORTS_PER_JOB = 20100, 300, 250
+TESTS_PER_TIMEOUT = 4  # one test may use a quarter of its unit's time
+POLL_SECONDS = 0.2
+
+
+def log_path(logs: Path, unit: str) -> Path:
+    return logs / f"{unit.replace('/', '-')}.log"
+
+
+def run(checkout: Path, units: Sequence[str], logs: Path, jobs: int, timeout: int) -> None:
+    """Run the units, or all of them. The manifest is written last, to mark a finished run."""
+    if missing := [name for name in ("tclsh", *TOOLS) if not oracles.tool(name)]:
+        raise SystemExit(f"Not found: {', '.join(missing)}. Install Tcl and run `make oracles`.")
+    inventory = _inventory(checkout, units)
+    manifest = {
+        "machine": machine.describe(),
+        "suite": re.findall(r'"(.+)"', (checkout / "src/version.h").read_text())[0],
+        "shards": SHARDS,
+        "workers": WORKERS,
+        "units": {unit: list(map(asdict, tests)) for unit, tests in inventory.items()},
+    }
+    logs.mkdir(parents=True, exist_ok=True)
+    (logs / MANIFEST).unlink(missing_ok=True)
+    stop = Event()
+    ports: SimpleQueue[int] = SimpleQueue()
+    for job in range(jobs):
+        ports.put(FIRST_PORT + job * PORT_STRIDE)
+
+    def run_unit(unit: str) -> None:
+        log = log_path(logs, unit)
+        log.write_text("")
+        if known.lookup(known.SKIPPED_UNITS, unit):
+            return
+        port, started = ports.get(), time.monotonic()
+        try:
+            with tempfile.TemporaryDirectory(prefix="suite-", ignore_cleanup_errors=True) as folder:
+                _prepare(checkout, Path(folder), inventory[unit])
+                execute(_command(unit, port, timeout), Path(folder), log, timeout, stop)
+        finally:
+            ports.put(port)
+        print(f"{unit}: {time.monotonic() - started:.0f} s", file=sys.stderr)
+
+    with ThreadPoolExecutor(jobs) as pool:
+        try:
+            list(pool.map(run_unit, inventory))
+        finally:
+            stop.set()
+    (logs / MANIFEST).write_text(json.dumps(manifest))
+
+
+def execute(command: list[str], folder: Path, log: Path, timeout: float, stop: Event) -> None:
+    """Run a command until it exits, times out or is stopped, then kill its process group."""
+    # Servers that are killed leave their IPC directories behind, so keep those in the folder.
+    environment = {"TERM": "dumb", "TMPDIR": str(folder), "XDG_RUNTIME_DIR": str(folder)}
+    deadline = time.monotonic() + timeout
+    with log.open("a") as output:
+        child = subprocess.Popen(
+            command,
+            cwd=folder,
+            env=os.environ | environment,
+            stdin=subprocess.DEVNULL,
+            stdout=output,
+            stderr=output,
+            start_new_session=True,
+        )
+        try:
+            while child.poll() is None and not stop.wait(POLL_SECONDS):
+                if time.monotonic() > deadline:
+                    output.write(f"\n[exception]: unit timed out after {timeout} seconds\n")
+                    break
+        finally:
+            with contextlib.suppress(ProcessLookupError):
+                os.killpg(child.pid, signal.SIGKILL)
+            child.wait()
+
+
+def _inventory(checkout: Path, units: Sequence[str]) -> dict[str, list[Definition]]:
+    helper = checkout / "tests/test_helper.tcl"
+    listed = helper.exists() and re.search(r"set ::all_tests \{([^}]+)\}", helper.read_text())
+    if not listed:
+        raise SystemExit(f"{checkout} is not a Redis 7.2 source tree.")
+    if unknown := set(units) - set(listed[1].split()):
+        raise SystemExit(f"Unknown units: {', '.join(sorted(unknown))}")
+    return {
+        unit: definitions(unit, (checkout / f"tests/{unit}.tcl").read_text(errors="replace"))
+        for unit in units or listed[1].split()
+    }
+
+
+def _prepare(checkout: Path, folder: Path, tests: list[Definition]) -> None:
+    """Lay out the folder like a built Redis tree whose redis-server is shardis."""
+    shutil.copytree(checkout / "tests", folder / "tests", ignore=shutil.ignore_patterns("tmp"))
+    (folder / "tests/tmp").mkdir()
+    (folder / "src").mkdir()
+    for name in TOOLS:
+        (folder / "src" / name).symlink_to(str(oracles.tool(name)))
+    server = folder / "src/redis-server"
+    command = shlex.join(["env", f"PYTHONPATH={ROOT}", sys.executable, "-m", "router.main"])
+    server.write_text(f'#!/bin/sh\nexec {command} "$@"\n')
+    server.chmod(0o755)
+    (folder / "skipfile").write_text("".join(f"/{pattern}\n" for pattern in skip_patterns(tests)))
+
+
+def _command(unit: str, port: int, timeout: int) -> list[str]:
+    return [
+        *("tclsh", "tests/test_helper.tcl", "--single", unit, "--durable", "--clients", "1"),
+        *("--baseport", str(port), "--portcount", str(PORTS_PER_JOB)),
+        *("--timeout", str(timeout // TESTS_PER_TIMEOUT), "--skipfile", "skipfile"),
+        *("--tags", " ".join(f"-{tag}" for tag in known.SKIPPED_TAGS)),
+        *("--config", "shards", str(SHARDS), "--config", "io-workers", str(WORKERS)),
+        *("--config", "pidfile", "redis.pid"),  # the suite's default is the system-wide file
+    ]

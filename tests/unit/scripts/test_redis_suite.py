@@ -1,0 +1,77 @@
+"""The Redis suite runner accounts for every test and leaves no process behind."""
+
+from __future__ import annotations
+
+import os
+import re
+import select
+from pathlib import Path
+from threading import Event
+
+from scripts.redis_suite import known
+from scripts.redis_suite.inventory import definitions, skip_patterns
+from scripts.redis_suite.results import Result, parse
+from scripts.redis_suite.runner import execute
+
+TESTS = definitions(
+    "unit/sample",
+    """
+start_server {tags {"sample"}} {
+    foreach size {small large} {
+        test "loops ($size)" { r ping } {PONG}
+    }
+    test {fails} { r ping } {}
+    test {replicates} {
+        r replicaof $host $port
+    }
+    start_server {tags {"repl other"}} {
+        test {in a skipped block} { r ping }
+    }
+    test {tagged} { r ping } {PONG} {needs:repl}
+    test {hangs} { r blpop list 0 }
+    test {comes last} { r ping }
+}
+""",
+)
+LOG = """\
+[ok]: loops (small) (1 ms)
+[ok]: loops (large) (12 ms)
+[err]: fails in tests/unit/sample.tcl
+[skip]: replicates
+[ignore]: Tag: repl denied
+[ignore]: tagged: Tag: needs:repl denied
+[TIMEOUT]: clients state report follows.
+sock1 => (IN PROGRESS) hangs
+*** [err]: fails in tests/unit/sample.tcl
+"""
+
+
+def test_every_test_is_counted_once() -> None:
+    result = parse(LOG, TESTS)
+    assert (result.passed, sorted(result.failed)) == (2, ["fails", "hangs"])
+    assert result.skipped == {known.REPLICATION: 3}
+    assert (result.not_reached, result.note) == (1, "Timed out")
+
+
+def test_a_known_failure_that_is_not_run_counts_as_failed() -> None:
+    name = "EXEC and script timeout"
+    assert parse(f"[skip]: {name}\n[1/1 done]: unit/multi\n", []) == Result(failed=[name])
+
+
+def test_a_variable_name_does_not_skip_the_whole_unit() -> None:
+    wildcard = definitions("unit/sample", 'test "$name" { r replicaof $host $port }')
+    skipped = re.compile("|".join(skip_patterns(TESTS + wildcard)))
+    names = [test.name for test in TESTS if skipped.search(test.name)]
+    assert names == ["replicates", "in a skipped block"]
+
+
+def test_a_unit_that_hangs_times_out(tmp_path: Path) -> None:
+    execute(["sleep", "600"], tmp_path, tmp_path / "log", 0, Event())
+    assert parse((tmp_path / "log").read_text(), []).note == "Timed out"
+
+
+def test_processes_left_by_a_unit_are_killed(tmp_path: Path) -> None:
+    os.mkfifo(tmp_path / "pipe")
+    with open(os.open(tmp_path / "pipe", os.O_RDONLY | os.O_NONBLOCK), "rb") as pipe:
+        execute(["sh", "-c", "exec >pipe; sleep 600 &"], tmp_path, tmp_path / "log", 60, Event())
+        assert select.select([pipe], [], [], 60)[0], "the background process still holds the pipe"
