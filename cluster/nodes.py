@@ -70,11 +70,11 @@ def parse(text: str) -> list[Identity]:
         if not words or words[0] == "vars":
             continue
         if len(words) < 8 or not ID.fullmatch(words[0]):
-            raise NodesFileError(f"this is no node: {line[:200]!r}")
+            raise NodesFileError(f"invalid node entry: {line[:200]!r}")
         shard = SHARD_ID.search(words[1])
         found.append(Identity(words[0], shard[1] if shard else secrets.token_hex(20)))
     if len({identity.id for identity in found}) < len(found):
-        raise NodesFileError("a node is there twice")
+        raise NodesFileError("duplicate node ID")
     return found
 
 
@@ -116,7 +116,9 @@ def require_closed(path: str) -> None:
     except (OSError, NodesFileError):
         return
     if is_open:
-        raise NodesFileError("it has open slots: start with cluster-enabled, and end that first")
+        raise NodesFileError(
+            "a slot migration is unfinished: start with cluster-enabled yes and finish it first"
+        )
 
 
 def render(
@@ -187,7 +189,8 @@ class NodesFile:
                 if logged:
                     known = len(identities)
                     raise NodesFileError(
-                        f"it has open slots: start with {known} shards, and end that first"
+                        f"a slot migration is unfinished: start with {known} shards and finish it "
+                        "first"
                     )
                 self.open_slots = []  # a snapshot's keys are dealt out anew
             self.identities = identities
@@ -242,7 +245,7 @@ class NodesFile:
             fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
             os.close(descriptor)
-            raise NodesFileError("another server uses it") from None
+            raise NodesFileError("in use by another server") from None
         return descriptor
 
     def _replace(self, text: str) -> None:

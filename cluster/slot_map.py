@@ -26,11 +26,11 @@ def first_slots(directory: Path, shards: int) -> Slots:
         for first, last in ranges:
             if any(owner >= 0 for owner in owners[first : last + 1]):
                 raise layout.LayoutError(
-                    f"{slot_files.SLOT_MAP} names a slot of {first}-{last} twice"
+                    f"{slot_files.SLOT_MAP} assigns a slot in {first}-{last} twice"
                 )
             owners[first : last + 1] = [index] * (last + 1 - first)
     if -1 in owners:
-        raise layout.LayoutError(f"{slot_files.SLOT_MAP} lacks slot {owners.index(-1)}")
+        raise layout.LayoutError(f"{slot_files.SLOT_MAP} does not assign slot {owners.index(-1)}")
     return ranges_of(owners)
 
 

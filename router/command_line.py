@@ -27,12 +27,12 @@ from router.config.words import quote_word, split_words
 PROGRAM: Final = "shardis-server"
 USAGE: Final = f"""\
 Usage: {PROGRAM} [/path/to/shardis.conf] [options] [-]
-       {PROGRAM} - (reads the configuration from the standard input)
+       {PROGRAM} - (read the configuration from stdin)
        {PROGRAM} -v or --version
        {PROGRAM} -h or --help
        {PROGRAM} --check-system [/path/to/shardis.conf] [options]
 
-Files have the syntax of redis.conf. Options have the names of its directives and are read last.
+Config files use redis.conf syntax. Any directive can be an option, which overrides the file.
 
 Examples:
        {PROGRAM}
@@ -41,10 +41,7 @@ Examples:
        echo 'maxclients 500' | {PROGRAM} -
        {PROGRAM} /etc/shardis.conf --client-output-buffer-limit "pubsub 32mb 8mb 60" -
 """
-NO_MEMORY_TEST: Final = (
-    f"{PROGRAM} has no memory test: a process can only reach the memory it is given. Test the "
-    "whole machine before it starts, with memtest86.\n"
-)
+NO_MEMORY_TEST: Final = f"{PROGRAM} has no memory test. Use memtest86 to test the whole machine.\n"
 NO_SENTINEL: Final = f"{PROGRAM} has no sentinel mode yet.\n"
 
 

@@ -112,7 +112,7 @@ def run(config: Config, load: Callable[[], Program]) -> int:
         members.close()
         return 1
     except (OSError, LayoutError) as error:
-        logger.critical("The data can't be found: %s", error)
+        logger.critical("Can't open the data directory: %s", error)
         members.close()
         return 1
     # The listening sockets come first: a server that cannot have its port must not take the pid
@@ -126,13 +126,13 @@ def run(config: Config, load: Callable[[], Program]) -> int:
         try:
             program, acl = inherited or _load(config, load)
         except UsersError as error:
-            logger.critical("Aborting the start because of ACL errors: %s", error)
+            logger.critical("Aborting startup because of ACL errors: %s", error)
             return 1
         with contextlib.ExitStack() as stack:
             try:
                 directory = stack.enter_context(private_directory())
             except OSError as error:
-                logger.critical("There can be no directory for the processes' sockets: %s", error)
+                logger.critical("Can't create the IPC socket directory: %s", error)
                 return 1
             startup = Startup(
                 listeners,

@@ -24,14 +24,14 @@ def config() -> None:
 )
 @server_command
 def config_get(target: Target, as_json: bool, patterns: tuple[str, ...]) -> None:
-    """Show the directives whose names match PATTERN, with their values.
+    """Show the directives that match PATTERN, with their values.
 
-    Lines are "name value", as in a configuration file. Exits with 1 when nothing matches.
+    Prints "name value" lines in config file syntax. Exits with 1 if nothing matches.
     """
     with Client(target) as client:
         flat = client.call("CONFIG", "GET", *patterns)
     if not isinstance(flat, list) or len(flat) % 2:
-        raise ProtocolError("the answer to CONFIG GET is no list of pairs")
+        raise ProtocolError("unexpected reply to CONFIG GET")
     found = dict(sorted(zip(flat[::2], flat[1::2], strict=True)))
     if as_json:
         print_json(found)
@@ -47,10 +47,10 @@ def config_get(target: Target, as_json: bool, patterns: tuple[str, ...]) -> None
 )
 @server_command
 def config_set(target: Target, as_json: bool, pairs: tuple[str, ...]) -> None:
-    """Give directives other values, all of them or none.
+    """Set one or more directives atomically.
 
-    Holds until the server ends; its configuration file stays as it is. A value that begins with a
-    dash needs "--" before the first name.
+    Changes are lost at restart unless you run "shardctl config rewrite". If a value starts with a
+    dash, put "--" before the first name.
     """
     if len(pairs) % 2:
         raise click.UsageError(f"{pairs[-1]} has no value")
@@ -77,10 +77,10 @@ def config_rewrite(target: Target, as_json: bool) -> None:
 @click.argument("file", required=False, type=click.Path(exists=True, dir_okay=False))
 @server_command
 def config_diff(target: Target, as_json: bool, file: str | None) -> None:
-    """Show the directives whose values are not the default, or not those of a configuration FILE.
+    """Show the directives that differ from the defaults, or from a config FILE.
 
-    Each line has the value of the running server, and after "#" the other one. With FILE, exits
-    with 1 when there is a difference: the server was started with another file, or changed since.
+    Each line shows the running value, then the expected value after "#". Passwords are redacted.
+    With FILE, exits with 1 if there are differences.
     """
     expected = _expected(file)
     with Client(target) as client:

@@ -35,7 +35,7 @@ def check_slots(context: click.Context, parameter: click.Parameter, text: str) -
     for part in text.split(","):
         found = RANGE.fullmatch(part)
         if found is None or not int(found[1]) <= int(found[2] or found[1]) < SLOTS:
-            raise click.BadParameter(f"{part!r} is no slot or range of slots, as in 0-5460,7000")
+            raise click.BadParameter(f"{part!r} is not a slot or slot range (example: 0-5460,7000)")
     return text
 
 
@@ -46,7 +46,7 @@ def read_rate(context: click.Context, parameter: click.Parameter, text: str | No
     found = SIZE.fullmatch(text.lower())
     size = int(found[1]) * UNITS[found[2]] if found is not None else 0
     if not size:
-        raise click.BadParameter(f"{text!r} is no number of bytes, as in 500000 or 10mb")
+        raise click.BadParameter(f"{text!r} is not a size in bytes (examples: 500000, 10mb)")
     return size
 
 
@@ -56,13 +56,13 @@ def pace_options(function: Command) -> Command:
         "--max-rate",
         metavar="BYTES",
         callback=read_rate,
-        help="Copy no more than that in a second, as in 10mb.",
+        help="Maximum bytes copied per second, such as 10mb.",
     )
     in_steps = click.option(
         "--pipeline",
         metavar="KEYS",
         type=click.IntRange(min=1),
-        help="Copy about so many keys in one step, instead of what takes a millisecond.",
+        help="Approximate keys copied per step (default: as many as take 1 ms).",
     )
     return slowly(in_steps(function))
 
@@ -75,7 +75,7 @@ def pace(max_rate: int | None, pipeline: int | None) -> list[str]:
 
 @click.command()
 @click.argument("slots", callback=check_slots)
-@click.option("--to", "shard", required=True, type=click.IntRange(min=0), help="The new shard.")
+@click.option("--to", "shard", required=True, type=click.IntRange(min=0), help="Destination shard.")
 @pace_options
 @server_command
 def move(
@@ -86,9 +86,9 @@ def move(
     max_rate: int | None,
     pipeline: int | None,
 ) -> None:
-    """Move SLOTS (as in 0-5460,7000) to another shard of the server.
+    """Move SLOTS (such as 0-5460,7000) to another shard.
 
-    Clients are served meanwhile. Ctrl-C leaves what has not moved where it is.
+    The server stays online. Ctrl-C cancels the remaining moves.
     """
     with Client(target) as client:
         found = run(client, [(slots, shard)], pace(max_rate, pipeline), quiet=as_json)
@@ -96,17 +96,22 @@ def move(
 
 
 @click.command()
-@click.option("--cancel", "number", type=int, help="Leave what has not moved where it is.")
+@click.option(
+    "--cancel",
+    "number",
+    type=int,
+    help="Cancel the move with this ID. Slots already moved are not moved back.",
+)
 @server_command
 def moves(target: Target, as_json: bool, number: int | None) -> None:
-    """List the moves of slots since the server's start, or cancel one."""
+    """List pending and recent slot moves, or cancel one."""
     with Client(target) as client:
         if number is not None:
             cancelled = bool(call_admin(client, "CANCEL-MOVE", str(number)))
             if as_json:
                 print_json({"id": number, "cancelled": cancelled})
             else:
-                click.echo(f"move {number} " + ("ends" if cancelled else "is not under way"))
+                click.echo(f"move {number} " + ("cancelled" if cancelled else "is not in progress"))
             click.get_current_context().exit(0 if cancelled else EXIT_NO)
         found = jobs(client)
     if as_json:
@@ -191,7 +196,7 @@ def report(found: Sequence[Job], as_json: bool) -> None:
             f"{sum(job['slots_moved'] for job in found)} slots moved with "
             f"{render.number(sum(job['keys'] for job in found))} keys, "
             f"{render.human(sum(job['bytes'] for job in found))}, in "
-            f"{sum(job['seconds'] for job in found):.1f} s; commands waited for {pause} ms at most"
+            f"{sum(job['seconds'] for job in found):.1f} s; longest pause {pause} ms"
         )
         for job in found:
             if job["error"]:

@@ -43,9 +43,11 @@ def parse_weights(texts: Sequence[str], shards: int) -> list[float]:
         try:
             weights[int(shard)] = max(float(weight), 0.0)
         except (ValueError, IndexError):
-            raise click.BadParameter(f"{text!r} is no SHARD=WEIGHT of these {shards}") from None
+            raise click.BadParameter(
+                f"{text!r} is not SHARD=WEIGHT with a shard from 0 to {shards - 1}"
+            ) from None
     if not sum(weights):
-        raise click.BadParameter("some shard has to have a weight")
+        raise click.BadParameter("at least one shard must have a positive weight")
     return weights
 
 
@@ -84,17 +86,23 @@ def take_plan(
     type=click.Choice(["keys", "slots", "memory", "operations", "ops"]),
     default="keys",
     show_default=True,
-    help="What each shard is to have its share of.",
+    help="Metric to balance.",
 )
-@click.option("--weight", "weights", multiple=True, metavar="SHARD=N", help="1 unless given.")
+@click.option(
+    "--weight",
+    "weights",
+    multiple=True,
+    metavar="SHARD=N",
+    help="Relative weight of a shard (default: 1). Repeatable.",
+)
 @click.option(
     "--threshold",
     default=THRESHOLD_PERCENT,
     show_default=True,
-    help="Move nothing if no shard has so many percent more than its share.",
+    help="Do nothing unless a shard exceeds its share by this percentage.",
 )
-@click.option("--dry-run", is_flag=True, help="Only show what would be moved.")
-@click.option("--yes", is_flag=True, help="Do not ask.")
+@click.option("--dry-run", is_flag=True, help="Show the plan without moving slots.")
+@click.option("--yes", is_flag=True, help="Skip the confirmation prompt.")
 @pace_options
 @server_command
 def rebalance(
@@ -108,9 +116,9 @@ def rebalance(
     max_rate: int | None,
     pipeline: int | None,
 ) -> None:
-    """Give each shard its share of the keys, or of another measure, while clients are served.
+    """Move slots to balance keys, slots, memory or operations across shards.
 
-    Ctrl-C leaves what has not moved where it is; running it again goes on.
+    The server stays online. Ctrl-C cancels the remaining moves; run the command again to resume.
     """
     by = "operations" if by == "ops" else by
     with Client(target) as client:
@@ -121,7 +129,7 @@ def rebalance(
         if not as_json:
             _show(plan, by, as_json)
         if not yes:
-            click.confirm("Move them?", abort=True, err=True)
+            click.confirm("Move these slots?", abort=True, err=True)
         wanted = [(named(slots), to) for slots, _, to in plan.moves]
         found = run(client, wanted, pace(max_rate, pipeline), quiet=as_json)
     report(found, as_json)
@@ -144,7 +152,8 @@ def _show(plan: Plan, by: str, as_json: bool) -> None:
         render.show(_table(plan, by))
     else:
         click.echo(
-            f"balanced by {by}: the fullest shard has {plan.skew(plan.before):.2f} of its share"
+            f"Already balanced by {by}: the most loaded shard has {plan.skew(plan.before):.2f} "
+            "times its share"
         )
 
 
@@ -155,4 +164,4 @@ def _table(plan: Plan, by: str) -> Any:
         gets = sum(len(slots) for slots, _, to in plan.moves if to == shard)
         slots = (f"{count} slots" if count else "" for count in (gives, gets))
         rows.append([shard, render.number(before), render.number(after), *slots])
-    return render.table(("shard >", f"{by} now >", "then >", "gives >", "gets >"), rows)
+    return render.table(("shard >", f"{by} before >", "after >", "outgoing >", "incoming >"), rows)

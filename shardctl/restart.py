@@ -20,7 +20,7 @@ GRACE: Final = click.option(
     default=10,
     show_default=True,
     type=click.IntRange(min=0, max=3600),
-    help="Seconds for clients to end transactions, blocked commands and subscriptions.",
+    help="Seconds that clients get to finish transactions, blocking commands and subscriptions.",
 )
 
 Job = dict[str, Any]
@@ -33,13 +33,15 @@ Job = dict[str, Any]
 @GRACE
 @server_command
 def restart(target: Target, as_json: bool, what: str, number: int | None, grace: int) -> None:
-    """Restart a worker or shard, or all of them one by one: worker 0, shard 2, workers, shards.
+    """Restart one worker or shard, or all of them in turn.
 
-    Clients of a worker are disconnected between two commands. Commands that need a shard wait until
-    it is back with all its data.
+    Examples: "worker 0", "shard 2", "workers", "shards". A worker disconnects its clients between
+    commands. Commands for a restarting shard wait until it has reloaded its data.
     """
     if (number is None) != what.endswith("s"):
-        raise click.UsageError("one process has a number: 'worker 0'; 'workers' are all of them")
+        raise click.UsageError(
+            "use 'worker N' or 'shard N' for one process, 'workers' or 'shards' for all"
+        )
     with Client(target) as client:
         names = [f"{what} {number}"] if number is not None else _all(client, what)
         wanted = call_admin(client, "RESTART", str(grace), *names)
@@ -48,10 +50,10 @@ def restart(target: Target, as_json: bool, what: str, number: int | None, grace:
         print_json(job)
     else:
         for one in job["done"]:
-            waited = f"; commands waited {one['pause_ms']:.0f} ms" if one["pause_ms"] else ""
+            waited = f"; commands paused for {one['pause_ms']:.0f} ms" if one["pause_ms"] else ""
             clients = one["late_clients"]
-            late = f"; {clients} clients did not end in time" if clients else ""
-            click.echo(f"{one['name']} is back after {one['seconds']:.1f} s{waited}{late}")
+            late = f"; {clients} clients exceeded the grace period" if clients else ""
+            click.echo(f"{one['name']} restarted in {one['seconds']:.1f} s{waited}{late}")
         if job["error"]:
             click.echo(job["error"], err=True)
     click.get_current_context().exit(0 if job["state"] == "done" else EXIT_NO)
@@ -64,7 +66,7 @@ def _all(client: Client, what: str) -> list[str]:
         name, _, count = line.partition(":")
         if name == what:
             return [f"{what[:-1]} {index}" for index in range(int(count))]
-    raise ServerError(f"INFO does not say how many {what} there are")
+    raise ServerError(f"INFO does not report the number of {what}")
 
 
 def _finished(target: Target, number: int) -> Job:

@@ -21,16 +21,16 @@ from shardctl.options import EXIT_NO, print_json, server_command
 @click.argument("number", type=click.IntRange(min=0), required=False)
 @server_command
 def shards(target: Target, as_json: bool, action: str | None, number: int | None) -> None:
-    """Show the shards; add NUMBER more, or remove shard NUMBER (the last one).
+    """List, add or remove shards.
 
-    New ones get their share of the slots at once, and those of one that goes move to the others
-    first; then the last shard has its number. Clients are served meanwhile. Ctrl-C leaves what has
-    not moved where it is, and so the shards that have it.
+    "add" starts NUMBER shards (default: 1) and moves slots to them. "remove" moves the slots off
+    shard NUMBER (default: the last), and the last shard takes over its number. The server stays
+    online. Ctrl-C cancels the remaining moves; a shard that still owns slots is kept.
     """
     with Client(target) as client:
         if action is None:
             if number is not None:
-                raise click.UsageError("'add' or 'remove' goes before a number")
+                raise click.UsageError("NUMBER requires 'add' or 'remove'")
             _show(client, as_json)
             return
         wanted: int = _figures(client)["wanted"]
@@ -51,7 +51,7 @@ def shards(target: Target, as_json: bool, action: str | None, number: int | None
         if found["error"]:
             click.echo(found["error"], err=True)
         else:
-            click.echo("The next start has the configuration's number: CONFIG REWRITE keeps this.")
+            click.echo("Run 'shardctl config rewrite' to save this shard count in the config file.")
     click.get_current_context().exit(0 if found["shards"] == wanted else EXIT_NO)
 
 
@@ -72,7 +72,7 @@ def _summary(found: dict[str, Any], moved: Sequence[Job]) -> str:
         f"{found['shards']} shard{'s' * (found['shards'] != 1)}; "
         f"{sum(job['slots_moved'] for job in moved)} slots moved with "
         f"{render.number(sum(job['keys'] for job in moved))} keys; "
-        f"commands waited for {pause} ms at most"
+        f"longest pause {pause} ms"
     )
 
 

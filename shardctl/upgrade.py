@@ -21,10 +21,12 @@ LOST_SECONDS_MAX = 30.0
 @GRACE
 @server_command
 def upgrade(target: Target, as_json: bool, grace: int) -> None:
-    """Have the installed version take over from the server that runs.
+    """Replace the running server with the installed version.
 
-    Install the new version first, in the same place. The server's command line is run again; new
-    connections wait until it serves with all data. If it can't, the old version goes on.
+    First install the new version in the same location. The server reruns its command line and
+    rereads its config file, keeping settings and ACL users changed at run time. Clients are
+    disconnected, and new connections wait until the data is loaded. If the new version fails to
+    start, the old one resumes.
     """
     with Client(target) as client:
         before = json.loads(call_admin(client, "UPGRADE-STATUS"))
@@ -37,12 +39,13 @@ def upgrade(target: Target, as_json: bool, grace: int) -> None:
         print_json({**found, "version_before": before["version"]})
     elif found["state"] == "done":
         click.echo(
-            f"version {found['version']} serves as process {found['pid']}, instead of "
-            f"{before['version']} as {before['pid']}; nobody was served for "
-            f"{found['pause_ms']:.0f} ms"
+            f"Upgraded from {before['version']} (pid {before['pid']}) to {found['version']} (pid "
+            f"{found['pid']}); clients paused for {found['pause_ms']:.0f} ms"
         )
     else:
-        click.echo(f"version {found['version']} goes on: {found['error']}", err=True)
+        click.echo(
+            f"Upgrade aborted: {found['error']}. Still running {found['version']}.", err=True
+        )
     click.get_current_context().exit(0 if found["state"] == "done" else EXIT_NO)
 
 

@@ -11,7 +11,7 @@ from shardis.server import Directive, Server
 
 @pytest.fixture(scope="session")
 def shardis_directives() -> dict[str, Directive]:
-    """How `shardis_server` is configured: override it, and return arguments of shardis.Server."""
+    """Override this to configure `shardis_server`: return keyword arguments for shardis.Server."""
     return {}
 
 
@@ -23,7 +23,7 @@ def _shardis_process(shardis_directives: dict[str, Directive]) -> Iterator[Serve
 
 @pytest.fixture
 def shardis_server(_shardis_process: Server) -> Server:
-    """A running shardis.Server without data. All tests of a session share it."""
+    """A running, empty shardis.Server, shared by all tests in the session."""
     _shardis_process.start()  # a test may have stopped it
     _shardis_process.flush()
     return _shardis_process

@@ -101,7 +101,7 @@ class Server:
                 self.stop()
                 if not chosen or IN_USE not in str(error):
                     raise
-        raise ServerError("somebody takes every port before the server does")
+        raise ServerError("could not find a free port")
 
     def stop(self) -> None:
         """End it as SIGTERM does, and remove its directory. Does nothing when it is stopped."""
@@ -122,9 +122,9 @@ class Server:
                 connection.sendall(b"".join(commands))
                 answers = [replies.readline() for _ in commands]
         except OSError as error:
-            raise ServerError(f"{self!r} does not answer: {error}\n{self.log()}") from None
+            raise ServerError(f"{self!r} is not responding: {error}\n{self.log()}") from None
         if answers != [b"+OK\r\n"] * len(answers):
-            raise ServerError(f"{self!r} can't be emptied: {answers}")
+            raise ServerError(f"{self!r} could not be flushed: {answers}")
 
     def log(self) -> str:
         """The last lines that it has logged."""
@@ -161,7 +161,9 @@ class Server:
                     if b"READY=1" in ready.recv(4096).split(b"\n"):
                         return
                 if process.poll() is not None:
-                    raise ServerError(f"the server ended with {process.returncode}\n{self.log()}")
+                    raise ServerError(
+                        f"the server exited with code {process.returncode}\n{self.log()}"
+                    )
         raise ServerError(f"the server is not ready after {timeout:g} s\n{self.log()}")
 
 

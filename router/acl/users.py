@@ -33,8 +33,7 @@ if TYPE_CHECKING:
     from router.config import Config
 
 BOTH_PLACES: Final = (
-    "Users are defined in the configuration file, and there is an aclfile, too. Only one of the "
-    "two is allowed, as nobody would know which one counts."
+    "Users are defined in the config file and aclfile is also set. Only one of the two can be used."
 )
 DUPLICATE: Final = "Duplicate user found. A user can only be defined once in config files"
 UNCHANGED: Final = (
@@ -194,8 +193,7 @@ class Acl:
                 ) from None
             if not user.enabled:
                 logger.info(
-                    "The user '%s' is disabled: there is no 'on' in its line. Make sure that this "
-                    "is what you want.",
+                    "The user '%s' is disabled because its rules do not include 'on'.",
                     name.decode(errors="replace"),
                 )
             self._put(user)

@@ -150,7 +150,7 @@ class Integer:
             low, high = (f"{self.low:o}", f"{self.high:o}") if self.octal else (self.low, self.high)
             raise ValueRefused(f"argument must be between {low} and {high} inclusive")
         if value > self.served:
-            raise ValueRefused(f"this server takes at most {self.served}")
+            raise ValueRefused(f"argument must be at most {self.served}")
         return value
 
     def _number(self, text: str) -> int:
@@ -268,9 +268,9 @@ def processor_list(text: str) -> None:
     try:
         processors = parse_cpulist(text)
     except ValueError:
-        raise ValueRefused("argument must be a list of processors, such as 0,2,4-8") from None
+        raise ValueRefused("argument must be a CPU list, such as 0,2,4-8") from None
     if text and not processors & os.sched_getaffinity(0):
-        raise ValueRefused("none of these processors can be used here")
+        raise ValueRefused("none of these CPUs is available to this process")
 
 
 def host_name(text: str) -> None:

@@ -92,7 +92,7 @@ def read_lines(
             words[0] = words[0].lower()
             if words[0] == "include" and len(words) == 2:
                 if depth >= INCLUDE_DEPTH_MAX:
-                    raise ValueRefused("Files include each other without end")
+                    raise ValueRefused("Includes are nested too deeply; check for an include cycle")
                 read_lines(read_text(words[1], files), apply, finish, files, depth + 1)
             else:
                 apply(words)

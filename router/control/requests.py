@@ -59,4 +59,4 @@ class Requests:
             return None
         if message.get("op") == "log-problem":
             return self.refusals.refuse_writes(f"aof {child.index}", log_failure(message["error"]))
-        raise ValueError(f"{child.name} asks for {message.get('op')!r}")
+        raise ValueError(f"unknown request {message.get('op')!r} from {child.name}")

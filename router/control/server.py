@@ -75,7 +75,7 @@ async def serve(config: Config, program: Program, acl: Acl, startup: Startup) ->
     try:
         renames = renames_of(config.lines.get("rename-command", []), program.table)
     except RenameError as error:
-        logger.critical("The configuration can't be followed: %s", error)
+        logger.critical("Invalid configuration: %s", error)
         return 1
     shards, workers = config["shards"], config["io-workers"]
     recovery = Recovery(shards)
@@ -254,7 +254,7 @@ async def _run_until(
     if admin.upgrade.is_due:
         return await admin.upgrade.hand_over()
     supervision.tell(STOPPING)
-    logger.info("Ending the processes: clients first, then workers, then shards")
+    logger.info("Closing client connections, then stopping workers and shards")
     for listener in listeners:  # whoever comes now is refused, and does not wait for nothing
         listener.close()
     at_once = (shutdown.gives_up and supervisor.end_scripts()) or shutdown.saved

@@ -473,7 +473,7 @@ def test_two_servers_cannot_share_a_nodes_file(tmp_path: Path) -> None:
     first, second = server(), server()
     first.start()
     try:
-        with pytest.raises(Exception, match="another server uses it"):
+        with pytest.raises(Exception, match="in use by another server"):
             second.start()
     finally:
         second.kill()

@@ -296,7 +296,8 @@ def test_slots_are_moved_by_the_plan_that_was_shown(
     assert len(lines) == len(set(lines))
     assert browser.act("moves/stay", {"id": job["id"]}).status == 404
     assert (
-        "slots are" in browser.act("moves", {"moves": [{"to": 0, "slots": "16384"}]}).json["error"]
+        "slots must be"
+        in browser.act("moves", {"moves": [{"to": 0, "slots": "16384"}]}).json["error"]
     )
     client.call("FLUSHALL")
 

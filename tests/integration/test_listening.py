@@ -105,7 +105,7 @@ def test_without_a_place_for_a_private_directory_there_is_no_server() -> None:
         timeout=60,
     )
     assert done.returncode == 1
-    assert "no directory for the processes' sockets: [Errno 30] Read-only" in done.stdout
+    assert "the IPC socket directory: [Errno 30] Read-only" in done.stdout
     assert "Traceback" not in done.stdout + done.stderr
 
 

@@ -257,7 +257,7 @@ def test_slots_move_by_themselves_when_that_is_wanted(own_server) -> None:
         assert client.call("CONFIG", "SET", "auto-rebalance", "no") == b"+OK\r\n"
         assert client.call("DBSIZE") == b":5000\r\n"
     done = shardctl(server, "rebalance", "--by", "memory", "--dry-run")
-    assert "memory now" in done.stdout, done.stderr
+    assert "memory before" in done.stdout, done.stderr
 
 
 def test_slots_come_together_whose_keys_scripts_use(own_server) -> None:

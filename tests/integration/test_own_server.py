@@ -62,7 +62,7 @@ def test_what_a_server_refuses_is_an_error_with_the_reason() -> None:
         with pytest.raises(ServerError, match="Address already in use"):
             server.start()
         assert not server.running
-    with pytest.raises(ServerError, match="does not answer"):
+    with pytest.raises(ServerError, match="is not responding"):
         server.flush()
 
 

@@ -161,7 +161,7 @@ def test_the_old_version_goes_on_when_the_new_one_cannot_load(start, extra) -> N
     (server.directory / "shards.slots").write_text("nonsense\n")
     found = upgrade(server, code=1)
     assert found["pid"] == server.pid
-    assert "ended before it served" in found["error"]
+    assert "exited before it was ready" in found["error"]
     check(server)
     assert (server.directory / "server.pid").read_text() == f"{server.pid}\n"
     assert (server.directory / "server.sock").exists()

@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 BAD_SLOT = b"ERR Invalid or out of range slot"
 BAD_ACTION = b"ERR Invalid CLUSTER SETSLOT action or number of arguments. Try CLUSTER HELP"
 BAD_LIMIT = b"ERR Limit has to lie in between 1 and 16384 (maximum number of slots)."
-INSIDE = b"ERR CLUSTER SETSLOT is not possible in a transaction or a script"
+INSIDE = b"ERR CLUSTER SETSLOT is not allowed in a transaction or a script"
 NOT_FROM_SCRIPT = b"ERR This Redis command is not allowed from script"
 
 

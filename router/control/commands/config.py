@@ -25,15 +25,15 @@ _log = logging.getLogger("shardis")
 HELP = (
     b"CONFIG <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
     b"GET <pattern>",
-    b"    Show the directives whose names match <pattern>, with their values.",
+    b"    Return the directives that match <pattern>, with their values.",
     b"SET <directive> <value>",
-    b"    Give <directive> another value; several pairs are set together or not at all.",
+    b"    Set <directive> to <value>. Multiple pairs are applied atomically.",
     b"RESETSTAT",
-    b"    Begin to count the figures of INFO anew.",
+    b"    Reset the INFO statistics.",
     b"REWRITE",
-    b"    Write the values in force to the configuration file.",
+    b"    Save the running configuration to the config file.",
     b"HELP",
-    b"    Show this text.",
+    b"    Print this help.",
 )
 
 

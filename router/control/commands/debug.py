@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
 RELOAD_OPTIONS = b"ERR DEBUG RELOAD only supports the MERGE, NOFLUSH and NOSAVE options."
 NOT_RELOADED = b"ERR Error trying to load the RDB dump, check server logs."
-INSIDE = b"ERR DEBUG %b is not possible in a transaction or a script"
+INSIDE = b"ERR DEBUG %b is not allowed in a transaction or a script"
 LEADING_INTEGER = re.compile(rb"\s*([+-]?[0-9]+)")
 
 

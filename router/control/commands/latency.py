@@ -31,17 +31,17 @@ GRAPH_MARKS = "_o#"
 FIRST_STEP_NS = 1024
 HELP = (
     b"DOCTOR",
-    b"    Explain in words what was slow, and what to do about it.",
+    b"    Return a latency report with advice.",
     b"GRAPH <event>",
-    b"    Draw the samples of <event>.",
+    b"    Plot the latency samples of <event>.",
     b"HISTORY <event>",
-    b"    Show the samples of <event>, each with its time.",
+    b"    Return the timestamped latency samples of <event>.",
     b"LATEST",
-    b"    Show the newest sample of each event.",
+    b"    Return the latest sample of each event.",
     b"RESET [<event> ...]",
-    b"    Forget the samples of these events, or of all.",
+    b"    Clear the samples of the given events (default: all).",
     b"HISTOGRAM [<command> ...]",
-    b"    Show how many calls of these commands, or of all, took at most how many microseconds.",
+    b"    Return cumulative latency histograms of the given commands (default: all).",
 )
 
 Samples = list[tuple[int, int]]
@@ -180,8 +180,8 @@ def age(seconds: int) -> str:
 
 
 ADVICE = {
-    "command": "A slow command keeps the other clients of its shard waiting: see SLOWLOG GET.",
-    "fast-command": "Commands that touch one key were slow: the machine is short of CPU or swaps.",
+    "command": "Slow commands block the other clients of their shard: see SLOWLOG GET.",
+    "fast-command": "Normally fast commands were slow: the machine is short of CPU or is swapping.",
     "expire-cycle": "Many keys expire at once: spread their TTLs, or lower active-expire-effort.",
 }
 
@@ -192,13 +192,13 @@ async def latency_doctor(admin: Admin, caller: Caller, args: list[bytes], reply:
     events = await gathered(admin)
     if not admin.config["latency-monitor-threshold"]:
         text = (
-            "The latency monitor is off, so there is nothing to tell. Switch it on with CONFIG SET"
-            " latency-monitor-threshold <milliseconds>.\n"
+            "The latency monitor is off. Enable it with CONFIG SET latency-monitor-threshold "
+            "<milliseconds>.\n"
         )
     elif not events:
-        text = "Nothing was slower than latency-monitor-threshold since it was set.\n"
+        text = "No event has exceeded latency-monitor-threshold.\n"
     else:
-        lines = [f"{len(events)} kinds of events were slow:", ""]
+        lines = [f"Events with latency spikes: {len(events)}", ""]
         for number, (name, event) in enumerate(events.items(), 1):
             values = [milliseconds for _, milliseconds in event.samples]
             average = sum(values) / len(values)

@@ -111,20 +111,20 @@ async def memory_doctor(admin: Admin, caller: Caller, args: list[bytes], reply: 
     fields, _ = await figures(admin)
     findings: list[str] = []
     if fields["total.allocated"] < SMALL_BYTES:
-        findings.append("There is too little data in here to judge.")
+        findings.append("The dataset is too small to analyze.")
     else:
         if fields["peak.allocated"] > fields["total.allocated"] * 1.5:
             findings.append(
-                "Once there was much more data than now: the processes may hold memory that MEMORY"
-                " PURGE gives back."
+                "Peak memory usage was much higher than it is now. MEMORY PURGE may return "
+                "unused memory to the operating system."
             )
         if fields["allocator-fragmentation.ratio"] > 1.4:
             findings.append(
-                "The shards hold much more memory than their data takes: a sign of fragmentation,"
-                " or of data that was deleted. Try MEMORY PURGE."
+                "The RSS of the shards is much larger than their data, because of fragmentation "
+                "or deleted keys. Try MEMORY PURGE."
             )
         if not findings:
-            findings.append("Nothing is wrong with the use of memory.")
+            findings.append("No memory problems found.")
     reply.verbatim("\n".join(findings).encode() + b"\n", b"txt")
 
 

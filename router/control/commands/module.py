@@ -23,13 +23,13 @@ NOT_LOADED = b"ERR Error loading the extension. Please check the server logs."
 NOT_UNLOADED = b"ERR Error unloading module: no such module with that name"
 HELP = (
     b"LIST",
-    b"    Show the modules that are loaded: always none.",
+    b"    List the loaded modules. The list is always empty.",
     b"LOAD <path> [<arg> ...]",
-    b"    Refused: this server loads no modules.",
+    b"    Not supported: this server cannot load modules.",
     b"LOADEX <path> [[CONFIG NAME VALUE] [CONFIG NAME VALUE]] [ARGS ...]",
     b"    Refused, too.",
     b"UNLOAD <name>",
-    b"    Refused, as there is none.",
+    b"    Not supported: no modules are loaded.",
 )
 
 

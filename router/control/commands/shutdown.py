@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from router.control.admin import Admin, Caller
 
 NOT_IN_PROGRESS = b"ERR No shutdown in progress."
-TOO_LATE = b"ERR The shutdown has begun and can't be aborted any more."
+TOO_LATE = b"ERR The shutdown can no longer be aborted."
 NOT_SAVED = b"ERR Errors trying to SHUTDOWN. Check logs."
 WORDS = {b"SAVE", b"NOSAVE", b"NOW", b"FORCE", b"ABORT"}
 

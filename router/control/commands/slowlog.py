@@ -21,12 +21,12 @@ COUNT_DEFAULT = 10
 BAD_COUNT = b"ERR count should be greater than or equal to -1"
 HELP = (
     b"GET [<count>]",
-    b"    Show the newest <count> slow commands (10; -1 shows all), each as",
-    b"    id, time, microseconds, arguments, address of the client and its name.",
+    b"    Return the latest <count> entries (default: 10, -1 for all). Each has an",
+    b"    ID, timestamp, duration in microseconds, arguments, client address and name.",
     b"LEN",
-    b"    Tell how many are kept.",
+    b"    Return the number of entries.",
     b"RESET",
-    b"    Forget them.",
+    b"    Clear the slow log.",
 )
 
 

@@ -39,7 +39,7 @@ def count_of(given: dict[bytes, bytes]) -> int:
     """How many keys are wanted. Raises CommandError."""
     count = parse_int64(given.get(b"COUNT", b"%d" % COUNT))
     if count is None or not 0 < count <= COUNT_MAX:
-        raise CommandError(b"ERR COUNT has to be between 1 and %d" % COUNT_MAX)
+        raise CommandError(b"ERR COUNT must be between 1 and %d" % COUNT_MAX)
     return count
 
 

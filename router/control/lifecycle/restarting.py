@@ -105,11 +105,11 @@ class Restarts:
                     found = await self._restart(child, job.grace_seconds)
                 except RestartError as error:
                     job.state, job.error = "failed", f"{child.name}: {error}"
-                    _log.warning("%s was not restarted: %s", child.name, error)
+                    _log.warning("Failed to restart %s: %s", child.name, error)
                     return
                 except Exception:
                     job.state, job.error = "failed", "internal error, see the log"
-                    _log.exception("%s was not restarted", child.name)
+                    _log.exception("Failed to restart %s", child.name)
                     return
                 seconds = round(time.monotonic() - began, 3)
                 job.done.append({"name": child.name, "seconds": seconds, **found})
@@ -117,8 +117,8 @@ class Restarts:
 
     async def _restart(self, child: Child, grace_seconds: float) -> dict[str, Any]:
         if not child.ready:
-            raise RestartError("it is down")
-        _log.info("%s is restarted", child.name)
+            raise RestartError("the process is down")
+        _log.info("Restarting %s", child.name)
         late = 0
         if child in self._supervisor.client_holders:
             others = [worker for worker in self._supervisor.workers if worker.ready]
@@ -150,7 +150,7 @@ class Restarts:
         """For how long commands had to wait. Raises RestartError: it goes on."""
         logged = bool(self._config["appendonly"])
         if logged and not self._rewriter.is_whole.is_set():
-            raise RestartError("its append-only file is still being written")
+            raise RestartError("its initial AOF rewrite is still in progress")
         async with self._saver.busy:
             unsaved = 0
             snapshot: Path | None = None
@@ -190,4 +190,4 @@ class Restarts:
         except (ControlClosed, ControlFailure) as error:
             raise RestartError(str(error)) from None
         if not synced:
-            raise RestartError("its append-only file can't be synced")
+            raise RestartError("its AOF can't be synced")

@@ -126,7 +126,7 @@ class Predecessor:
             self._channel.send(pack(pid=os.getpid(), version=SHARDIS_VERSION, data=data))
         answer = unpack(self._channel.recv(PACKET_BYTES_MAX))
         if "since" not in answer:
-            logger.warning("The server that runs does not want to be replaced any more")
+            logger.warning("The running server aborted the upgrade")
             raise ListenError("none")
         self.since = answer["since"]
 
@@ -149,9 +149,7 @@ class Predecessor:
             async with asyncio.timeout(RELIEF_SECONDS_MAX):
                 await asyncio.get_running_loop().sock_recv(channel, PACKET_BYTES_MAX)
         channel.close()
-        logger.info(
-            "This server has taken over; nobody was served for %.0f ms", self.pause_seconds * 1000
-        )
+        logger.info("Upgrade complete; clients paused for %.0f ms", self.pause_seconds * 1000)
 
 
 def pack(**message: Any) -> bytes:

@@ -175,15 +175,17 @@ class Upgrade:
     def begin(self, grace_seconds: float) -> None:
         """Start it; `figures` tell how it goes. Raises UpgradeError."""
         if self.state in ("preparing", "ending"):
-            raise UpgradeError("an upgrade is under way")
+            raise UpgradeError("an upgrade is already in progress")
         if self._supervisor.is_loading:
-            raise UpgradeError("the data are still being loaded")
+            raise UpgradeError("the dataset is still loading")
         if os.getpid() == 1:
-            raise UpgradeError("a container's first process can't be replaced: start a new one")
+            raise UpgradeError(
+                "can't upgrade a server running as PID 1; start a new container instead"
+            )
         if "-" in sys.argv:
-            raise UpgradeError("a configuration from the standard input can't be read again")
+            raise UpgradeError("can't upgrade a server that read its configuration from stdin")
         if self._config["appendonly"] and not self._rewriter.is_whole.is_set():
-            raise UpgradeError("the append-only file is still being written")
+            raise UpgradeError("the initial AOF rewrite is still in progress")
         self.state, self.error = "preparing", ""
         self._task = asyncio.get_running_loop().create_task(self._run(grace_seconds))
 
@@ -214,7 +216,7 @@ class Upgrade:
 
     def _fail(self, reason: str) -> None:
         self.state, self.error = "failed", reason
-        logger.warning("This server goes on, and is not replaced: %s", reason)
+        logger.warning("Upgrade aborted: %s", reason)
 
     # Prepare
 
@@ -225,7 +227,7 @@ class Upgrade:
         try:
             successor = Successor(sockets)
         except OSError as error:
-            raise UpgradeError(f"the new one can't be started: {error.strerror}") from None
+            raise UpgradeError(f"can't start the new process: {error.strerror}") from None
         try:
             async with asyncio.timeout(PREPARE_SECONDS_MAX):
                 message = await successor.hear()
@@ -240,20 +242,20 @@ class Upgrade:
             if "error" in message:
                 raise UpgradeError(message["error"])
             if not message:
-                raise UpgradeError("the new one has ended at once; the log says why")
+                raise UpgradeError("the new process exited during startup; see the server log")
             for name in DATA:
                 here, there = self._config.show(name), message["data"][name]
                 if here != there:
                     raise UpgradeError(
-                        f"{name} is {here!r} here, but would be {there!r}: see CONFIG REWRITE"
+                        f"{name} would change from {here!r} to {there!r}; run CONFIG REWRITE first"
                     )
         except TimeoutError:
             successor.leave()
-            raise UpgradeError("the new one does not get ready") from None
+            raise UpgradeError("timed out waiting for the new process") from None
         except (OSError, UpgradeError):
             successor.leave()
             raise
-        logger.info("Version %s takes over as process %d", message["version"], successor.pid)
+        logger.info("Upgrading to version %s (pid %d)", message["version"], successor.pid)
         return successor
 
     # End
@@ -270,7 +272,7 @@ class Upgrade:
             if self._config["appendonly"]:  # the shards sync their logs when they end
                 await self._saver.barrier.ask_all({"op": "settle-log"})
                 if not self._rewriter.is_whole.is_set():
-                    raise SaveError("a sync of the append-only file has failed")
+                    raise SaveError("AOF fsync failed")
             else:
                 await self._saver.save_at_the_end()
         except SaveError as error:
@@ -311,11 +313,11 @@ class Upgrade:
             self._supervision.hand_over(successor.pid)
             successor.tell(relieved=True)
             successor.leave()
-            logger.warning("Process %d serves now, and this one ends", successor.pid)
+            logger.warning("The new process (pid %d) has taken over; exiting", successor.pid)
             return REPLACED
         successor.leave()
         await asyncio.sleep(KILLED_SECONDS)
-        self._fail("the new one has ended before it served; the log says why")
+        self._fail("the new process exited before it was ready; see the server log")
         self._shutdown.resume()
         self._supervisor.revive()
         self._go_on()

@@ -36,7 +36,7 @@ class Workers:
             return
         changes["io-workers"] = changes["io-workers"] or default_workers()
         if in_exec and changes["io-workers"] != len(self._supervisor.workers):
-            raise set_failed("io-workers", "can't be changed by a transaction")
+            raise set_failed("io-workers", "can't be changed inside a transaction")
 
     async def resize(self, count: int) -> None:
         """Return when there are so many that accept clients."""
@@ -48,7 +48,7 @@ class Workers:
             await self._add()
         for worker in reversed(supervisor.workers[count:]):
             if not worker.leaving:
-                logger.info("%s leaves, and ends with its last client", worker.name)
+                logger.info("Draining %s; it exits when its last client disconnects", worker.name)
                 await supervisor.dismiss(worker, LEAVE_SECONDS_MAX)
 
     async def _add(self) -> None:
@@ -62,4 +62,4 @@ class Workers:
         except StartError as error:  # it is tried again and again
             logger.error("%s", error)
         else:
-            logger.info("%s serves (pid %d)", worker.name, worker.pid)
+            logger.info("Started %s (pid %d)", worker.name, worker.pid)

@@ -43,7 +43,7 @@ def log_startup(config: Config) -> None:
         logger.info("Configuration loaded")
     else:
         logger.warning(
-            "Warning: no config file specified, using the defaults. Give one with %s "
+            "Warning: no config file specified, using the defaults. To specify one, run %s "
             "/path/to/shardis.conf",
             sys.argv[0],
         )
@@ -85,7 +85,7 @@ def say_ready(listeners: list[Listener], shards: int, workers: int) -> None:
         reach = "" if host in ("127.0.0.1", "0.0.0.0", "::") else f"-h {host} "
         how = f"redis-cli {reach}-p {port}" + " --tls" * (first.kind == "tls")
     logger.info(
-        "%d shard%s and %d I/O worker%s behind %s; connect with: %s",
+        "%d shard%s and %d I/O worker%s listening on %s; connect with: %s",
         shards,
         "s" * (shards != 1),
         workers,

@@ -126,7 +126,7 @@ class Dashboard:
             assert self._process.stdin is not None
             os.set_blocking(self._process.stdin.fileno(), False)
         except OSError as error:
-            logger.error("The dashboard cannot be started: %s", error)
+            logger.error("Failed to start the dashboard: %s", error)
             self._end()
             self._postpone()
             return
@@ -157,7 +157,7 @@ class Dashboard:
         pid, code = self._process.pid, self._process.wait()
         self._end()
         how = f"killed by signal {-code}" if code < 0 else f"exit code {code}"
-        logger.warning("The dashboard ended (pid %d, %s)", pid, how)
+        logger.warning("The dashboard exited (pid %d, %s)", pid, how)
         self._postpone()
         self._changed.set()
 
@@ -197,5 +197,5 @@ def _bound(values: Mapping[str, Any]) -> list[Listener]:
         return open_group("tcp", values["dashboard-bind"].split(), values["dashboard-port"], values)
     except ListenError:
         port = values["dashboard-port"]
-        logger.error("The dashboard cannot listen on port %d; the server goes on", port)
+        logger.error("The dashboard cannot listen on port %d; continuing without it", port)
         raise

@@ -39,8 +39,8 @@ class Supervision:
             self.mode = mode
         if self.mode == "systemd":
             logger.info(
-                "Supervised by systemd: TimeoutStartSec and TimeoutStopSec of the unit should "
-                "leave time to load and to end"
+                "Supervised by systemd. Set TimeoutStartSec and TimeoutStopSec high enough to "
+                "load and save the dataset"
             )
 
     def __bool__(self) -> bool:

@@ -145,7 +145,7 @@ class Claims:
         try:
             await taking
         except CommandError as error:
-            _log.warning("CLUSTER ADDSLOTS in a transaction: %s", error.message.decode())
+            _log.warning("Deferred CLUSTER ADDSLOTS failed: %s", error.message.decode())
 
     async def hear(self, node: int, slots: Iterable[int]) -> None:
         """Let a node know again whose these slots are."""

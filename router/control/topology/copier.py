@@ -32,7 +32,7 @@ REST_SECONDS_MAX: Final = 0.2
 """Between two looks whether a job that copies slowly is cancelled."""
 LOCKED_SECONDS: Final = 0.001
 """Before it is asked again for keys that are locked."""
-EMPTIED: Final = "a database was emptied or swapped"
+EMPTIED: Final = "a database was flushed or swapped"
 
 
 class Copier:
@@ -100,7 +100,7 @@ class Copier:
             if found["sealed"]:
                 return
             if (found["done"] or not found["bytes"]) and time.monotonic() > deadline:
-                raise Again("keys are locked for too long")
+                raise Again("timed out waiting for locked keys")
 
     async def _keep(
         self, job: Job, taker: Child, found: dict[str, Any], *, in_time: bool = False

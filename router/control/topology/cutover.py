@@ -87,7 +87,7 @@ class Cutover:
             if logged:
                 await self._ownership.sync_logs()
             if processes != self._incarnations():
-                raise Again("a process has died")
+                raise Again("a worker or shard exited")
             await self._ownership.apply(change)
         except BaseException:
             await self._unseal(giver, taker)  # before anybody goes on

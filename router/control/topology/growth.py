@@ -98,11 +98,13 @@ class Growth:
         if changes["shards"] == self._config["shards"]:
             return
         if in_exec:
-            raise set_failed("shards", "can't be changed by a transaction")
+            raise set_failed("shards", "can't be changed inside a transaction")
         if self._supervisor.is_loading:
-            raise set_failed("shards", "the data are being loaded")
+            raise set_failed("shards", "the dataset is still loading")
         if self._members.has_open_slots():
-            raise set_failed("shards", "a slot is open: end that first")
+            raise set_failed(
+                "shards", "a slot is migrating or importing; finish that migration first"
+            )
 
     def has_to_wait(self, changes: dict[str, Any]) -> bool:
         """Whether CONFIG SET can begin no shard before others have saved, which may take long."""
@@ -114,7 +116,7 @@ class Growth:
         if not 0 <= number < count:
             raise GrowthError(f"there is no shard {number}")
         if count == 1:
-            raise GrowthError("the only shard has to stay")
+            raise GrowthError("can't remove the only shard")
         self._chosen.append(number)
         return count - 1
 
@@ -149,7 +151,11 @@ class Growth:
         except (ListenError, MoveError, OSError, StartError) as error:
             self._wanted = len(shards)
             is_port = isinstance(error, ListenError)
-            reason = "a port can't be had. Check server logs." if is_port else str(error)
+            reason = (
+                "can't listen on the new shard's port. Check server logs."
+                if is_port
+                else str(error)
+            )
             raise GrowthError(reason) from None
         self._config.commit({"shards": count})
         self._wanted = count
@@ -187,7 +193,7 @@ class Growth:
                 else:
                     await supervisor.end_shard()
                     self._members.remove(supervisor.plan)
-        _log.info("%s serves (pid %d)", shard.name, shard.pid)
+        _log.info("Started %s (pid %d)", shard.name, shard.pid)
 
     async def _prepare(self, shard: Child) -> None:
         """While nothing runs that concerns several shards. Raises Again, StartError."""
@@ -195,9 +201,9 @@ class Growth:
         if begins:
             await self._begin_era()
         if not shard.ready:  # it is not started again before it has joined
-            raise StartError(f"{shard.name} has ended while starting")
+            raise StartError(f"{shard.name} exited during startup")
         if not begins:
-            raise Again(f"{shard.name} does not begin")
+            raise Again(f"{shard.name} failed to join")
 
     async def _begin_era(self) -> None:
         try:
@@ -217,10 +223,10 @@ class Growth:
                 await self._rest(0)
                 await self._remove()
         except GivenUp:
-            self._error = "given up: what has not moved stays where it is"
+            self._error = "cancelled; the remaining slots were not moved"
         except (MoveError, OSError) as error:
             self._error = str(error)
-            _log.warning("There are still %d shards: %s", len(shards), error)
+            _log.warning("Resharding stopped at %d shards: %s", len(shards), error)
         if self._error and not self._ended.is_set():  # else others may have been chosen meanwhile
             self._chosen.clear()
         for shard in shards:
@@ -272,4 +278,4 @@ class Growth:
             folder = str(self._config["appenddirname"])
             log = log_directory(self._rewriter.place.path, folder, number, number + 1)
             shutil.rmtree(log, ignore_errors=True)
-        _log.info("%s has gone: its slots are in the others", shard.name)
+        _log.info("Removed %s; its slots were moved to the other shards", shard.name)

@@ -62,7 +62,7 @@ class Holds:
         links = [process.link for process in self._supervisor.client_holders]
         asked = [link.start_request(message) for link in links if link is not None]
         if not asked:
-            raise Again("there is no process with clients")
+            raise Again("no worker is running")
         for link in (shard.link for shard in idle):
             links.append(link)
             if link is not None:
@@ -71,9 +71,9 @@ class Holds:
         for answer in late:
             answer.cancel()
         if late:
-            raise Again("a command takes too long")
+            raise Again("timed out waiting for commands in flight")
         if len(asked) < len(links) or any(answer.exception() for answer in done):
-            raise Again("a process has died")
+            raise Again("a worker or shard exited")
 
     async def release(self) -> None:
         self.held = None

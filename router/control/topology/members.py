@@ -53,7 +53,7 @@ class Members:
                 list(zip(ports, bus_ports, strict=True)), slots, logged=bool(config["appendonly"])
             )
         except NodesFileError as error:
-            logger.warning("The cluster configuration file %s: %s", file.path, error)
+            logger.warning("Can't use the cluster config file %s: %s", file.path, error)
             raise ListenError("nodes") from None
         self.file = file
         self._name(identities)
@@ -96,7 +96,7 @@ class Members:
             self._keep(self.file.ports[:index], plan)
         except OSError as error:
             logger.warning(
-                "The cluster configuration file %s can't be written: %s",
+                "Can't write the cluster config file %s: %s",
                 self.file.path,
                 error.strerror,
             )
@@ -157,7 +157,7 @@ def _require_closed(path: str) -> None:
     try:
         require_closed(path)
     except NodesFileError as error:
-        logger.warning("The cluster configuration file %s: %s", path, error)
+        logger.warning("Can't use the cluster config file %s: %s", path, error)
         raise ListenError("nodes") from None
 
 
@@ -165,15 +165,17 @@ def ports_of(settings: Settings, shards: int) -> tuple[list[int], list[int]]:
     """The ports and the bus ports of so many shards. Raises ListenError, having logged."""
     port = settings["port"] or settings["tls-port"]
     if not port:
-        logger.warning("cluster-enabled needs a port: the shards listen at the ports behind it")
+        logger.warning(
+            "cluster-enabled needs a port or tls-port: the shards listen on the ports after it"
+        )
         raise ListenError("tcp")
     ports = [port + 1 + index for index in range(shards)]
     base = settings["cluster-port"] or port + BUS_PORT_DISTANCE
     bus_ports = [base + 1 + index for index in range(shards)]
     if max(ports[-1], bus_ports[-1], settings["tls-port"] + shards) > PORT_MAX:
         logger.warning(
-            "The ports of %d shards behind port %d or tls-port, or their cluster bus ports (%d "
-            "higher, or behind cluster-port), exceed %d",
+            "Port out of range: with %d shards after port %d or tls-port, a shard port or "
+            "cluster bus port (%d higher, or after cluster-port) would exceed %d",
             shards,
             port,
             BUS_PORT_DISTANCE,

@@ -119,18 +119,18 @@ class Moves:
         if not (0 <= target < len(shards) and shards[target].joined):
             raise MoveError(f"there is no shard {target}")
         if shards[target].leaving:
-            raise MoveError(f"shard {target} is to go")
+            raise MoveError(f"shard {target} is being removed")
         wanted = sorted(set(slots))
         if not wanted or wanted[0] < 0 or wanted[-1] >= SLOTS:
-            raise MoveError(f"slots are 0 to {SLOTS - 1}")
+            raise MoveError(f"slots must be between 0 and {SLOTS - 1}")
         for slot in wanted:
             if self.ownership.is_open(slot):
                 raise MoveError(
-                    f"slot {slot} is open: its keys move one by one. End that first, by MIGRATE of "
-                    "the others and CLUSTER SETSLOT NODE"
+                    f"slot {slot} is being migrated manually. Finish with MIGRATE and CLUSTER "
+                    "SETSLOT NODE first"
                 )
         if len(self._waiting) >= WAITING_MAX:
-            raise MoveError(f"{WAITING_MAX} moves wait already: let them end, or cancel some")
+            raise MoveError(f"{WAITING_MAX} moves are already queued; wait for them or cancel some")
         owners = self.owners
         wanted = [slot for slot in wanted if owners[slot] != target]
         self._count += 1
@@ -198,17 +198,17 @@ class Moves:
                     await self._move(job)
                 except MoveError as error:
                     job.state, job.error = "failed", str(error)
-                    _log.warning("Slots could not be moved to shard %d: %s", job.target, error)
+                    _log.warning("Failed to move slots to shard %d: %s", job.target, error)
                 except Exception:
                     job.state, job.error = "failed", "internal error, see the log"
-                    _log.exception("Slots could not be moved to shard %d", job.target)
+                    _log.exception("Failed to move slots to shard %d", job.target)
                 job.ended = time.monotonic()
                 job.slots = self._left(job)  # the last ones may have moved while it was cancelled
             job.has_ended.set()
             if job.state == "done":
                 _log.info(
-                    "%d slots with %d keys moved to shard %d in %.1f seconds; commands waited for "
-                    "%.1f ms at most",
+                    "%d slots with %d keys moved to shard %d in %.1f seconds; longest pause %.1f "
+                    "ms",
                     *(job.total, job.keys, job.target, job.ended - job.started),
                     max(job.pauses, default=0.0) * 1000,
                 )
@@ -262,7 +262,7 @@ class Moves:
             await self.ownership.keep_map()
         try:
             if await ask(taker, {"op": "slots-await", "slots": slots}):
-                raise MoveError(f"{taker.name} has keys of them already")
+                raise MoveError(f"{taker.name} already has keys in these slots")
             await ask(giver, {"op": "slots-leave", "slots": slots, "keys": job.keys_at_once})
             left = await self._copier.copy(job, giver, taker, COPY_SECONDS_MAX)
             delay = RETRY_SECONDS
@@ -270,7 +270,7 @@ class Moves:
                 if job.state != "moving":
                     break
                 if epochs != (giver.epoch, taker.epoch):
-                    raise Lost("a shard has died")
+                    raise Lost("a shard exited")
                 try:
                     await self._cutover.flip(job, giver, taker, slots, left)
                 except Again as reason:

@@ -52,9 +52,9 @@ _log = logging.getLogger("shardis")
 HOLDS_KEYS: Final = (
     b"ERR Can't assign hashslot %d to a different node while I still hold keys for this hash slot."
 )
-ON_ITS_WAY: Final = b"ERR Slot %d is moving to shard %d as a whole: see shardctl moves"
-SHARD_LEAVES: Final = b"ERR Shard %d is to go: see shardctl shards"
-IS_DOWN: Final = b"ERR A node is down that may have keys of hash slot %d"
+ON_ITS_WAY: Final = b"ERR Slot %d is already moving to shard %d: see shardctl moves"
+SHARD_LEAVES: Final = b"ERR Shard %d is being removed: see shardctl shards"
+IS_DOWN: Final = b"ERR A node that may hold keys of hash slot %d is down"
 NOT_SAVED: Final = b"ERR The cluster configuration file can't be written. Check server logs."
 OPERATION: Final = "open-slots"
 

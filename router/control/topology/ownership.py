@@ -133,7 +133,7 @@ class Ownership:
     async def sync(self, shards: Sequence[Child]) -> None:
         outcomes = await asyncio.gather(*(ask(shard, {"op": "sync-log"}) for shard in shards))
         if not all(outcomes):
-            raise Again("the append-only files are not in use yet, or can't be synced")
+            raise Again("the AOF is not ready or can't be synced")
 
     def change_of(self, slots: Iterable[int], shard: int, count: int = 0) -> Change:
         logged = bool(self._config["appendonly"])
@@ -183,7 +183,7 @@ class Ownership:
             raise MoveError(f"more than {count} shards own slots")
         # None will be opened while a shard is to go, but one may have been just before.
         if count < len(self._supervisor.shards) and any(map(self.is_open, range(SLOTS))):
-            raise Again("a slot is open: its keys move one by one")
+            raise Again("a slot is being migrated manually")
         change = self.change_of((), 0, count)
         change.prepare()
         try:

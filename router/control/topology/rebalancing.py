@@ -97,7 +97,7 @@ class Rebalancing:
             try:
                 await self.look(measure, time.monotonic())
             except MoveError as error:
-                _log.warning("Slots can't be rebalanced: %s", error)
+                _log.warning("Automatic rebalancing failed: %s", error)
                 self._hysteresis.forget()
 
     def _all_are_up(self) -> bool:
@@ -125,9 +125,9 @@ class Rebalancing:
             found = await self._move_some(owners, loads, len(shares))
         text = ""
         if found and not self._moved:
-            text = "Slots move, as the fullest shard has %.0f %% more than its share of the %s"
+            text = "Rebalancing started: the most loaded shard is %.0f%% over its share of %s"
         elif self._moved and not found:
-            text = "Slots have moved: the fullest shard has %.0f %% more than its share of the %s"
+            text = "Rebalancing finished: the most loaded shard is %.0f%% over its share of %s"
         if text:
             _log.info(text, skew * 100, measure)
         self._moved = found

@@ -45,8 +45,8 @@ class Uniting:
             if not self._said:
                 self._said = True
                 _log.info(
-                    "Scripts use keys of several shards together again and again. They would be "
-                    "faster with 'auto-unite yes', which lets their slots come to one shard"
+                    "Scripts frequently access the same keys across shards. Set 'auto-unite yes' "
+                    "to speed them up by moving those slots to one shard"
                 )
             return
         now = time.monotonic() if now is None else now
@@ -60,6 +60,6 @@ class Uniting:
         try:
             self._moves.begin(some, shard)
         except MoveError as error:
-            _log.warning("Slots can't be brought together: %s", error)
+            _log.warning("Failed to co-locate slots: %s", error)
             return
         self._stays.update(dict.fromkeys(some, now + STAYS_SECONDS))

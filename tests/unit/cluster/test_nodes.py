@@ -164,7 +164,7 @@ def test_with_open_slots_a_server_with_logs_keeps_its_shards_and_its_mode(tmp_pa
     file.close()
     with pytest.raises(NodesFileError, match="start with 2 shards"):
         NodesFile(path).open(PORTS[:1], SLOTS, logged=True)
-    with pytest.raises(NodesFileError, match="open slots"):
+    with pytest.raises(NodesFileError, match="migration is unfinished"):
         require_closed(path)
     file.open(PORTS[:1], [(0, 16383, 0)])  # a snapshot is dealt out anew
     assert file.open_slots == []

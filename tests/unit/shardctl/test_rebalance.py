@@ -85,4 +85,4 @@ def test_ops_are_operations(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(rebalance, "take_status", lambda client: status)
     monkeypatch.setattr(rebalance, "take_loads", lambda client, by: [1.0] * SLOTS)
     done = CliRunner().invoke(rebalance.rebalance, ["--by", "ops"])
-    assert done.output.startswith("balanced by operations"), done.output
+    assert done.output.startswith("Already balanced by operations"), done.output

@@ -59,7 +59,7 @@ def test_users_of_the_configuration_file(tmp_path: Path) -> None:
         UsersError, match=r"Error loading ACL rule '[+]nosuch' for the user named 'a'"
     ):
         acl("user a +nosuch")
-    with pytest.raises(UsersError, match="Only one of the two is allowed"):
+    with pytest.raises(UsersError, match="Only one of the two can be used"):
         acl("user a on", f"aclfile {tmp_path}/users.acl")
     with pytest.raises(UsersError, match="No such file"):
         acl(f"aclfile {tmp_path}/users.acl")

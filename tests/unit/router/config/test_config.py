@@ -287,7 +287,7 @@ def test_the_directory_changes_where_its_line_stands(tmp_path: Path) -> None:
 
 def test_includes_do_not_go_on_for_ever(tmp_path: Path) -> None:
     (tmp_path / "self.conf").write_text("include self.conf\n")
-    with pytest.raises(ConfigError, match="without end"):
+    with pytest.raises(ConfigError, match="include cycle"):
         Config().load("include self.conf")
     with pytest.raises(FileUnreadable, match="Is a directory"):
         Config().load(f"include {tmp_path}")

@@ -84,5 +84,5 @@ def test_no_other_server_takes_over_a_log_whose_sync_has_failed() -> None:
         )
         await upgrade._save()
 
-    with pytest.raises(UpgradeError, match="a sync of the append-only file has failed"):
+    with pytest.raises(UpgradeError, match="AOF fsync failed"):
         asyncio.run(save())

@@ -50,7 +50,7 @@ def test_a_shard_that_dies_before_it_has_joined_does_not_join() -> None:
         Mock(ownership=Mock(resize=resize)),
         members,
     )
-    with pytest.raises(GrowthError, match="shard 2 has ended"):
+    with pytest.raises(GrowthError, match="shard 2 exited"):
         asyncio.run(growth.resize(3))
     assert told == ["end", "remove"]
 

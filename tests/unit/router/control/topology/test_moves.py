@@ -39,7 +39,7 @@ def test_moves_that_wait_are_known_however_many(monkeypatch: pytest.MonkeyPatch)
         for slot in range(5):
             wishes.begin([slot], 1)
         assert [wishes.target_of(slot) for slot in range(6)] == [1] * 5 + [None]
-        with pytest.raises(MoveError, match="5 moves wait already"):
+        with pytest.raises(MoveError, match="5 moves are already queued"):
             wishes.begin([5], 1)
         for job in wishes.jobs[:4]:  # these end
             job.state = "done"
@@ -57,7 +57,7 @@ def test_no_shard_goes_while_a_slot_is_open() -> None:
     wishes = Idle()
     wishes.ownership.is_open = lambda slot: slot == 5
     nothing = AsyncMock()
-    with pytest.raises(Again, match="a slot is open"):
+    with pytest.raises(Again, match="migrated manually"):
         asyncio.run(wishes.ownership._try_to_resize(1, nothing, nothing))
     nothing.assert_not_called()
 

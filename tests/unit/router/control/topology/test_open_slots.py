@@ -71,9 +71,9 @@ def test_no_slot_is_opened_while_a_shard_is_to_go() -> None:
         owners=owners_of(BEFORE), target_of=lambda slot: None, ownership=SimpleNamespace()
     )
     open_slots = OpenSlots(SimpleNamespace(shards=shards), moves)  # type: ignore[arg-type]
-    with pytest.raises(CommandError, match="Shard 1 is to go"):
+    with pytest.raises(CommandError, match="Shard 1 is being removed"):
         asyncio.run(open_slots.open(0, 5, 2, gives=True))
-    with pytest.raises(CommandError, match="Shard 1 is to go"):
+    with pytest.raises(CommandError, match="Shard 1 is being removed"):
         asyncio.run(open_slots.assign(5, 1))
     assert not open_slots.is_open(5)
 
