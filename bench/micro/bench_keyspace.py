@@ -17,7 +17,7 @@ from pathlib import Path
 from types import ModuleType
 
 from Cython.Build import cythonize
-from setuptools import Distribution, Extension  # type: ignore[import-untyped]
+from setuptools import Distribution, Extension
 
 from shards.keyspace.keyspace import Keyspace, tune_allocator
 
@@ -29,7 +29,7 @@ ROUNDS = 3
 def build_loops(folder: str, name: str = "keyspace_loops") -> ModuleType:
     """Compile and import a file of loops; the kernels themselves must have been built."""
     source = str(Path(__file__).with_name(f"{name}.pyx"))
-    extensions = cythonize(  # type: ignore[no-untyped-call]
+    extensions = cythonize(
         [Extension(name, [source], extra_compile_args=["-O3", "-fno-strict-aliasing"])],
         include_path=[str(ROOT)],
         build_dir=folder,

@@ -25,7 +25,7 @@ SKIPPED_CODE = {
     ),
 }
 
-BUSY = "A slow script makes only its own shard reply `-BUSY`."
+BUSY = "During a slow script, only commands that need its shard get `-BUSY`. `PING` does not."
 NO_FORK = "The test expects a forked child process, but shardis saves without forking."
 FILE_LAYOUT = "The test accesses the RDB or AOF at Redis's path, but each shard has its own files."
 TRACKING_LIMIT = "`tracking-table-max-keys` is divided among the shards."
@@ -34,6 +34,9 @@ BUFFERS = "The test measures Redis's per-client buffers, which shardis allocates
 # Names of tests that fail and then hang or break their unit. They count as failed without running.
 DISRUPTIVE = {
     "^(MULTI|EXEC|MULTI-EXEC body|just EXEC) and script timeout": BUSY,
+    "^Timedout (read-only scripts|script does not cause|scripts and unblocked|scripts that)": BUSY,
+    "^SHUTDOWN NOSAVE can kill a timedout script": BUSY,
+    "^FUNCTION - test (function|script) kill( not working.*)?$": BUSY,
     "^Server is able to evacuate enough keys": TRACKING_LIMIT,
     "^Tracking invalidation message of eviction keys should be before response": (
         "The invalidation for an evicted key is sent after the reply."
@@ -43,10 +46,10 @@ DISRUPTIVE = {
     ),
 }
 
-# Matched against "unit: test name".
+# Matched against "unit: test name: first lines of the error".
 FAILURES = {
-    "slave buffer are counted|replica buffer don't induce": "The test needs replication.",
-    "MULTI with FLUSHALL and AOF": FILE_LAYOUT,
+    "unknown command '(slaveof|replicaof)'|min-replicas-to-write": "The test needs replication.",
+    r'(appendonly|dump\.rdb)\S*": no such file': FILE_LAYOUT,
     "^unit/(querybuf|replybufsize)|evict clients in right order": BUFFERS,
     "eviction due to .* client eviction: false|eviction feedback loop": (
         "Client buffers count towards `maxmemory-clients`, but not towards `maxmemory`."

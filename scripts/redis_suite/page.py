@@ -102,7 +102,8 @@ def _failures(results: dict[str, Result]) -> Iterator[str]:
     for unit, result in results.items():
         for name, count in Counter(result.failed).items():
             not_run = known.lookup(known.DISRUPTIVE, name)
-            reason = not_run or known.lookup(known.FAILURES, f"{unit}: {name}") or UNEXPLAINED
+            failure = f"{unit}: {name}: {result.errors.get(name, '')}"
+            reason = not_run or known.lookup(known.FAILURES, failure) or UNEXPLAINED
             remark = " (not run)" * bool(not_run) + f" ({count} times)" * (count > 1)
             groups[reason].append(f"- {unit}: `{name.replace('`', '').strip()}`{remark}")
     for reason in sorted(groups, key=lambda reason: reason != UNEXPLAINED):

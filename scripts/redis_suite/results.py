@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 from scripts.redis_suite import known
 from scripts.redis_suite.inventory import Definition
 
-EVENT = re.compile(r"^\[(ok|err|skip|ignore|exception)\]: (.*)$", re.MULTILINE)
+EVENT = re.compile(r"^\[(ok|err|skip|ignore|exception)\]: (.*)((?:\n[^\[\n].*){,2})", re.MULTILINE)
 HUNG = re.compile(r"^sock\w+ => \(IN PROGRESS\) (.*)$", re.MULTILINE)
 SUFFIX = re.compile(
     r" \(\d+ ms\)$| in tests/\S+\.tcl$|(?:^|: )(?:Tag: (\S+) denied|large memory flag.*)$"
@@ -24,6 +24,7 @@ class Result:
 
     passed: int = 0
     failed: list[str] = field(default_factory=list)
+    errors: dict[str, str] = field(default_factory=dict)  # by test name
     skipped: Counter[str] = field(default_factory=Counter)  # by reason
     not_reached: int = 0
     note: str = ""
@@ -33,7 +34,7 @@ def parse(log: str, tests: Sequence[Definition]) -> Result:
     """Count the tests in the log, and once each the definitions that it never mentions."""
     result = Result(failed=HUNG.findall(log))
     reported = set(result.failed)
-    for status, text in EVENT.findall(log):
+    for status, text, error in EVENT.findall(log):
         suffix, name = SUFFIX.search(text), SUFFIX.sub("", text)
         reported.add(name)
         if status == "ok":
@@ -42,6 +43,7 @@ def parse(log: str, tests: Sequence[Definition]) -> Result:
             result.note = "Error outside a test"
         elif status == "err" or (status == "skip" and known.lookup(known.DISRUPTIVE, name)):
             result.failed.append(name)
+            result.errors[name] = " ".join(error.split())
         elif status == "skip":
             reasons = (test.skip for test in tests if re.fullmatch(test.pattern, name))
             result.skipped[next(filter(None, reasons), "Other")] += 1

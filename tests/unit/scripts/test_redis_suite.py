@@ -10,7 +10,7 @@ from threading import Event
 
 from scripts.redis_suite import known
 from scripts.redis_suite.inventory import definitions, skip_patterns
-from scripts.redis_suite.results import Result, parse
+from scripts.redis_suite.results import parse
 from scripts.redis_suite.runner import execute
 
 TESTS = definitions(
@@ -37,6 +37,7 @@ LOG = """\
 [ok]: loops (small) (1 ms)
 [ok]: loops (large) (12 ms)
 [err]: fails in tests/unit/sample.tcl
+Expected nothing
 [skip]: replicates
 [ignore]: Tag: repl denied
 [ignore]: tagged: Tag: needs:repl denied
@@ -49,13 +50,14 @@ sock1 => (IN PROGRESS) hangs
 def test_every_test_is_counted_once() -> None:
     result = parse(LOG, TESTS)
     assert (result.passed, sorted(result.failed)) == (2, ["fails", "hangs"])
+    assert result.errors == {"fails": "Expected nothing"}
     assert result.skipped == {known.REPLICATION: 3}
     assert (result.not_reached, result.note) == (1, "Timed out")
 
 
 def test_a_known_failure_that_is_not_run_counts_as_failed() -> None:
     name = "EXEC and script timeout"
-    assert parse(f"[skip]: {name}\n[1/1 done]: unit/multi\n", []) == Result(failed=[name])
+    assert parse(f"[skip]: {name}\n[1/1 done]: unit/multi\n", []).failed == [name]
 
 
 def test_a_variable_name_does_not_skip_the_whole_unit() -> None:
