@@ -13,6 +13,7 @@ from dashboard.figures import SKEW_MIN, Look, skews
 
 FRAGMENTED_BYTES_MIN: Final = 100 << 20
 """Below, a ratio says nothing."""
+SKEW_LABELS: Final = {"ops": "throughput", "memory": "data size", "keys": "key count"}
 STATES: Final = {"up": 0, "leaving": 0, "loading": 0, "busy": 1, "stuck": 2, "down": 2}
 
 
@@ -43,7 +44,7 @@ class Rule:
     value: Callable[[Facts], float]
     warning: float
     critical: float
-    text: str  # with {value}
+    text: str | Callable[[Facts], str]  # may contain {value}
     advice: str
 
 
@@ -76,6 +77,11 @@ def worst_shard(figure: str) -> Callable[[Facts], float]:
 
 def skew(facts: Facts) -> float:
     return max((one["ratio"] for one in skews(facts.frame["shards"]).values()), default=0.0)
+
+
+def describe_skew(facts: Facts) -> str:
+    name, worst = max(skews(facts.frame["shards"]).items(), key=lambda item: item[1]["ratio"])
+    return f"Shard {worst['shard']} has {worst['ratio']:.1f} times the average {SKEW_LABELS[name]}"
 
 
 def worst_state(facts: Facts) -> float:
@@ -185,7 +191,7 @@ RULES: Final = (
         "skew",
         skew,
         *(SKEW_MIN, 3),
-        "One shard has {value:.1f} times the mean load",
+        describe_skew,
         "Check for big or hot keys and hash tags, or rebalance the shards.",
     ),
 )
@@ -203,6 +209,6 @@ def _found(facts: Facts) -> Iterator[dict[str, str]]:
             yield {
                 "name": rule.name,
                 "level": "critical" if value >= rule.critical else "warning",
-                "text": rule.text.format(value=value),
+                "text": rule.text(facts) if callable(rule.text) else rule.text.format(value=value),
                 "advice": rule.advice,
             }

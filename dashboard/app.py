@@ -115,6 +115,7 @@ class Pages:
     def routes(self) -> list[Route | Mount]:
         reading: dict[str, Handler] = {
             "session": self.session,
+            "shards/history/{seconds:int}": self.shard_history,
             "slots": self.slots,
             "slots/history/{measure:int}": self.slot_history,
             "slots/{slot:int}": panels.keys_of_slot,
@@ -314,6 +315,18 @@ class Pages:
                     yield f"data: {json.dumps(frame, separators=(',', ':'))}\n\n"
 
         return StreamingResponse(stream(), media_type="text/event-stream")
+
+    async def shard_history(self, request: Request, visitor: Visitor) -> Response:
+        """The per-shard series of one time range; with ?since=, only the newer points."""
+        timeline = self.sampler.timelines.get(request.path_params["seconds"])
+        if timeline is None:
+            ranges = ", ".join(map(str, self.sampler.timelines))
+            raise HTTPException(404, f"The time range must be one of {ranges} seconds.")
+        try:
+            since = int(request.query_params.get("since", 0))
+        except ValueError:
+            raise HTTPException(400, "'since' must be a Unix time in whole seconds.") from None
+        return JSONResponse(timeline.export(since))
 
     async def slots(self, request: Request, visitor: Visitor) -> Response:
         """Keys, bytes and operations of all slots, as three arrays of 32-bit floats."""

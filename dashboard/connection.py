@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import ssl
+from collections import Counter
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any, Final
 
+from protocol.polling import DASHBOARD_CLIENT_NAME, poll_name
 from shardctl.escaping import printable
 
 TIMEOUT_SECONDS: Final = 10.0
@@ -53,6 +55,14 @@ class Credentials:
 
 
 @dataclass(frozen=True, slots=True)
+class Polls:
+    """The dashboard's own polling commands over all its connections, by commandstats name."""
+
+    sent: Counter[str] = field(default_factory=Counter)
+    finished: Counter[str] = field(default_factory=Counter)
+
+
+@dataclass(frozen=True, slots=True)
 class Target:
     """Where the server is to be found from its own machine."""
 
@@ -60,6 +70,7 @@ class Target:
     port: int = 6379
     path: str = ""  # of a unix socket, instead
     context: ssl.SSLContext | None = None
+    polls: Polls = field(default_factory=Polls, compare=False)
 
     @classmethod
     def of(cls, values: Mapping[str, Any]) -> Target:
@@ -87,7 +98,10 @@ def encoded(text: str) -> bytes:
 class Connection:
     """One connection; its callers wait for each other."""
 
-    def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    def __init__(
+        self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, polls: Polls
+    ) -> None:
+        self._polls = polls
         self._reader = reader
         self._writer = writer
         self._turn = asyncio.Lock()
@@ -103,10 +117,12 @@ class Connection:
                 streams = await asyncio.open_connection(
                     target.host, target.port, ssl=target.context
                 )
-        connection = cls(*streams)
+        connection = cls(*streams, target.polls)
         try:
             # HELLO is what everybody may, and may do at once.
-            await connection.call("HELLO", "2", *credentials.words, "SETNAME", "shardis-dashboard")
+            await connection.call(
+                "HELLO", "2", *credentials.words, "SETNAME", DASHBOARD_CLIENT_NAME
+            )
         except BaseException:
             connection.close()
             raise
@@ -128,9 +144,12 @@ class Connection:
         async with self._turn:
             if self.broken:
                 raise ConnectionError("the connection is closed")
+            requests = [[_bytes(word) for word in words] for words in commands]
+            polls = [name for args in requests if (name := poll_name(args))]
+            self._polls.sent.update(polls)
             try:
                 async with asyncio.timeout(TIMEOUT_SECONDS):
-                    self._writer.write(b"".join(map(_request, commands)))
+                    self._writer.write(b"".join(map(_request, requests)))
                     await self._writer.drain()
                     return [await self._reply(0) for _ in commands]
             except BaseException as error:
@@ -138,6 +157,8 @@ class Connection:
                 if isinstance(error, (EOFError, ValueError, asyncio.LimitOverrunError)):
                     raise ConnectionError("the server closed the connection") from None
                 raise
+            finally:
+                self._polls.finished.update(polls)
 
     async def _reply(self, depth: int) -> Any:
         line = await self._reader.readuntil(b"\r\n")
@@ -158,9 +179,9 @@ class Connection:
         raise ValueError("the answer is not RESP")
 
 
-def _request(words: Sequence[Word]) -> bytes:
-    parts = [b"*%d\r\n" % len(words)]
-    for word in words:
-        data = word if isinstance(word, bytes) else encoded(str(word))
-        parts.append(b"$%d\r\n%b\r\n" % (len(data), data))
-    return b"".join(parts)
+def _bytes(word: Word) -> bytes:
+    return word if isinstance(word, bytes) else encoded(str(word))
+
+
+def _request(args: Sequence[bytes]) -> bytes:
+    return b"*%d\r\n" % len(args) + b"".join(b"$%d\r\n%b\r\n" % (len(arg), arg) for arg in args)

@@ -9,6 +9,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final
 
+from dashboard.connection import Polls
 from protocol.slots import SLOTS
 from shardctl.figures import (
     Process,
@@ -46,6 +47,8 @@ class Look:
     status: Status
     histograms: list[Histogram]  # by shard
     at: float = field(default_factory=time.time)
+    # Sent before INFO's reply, and finished before its request: its stats lie between the two.
+    polls: Polls = field(default_factory=Polls)
 
     @classmethod
     def of(cls, text: str) -> Look:
@@ -144,6 +147,7 @@ def shown(look: Look, before: Look, window: Look, percentiles: dict[str, str]) -
         for shard, histogram in zip(status.shards, recent, strict=True)
     ]
     seconds = max(look.at - before.at, 0.001)
+    own_calls = look.polls.sent - window.polls.finished
     hits, misses = look.since(window, "keyspace_hits"), look.since(window, "keyspace_misses")
     return {
         "time": look.at,
@@ -176,6 +180,7 @@ def shown(look: Look, before: Look, window: Look, percentiles: dict[str, str]) -
         "saving": {
             "in_background": look.info.get("rdb_bgsave_in_progress") == "1",
             "last": int(look.number("rdb_last_save_time")),
+            "has_saved": look.info.get("rdb_saved_since_start") == "1",
             "failed": look.info.get("rdb_last_bgsave_status") == "err",
             "changes": int(look.number("rdb_changes_since_last_save")),
             "log": look.info.get("aof_enabled") == "1",
@@ -188,7 +193,7 @@ def shown(look: Look, before: Look, window: Look, percentiles: dict[str, str]) -
         "router": _process(status.router),
         "commands": [
             {**one, **percentiles_of(percentiles, one["command"])}
-            for one in busiest_commands(status, window.status, COMMANDS_SHOWN)
+            for one in busiest_commands(status, window.status, COMMANDS_SHOWN, own_calls)
         ],
         "owners": [[one["first"], one["last"], one["shard"]] for one in status.slots],
     }

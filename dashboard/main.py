@@ -17,6 +17,7 @@ import signal
 import socket
 import sys
 from collections.abc import Iterator
+from dataclasses import replace
 from typing import Any, Final
 
 import uvicorn
@@ -25,7 +26,7 @@ import uvloop
 from actors.system.diagnosis import apply_diagnosis
 from actors.system.process import die_with_parent, set_name, set_title
 from dashboard.app import Pages, make_app
-from dashboard.connection import Credentials, Target
+from dashboard.connection import Credentials, Polls, Target
 from dashboard.sampler import Sampler
 from dashboard.visitors import Visitors
 from router.common import log
@@ -52,11 +53,12 @@ class Settings:
 
     def __init__(self, values: dict[str, Any]) -> None:
         self.values = values
+        self._polls = Polls()
 
     @property
     def target(self) -> Target:
         """Raises OSError when a certificate can't be read."""
-        return Target.of(self.values)
+        return replace(Target.of(self.values), polls=self._polls)
 
     @property
     def credentials(self) -> Credentials:

@@ -16,16 +16,18 @@ from collections.abc import AsyncIterator, Callable, Iterable
 from typing import Any, Final
 
 from dashboard.alerts import Facts, alerts
-from dashboard.connection import Connection, Credentials, Refusal, Target
+from dashboard.connection import Connection, Credentials, Polls, Refusal, Target
 from dashboard.figures import SECTIONS, Look, shown, slot_columns
 from dashboard.history import History, SlotHistory
+from dashboard.shard_history import RANGES, Timeline
 from shardctl.client import ProtocolError
-from shardctl.figures import parse_info
+from shardctl.figures import SERVING, parse_info
 
 WATCHED_SECONDS: Final = 1.0
 IDLE_SECONDS: Final = 10.0
+WINDOW_SECONDS: Final = 10.0
+"""The period that percentiles and the busiest commands cover."""
 WINDOW_LOOKS: Final = 10
-"""What percentiles and the busiest commands are about: so many looks."""
 MINUTE_LOOKS: Final = 7
 """Looks ten seconds apart, of which the oldest is a minute old."""
 PERCENTILES_EVERY: Final = 5
@@ -49,6 +51,7 @@ class Sampler:
         self.credentials = credentials
         self.history = History()
         self.slot_history = SlotHistory()
+        self.timelines = {seconds: Timeline(seconds, step) for seconds, step in RANGES.items()}
         self.frame: dict[str, Any] = {}  # what the page was shown last; empty: nothing yet
         self.look: Look | None = None
         self.problem = "Connecting to the server."  # "": it has answered
@@ -171,6 +174,7 @@ class Sampler:
         sections = list(SECTIONS)
         if self._viewers and self._count % PERCENTILES_EVERY == 0:
             sections.append("latencystats")
+        finished = self.target.polls.finished.copy()
         try:
             text = await self.text(*sections)
             look = Look.of(text)
@@ -185,6 +189,7 @@ class Sampler:
             self.look = None
             return
         self.problem, self._is_told = "", False
+        look.polls = Polls(self.target.polls.sent.copy(), finished)
         if "latencystats" in sections:
             self._percentiles = parse_info(text.partition("# Latencystats")[2])
         self._count += 1
@@ -193,12 +198,18 @@ class Sampler:
             self._recent.clear()
             self._minute.clear()
             before = look
-        window = self._recent[0] if self._recent else look
+        window = next((one for one in self._recent if look.at - one.at <= WINDOW_SECONDS), before)
         if not self._minute or look.at - self._minute[-1].at >= IDLE_SECONDS * 0.9:
             self._minute.append(look)
         frame = shown(look, before, window, self._percentiles)
         restarts = sum(one["restarts"] for one in (*frame["shards"], *frame["workers"]))
         frame["point"] = self.history.add(look.at, frame["totals"], restarts)
+        shards = [
+            {**raw, **derived} if raw["state"] in SERVING else {}
+            for raw, derived in zip(look.status.shards, frame["shards"], strict=True)
+        ]
+        for timeline in self.timelines.values():
+            timeline.add(look.at, look.status.taken - before.status.taken, shards)
         facts = Facts(look, self._minute[0], self.history.restarts, frame)
         frame["alerts"] = alerts(facts)
         self._recent.append(look)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -166,19 +167,25 @@ def add_rates(status: Status, earlier: Status) -> None:
             process["ops_per_second"] = round(commands / seconds, 1)
 
 
-def busiest_commands(status: Status, earlier: Status, count: int) -> list[dict[str, Any]]:
-    """The commands called most since an earlier status, with rate and mean time."""
+def busiest_commands(
+    status: Status, earlier: Status, count: int, excluded: Mapping[str, int] | None = None
+) -> list[dict[str, Any]]:
+    """The commands called most since an earlier status, with rate and mean time.
+
+    `excluded` calls, by command, do not count towards the rate.
+    """
     seconds = status.taken - earlier.taken
     found = []
     for name, figures in status.commands.items():
         old = earlier.commands.get(name, {})
         calls = figures.get("calls", 0) - old.get("calls", 0)
         microseconds = figures.get("usec", 0) - old.get("usec", 0)
-        if calls > 0 and seconds > 0 and microseconds >= 0:
+        counted = calls - (excluded or {}).get(name, 0)
+        if counted > 0 and seconds > 0 and microseconds >= 0:
             found.append(
                 {
                     "command": name,
-                    "calls_per_second": round(calls / seconds, 1),
+                    "calls_per_second": round(counted / seconds, 1),
                     "microseconds_per_call": round(microseconds / calls, 2),
                 }
             )

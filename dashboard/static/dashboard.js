@@ -6,6 +6,7 @@ import * as moves from "./moves.js";
 import * as panels from "./panels.js";
 import * as processes from "./processes.js";
 import { ask, confirm, session } from "./session.js";
+import * as shards from "./shards.js";
 import * as slots from "./slots.js";
 import * as tiles from "./tiles.js";
 
@@ -23,6 +24,7 @@ function update(frame) {
   document.title = `${frame.alerts.length ? `(${frame.alerts.length}) ` : ""}shardis ${server.port}`;
   tiles.update(frame);
   processes.update(frame);
+  shards.update(frame);
   slots.update(frame);
   moves.update(frame);
   const save = find("#save");
@@ -67,6 +69,7 @@ document.addEventListener("visibilitychange", () => {
 
 function repaint() {
   tiles.redraw();
+  shards.draw();
   slots.redraw();
 }
 

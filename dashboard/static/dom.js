@@ -40,7 +40,7 @@ export function fill(table, columns, rows, key = (row, at) => at, rowClass = () 
       line = element("tr", { "data-key": name });
       for (const column of columns) {
         const content = column.node ? column.node(row) : element("span");
-        line.append(element("td", { class: place(column) }, content));
+        line.append(element("td", { class: place(column), "data-title": column.title }, content));
       }
     }
     line.className = rowClass(row, at);
@@ -49,14 +49,26 @@ export function fill(table, columns, rows, key = (row, at) => at, rowClass = () 
       const cell = line.cells[index].firstChild;
       const text = column.text(row);
       say(cell, text);
-      if (column.wide) cell.parentNode.title = text;
       const mark = column.mark?.(row) || "";
       if (cell.className !== mark) cell.className = mark;
     });
     if (body.rows[at] !== line) body.insertBefore(line, body.rows[at] || null);
   });
-  for (const line of old.values()) line.remove();
+  while (body.rows.length > rows.length) body.deleteRow(-1);
+  stackIfTooWide(table);
 }
+
+/** Show rows as cards if the columns do not fit. Only a resize undoes it, so changing values cause no flicker. */
+function stackIfTooWide(table) {
+  if (table.offsetWidth > table.parentNode?.clientWidth + 1) table.classList.add("stacked");
+}
+
+addEventListener("resize", () => {
+  for (const table of document.querySelectorAll("table")) {
+    table.classList.remove("stacked");
+    stackIfTooWide(table);
+  }
+});
 
 const place = (column) => [column.left && "left", column.wide && "wide left", column.code && "code"].filter(Boolean).join(" ") || undefined;
 

@@ -55,7 +55,7 @@ const MOVES = [
 const CONFIG = [
   { title: "Directive", left: true, code: true, text: (row) => row.name },
   { title: "Value", wide: true, code: true, text: (row) => row.value || '""', mark: (row) => (row.value === row.default || row.secret ? "" : "high") },
-  { title: "Default", left: true, code: true, text: (row) => (row.value === row.default ? "" : row.default || '""') },
+  { title: "Default", wide: true, code: true, text: (row) => (row.value === row.default ? "" : row.default || '""') },
   { title: "", left: true, text: (row) => (row.idle ? "no effect" : row.fixed ? "requires restart" : "") },
   { title: "", node: (row) => changeButton(row) },
 ];
@@ -66,8 +66,8 @@ const VIEWS = {
     draw(found, place) {
       if (!found.largest.length && !found.busiest.length) return nothing(place, "No keys found yet, or this user lacks permission to list them.");
       const [largest, busiest] = tables(place, 2, "pair");
-      fill(largest, LARGEST, matching(found.largest, (row) => row.key), (row) => `${row.db} ${row.key}`);
-      fill(busiest, BUSIEST, matching(found.busiest, (row) => row.key), (row) => `${row.db} ${row.key}`);
+      fill(largest, LARGEST, matching(found.largest, (row) => row.key), (row) => `${row.db} ${row.slot} ${row.key}`);
+      fill(busiest, BUSIEST, matching(found.busiest, (row) => row.key), (row) => `${row.db} ${row.slot} ${row.key}`);
     },
   },
   slowlog: {

@@ -2,9 +2,10 @@
 
 import { element, fill, find, say } from "./dom.js";
 import { bytes, clock, count, known, microseconds, percent, short } from "./format.js";
-import { owner } from "./colours.js";
+import { swatch } from "./chart.js";
 
 const LEVELS = { up: "good", leaving: "good", loading: "warning", busy: "warning" };
+const SKEW_LABELS = { ops: "throughput", memory: "data size", keys: "key count" };
 let skew = {};
 
 const ours = (name) => (row) => skew[name]?.shard === row.index && row.kind === "shard" ? "high" : "";
@@ -17,7 +18,8 @@ const PROCESSES = [
   { title: "Ops/s", text: (row) => short(row.ops), mark: ours("ops") },
   { title: "p50", hint: "Median execution time over the last 10 seconds", text: shard((row) => microseconds(row.p50)) },
   { title: "p99", hint: "99th percentile of execution time over the last 10 seconds", text: shard((row) => microseconds(row.p99)) },
-  { title: "Memory", hint: "Of data; of workers and the router, all", text: (row) => bytes(row.memory ?? row.resident), mark: ours("memory") },
+  { title: "Data", hint: "Memory allocated for the shard's data (used_memory)", text: shard((row) => bytes(row.memory)), mark: ours("memory") },
+  { title: "RSS", hint: "Resident set size of the process", text: (row) => bytes(row.resident) },
   { title: "Keys", text: shard((row) => short(row.keys)), mark: ours("keys") },
   { title: "Slots", text: shard((row) => count(row.slots)) },
   { title: "Clients", text: (row) => (known(row.clients) ? count(row.clients) : "") },
@@ -41,18 +43,18 @@ let saving = {};
 const fsync = (row) => (!saving.log ? "off" : row.unsynced ? `${(row.unsynced / 1000).toFixed(1)} s` : "synced");
 const snapshot = (row) => (saving.in_background ? percent(Math.min(row.saved, 100)) : "–");
 
-function name(row) {
-  const label = row.kind === "router" ? "Router" : `${row.kind === "shard" ? "Shard" : "Worker"} ${row.index}`;
-  const swatch = element("span", { class: "swatch", "data-shard": row.kind === "shard" ? row.index : undefined });
-  return element("span", {}, swatch, label);
+const lastSnapshot = () => (saving.has_saved
+  ? `Last snapshot ${clock(saving.last)}, ${short(saving.changes)} changes since.`
+  : `No snapshot since startup (${short(saving.changes)} changes).`);
+
+function name({ kind, index }) {
+  if (kind === "shard") return element("button", { class: "plain", "data-open-shard": index }, swatch(index), `Shard ${index}`);
+  return element("span", {}, element("span", { class: "swatch" }), kind === "router" ? "Router" : `Worker ${index}`);
 }
 
-/** The colours of the owners are those of the slots, in either theme. */
-export function paint() {
-  for (const swatch of document.querySelectorAll(".swatch[data-shard]")) {
-    swatch.style.background = owner(Number(swatch.dataset.shard));
-  }
-}
+/** A shard's row of the process table, as pairs of title and text. */
+export const shardStats = (row) =>
+  PROCESSES.filter((column) => column.text).map((column) => [column.title, column.text({ ...row, kind: "shard" })]);
 
 export function update(frame) {
   ({ skew, saving } = frame);
@@ -62,39 +64,38 @@ export function update(frame) {
     { ...frame.router, kind: "router" },
   ];
   const table = find("#processes table");
-  const before = table.rows.length;
   fill(table, PROCESSES, rows, (row) => row.kind + row.index,
     (row, at) => (row.kind === "shard" ? "" : rows[at - 1].kind === row.kind ? "second" : "second rule"));
-  if (table.rows.length !== before) paint();
   rows.forEach((row, at) => {
     const state = table.tBodies[0].rows[at].cells[1].firstChild;
     state.dataset.level = LEVELS[row.state] || "critical";
     say(state, row.state);
   });
   const called = Object.entries(skew).map(([figure, one]) =>
-    `${figure === "ops" ? "operations" : figure} ${one.ratio.toFixed(1)}× the mean in shard ${one.shard}`);
+    `shard ${one.shard} has ${one.ratio.toFixed(1)}× the average ${SKEW_LABELS[figure]}`);
   say(find("#skew"), called.length ? `Skew: ${called.join(", ")}` : "");
   fill(find("#commands table"), COMMANDS, frame.commands, (row) => row.command);
+  find("#commands .nothing").hidden = frame.commands.length > 0;
   warn(frame);
   say(find("#saving"), [
-    saving.in_background ? "Snapshot in progress." : `Last snapshot ${clock(saving.last)}, ${short(saving.changes)} changes since.`,
+    saving.in_background ? "Snapshot in progress." : lastSnapshot(),
     `AOF is ${saving.log ? "on" : "off"}.`,
   ].join(" "));
 }
 
 function warn({ alerts, server }) {
-  const list = find("#alerts ul");
-  const signature = JSON.stringify([alerts, server.loaded]);
-  if (list.dataset.shown === signature) return;
-  list.dataset.shown = signature;
-  list.replaceChildren(...alerts.map((alert) => element("li", {},
-    element("strong", { class: "level", "data-level": alert.level }, alert.text),
-    element("small", {}, alert.advice))));
-  if (!alerts.length) list.append(element("li", { class: "quiet" }, "No active alerts."));
   const health = find("#health");
   const worst = alerts[0]?.level || "good";
   health.dataset.level = worst;
   const many = alerts.length > 1 ? `${alerts.length} alerts` : "1 alert";
   if (known(server.loaded)) say(health, `Loading data, ${percent(server.loaded)}`);
   else say(health, worst === "good" ? "Healthy" : many);
+  const list = find("#alerts ul");
+  const signature = JSON.stringify(alerts);
+  if (list.dataset.shown === signature) return;
+  list.dataset.shown = signature;
+  list.replaceChildren(...alerts.map((alert) => element("li", {},
+    element("strong", { class: "level", "data-level": alert.level }, alert.text),
+    element("small", {}, alert.advice))));
+  if (!alerts.length) list.append(element("li", { class: "quiet" }, "No active alerts."));
 }

@@ -1,5 +1,6 @@
 // The tape: a cell for each of the 16,384 slots, one column after the other.
 
+import { swatch } from "./chart.js";
 import { owner, ownerChannels, ranking, scale, word } from "./colours.js";
 import { channels, colour, element, fill, find, hint, say } from "./dom.js";
 import { bytes, count, duration, known } from "./format.js";
@@ -84,11 +85,7 @@ function drawStrip() {
 function explain(least, most) {
   if (measure === "owner") {
     const shards = [...new Set(ranges.map((range) => range[2]))].sort((one, other) => one - other);
-    legend.replaceChildren(...shards.slice(0, 12).map((shard) => {
-      const swatch = element("span", { class: "swatch" });
-      swatch.style.background = owner(shard);
-      return element("span", {}, swatch, `Shard ${shard}`);
-    }));
+    legend.replaceChildren(...shards.slice(0, 12).map((shard) => element("span", {}, swatch(shard), `Shard ${shard}`)));
     return;
   }
   const bar = element("canvas", { width: 256, height: 1 });
@@ -160,8 +157,8 @@ export async function open(slot) {
     const { keys, complete } = await ask(`slots/${slot}`);
     if (!keys.length) return place.replaceChildren(element("p", { class: "quiet" }, "This slot is empty."));
     const table = element("table");
-    fill(table, KEYS, keys);
     place.replaceChildren(table, complete ? "" : element("p", { class: "nothing" }, `Showing the first ${keys.length} keys.`));
+    fill(table, KEYS, keys);
   } catch (error) {
     place.replaceChildren(element("p", { class: "problem" }, error.message));
   }

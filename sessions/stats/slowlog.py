@@ -14,6 +14,8 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from typing import Any
 
+from protocol.polling import DASHBOARD_CLIENT_NAME, poll_name
+
 ARGUMENTS_MAX = 32
 ARGUMENT_BYTES_MAX = 128
 SAMPLES_MAX = 160
@@ -156,6 +158,8 @@ class Monitor:
         lengths: Sequence[int] | None = None,
     ) -> bool:
         """A command took so long; whether it is in the slow log now. O(shown arguments)"""
+        if name == DASHBOARD_CLIENT_NAME and poll_name(args):
+            return False
         if self.threshold_ms > 0 and microseconds >= self.threshold_ms * 1000:
             self.latency.add("fast-command" if fast else "command", microseconds // 1000)
         if self.slower_than_us < 0 or microseconds < self.slower_than_us:

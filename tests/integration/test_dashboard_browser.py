@@ -1,6 +1,6 @@
 """The dashboard in a real browser: Debian's chromium, driven by playwright.
 
-Skipped where there is no chromium. SHARDIS_SCREENSHOTS names a folder for pictures at three widths,
+Skipped where there is no chromium. SHARDIS_SCREENSHOTS names a folder for pictures at four widths,
 in light and dark.
 """
 
@@ -28,7 +28,11 @@ pytestmark = [
 PATIENCE_MS = 30_000
 PASSWORD = "secret"
 MARKUP = '<img src=x onerror="document.title=1">'
-SIZES = {"laptop": (1366, 680), "wide": (1920, 1000), "narrow": (683, 900)}
+SIZES = {"laptop": (1366, 680), "desktop": (1440, 900), "narrow": (683, 900), "phone": (375, 740)}
+CUT_OFF = """() => [...document.querySelectorAll("html, main *, dialog[open], dialog[open] *")]
+    .filter((one) => one.matches("html") || getComputedStyle(one).overflowX !== "visible")
+    .filter((one) => !one.matches(".unseen") && one.scrollWidth > one.clientWidth + 1)
+    .map((one) => one.outerHTML.slice(0, 80))"""
 
 expect.set_options(timeout=PATIENCE_MS)
 
@@ -42,6 +46,7 @@ def server() -> Iterator[tuple[Shardis, int]]:
     with server.client() as client:
         client.pipeline([("SET", f"user:{number}", "x" * number) for number in range(500)])
         client.call("SET", MARKUP, "x" * 5000)
+        client.call("SET", "long:" * 30, "x" * 4000)
         client.call("ACL", "SETUSER", "viewer", "on", ">look", "+info")
         assert client.call("CONFIG", "SET", "requirepass", PASSWORD) == b"+OK\r\n"
     yield server, port
@@ -99,7 +104,7 @@ def test_the_password_decides(page: Page) -> None:
     expect(page.get_by_label("Password")).to_be_visible()
 
 
-def test_figures_are_live_and_fit_one_screen(page: Page, server: tuple[Shardis, int]) -> None:
+def test_figures_are_live(page: Page, server: tuple[Shardis, int]) -> None:
     sign_in(page)
     table = page.locator("#processes table")
     expect(table.get_by_role("row").filter(has_text="Shard")).to_have_count(2)
@@ -109,11 +114,6 @@ def test_figures_are_live_and_fit_one_screen(page: Page, server: tuple[Shardis, 
     with server[0].client(), server[0].client(), server[0].client():
         text = clients.text_content() or ""
         expect(clients).not_to_have_text(text)
-    size = page.evaluate(
-        "[document.documentElement.scrollHeight - innerHeight,"
-        " document.documentElement.scrollWidth - innerWidth]"
-    )
-    assert size == [0, 0], "the page scrolls"
 
 
 def test_names_are_shown_as_text(page: Page) -> None:
@@ -178,7 +178,7 @@ def test_shards_are_rebalanced_behind_a_question(page: Page, server: tuple[Shard
     expect(moves.first).to_contain_text("done")
     expect(moves.first).to_contain_text("4,096 of 4,096")
     table = page.locator("#processes table")
-    slots = table.get_by_role("row").filter(has_text="Shard 1").locator("td").nth(8)
+    slots = table.get_by_role("row").filter(has_text="Shard 1").locator("td").nth(9)
     expect(slots).to_have_text("12,288")
     page.get_by_role("button", name="Rebalance").click()
     dialog.get_by_label("Balance by").select_option("slots")
@@ -269,13 +269,63 @@ def test_dark_and_light_are_kept(page: Page) -> None:
 
 
 @pytest.mark.parametrize("size", SIZES)
-def test_nothing_is_wider_than_the_window(page: Page, size: str) -> None:
+def test_nothing_is_cut_off_or_scrolls_sideways(page: Page, size: str) -> None:
     """683 pixels are a laptop's at 200 %."""
     width, height = SIZES[size]
     page.set_viewport_size({"width": width, "height": height})
     sign_in(page)
     expect(page.locator("#processes").get_by_text("Shard 0")).to_be_visible()
-    assert page.evaluate("document.documentElement.scrollWidth - innerWidth") <= 0
+    for tab, text in (("Big and hot", "long:"), ("Clients", "127.0"), ("Configuration", "bind")):
+        page.get_by_role("tab", name=tab).click()
+        expect(page.locator("#panel")).to_contain_text(text)
+        assert page.evaluate(CUT_OFF) == [], tab
+    page.locator("#shard-legend").get_by_text("Shard 0").click()
+    assert page.evaluate(CUT_OFF) == []
+
+
+def test_the_login_card_is_centred(page: Page) -> None:
+    page.goto("/login")
+    for width, height in SIZES.values():
+        page.set_viewport_size({"width": width, "height": height})
+        box = page.locator("#login").bounding_box()
+        assert box is not None
+        centre = box["x"] + box["width"] / 2, box["y"] + box["height"] / 2
+        assert centre == pytest.approx((width / 2, height / 2), abs=2)
+
+
+def test_charts_show_a_value_for_each_shard(page: Page) -> None:
+    sign_in(page)
+    chart = page.get_by_role("application", name="Data memory")
+    chart.hover()
+    values = re.compile(r"\d\d:\d\d:\d\d(Shard [01] [\d.]+ [KM]B){2}$")
+    expect(chart.get_by_role("tooltip")).to_have_text(values)
+    with page.expect_response("**/api/shards/history/86400?since=0"):
+        page.locator("#shards").get_by_text("24 hours").click()
+    expect(chart.get_by_role("tooltip")).to_be_hidden()
+    chart.press("End")
+    expect(chart.get_by_role("tooltip")).to_be_visible()
+    expect(chart.get_by_role("tooltip")).to_contain_text(":00Shard")
+
+
+def test_clicking_a_shard_opens_its_details(page: Page) -> None:
+    sign_in(page)
+    for name in ("Shard 1", "Shard 0"):
+        page.locator("#processes tr", has_text=name).click()
+        dialog = page.get_by_role("dialog", name=name)
+        expect(dialog).to_contain_text(re.compile(r"up · pid \d+ · slots \d+-\d+"))
+        chart = dialog.get_by_role("application", name=re.compile("^Keys"))
+        chart.hover()
+        expect(chart.get_by_role("tooltip")).to_have_text(re.compile(rf":\d\d{name} \d+$"))
+        page.keyboard.press("Escape")
+
+
+def test_only_shards_have_data_but_every_process_has_an_rss(page: Page) -> None:
+    sign_in(page)
+    size = re.compile(r"\d [KMG]B")
+    for name, data in (("Shard 0", size), ("Worker 0", "")):
+        row = page.locator("#processes tr", has_text=name)
+        expect(row.locator("[data-title=Data]")).to_have_text(data)
+        expect(row.locator("[data-title=RSS]")).to_have_text(size)
 
 
 @pytest.mark.skipif(
@@ -302,7 +352,7 @@ def test_pictures(page: Page, server: tuple[Shardis, int]) -> None:
             for name, (width, height) in SIZES.items():
                 page.set_viewport_size({"width": width, "height": height})
                 page.wait_for_timeout(1500)
-                page.screenshot(path=folder / f"{name}-{theme}.png", full_page=name == "narrow")
+                page.screenshot(path=folder / f"{name}-{theme}.png", full_page=True)
     finally:
         over.set()
         loading.join()

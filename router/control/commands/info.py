@@ -269,6 +269,7 @@ def persistence(figures: Figures) -> Fields:
             -1 if saver.started is None else int(now - saver.started),
         ),
         ("rdb_saves", saver.saves),
+        ("rdb_saved_since_start", int(saver.has_saved)),
         ("rdb_last_cow_size", saver.copied_bytes),
         ("rdb_last_load_keys_expired", sum(part["expired"] for part in parts)),
         ("rdb_last_load_keys_loaded", sum(part["loaded"] for part in parts)),

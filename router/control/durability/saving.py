@@ -68,6 +68,7 @@ class Saver:
         self._flushes = 0  # notes of FLUSHALL, of which there is one from each shard,
         self._flushes_cut = self._flushes_saved = 0  # and how many the last cut, and file, knew of
         self.saves = 0
+        self.has_saved = False  # until then, last_save is the start time
         self.copied_bytes = 0  # by the last one, of what was about to change
         self.before_end: Callable[[], Awaitable[None]] = _nothing  # what keeps `busy` for long ends
         self.is_ending = False  # the last save is due: nothing else begins
@@ -331,6 +332,7 @@ class Saver:
         _log.info("DB saved on disk")
         self.saved_in = self._target
         self.unsaved.reset(cuts)
+        self.has_saved = True
         self._flushes_saved = self._flushes_cut
         self.last_save = time.time()
         self.copied_bytes = sum(outcome["copied"] for outcome in outcomes)  # type: ignore[index]

@@ -133,6 +133,13 @@ def test_a_figure_beyond_its_limit_is_told(
     assert warnings(**changes) == expected
 
 
+def test_the_skew_alert_names_the_shard_and_what_is_skewed() -> None:
+    now = look()
+    now.status.shards[1]["keys"] = 5000
+    (alert,) = alerts(Facts(now, now, 0, shown(now, now, now, {})))
+    assert alert["text"] == "Shard 1 has 2.0 times the average key count"
+
+
 def test_the_page_of_the_documentation_has_every_rule_with_its_limits() -> None:
     page = (ROOT / "docs" / "dashboard.md").read_text()
     rows = dict(re.findall(r"^\| `(\w+)` \|[^|]*\| ([^|]+ \| [^|]+) \|$", page, re.MULTILINE))

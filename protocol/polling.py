@@ -1,0 +1,32 @@
+"""The read-only commands with which the dashboard polls the server.
+
+They are left out of the slow log, where they would displace real entries, and out of the
+dashboard's list of busiest commands. Any client can take the dashboard's name, so commands that
+access keys or change state must never be listed here.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+DASHBOARD_CLIENT_NAME: Final = b"shardis-dashboard"
+POLLS: Final[dict[tuple[bytes, ...], str]] = {
+    (b"HELLO",): "hello",
+    (b"INFO",): "info",
+    (b"ACL", b"DRYRUN"): "acl|dryrun",
+    (b"CLIENT", b"LIST"): "client|list",
+    (b"CLUSTER", b"INFO"): "cluster|info",
+    (b"CONFIG", b"GET"): "config|get",
+    (b"LATENCY", b"HISTOGRAM"): "latency|histogram",
+    (b"LATENCY", b"LATEST"): "latency|latest",
+    (b"SHARDIS", b"MOVES"): "shardis|moves",
+    (b"SLOWLOG", b"GET"): "slowlog|get",
+    (b"SLOWLOG", b"LEN"): "slowlog|len",
+}
+"""Leading arguments as the dashboard spells them, and the name in INFO commandstats."""
+
+
+def poll_name(args: Sequence[bytes]) -> str | None:
+    """The commandstats name of a polling command; None for any other command."""
+    return POLLS.get(tuple(args[:1])) or POLLS.get(tuple(args[:2]))

@@ -1,0 +1,69 @@
+"""The dashboard's per-shard history, snapshot status, and exclusion of its own polling."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+import pytest
+
+from dashboard.shard_history import RANGES, SERIES
+from tests.support.browsing import Browser
+from tests.support.servers import Configuration, Shardis, free_port
+
+pytestmark = pytest.mark.usefixtures("ours_only")
+Dashboard = tuple[Shardis, Browser]
+
+
+@pytest.fixture
+def dashboard() -> Iterator[Dashboard]:
+    port = free_port()
+    extra = ("--dashboard-port", str(port), "--appendonly", "yes")
+    server = Shardis(Configuration(shards=2, workers=2, extra=extra))
+    server.start()
+    try:
+        browser = Browser(port).wait()
+        browser.request("/")
+        browser.begin()
+        yield server, browser
+    finally:
+        server.stop()
+
+
+def test_polling_is_left_out_of_the_slow_log_and_the_busiest_commands(dashboard: Dashboard) -> None:
+    server, browser = dashboard
+    browser.act("config", {"name": "slowlog-log-slower-than", "value": "0"})
+    for path in ("slots", "keys", "slowlog", "clients", "config", "moves"):
+        assert browser.request(f"/api/{path}").status == 200
+    assert browser.request("/metrics").status == 200
+    # The test harness may still have been checking that the server is up.
+    busiest = {one["command"] for one in browser.frame(after=3)["commands"]}
+    assert busiest <= {"config|set", "ping"}
+    slow = [entry["command"] for entry in browser.request("/api/slowlog").json]
+    assert slow == ["CONFIG SET slowlog-log-slower-than 0"]
+
+    with server.client() as client:
+        client.pipeline([("INFO", "cpu")] * 20)
+    assert browser.frame(after=3)["commands"][0]["command"] == "info"
+    assert browser.request("/api/slowlog").json[0]["command"] == "INFO cpu"
+
+
+def test_the_start_time_is_not_reported_as_a_snapshot(dashboard: Dashboard) -> None:
+    server, browser = dashboard
+    assert not browser.frame()["saving"]["has_saved"]
+    with server.client() as client:
+        assert client.call("SAVE") == b"+OK\r\n"
+    assert browser.frame(after=3)["saving"]["has_saved"]
+
+
+def test_every_series_has_values_for_every_shard(dashboard: Dashboard) -> None:
+    server, browser = dashboard
+    with server.client() as client:
+        client.pipeline([("SET", f"key:{number}", "x") for number in range(100)])
+    browser.frame(after=3)
+    for seconds in RANGES:
+        values = browser.request(f"/api/shards/history/{seconds}").json["values"]
+        for series in SERIES:
+            assert [set(line) != {None} for line in values[series.name]] == [True, True], series
+    assert browser.request("/api/shards/history/7").status == 404
+    assert browser.request("/api/shards/history/300?since=x").status == 400
+    assert Browser(browser.port).request("/api/shards/history/300").status == 401
