@@ -155,7 +155,7 @@ async def slow_log(request: Request, visitor: Visitor) -> Response:
 async def clients(request: Request, visitor: Visitor) -> Response:
     """The connections that take the most memory."""
     text = (await visitor.call("CLIENT", "LIST")).decode("utf-8", "surrogateescape")
-    found = []
+    found: list[dict[str, Any]] = []
     for fields in parse_clients(text):
         found.append(
             {
