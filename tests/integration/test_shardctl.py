@@ -29,7 +29,7 @@ def test_status_shows_every_process(shardis: Shardis) -> None:
     living = set(shardis.pids())
     processes = [status["router"], *status["workers"], *status["shards"]]
     assert {process["pid"] for process in processes} <= living
-    assert (len(status["workers"]), len(status["shards"])) == (1, 2)
+    assert (len(status["workers"]), len(status["shards"])) == (shardis.configuration.workers, 2)
     assert status["keys"] == sum(shard["keys"] for shard in status["shards"]) == KEYS
     assert sum(shard["slots"] for shard in status["shards"]) == 16384
     assert all(process["rss"] > 1 << 20 and process["cpu"] > 0 for process in processes)
