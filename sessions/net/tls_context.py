@@ -67,29 +67,8 @@ class TlsError(Exception):
 
 def server_context(settings: Settings) -> ssl.SSLContext:
     """The context for connections that clients open. Raises TlsError."""
-    if not settings["tls-cert-file"]:
-        raise _refused("No tls-cert-file configured!")
-    if not settings["tls-key-file"]:
-        raise _refused("No tls-key-file configured!")
-    authority = settings["tls-ca-cert-file"] or None, settings["tls-ca-cert-dir"] or None
-    verify = CLIENT_CERTIFICATES[settings["tls-auth-clients"]]
-    if verify is not ssl.CERT_NONE and not any(authority):
-        raise _refused(
-            "Either tls-ca-cert-file or tls-ca-cert-dir must be specified when tls-cluster, "
-            "tls-replication or tls-auth-clients are enabled!"
-        )
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    _set_protocols(context, settings["tls-protocols"])
-    _load_certificate(context, settings)
-    if any(authority):
-        try:
-            context.load_verify_locations(*authority)
-        except OSError as error:
-            raise _refused(
-                f"Failed to configure CA certificate(s) file/directory: {error}"
-            ) from None
-    context.verify_mode = verify
-    _set_ciphers(context, settings)
+    _configure(context, settings, CLIENT_CERTIFICATES[settings["tls-auth-clients"]])
     if not settings["tls-session-caching"]:
         context.options |= ssl.OP_NO_TICKET
         context.num_tickets = 0
@@ -102,6 +81,44 @@ def server_context(settings: Settings) -> ssl.SSLContext:
                 f"Failed to load DH params file: {settings['tls-dh-params-file']}: {error}"
             ) from None
     return context
+
+
+def client_context(settings: Settings) -> ssl.SSLContext:
+    """The context for outgoing connections. Raises TlsError.
+
+    As in Redis, the peer's certificate is verified against the CA, but its hostname is not.
+    """
+    if settings["tls-client-cert-file"]:
+        names = ("cert-file", "key-file", "key-file-pass")
+        settings = {**settings, **{f"tls-{name}": settings[f"tls-client-{name}"] for name in names}}
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname = False
+    _configure(context, settings, ssl.CERT_REQUIRED)
+    return context
+
+
+def _configure(context: ssl.SSLContext, settings: Settings, verify: ssl.VerifyMode) -> None:
+    if not settings["tls-cert-file"]:
+        raise _refused("No tls-cert-file configured!")
+    if not settings["tls-key-file"]:
+        raise _refused("No tls-key-file configured!")
+    authority = settings["tls-ca-cert-file"] or None, settings["tls-ca-cert-dir"] or None
+    if verify is not ssl.CERT_NONE and not any(authority):
+        raise _refused(
+            "Either tls-ca-cert-file or tls-ca-cert-dir must be specified when tls-cluster, "
+            "tls-replication or tls-auth-clients are enabled!"
+        )
+    _set_protocols(context, settings["tls-protocols"])
+    _load_certificate(context, settings)
+    if any(authority):
+        try:
+            context.load_verify_locations(*authority)
+        except OSError as error:
+            raise _refused(
+                f"Failed to configure CA certificate(s) file/directory: {error}"
+            ) from None
+    context.verify_mode = verify
+    _set_ciphers(context, settings)
 
 
 def _refused(reason: str) -> TlsError:

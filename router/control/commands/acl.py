@@ -260,6 +260,11 @@ async def acl_log(admin: Admin, caller: Caller, args: list[bytes], reply: Reply)
     )
     log.gather([*answers, admin.denials.take()], length)
     await _describe_clients(admin, log)
+    reply_with_log(log, args, reply)
+
+
+def reply_with_log(log: AclLog, args: list[bytes], reply: Reply) -> None:
+    """Answer ACL LOG from a log that is up to date."""
     if len(args) == 3 and args[2].lower() == b"reset":
         log.entries.clear()
         reply.ok()
