@@ -29,8 +29,18 @@ def find_modules() -> None:
 
 def server() -> int:
     """The command shardis-server; the exit code."""
+    if "--sentinel" in sys.argv[1:]:
+        return sentinel()
     find_modules()
     from router.main import main
+
+    return main()
+
+
+def sentinel() -> int:
+    """The command shardis-sentinel; the exit code."""
+    find_modules()
+    from sentinel.main import main
 
     return main()
 

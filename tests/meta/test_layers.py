@@ -34,7 +34,7 @@ ROOMS = (
     ("shards.process",),
     ("cluster",),
     ("router",),
-    ("shardctl", "dashboard"),
+    ("shardctl", "dashboard", "sentinel"),
     ("shardis",),
 )
 LAYERS = {room: layer for layer, rooms in enumerate(ROOMS) for room in rooms}

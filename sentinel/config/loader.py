@@ -1,0 +1,56 @@
+"""Reads sentinel.conf: the server's directives, plus the `sentinel` lines."""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+from typing import Final
+
+from router.config import BY_NAME, Config, ConfigError, ValueRefused
+from router.config.reader import read_text
+from sentinel.config.statements import StatementError, restore
+from sentinel.core.state import State
+
+DEFAULT_PORT: Final = 26379
+
+
+class SentinelConfig(Config):
+    def __init__(self, file: str, failure: StatementError | None = None) -> None:
+        super().__init__(file, {"port": DEFAULT_PORT})
+        self.statements: list[list[str]] = []
+        self._failure = failure
+
+    def _load_words(self, words: list[str]) -> None:
+        match words:
+            case ["sentinel", _, *_]:
+                if self._failure and self._failure.index == len(self.statements):
+                    raise ValueRefused(str(self._failure))
+                self.statements.append(words[1:])
+            case ["tls-replication" | "tls-cluster" as name, value]:  # the server rejects these
+                self.values[name] = BY_NAME[name].kind.parse([value], None)
+            case _:
+                super()._load_words(words)
+
+
+def load(state: State, path: str, overrides: str = "") -> Config:
+    """Load the file into `state`, and change to its `dir`. Raises ConfigError, OSError."""
+    path, directory = os.path.realpath(path), os.getcwd()
+    text = f"{read_text(path)}\n{overrides}"
+    # The server's reader skips whatever follows a NUL. Here that could be a vote.
+    before, nul, _ = Path(path).read_bytes().partition(b"\0")
+    if nul:
+        line = before.count(b"\n") + 1
+        raise ConfigError(f"The config file {path} is corrupt: NUL byte at line {line}")
+    config = SentinelConfig(path)
+    config.load(text)
+    try:
+        restore(state, config.statements)
+    except StatementError as failure:
+        # Statements are applied out of order. Read again to fail at the line of this one.
+        os.chdir(directory)
+        SentinelConfig(path, failure).load(text)
+        raise ConfigError(str(failure)) from None
+    settings = state.settings
+    settings.port = (config["tls-replication"] and config["tls-port"]) or config["port"]
+    settings.requirepass, settings.loglevel = config["requirepass"], config["loglevel"]
+    return config

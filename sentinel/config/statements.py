@@ -1,0 +1,134 @@
+"""Converts between the state and `sentinel ...` lines, each given as the words that follow."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence
+from typing import NamedTuple
+
+from router.config import ValueRefused
+from sentinel.config import options
+from sentinel.core import membership
+from sentinel.core.address import Address
+from sentinel.core.messages import ID_LENGTH
+from sentinel.core.model import Group, Vote
+from sentinel.core.settings import Policy, Settings, field_of
+from sentinel.core.state import State
+
+
+class Statement(NamedTuple):
+    words: list[str]
+    is_default: bool = False  # written only if the file already has such a line
+
+
+class StatementError(Exception):
+    def __init__(self, index: int, reason: str) -> None:
+        super().__init__(reason)
+        self.index = index
+
+
+def restore(state: State, lines: Sequence[Sequence[str]]) -> None:
+    """Load lines, which may be in any order. Raises StatementError."""
+
+    def phase(index: int) -> int:
+        name = lines[index][0].lower()
+        return 0 if name == "myid" or name in options.GLOBAL_IN_FILE else 1 + (name != "monitor")
+
+    for index in sorted(range(len(lines)), key=phase):
+        try:
+            _apply(state, [lines[index][0].lower(), *lines[index][1:]])
+        except ValueRefused as error:
+            raise StatementError(index, str(error)) from None
+    for group in state.groups.values():
+        state.epoch = max(state.epoch, group.config_epoch, group.vote.epoch)
+
+
+def dump(state: State) -> Iterator[Statement]:
+    def place(address: Address) -> tuple[str, str]:
+        if state.settings.resolve_hostnames:
+            return state.words(address)
+        return address.ip or address.host, str(address.port)  # a hostname would not load
+
+    yield Statement(["myid", state.id])
+    yield Statement(["current-epoch", str(state.epoch)])
+    yield from _options(options.GLOBAL_IN_FILE, state.settings, Settings())
+    for name, group in state.groups.items():
+        policy, primary = group.policy, group.advertised
+        yield Statement(["monitor", name, *place(primary.address), str(policy.quorum)])
+        yield from _options(options.GROUP_IN_FILE, policy, Policy(policy.quorum), name)
+        yield Statement(["config-epoch", name, str(group.config_epoch)])
+        yield Statement(["leader-epoch", name, str(group.vote.epoch)])
+        for old, new in policy.renames.items():
+            yield Statement(["rename-command", name, old, new])
+        for server in group.servers:
+            if server is not primary:
+                yield Statement(["known-replica", name, *place(server.address)])
+        for id, peer in group.peers.items():
+            yield Statement(["known-sentinel", name, *place(peer.address), id])
+
+
+def _options(
+    names: Iterable[str], values: object, defaults: object, *group: str
+) -> Iterator[Statement]:
+    for name in names:
+        value, default = getattr(values, field_of(name)), getattr(defaults, field_of(name))
+        if value != "":
+            yield Statement([name, *group, options.show(value)], value == default)
+
+
+def _apply(state: State, words: list[str]) -> None:
+    match words:
+        case ["myid", id]:
+            if len(id) != ID_LENGTH:
+                raise ValueRefused("Malformed Sentinel id in myid option.")
+            state.id = id
+        case ["current-epoch", epoch]:
+            state.epoch = max(state.epoch, options.parse_epoch(epoch))
+        case [option, value] if option in options.GLOBAL_IN_FILE:
+            setattr(state.settings, field_of(option), options.GLOBAL_IN_FILE[option](value))
+        case ["monitor", name, host, port, quorum]:
+            if name in state.groups:
+                raise ValueRefused(options.DUPLICATE_NAME)
+            address = _address(state, host, port)
+            membership.add_group(state, name, address, options.parse_quorum(quorum))
+        case [option, name, value] if option in options.GROUP_IN_FILE:
+            policy = _group(state, name).policy
+            setattr(policy, field_of(option), options.GROUP_IN_FILE[option](value))
+        case ["config-epoch", name, epoch]:
+            _group(state, name).config_epoch = options.parse_epoch(epoch)
+        case ["leader-epoch", name, epoch]:
+            _group(state, name).vote = Vote("", options.parse_epoch(epoch))
+        case ["known-replica" | "known-slave", name, host, port]:
+            membership.add_replica(state, _group(state, name), _address(state, host, port))
+        case ["known-sentinel", name, host, port, id]:
+            group = _group(state, name)
+            if len(id) != ID_LENGTH:
+                raise ValueRefused("Malformed Sentinel id in known-sentinel option.")
+            if id in group.peers:
+                raise ValueRefused("Duplicate runid for sentinel.")
+            if id != state.id:
+                membership.add_peer(state, group, id, _address(state, host, port))
+        case ["known-sentinel", _, _, _]:
+            pass  # an old format without the ID; the peer is discovered again
+        case ["rename-command", name, old, new]:
+            renames = _group(state, name).policy.renames
+            if old.upper() in renames:
+                raise ValueRefused("Same command renamed multiple times with rename-command.")
+            renames[old.upper()] = new
+        case _:
+            raise ValueRefused("Unrecognized sentinel configuration statement.")
+
+
+def _group(state: State, name: str) -> Group:
+    if name not in state.groups:
+        raise ValueRefused("No such master with specified name.")
+    return state.groups[name]
+
+
+def _address(state: State, host: str, port: str) -> Address:
+    address = state.address(host, options.parse_port(port))
+    if address is None:
+        raise ValueRefused(
+            "Can't resolve instance hostname. Use an IP address, or set "
+            "'sentinel resolve-hostnames yes'."
+        )
+    return address

@@ -1,0 +1,57 @@
+"""The core's interface to the outside world, implemented by the runtime and by the simulation."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Final, Protocol, TypeAlias
+
+NEVER: Final = -(2**80)
+"""A time further in the past than any configurable period."""
+
+
+@dataclass(frozen=True, slots=True)
+class ErrorReply:
+    text: str
+
+
+Value: TypeAlias = "str | int | ErrorReply | list[Value] | None"
+
+
+class Connection(Protocol):
+    def send(self, words: Sequence[str]) -> None: ...
+
+    def close(self) -> None:
+        """Drop the connection. Its receiver gets no further calls."""
+
+
+class Receiver(Protocol):
+    def opened(self, local_ip: str) -> None: ...
+
+    def received(self, value: Value) -> None: ...
+
+    def lost(self) -> None:
+        """The connection broke or could not be established."""
+
+
+class Environment(Protocol):
+    """No method calls back into the core before it returns."""
+
+    def now(self) -> int: ...
+
+    def connect(self, ip: str, port: int, receiver: Receiver) -> Connection: ...
+
+    def resolve(self, host: str) -> str:
+        """The last known IP address of a hostname, or "". Refreshes it in the background."""
+
+    def save(self) -> bool:
+        """Write and fsync the persistent state; False if that failed."""
+
+    def log(self, level: int, text: str) -> None: ...
+
+    def publish(self, channel: str, text: str) -> None: ...
+
+    def run_script(self, argv: Sequence[str]) -> None: ...
+
+    def crash(self) -> None:
+        """Exit immediately, for SENTINEL SIMULATE-FAILURE."""

@@ -1,0 +1,162 @@
+"""The leader's side of a failover.
+
+    ELECTION -> SELECTION -> PROMOTION -> RECONFIGURATION -> switch
+
+The commit point is the chosen replica reporting the primary role. Before it, a timeout aborts the
+attempt. After it, the new configuration is saved and advertised, and any sentinel can finish the
+work through `roles.repair`.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from sentinel.core import election, gossip, roles
+from sentinel.core.environment import NEVER
+from sentinel.core.events import notify, reconfigure_clients
+from sentinel.core.membership import switch_primary
+from sentinel.core.model import Failover, Group, Server, Stage, Sync, Vote
+from sentinel.core.selection import best_replica
+from sentinel.core.state import State
+
+AFTER_ELECTION: Final = "crash-after-election"
+AFTER_PROMOTION: Final = "crash-after-promotion"
+CRASH_POINTS: Final = (AFTER_ELECTION, AFTER_PROMOTION)
+FRESH_OFFSETS_WAIT_MS: Final = 2000
+
+
+def is_due(state: State, group: Group) -> bool:
+    return (
+        group.odown_since is not None
+        and group.failover is None
+        and state.now - group.attempted_at >= 2 * group.policy.failover_timeout
+    )
+
+
+def start(state: State, group: Group, *, forced: bool) -> bool:
+    """Claim the next epoch; False if it cannot be saved. A forced failover needs no votes."""
+    if not election.cast_vote(state, group, Vote(state.id, state.epoch + 1)):
+        return False
+    group.failover = Failover(state.epoch, forced, state.now, state.now)
+    notify(state, group, "+try-failover")
+    election.announce_vote(state, group)
+    for peer in group.peers.values():
+        peer.asked_at = NEVER
+    for replica in group.replicas:
+        replica.polled_at = NEVER
+    return True
+
+
+def advance(state: State, group: Group) -> None:
+    """Go through as many stages as the known facts allow."""
+    for stage, step in STEPS.items():
+        if group.failover and group.failover.stage is stage:
+            step(state, group, group.failover)
+
+
+def _count_votes(state: State, group: Group, failover: Failover) -> None:
+    timeout = min(state.timings.election_timeout, group.policy.failover_timeout)
+    if failover.forced or election.has_won(state, group, failover.epoch):
+        notify(state, group, "+elected-leader")
+        if AFTER_ELECTION in state.crash_points:
+            state.environment.crash()
+        failover.stage, failover.stage_since = Stage.SELECTION, state.now
+        notify(state, group, "+failover-state-select-slave")
+    elif state.now - failover.stage_since > timeout:
+        _abort(state, group, "not-elected")
+
+
+def _select(state: State, group: Group, failover: Failover) -> None:
+    if state.now - failover.stage_since < FRESH_OFFSETS_WAIT_MS and any(
+        replica.reported_at < failover.started_at and not replica.is_down
+        for replica in group.replicas
+    ):
+        return
+    failover.chosen = best_replica(state, group)
+    if failover.chosen is None:
+        _abort(state, group, "no-good-slave")
+        return
+    failover.stage, failover.stage_since = Stage.PROMOTION, state.now
+    notify(state, group, "+selected-slave", failover.chosen)
+    notify(state, group, "+failover-state-send-slaveof-noone", failover.chosen)
+
+
+def _promote(state: State, group: Group, failover: Failover) -> None:
+    chosen = failover.chosen
+    assert chosen is not None
+    ordered_at = failover.ordered_at.get(chosen, NEVER)
+    if chosen.role == "master" and NEVER < ordered_at <= chosen.reported_at:
+        _commit(state, group, failover, chosen)
+    elif state.now - failover.stage_since > group.policy.failover_timeout:
+        _abort(state, group, "slave-timeout")
+    # Once per connection: the command may have been lost with the previous one.
+    elif ordered_at < chosen.link.dialed_at and roles.assign(state, group, chosen, None):
+        failover.ordered_at[chosen] = state.now
+        notify(state, group, "+failover-state-wait-promotion", chosen)
+
+
+def _commit(state: State, group: Group, failover: Failover, chosen: Server) -> None:
+    group.config_epoch = failover.epoch
+    failover.stage, failover.stage_since = Stage.RECONFIGURATION, state.now
+    state.save()  # proceed even if this fails: the epoch was saved with our vote
+    notify(state, group, "+promoted-slave", chosen)
+    if AFTER_PROMOTION in state.crash_points:
+        state.environment.crash()
+    notify(state, group, "+failover-state-reconf-slaves")
+    reconfigure_clients(state, group, "leader", group.primary.address, chosen.address)
+    for node in group.nodes:
+        gossip.greet(state, group, node)
+
+
+def _reconfigure(state: State, group: Group, failover: Failover) -> None:
+    primary, syncs = group.advertised, failover.syncs
+    for replica in syncs:
+        _track_sync(state, group, failover, replica)
+    remaining = [
+        replica
+        for replica in group.replicas
+        if replica is not primary and not roles.is_alias(replica, primary)
+        if not replica.is_down and syncs.get(replica) is not Sync.DONE
+    ]
+    overdue = state.now - failover.stage_since > group.policy.failover_timeout
+    if overdue:
+        notify(state, group, "+failover-end-for-timeout")
+    slots = group.policy.parallel_syncs - sum(replica in syncs for replica in remaining)
+    for replica in remaining:
+        is_next = replica not in syncs and (overdue or slots > 0) and not primary.is_down
+        if is_next and roles.assign(state, group, replica, primary):
+            slots -= 1
+            syncs[replica], failover.ordered_at[replica] = Sync.SENT, state.now
+            event = "+slave-reconf-sent-be" if overdue else "+slave-reconf-sent"
+            notify(state, group, event, replica)
+    # If the new primary has failed too, finishing is what allows the next failover.
+    if overdue or not remaining or primary.is_down:
+        notify(state, group, "+failover-end")
+        switch_primary(state, group, primary.address)
+
+
+def _track_sync(state: State, group: Group, failover: Failover, replica: Server) -> None:
+    syncs = failover.syncs
+    if syncs[replica] is Sync.SENT:
+        if roles.follows(state, replica, group.advertised):
+            syncs[replica] = Sync.RUNNING
+            notify(state, group, "+slave-reconf-inprog", replica)
+        elif state.now - failover.ordered_at[replica] > state.timings.slave_reconf_timeout:
+            syncs[replica] = Sync.DONE
+            notify(state, group, "-slave-reconf-sent-timeout", replica)
+    if syncs[replica] is Sync.RUNNING and replica.replication.link_up:
+        syncs[replica] = Sync.DONE
+        notify(state, group, "+slave-reconf-done", replica)
+
+
+def _abort(state: State, group: Group, reason: str) -> None:
+    group.failover = None
+    notify(state, group, f"-failover-abort-{reason}")
+
+
+STEPS: Final = {
+    Stage.ELECTION: _count_votes,
+    Stage.SELECTION: _select,
+    Stage.PROMOTION: _promote,
+    Stage.RECONFIGURATION: _reconfigure,
+}

@@ -1,0 +1,80 @@
+"""Hello messages, through which sentinels discover each other and spread configurations."""
+
+from __future__ import annotations
+
+from sentinel.core import membership
+from sentinel.core.address import Address
+from sentinel.core.election import observe_epoch
+from sentinel.core.events import notify, reconfigure_clients
+from sentinel.core.messages import HELLO_CHANNEL, Hello
+from sentinel.core.model import Group, Node, Peer
+from sentinel.core.state import State
+
+
+def greet(state: State, group: Group, node: Node) -> None:
+    if not node.link.ready:
+        return
+    primary = group.advertised.address
+    hello = Hello(
+        state.settings.announce_ip or node.link.local_ip,
+        state.settings.announce_port or state.settings.port,
+        state.id,
+        state.epoch,
+        group.name,
+        state.announced(primary),
+        primary.port,
+        group.config_epoch,
+    )
+    node.greeted_at = state.now
+    node.link.send(group.command(node, "PUBLISH", HELLO_CHANNEL, str(hello)))
+
+
+def receive(state: State, text: str) -> None:
+    """Process a hello. Malformed ones, our own, and those for unknown groups are ignored."""
+    hello = Hello.parse(text)
+    if hello is None or hello.id == state.id or hello.group not in state.groups:
+        return
+    group = state.groups[hello.group]
+    observe_epoch(state, group, max(hello.epoch, hello.config_epoch))
+    address = state.address(hello.host, hello.port)
+    peer = _meet(state, group, hello.id, address) if address else None
+    if peer is not None:
+        peer.hello_at = state.now
+        if hello.config_epoch > group.config_epoch:
+            _adopt(state, group, peer, hello)
+
+
+def _meet(state: State, group: Group, id: str, address: Address) -> Peer | None:
+    """Find or add the sender. A group holds each ID and each address once."""
+    peer = group.peers.get(id)
+    if not address.ip or (peer and peer.address.matches(address)):
+        return peer
+    for replaced in [one for one in group.peers.values() if one.address.matches(address)]:
+        notify(state, group, "+sentinel-invalid-addr", replaced)
+        membership.remove_peer(state, group, replaced)
+    if peer is None:
+        if len(group.peers) >= membership.DISCOVERED_MAX:
+            return None
+        peer = membership.add_peer(state, group, id, address)
+        notify(state, group, "+sentinel", peer)
+    if not peer.address.matches(address):
+        detail = f"ip {address.host} port {address.port} for {id}"
+        notify(state, group, "+sentinel-address-switch", detail=detail)
+        peer.endpoint.address = address
+        peer.link.close()
+        state.dirty = True
+    return peer
+
+
+def _adopt(state: State, group: Group, sender: Peer, hello: Hello) -> None:
+    old, new = group.primary.address, state.address(hello.primary_host, hello.primary_port)
+    if new is None or not new.ip:
+        return  # keep the old epoch too, so that the next hello is another chance
+    group.config_epoch = hello.config_epoch
+    group.failover = None
+    if new.matches(old):
+        state.save()
+        return
+    notify(state, group, "+config-update-from", sender)
+    membership.switch_primary(state, group, new)
+    reconfigure_clients(state, group, "observer", old, new)

@@ -1,0 +1,76 @@
+"""Failure detection: PINGs, and this sentinel's own verdict on a node (SDOWN)."""
+
+from __future__ import annotations
+
+import logging
+from functools import partial
+from typing import Final
+
+from sentinel.core.environment import ErrorReply, Value
+from sentinel.core.events import describe, notify
+from sentinel.core.model import Group, Node, Server
+from sentinel.core.state import State
+
+HEALTHY_ERRORS: Final = ("LOADING", "MASTERDOWN")
+
+
+def ping(state: State, group: Group, node: Node) -> None:
+    """Send a PING if one is due. A missing connection counts as an unanswered PING."""
+    endpoint, now = node.endpoint, state.now
+    period = min(state.timings.ping_period, group.policy.down_after_milliseconds)
+    if node.link.is_open and now - endpoint.pinged_at < period:
+        return
+    if endpoint.waiting_since is None:
+        endpoint.waiting_since = now
+    if node.link.ready:
+        endpoint.pinged_at = now
+        node.link.send(group.command(node, "PING"), partial(_on_pong, state, group, node))
+
+
+def update_sdown(state: State, group: Group, node: Node) -> None:
+    now, since = state.now, node.endpoint.waiting_since
+    silent = since is not None and now - since > group.policy.down_after_milliseconds
+    down = silent or (node is group.primary and _is_unfit_primary(state, group))
+    if down:
+        node.last_down_at = now
+    if down != node.is_down:
+        node.down_since = now if down else None
+        notify(state, group, "+sdown" if down else "-sdown", node)
+
+
+def log_error(state: State, group: Group, node: Node, command: str, reply: Value) -> None:
+    """Log an error reply, unless it repeats the node's previous one."""
+    if isinstance(reply, ErrorReply) and reply.text != node.endpoint.last_error:
+        node.endpoint.last_error = reply.text
+        text = f"{command} failed on {describe(state, group, node)}: {reply.text}"
+        state.environment.log(logging.WARNING, text)
+
+
+def _is_unfit_primary(state: State, group: Group) -> bool:
+    """Whether it responds, but has been a replica or been loading for too long."""
+    primary, policy = group.primary, group.policy
+    if primary.role == "slave":
+        grace = policy.down_after_milliseconds + 2 * state.timings.info_period
+        return state.now - primary.role_since > grace
+    if primary.rebooted_at is None:
+        return False
+    return 0 < policy.master_reboot_down_after_period < state.now - primary.rebooted_at
+
+
+def _on_pong(state: State, group: Group, node: Node, reply: Value) -> None:
+    endpoint = node.endpoint
+    endpoint.replied_at = state.now
+    code = reply.text.partition(" ")[0] if isinstance(reply, ErrorReply) else ""
+    if (reply == "PONG" or code in HEALTHY_ERRORS) and not endpoint.is_misaddressed:
+        endpoint.healthy_at, endpoint.waiting_since = state.now, None
+    elif code == "NOAUTH":
+        if not endpoint.last_error:  # a rejected AUTH has already explained it
+            log_error(state, group, node, "PING", reply)
+        node.link.close()  # reconnecting retries AUTH
+    if not isinstance(node, Server):
+        return
+    if reply == "PONG":
+        node.rebooted_at, node.script_kill_sent = None, False
+    elif code == "BUSY" and node.is_down and not node.script_kill_sent:
+        node.script_kill_sent = True
+        node.link.send(group.command(node, "SCRIPT", "KILL"))

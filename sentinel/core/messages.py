@@ -1,0 +1,95 @@
+"""The two text formats that a sentinel reads: INFO replies and hello messages."""
+
+from __future__ import annotations
+
+import re
+from dataclasses import dataclass
+from typing import Final, NamedTuple
+
+from protocol.numbers import parse_int64
+from protocol.words import bytes_of
+from sentinel.core.address import PORT_MAX
+
+HELLO_CHANNEL: Final = "__sentinel__:hello"
+ID_LENGTH: Final = 40
+REPLICA_FIELD: Final = re.compile(r"slave\d+")
+
+
+def integer(text: str) -> int | None:
+    return parse_int64(bytes_of(text))
+
+
+@dataclass(frozen=True, slots=True)
+class Replication:
+    """A replica's view of its link to the primary."""
+
+    upstream: tuple[str, int] = ("?", 0)
+    link_up: bool = False
+    link_down_ms: int = 0
+    priority: int = 100
+    offset: int = 0
+    announced: bool = True
+
+
+@dataclass(frozen=True, slots=True)
+class Report:
+    """The relevant fields of an INFO reply."""
+
+    run_id: str
+    role: str
+    replicas: list[tuple[str, int]]
+    replication: Replication
+
+    @classmethod
+    def parse(cls, text: str) -> Report:
+        """Missing and malformed fields get their defaults."""
+        fields = dict(line.partition(":")[::2] for line in text.split("\r\n"))
+
+        def number(name: str, default: int = 0) -> int:
+            value = integer(fields.get(name, ""))
+            return default if value is None else value
+
+        replicas = []
+        for name in filter(REPLICA_FIELD.fullmatch, fields):
+            parts = dict(part.partition("=")[::2] for part in fields[name].split(","))
+            port = integer(parts.get("port", "")) or 0
+            if parts.get("ip") and 0 < port <= PORT_MAX:
+                replicas.append((parts["ip"], port))
+        replication = Replication(
+            upstream=(fields.get("master_host", "?"), number("master_port")),
+            link_up=fields.get("master_link_status") == "up",
+            link_down_ms=number("master_link_down_since_seconds") * 1000,
+            priority=number("slave_priority", 100),
+            offset=number("slave_repl_offset"),
+            announced=bool(number("replica_announced", 1)),
+        )
+        return cls(fields.get("run_id", ""), fields.get("role", ""), replicas, replication)
+
+
+class Hello(NamedTuple):
+    """A sentinel's announcement of itself and of its configuration for one group."""
+
+    host: str
+    port: int
+    id: str
+    epoch: int
+    group: str
+    primary_host: str
+    primary_port: int
+    config_epoch: int
+
+    def __str__(self) -> str:
+        return ",".join(map(str, self))
+
+    @classmethod
+    def parse(cls, text: str) -> Hello | None:
+        """None if the message is malformed."""
+        words = text.split(",", len(cls._fields))
+        if len(words) != len(cls._fields) or len(words[2]) != ID_LENGTH:
+            return None
+        port, epoch, primary_port, config_epoch = numbers = [
+            -1 if (number := integer(words[at])) is None else number for at in (1, 3, 6, 7)
+        ]
+        if min(numbers) < 0 or max(port, primary_port) > PORT_MAX:
+            return None
+        return cls(words[0], port, words[2], epoch, words[4], words[5], primary_port, config_epoch)

@@ -1,0 +1,169 @@
+"""What a sentinel knows about a group: a primary, its replicas and the other sentinels."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from enum import Enum
+from typing import NamedTuple
+
+from sentinel.core.address import Address
+from sentinel.core.environment import NEVER, Environment
+from sentinel.core.link import Link
+from sentinel.core.messages import Replication
+from sentinel.core.settings import Policy
+
+
+class Vote(NamedTuple):
+    leader: str = ""  # not saved: after a restart only the epoch is known
+    epoch: int = 0
+
+
+class Endpoint:
+    """A remote process and its PING history. All groups share the endpoint of a peer."""
+
+    def __init__(self, environment: Environment, address: Address, run_id: str = "") -> None:
+        now = environment.now()
+        self.address = address
+        self.run_id = run_id
+        self.link = Link(environment)
+        self.pinged_at = NEVER
+        self.replied_at = now
+        self.healthy_at = now
+        self.waiting_since: int | None = None  # for a healthy reply
+        self.is_misaddressed = False  # a sentinel with another ID answers at this address
+        self.last_error = ""  # so that a repeated error is logged once
+
+
+@dataclass(slots=True, eq=False)
+class Node:
+    """A member of one group."""
+
+    endpoint: Endpoint
+    down_since: int | None = None  # SDOWN
+    last_down_at: int = NEVER
+    greeted_at: int = NEVER
+
+    @property
+    def address(self) -> Address:
+        return self.endpoint.address
+
+    @property
+    def link(self) -> Link:
+        return self.endpoint.link
+
+    @property
+    def is_down(self) -> bool:
+        return self.down_since is not None
+
+    @property
+    def is_connected(self) -> bool:
+        return self.link.is_open
+
+
+@dataclass(slots=True, eq=False, kw_only=True)
+class Server(Node):
+    subscription: Link
+    role: str  # as last reported
+    role_since: int
+    upstream_since: int
+    replication: Replication = field(default_factory=Replication)
+    info: str | None = None
+    polled_at: int = NEVER
+    reported_at: int = NEVER
+    repaired_at: int = NEVER
+    rebooted_at: int | None = None  # set until it serves commands again
+    script_kill_sent: bool = False
+
+    @property
+    def is_connected(self) -> bool:
+        return self.link.is_open and self.subscription.is_open
+
+    def disconnect(self) -> None:
+        self.link.close()
+        self.subscription.close()
+
+
+@dataclass(slots=True, eq=False, kw_only=True)
+class Peer(Node):
+    """Another sentinel."""
+
+    hello_at: int
+    asked_at: int = NEVER
+    answered_at: int = NEVER
+    sees_down: bool = False
+    vote: Vote = field(default_factory=Vote)
+
+
+class Stage(Enum):
+    """The values appear as `failover-state` in SENTINEL MASTER."""
+
+    ELECTION = "wait_start"
+    SELECTION = "select_slave"
+    PROMOTION = "wait_promotion"
+    RECONFIGURATION = "reconf_slaves"
+
+
+class Sync(Enum):
+    """A replica's progress towards the new primary. The values appear in `flags`."""
+
+    SENT = "reconf_sent"
+    RUNNING = "reconf_inprog"
+    DONE = "reconf_done"
+
+
+@dataclass(slots=True)
+class Failover:
+    """One attempt by this sentinel. Dropping the object aborts it."""
+
+    epoch: int
+    forced: bool
+    started_at: int
+    stage_since: int
+    stage: Stage = Stage.ELECTION
+    chosen: Server | None = None
+    ordered_at: dict[Server, int] = field(default_factory=dict)  # when REPLICAOF was sent
+    syncs: dict[Server, Sync] = field(default_factory=dict)
+
+
+@dataclass(slots=True, eq=False)
+class Group:
+    name: str
+    policy: Policy
+    primary: Server
+    replicas: list[Server] = field(default_factory=list)
+    peers: dict[str, Peer] = field(default_factory=dict)  # by ID
+    config_epoch: int = 0
+    vote: Vote = field(default_factory=Vote)
+    odown_since: int | None = None
+    attempted_at: int = NEVER  # the last failover that this sentinel started or voted for
+    failover: Failover | None = None
+    has_unresolved: bool = False  # the primary lists a replica whose hostname is not resolved yet
+
+    @property
+    def servers(self) -> list[Server]:
+        return [self.primary, *self.replicas]
+
+    @property
+    def nodes(self) -> list[Node]:
+        return [self.primary, *self.replicas, *self.peers.values()]
+
+    @property
+    def majority(self) -> int:
+        return (len(self.peers) + 1) // 2 + 1
+
+    @property
+    def advertised(self) -> Server:
+        """The primary of `config_epoch`. On the leader, `primary` lags until the failover ends."""
+        failover = self.failover
+        if failover and failover.chosen and failover.stage is Stage.RECONFIGURATION:
+            return failover.chosen
+        return self.primary
+
+    def kind_of(self, node: Node) -> str:
+        if isinstance(node, Peer):
+            return "sentinel"
+        return "master" if node is self.primary else "slave"
+
+    def command(self, node: Node, name: str, *arguments: str) -> list[str]:
+        """A command for a node, with `sentinel rename-command` applied for servers."""
+        return [name if isinstance(node, Peer) else self.policy.renames.get(name, name), *arguments]

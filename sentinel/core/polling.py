@@ -1,0 +1,76 @@
+"""Polling servers with INFO for their role, replication progress and replicas."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import replace
+from typing import Final
+
+from sentinel.core.environment import Value
+from sentinel.core.events import notify
+from sentinel.core.membership import DISCOVERED_MAX, add_replica
+from sentinel.core.messages import Report
+from sentinel.core.model import Group, Server
+from sentinel.core.state import State
+
+URGENT_PERIOD_MS: Final = 1000
+
+
+def poll(state: State, group: Group, server: Server, on_report: Callable[[], None]) -> None:
+    """Send INFO if it is due."""
+    if server is group.primary:
+        urgent = group.has_unresolved
+    else:
+        urgent = bool(group.primary.is_down or group.failover or server.replication.link_down_ms)
+    period = state.timings.info_period
+    if urgent or server.reported_at < server.polled_at:
+        period = min(period, URGENT_PERIOD_MS)
+    if not server.link.ready or state.now - server.polled_at < period:
+        return
+
+    def on_reply(reply: Value) -> None:
+        if isinstance(reply, str):
+            server.info, server.reported_at = reply, state.now
+            _record(state, group, server, Report.parse(reply))
+            on_report()
+
+    server.polled_at = state.now
+    server.link.send(group.command(server, "INFO"), on_reply)
+
+
+def _record(state: State, group: Group, server: Server, report: Report) -> None:
+    if report.run_id and report.run_id != server.endpoint.run_id:
+        if server.endpoint.run_id:
+            server.rebooted_at = state.now
+            server.replication = replace(server.replication, offset=0)
+            notify(state, group, "+reboot", server)
+        server.endpoint.run_id = report.run_id
+    if report.role not in ("master", "slave"):
+        return
+    if report.role != server.role:
+        server.role = report.role
+        server.role_since = server.upstream_since = state.now
+        sign = "+" if report.role == group.kind_of(server) else "-"
+        notify(state, group, f"{sign}role-change", server, f"new reported role is {report.role}")
+    if report.role == "slave":
+        if report.replication.upstream != server.replication.upstream:
+            server.upstream_since = state.now
+        server.replication = report.replication
+    else:
+        # It keeps its rank, so a leader that crashed after promoting it is followed by one
+        # that makes the same choice.
+        server.replication = replace(server.replication, link_down_ms=0)
+    if server is group.primary:
+        _discover(state, group, report)
+
+
+def _discover(state: State, group: Group, report: Report) -> None:
+    group.has_unresolved = False
+    for host, port in report.replicas[:DISCOVERED_MAX]:
+        address = state.address(host, port)
+        if address is None or len(group.replicas) >= DISCOVERED_MAX:
+            continue
+        if not address.ip:
+            group.has_unresolved = True
+        elif replica := add_replica(state, group, address):
+            notify(state, group, "+slave", replica)

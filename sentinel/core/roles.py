@@ -1,0 +1,72 @@
+"""Changing a server's role, and repairing servers that disagree with the configuration."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from sentinel.core.environment import NEVER, Value
+from sentinel.core.events import notify
+from sentinel.core.health import log_error
+from sentinel.core.model import Group, Server
+from sentinel.core.state import State
+
+DEMOTION_GRACE_HELLOS: Final = 4
+
+
+def assign(state: State, group: Group, server: Server, primary: Server | None) -> bool:
+    """Make a server replicate `primary`, or promote it. False if nothing could be sent.
+
+    Only a later INFO confirms the change. Clients are disconnected so that they ask a sentinel
+    for the primary again.
+    """
+    if not server.link.ready:
+        return False
+
+    def on_exec(reply: Value) -> None:
+        for result in reply if isinstance(reply, list) else [reply]:
+            log_error(state, group, server, "A reconfiguration command", result)
+
+    for words in (
+        ("MULTI",),
+        ("SLAVEOF", *(state.words(primary.address) if primary else ("NO", "ONE"))),
+        ("CONFIG", "REWRITE"),
+        ("CLIENT", "KILL", "TYPE", "normal"),
+        ("CLIENT", "KILL", "TYPE", "pubsub"),
+    ):
+        server.link.send(group.command(server, *words))
+    server.link.send(group.command(server, "EXEC"), on_exec)
+    server.polled_at = NEVER
+    return True
+
+
+def follows(state: State, replica: Server, primary: Server) -> bool:
+    upstream = state.address(*replica.replication.upstream)
+    return replica.role == "slave" and primary.address.matches(upstream)
+
+
+def is_alias(server: Server, other: Server) -> bool:
+    """Whether both addresses lead to one process, which must never replicate itself."""
+    return bool(server.endpoint.run_id) and server.endpoint.run_id == other.endpoint.run_id
+
+
+def repair(state: State, group: Group, server: Server) -> None:
+    """Point a server that has just reported another role or primary back at ours.
+
+    Our configuration may be the stale one, so the disagreement must outlast a grace period: long
+    enough for a newer configuration to arrive, or for a leader to work through parallel-syncs.
+    """
+    primary, now, timings = group.primary, state.now, state.timings
+    if server is primary or is_alias(server, primary) or follows(state, server, primary):
+        return
+    if group.failover or primary.is_down or primary.role != "master":
+        return
+    if now - primary.reported_at >= 2 * timings.info_period:
+        return
+    if server.role == "master":
+        event, grace = "+convert-to-slave", DEMOTION_GRACE_HELLOS * timings.publish_period
+    else:
+        event, grace = "+fix-slave-config", group.policy.failover_timeout
+    since = max(server.upstream_since, server.last_down_at, server.repaired_at)
+    if now - since > grace and assign(state, group, server, primary):
+        server.repaired_at = now
+        notify(state, group, event, server)

@@ -1,0 +1,44 @@
+"""Choosing the replica to promote."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from sentinel.core.model import Group, Server
+from sentinel.core.polling import URGENT_PERIOD_MS
+from sentinel.core.roles import is_alias
+from sentinel.core.state import State
+
+MISSED_PINGS_MAX: Final = 5
+MISSED_REPORTS_MAX: Final = 3
+LINK_DOWN_FACTOR: Final = 10
+"""A replica cut off this many times down-after-milliseconds before the failure is too stale."""
+
+
+def best_replica(state: State, group: Group) -> Server | None:
+    """The eligible replica with the lowest priority, then highest offset, then lowest run ID."""
+    return min(
+        (replica for replica in group.replicas if _is_eligible(state, group, replica)),
+        key=lambda one: (one.replication.priority, -one.replication.offset, one.endpoint.run_id),
+        default=None,
+    )
+
+
+def _is_eligible(state: State, group: Group, replica: Server) -> bool:
+    now, down_since = state.now, group.primary.down_since
+    silence_max = MISSED_PINGS_MAX * max(state.timings.ping_period, URGENT_PERIOD_MS)
+    link_down_max = LINK_DOWN_FACTOR * group.policy.down_after_milliseconds
+    report_age_max = silence_max
+    if down_since is None:
+        report_age_max = max(silence_max, MISSED_REPORTS_MAX * state.timings.info_period)
+    else:
+        link_down_max += now - down_since
+    return (
+        replica.is_connected
+        and not replica.is_down
+        and not is_alias(replica, group.primary)
+        and replica.replication.priority != 0
+        and replica.replication.link_down_ms <= link_down_max
+        and now - replica.endpoint.healthy_at <= silence_max
+        and now - replica.reported_at <= report_age_max
+    )

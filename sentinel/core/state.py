@@ -1,0 +1,67 @@
+"""The root of a sentinel's state."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from random import Random
+
+from sentinel.core.address import Address, literal_ip
+from sentinel.core.environment import NEVER, Environment
+from sentinel.core.messages import ID_LENGTH
+from sentinel.core.model import Endpoint, Group
+from sentinel.core.settings import Settings, Timings
+
+
+@dataclass(slots=True, eq=False)
+class State:
+    environment: Environment
+    rng: Random
+    id: str = ""
+    epoch: int = 0
+    settings: Settings = field(default_factory=Settings)
+    timings: Timings = field(default_factory=Timings)
+    groups: dict[str, Group] = field(default_factory=dict)
+    endpoints: dict[str, Endpoint] = field(default_factory=dict)  # of peers, by ID
+    ticked_at: int | None = None
+    tilt_since: int | None = None
+    dirty: bool = False  # the next tick saves
+    save_failed_at: int = NEVER
+    crash_points: set[str] = field(default_factory=set)  # SENTINEL SIMULATE-FAILURE
+
+    def __post_init__(self) -> None:
+        self.id = self.id or self.rng.randbytes(ID_LENGTH // 2).hex()
+
+    @property
+    def now(self) -> int:
+        return self.environment.now()
+
+    @property
+    def has_stalled(self) -> bool:
+        return self.ticked_at is not None and self.now - self.ticked_at > self.timings.tilt_trigger
+
+    @property
+    def is_tilted(self) -> bool:
+        """Whether timeouts are unreliable. Holds right after a stall, before the next tick."""
+        return self.tilt_since is not None or self.has_stalled
+
+    def save(self) -> bool:
+        """Make the state durable now. After a failure, ticks keep retrying."""
+        self.dirty = not self.environment.save()
+        if self.dirty:
+            self.save_failed_at = self.now
+        return not self.dirty
+
+    def address(self, host: str, port: int) -> Address | None:
+        """None for a hostname while `resolve-hostnames` is off."""
+        if ip := literal_ip(host):
+            return Address(host, port, ip)
+        if host and self.settings.resolve_hostnames:
+            return Address(host, port, self.environment.resolve(host))
+        return None
+
+    def announced(self, address: Address) -> str:
+        """The form of an address that clients, servers and peers are given."""
+        return address.host if self.settings.announce_hostnames else address.ip or address.host
+
+    def words(self, address: Address) -> tuple[str, str]:
+        return self.announced(address), str(address.port)

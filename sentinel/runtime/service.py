@@ -1,0 +1,140 @@
+"""Serves clients with the server's session layer, in one process and without shards."""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+import itertools
+import os
+import time
+from typing import Any
+
+from protocol.errors import CommandError
+from protocol.glob import match
+from protocol.reply import Reply
+from protocol.table import NativeTable
+from protocol.words import bytes_of
+from router.control.clients.client_pause import ClientPause
+from sentinel.runtime.system import System
+from sessions.acl.renames import renames_of, use_renames
+from sessions.core.dispatcher import Dispatcher
+from sessions.core.session import Session
+from sessions.host.barriers import Barriers
+from sessions.host.clients import ClientControl
+from sessions.net.admission import Admission
+from sessions.net.connections import Connections
+from sessions.net.reactor import Reactor
+from sessions.push.subscriptions import Subscriptions
+from sessions.push.tracking import Trackers
+
+
+class LocalDispatcher(Dispatcher):
+    def hearing_shards(self) -> tuple[int, ...]:
+        return ()
+
+
+class Service(Barriers):
+    """The host of all sessions, and the first argument of ADMIN command handlers.
+
+    It stands in for `router.control.admin.Admin` in the server's ACL and CLIENT handlers.
+    """
+
+    def __init__(self, system: System) -> None:
+        """Raises RenameError."""
+        super().__init__(asyncio.get_running_loop())
+        self.system, self.state = system, system.state
+        self.config, self.settings = system.config, system.config.values
+        self.acl, self.table = system.acl, system.acl.table
+        self.run_id = os.urandom(20).hex()
+        self.started = time.time()
+        self.pause = ClientPause()
+        self.stopping = False
+        self._admitted = 0
+        self._native = NativeTable(self.table)
+
+        dispatcher = self.dispatcher = LocalDispatcher(self._native)
+        dispatcher.host = self
+        dispatcher.subscriptions = self.subscriptions = Subscriptions(dispatcher)
+        dispatcher.trackers = Trackers(dispatcher, 1)
+        dispatcher.change_users(self.acl.snapshot())
+        renames = renames_of(self.config.lines.get("rename-command", []), self.table)
+        dispatcher.renames = use_renames(self._native, renames)
+
+        next_id, flush = itertools.count(1).__next__, self.schedule_flush
+        admission = Admission(
+            self.settings, self._admit, self._release, next_id, dispatcher.accounts
+        )
+        self.reactor = Reactor(dispatcher, admission.accept)
+        self.clients = ClientControl(dispatcher, self.loop, flush)
+        self.connections = Connections(
+            dispatcher, self.reactor, admission, self.settings, self.loop, flush, self.spawn
+        )
+        self.connections.apply({})
+        self.loop.add_reader(self.reactor.fileno(), self.reactor.tick)
+        system.on_event = self.publish
+
+    def publish(self, event: str, text: str) -> None:
+        """Deliver an event to its subscribers. O(patterns + receivers)"""
+        channel, message = bytes_of(event), bytes_of(text)
+        self._deliver(0, channel, [b"message", channel, message])
+        for pattern in list(self.subscriptions.by_kind[1]):
+            if match(pattern, channel):
+                self._deliver(1, pattern, [b"pmessage", pattern, channel, message])
+        self.schedule_flush()
+
+    def _deliver(self, kind: int, name: bytes, words: list[bytes]) -> None:
+        for session in list(self.subscriptions.by_kind[kind].get(name, ())):
+            if session.subscribed and name in session.subscribed.by_kind[kind]:
+                push = Reply(session.resp)
+                push.push(len(words))
+                for word in words:
+                    push.bulk(word)
+                session.show(push.take())
+
+    # Called by the session layer
+
+    async def ask_router(
+        self, session: Session, args: list[bytes], *, in_exec: bool = False, resp: int = 0
+    ) -> bytes:
+        command, reply = self.table.by_id[self._native.lookup(args)], Reply(session.resp)
+        assert command.handler is not None
+        # With "exec", CLIENT PAUSE does not wait for shards.
+        caller = {"id": session.id, "user": session.user, "exec": True}
+        try:
+            await command.handler(self, caller, args, reply)
+        except CommandError as error:
+            reply.error(error.message)
+        data = reply.take()
+        self.dispatcher.count_call(session, command.id, 0, args, data)
+        return data
+
+    def closed(self, session: Session) -> None:
+        self.connections.admission.closed(session)
+
+    async def find_client(self, client: int) -> None:
+        """No other process has clients."""
+
+    async def tell_wanted(self) -> None:
+        """CLIENT TRACKING is accepted, as in Redis, but there are no keys to track."""
+
+    def tracking_ended(self, gone: int, wanted: bool) -> None:
+        """See `tell_wanted`."""
+
+    def _admit(self) -> int:
+        self._admitted += 1
+        return self._admitted
+
+    def _release(self) -> None:
+        self._admitted -= 1
+
+    # Called by the ACL and CLIENT handlers
+
+    async def tell_users(self, message: dict[str, Any]) -> None:
+        self.dispatcher.change_users(message)
+
+    async def ask_client_holders(self, request: dict[str, Any], node: None = None) -> list[Any]:
+        answer = self.clients.answer(request)
+        return [await answer if inspect.isawaitable(answer) else answer]
+
+    async def broadcast(self, request: dict[str, Any]) -> None:
+        await self.ask_client_holders(request)
