@@ -139,8 +139,8 @@ cdef class NativeTable:
     cdef int compile_name(self, uint32_t id) except -1:
         cdef bytes name = self.table.by_id[id].name.encode()
         cdef uint32_t at
-        if len(name) >= NAME_BYTES:
-            raise DeclarationError(f"{name!r} is longer than {NAME_BYTES - 1} bytes")
+        if len(name) > NAME_BYTES:
+            raise DeclarationError(f"{name!r} is longer than {NAME_BYTES} bytes")
         at = fold(&(<Name *>self.names)[id], name, len(name)) & self.index_mask
         while self.index[at]:
             at = (at + 1) & self.index_mask

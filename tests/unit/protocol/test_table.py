@@ -245,7 +245,7 @@ def test_ids_outside_the_table_have_no_keys() -> None:
 @pytest.mark.parametrize(
     "declared",
     [
-        declare("X" * 32, 1),
+        declare("X" * 33, 1),
         declare("X", -1, Keys(1, -1, 0)),
         declare("X", -1, Keys(-1)),
         declare("X", -1, Keys(2, 1)),
