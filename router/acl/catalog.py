@@ -114,7 +114,8 @@ class Catalog:
             for command in table
             if F.INTERNAL not in command.flags
         }
-        for name, categories in ABSENT.items():
+        absent = {} if "SENTINEL" in table else ABSENT  # a sentinel has no data commands
+        for name, categories in absent.items():
             found.setdefault(name, Entry(name, frozenset(categories.split())))
         self.entries: dict[str, Entry] = {name: found[name] for name in sorted(found)}
         for entry in self.entries.values():
