@@ -26,7 +26,7 @@ async def info(service: Service, caller: Caller, args: list[bytes], reply: Reply
         for title, read in SECTIONS.items()
         if everything or title.lower() in wanted
     )
-    reply.verbatim(bytes_of("\r\n".join(sections)))
+    reply.bulk(bytes_of("\r\n".join(sections)))  # as in Redis, not a verbatim string in RESP3
 
 
 def _server(service: Service) -> Fields:

@@ -19,6 +19,8 @@ from sentinel.core.state import State
 
 QUEUED_MAX: Final = 256
 RUNNING_MAX: Final = 16
+SPAWN_MS_MAX: Final = 20
+"""Per tick. Spawning blocks, and a burst of it on a busy machine must not trigger TILT."""
 ATTEMPTS_MAX: Final = 10
 EXIT_RETRY: Final = 1
 EXIT_NOT_STARTED: Final = 2
@@ -54,7 +56,8 @@ class Scripts:
         now = self._state.now
         due = [job for job in self.jobs if job.process is None and job.start_at <= now]
         for job in due[: RUNNING_MAX - self.running]:
-            self._start(job)
+            if self._state.now - now < SPAWN_MS_MAX:
+                self._start(job)
 
     def _start(self, job: Job) -> None:
         job.attempts += 1

@@ -7,7 +7,7 @@ import inspect
 import itertools
 import os
 import time
-from typing import Any
+from typing import Any, Final
 
 from protocol.errors import CommandError
 from protocol.glob import match
@@ -16,6 +16,7 @@ from protocol.table import NativeTable
 from protocol.words import bytes_of
 from router.control.clients.client_pause import ClientPause
 from sentinel.runtime.system import System
+from sessions.acl.accounts import PATTERNS
 from sessions.acl.renames import renames_of, use_renames
 from sessions.core.dispatcher import Dispatcher
 from sessions.core.session import Session
@@ -26,6 +27,9 @@ from sessions.net.connections import Connections
 from sessions.net.reactor import Reactor
 from sessions.push.subscriptions import Subscriptions
 from sessions.push.tracking import Trackers
+
+CHANNELS: Final = 0
+"""The index of plain channels in `by_kind`."""
 
 
 class LocalDispatcher(Dispatcher):
@@ -76,10 +80,10 @@ class Service(Barriers):
     def publish(self, event: str, text: str) -> None:
         """Deliver an event to its subscribers. O(patterns + receivers)"""
         channel, message = bytes_of(event), bytes_of(text)
-        self._deliver(0, channel, [b"message", channel, message])
-        for pattern in list(self.subscriptions.by_kind[1]):
+        self._deliver(CHANNELS, channel, [b"message", channel, message])
+        for pattern in list(self.subscriptions.by_kind[PATTERNS]):
             if match(pattern, channel):
-                self._deliver(1, pattern, [b"pmessage", pattern, channel, message])
+                self._deliver(PATTERNS, pattern, [b"pmessage", pattern, channel, message])
         self.schedule_flush()
 
     def _deliver(self, kind: int, name: bytes, words: list[bytes]) -> None:
@@ -128,6 +132,9 @@ class Service(Barriers):
         self._admitted -= 1
 
     # Called by the ACL and CLIENT handlers
+
+    def aliased(self, args: list[bytes]) -> None:
+        """No sentinel command is an alias of another."""
 
     async def tell_users(self, message: dict[str, Any]) -> None:
         self.dispatcher.change_users(message)
