@@ -1,0 +1,1 @@
+"""Sentinel: simulated, and as processes beside real Redis servers and sentinels."""

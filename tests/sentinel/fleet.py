@@ -1,0 +1,94 @@
+"""Sentinel and Redis processes on loopback."""
+
+from __future__ import annotations
+
+import contextlib
+import sys
+import time
+from collections.abc import Callable
+from typing import Any
+
+from tests.support.resp_client import Node, parse
+from tests.support.servers import Server, free_ports, oracle_binary
+
+PATIENCE_SECONDS = 120
+FAST_TIMERS = "info-period 200 ask-period 100 publish-period 100 tilt-period 500"
+
+
+class Process(Server):
+    """`kind` is "ours" or "theirs" for a sentinel, or "redis" for a data server."""
+
+    def __init__(self, kind: str, *lines: str) -> None:
+        self.binary = oracle_binary()
+        super().__init__(kind)
+        self.kind, self.port, self.password = kind, free_ports(1), ""
+        self.file = self.directory / "process.conf"
+        if kind == "redis":
+            lines = ('save ""', "repl-diskless-sync-delay 0", *lines)
+        self.file.write_text("\n".join((f"port {self.port}", "bind 127.0.0.1", *lines, "")))
+
+    def command(self) -> list[str]:
+        program = [sys.executable, "-m", "shardis"] if self.kind == "ours" else [self.binary]
+        return [*program, str(self.file), *["--sentinel"] * (self.kind != "redis")]
+
+    def crash(self) -> None:
+        """kill -9, keeping the files."""
+        self._running().kill()
+        self._running().wait()
+
+    def ask(self, line: str) -> Any:
+        with self.client(PATIENCE_SECONDS) as client:
+            if self.password:
+                client.call("AUTH", self.password)
+            return plain(parse(client.call(*line.split())))
+
+    def healthy(self, what: str) -> int:
+        """How many "replicas" or "sentinels" it is in touch with."""
+        nodes = map(fields, self.ask(f"SENTINEL {what} main"))
+        return sum(
+            node["flags"] == "sentinel"
+            or (node["flags"] == "slave" and node["master-link-status"] == "ok")
+            for node in nodes
+        )
+
+    def primary_port(self) -> int:
+        return int(self.ask("SENTINEL GET-MASTER-ADDR-BY-NAME main")[1])
+
+
+class Fleet(contextlib.ExitStack):
+    def __init__(self) -> None:
+        super().__init__()
+        self.processes: list[Process] = []
+
+    def add(self, kind: str, *lines: str, password: str = "") -> Process:
+        process = Process(kind, *lines, f'requirepass "{password}"')
+        process.password = password
+        self.processes.append(process)
+        self.callback(process.kill)
+        process.start(wait=False)
+        return process
+
+    def ready(self) -> None:
+        """Wait for all running processes, and shorten the sentinels' timers."""
+        for one in self.processes:
+            line = "PING" if one.kind == "redis" else f"SENTINEL DEBUG {FAST_TIMERS}"
+            self.until(lambda one=one, line=line: one.ended or one.ask(line) in ("PONG", "OK"))
+
+    def until(self, condition: Callable[[], object]) -> None:
+        deadline = time.monotonic() + PATIENCE_SECONDS
+        while time.monotonic() < deadline:
+            with contextlib.suppress(OSError, EOFError):
+                if condition():
+                    return
+            time.sleep(0.05)
+        raise AssertionError("\n\n".join(f"{p.kind} {p.port}\n{p.log()}" for p in self.processes))
+
+
+def plain(node: Node) -> Any:
+    if isinstance(node.value, list):
+        return [plain(child) for child in node.value]
+    return None if node.value is None else node.value.decode()
+
+
+def fields(flat: list[str]) -> dict[str, str]:
+    return dict(zip(flat[::2], flat[1::2], strict=True))
