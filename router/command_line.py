@@ -28,6 +28,7 @@ PROGRAM: Final = "shardis-server"
 USAGE: Final = f"""\
 Usage: {PROGRAM} [/path/to/shardis.conf] [options] [-]
        {PROGRAM} - (read the configuration from stdin)
+       {PROGRAM} /path/to/sentinel.conf --sentinel [options]
        {PROGRAM} -v or --version
        {PROGRAM} -h or --help
        {PROGRAM} --check-system [/path/to/shardis.conf] [options]
@@ -42,7 +43,7 @@ Examples:
        {PROGRAM} /etc/shardis.conf --client-output-buffer-limit "pubsub 32mb 8mb 60" -
 """
 NO_MEMORY_TEST: Final = f"{PROGRAM} has no memory test. Use memtest86 to test the whole machine.\n"
-NO_SENTINEL: Final = f"{PROGRAM} has no sentinel mode yet.\n"
+NO_SENTINEL: Final = f"To start a sentinel, run shardis-sentinel or {PROGRAM} --sentinel.\n"
 
 
 class Finished(Exception):

@@ -1,6 +1,6 @@
 """Write the man pages from what the commands print as help, the documentation and the default file.
 
-    python -m scripts.man_pages FOLDER      shardis-server.1, shardctl.1 and shardis.conf.5
+    python -m scripts.man_pages FOLDER      one page per program, and shardis.conf.5
 
 So nothing is said twice in the tree, and the pages are right as long as the documentation is.
 """
@@ -16,6 +16,7 @@ from protocol.version import SHARDIS_VERSION
 from router.command_line import USAGE
 from router.config import DIRECTIVES
 from router.config.words import quote_word
+from sentinel.command_line import USAGE as SENTINEL_USAGE
 from shardctl.main import main as shardctl
 from shardctl.options import CONNECTION
 
@@ -106,17 +107,17 @@ def documentation(name: str) -> str:
     return (ROOT / "docs" / f"{name}.md").read_text()
 
 
-def server_page() -> str:
-    usage, description, examples = USAGE.strip().split("\n\n")
+def program_page(name: str, summary: str, help_text: str, manual: str) -> str:
+    usage, description, examples = help_text.strip().split("\n\n")
     commands = usage.removeprefix("Usage:").strip("\n").split("\n")
     lines = [
         *(".SH SYNOPSIS", *verbatim(line.strip() for line in commands)),
         *(".SH DESCRIPTION", escaped(description)),
         *('.SH "EXAMPLES"', *verbatim(line.strip() for line in examples.split("\n")[1:])),
-        *markdown(documentation("operations")),
+        *markdown(documentation(manual)),
     ]
     others = "shardctl(1), shardis.conf(5)"
-    return page("shardis-server", 1, "a multi-core Redis-compatible server", lines, others)
+    return page(name, 1, summary, lines, others)
 
 
 def help_lines(text: str | None) -> Iterator[str]:
@@ -201,7 +202,11 @@ def configuration_page() -> str:
 def main() -> None:
     folder = Path(sys.argv[1])
     folder.mkdir(parents=True, exist_ok=True)
-    (folder / "shardis-server.1").write_text(server_page())
+    for name, *details in (
+        ("shardis-server", "a multi-core Redis-compatible server", USAGE, "operations"),
+        ("shardis-sentinel", "automatic failover for Redis", SENTINEL_USAGE, "sentinel"),
+    ):
+        (folder / f"{name}.1").write_text(program_page(name, *details))
     (folder / "shardctl.1").write_text(control_page())
     (folder / "shardis.conf.5").write_text(configuration_page())
 

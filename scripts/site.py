@@ -44,7 +44,7 @@ CHAPTERS = {
     ),
     "Administration": (
         *("configuration", "sizing", "memory", "persistence"),
-        *("operations", "deploy", "shardctl", "dashboard"),
+        *("operations", "deploy", "sentinel", "shardctl", "dashboard"),
     ),
     "Reference": ("commands", "directives", "formats", "benchmarks", "compatibility", "glossary"),
     "Development": ("architecture", "dependencies", "decisions/README"),

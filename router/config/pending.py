@@ -53,7 +53,7 @@ NOT_ACTED_ON: Final[dict[str, Pending]] = {
     "loadmodule": refuses(MODULES),
     "min-replicas-to-write": refuses(REPLICATION),
     "replicaof": refuses(REPLICATION),
-    "sentinel": refuses("the sentinel mode is not supported yet"),
+    "sentinel": refuses("only valid with shardis-sentinel or --sentinel"),
     "tls-cluster": refuses(TLS),
     "tls-replication": refuses(TLS),
     # Without effect

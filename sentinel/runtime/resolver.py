@@ -38,7 +38,7 @@ class Resolver:
         """The last known address, or "". Starts a lookup if it is stale."""
         if len(host) > NAME_LENGTH_MAX or not host.isprintable():
             return ""
-        entry = self._entries[host] = self._entries.pop(host, None) or Entry()
+        entry = self._entries[host] = self._entries.pop(host, Entry())
         if len(self._entries) > NAMES_MAX:
             evicted = self._entries.pop(next(iter(self._entries)))
             if evicted.lookup:

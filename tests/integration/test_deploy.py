@@ -89,7 +89,12 @@ def test_man_pages_have_every_directive_and_every_command(tmp_path: Path) -> Non
     done = run(sys.executable, "-m", "scripts.man_pages", tmp_path)
     assert done.returncode == 0, done.stderr
     pages = {path.name: path.read_text() for path in tmp_path.iterdir()}
-    assert pages.keys() == {"shardis-server.1", "shardctl.1", "shardis.conf.5"}
+    assert pages.keys() == {
+        "shardis-server.1",
+        "shardis-sentinel.1",
+        "shardctl.1",
+        "shardis.conf.5",
+    }
     directives = pages["shardis.conf.5"].replace("\\-", "-")
     assert all(f"\n{one.name} " in directives for one in DIRECTIVES)
     assert all(f'.SS "shardctl {name}' in pages["shardctl.1"] for name in main.commands)

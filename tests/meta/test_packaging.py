@@ -143,6 +143,7 @@ def test_importing_it_imports_nothing_of_the_server(
         environment.python, "-m", "shardis", "--version", cwd=application
     )
     assert version in run(environment.home / "bin/shardctl", "--version", cwd=application)
+    assert version in run(environment.home / "bin/shardis-sentinel", "--version", cwd=application)
 
 
 def test_a_program_starts_a_server_and_stops_it(

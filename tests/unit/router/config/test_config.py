@@ -433,7 +433,11 @@ def test_checking_the_system_ends_with_its_result(capsys: pytest.CaptureFixture[
 # Files and pages
 
 
-@pytest.mark.parametrize("path", sorted((ROOT / "configs").glob("*.conf")), ids=lambda p: p.name)
+@pytest.mark.parametrize(
+    "path",
+    sorted({*(ROOT / "configs").glob("*.conf")} - {ROOT / "configs" / "sentinel.conf"}),
+    ids=lambda p: p.name,
+)
 def test_shipped_files_are_valid(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     # What a file is for may still be refused; its syntax must be right.
     monkeypatch.setattr("router.config.values.NOT_ACTED_ON", {})
