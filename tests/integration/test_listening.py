@@ -92,7 +92,7 @@ def test_nowhere_to_listen_is_no_server() -> None:
 
 def test_without_a_place_for_a_private_directory_there_is_no_server() -> None:
     script = (
-        "import sys; from router import directory, main\n"
+        "import sys; from router import main; from router.common import directory\n"
         "def refused(path, mode): raise OSError(30, 'Read-only file system', path)\n"
         "directory.os.mkdir = refused\n"
         "sys.exit(main.main())"

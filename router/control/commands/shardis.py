@@ -14,7 +14,7 @@ from protocol.help import help_reply
 from protocol.slots import SLOTS
 from protocol.words import bytes_of
 from router.config import SetError
-from router.control.durability.saving import SaveError
+from router.control.durability.errors import SaveError
 from router.control.lifecycle.succession import UpgradeError
 from router.control.topology.growth import GrowthError
 from router.control.topology.retry import MoveError
