@@ -39,13 +39,12 @@ DEFRAGMENTATION: Final = (
     "Jemalloc like the one shipped by default with the Redis source distribution"
 )
 
-SO_FAR: Final = "nothing follows it so far"
-WITH_REPLICATION: Final = "replication is not there yet"
+SO_FAR: Final = "not implemented yet"
 TLS_CACHE: Final = "the TLS library has no setting for it"
-WITH_CLUSTER: Final = "nodes of other servers cannot join the cluster yet"
-NOT_NEEDED: Final = "there is nothing here it could act on"
+WITH_CLUSTER: Final = "other servers cannot join the cluster yet"
+NOT_NEEDED: Final = "it does not apply to this server"
 FREED_LATER: Final = "large values are always freed in the background"
-CHECKED: Final = "payloads are always checked in full"
+CHECKED: Final = "payloads are always fully validated"
 
 NOT_ACTED_ON: Final[dict[str, Pending]] = {
     # Promises of safety
@@ -66,7 +65,7 @@ NOT_ACTED_ON: Final[dict[str, Pending]] = {
     "activerehashing": harmless(NOT_NEEDED),
     "aof_rewrite_cpulist": harmless(NOT_NEEDED),
     "bgsave_cpulist": harmless(NOT_NEEDED),
-    "bind-source-addr": harmless(WITH_REPLICATION),
+    "bind-source-addr": harmless(REPLICATION),
     "bio_cpulist": harmless(NOT_NEEDED),
     "cluster-allow-pubsubshard-when-down": harmless(WITH_CLUSTER),
     "cluster-allow-replica-migration": harmless(WITH_CLUSTER),
@@ -89,34 +88,34 @@ NOT_ACTED_ON: Final[dict[str, Pending]] = {
     "lazyfree-lazy-user-del": harmless(FREED_LATER),
     "loading-process-events-interval-bytes": harmless(NOT_NEEDED),
     "locale-collate": harmless(SO_FAR),
-    "masterauth": harmless(WITH_REPLICATION),
-    "masteruser": harmless(WITH_REPLICATION),
-    "min-replicas-max-lag": harmless(WITH_REPLICATION),
-    "propagation-error-behavior": harmless(WITH_REPLICATION),
-    "rdb-del-sync-files": harmless(WITH_REPLICATION),
-    "repl-backlog-size": harmless(WITH_REPLICATION),
-    "repl-backlog-ttl": harmless(WITH_REPLICATION),
-    "repl-disable-tcp-nodelay": harmless(WITH_REPLICATION),
-    "repl-diskless-load": harmless(WITH_REPLICATION),
-    "repl-diskless-sync": harmless(WITH_REPLICATION),
-    "repl-diskless-sync-delay": harmless(WITH_REPLICATION),
-    "repl-diskless-sync-max-replicas": harmless(WITH_REPLICATION),
-    "repl-ping-replica-period": harmless(WITH_REPLICATION),
-    "repl-timeout": harmless(WITH_REPLICATION),
-    "replica-announce-ip": harmless(WITH_REPLICATION),
-    "replica-announce-port": harmless(WITH_REPLICATION),
-    "replica-announced": harmless(WITH_REPLICATION),
-    "replica-ignore-disk-write-errors": harmless(WITH_REPLICATION),
-    "replica-ignore-maxmemory": harmless(WITH_REPLICATION),
-    "replica-lazy-flush": harmless(WITH_REPLICATION),
-    "replica-priority": harmless(WITH_REPLICATION),
-    "replica-read-only": harmless(WITH_REPLICATION),
-    "replica-serve-stale-data": harmless(WITH_REPLICATION),
+    "masterauth": harmless(REPLICATION),
+    "masteruser": harmless(REPLICATION),
+    "min-replicas-max-lag": harmless(REPLICATION),
+    "propagation-error-behavior": harmless(REPLICATION),
+    "rdb-del-sync-files": harmless(REPLICATION),
+    "repl-backlog-size": harmless(REPLICATION),
+    "repl-backlog-ttl": harmless(REPLICATION),
+    "repl-disable-tcp-nodelay": harmless(REPLICATION),
+    "repl-diskless-load": harmless(REPLICATION),
+    "repl-diskless-sync": harmless(REPLICATION),
+    "repl-diskless-sync-delay": harmless(REPLICATION),
+    "repl-diskless-sync-max-replicas": harmless(REPLICATION),
+    "repl-ping-replica-period": harmless(REPLICATION),
+    "repl-timeout": harmless(REPLICATION),
+    "replica-announce-ip": harmless(REPLICATION),
+    "replica-announce-port": harmless(REPLICATION),
+    "replica-announced": harmless(REPLICATION),
+    "replica-ignore-disk-write-errors": harmless(REPLICATION),
+    "replica-ignore-maxmemory": harmless(REPLICATION),
+    "replica-lazy-flush": harmless(REPLICATION),
+    "replica-priority": harmless(REPLICATION),
+    "replica-read-only": harmless(REPLICATION),
+    "replica-serve-stale-data": harmless(REPLICATION),
     "sanitize-dump-payload": harmless(CHECKED),
     "server_cpulist": harmless(NOT_NEEDED),
-    "tls-client-cert-file": harmless(WITH_REPLICATION),
-    "tls-client-key-file": harmless(WITH_REPLICATION),
-    "tls-client-key-file-pass": harmless(WITH_REPLICATION),
+    "tls-client-cert-file": harmless(REPLICATION),
+    "tls-client-key-file": harmless(REPLICATION),
+    "tls-client-key-file-pass": harmless(REPLICATION),
     "tls-session-cache-size": harmless(TLS_CACHE),
     "tls-session-cache-timeout": harmless(TLS_CACHE),
     "use-exit-on-panic": harmless(NOT_NEEDED),
