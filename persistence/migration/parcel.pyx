@@ -17,13 +17,13 @@ from libc.stdint cimport int32_t, int64_t, uint8_t, uint32_t, uint64_t
 from libc.stdlib cimport free, malloc
 from libc.string cimport memcpy, memset
 
-from persistence.rdb.decode cimport (
-    Decoded, Growing, Reader, decode_piece, decode_value, decoded_free, read_length,
-)
+from persistence.rdb.decode cimport decode_piece, decode_value, decoded_free
+from persistence.rdb.decoded cimport Decoded, Growing
 from persistence.rdb.encode cimport (
     COMPRESS_NOT, RDB_STREAM_LISTPACKS_3, RDB_STRING, encode_length, encode_stream_rest,
     encode_value, rdb_type,
 )
+from persistence.rdb.reader cimport Reader, read_length
 from persistence.snapshot.frozen cimport (
     Frozen, frozen_free, frozen_length, frozen_new, frozen_write, is_large,
 )

@@ -6,7 +6,7 @@ there before the first piece, and not used before the last one.
 
 from libc.stdint cimport int64_t, uint32_t
 
-from persistence.rdb.decode cimport Reader
+from persistence.rdb.reader cimport Reader
 from shards.keyspace.keyspace cimport Keyspace
 from shards.types.idtree cimport Id
 from shards.types.stream cimport Stream

@@ -6,11 +6,11 @@ from libc.stdint cimport int64_t, uint8_t, uint16_t, uint32_t, uint64_t
 from libc.string cimport memcpy, memset, strlen
 
 from persistence.files.crc64 cimport crc64
-from persistence.rdb.decode cimport Reader, Text, read_length, read_string, text_free
 from persistence.rdb.encode cimport (
     NODE_PLAIN, RDB_HASH, RDB_LIST_QUICKLIST_2, RDB_STREAM_LISTPACKS_3, RDB_VERSION, RDB_ZSET_2,
     encode_length,
 )
+from persistence.rdb.reader cimport Reader, Text, read_length, read_string, text_free
 from protocol.buffer cimport Buffer, buffer_append, buffer_free
 from protocol.numbers cimport format_double
 from shards.keyspace.keyspace cimport Keyspace

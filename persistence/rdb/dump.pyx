@@ -6,11 +6,13 @@ from libc.stdint cimport int64_t, uint8_t, uint16_t, uint64_t
 from libc.string cimport memset
 
 from persistence.files.crc64 cimport crc64
-from persistence.rdb.decode cimport Decoded, Reader, decode_value, decoded_free
+from persistence.rdb.decode cimport decode_value, decoded_free
+from persistence.rdb.decoded cimport Decoded
 from persistence.rdb.encode cimport (
     COMPRESS_NOT, COMPRESS_NOW, RDB_VERSION, RDB_VERSION_70, Compression, encode_for_70,
     encode_value, rdb_type,
 )
+from persistence.rdb.reader cimport Reader
 from protocol.buffer cimport Buffer, buffer_append, buffer_free
 from protocol.native cimport load16, load64
 from shards.keyspace.entry cimport TYPE_STRING, Entry, entry_expire_ms

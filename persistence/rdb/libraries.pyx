@@ -8,10 +8,10 @@ from libc.stdint cimport uint8_t, uint16_t, uint64_t
 from libc.string cimport memset
 
 from persistence.files.crc64 cimport crc64
-from persistence.rdb.decode cimport Reader, Text, read_string, text_free
 from persistence.rdb.encode cimport (
     COMPRESS_NOT, COMPRESS_NOW, RDB_VERSION, Compression, encode_string,
 )
+from persistence.rdb.reader cimport Reader, Text, read_string, text_free
 from protocol.buffer cimport Buffer, buffer_append, buffer_free
 
 cdef enum:

@@ -15,16 +15,16 @@ from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 from libc.string cimport memcmp, memset
 
 from persistence.files.crc64 cimport crc64
-from persistence.rdb.decode cimport (
-    Decoded, Reader, Text, decode_value, decoded_free, read_length, read_string, skip_value,
-    text_free,
-)
+from persistence.rdb.decode cimport decode_value, decoded_free
+from persistence.rdb.decoded cimport Decoded
 from persistence.rdb.encode cimport RDB_VERSION
 from persistence.rdb.rdb cimport (
     CHECKSUM_BYTES, OPCODE_AUX, OPCODE_EOF, OPCODE_EXPIRETIME, OPCODE_EXPIRETIME_MS, OPCODE_FREQ,
     OPCODE_FUNCTION2, OPCODE_FUNCTION_PRE_GA, OPCODE_IDLE, OPCODE_MODULE_AUX, OPCODE_RESIZEDB,
     OPCODE_SELECTDB, SIGNATURE_BYTES,
 )
+from persistence.rdb.reader cimport Reader, Text, read_length, read_string, text_free
+from persistence.rdb.skip cimport skip_value
 from protocol.native cimport CLOCK_MONOTONIC, clock_ns, load32, load64
 from protocol.slots cimport SLOTS, key_slot
 from shards.keyspace.entry cimport EXPIRE_NONE, TYPE_STRING, Entry

@@ -1,0 +1,9 @@
+"""Skipping RDB values, for keys that have expired or belong to another shard."""
+
+from libc.stdint cimport uint8_t
+
+from persistence.rdb.reader cimport Reader
+
+
+# Go past a value of which nothing but its length is looked at. False: it is broken, or unknown.
+cdef bint skip_value(uint8_t type, Reader *reader) noexcept nogil

@@ -1,0 +1,94 @@
+"""Skips RDB values without decoding them; see skip.pxd."""
+
+from libc.stdint cimport UINT64_MAX, uint8_t, uint64_t
+
+from persistence.rdb.decoded cimport type_of
+from persistence.rdb.encode cimport (
+    RDB_HASH, RDB_LIST, RDB_LIST_QUICKLIST, RDB_LIST_QUICKLIST_2, RDB_SET, RDB_STREAM_LISTPACKS,
+    RDB_STREAM_LISTPACKS_3, RDB_ZSET, RDB_ZSET_2, STRING_INT8, STRING_INT32, STRING_LZF,
+)
+from persistence.rdb.reader cimport Reader, length_or_form, read_double_text, read_length, take
+from shards.types.idtree cimport Id
+from shards.types.kinds cimport TYPE_STREAM, EntryType
+
+
+cdef void skip_string(Reader *reader) noexcept nogil:
+    cdef bint form
+    cdef uint64_t n = length_or_form(reader, &form)
+    if form:
+        if n == STRING_LZF:
+            n = read_length(reader)
+            read_length(reader)
+        elif n <= STRING_INT32:
+            n = <uint64_t>1 << (n - STRING_INT8)
+        else:
+            reader.failed = True
+    take(reader, n)
+
+
+cdef void skip_strings(Reader *reader, uint64_t count, uint64_t each) noexcept nogil:
+    """So many times so many strings; the product could overflow."""
+    cdef uint64_t i
+    while count and not reader.failed:
+        count -= 1
+        for i in range(each):
+            skip_string(reader)
+
+
+cdef void skip_lengths(Reader *reader, int count) noexcept nogil:
+    while count:
+        count -= 1
+        read_length(reader)
+
+
+cdef void skip_stream(uint8_t type, Reader *reader) noexcept nogil:
+    cdef bint counted = type != RDB_STREAM_LISTPACKS
+    cdef uint64_t groups, consumers, pending
+    skip_strings(reader, read_length(reader), 2)
+    skip_lengths(reader, 8 if counted else 3)
+    groups = read_length(reader)
+    while groups and not reader.failed:
+        groups -= 1
+        skip_string(reader)
+        skip_lengths(reader, 3 if counted else 2)
+        pending = read_length(reader)
+        while pending and not reader.failed:
+            pending -= 1
+            take(reader, sizeof(Id) + 8)
+            read_length(reader)
+        consumers = read_length(reader)
+        while consumers and not reader.failed:
+            consumers -= 1
+            skip_string(reader)
+            take(reader, 16 if type == RDB_STREAM_LISTPACKS_3 else 8)
+            pending = read_length(reader)
+            if pending > UINT64_MAX // sizeof(Id):
+                reader.failed = True
+            take(reader, pending * sizeof(Id))
+
+
+cdef bint skip_value(uint8_t type, Reader *reader) noexcept nogil:
+    cdef EntryType found
+    cdef uint64_t count
+    if not type_of(type, &found):
+        return False
+    if found == TYPE_STREAM:
+        skip_stream(type, reader)
+    elif type == RDB_LIST or type == RDB_SET or type == RDB_LIST_QUICKLIST:
+        skip_strings(reader, read_length(reader), 1)
+    elif type == RDB_HASH:
+        skip_strings(reader, read_length(reader), 2)
+    elif type == RDB_ZSET or type == RDB_ZSET_2 or type == RDB_LIST_QUICKLIST_2:
+        count = read_length(reader)
+        while count and not reader.failed:
+            count -= 1
+            if type == RDB_LIST_QUICKLIST_2:
+                read_length(reader)
+            skip_string(reader)
+            if type == RDB_ZSET:
+                read_double_text(reader)
+            elif type == RDB_ZSET_2:
+                take(reader, 8)
+    else:
+        skip_string(reader)         # all else is one
+    return not reader.failed
