@@ -20,7 +20,7 @@ from persistence.rdb.reader cimport (
     SCORE_TEXT_MAX, Reader, Text, read_double_text, read_length, read_string, take, text_free,
     text_of_integer,
 )
-from protocol.native cimport load64
+from protocol.native cimport compare_bytes, load64
 from shards.keyspace.store cimport Store, store_pool
 from shards.memory.allocation cimport Pool, pool_alloc
 from shards.types.dict cimport DICT_SET, Dict, dict_free, dict_hash, dict_new, dict_set
@@ -342,6 +342,16 @@ cdef bint packed_score(const uint8_t *p, double *score) noexcept nogil:
     return behind == text + element.length and score[0] == score[0]
 
 
+cdef bint precedes(uint8_t *first, uint8_t *second) noexcept nogil:
+    """Whether two members with equal scores are in order."""
+    cdef char first_digits[24]
+    cdef char second_digits[24]
+    cdef size_t first_n, second_n
+    cdef const char *first_text = listpack_text(first, first_digits, &first_n)
+    cdef const char *second_text = listpack_text(second, second_digits, &second_n)
+    return compare_bytes(first_text, first_n, second_text, second_n) < 0
+
+
 cdef bint decode_zset_pack(Store *store, uint32_t database, bint ziplist, Reader *reader,
                            Decoded *decoded) noexcept nogil:
     """Redis takes any order for granted; here one that is not sorted is sorted."""
@@ -350,6 +360,7 @@ cdef bint decode_zset_pack(Store *store, uint32_t database, bint ziplist, Reader
     cdef Listpack *pack
     cdef uint8_t *p
     cdef uint8_t *behind
+    cdef uint8_t *previous = NULL
     cdef char scratch[24]
     cdef const char *member
     cdef size_t n
@@ -369,10 +380,10 @@ cdef bint decode_zset_pack(Store *store, uint32_t database, bint ziplist, Reader
         if not packed_score(behind, &score):
             sound = False
             break
-        # Equal scores are ordered by member, which is left to sorted_add.
-        if score <= last:
+        if score < last or (score == last and previous != NULL and not precedes(previous, p)):
             sorted_already = False
         last = score
+        previous = p
         p = listpack_next(behind)
     if not sound:
         listpack_free(set.pool, pack)

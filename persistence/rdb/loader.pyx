@@ -325,8 +325,7 @@ cdef class RdbLoader:
             raise self.short_read()
         raise RdbError(
             self.at_offset(
-                f"a value of RDB type {type} is broken (integrity check failed), or its type "
-                "unknown"
+                f"Unknown RDB type or corrupt value (type {type}): integrity check failed"
             )
         )
 

@@ -135,8 +135,8 @@ def test_keys_without_elements_are_left_out() -> None:
         (sealed(b"\x06\x01a\x00"), "Pre-release module"),
         (sealed(b"\xf7\x81" + bytes(8)), "AUX module data"),
         (sealed(b"\xf6\x00"), "Pre-release function"),
-        (sealed(b"\x63\x01a\x00"), "RDB type 99"),
-        (sealed(b"\x02\x01s\x80\xff\xff\xff\xff"), "broken|Short read"),
+        (sealed(b"\x63\x01a\x00"), "type 99"),
+        (sealed(b"\x02\x01s\x80\xff\xff\xff\xff"), "corrupt|Short read"),
     ],
 )
 def test_what_is_damaged_is_refused_by_name(data: bytes, reason: str) -> None:
@@ -168,3 +168,13 @@ def test_a_file_without_a_checksum_is_taken_as_it_is() -> None:
 
 def test_oldest_versions_have_no_checksum() -> None:
     assert load(b"REDIS0001" + SELECT_0 + string(b"a", b"1") + b"\xff").keyspace.size(0) == 1
+
+
+@pytest.mark.parametrize("kind", [12, 17], ids=["ziplist", "listpack"])
+@pytest.mark.parametrize("first", [b"-inf", b"0", b"-1"])
+def test_a_packed_score_of_minus_zero_keeps_its_sign(kind: int, first: bytes) -> None:
+    """Ties and -inf made a sorted set look unsorted, and rebuilding it dropped the sign."""
+    writer = Writer(Random(1))
+    packed = (writer.ziplist if kind == 12 else writer.listpack)([b"a", first, b"b", b"-0"])
+    shard = load(sealed(bytes([kind]) + b"\x01z" + writer.string(packed)))
+    assert shard.call("ZSCORE", "z", "b") == b"$2\r\n-0\r\n"
