@@ -33,6 +33,7 @@ from pathlib import Path
 from typing import Final
 
 from cluster.slot_map import Slots, owners_of, ranges_of
+from persistence.files.durable import sync_directory
 from protocol.slots import SLOTS
 
 ID: Final = re.compile(r"[0-9a-f]{40}")
@@ -267,8 +268,4 @@ class NodesFile:
             raise
         old, self._lock = self._lock, descriptor
         os.close(old)
-        folder = os.open(self.path.parent, os.O_RDONLY | os.O_DIRECTORY)
-        try:
-            os.fsync(folder)
-        finally:
-            os.close(folder)
+        sync_directory(self.path.parent)

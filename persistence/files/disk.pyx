@@ -4,7 +4,7 @@ import os
 
 cimport cython
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_GET_SIZE
-from libc.errno cimport EINTR, EIO, ENAMETOOLONG, errno
+from libc.errno cimport EBADF, EINTR, EINVAL, EIO, ENAMETOOLONG, errno
 from libc.stdint cimport UINT64_MAX, int64_t, uint64_t
 from libc.stdlib cimport calloc, free, malloc
 from libc.string cimport memcpy, strdup, strlen, strrchr
@@ -83,6 +83,8 @@ cdef int sync_directory(const char *path) noexcept nogil:
     if fd < 0:
         return -1
     status = fsync(fd)
+    if status < 0 and (errno == EINVAL or errno == EBADF):
+        status = 0              # this file system cannot fsync directories; Redis ignores it too
     c_close(fd)                 # which leaves errno as it is, unless it fails itself
     return status
 
@@ -220,7 +222,7 @@ cdef class Disk:
                 c_close(self.jobs.wakes)
             free(self.jobs)
             self.jobs = NULL
-            raise OSError(errno, "no thread for files could be made")
+            raise OSError(errno, "cannot start the file I/O thread")
 
     def __dealloc__(self):
         if self.jobs != NULL:

@@ -17,6 +17,7 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import Final
 
+from persistence.files.durable import sync_directory
 from router.config.directives import BY_NAME, LINES_ONLY
 from router.config.kinds import Rewritten
 from router.config.reader import normalized
@@ -90,11 +91,7 @@ def replace_file(path: str, content: bytes) -> None:
         with contextlib.suppress(OSError):
             os.unlink(temporary)
         raise
-    parent = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)
-    try:
-        os.fsync(parent)
-    finally:
-        os.close(parent)
+    sync_directory(directory)
 
 
 def _keep_access(path: str, descriptor: int) -> None:
