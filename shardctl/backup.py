@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import shutil
 from datetime import datetime
 from pathlib import Path
@@ -62,47 +61,39 @@ def backup(directory: Path, target: Target, as_json: bool) -> None:
 )
 @click.option("--force", is_flag=True, help="Replace append-only files that are there.")
 def restore(source: Path, directory: Path, moment: str | None, force: bool) -> None:
-    """Make a backup the data of a server that is not running: DIR is its `dir`.
+    """Restore a backup into DIR, the data directory of a stopped server.
 
-    The server may have another number of shards. It has to be started with `appendonly yes`.
+    The whole backup is validated first. Start the server with `appendonly yes` to load it; the
+    shard count may differ from the backup's.
     """
-    from persistence.aof.backup import BackupError, check, cut_at, logs_in
-    from persistence.aof.log_layout import forget_beginning, forget_place
-    from persistence.files.durable import sync_below, sync_directory
-    from persistence.files.slot_files import LOGGED_MAP, MOVED_SLOTS, SLOT_MAP
+    from persistence.aof.backup import (
+        STATE_FILES,
+        BackupError,
+        copy,
+        cut_at,
+        files_of_logs,
+        logs_in,
+    )
+    from persistence.files import layout, replacement, unloaded
+    from shardctl.validation import check_backup
 
     second = _second(moment) if moment else None
     require_stopped(directory)
-    made = directory / f"temp-restore-{os.getpid()}"
     try:
-        check(source)
-        there = [*directory.glob("*/*.manifest"), *directory.glob("shard-*/*/*.manifest")]
-        if there and not force:
-            refuse(f"There are append-only files in {directory}; --force replaces them.")
-        shutil.copytree(source, made)
-        if second is not None:
-            cut_at(made, second)
-        sync_below(made)
-        for manifest in there:
-            shutil.rmtree(manifest.parent)
-        for log, _ in logs_in(made):
-            place = directory / log.relative_to(made)
-            place.parent.mkdir(exist_ok=True)
-            log.rename(place)
-            sync_directory(place.parent)
-        # Of the slots as they were then, or none: that of other logs would be wrong.
-        for name in (SLOT_MAP, MOVED_SLOTS, LOGGED_MAP):
-            (directory / name).unlink(missing_ok=True)
-            if (made / name).exists():
-                (made / name).rename(directory / name)
-        sync_directory(directory)
-        forget_beginning(directory)
-        forget_place(directory)
-    except BackupError as error:
-        refuse(str(error))
-    finally:
-        shutil.rmtree(made, ignore_errors=True)
-    click.echo(f"{directory}: to be loaded when the server starts with `appendonly yes`")
+        check_backup(source)
+        with replacement.staging(directory) as staged:
+            log, manifest = logs_in(source)[0]
+            old = files_of_logs(directory, log.name, manifest.name)
+            if old and not force:
+                refuse(f"{directory} already contains AOF files. Use --force to replace them.")
+            copy(source, staged)
+            if second is not None:
+                cut_at(staged, second)
+            unloaded.DataFiles(staged, unloaded.AOF, log.name).mark()
+            replacement.commit(directory, [*old, *(directory / name for name in STATE_FILES)])
+    except (BackupError, layout.LayoutError, OSError) as error:
+        refuse(f"Restore failed: {error}")
+    click.echo(f"Restored to {directory}. Start the server with `appendonly yes` to load it.")
 
 
 def _second(text: str) -> int:

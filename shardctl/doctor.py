@@ -120,10 +120,27 @@ def disk(facts: Facts) -> Iterator[Finding]:
         and not is_cache
         and not facts.settings.get("save")
         and facts.settings.get("appendonly") == "no"
+        and "shardis_unloaded_data" not in facts.info  # this remedy would overwrite that data
     ):
         yield risk(
             "Nothing is kept on disk: all data are lost when the server ends.",
             "If they matter: shardctl config set appendonly yes.",
+        )
+
+
+def unloaded_data(facts: Facts) -> Iterator[Finding]:
+    kind, directory = facts.info.get("shardis_unloaded_data"), facts.settings.get("dir")
+    if kind == "rdb":
+        yield wrong(
+            f"The snapshot in {directory} was not loaded: the server started with appendonly yes.",
+            "The next save will replace it. To load it instead of the current data, run SHUTDOWN "
+            "NOSAVE, start with --appendonly no, then run CONFIG SET appendonly yes.",
+        )
+    elif kind == "aof":
+        yield wrong(
+            f"The AOF in {directory} was not loaded: the server started with appendonly no.",
+            "To load it instead of the current data, restart with --appendonly yes. Do not use "
+            "CONFIG SET for this: it overwrites the AOF. If the AOF is obsolete, delete it.",
         )
 
 
@@ -257,6 +274,7 @@ def machine(facts: Facts) -> Iterator[Finding]:
 
 CHECKS: Final[tuple[Callable[[Facts], Iterator[Finding]], ...]] = (
     processes,
+    unloaded_data,
     disk,
     memory,
     clients,

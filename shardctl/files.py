@@ -53,6 +53,18 @@ def _is_outdated(data: Path, dbfilename: str) -> bool:
     return log_layout.is_younger(log_layout.place_of(data), folder, file, data, dbfilename)
 
 
+def _check_target(path: Path, force: bool) -> None:
+    """Refuse to overwrite anything but an earlier export or an empty file."""
+    from persistence.rdb.merging import is_rdb
+
+    if not path.exists():
+        return
+    if not path.is_file():
+        refuse(f"{path} is not a regular file.")
+    if not force and path.stat().st_size and not is_rdb(path):
+        refuse(f"{path} exists and is not an RDB file. Use --force to overwrite it.")
+
+
 @click.command("export")
 @click.argument("target_path", metavar="DIR|FILE", type=click.Path(path_type=Path))
 @click.option(
@@ -61,20 +73,30 @@ def _is_outdated(data: Path, dbfilename: str) -> bool:
     help="Take the files of a server that has ended, from its `dir`.",
 )
 @click.option("--dbfilename", default=FILE, show_default=True, help="With --data: their name.")
+@click.option("--force", is_flag=True, help="Overwrite FILE even if it is not an RDB file.")
 @server_command
 def export(
-    target_path: Path, data: Path | None, dbfilename: str, target: Target, as_json: bool
+    target_path: Path,
+    data: Path | None,
+    dbfilename: str,
+    force: bool,
+    target: Target,
+    as_json: bool,
 ) -> None:
-    """Write all data to one dump.rdb, which redis-server 7.2 or later loads.
+    """Export the dataset as a single RDB file that Redis 7.2 or later can load.
 
-    A running server saves them first; it has to be on this machine.
+    A running server must be on this machine; it saves a fresh snapshot first.
     """
+    from persistence.files import replacement
     from persistence.files.layout import LayoutError
     from persistence.files.snapshot_set import open_snapshot
     from persistence.rdb.merging import MergeError, merge
 
     path = target_path / FILE if target_path.is_dir() else target_path
+    _check_target(path, force)
     try:
+        if data is not None and (data / replacement.COMMITTED).exists():
+            refuse(f"An import or restore into {data} was interrupted. Start the server first.")
         if data is None:
             with Client(target) as client:
                 data, dbfilename = _saved_by(client)
@@ -84,6 +106,8 @@ def export(
                 "exported. Start a server there with `appendonly yes`, and export its data."
             )
         with open_snapshot(data, dbfilename) as files:
+            if len(files) > 1 and path.resolve() in {Path(one.name).resolve() for one in files}:
+                refuse(f"{path} is part of the snapshot being exported. Choose another file.")
             size = merge(files, path)
     except (MergeError, LayoutError) as error:
         refuse(str(error))
@@ -96,24 +120,34 @@ def export(
 @click.command("import")
 @click.argument("file", type=click.Path(exists=True, dir_okay=False, path_type=Path))
 @click.argument("directory", metavar="DIR", type=click.Path(file_okay=False, path_type=Path))
-@click.option("--dbfilename", default=FILE, show_default=True, help="As the server is told.")
-@click.option("--force", is_flag=True, help="Replace data that are there.")
+@click.option("--dbfilename", default=FILE, show_default=True, help="The server's dbfilename.")
+@click.option("--force", is_flag=True, help="Replace an existing snapshot.")
 def import_(file: Path, directory: Path, dbfilename: str, force: bool) -> None:
-    """Make an RDB file the data of a server that is not running: DIR is its `dir`.
+    """Import an RDB file into DIR, the data directory of a stopped server.
 
-    When it starts, each shard loads the keys of its slots. It has to be started with
-    `appendonly no`; CONFIG SET appendonly yes begins a log then.
+    The whole file is validated first. Start the server with `appendonly no` to load it, then run
+    CONFIG SET appendonly yes if you want an AOF.
     """
-    from persistence.files import durable, layout, snapshot_set
+    from persistence.aof.backup import BackupError
+    from persistence.files import layout, replacement, snapshot_set, unloaded
+    from shardctl.validation import check_rdb
 
+    if Path(dbfilename).name != dbfilename:
+        raise click.BadParameter("must be a file name, not a path", param_hint="--dbfilename")
     require_stopped(directory)
     plain = directory / dbfilename
-    if not force and (plain.exists() or (directory / layout.MANIFEST).exists()):
-        refuse(f"There are data in {directory}; --force replaces them.")
-    directory.mkdir(exist_ok=True)
-    temporary = plain.with_name(f"temp-import-{plain.name}")
-    shutil.copyfile(file, temporary)
-    durable.sync_file(temporary)
-    durable.put_in_place(temporary, plain)
-    snapshot_set.commit_plain(directory)
-    click.echo(f"{plain}: to be loaded when the server starts with `appendonly no`")
+    try:
+        with replacement.staging(directory) as staged:
+            if plain.is_dir():
+                refuse(f"{plain} is a directory.")
+            old = [plain, directory / layout.MANIFEST]
+            old += snapshot_set.shard_files(directory, dbfilename)
+            if not force and any(path.exists() for path in old):
+                refuse(f"{directory} already contains a snapshot. Use --force to replace it.")
+            shutil.copyfile(file, staged / dbfilename)
+            check_rdb(staged / dbfilename, shown=file)
+            unloaded.DataFiles(staged, unloaded.RDB, dbfilename).mark()
+            replacement.commit(directory, old)
+    except (BackupError, layout.LayoutError, OSError) as error:
+        refuse(f"Import failed: {error}")
+    click.echo(f"Imported to {plain}. Start the server with `appendonly no` to load it.")

@@ -9,22 +9,28 @@ What it consists of does not change any more: the server went on in other files 
 
 from __future__ import annotations
 
+import glob
 import mmap
+import shutil
 from collections.abc import Iterator
 from contextlib import contextmanager
 from datetime import datetime
 from pathlib import Path
 
+from persistence.aof.log_layout import BEGINS, BEGUN, COUNTS, ELSEWHERE, log_directory, owner_of
 from persistence.aof.logged import Logged
 from persistence.aof.manifest import BASE, Manifest, ManifestError, Part, read, write
 from persistence.aof.parts import LogError, first_after, whole_until
 from persistence.aof.recovery import Report, verdicts
 from persistence.files.disk import truncate_to
-from persistence.files.layout import LayoutError
-from persistence.files.slot_files import go_back
+from persistence.files.layout import LayoutError, shard_folders
+from persistence.files.slot_files import LOGGED_MAP, MOVED_SLOTS, SLOT_MAP, go_back
 from persistence.rdb.merging import MergeError, created, verify
 
 MANIFEST_ENDING = ".manifest"
+SLOT_FILES = (SLOT_MAP, MOVED_SLOTS, LOGGED_MAP)
+STATE_FILES = (*SLOT_FILES, BEGINS, BEGUN, ELSEWHERE, COUNTS)
+"""These describe the current AOF, and would be wrong for a restored one."""
 
 
 class BackupError(Exception):
@@ -43,6 +49,11 @@ def logs_in(directory: Path) -> list[tuple[Path, Manifest]]:
     counts = {owner.rpartition(" ")[2] for owner in owners}
     if not found or len(counts) != 1 or (counts != {""} and counts != {str(len(found))}):
         raise BackupError(f"{directory} has not the logs of all shards of a server")
+    for index in range(len(found)):
+        place = log_directory(directory, found[0][0].name, index, len(found))
+        owner = owner_of(index, len(found))
+        if not any(log == place and one.owner == owner and one.parts for log, one in found):
+            raise BackupError(f"{place} does not contain the AOF of shard {index}")
     return found
 
 
@@ -54,7 +65,7 @@ def check(directory: Path) -> int:
             path = log / part.name
             if not path.exists():
                 raise BackupError(f"{path} is missing")
-            with _mapped(path) as data:
+            with mapped(path) as data:
                 _check(path, part, data)
                 total += len(data)
     return total
@@ -68,6 +79,27 @@ def _check(path: Path, part: Part, data: mmap.mmap | bytes) -> None:
             raise BackupError(str(error)) from None
     elif whole_until(data) != len(data):
         raise BackupError(f"{path} is damaged, or cut short")
+
+
+def copy(source: Path, target: Path) -> None:
+    """Copy the files that make up a backup, and nothing else. Raises BackupError, OSError."""
+    for log, manifest in logs_in(source):
+        place = target / log.relative_to(source)
+        place.mkdir(parents=True)
+        for name in (manifest.name + MANIFEST_ENDING, *(part.name for part in manifest.parts)):
+            shutil.copy2(log / name, place)
+    for name in SLOT_FILES:
+        if (source / name).exists():
+            shutil.copy2(source / name, target)
+
+
+def files_of_logs(directory: Path, folder: str, name: str) -> list[Path]:
+    """The AOF files of any shard count, listed in a manifest or not.
+
+    folder, name: appenddirname and appendfilename.
+    """
+    logs = [place / folder for place in (directory, *shard_folders(directory))]
+    return [path for log in logs for path in sorted(log.glob(f"{glob.escape(name)}*"))]
 
 
 def cut_at(directory: Path, second: int) -> None:
@@ -102,11 +134,11 @@ def _cut(log: Path, manifest: Manifest, second: int) -> None:
     undated = ""  # an increment of which nobody knows when it was written
     for at, part in enumerate(manifest.increments):
         path = log / part.name
-        with _mapped(path) as data:
+        with mapped(path) as data:
             offset, before = first_after(data, second)
         if before:
             stamped, undated = True, ""
-        elif not stamped and offset != 0 and not _has_no_commands(path):
+        elif not stamped and offset != 0 and not has_no_commands(path):
             undated = part.name
         if offset >= 0:
             truncate_to(path, offset)
@@ -119,13 +151,15 @@ def _cut(log: Path, manifest: Manifest, second: int) -> None:
         raise BackupError(f"{log / undated} has no timestamps: aof-timestamp-enabled was off")
 
 
-def _has_no_commands(path: Path) -> bool:
+def has_no_commands(path: Path) -> bool:
+    """Whether an AOF file holds only annotations. Raises OSError."""
     with path.open("rb") as file:
         return all(line.startswith(b"#") for line in file)
 
 
 @contextmanager
-def _mapped(path: Path) -> Iterator[mmap.mmap | bytes]:
+def mapped(path: Path) -> Iterator[mmap.mmap | bytes]:
+    """Map a file for reading. Raises OSError."""
     with path.open("rb") as file:
         if not path.stat().st_size:
             yield b""

@@ -43,7 +43,7 @@ cdef list numbers_in(const char *data, size_t at, size_t end, bytes form):
             sound = sound and words[i] <= UINT64_MAX
     if not sound:
         line = PyBytes_FromStringAndSize(data + at, min(end - at, <size_t>LINE_BYTES_TOLD)).rstrip()
-        raise LogError(f"a broken annotation at offset {at}: {line!r}")
+        raise LogError(f"an invalid annotation at offset {at}: {line!r}")
     return words
 
 

@@ -100,6 +100,12 @@ def shard_directory(directory: Path, index: int, shards: int) -> Path:
     return directory if shards == 1 and index == 0 else directory / f"shard-{index}"
 
 
+def shard_folders(directory: Path) -> list[Path]:
+    """The existing shard-N directories, without lookalikes such as shard-0.bak."""
+    found = directory.glob("shard-*")
+    return sorted(path for path in found if is_number(path.name.removeprefix("shard-")))
+
+
 def unfinished(saving: int) -> str:
     """The name of a shard's file until its saving counts."""
     return f"temp-{saving}.rdb"

@@ -27,6 +27,8 @@ from persistence.files.layout import (
     Manifest,
     Ranges,
     read_manifest,
+    shard_folders,
+    slots_mask,
     unfinished,
 )
 
@@ -68,6 +70,28 @@ def settle(directory: Path, name: str) -> Manifest | None:
     return manifest
 
 
+def shard_files(directory: Path, name: str) -> list[Path]:
+    """The RDB files in all shard directories, whether or not the manifest lists them."""
+    return [folder / name for folder in shard_folders(directory) if (folder / name).is_file()]
+
+
+def require_accounted(directory: Path, name: str) -> None:
+    """Raise LayoutError if slots would load empty although unlisted shard files exist."""
+    manifest = read_manifest(directory)
+    if manifest is None and (directory / name).exists():
+        return
+    listed = manifest.shards if manifest is not None and manifest.saving else ()
+    if all(slots_mask(span for ranges in listed for span in ranges)):
+        return
+    known = {f"shard-{index}" for index in range(len(listed))}
+    for path in shard_files(directory, name):
+        if path.parent.name not in known:
+            raise LayoutError(
+                f"found {path}, but {MANIFEST} is missing or does not list it. Restore "
+                f"{MANIFEST} to load these files, or move shard-*/{name} away to start without them"
+            )
+
+
 @dataclass(frozen=True, slots=True)
 class Source:
     """A file that a shard loads keys from; `whole`: none of them is another's."""
@@ -103,6 +127,7 @@ def open_snapshot(directory: Path, name: str) -> Iterator[Sequence[BinaryIO]]:
 
     `name` is dbfilename. Raises LayoutError, OSError.
     """
+    require_accounted(directory, name)
     with contextlib.ExitStack() as files:
         manifest = read_manifest(directory)
         while True:

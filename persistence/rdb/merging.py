@@ -63,6 +63,23 @@ def verify(path: Path) -> None:
         _copy(file, _Output(nowhere), with_head=True)
 
 
+def is_rdb(path: Path) -> bool:
+    """Whether a file starts with an RDB signature. Raises OSError."""
+    with path.open("rb") as file:
+        signature = file.read(SIGNATURE_BYTES)
+    return signature.startswith(b"REDIS") and signature[5:].isdigit()
+
+
+def has_keys(path: Path) -> bool:
+    """False if an RDB file is known to end right after its header. Raises OSError."""
+    with path.open("rb") as file:
+        head = file.read(HEAD_BYTES)
+    try:
+        return head[_end_of_head(head)] != END[0]
+    except IndexError:
+        return True
+
+
 def created(path: Path) -> int:
     """When an RDB file was made, as it says itself (ctime); 0: it does not. Raises OSError."""
     with path.open("rb") as file:

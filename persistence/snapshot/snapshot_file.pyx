@@ -160,7 +160,7 @@ cdef class SnapshotFile:
         writing.fd = create_file(path)
         writing.thread = work_thread_start(run, settle, writing)
         if writing.thread == NULL:
-            raise OSError(errno, "no thread for a snapshot could be made")
+            raise OSError(errno, "cannot start the snapshot writer thread")
 
     def __dealloc__(self):
         if self.writing != NULL:

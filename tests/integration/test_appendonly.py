@@ -433,7 +433,7 @@ def test_a_start_that_leaves_a_snapshot_unread_says_so(tmp_path: Path) -> None:
         assert client.call("SAVE") == b"+OK\r\n"
     for is_told in (True, False):  # then there is a log
         with started(ours(tmp_path, *LOGGED, shards=2)) as server:
-            assert ("is not loaded, as appendonly is on" in server.log()) == is_told
+            assert ("not loaded because appendonly is yes" in server.log()) == is_told
 
 
 @pytest.fixture

@@ -239,6 +239,7 @@ def memory(figures: Figures) -> Fields:
 
 def persistence(figures: Figures) -> Fields:
     saver, shards = figures.admin.saver, figures.admin.supervisor.shards
+    unloaded = figures.admin.rewriter.place.unloaded
     loading = any(not shard.ready for shard in shards)
     logs = [shard["log"] for shard in figures.shards if shard and "log" in shard]
     parts = [shard["persistence"] for shard in figures.shards if shard and "persistence" in shard]
@@ -277,6 +278,7 @@ def persistence(figures: Figures) -> Fields:
         ("module_fork_in_progress", 0),
         ("module_fork_last_cow_size", 0),
         *append_only_sizes(figures.admin.rewriter, logs),
+        *([("shardis_unloaded_data", unloaded)] if unloaded else ()),
         *(loading_progress(figures) if loading else ()),
     ]
 

@@ -19,11 +19,20 @@ import glob
 import logging
 import os
 from pathlib import Path
+from typing import Final
 
 from persistence.aof import log_layout
-from persistence.files import layout, slot_files
+from persistence.files import layout, replacement, slot_files, snapshot_set
+from persistence.files.unloaded import AOF, MARKER, RDB, DataFiles
 from router.config import Config
 
+NOT_LOADED: Final = {
+    RDB: "The snapshot in %s was not loaded because appendonly is yes, and the next save will "
+    "replace it. To load it, run SHUTDOWN NOSAVE, start with --appendonly no, then run CONFIG SET "
+    "appendonly yes",
+    AOF: "The AOF in %s is restored or newer than the snapshot, but was not loaded because "
+    "appendonly is no. To load it, restart with --appendonly yes",
+}
 _log = logging.getLogger("shardis")
 
 
@@ -36,6 +45,7 @@ class LogPlace:
         self._starts: set[Path] = set()  # in which the server may start again
         self._lock: int | None = None
         self.is_loaded = False  # the logs are, at the start
+        self._unloaded: tuple[DataFiles, str] | None = None  # with their fingerprint at the start
 
     @property
     def path(self) -> Path:
@@ -77,24 +87,50 @@ class LogPlace:
         """At the start of the server. Raises LayoutError, OSError."""
         self.is_loaded = bool(self._config["appendonly"])
         self.keep_start()
+        replacement.finish(Path(self._config["dir"]))
         if self.is_loaded:
             self._find_elsewhere()
         log_layout.finish_beginning(self.path)
         if self.is_loaded:
             self.is_loaded = self._counts()
-        elif self._has_logs(self.path):
-            if not (self.path / slot_files.LOGGED_MAP).exists():
-                slot_files.keep_logged_map(self.path)
-            if self._has_younger_log():
-                _log.warning(
-                    "appendonly is no, so the append-only files in %s are not loaded, which are "
-                    "newer than the snapshot. If their data are wanted, end the server, and start "
-                    "it with --appendonly yes",
-                    self.path,
-                )
+        elif self._has_logs(self.path) and not (self.path / slot_files.LOGGED_MAP).exists():
+            slot_files.keep_logged_map(self.path)
+        self._find_unloaded()
         if self.is_loaded:
             log_layout.forget_beginning(self.path)  # it would not fit what the logs become now
             slot_files.restore_logged_map(self.path)
+
+    @property
+    def unloaded(self) -> str:
+        """The kind of data ("rdb" or "aof") that was skipped at startup and is still on disk."""
+        if self._unloaded is None:
+            return ""
+        files, fingerprint = self._unloaded
+        return files.kind if files.fingerprint() == fingerprint else ""
+
+    def _find_unloaded(self) -> None:
+        """Warn if `appendonly` makes this start skip data that was probably meant to be loaded."""
+        directory = Path(self._config["dir"])
+        if self.is_loaded:
+            skipped = DataFiles(directory, RDB, str(self._config["dbfilename"]))
+            is_wanted = self._has_only_snapshot(directory)
+        else:
+            skipped = DataFiles(directory, AOF, str(self._config["appenddirname"]))
+            is_wanted = self._has_logs(self.path) and self._has_younger_log()
+        if skipped.is_marked():
+            is_wanted = True
+        else:
+            with contextlib.suppress(OSError):
+                (directory / MARKER).unlink()
+        self._unloaded = (skipped, skipped.fingerprint()) if is_wanted else None
+        if is_wanted:
+            _log.warning(NOT_LOADED[skipped.kind], directory)
+
+    def _has_only_snapshot(self, directory: Path) -> bool:
+        if self._has_logs(self.path) or (directory / self._config["appendfilename"]).exists():
+            return False
+        name = str(self._config["dbfilename"])
+        return (directory / name).exists() or bool(snapshot_set.shard_files(directory, name))
 
     def _find_elsewhere(self) -> None:
         directory = Path(self._config["dir"])

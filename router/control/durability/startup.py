@@ -2,16 +2,16 @@
 
 from __future__ import annotations
 
-import logging
 from functools import partial
 from pathlib import Path
 
 from persistence.aof import log_layout
 from persistence.aof import manifest as manifests
+from persistence.aof.backup import files_of_logs, has_no_commands
 from persistence.files import snapshot_set
+from persistence.files.layout import LayoutError
+from persistence.rdb.merging import has_keys
 from router.config import Config
-
-_log = logging.getLogger("shardis")
 
 
 def settle(config: Config, logs: Path, *, logged: bool) -> None:
@@ -22,19 +22,37 @@ def settle(config: Config, logs: Path, *, logged: bool) -> None:
     read = partial(manifests.read, name=log)
     log_layout.follow_map(logs, config["appenddirname"], read)
     snapshot_set.settle(directory, name)
-    if logged and logs == directory:
-        _warn_of_snapshot(config, directory, name)
+    if logged:
+        _require_all_logs(config, logs)
+    else:
+        snapshot_set.require_accounted(directory, name)
 
 
-def _warn_of_snapshot(config: Config, directory: Path, name: str) -> None:
-    """Whoever has just switched the log on in the file would miss all data."""
-    folder = config["appenddirname"]
-    logs = (config["appendfilename"], folder, f"shard-*/{folder}")
-    if any(any(directory.glob(log)) for log in logs):
+def _require_all_logs(config: Config, directory: Path) -> None:
+    """Raise LayoutError if a shard would start empty because its AOF manifest is gone.
+
+    A crash during the very first start also leaves manifests missing, but then no file has data.
+    """
+    folder, name = str(config["appenddirname"]), str(config["appendfilename"])
+    read = partial(manifests.read, name=name)
+    try:
+        count = log_layout.shards_of_logs(directory, folder, config["shards"], read)
+    except (manifests.ManifestError, OSError):
+        return  # the shard reports it, in Redis's words
+    if count == 1:
         return
-    if any(any(directory.glob(snapshot)) for snapshot in (name, f"shard-*/{name}")):
-        _log.warning(
-            "The snapshot in %s is not loaded, as appendonly is on, and the next one replaces "
-            "it. To have its data, start with appendonly no, then CONFIG SET appendonly yes",
-            directory,
-        )
+    files = files_of_logs(directory, folder, name)
+    files = [path for path in files if path.parent != directory / folder]
+    logs = [log_layout.log_directory(directory, folder, index, count) for index in range(count)]
+    for log in logs or sorted({path.parent for path in files}):
+        if not read(log).parts and any(map(_has_data, files)):
+            raise LayoutError(
+                f"{manifests.path_of(log, name)} is missing or empty, but AOF files with data "
+                f"exist. Restore it or a backup, or move shard-*/{folder} away to start empty"
+            )
+
+
+def _has_data(path: Path) -> bool:
+    if path.suffix == ".rdb":
+        return has_keys(path)
+    return path.suffix == ".aof" and not has_no_commands(path)

@@ -107,8 +107,8 @@ def test_what_is_restored_or_imported_is_on_the_disk(
     restore.callback(source, data, None, force=False)  # type: ignore[misc]
     assert are_begun(data), "the next start loads them"
     dump = tmp_path / "dump.rdb"
-    dump.write_bytes(b"REDIS0011")
+    dump.write_bytes(b"REDIS0011\xff" + bytes(8))
     import_.callback(dump, data, "dump.rdb", force=False)  # type: ignore[misc]
     there = [data, *data.rglob("*")]
-    assert len(there) == 10
+    assert len(there) == 11
     assert not [path for path in there if path.stat().st_ino not in synced]

@@ -1,0 +1,111 @@
+"""Replaces a set of files in a data directory atomically, for shardctl import and restore.
+
+    dir/temp-replacement/files/     the new files, laid out as in dir
+    dir/temp-replacement/obsolete   the paths to delete, each followed by a NUL byte
+    dir/replacement-committed/      the same directory, once it is complete and synced
+
+That rename is the commit point. The old data is untouched before it. After it, `finish` can be
+repeated any number of times, and the server calls it before it reads anything.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import fcntl
+import os
+import shutil
+from collections.abc import Iterable, Iterator
+from pathlib import Path
+from typing import Final
+
+from persistence.files.durable import (
+    link_or_copy,
+    put_in_place,
+    sync_below,
+    sync_directory,
+    sync_file,
+)
+from persistence.files.layout import LayoutError
+
+STAGED: Final = "temp-replacement"
+COMMITTED: Final = "replacement-committed"
+FILES: Final = "files"
+OBSOLETE: Final = "obsolete"
+
+
+@contextlib.contextmanager
+def staging(directory: Path) -> Iterator[Path]:
+    """Lock the directory and yield an empty one for the new files. Raises LayoutError, OSError.
+
+    The files are discarded unless the block calls `commit`.
+    """
+    directory.mkdir(parents=True, exist_ok=True)
+    with _locked(directory):
+        finish(directory)
+        shutil.rmtree(directory / STAGED, ignore_errors=True)
+        files = directory / STAGED / FILES
+        files.mkdir(parents=True)
+        try:
+            yield files
+        finally:
+            shutil.rmtree(directory / STAGED, ignore_errors=True)
+
+
+def commit(directory: Path, obsolete: Iterable[Path]) -> None:
+    """Delete these paths and install the staged files. Raises OSError."""
+    staged = directory / STAGED
+    names = (os.fsencode(path.relative_to(directory)) + b"\0" for path in obsolete)
+    (staged / OBSOLETE).write_bytes(b"".join(names))
+    sync_below(staged)
+    put_in_place(staged, directory / COMMITTED)
+    finish(directory)
+
+
+def finish(directory: Path) -> None:
+    """Complete a committed replacement, if there is one. Raises OSError."""
+    committed = directory / COMMITTED
+    if not committed.is_dir():
+        return
+    for name in (committed / OBSOLETE).read_bytes().split(b"\0")[:-1]:
+        _delete(directory / os.fsdecode(name))
+    _install(committed / FILES, directory)
+    put_in_place(committed, directory / STAGED)
+    shutil.rmtree(directory / STAGED, ignore_errors=True)
+
+
+def _delete(path: Path) -> None:
+    if path.is_dir() and not path.is_symlink():
+        shutil.rmtree(path)
+    else:
+        path.unlink(missing_ok=True)
+    if path.parent.is_dir():
+        sync_directory(path.parent)
+
+
+def _install(source: Path, target: Path) -> None:
+    """Link rather than move, so that an interrupted run can start over."""
+    if source.is_dir():
+        target.mkdir(exist_ok=True)
+        for path in source.iterdir():
+            _install(path, target / path.name)
+        sync_directory(target)
+    else:
+        target.unlink(missing_ok=True)
+        link_or_copy(source, target)
+        sync_file(target)
+
+
+@contextlib.contextmanager
+def _locked(directory: Path) -> Iterator[None]:
+    """Exclude other replacements, and servers that write an AOF here (even in other containers)."""
+    descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)
+    try:
+        try:
+            fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            raise LayoutError(f"{directory} is in use by another process") from None
+        except OSError:
+            pass  # some file systems have no locks
+        yield
+    finally:
+        os.close(descriptor)

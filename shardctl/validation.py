@@ -1,0 +1,59 @@
+"""Checks the input of import and restore before it replaces any data.
+
+This module needs the compiled extensions, so the commands import it only when they run.
+"""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from cluster.slot_map import first_slots
+from persistence.aof.backup import BackupError, check, logs_in, mapped
+from persistence.aof.logged import Logged
+from persistence.aof.parts import LogError
+from persistence.files.slot_files import read_began
+from persistence.rdb.loader import RdbError
+from persistence.rdb.merging import is_rdb
+from persistence.rdb.validation import validate
+from protocol.errors import CommandError
+
+
+def check_rdb(path: Path, shown: Path) -> None:
+    """Raise BackupError, naming `shown`, unless the server can load this file. Raises OSError."""
+    if not is_rdb(path):
+        raise BackupError(f"{shown} is not an RDB file")
+    try:
+        with mapped(path) as data:
+            libraries = validate(data)
+        if libraries:
+            _compile(libraries)
+    except RdbError as error:
+        raise BackupError(f"{shown} cannot be loaded: {str(error).splitlines()[-1]}") from None
+    except CommandError as error:
+        reason = error.message.decode(errors="replace")
+        raise BackupError(f"{shown} has an invalid function library: {reason}") from None
+
+
+def check_backup(directory: Path) -> None:
+    """Check every AOF file and the slot map. Raises BackupError, LayoutError, OSError."""
+    check(directory)
+    logs = logs_in(directory)
+    for log, manifest in logs:
+        if manifest.base is not None and is_rdb(base := log / manifest.base.name):
+            check_rdb(base, base)
+        try:
+            Logged.read(log, manifest)
+        except LogError as error:
+            raise BackupError(f"{log} is corrupt: {error}") from None
+    first_slots(directory, len(logs))
+    read_began(directory)
+
+
+def _compile(libraries: list[bytes]) -> None:
+    from lua.hosted import HostedScripts
+    from protocol.table import NativeTable
+    from router.table import full_table
+    from router.worker.host import INTERPRETER_BYTES_MAX
+
+    scripts = HostedScripts(NativeTable(full_table()), INTERPRETER_BYTES_MAX)
+    scripts.functions.restore(libraries, b"REPLACE")

@@ -1,0 +1,196 @@
+"""import, restore and export: bad input changes nothing, and a crash leaves old or new data."""
+
+from __future__ import annotations
+
+import fcntl
+import itertools
+import os
+import shutil
+from pathlib import Path
+
+import pytest
+from click.testing import CliRunner, Result
+
+from persistence.files import replacement
+from persistence.files.layout import LayoutError
+from router.config import Config
+from router.control.durability import startup
+from router.control.durability.log_place import LogPlace
+from shardctl.main import main
+from tests.support.rdb_writer import LIBRARY
+from tests.unit.persistence.aof.test_backup import ERA, NAME, A, B, C, logs
+from tests.unit.persistence.rdb.test_loader import sealed, string
+
+GOOD = sealed(string(b"key", b"value"))
+BAD = {
+    "text": b"some notes",
+    "empty": b"",
+    "truncated": GOOD[:-12],
+    "too new": sealed(b"", b"REDIS0012"),
+    "wrong checksum": GOOD.replace(b"value", b"other"),
+    "corrupt listpack": sealed(b"\x10\x01k\x03abc"),
+    "invalid library": sealed(b"\xf5\x0e#!lua name=a\n("),
+}
+
+
+def run(*words: object) -> Result:
+    return CliRunner().invoke(main, [str(word) for word in words], catch_exceptions=False)
+
+
+def contents(directory: Path) -> dict[str, bytes]:
+    files = (path for path in directory.rglob("*") if path.is_file())
+    found = {str(path.relative_to(directory)): path.read_bytes() for path in files}
+    return {name: data for name, data in found.items() if not name.startswith(replacement.STAGED)}
+
+
+def start(directory: Path, *, appendonly: bool, shards: int = 2) -> LogPlace:
+    """Do what the router does before it forks the shards."""
+    config = Config()
+    config.values.update(dir=str(directory), appendonly=appendonly, shards=shards)
+    place = LogPlace(config)
+    place.find()
+    place.let_go()
+    startup.settle(config, place.path, logged=place.is_loaded)
+    return place
+
+
+@pytest.fixture
+def data(tmp_path: Path) -> Path:
+    """A directory with the AOF and the snapshot of two shards."""
+    directory = tmp_path / "data"
+    for index, log in enumerate(logs(directory, [A], [B])):
+        (log.parent / "dump.rdb").write_bytes(sealed(string(b"%d" % index, b"old")))
+    (directory / "shards.manifest").write_text("saving 1\nshard 0 0-8191\nshard 1 8192-16383\n")
+    return directory
+
+
+@pytest.fixture
+def inputs(tmp_path: Path) -> dict[str, Path]:
+    logs(tmp_path / "backup", [C], [C], [C])
+    code = LIBRARY % (b"lib", b"f")
+    library = b"\xf5\x80" + len(code).to_bytes(4, "big") + code
+    (tmp_path / "new.rdb").write_bytes(sealed(library + b"\xfe\x20" + string(b"k", b"v")))
+    return {"import": tmp_path / "new.rdb", "restore": tmp_path / "backup"}
+
+
+@pytest.mark.parametrize("kind", BAD)
+def test_a_bad_rdb_is_not_imported(data: Path, tmp_path: Path, kind: str) -> None:
+    before = contents(data)
+    (tmp_path / "input").write_bytes(BAD[kind])
+    result = run("import", tmp_path / "input", data, "--force")
+    assert result.exit_code == 1
+    assert f"{tmp_path}/input" in result.output
+    assert contents(data) == before
+    assert not (data / replacement.STAGED).exists()
+
+
+@pytest.mark.parametrize("kind", [*sorted(BAD.keys() - {"empty"}), "slot map", "duplicate shard"])
+def test_a_bad_backup_is_not_restored(data: Path, inputs: dict[str, Path], kind: str) -> None:
+    before, backup = contents(data), inputs["restore"]
+    manifest = backup / "shard-2" / "appendonlydir" / f"{NAME}.manifest"
+    if kind == "slot map":
+        (backup / "shards.slots").write_text("shard 0 0-1\nshard 1 2-3\nshard 2 4-5\n")
+    elif kind == "duplicate shard":
+        manifest.write_text(manifest.read_text().replace("shard 2", "shard 1"))
+    else:
+        manifest.with_name("base.rdb").write_bytes(BAD[kind])
+        manifest.write_text(manifest.read_text() + "file base.rdb seq 1 type b\n")
+    assert run("restore", backup, data, "--force").exit_code == 1
+    assert contents(data) == before
+
+
+@pytest.mark.parametrize("command", ["import", "restore"])
+def test_a_crash_at_any_step_leaves_the_old_data_or_the_new(
+    data: Path, inputs: dict[str, Path], monkeypatch: pytest.MonkeyPatch, command: str
+) -> None:
+    outcomes = []
+    left = 0
+
+    def fsync(descriptor: int) -> None:
+        nonlocal left
+        left -= 1
+        if left == 0:
+            raise SystemExit(9)
+
+    monkeypatch.setattr(os, "fsync", fsync)
+    for step in itertools.count(1):
+        copy = shutil.copytree(data, data.with_name(f"copy-{step}"))
+        left = step
+        code = run(command, inputs[command], copy, "--force").exit_code
+        left = 0
+        start(copy, appendonly=command == "restore")
+        (copy / "shards.logged").unlink(missing_ok=True)
+        outcomes.append(contents(copy))
+        if code != 9:
+            break
+    old, new = contents(data), outcomes[-1]
+    assert outcomes[0] == old != new == outcomes[-2]
+    assert all(outcome in (old, new) for outcome in outcomes)
+
+
+@pytest.mark.parametrize("command", ["import", "restore"])
+def test_data_is_replaced_only_with_force_and_the_lock(
+    data: Path, inputs: dict[str, Path], command: str
+) -> None:
+    for manifest in data.rglob("*.manifest"):
+        manifest.unlink()
+    assert "--force" in run(command, inputs[command], data).output
+    descriptor = os.open(data, os.O_RDONLY)
+    fcntl.flock(descriptor, fcntl.LOCK_SH)
+    result = run(command, inputs[command], data, "--force")
+    os.close(descriptor)
+    assert "in use" in result.output
+
+
+def test_restore_keeps_an_operators_copies(data: Path, inputs: dict[str, Path]) -> None:
+    """It deleted every subdirectory that held a manifest."""
+    before = contents(data)
+    shutil.copytree(data, data / "copy")
+    assert run("restore", inputs["restore"], data, "--force").exit_code == 0
+    assert contents(data / "copy") == before
+
+
+@pytest.mark.parametrize(("command", "kind"), [("import", "rdb"), ("restore", "aof")])
+def test_skipped_data_is_reported_until_it_is_loaded(
+    data: Path, inputs: dict[str, Path], command: str, kind: str
+) -> None:
+    for path in [*inputs["restore"].rglob("*"), *data.rglob("*.aof")]:
+        os.utime(path, (1, 1))
+    assert run(command, inputs[command], data, "--force").exit_code == 0
+    right = kind == "aof"
+    starts = [start(data, appendonly=on) for on in (not right, not right, right, not right)]
+    assert [place.unloaded for place in starts] == [kind, kind, "", ""]
+
+
+def test_export_overwrites_only_rdb_files(data: Path, tmp_path: Path) -> None:
+    for path in data.rglob("*.aof"):
+        os.utime(path, (1, 1))
+    notes = tmp_path / "notes"
+    notes.write_text("REDIS notes")
+    assert "--force" in run("export", notes, "--data", data).output
+    assert notes.read_text() == "REDIS notes"
+    assert run("export", notes, "--data", data, "--force").exit_code == 0
+    assert run("export", notes, "--data", data).exit_code == 0
+    assert "part of the snapshot" in run("export", data / "shard-0", "--data", data).output
+
+
+@pytest.mark.parametrize("shards", [1, 2, 3])
+@pytest.mark.parametrize("lost", ["shards.manifest", "shard-1/*/*", "shard-*/*/*.manifest"])
+def test_no_shard_starts_empty_over_unlisted_files(data: Path, lost: str, shards: int) -> None:
+    for path in data.glob(lost):
+        path.unlink()
+    with pytest.raises(LayoutError, match="manifest is missing"):
+        start(data, appendonly=lost != "shards.manifest", shards=shards)
+
+
+def test_a_truncated_snapshot_manifest_stops_the_start(data: Path) -> None:
+    (data / "shards.manifest").write_text("saving 1\nshard 0 0-8191\n")
+    with pytest.raises(LayoutError, match="shard-1"):
+        start(data, appendonly=False)
+
+
+def test_a_crash_during_the_first_start_does_not_stop_the_next(tmp_path: Path) -> None:
+    _, log = logs(tmp_path, [ERA], [b""])
+    (log / f"{NAME}.1.base.rdb").write_bytes(sealed(b""))
+    (log / f"{NAME}.manifest").unlink()
+    assert start(tmp_path, appendonly=True).is_loaded
