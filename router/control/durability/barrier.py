@@ -15,7 +15,7 @@ from typing import Any, Final
 
 from actors.ipc.control import ControlClosed, ControlFailure, Message
 from router.control.clients.client_pause import ClientPause
-from router.control.durability.errors import NotNow, SaveError
+from router.control.durability.errors import NotNow, SaveError, ShardDown
 from router.control.supervisor.child import Child
 from router.control.supervisor.supervisor import Supervisor
 
@@ -27,9 +27,9 @@ HOLD_ATTEMPT_SECONDS: Final = 0.5
 _log = logging.getLogger("shardis")
 
 
-def _not_now(why: str) -> NotNow:
+def _not_now(why: NotNow) -> NotNow:
     _log.warning("Can't save the DB: %s", why)
-    return NotNow(why)
+    return why
 
 
 class Barrier:
@@ -111,7 +111,7 @@ class Barrier:
                 raise
             self.let_go()
             if time.monotonic() > deadline:
-                raise _not_now("a command takes too long")
+                raise _not_now(NotNow("a command takes too long"))
 
     async def _all_answer(self, deadline: float) -> None:
         """Wait for a shard that is busy before others are held up for it. Raises SaveError."""
@@ -120,7 +120,7 @@ class Barrier:
                 for shard in self._supervisor.shards:
                     await self.ask(shard, {"op": "heartbeat"})
         except TimeoutError:
-            raise _not_now("a command takes too long") from None
+            raise _not_now(NotNow("a command takes too long")) from None
 
     @property
     def _living(self) -> list[int]:
@@ -139,12 +139,13 @@ class Barrier:
         await self._supervisor.ask(everyone, message, HOLD_SECONDS_MAX, patient=paused)
 
     async def ask(self, shard: Child, message: Message) -> Any:
+        epoch = shard.epoch
         if shard.link is None or not shard.ready:
-            raise _not_now(f"{shard.name} is not ready")
+            raise _not_now(ShardDown(shard, epoch, was_ready=False))
         try:
             return await shard.link.start_request(message)
         except ControlClosed:
-            raise _not_now(f"{shard.name} has died") from None
+            raise _not_now(ShardDown(shard, epoch, was_ready=True)) from None
         except ControlFailure as error:
             _log.warning("%s failed at %r: %s", shard.name, message["op"], error)
             raise SaveError(str(error)) from None

@@ -15,17 +15,23 @@ import asyncio
 import os
 import signal
 import time
+from collections import Counter
 from collections.abc import Collection
 from typing import Final
 
 from router.common.log import logger
 from router.config import Config
-from router.control.durability.errors import SaveError
+from router.control.durability.errors import SaveError, ShardDown
 from router.control.durability.rewriting import Rewriter
 from router.control.durability.saving import Saver
 
 NOW_SECONDS: Final = 1.0
 """How long processes may take to end when nobody wants to wait: less is no orderly end."""
+SAVE_RETRIES_MAX: Final = 6
+"""Retries of the final save for each restarting shard, so that a crash loop ends in a refusal."""
+RESTART_SECONDS_MAX: Final = 30.0
+"""How long the final save waits for a dead shard to start loading."""
+POLL_SECONDS: Final = 0.02
 DIRECTIVES: Final = {
     signal.SIGINT: "shutdown-on-sigint",
     signal.SIGTERM: "shutdown-on-sigterm",
@@ -86,9 +92,33 @@ class Shutdown:
     async def begin(self, flags: Collection[str]) -> None:
         """Shut down, by these words of SHUTDOWN in lower case. Raises ShutdownRefused."""
         logger.info("User requested shutdown...")
-        async with self._ending:
-            if not self.begun.is_set():
-                await self._begin_now(flags)
+        retries: Counter[int] = Counter()  # by shard
+        may_retry = True
+        while True:
+            try:
+                async with self._ending:
+                    if not self.begun.is_set():
+                        await self._begin_now(flags, may_retry=may_retry)
+                return
+            except ShardDown as down:
+                # Without the lock, so that SHUTDOWN NOSAVE can overtake a long load.
+                may_retry = await self._wait_for(down, flags)
+                retries[down.shard.index] += 1
+                may_retry &= retries[down.shard.index] < SAVE_RETRIES_MAX
+
+    async def _wait_for(self, down: ShardDown, flags: Collection[str]) -> bool:
+        """Wait until the final save is worth retrying; False on timeout.
+
+        Loading may take any time, unless the shutdown is forced.
+        """
+        logger.warning("Waiting for %s to restart before the final save.", down.shard.name)
+        is_forced = "force" in flags
+        deadline = time.monotonic() + (self.timeout_seconds if is_forced else RESTART_SECONDS_MAX)
+        while not down.may_retry and not self.begun.is_set():
+            if time.monotonic() > deadline and (is_forced or not down.shard.loading):
+                return False
+            await asyncio.sleep(POLL_SECONDS)
+        return True
 
     def rest(self) -> None:
         """All processes have ended, with their data on disk: nothing has to be saved any more."""
@@ -100,7 +130,7 @@ class Shutdown:
         self._resting = self.saved = False
         self.begun.clear()
 
-    async def _begin_now(self, flags: Collection[str]) -> None:
+    async def _begin_now(self, flags: Collection[str], *, may_retry: bool) -> None:
         if self._resting:
             self.begun.set()
             return
@@ -122,7 +152,9 @@ class Shutdown:
             try:
                 await self._saver.save_at_the_end()
                 self.saved = True
-            except SaveError:
+            except SaveError as error:
+                if may_retry and isinstance(error, ShardDown):
+                    raise
                 if "force" not in flags:
                     logger.warning("Error trying to save the DB, can't exit.")
                     raise ShutdownRefused from None

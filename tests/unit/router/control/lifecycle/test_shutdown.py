@@ -10,10 +10,12 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 
 from actors.ipc.control import ControlFailure
+from router.control.durability.errors import ShardDown
 from router.control.durability.rewriting import Rewriter
 from router.control.lifecycle.shutdown import Shutdown, ShutdownRefused
 from router.control.lifecycle.succession import UpgradeError
 from router.control.lifecycle.upgrading import Upgrade
+from router.control.supervisor.child import Child, Role
 
 CONFIG: Any = {"appendonly": True, "save": "", "shutdown-timeout": 10}
 
@@ -86,3 +88,25 @@ def test_no_other_server_takes_over_a_log_whose_sync_has_failed() -> None:
 
     with pytest.raises(UpgradeError, match="AOF fsync failed"):
         asyncio.run(save())
+
+
+@pytest.mark.parametrize("crashes", [True, False], ids=["crash loop", "endless load"])
+def test_a_shard_that_never_returns_does_not_block_nosave(crashes: bool) -> None:
+    shard = Child(Role.SHARD, 0, loading=True)
+
+    async def save() -> None:
+        down = ShardDown(shard, shard.epoch, was_ready=False)
+        shard.epoch += crashes
+        raise down
+
+    async def scenario() -> None:
+        config = {**CONFIG, "appendonly": False}
+        shutdown = Shutdown(config, Mock(save_at_the_end=save), Mock())  # type: ignore[arg-type]
+        first, second = await asyncio.gather(
+            shutdown.begin(["save"]), shutdown.begin(["nosave"]), return_exceptions=True
+        )
+        assert isinstance(first, ShutdownRefused) is crashes
+        assert second is None
+        assert shutdown.begun.is_set()
+
+    asyncio.run(scenario())
