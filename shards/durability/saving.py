@@ -6,6 +6,7 @@
                                 of these slots (persistence/files/layout.Ranges). The shard goes on,
                                 unless it is kept; the file is written meanwhile
     {"op": "saved"}             -> {"error", "bytes", "copied"}: the file is on disk, or is not
+    {"op": "changes"}           -> the change counter, to compare with that of the cut
     {"op": "reload", "sources", "flush", "replace"}     (held) -> {"error"}: DEBUG RELOAD
     {"op": "release", "abandon"}        the shard goes on; abandon: a file that is being written is
                                 given up
@@ -45,7 +46,7 @@ WAITING_BYTES_MAX: Final = 4 << 20
 """Of what the thread that writes the file has not written yet: then it is given no more."""
 LOOK_SECONDS: Final = 0.004
 
-OPERATIONS: Final = frozenset({"hold", "release", "save", "saved", "reload"})
+OPERATIONS: Final = frozenset({"hold", "release", "save", "saved", "changes", "reload"})
 logger = logging.getLogger("shardis")
 
 
@@ -94,6 +95,8 @@ class Saving:
                 return self.save(Path(message["path"]), message["keep"])
             case "saved":
                 return self.saved()
+            case "changes":
+                return self.keyspace.changes
             case "reload":
                 return self.reload(message)
             case operation:

@@ -57,7 +57,14 @@ async def save_in_background(admin: Admin, caller: Caller, args: list[bytes], re
         raise CommandError(SYNTAX)
     saver = admin.saver
     if saver.in_background:
-        raise CommandError(IN_PROGRESS)
+        if not saver.requesters.join(caller.get("node")):
+            raise CommandError(IN_PROGRESS)
+        if not caller.get("exec") and await saver.covers(caller["node"]):
+            reply.status(b"Background saving started")
+        else:
+            saver.scheduled = True
+            reply.status(b"Background saving scheduled")
+        return
     in_exec = bool(caller.get("exec"))
     if admin.rewriter.in_background and not in_exec and len(args) == 1:
         raise CommandError(ANOTHER_ACTIVE)
@@ -65,6 +72,7 @@ async def save_in_background(admin: Admin, caller: Caller, args: list[bytes], re
         saver.scheduled = True
         reply.status(b"Background saving scheduled")
         return
+    saver.requesters.start(caller.get("node"))
     try:
         await saver.save_in_background()
     except SaveError:
@@ -80,12 +88,16 @@ async def rewrite(admin: Admin, caller: Caller, args: list[bytes], reply: Reply)
     """
     rewriter = admin.rewriter
     if rewriter.in_background:
-        raise CommandError(REWRITE_IN_PROGRESS)
+        if not rewriter.requesters.join(caller.get("node")):
+            raise CommandError(REWRITE_IN_PROGRESS)
+        reply.status(b"Background append only file rewriting started")
+        return
     if admin.saver.is_busy or caller.get("exec"):
         rewriter.scheduled = True
         rewriter.failures = 0
         reply.status(b"Background append only file rewriting scheduled")
         return
+    rewriter.requesters.start(caller.get("node"))
     try:
         await rewriter.start()
     except SaveError:

@@ -51,6 +51,7 @@ from router.config import Config
 from router.control.durability.errors import SaveError
 from router.control.durability.log_place import LogPlace
 from router.control.durability.recovery import Recovery
+from router.control.durability.requesters import Requesters
 from router.control.durability.saving import Saver
 from router.control.supervisor.supervisor import Supervisor
 
@@ -86,6 +87,7 @@ class Rewriter:
         self._tasks: set[asyncio.Task[None]] = set()
         self.scheduled = False
         self.started: float | None = None  # monotonic; None: nothing is being rewritten
+        self.requesters = Requesters()
         self.last_seconds = -1
         self.failed = False
         self.rewrites = 0
@@ -292,6 +294,7 @@ class Rewriter:
 
     def _end(self, seconds: float | None) -> None:
         self.started = None
+        self.requesters.clear()
         self.failed = seconds is None
         self.failures = 0 if seconds is not None else self.failures + 1
         if seconds is not None:

@@ -24,6 +24,7 @@ from router.control.clients.refusals import NOT_SAVED, Refusals
 from router.control.durability import startup
 from router.control.durability.barrier import HOLD_SECONDS_MAX, Barrier
 from router.control.durability.errors import NotNow, SaveError
+from router.control.durability.requesters import Requesters
 from router.control.durability.unsaved import UnsavedChanges
 from router.control.supervisor.child import Child
 from router.control.supervisor.supervisor import Supervisor
@@ -58,13 +59,14 @@ class Saver:
         self._tasks: set[asyncio.Task[None]] = set()
         self.barrier = Barrier(supervisor)
         self.unsaved = UnsavedChanges(supervisor)
-        self.last_save = time.time()
+        self.last_save, self._saved_at = time.time(), time.monotonic()
         self.failed = False  # the last one in the background,
         self._refuses = False  # as the disk did not take it
         self._next_try = 0.0  # save points wait until then; monotonic
         self.last_seconds = -1
         self.started: float | None = None  # of the one in the background; monotonic
         self.scheduled = False
+        self.requesters = Requesters()
         self._flushes = 0  # notes of FLUSHALL, of which there is one from each shard,
         self._flushes_cut = self._flushes_saved = 0  # and how many the last cut, and file, knew of
         self.saves = 0
@@ -93,7 +95,7 @@ class Saver:
 
     async def begin(self) -> None:
         """All data are loaded: commands are no longer refused."""
-        self.last_save = time.time()
+        self.last_save, self._saved_at = time.time(), time.monotonic()
         self.is_ending = False  # no successor has taken over
         await self._refusals.tell()
 
@@ -167,6 +169,12 @@ class Saver:
         await self._busy.acquire()
         await self._begin_background()
 
+    async def covers(self, index: int) -> bool:
+        """Whether the running snapshot has all of this shard's writes so far."""
+        shard = self._supervisor.shards[index]
+        (changes,) = await self._supervisor.ask([shard], {"op": "changes"}, HOLD_SECONDS_MAX)
+        return self._cuts.get(index) == (shard.epoch, changes)
+
     async def _begin_background(self) -> None:
         """`save_in_background` for who is `busy`, which ends with the save."""
         scheduled, self.scheduled = self.scheduled, False
@@ -174,6 +182,7 @@ class Saver:
             number = await self._cut(keep=False)
         except BaseException as error:
             self._busy.release()
+            self.requesters.clear()
             self.scheduled |= scheduled  # save points may see nothing to be saved
             if isinstance(error, SaveError):
                 await self._note_failure(error)
@@ -205,6 +214,7 @@ class Saver:
             await self.apply()
         finally:
             self.started = None
+            self.requesters.clear()
             self._busy.release()
 
     async def _note_failure(self, error: SaveError) -> None:
@@ -334,7 +344,7 @@ class Saver:
         self.unsaved.reset(cuts)
         self.has_saved = True
         self._flushes_saved = self._flushes_cut
-        self.last_save = time.time()
+        self.last_save, self._saved_at = time.time(), time.monotonic()
         self.copied_bytes = sum(outcome["copied"] for outcome in outcomes)  # type: ignore[index]
 
     def _commit(self, path: Path, number: int) -> None:
@@ -375,7 +385,7 @@ class Saver:
         if self.scheduled or self._flushes_saved < self._flushes:
             return "A save was scheduled"
         numbers = [int(word) for word in str(self._config["save"]).split()]
-        elapsed = time.time() - self.last_save
+        elapsed = time.monotonic() - self._saved_at
         for seconds, changes in zip(numbers[::2], numbers[1::2], strict=True):
             if elapsed > seconds and self.unsaved.now() >= changes:
                 return f"{changes} changes in {seconds} seconds"

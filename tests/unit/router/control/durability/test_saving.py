@@ -134,7 +134,7 @@ class OneIsDown:
             "stop-writes-on-bgsave-error": True,
         }
         self.saver = Saver(config, supervisor, self.refusals)
-        self.saver.last_save = 0
+        self.saver._saved_at -= 61
 
     async def answer(self, shard: Child, message: dict[str, Any]) -> Any:
         if (shard.index, message["op"]) == (1, self.dies_at):
@@ -361,3 +361,13 @@ def test_the_empty_file_is_written_though_the_worker_dies_that_asked_for_it(
         assert server.saver._flushes_saved == 1
 
     asyncio.run(scenario())
+
+
+@pytest.mark.parametrize(("clock", "is_due"), [("time", False), ("monotonic", True)])
+def test_save_points_ignore_the_wall_clock(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, clock: str, is_due: bool
+) -> None:
+    saver = OneIsDown(tmp_path, dies_at="never").saver
+    asyncio.run(saver.begin())
+    monkeypatch.setattr(f"time.{clock}", lambda: 1e12)
+    assert bool(saver._why_now()) is is_due
