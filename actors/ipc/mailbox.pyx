@@ -1,5 +1,6 @@
 """Links over libzmq, called directly or through pyzmq, and in memory for the simulation."""
 
+import os
 from collections import deque
 
 import zmq
@@ -143,6 +144,15 @@ cdef class _SocketLink(Link):
 
     def fileno(self):
         return self.socket.fileno()
+
+    def rebind(self):
+        """Listen again if the socket file was deleted. A connected peer is not affected.
+
+        Like any call on the socket, this may consume the wake-up of `fileno()`.
+        """
+        endpoint = self.socket.last_endpoint
+        if not os.path.exists(endpoint.removeprefix(b"ipc://")):
+            self.socket.bind(endpoint.decode())
 
     def close(self):
         if self.open:

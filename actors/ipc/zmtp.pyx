@@ -127,7 +127,7 @@ cdef class ZmtpLink(Link):
     def __init__(self, str endpoint, bint bind, str name=""):
         """`endpoint` is ipc://path. Raises OSError when it can't be bound."""
         if not endpoint.startswith("ipc://"):
-            raise ValueError(f"{endpoint!r} is no ipc endpoint")
+            raise ValueError(f"{endpoint!r} is not an ipc endpoint")
         self.path = endpoint.removeprefix("ipc://")
         self.name = name or endpoint
         self.poll = select.epoll()
@@ -180,6 +180,14 @@ cdef class ZmtpLink(Link):
         if self.listener is not None:
             self._end_listening()
         self.poll.close()
+
+    def rebind(self):
+        """Listen again if the socket file was deleted before the peer connected."""
+        if self.listener is not None and not os.path.exists(self.path):
+            self._accept()
+            if self.listener is not None:
+                self._end_listening()
+                self._listen()
 
     # -- the connection
 
@@ -261,7 +269,7 @@ cdef class ZmtpLink(Link):
         self._watch(self.fd, EPOLL_CTL_ADD, EPOLLIN)
         try:
             if peer.send(HELLO) != len(HELLO):
-                raise ProtocolError(f"{self.name}: no room for a greeting")
+                raise ProtocolError(f"{self.name}: could not send the ZMTP greeting")
         except (BrokenPipeError, ConnectionResetError):
             self.deaf = True
         return 0
@@ -412,7 +420,7 @@ cdef class ZmtpLink(Link):
                 self._take_command(data[0], data[header_bytes:header_bytes + length])
                 continue
             if unlikely(not self.ready):
-                raise ProtocolError(f"{self.name}: a message before READY")
+                raise ProtocolError(f"{self.name}: received a message before READY")
             Py_INCREF(self)
             message.holder = <PyObject *>self
             message.data = <const char *>data + header_bytes
@@ -429,10 +437,10 @@ cdef class ZmtpLink(Link):
 
     cdef int _take_command(self, uint8_t flags, bytes body) except -1:
         if flags & ~(COMMAND | LONG):
-            raise ProtocolError(f"{self.name}: flags {flags:#x} of a message")
+            raise ProtocolError(f"{self.name}: invalid message flags {flags:#x}")
         if not self.ready:
             if not body.startswith(b"\5READY") or b"\x0bSocket-Type\0\0\0\6DEALER" not in body:
-                raise ProtocolError(f"{self.name}: {body[:80]!r} instead of a DEALER's READY")
+                raise ProtocolError(f"{self.name}: expected a DEALER's READY, got {body[:80]!r}")
             self.ready = True
             self._flush()       # libzmq takes no message before it has sent its READY
         return 0

@@ -11,6 +11,7 @@ import fcntl
 import os
 import time
 from collections.abc import Iterator
+from pathlib import Path
 from typing import Final
 
 PREFIX: Final = "shardis-"
@@ -22,27 +23,96 @@ PATH_BYTES_MAX: Final = 60
 """Room for an endpoint's name after it: a unix socket's path has at most 107 bytes."""
 
 
+class PrivateDirectory:
+    """A locked directory with mode 0700, which can be recreated under the same path."""
+
+    def __init__(self, base: str) -> None:
+        self.path = os.path.join(base, f"{PREFIX}{os.getpid()}-{os.urandom(4).hex()}")
+        self._locks = contextlib.ExitStack()
+        self._identity: os.stat_result | None = None
+        self._loading_flag = ""
+
+    def ensure(self) -> bool:
+        """Create the directory unless it is intact; True if it was not. Raises OSError."""
+        if not self._is_ours():
+            self._create()
+        elif os.path.exists(os.path.join(self.path, LOCK)):
+            return False
+        else:  # emptied
+            self._lock_file(self.path)
+        self._write_flag()
+        return True
+
+    def set_loading(self, port: int | None) -> None:
+        """Keep a file named loading-PORT until this is called with None.
+
+        It is for health checks, which get NOAUTH instead of LOADING if they have no password.
+        """
+        with contextlib.suppress(OSError):
+            os.unlink(self._loading_flag)
+        self._loading_flag = "" if port is None else os.path.join(self.path, f"loading-{port}")
+        self._write_flag()
+
+    def close(self) -> None:
+        if self._is_ours():
+            _remove(self.path)
+        self._locks.close()
+
+    def _is_ours(self) -> bool:
+        try:
+            return self._identity is not None and os.path.samestat(
+                os.lstat(self.path), self._identity
+            )
+        except OSError:
+            return False
+
+    def _create(self) -> None:
+        base = os.path.dirname(self.path)
+        unlocked = os.path.join(base, f"{UNLOCKED_PREFIX}{os.getpid()}-{os.urandom(4).hex()}")
+        self._identity = None
+        self._locks.close()
+        os.makedirs(unlocked, 0o700)
+        try:
+            # Other servers ignore it under this name. Tmp cleaners spare a locked directory.
+            self._lock_file(unlocked)
+            with contextlib.suppress(OSError):  # NFS cannot lock directories
+                self._lock(unlocked, os.O_RDONLY | os.O_DIRECTORY)
+            self._identity = os.stat(unlocked)
+            os.rename(unlocked, self.path)  # never adopts a directory that someone else made
+        finally:
+            _remove(unlocked)
+
+    def _lock_file(self, directory: str) -> None:
+        self._lock(os.path.join(directory, LOCK), os.O_CREAT | os.O_RDWR)
+
+    def _lock(self, path: str, flags: int) -> None:
+        descriptor = os.open(path, flags, 0o600)
+        self._locks.callback(os.close, descriptor)
+        fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+
+    def _write_flag(self) -> None:
+        if self._loading_flag:
+            with contextlib.suppress(OSError):
+                Path(self._loading_flag).touch()
+
+
 @contextlib.contextmanager
-def private_directory() -> Iterator[str]:
-    """A new directory with mode 0700, which is removed afterwards."""
-    base = os.environ.get("XDG_RUNTIME_DIR") or os.environ.get("TMPDIR") or "/tmp"
-    if len(os.fsencode(base)) > PATH_BYTES_MAX or not os.access(base, os.W_OK | os.X_OK):
-        base = "/tmp"
+def private_directory() -> Iterator[PrivateDirectory]:
+    """A new directory, which is removed afterwards."""
+    base = _base()
     _remove_abandoned(base)
-    name = f"{os.getpid()}-{os.urandom(4).hex()}"
-    path = os.path.join(base, PREFIX + name)
-    unlocked = os.path.join(base, UNLOCKED_PREFIX + name)
-    os.mkdir(unlocked, 0o700)
-    lock = os.open(os.path.join(unlocked, LOCK), os.O_CREAT | os.O_RDWR | os.O_CLOEXEC, 0o600)
-    try:
-        # Nobody else looks at it under this name; once it has the other one, it is locked.
-        fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        os.rename(unlocked, path)
-        yield path
-    finally:
-        _remove(unlocked)
-        _remove(path)
-        os.close(lock)
+    with contextlib.closing(PrivateDirectory(base)) as directory:
+        directory.ensure()
+        yield directory
+
+
+def _base() -> str:
+    """XDG_RUNTIME_DIR is the last resort: it goes at logout, and only root can recreate it."""
+    for name in (os.environ.get("TMPDIR"), "/tmp", os.environ.get("XDG_RUNTIME_DIR")):
+        base = os.path.abspath(name) if name else ""
+        if len(os.fsencode(base)) <= PATH_BYTES_MAX and os.access(base, os.W_OK | os.X_OK):
+            return base
+    return "/tmp"
 
 
 def _remove_abandoned(base: str) -> None:

@@ -17,6 +17,7 @@ from cluster.slot_map import Slots, write_anew
 from persistence.files.layout import LayoutError
 from router.acl.users import Acl
 from router.common.daemon import write_pidfile
+from router.common.directory import PrivateDirectory
 from router.common.listeners import Listeners
 from router.common.log import logger
 from router.config import Config
@@ -60,7 +61,7 @@ class Startup:
     place: LogPlace
     slots: Slots
     context: Any
-    directory: str
+    directory: PrivateDirectory
     descriptors: frozenset[int]
     supervision: Supervision
     early_signals: list[signal.Signals]
@@ -214,6 +215,7 @@ async def _run_until(
     except (OSError, LayoutError) as error:
         logger.critical("Fatal error loading the DB: %s. Exiting.", error)
         return 1
+    supervisor.plan.directory.set_loading(config["port"])
     starting = asyncio.ensure_future(supervisor.start())
     stopping = asyncio.ensure_future(shutdown.begun.wait())
     await asyncio.wait(
@@ -230,6 +232,7 @@ async def _run_until(
             logger.critical("The server cannot start: %s", error)
             return 1
         admin.rewriter.begin_serving()
+        supervisor.plan.directory.set_loading(None)
         await admin.saver.begin()
         say_ready(listeners, config["shards"], config["io-workers"])
         await admin.upgrade.predecessor.relieve()

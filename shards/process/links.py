@@ -18,7 +18,7 @@ from shards.port.hearing import Hearing
 from shards.port.port import ShardPort
 from shards.process.scheduler import Scheduler
 
-OPERATIONS: Final = frozenset({"links", "fence"})
+OPERATIONS: Final = frozenset({"links", "rebind", "fence"})
 PORTS = 1 << 12
 """From here on, links are those of other shards' ports instead of workers'."""
 MEMBERS_SECONDS = 1.0
@@ -48,6 +48,7 @@ class ShardLinks:
         self.runner = executor.runner
         self.zmq = zmq.Context(1)
         self.links: dict[int, tuple[int, int]] = {}  # worker -> (its epoch, link number)
+        self._bound: dict[int, tuple[SocketLink, SocketLink]] = {}  # by link number
 
     def answer(self, message: dict[str, Any]) -> Any:
         """Handle a control message whose "op" is in OPERATIONS."""
@@ -56,6 +57,8 @@ class ShardLinks:
                 worker, epoch = message["worker"], message["epoch"]
                 if self.links.get(worker, (0, 0))[0] <= epoch:  # else it has a successor
                     self._link(worker, epoch, message["turn"])
+            case "rebind":
+                self._rebind()
             case "fence":
                 return self._fence(message["worker"], message["epoch"], message["parts"])
         return None
@@ -124,13 +127,21 @@ class ShardLinks:
         number = self.executor.add_links(link, bulk)
         self.appendonly.links[number] = link
         self.links[worker] = epoch, number
+        self._bound[number] = main, bulk
         self.loop.add_reader(link.fileno(), self.scheduler.serve, self.executor.serve, number)
         self.loop.add_reader(bulk.fileno(), self.scheduler.serve, self.executor.serve_bulk, number)
+
+    def _rebind(self) -> None:
+        """The socket directory was recreated: listen again for peers that have not connected."""
+        for number, (main, bulk) in list(self._bound.items()):
+            for link, serve in ((main, self.executor.serve), (bulk, self.executor.serve_bulk)):
+                link.rebind()
+                self.scheduler.serve(serve, number)
 
     def _unlink(self, worker: int) -> None:
         """Close the links to a worker that has died; what they still hold is discarded."""
         _, number = self.links.pop(worker)
-        del self.appendonly.links[number]
+        del self.appendonly.links[number], self._bound[number]
         for link in self.executor.remove_links(number):
             self.loop.remove_reader(link.fileno())
             link.close()

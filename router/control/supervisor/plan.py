@@ -12,6 +12,7 @@ from actors.ipc.listening import Listener
 from actors.ipc.notes import Notes
 from actors.ipc.page import SharedPage
 from actors.ipc.passage import Passage
+from router.common.directory import PrivateDirectory
 from router.control.supervisor.child import Child
 
 
@@ -19,7 +20,7 @@ from router.control.supervisor.child import Child
 class Plan:
     """What the supervisor is to run; the rest of the program fills it in."""
 
-    directory: str
+    directory: PrivateDirectory
     page: SharedPage
     notes: Notes  # room for all workers stands first, then for shards
     hash_seed: bytes

@@ -1,4 +1,4 @@
-"""Replaces a broken link between a worker and a shard that are both still running."""
+"""Repairs the links between running workers and shards, and the directory of their sockets."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from actors.ipc.control import ControlClosed
+from router.common.directory import PrivateDirectory
 from router.control.supervisor.child import Child
 from router.control.supervisor.fence import leave_participant
 
@@ -24,11 +25,36 @@ _log = logging.getLogger("shardis")
 class Relinker:
     """Reconnects pairs from the supervisor's live lists of workers and shards."""
 
-    def __init__(self, workers: Sequence[Child], shards: Sequence[Child]) -> None:
+    def __init__(
+        self, workers: Sequence[Child], shards: Sequence[Child], directory: PrivateDirectory
+    ) -> None:
         self._workers = workers
         self._shards = shards
+        self._directory = directory
+        self._is_unusable = False
         # (worker, epoch, shard, epoch): how often they have begun anew.
         self._turns: dict[tuple[int, int, int, int], int] = {}
+
+    def repair_directory(self) -> bool:
+        """Recreate the socket directory if it was deleted; False if that fails.
+
+        Established links do not need it. Call this before anything that makes a shard bind.
+        """
+        path = self._directory.path
+        try:
+            recreated = self._directory.ensure()
+        except OSError as error:
+            if not self._is_unusable:
+                _log.error("Cannot recreate the socket directory %s: %s", path, error.strerror)
+            self._is_unusable = True
+            return False
+        self._is_unusable = False
+        if recreated:
+            _log.warning("The socket directory %s was deleted; recreated it", path)
+            for shard in self._shards:
+                if shard.link is not None:
+                    shard.link.notify({"op": "rebind"})
+        return True
 
     async def relink(self, worker: int, epoch: int, shard: int) -> None:
         """A worker has left a shard that lives: let that one forget what it was sent, and both
@@ -49,6 +75,7 @@ class Relinker:
                 _log.error("%s and %s stay apart until one of them restarts", child.name, peer.name)
                 return
             await asyncio.sleep(LINKS_ANEW_SECONDS)
+            self.repair_directory()
             anew = {"op": "links", "turn": turn}
             await link.start_request({**anew, "worker": worker, "epoch": epoch})
             if child.link is not None and child.epoch == epoch:

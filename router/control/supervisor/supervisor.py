@@ -23,6 +23,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import errno
 import gc
 import logging
 import socket
@@ -79,7 +80,7 @@ class Supervisor:
         self._broadcast_due = False
         self._tasks: set[asyncio.Task[Any]] = set()
         self._orders: set[asyncio.Task[Any]] = set()  # those of them that children have asked for
-        self._relinker = Relinker(self.workers, self.shards)
+        self.relinker = Relinker(self.workers, self.shards, plan.directory)
         self.settlement = Settlement(
             self.workers,
             self.shards,
@@ -451,6 +452,7 @@ class Supervisor:
         self._broadcast_due = False
         if self.stopping:
             return
+        self.relinker.repair_directory()
         message = self.topology.message()
         for child in (*self.shards, *self.workers):  # who has new slots needs the most time
             if child.link is not None:
@@ -462,6 +464,8 @@ class Supervisor:
     # Birth
 
     async def _fork(self, child: Child) -> None:
+        if not self.relinker.repair_directory():
+            raise OSError(errno.ENOENT, "the socket directory is unavailable")
         parent_end, child_end = socket.socketpair()
         ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
         epoch = child.epoch
@@ -480,7 +484,7 @@ class Supervisor:
         boot = Boot(
             index=child.index,
             epoch=epoch,
-            directory=plan.directory,
+            directory=plan.directory.path,
             control=child_end,
             page=plan.page,
             notes=plan.notes,
@@ -519,7 +523,7 @@ class Supervisor:
         if not isinstance(message, dict):
             raise TypeError("a control request is a map")
         if message.get("op") == "broken":
-            self._spawn_task(self._relinker.relink(child.index, epoch, int(message["shard"])))
+            self._spawn_task(self.relinker.relink(child.index, epoch, int(message["shard"])))
             return None
         if message.get("op") == "loading":
             child.loading = child.epoch == epoch

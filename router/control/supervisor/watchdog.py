@@ -90,6 +90,7 @@ class Watchdog:
         while True:
             await asyncio.sleep(LOOK_SECONDS)
             self.look()
+            self._supervisor.relinker.repair_directory()
 
     def look(self) -> None:
         """Look at all processes once. O(processes)."""

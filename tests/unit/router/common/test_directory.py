@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import fcntl
 import multiprocessing
 import os
+import shutil
 import tempfile
 import time
 from collections.abc import Iterator
@@ -25,13 +27,13 @@ def base() -> Iterator[Path]:
 
 
 def start_often(base: str, failures: multiprocessing.queues.Queue[str]) -> None:
-    os.environ["XDG_RUNTIME_DIR"] = base
+    os.environ["TMPDIR"] = base
     for _ in range(STARTS):
         try:
-            with private_directory() as path:
-                Path(path, "endpoint").touch()
+            with private_directory() as directory:
+                Path(directory.path, "endpoint").touch()
                 for _ in range(3):
-                    if not Path(path, "endpoint").exists():
+                    if not Path(directory.path, "endpoint").exists():
                         failures.put("lost")
         except OSError as error:
             failures.put(repr(error))
@@ -55,7 +57,7 @@ def test_concurrent_starts_leave_each_other_s_directory_alone(base: Path) -> Non
 def test_what_killed_servers_have_left_is_removed(
     base: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setenv("XDG_RUNTIME_DIR", str(base))
+    monkeypatch.setenv("TMPDIR", str(base))
     left = base / "shardis-1-abandoned"
     left.mkdir()
     (left / "lock").touch()
@@ -63,5 +65,28 @@ def test_what_killed_servers_have_left_is_removed(
     for folder in (young, old):
         folder.mkdir()
     os.utime(old, (time.time() - 3600, time.time() - 3600))
-    with private_directory() as path:
-        assert sorted(base.iterdir()) == sorted([Path(path), young])
+    with private_directory() as directory:
+        assert sorted(base.iterdir()) == sorted([Path(directory.path), young])
+
+
+def test_the_directory_is_locked_and_never_adopted(
+    base: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("TMPDIR", str(base))
+    with private_directory() as directory:
+        path = Path(directory.path)
+        assert not directory.ensure()
+        (path / "lock").unlink()
+        assert directory.ensure()
+        shutil.rmtree(path)
+        assert directory.ensure()
+        cleaner = os.open(path, os.O_RDONLY)
+        with pytest.raises(BlockingIOError):
+            fcntl.flock(cleaner, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        os.close(cleaner)
+        shutil.rmtree(path)
+        path.mkdir()
+        (path / "lock").touch()
+        with pytest.raises(OSError, match=r"not empty|exists"):
+            directory.ensure()
+    assert (path / "lock").exists()

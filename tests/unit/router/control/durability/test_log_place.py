@@ -21,7 +21,13 @@ def directories(tmp_path: Path) -> list[Path]:
 
 
 def config(directory: Path, appendonly: bool = True) -> Any:
-    return {"dir": str(directory), "appendonly": appendonly, "appenddirname": "log"}
+    return {
+        "dir": str(directory),
+        "appendonly": appendonly,
+        "appenddirname": "log",
+        "dbfilename": "dump.rdb",
+        "appendfilename": "appendonly.aof",
+    }
 
 
 def found_from(directory: Path, appendonly: bool = True) -> Path:
