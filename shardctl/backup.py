@@ -18,11 +18,10 @@ from shardctl.running import require_stopped
 @click.argument("directory", metavar="DIR", type=click.Path(file_okay=False, path_type=Path))
 @server_command
 def backup(directory: Path, target: Target, as_json: bool) -> None:
-    """Copy the append-only files of a running server to a new directory DIR.
+    """Back up the AOF of a running server to a new directory DIR.
 
-    All shards are copied as of one moment. Clients are served meanwhile. On the same file system
-    nothing is copied but names: the files do not change any more. The server has to be on this
-    machine, with `appendonly yes`.
+    The backup is consistent across shards, and clients are served while it runs. On the same file
+    system it uses hard links. The server must be on this machine, with `appendonly yes`.
     """
     from persistence.aof.backup import BackupError, check
     from persistence.files.durable import link_or_copy, sync_below, sync_directory
@@ -44,7 +43,7 @@ def backup(directory: Path, target: Target, as_json: bool) -> None:
     if as_json:
         print_json({"directory": str(directory), "bytes": size})
     else:
-        click.echo(f"{directory}: {size} bytes, checked")
+        click.echo(f"{directory}: {size} bytes, verified")
 
 
 @click.command()
@@ -56,10 +55,10 @@ def backup(directory: Path, target: Target, as_json: bool) -> None:
     "--at",
     "moment",
     metavar="TIME",
-    help="Leave out what was changed later: Unix time, or as 2026-01-31T12:00:00 (local time). "
-    "Needs aof-timestamp-enabled when the changes were made.",
+    help="Restore to this point in time: a Unix timestamp, or a local time such as "
+    "2026-01-31T12:00:00. The AOF must have been written with aof-timestamp-enabled.",
 )
-@click.option("--force", is_flag=True, help="Replace append-only files that are there.")
+@click.option("--force", is_flag=True, help="Replace existing AOF files.")
 def restore(source: Path, directory: Path, moment: str | None, force: bool) -> None:
     """Restore a backup into DIR, the data directory of a stopped server.
 
@@ -103,4 +102,6 @@ def _second(text: str) -> int:
     try:
         return int(datetime.fromisoformat(text).timestamp())
     except ValueError:
-        raise click.BadParameter(f"{text!r} is no time", param_hint="--at") from None
+        raise click.BadParameter(
+            f"{text!r} is not a Unix timestamp or an ISO 8601 time", param_hint="--at"
+        ) from None

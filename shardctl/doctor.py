@@ -72,47 +72,50 @@ def processes(facts: Facts) -> Iterator[Finding]:
         name = one["kind"] if one["kind"] == "router" else f"{one['kind']} {one['index']}"
         if one["state"] == "stuck":
             yield wrong(
-                f"{name} (pid {one['pid']}) neither answers nor uses processor time.",
-                "It was stopped, or waits for the disk. Kill it to have it started again; "
-                f"{one['kind']}-stuck-timeout does that by itself.",
+                f"{name} (pid {one['pid']}) is not responding and uses no CPU.",
+                "It is stopped or blocked on disk I/O. Kill it to trigger a restart, or set "
+                f"{one['kind']}-stuck-timeout to do so automatically.",
             )
         elif one["state"] == "down":
             yield wrong(
-                f"{name} is down.", "It is started again by itself; the log says why it ended."
+                f"{name} is down.",
+                "It will restart automatically. See the server log for the cause.",
             )
         elif one.get("restarts"):
             yield risk(
-                f"{name} has ended unexpectedly, and was started again: {one['restarts']} times.",
-                "The log says why each time, and has its stack after a crash.",
+                f"{name} exited unexpectedly and was restarted (restarts: {one['restarts']}).",
+                "See the server log for the cause and any stack trace.",
             )
     if facts.status.owned < SLOTS:
         yield wrong(
-            f"{SLOTS - facts.status.owned} of {SLOTS} slots belong to no shard.",
-            "'shardctl slots' shows the others; commands for keys there are refused.",
+            f"{SLOTS - facts.status.owned} of {SLOTS} slots are unassigned.",
+            "Commands for keys in those slots are rejected. 'shardctl slots' lists the assigned "
+            "ones.",
         )
 
 
 def disk(facts: Facts) -> Iterator[Finding]:
     if facts.info.get("loading") == "1":
         yield wrong(
-            f"Data are being loaded ({facts.info.get('loading_loaded_perc', '0')}%).",
-            "Most commands are refused (LOADING) until all are there.",
+            f"The dataset is loading ({facts.info.get('loading_loaded_perc', '0')}%).",
+            "Most commands fail with LOADING until it finishes.",
         )
     for field, what in (
         ("rdb_last_bgsave_status", "The last snapshot could not be saved"),
-        ("aof_last_write_status", "Changes can't be written to the append-only file"),
-        ("aof_last_bgrewrite_status", "The append-only file could not be rewritten"),
+        ("aof_last_write_status", "The last write to the append-only file failed"),
+        ("aof_last_bgrewrite_status", "The last rewrite of the append-only file failed"),
     ):
         if facts.info.get(field) == "err":
             yield wrong(
-                f"{what}; writes may be refused (MISCONF).",
-                f"The log has the reason. Look at room and rights in {facts.settings.get('dir')}.",
+                f"{what}; writes may be rejected with MISCONF.",
+                "See the server log, and check free space and permissions in "
+                f"{facts.settings.get('dir')}.",
             )
     if delays := facts.count("aof_delayed_fsync"):
         yield risk(
-            f"The disk was too slow for the append-only file {number(delays)} times.",
-            "A power failure could have cost more than a second each time. Use a faster disk, or "
-            "one that nobody else uses.",
+            f"A slow disk delayed the AOF fsync {number(delays)} times.",
+            "A power failure at such a moment could lose more than a second of writes. Use a "
+            "faster or dedicated disk.",
         )
     is_cache = facts.settings.get("maxmemory-policy", "noeviction") != "noeviction"
     if (
@@ -123,8 +126,8 @@ def disk(facts: Facts) -> Iterator[Finding]:
         and "shardis_unloaded_data" not in facts.info  # this remedy would overwrite that data
     ):
         yield risk(
-            "Nothing is kept on disk: all data are lost when the server ends.",
-            "If they matter: shardctl config set appendonly yes.",
+            "Persistence is disabled: all data will be lost when the server stops.",
+            "To keep the data, run 'shardctl config set appendonly yes'.",
         )
 
 
@@ -151,35 +154,38 @@ def memory(facts: Facts) -> Iterator[Finding]:
     if limit and policy == "noeviction" and used > limit * NEARLY_FULL:
         found = wrong if used >= limit else risk
         yield found(
-            f"{human(used)} of {human(limit)} are used (maxmemory); then writes are refused.",
-            "Raise maxmemory, let keys expire, or choose a maxmemory-policy that evicts. "
-            "'shardctl bigkeys' shows what takes the memory.",
+            f"Memory use is {human(used)} of {human(limit)} (maxmemory). Writes are rejected at "
+            "the limit.",
+            "Raise maxmemory, set TTLs, or choose a maxmemory-policy that evicts. 'shardctl "
+            "bigkeys' lists the largest keys.",
         )
     elif limit and used >= limit * NEARLY_FULL and "errorstat_OOM" in facts.info:
         yield wrong(
-            f"Writes were refused: {human(used)} of {human(limit)} are used (maxmemory), and "
-            f"{policy} found nothing to evict.",
-            "Raise maxmemory, or choose a policy that may evict more: volatile-... takes only keys "
-            "with an expiry.",
+            f"Writes were rejected: memory use is {human(used)} of {human(limit)} (maxmemory), "
+            f"and {policy} found nothing to evict.",
+            "Raise maxmemory or use an allkeys-* policy. The volatile-* policies only evict keys "
+            "with a TTL.",
         )
     if there and not limit and used > there * MEMORY_SHARE_MAX / 2:
         yield risk(
-            f"Data take {human(used)} of {human(there)}, and have no limit (maxmemory).",
-            "The kernel ends a process when there is no memory left. Set maxmemory to "
-            f"{int(there * MEMORY_SHARE_MAX) >> 20}mb at most.",
+            f"The dataset uses {human(used)} of {human(there)} available, and maxmemory is not "
+            "set.",
+            "The kernel will kill a process if memory runs out. Set maxmemory to at most "
+            f"{int(there * MEMORY_SHARE_MAX) >> 20}mb.",
         )
     ratio = float(facts.info.get("mem_fragmentation_ratio") or 1)
     if ratio > WASTED_RATIO and facts.count("mem_fragmentation_bytes") > WASTED_BYTES_MIN:
         yield risk(
-            f"The data take {ratio:.1f} times their size of physical memory.",
-            "Freed memory that the system has not got back: MEMORY PURGE returns what it can.",
+            f"Memory is fragmented: resident memory is {ratio:.1f} times the dataset size.",
+            "Run MEMORY PURGE to return freed memory to the OS.",
         )
     sizes = [shard["used_memory"] for shard in facts.status.shards]
     largest, mean = max(sizes, default=0), sum(sizes) / max(len(sizes), 1)
     if len(sizes) > 1 and largest > max(UNEVEN_BYTES_MIN, mean * UNEVEN_FACTOR):
         yield risk(
-            f"Shard {sizes.index(largest)} has {largest / mean:.1f} times the mean of all data.",
-            "A few large keys, or many with the same hash tag ({...}): see 'shardctl bigkeys'.",
+            f"Shard {sizes.index(largest)} holds {largest / mean:.1f} times as much data as the "
+            "average shard.",
+            "Look for large keys with 'shardctl bigkeys', or for many keys that share a hash tag.",
         )
 
 
@@ -187,15 +193,15 @@ def clients(facts: Facts) -> Iterator[Finding]:
     limit = facts.count("maxclients")
     if limit and facts.status.clients > limit * NEARLY_FULL:
         yield wrong(
-            f"{number(facts.status.clients)} clients are connected; {number(limit)} may be.",
-            "Raise maxclients, or have programs share connections: 'shardctl clients --sort idle' "
-            "shows those that nobody uses.",
+            f"{number(facts.status.clients)} clients are connected; maxclients is {number(limit)}.",
+            "Raise maxclients or use connection pooling. 'shardctl clients --sort idle' lists "
+            "idle connections.",
         )
     elif facts.count("rejected_connections"):
         yield risk(
-            f"{number(facts.count('rejected_connections'))} clients were refused, as there were "
-            f"{number(limit)} already (maxclients), or no more files could be opened.",
-            "Raise maxclients and the limit of open files.",
+            f"{number(facts.count('rejected_connections'))} connections were rejected because "
+            f"maxclients ({number(limit)}) or the open file limit was reached.",
+            "Raise maxclients and the open file limit.",
         )
 
 
@@ -211,19 +217,19 @@ def commands(facts: Facts) -> Iterator[Finding]:
         yield risk(
             f"{were} slow in the last day; the slowest took "
             f"{worst.microseconds / 1000:,.0f} ms ({worst.words[0].upper()}).",
-            "All clients of the same shard wait meanwhile. See 'shardctl slowlog'.",
+            "A slow command blocks all other clients of its shard. See 'shardctl slowlog'.",
         )
 
 
 def access(facts: Facts) -> Iterator[Finding]:
     if not facts.is_public or not _is_open(facts.settings):
         return
-    what = "Whoever reaches this machine may read and change all data: no password is needed."
+    what = "Anyone who can reach this host can read and modify all data: no password is required."
     if facts.settings.get("enable-debug-command") == "yes":
-        what += " DEBUG is allowed, too."
+        what += " DEBUG is enabled too."
     yield wrong(
         what,
-        "Set requirepass, or users by ACL; or listen on this machine only (bind 127.0.0.1 -::1).",
+        "Set requirepass, configure ACL users, or listen on loopback only (bind 127.0.0.1 -::1).",
     )
 
 
@@ -288,7 +294,7 @@ def examine(client: Client) -> tuple[Facts, list[Finding]]:
     """What is to be done about a server, the worst first. Raises ServerError, OSError."""
     text, pairs = client.call("INFO", "everything"), client.call("CONFIG", "GET", "*")
     if not isinstance(text, str) or not isinstance(pairs, list):
-        raise ProtocolError("the answer to INFO or CONFIG GET is not what it should be")
+        raise ProtocolError("unexpected reply to INFO or CONFIG GET")
     settings = dict(zip(pairs[::2], pairs[1::2], strict=True))
     facts = Facts(
         status_from(text),
@@ -303,12 +309,12 @@ def examine(client: Client) -> tuple[Facts, list[Finding]]:
 
 
 @click.command()
-@click.option("--strict", is_flag=True, help="Exit with 1 for risks, too.")
+@click.option("--strict", is_flag=True, help="Also exit with 1 if there are only risks.")
 @server_command
 def doctor(target: Target, as_json: bool, strict: bool) -> None:
-    """Say what is wrong with a server, or may go wrong, and what to do about it.
+    """Check a server for problems and risks, and suggest fixes.
 
-    Exits with 1 when something is wrong. On the server's own machine its kernel is looked at, too.
+    Exits with 1 if it finds a problem. On the server's host it also checks kernel settings.
     """
     with Client(target) as client:
         facts, found = examine(client)
@@ -317,11 +323,11 @@ def doctor(target: Target, as_json: bool, strict: bool) -> None:
     else:
         click.echo(f"{render.title(target, facts.status)}\n")
         for one in found:
-            label, colour = ("wrong", "red") if one.is_wrong else ("risk", "yellow")
+            label, colour = ("error", "red") if one.is_wrong else ("risk", "yellow")
             click.secho(f"{label:7}", nl=False, fg=colour)
             click.echo(render.wrapped(one.what, 7))
             click.echo(" " * 7 + render.wrapped(one.remedy, 7) + "\n")
         if not found:
-            click.echo("All is well.")
+            click.echo("No problems found.")
     is_bad = any(one.is_wrong for one in found) or (strict and bool(found))
     click.get_current_context().exit(EXIT_NO if is_bad else 0)

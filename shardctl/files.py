@@ -37,7 +37,7 @@ def _has_saved(client: Client) -> bool:
         client.call_patiently("SAVE")  # others are served meanwhile
     except ServerError as error:
         if str(error) == FAILED:
-            raise ServerError("the server could not save its data; its log says why") from None
+            raise ServerError("the server could not save a snapshot; see the server log") from None
         if "in progress" not in str(error):
             raise
         return False
@@ -70,9 +70,11 @@ def _check_target(path: Path, force: bool) -> None:
 @click.option(
     "--data",
     type=click.Path(exists=True, file_okay=False, path_type=Path),
-    help="Take the files of a server that has ended, from its `dir`.",
+    help="Export from this data directory of a stopped server.",
 )
-@click.option("--dbfilename", default=FILE, show_default=True, help="With --data: their name.")
+@click.option(
+    "--dbfilename", default=FILE, show_default=True, help="The server's dbfilename (with --data)."
+)
 @click.option("--force", is_flag=True, help="Overwrite FILE even if it is not an RDB file.")
 @server_command
 def export(
@@ -102,8 +104,8 @@ def export(
                 data, dbfilename = _saved_by(client)
         elif _is_outdated(data, dbfilename):
             refuse(
-                f"The append-only files in {data} are newer than its snapshot, and can't be "
-                "exported. Start a server there with `appendonly yes`, and export its data."
+                f"The AOF in {data} is newer than the snapshot and cannot be exported offline. "
+                "Start a server there with `appendonly yes` and export from it."
             )
         with open_snapshot(data, dbfilename) as files:
             if len(files) > 1 and path.resolve() in {Path(one.name).resolve() for one in files}:

@@ -76,7 +76,7 @@ class Frames:
             (kind, number, body), use_bin_type=True, unicode_errors="surrogateescape"
         )
         if len(payload) > FRAME_BYTES_MAX:
-            raise FrameError(f"a control message of {len(payload)} bytes")
+            raise FrameError(f"control message too large ({len(payload)} bytes)")
         return _LENGTH.pack(len(payload)) + payload
 
     @classmethod
@@ -85,7 +85,7 @@ class Frames:
         try:
             return cls.encode(ANSWER, number, answer)
         except ValueError as error:
-            _log.error("A control request can't be answered: %s", error)
+            _log.error("Cannot reply to a control request: %s", error)
             return cls.encode(FAILURE, number, str(error))
 
     def feed(self, data: bytes | bytearray | memoryview) -> list[tuple[int, int, Any]]:
@@ -97,7 +97,7 @@ class Frames:
         while len(buffer) - start >= _LENGTH.size:
             (length,) = _LENGTH.unpack_from(buffer, start)
             if length > FRAME_BYTES_MAX:
-                raise FrameError(f"a control frame of {length} bytes")
+                raise FrameError(f"control frame too large ({length} bytes)")
             end = start + _LENGTH.size + length
             if len(buffer) < end:
                 break
@@ -111,7 +111,7 @@ def _await_socket(end: int, event: int, deadline: float) -> None:
     waiting = select.poll()
     waiting.register(end, event)
     if not waiting.poll(max(0.0, deadline - time.monotonic()) * 1000):
-        raise ControlClosed("the other process does not answer")
+        raise ControlClosed("the peer process is not responding")
 
 
 def _write_now(end: int, data: bytes, deadline: float) -> None:
@@ -125,7 +125,7 @@ def _read_now(end: int, deadline: float) -> bytes:
     _await_socket(end, select.POLLIN, deadline)
     data = os.read(end, READ_BYTES)
     if not data:
-        raise ControlClosed("the other process is gone")
+        raise ControlClosed("the peer process has exited")
     return data
 
 
@@ -135,11 +135,11 @@ def _decode(payload: bytes) -> tuple[int, int, Any]:
             payload, raw=False, strict_map_key=False, unicode_errors="surrogateescape"
         )
     except Exception as error:
-        raise FrameError("a control frame is not msgpack") from error
+        raise FrameError("control frame is not valid msgpack") from error
     match message:
         case [int(kind), int(number), body] if REQUEST <= kind <= NOTICE:
             return kind, number, body
-    raise FrameError("a control frame is not a message")
+    raise FrameError("malformed control frame")
 
 
 def _failed(error: Exception) -> asyncio.Future[Any]:
@@ -225,7 +225,7 @@ class ControlLink(asyncio.Protocol):
         waits, as all notices do. Raises ControlClosed, ControlFailure.
         """
         if self._closed or self._transport is None or self._transport.get_write_buffer_size():
-            raise ControlClosed("the control link can't be used at once")
+            raise ControlClosed("the control link is not available for a synchronous request")
         end = self._transport.get_extra_info("socket").fileno()
         deadline = time.monotonic() + seconds_max
         wanted, frame = self._next_request(message)
@@ -253,7 +253,7 @@ class ControlLink(asyncio.Protocol):
         try:
             self._write(Frames.encode(NOTICE, 0, message))
         except ValueError as error:
-            _log.error("%r can't be sent: %s", message["op"], error)
+            _log.error("Cannot send control message %r: %s", message["op"], error)
 
     def close(self) -> None:
         """Close the link; `on_close` follows."""
@@ -286,7 +286,7 @@ class ControlLink(asyncio.Protocol):
         waiting, self._waiting = self._waiting, {}
         for future in waiting.values():
             if not future.done():
-                future.set_exception(ControlClosed("the other process is gone"))
+                future.set_exception(ControlClosed("the peer process has exited"))
                 future.exception()  # a request nobody awaits any more is no error
         for task in self._tasks:
             task.cancel()
@@ -309,7 +309,7 @@ class ControlLink(asyncio.Protocol):
             return
         if self._on_request is None:
             if kind == REQUEST:
-                self._write_failure(number, "nothing answers requests here")
+                self._write_failure(number, "this control link has no request handler")
             return
         try:
             result = self._on_request(body)
@@ -339,7 +339,7 @@ class ControlLink(asyncio.Protocol):
     def _fail(self, kind: int, number: int, body: Any, error: Exception) -> None:
         operation = body.get("op") if isinstance(body, dict) else None
         if isinstance(error, ControlClosed):
-            _log.debug("Control request %r ended: %s", operation, error)
+            _log.debug("Control request %r aborted: %s", operation, error)
         else:
             _log.error("Control request %r failed", operation, exc_info=error)
         if kind == REQUEST:

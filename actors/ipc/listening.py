@@ -45,5 +45,5 @@ def receive_listeners(channel: socket.socket, kinds: Sequence[str]) -> list[List
     if not data or flags & socket.MSG_CTRUNC or len(descriptors) != len(kinds):
         for descriptor in descriptors:
             os.close(descriptor)
-        raise ValueError(f"{len(descriptors)} listeners came where {len(kinds)} were announced")
+        raise ValueError(f"received {len(descriptors)} listening sockets, expected {len(kinds)}")
     return [listener_from(*pair) for pair in zip(descriptors, kinds, strict=True)]

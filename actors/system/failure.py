@@ -34,7 +34,9 @@ def run_process(loop: asyncio.AbstractEventLoop, start: Coroutine[Any, Any, None
 
 
 def _on_exception(loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
-    logger.critical("%s", context.get("message", "an exception"), exc_info=context.get("exception"))
+    logger.critical(
+        "%s", context.get("message", "Uncaught error"), exc_info=context.get("exception")
+    )
     if "handle" in context:
         for handler in logger.handlers:
             handler.flush()

@@ -16,7 +16,7 @@ def parse_cpulist(text: str) -> set[int]:
         first, dash, last = span.partition("-")
         low, high, stride = int(first), int(last if dash else first), int(step or 1)
         if not 0 <= low <= high <= PROCESSOR_MAX or stride < 1:
-            raise ValueError(f"not a list of processors: {text!r}")
+            raise ValueError(f"invalid CPU list: {text!r}")
         processors.update(range(low, high + 1, stride))
     return processors
 

@@ -1,6 +1,6 @@
 # docker build -f deploy/docker/Dockerfile -t shardis .
 #
-# The kernels are compiled in the first stage; the second has neither compiler nor sources.
+# The first stage compiles the extensions. The final image has no compiler or source tree.
 ARG PYTHON=3.13
 
 FROM python:${PYTHON}-slim AS build
@@ -23,6 +23,6 @@ WORKDIR /data
 VOLUME /data
 EXPOSE 6379
 HEALTHCHECK --interval=10s --timeout=5s --start-period=1m CMD ["answers"]
-# Arguments of `docker run` are directives: --maxmemory 1gb. Shards and workers are as many as the
-# container may use processors.
+# Pass directives as `docker run` arguments, e.g. --maxmemory 1gb. The default numbers of shards
+# and workers follow the container's CPU limit.
 ENTRYPOINT ["shardis-server", "/etc/shardis/shardis.conf"]

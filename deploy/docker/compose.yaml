@@ -6,11 +6,11 @@ services:
       dockerfile: deploy/docker/Dockerfile
     image: shardis
     command: ["--maxmemory", "1gb", "--maxmemory-policy", "allkeys-lru"]
-    # Reached from this machine only. Other services of this file use redis://shardis:6379.
+    # Published on loopback only. Other services in this file use redis://shardis:6379.
     ports: ["127.0.0.1:6379:6379"]
     volumes: ["data:/data"]
     restart: unless-stopped
-    # Time to save the data.
+    # Allow time for the final save.
     stop_grace_period: 2m
     read_only: true
     tmpfs: ["/tmp"]

@@ -1,7 +1,7 @@
 # kubectl apply -f deploy/kubernetes/shardis.yaml
 #
-# One server with a disk of its own; clients use redis://shardis:6379. There is no replication yet, so
-# more replicas would be servers that know nothing of each other: give it more processors instead.
+# One server with a persistent volume; clients use redis://shardis:6379. Extra replicas would be
+# independent servers with separate data, so scale by adding CPUs.
 apiVersion: v1
 kind: ConfigMap
 metadata:
@@ -12,7 +12,7 @@ data:
     protected-mode no
     dir /data
     appendonly yes
-    # Less than the memory of the container: clients and interpreters need some, too.
+    # Keep this below the container's limit, to leave room for client buffers and process overhead.
     maxmemory 3gb
 ---
 apiVersion: v1
@@ -37,7 +37,7 @@ spec:
     metadata:
       labels: {app: shardis}
     spec:
-      # SIGTERM: clients are served to the end of their commands, and data are saved.
+      # On SIGTERM the server finishes in-flight commands and saves its data.
       terminationGracePeriodSeconds: 300
       securityContext:
         runAsNonRoot: true
@@ -46,29 +46,28 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       containers:
         - name: shardis
-          image: shardis # from deploy/docker/Dockerfile, in a registry of yours
+          image: shardis # build deploy/docker/Dockerfile and push it to your registry
           ports:
             - {name: redis, containerPort: 6379}
           resources:
-            # Whole processors: there are as many shards and workers as the limit says.
+            # Use whole CPUs: the limit sets the default numbers of shards and workers.
             requests: {cpu: "2", memory: 4Gi}
             limits: {cpu: "2", memory: 4Gi}
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
             capabilities: {drop: [ALL]}
-          # Until all data are loaded, for half an hour at most.
+          # Allow up to 30 minutes to load the dataset.
           startupProbe:
             exec: {command: [answers]}
             periodSeconds: 2
             failureThreshold: 900
-          # No traffic while it does not serve, ...
+          # Route traffic only while the server is serving.
           readinessProbe:
             exec: {command: [answers]}
             periodSeconds: 5
             timeoutSeconds: 5
-          # ... but a new start only when not even the port answers: a shard that has died is started
-          # again by the server itself, with its data.
+          # Restart the container only if the port is closed. The server restarts dead shards itself.
           livenessProbe:
             tcpSocket: {port: redis}
             periodSeconds: 10

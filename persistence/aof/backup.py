@@ -48,7 +48,7 @@ def logs_in(directory: Path) -> list[tuple[Path, Manifest]]:
     owners = {manifest.owner for _, manifest in found}
     counts = {owner.rpartition(" ")[2] for owner in owners}
     if not found or len(counts) != 1 or (counts != {""} and counts != {str(len(found))}):
-        raise BackupError(f"{directory} has not the logs of all shards of a server")
+        raise BackupError(f"{directory} does not contain the AOF files of all shards")
     for index in range(len(found)):
         place = log_directory(directory, found[0][0].name, index, len(found))
         owner = owner_of(index, len(found))
@@ -78,7 +78,7 @@ def _check(path: Path, part: Part, data: mmap.mmap | bytes) -> None:
         except MergeError as error:
             raise BackupError(str(error)) from None
     elif whole_until(data) != len(data):
-        raise BackupError(f"{path} is damaged, or cut short")
+        raise BackupError(f"{path} is corrupt or truncated")
 
 
 def copy(source: Path, target: Path) -> None:
@@ -114,11 +114,11 @@ def cut_at(directory: Path, second: int) -> None:
             _cut(log, manifest, second)
             logs.append(Logged.read(log, manifest))
         except LogError as error:
-            raise BackupError(f"{log} is damaged: {error}") from None
+            raise BackupError(f"{log} is corrupt: {error}") from None
     try:
         go_back(directory, second)
     except LayoutError as error:
-        raise BackupError(f"The backup does not reach so far back: {error}") from None
+        raise BackupError(f"The backup does not go back that far: {error}") from None
     # Others may have built upon what goes here, so who lacks a part ends the logs of all.
     reports = [Report(log.era[0], False, log.numbers) for log in logs]
     for logged, verdict in zip(logs, verdicts(reports), strict=True):
@@ -129,7 +129,7 @@ def _cut(log: Path, manifest: Manifest, second: int) -> None:
     begun = created(log / manifest.base.name) if manifest.base is not None else 0
     if begun > second:
         when = datetime.fromtimestamp(begun).isoformat()
-        raise BackupError(f"The backup reaches back to {when} only: take an older one")
+        raise BackupError(f"The backup only goes back to {when}. Use an older backup")
     stamped = False
     undated = ""  # an increment of which nobody knows when it was written
     for at, part in enumerate(manifest.increments):

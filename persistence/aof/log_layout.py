@@ -72,14 +72,14 @@ def place_of(directory: Path) -> Path:
     except FileNotFoundError:
         return directory
     if number != str(directory.stat().st_ino):  # two servers would write to the same logs
-        problem = f"It is a copy: take it from {name}"
+        problem = f"This directory is a copy and must not share them. Copy them from {name}"
     elif not Path(name).is_dir():
-        problem = "That is not there: put it back"
+        problem = "That directory does not exist. Restore it"
     else:
         return place_of(Path(name))
     raise LayoutError(
-        f"{note} says that the append-only files are in {name}. {problem}, or delete {note} to go "
-        "on with what else is here"
+        f"{note} points to AOF files in {name}. {problem}, or delete {note} to start with the "
+        "data in this directory"
     )
 
 
@@ -112,12 +112,12 @@ def shards_of_logs(
         if manifest.parts:
             owner = OWNER.fullmatch(manifest.owner)
             if owner is None:
-                raise LayoutError(f"The append-only files in {log} do not say whose they are")
+                raise LayoutError(f"The AOF manifest in {log} does not name its shard")
             counts.add(int(owner[1]))
     if len(counts) > 1:
         raise LayoutError(
-            f"The append-only files in {directory}/shard-* are of servers with different numbers "
-            f"of shards: {', '.join(map(str, sorted(counts)))}"
+            f"The AOF files in {directory}/shard-* were written with different shard counts: "
+            f"{', '.join(map(str, sorted(counts)))}"
         )
     if counts:
         return counts.pop()

@@ -72,13 +72,17 @@ class Logged:
         """Put lines that nobody reads in the place of these parts. Raises OSError."""
         for at in parts:
             path, (number, _, _, offset, length) = self.parts[at]
-            logger.warning("Transaction %d is not complete: its part is dropped", number)
+            logger.warning("Discarding incomplete cross-shard transaction %d from the AOF", number)
             overwrite(path, offset, blank(length))
 
     def cut(self, part: int) -> None:
         """Forget all from this part on. Raises OSError."""
         path, (_, _, offset, _, _) = self.parts[part]
-        logger.warning("%s is cut at %d: other shards lack what follows", path.name, offset)
+        logger.warning(
+            "Truncating %s at offset %d: other shards lost part of a transaction logged there",
+            path.name,
+            offset,
+        )
         truncate_to(path, offset)
         for later in self.increments[self.increments.index(path) + 1 :]:
             truncate_to(later, 0)

@@ -61,13 +61,13 @@ class Manifest:
                 case ["shard", index, ranges] if index == str(len(shards)):
                     shards.append(parse_ranges(ranges, line, name))
                 case ["saving" | "shard", *_]:
-                    raise LayoutError(f"{name} is broken: {line!r}")
+                    raise LayoutError(f"{name} has an invalid line: {line!r}")
                 case []:
                     pass
                 case _:
                     others.append(line)
         if not shards:
-            raise LayoutError(f"{name} names no shard")
+            raise LayoutError(f"{name} lists no shards")
         return cls(tuple(shards), saving, tuple(others))
 
 
@@ -82,7 +82,7 @@ def parse_ranges(text: str, line: str, name: str) -> Ranges:
     for part in text.split(","):
         first, _, last = part.partition("-")
         if not (is_number(first) and is_number(last) and int(first) <= int(last) < SLOTS):
-            raise LayoutError(f"{name} is broken: {line!r}")
+            raise LayoutError(f"{name} has an invalid line: {line!r}")
         found.append((int(first), int(last)))
     return tuple(found)
 

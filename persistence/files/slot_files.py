@@ -65,7 +65,7 @@ def read_began(directory: Path) -> int:
         word, _, number = line.partition(" ")
         if word == BEGAN:
             if not is_number(number) or not int(number):
-                raise LayoutError(f"{SLOT_MAP} is broken: {line!r}")
+                raise LayoutError(f"{SLOT_MAP} has an invalid line: {line!r}")
             return int(number)
     return 0
 
@@ -103,7 +103,7 @@ def _read_moved(path: Path) -> list[tuple[int, int, Ranges, str]]:
                 slots = parse_ranges(ranges, line, MOVED_SLOTS)
                 found.append((int(second), int(shard), slots, line))
             case _:
-                raise LayoutError(f"{MOVED_SLOTS} is broken: {line!r}")
+                raise LayoutError(f"{MOVED_SLOTS} has an invalid line: {line!r}")
     return found
 
 
@@ -135,7 +135,9 @@ def go_back(directory: Path, second: int) -> None:
     while moved and moved[-1][0] > second:
         _, shard, ranges, line = moved.pop()
         if shard >= len(slots):
-            raise LayoutError(f"slots {line.split()[2]} were in shard {shard}, which has gone")
+            raise LayoutError(
+                f"slots {line.split()[2]} belonged to shard {shard}, which has been removed"
+            )
         for first, last in ranges:
             owners[first : last + 1] = [shard] * (last + 1 - first)
     masks = [bytes(owner == shard for owner in owners) for shard in range(len(slots))]

@@ -116,7 +116,7 @@ def sources(directory: Path, name: str, slots: Sequence[Ranges], index: int) -> 
         if _overlap(ranges, slots[index]):
             path = directory / f"shard-{number}" / name
             if not path.exists():
-                raise LayoutError(f"{MANIFEST} names {path}, which is not there")
+                raise LayoutError(f"{MANIFEST} lists {path}, which is missing")
             found.append(Source(path, ranges == slots[index]))
     return found
 

@@ -105,11 +105,11 @@ def _copy(file: BinaryIO, output: _Output, *, with_head: bool) -> None:
     size = os.fstat(file.fileno()).st_size
     head = file.read(min(size, HEAD_BYTES_MAX))
     if size < SIGNATURE_BYTES + len(END) + CHECKSUM_BYTES or not head.startswith(b"REDIS"):
-        raise MergeError(f"{path} is no RDB file")
+        raise MergeError(f"{path} is not an RDB file")
     try:
         start = _end_of_head(head)
     except IndexError:
-        raise MergeError(f"{path} is damaged") from None
+        raise MergeError(f"{path} is corrupt") from None
     end = size - CHECKSUM_BYTES - len(END)
     file.seek(0)
     seen = 0
@@ -117,7 +117,7 @@ def _copy(file: BinaryIO, output: _Output, *, with_head: bool) -> None:
     while seen < end:
         piece = file.read(min(PIECE_BYTES, end - seen))
         if not piece:
-            raise MergeError(f"{path} was cut short")
+            raise MergeError(f"{path} is truncated")
         sum_of_file = checksum(piece, sum_of_file)
         wanted = piece if with_head else piece[max(0, start - seen) :]
         if wanted:
@@ -126,7 +126,7 @@ def _copy(file: BinaryIO, output: _Output, *, with_head: bool) -> None:
     last = file.read()
     found = int.from_bytes(last[1:], "little")
     if last[:1] != END or (found and found != checksum(END, sum_of_file)):
-        raise MergeError(f"{path} is damaged")
+        raise MergeError(f"{path} is corrupt")
 
 
 def _end_of_head(data: bytes) -> int:

@@ -75,7 +75,7 @@ class Staged:
             try:
                 listener.listen(self.backlog)
             except OSError as error:  # somebody was quicker
-                logger.error("Cannot listen on %s any more: %s", describe(listener), error)
+                logger.error("Failed to resume listening on %s: %s", describe(listener), error)
 
 
 class Listeners:

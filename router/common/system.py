@@ -59,8 +59,8 @@ def clock(machine: Machine, _: Settings) -> str | None:
     if not source or source in GOOD_CLOCKS:
         return "" if source else None
     return (
-        f"Each reading of the time costs a system call (clock source '{source}'). Write the name "
-        f"of another one into /{path}; available_clocksource beside it has them."
+        f"Clock source '{source}' needs a system call for every time lookup. Pick a faster one "
+        f"from available_clocksource and write it to /{path}."
     )
 
 
@@ -69,9 +69,9 @@ def overcommit(machine: Machine, _: Settings) -> str | None:
     if mode != NEVER_OVERCOMMIT:
         return "" if mode else None
     return (
-        "The kernel refuses memory while there is still some (vm.overcommit_memory = 2), and a "
-        "process that is refused any ends. Run 'sysctl vm.overcommit_memory=1', and put the "
-        "setting into /etc/sysctl.d."
+        "Strict overcommit (vm.overcommit_memory = 2) can fail allocations and crash a process "
+        "while memory is still free. Run 'sysctl vm.overcommit_memory=1' and add the setting to "
+        "/etc/sysctl.d."
     )
 
 
@@ -81,8 +81,8 @@ def huge_pages(machine: Machine, _: Settings) -> str | None:
     if "[always]" not in modes:
         return "" if modes else None
     return (
-        "Transparent huge pages are always used, so that freed memory is given back late or never. "
-        f"Write 'madvise' into /{path}, at each start of the machine."
+        "Transparent huge pages are always enabled, so freed memory may never return to the OS. "
+        f"Write 'madvise' to /{path} on every boot."
     )
 
 
@@ -91,9 +91,9 @@ def backlog(machine: Machine, settings: Settings) -> str | None:
     if not allowed.isdecimal() or int(allowed) >= settings["tcp-backlog"]:
         return "" if allowed else None
     return (
-        f"The kernel keeps only {allowed} new connections waiting, not {settings['tcp-backlog']} "
-        f"(tcp-backlog). Run 'sysctl net.core.somaxconn={settings['tcp-backlog']}', and put the "
-        "setting into /etc/sysctl.d."
+        f"The kernel limits the listen backlog to {allowed}, below tcp-backlog "
+        f"({settings['tcp-backlog']}). Run 'sysctl net.core.somaxconn={settings['tcp-backlog']}' "
+        "and add the setting to /etc/sysctl.d."
     )
 
 
@@ -108,8 +108,8 @@ def open_files(machine: Machine, settings: Settings) -> str | None:
     if machine.is_privileged or allowed == "unlimited" or int(allowed) >= needed:
         return ""
     return (
-        f"A process may open {allowed} files, which is too few for {settings['maxclients']} "
-        f"clients (maxclients). Allow {needed}: LimitNOFILE in a unit of systemd, or 'ulimit -n'."
+        f"The open file limit of {allowed} is too low for maxclients ({settings['maxclients']}). "
+        f"Raise it to {needed} with 'ulimit -n', or LimitNOFILE in the systemd unit."
     )
 
 
@@ -121,9 +121,8 @@ def swap(machine: Machine, _: Settings) -> str | None:
     if not size or int(eagerness) <= SWAPPINESS_MAX:
         return ""
     return (
-        f"Data that are not used for a while are moved to the disk (vm.swappiness = {eagerness}), "
-        "and the next command for them waits, with all others of its shard. Run 'sysctl "
-        "vm.swappiness=1', and put the setting into /etc/sysctl.d."
+        f"Idle data may be swapped out (vm.swappiness = {eagerness}), and reading it back blocks "
+        "the whole shard. Run 'sysctl vm.swappiness=1' and add the setting to /etc/sysctl.d."
     )
 
 
@@ -133,14 +132,13 @@ def memory(machine: Machine, settings: Settings) -> str | None:
     wanted, advised = settings["maxmemory"], int(available * DATA_SHARE_MAX) >> 20
     if wanted > available * DATA_SHARE_MAX:
         return (
-            f"Data may take {wanted >> 20} MB (maxmemory) of the {available >> 20} MB that there "
-            "are: the kernel will end a process before the limit is reached. Set maxmemory to "
-            f"{advised}mb at most."
+            f"maxmemory is {wanted >> 20} MB with only {available >> 20} MB available, so the OOM "
+            f"killer may strike before the limit is reached. Set maxmemory to at most {advised}mb."
         )
     if not wanted and installed and available < installed * DATA_SHARE_MAX:
         return (
-            f"The control group (a container's, or a unit's) allows {available >> 20} MB, and the "
-            f"kernel ends a process when more is needed. Set maxmemory to {advised}mb at most."
+            "maxmemory is not set, and the kernel will kill a process if the cgroup limit of "
+            f"{available >> 20} MB is exceeded. Set maxmemory to at most {advised}mb."
         )
     return ""
 
@@ -150,8 +148,8 @@ def processors(machine: Machine, _: Settings) -> str | None:
     if share is None or share < THROTTLED_SHARE_MAX:
         return None if share is None else ""
     return (
-        f"The control group has used up its processor time in {share:.0%} of all periods, and "
-        "stands still for the rest of each. Raise the limit, or start fewer shards and io-workers."
+        f"The cgroup was CPU-throttled in {share:.0%} of its scheduling periods. Raise the CPU "
+        "limit, or use fewer shards and io-workers."
     )
 
 

@@ -188,11 +188,11 @@ class AppendOnly:
         self.manifest = read_manifest(self.directory, self.manifest.name)
         if self.manifest.parts and self.manifest.owner != self._owner:
             logger.warning(
-                "The append-only files in %s are those of %s",
+                "The AOF files in %s belong to %s",
                 self.directory,
-                self.manifest.owner or "a single server",
+                self.manifest.owner or "an unsharded server",
             )
-            raise LoadError("other shards' files")
+            raise LoadError("the AOF belongs to another shard")
         self.manifest = take_over_old_file(self.directory.parent, self.directory, self.manifest)
         if self.ask is not None:
             await self._agree(self.ask)
@@ -239,7 +239,7 @@ class AppendOnly:
         try:
             await self.load()
         except LoadError as error:
-            logger.warning("The append-only files can't be loaded again: %s. Exiting...", error)
+            logger.warning("Failed to reload the AOF: %s. Exiting...", error)
             os._exit(EXIT_FAILED)
         if self.on:
             self.log.attach()
@@ -256,7 +256,7 @@ class AppendOnly:
             self.era = answer["era"]
             logged.mend(Verdict(answer["drop"], answer["cut"]))
         except (OSError, LogError) as error:
-            logger.warning("The log can't be mended: %s", error)
+            logger.warning("Failed to recover cross-shard transactions in the AOF: %s", error)
             raise LoadError(str(error)) from None
         self._owed = answer["owed"]
         await ask({"op": "together", "step": "recovered"})
@@ -306,7 +306,9 @@ class AppendOnly:
         self.log.attach()
         self.on = self.has_base = True
         for number, time_ms, database, raw in self._owed:
-            logger.warning("Transaction %d is completed: this shard had not run its part", number)
+            logger.warning(
+                "Redoing committed transaction %d, which this shard had not applied", number
+            )
             run_part(self._runner, raw, number, database, time_ms)
         self._owed.clear()
         self.log.flush()
@@ -509,7 +511,7 @@ class AppendOnly:
         job(done.set_result)
         problem = await done
         if problem:
-            logger.warning("The append-only files can't be changed: %s", os.strerror(problem))
+            logger.warning("Failed to update the AOF files: %s", os.strerror(problem))
             raise OSError(problem, os.strerror(problem))
 
     def stop(self) -> None:
@@ -586,7 +588,7 @@ class AppendOnly:
         if problem:
             self._complain(problem)
         else:
-            logger.info("There is room for the AOF file again.")
+            logger.info("Disk space is available for the AOF again.")
         if self.room_error != problem:
             self.room_error = problem
             self.tell_trouble()
@@ -611,7 +613,7 @@ class AppendOnly:
 
     def _sync_failed(self, problem: int) -> None:
         if not self.on:  # it was switched off meanwhile
-            logger.warning("Fail to fsync the AOF file at its end: %s", os.strerror(problem))
+            logger.warning("Fail to fsync the AOF file before closing it: %s", os.strerror(problem))
             self._end_sync(False)
             self._release()
             return
@@ -654,7 +656,7 @@ class AppendOnly:
     def finish(self) -> None:
         """The shard ends: have all on the disk."""
         if self.on and not self.log.sync_now():
-            logger.warning("Fail to fsync the AOF file at the end")
+            logger.warning("Fail to fsync the AOF file on shutdown")
             if self._values["appendonly"]:  # else it counts no more
                 self.on_lost()
 

@@ -39,7 +39,7 @@ def read_manifest(directory: Path, name: str) -> Manifest:
     except ManifestError as error:
         logger.warning("*** FATAL AOF MANIFEST FILE ERROR ***")
         logger.warning(
-            "%s. Mend %s by hand, or restore a backup", error, manifests.path_of(directory, name)
+            "%s. Repair %s manually, or restore a backup", error, manifests.path_of(directory, name)
         )
         raise LoadError(str(error)) from None
     except OSError as error:
@@ -177,8 +177,8 @@ class LogLoading:
             for line in str(error).splitlines():
                 logger.warning("%s", line)
             logger.warning(
-                "Error reading the RDB base file %s, AOF loading aborted. Put back a whole one, or "
-                "restore a backup",
+                "Error reading the RDB base file %s, AOF loading aborted. Replace it with an "
+                "intact copy, or restore a backup",
                 part.name,
             )
             raise LoadError(str(error)) from None
@@ -208,7 +208,7 @@ class LogLoading:
             raise LoadError(str(error)) from None
         if replay.errors:
             logger.warning(
-                "%d commands of %s were answered with errors, the first one: %s",
+                "%d commands in %s failed during replay. First error: %s",
                 replay.errors,
                 part.name,
                 (replay.first_error or b"").decode(errors="replace"),
@@ -228,11 +228,11 @@ class LogLoading:
             if not is_last:
                 # Its end is not cut off: the next start would go on without it, and say nothing.
                 logger.warning(
-                    "Fatal error: the truncated file is not the last file. Put back a whole %s, or "
-                    "restore a backup: what follows depends on what is missing",
+                    "Fatal error: the truncated file is not the last file. Later files depend on "
+                    "the missing data. Replace %s with an intact copy, or restore a backup",
                     part.name,
                 )
-                raise LoadError("a file is truncated that is not the last one")
+                raise LoadError("an AOF file other than the last is truncated")
             logger.warning("!!! Truncating the AOF %s at offset %d !!!", part.name, valid)
             try:
                 truncate_to(self._directory / part.name, valid)
@@ -248,4 +248,4 @@ class LogLoading:
             "server.",
             part.name,
         )
-        raise LoadError("the end of the log is missing")
+        raise LoadError("the AOF is truncated")

@@ -73,7 +73,7 @@ class Resharding:
     async def run(self) -> None:
         """Return when the new logs are in their places. Raises LoadError."""
         logger.info(
-            "The number of shards was %d, now it is %d: writing the append-only files anew",
+            "Shard count changed from %d to %d: resharding the AOF",
             self._before,
             self._shards,
         )
@@ -92,7 +92,7 @@ class Resharding:
                 commit(self._directory)
             await self._together("moved")
         except (OSError, LayoutError, LogError, MergeError) as error:
-            logger.warning("The append-only files can't be written anew: %s", error)
+            logger.warning("Failed to reshard the AOF: %s", error)
             raise LoadError(str(error)) from None
 
     def progress(self) -> dict[str, Any] | None:

@@ -200,7 +200,7 @@ class Saving:
             operation = "fsync" if file.in_sync else "rdbSaveRio"
             logger.warning("Write error while saving DB to the disk(%s): %s", operation, problem)
         except asyncio.CancelledError:
-            problem = "given up"
+            problem = "aborted"
         finally:
             snapshot.close()
             if self.snapshot is snapshot:

@@ -322,7 +322,7 @@ def test_a_server_that_ends_before_the_first_base_begins_again(tmp_path: Path, s
         with started(ours(tmp_path, *LOGGED, shards=shards)) as server, server.client() as client:
             assert client.call("MGET", *"abcd") == b"*4\r\n" + b"$3\r\nnew\r\n" * 4
             assert client.call("WAITAOF", 1, 0, 0) == b"*2\r\n:1\r\n:0\r\n"
-    assert "had no base yet" not in server.log()
+    assert "initial AOF rewrite did not finish" not in server.log()
 
 
 def test_a_backup_is_of_one_moment_and_any_server_restores_it(tmp_path: Path) -> None:
@@ -557,7 +557,7 @@ def test_a_damaged_annotation_or_library_is_named(tmp_path: Path) -> None:
     whole = increment.read_bytes()
     increment.write_bytes(whole + b"#TXN 4098 2\r\n")
     server = ours(tmp_path, *LOGGED, shards=2)
-    with pytest.raises(ServerError, match="a broken annotation at offset"):
+    with pytest.raises(ServerError, match="an invalid annotation at offset"):
         server.start()
     server.kill()
     increment.write_bytes(whole)

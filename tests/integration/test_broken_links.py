@@ -80,11 +80,11 @@ def test_it_ends_where_the_fault_does_not(server: Leaving) -> None:
 
     with server.client() as client:
         limit = time.monotonic() + 3 * SECONDS_MAX
-        while "stay apart" not in server.log(1000):
+        while "Too many link failures" not in server.log(1000):
             assert time.monotonic() < limit
             if client.call("GET", HERE) != LOADING:
                 client.call("DEBUG", "PAUSE-CRON", "1")
-        assert server.log(1000).count("comes back") == 0
+        assert server.log(1000).count("restarting it") == 0
         time.sleep(0.2)
         assert client.call("GET", HERE) == LOADING
     assert LINKS_ANEW_MAX > 1

@@ -111,8 +111,8 @@ def test_a_renamed_log_file_is_begun_anew_without_a_signal(start: Start, tmp_pat
     eventually(lambda: READY in log.read_text())
     log.rename(old)
     os.kill(server.pids("shard")[0], signal.SIGKILL)
-    eventually(lambda: "shard 0 ended" in log.read_text())
-    assert "shard 0 ended" not in old.read_text()
+    eventually(lambda: "shard 0 exited" in log.read_text())
+    assert "shard 0 exited" not in old.read_text()
     assert server.text() == ""
 
 
@@ -158,7 +158,7 @@ def test_a_crash_leaves_its_stack_in_the_log(start: Start, tmp_path: Path, role:
     server = start("--logfile", str(log), ready=False)
     eventually(lambda: READY in log.read_text())
     os.kill(server.pids(role)[0], signal.SIGSEGV)
-    eventually(lambda: f"{role} 0 ended" in log.read_text())
+    eventually(lambda: f"{role} 0 exited" in log.read_text())
     assert "shardis crashed by signal: 11\nFatal Python error: Segmentation" in log.read_text()
     assert "killed by signal 11" in log.read_text()
 

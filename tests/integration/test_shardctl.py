@@ -133,7 +133,7 @@ def test_the_doctor_finds_what_a_test_has_done(own_server: Callable[..., Shardis
         client.call("CONFIG", "SET", "slowlog-log-slower-than", "0", "maxmemory", "1mb")
         client.call("GET", "key")
     done = shardctl(server, "doctor")
-    assert "Nothing is kept on disk" in done.stdout, done
+    assert "Persistence is disabled" in done.stdout, done
     assert "'shardctl slowlog'" in done.stdout
     assert len(as_json(server, "doctor", "--strict", code=1)["findings"]) >= 2
 

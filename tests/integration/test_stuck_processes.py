@@ -59,7 +59,7 @@ def test_a_stopped_shard_is_shown_as_stuck(own_server: Callable[..., Shardis]) -
     until(lambda: "shard1:state=up" in info(server), TIMEOUT_SECONDS, "still stuck")
     log = server.log()
     assert log.count(f"shard 1 (pid {pid}) is stuck") == 1
-    assert "shard 1 (pid" in log.partition("answers again")[0].splitlines()[-1]
+    assert "shard 1 (pid" in log.partition("responding again")[0].splitlines()[-1]
 
 
 def test_nobody_waits_for_a_stopped_shard_who_does_not_need_it(
@@ -87,7 +87,7 @@ def test_a_stopped_worker_is_replaced(own_server: Callable[..., Shardis]) -> Non
     pid = server.worker_pids()[0]
     with stopped(pid):
         until(
-            lambda: "worker 0 ended" in server.log() and "worker 0 is ready again" in server.log(),
+            lambda: "worker 0 exited" in server.log() and "worker 0 is ready again" in server.log(),
             TIMEOUT_SECONDS,
             "it is not replaced",
         )
@@ -144,7 +144,7 @@ def test_who_can_t_be_told_of_lost_rights_is_ended(own_server: Callable[..., Sha
                 assert client.read_reply() == b"+PONG\r\n"
         assert living is not None
         assert living.call("ACL", "SETUSER", "someone", "off") == b"+OK\r\n"
-    until(lambda: f"worker {victim} ended" in server.log(), TIMEOUT_SECONDS, "it goes on")
+    until(lambda: f"worker {victim} exited" in server.log(), TIMEOUT_SECONDS, "it goes on")
 
 
 class Streams:
@@ -192,4 +192,4 @@ def test_a_server_ends_though_its_clients_never_pause(own_server: Callable[..., 
     with Streams(server):
         server.process.terminate()
         assert server.process.wait(PATIENCE_SECONDS) == 0
-    assert "did not end in time" not in server.log()
+    assert "did not exit in time" not in server.log()

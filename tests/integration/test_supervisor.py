@@ -46,7 +46,7 @@ def test_a_killed_shard_is_restarted_with_the_next_epoch(server: Server) -> None
     )
     assert after["version"] > before["version"]
     assert after["slots"] == [[0, 8191, 0], [8192, 16383, 1]]
-    assert "shard 1 ended" in server.text()
+    assert "shard 1 exited" in server.text()
 
 
 def test_a_killed_worker_is_restarted_and_its_connections_are_forgotten(server: Server) -> None:

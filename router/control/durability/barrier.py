@@ -69,7 +69,7 @@ class Barrier:
             await self.hold(alone=alone)
             for question in questions:
                 if self.epochs != epochs:
-                    raise SaveError("a shard has started anew meanwhile")
+                    raise SaveError("a shard restarted during the operation")
                 answers = await self.ask_all(question() if callable(question) else question)
         finally:
             self.let_go()
@@ -111,7 +111,7 @@ class Barrier:
                 raise
             self.let_go()
             if time.monotonic() > deadline:
-                raise _not_now(NotNow("a command takes too long"))
+                raise _not_now(NotNow("timed out waiting for a running command"))
 
     async def _all_answer(self, deadline: float) -> None:
         """Wait for a shard that is busy before others are held up for it. Raises SaveError."""
@@ -120,7 +120,7 @@ class Barrier:
                 for shard in self._supervisor.shards:
                     await self.ask(shard, {"op": "heartbeat"})
         except TimeoutError:
-            raise _not_now(NotNow("a command takes too long")) from None
+            raise _not_now(NotNow("timed out waiting for a running command")) from None
 
     @property
     def _living(self) -> list[int]:
@@ -147,5 +147,5 @@ class Barrier:
         except ControlClosed:
             raise _not_now(ShardDown(shard, epoch, was_ready=True)) from None
         except ControlFailure as error:
-            _log.warning("%s failed at %r: %s", shard.name, message["op"], error)
+            _log.warning("%s failed to handle %r: %s", shard.name, message["op"], error)
             raise SaveError(str(error)) from None

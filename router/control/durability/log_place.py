@@ -68,9 +68,9 @@ class LogPlace:
                 self.let_go()
                 if alone:
                     raise layout.LayoutError(
-                        f"{self._config['dir']}/{log_layout.ELSEWHERE} leads to the append-only "
-                        f"files in {self.path}, which another server uses. Start this one in a "
-                        "directory of its own, or delete that file"
+                        f"{self._config['dir']}/{log_layout.ELSEWHERE} points to AOF files in "
+                        f"{self.path}, which another server is using. Start this server in its "
+                        "own directory, or delete that file"
                     ) from None
 
     def let_go(self) -> None:
@@ -139,8 +139,8 @@ class LogPlace:
         self.hold(alone=place != directory)
         if place != directory:
             _log.warning(
-                "The append-only files are in %s, as dir was changed while they were written. The "
-                "next rewrite moves them to %s",
+                "Using the AOF files in %s because dir was changed at run time. The next rewrite "
+                "will move them to %s",
                 place,
                 directory,
             )
@@ -154,11 +154,11 @@ class LogPlace:
             return True
         if self._has_younger_log():
             _log.warning(
-                "The append-only files had no base yet, and there is no snapshot since they were "
-                "switched off: what was logged until then is loaded"
+                "The initial AOF rewrite did not finish. Loading the previous AOF, which is "
+                "newer than the last snapshot"
             )
             return True
-        _log.warning("The append-only files had no base yet: the last snapshot is loaded instead")
+        _log.warning("The initial AOF rewrite did not finish. Loading the last snapshot instead")
         return False
 
     def _has_younger_log(self) -> bool:
@@ -180,8 +180,8 @@ class LogPlace:
             log_layout.note_place(directory, place)
         except OSError as error:
             _log.warning(
-                "The append-only files stay in %s until they are rewritten. A server that starts "
-                "with dir %s before that will not find them, as nothing can be written there: %s",
+                "The AOF files stay in %s until the next rewrite. Until then, a restart with dir "
+                "%s will not find them, because that directory is not writable: %s",
                 *(place, directory, error.strerror),
             )
 
@@ -209,7 +209,7 @@ class LogPlace:
         log_layout.forget_place(directory)
         self._elsewhere = directory if directory != Path(self._config["dir"]) else None
         self.hold()
-        _log.info("The append-only files are in %s now; those in %s are old", directory, before)
+        _log.info("Moved the AOF to %s. The AOF files in %s are obsolete", directory, before)
         for start in {before, *self._starts} - {directory}:
             with contextlib.suppress(OSError):  # whoever starts there finds the old ones
                 log_layout.note_place(start, directory)

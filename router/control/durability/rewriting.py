@@ -171,7 +171,7 @@ class Rewriter:
 
         def cut() -> Message:
             if switched != self._switched:
-                raise SaveError("appendonly was switched meanwhile")
+                raise SaveError("appendonly was changed during the rewrite")
             # A cut that fails before must not count: a shard that starts later would be alone in
             # the new era, and its parts of transactions without the others'.
             self._recovery.era += 1
@@ -194,7 +194,7 @@ class Rewriter:
     async def back_up(self) -> Path:
         """Have the logs up to now in a directory of their own, which is given. Raises SaveError."""
         if not self._config["appendonly"] or not self.is_whole.is_set():
-            raise SaveError("there is no append-only file")
+            raise SaveError("AOF is disabled or waiting for a rewrite")
         async with self._saver.busy, self.map_stays:
             directory = _new_backup(self._directory)
             await self._cut(self._directory, base=False)
@@ -203,7 +203,7 @@ class Rewriter:
             except BaseException:
                 shutil.rmtree(directory, ignore_errors=True)  # its links keep old logs on the disk
                 raise
-        _log.info("The append-only files up to now are in %s, too", directory)
+        _log.info("Created an AOF backup in %s", directory)
         return directory
 
     async def _link_logs(self, directory: Path) -> None:
@@ -250,7 +250,9 @@ class Rewriter:
         except OSError:
             pass  # the next one can do it, too
         except LayoutError as error:
-            _log.warning("%s: a backup does not reach back to before this slot moved", error)
+            _log.warning(
+                "%s. Backups cannot be restored to a time before this slot migration", error
+            )
         _log.info("Background AOF rewrite finished successfully")
         if switched == self._switched:
             self.has_base = True
@@ -268,7 +270,7 @@ class Rewriter:
     def _let_begin(self, switched: int) -> None:
         """What was logged before in any shard counts no more. Raises SaveError."""
         if switched != self._switched:
-            raise SaveError("appendonly was switched meanwhile")
+            raise SaveError("appendonly was changed during the rewrite")
         try:
             log_layout.let_begin(self._directory)
         except OSError as error:
@@ -281,9 +283,9 @@ class Rewriter:
         """
         async with self.map_stays:
             if switched != self._switched:
-                raise SaveError("appendonly was switched meanwhile")
+                raise SaveError("appendonly was changed during the rewrite")
             if epochs != self._barrier.epochs:
-                raise SaveError("a shard has started anew meanwhile")
+                raise SaveError("a shard restarted during the operation")
             try:
                 log_layout.let_begin(directory)
                 log_layout.finish_beginning(directory)
@@ -322,8 +324,8 @@ class Rewriter:
                 for path in log_layout.strays(log, manifests.read(log, name)):
                     self.scheduled = True
                     _log.warning(
-                        "The append-only files in %s still need %s, as the rewrite that was to "
-                        "move them has failed. Keep it until the next one, due soon, has succeeded",
+                        "A rewrite failed to move the AOF in %s, which still depends on %s. Keep "
+                        "that file until the scheduled retry succeeds",
                         log,
                         path,
                     )
@@ -380,7 +382,7 @@ class Rewriter:
                 log_layout.forget_place(directory)
                 self.place.hold()
         except OSError as error:
-            _log.warning("The append-only files can't be begun: %s", error.strerror)
+            _log.warning("Cannot initialize the AOF: %s", error.strerror)
             raise SaveError(str(error)) from None
 
     async def is_complete(self, seconds_max: float) -> bool:

@@ -78,6 +78,8 @@ def _child_main(
     except SystemExit:
         raise
     except BaseException:
-        _log.critical("%s %d ends by an error", role.value, boot.index, exc_info=True)
+        _log.critical(
+            "%s %d crashed with an unhandled exception", role.value, boot.index, exc_info=True
+        )
         logging.shutdown()
         sys.exit(1)

@@ -72,7 +72,12 @@ class Relinker:
         with contextlib.suppress(ControlClosed):
             await leave_participant(link, worker, epoch)
             if turn > LINKS_ANEW_MAX:
-                _log.error("%s and %s stay apart until one of them restarts", child.name, peer.name)
+                _log.error(
+                    "Too many link failures between %s and %s; not reconnecting until one of "
+                    "them restarts",
+                    child.name,
+                    peer.name,
+                )
                 return
             await asyncio.sleep(LINKS_ANEW_SECONDS)
             self.repair_directory()

@@ -39,7 +39,7 @@ async def ask(
             else:
                 answer.add_done_callback(partial(_pass_on, child, late))
             if is_awaited(child):  # else the log has said why
-                _log.warning("No answer from %s to %r", child.name, message.get("op"))
+                _log.warning("%s did not reply to %r", child.name, message.get("op"))
             results.append(None)
         else:
             try:
@@ -47,7 +47,7 @@ async def ask(
             except ControlClosed:
                 results.append(None)
             except ControlFailure as error:
-                _log.warning("%s failed at %r: %s", child.name, message.get("op"), error)
+                _log.warning("%s failed to handle %r: %s", child.name, message.get("op"), error)
                 results.append(None)
     return results
 

@@ -133,7 +133,9 @@ class Settlement:
 
     async def ask_logs(self, shard: int) -> None:
         """Have all shards load their logs, as only these know of a transaction of this dead one."""
-        _log.warning("Only the logs know what shard %d has done last: all shards load them", shard)
+        _log.warning(
+            "Shard %d died with a transaction in doubt. Reloading all shards from the AOF", shard
+        )
         # Whoever asks for this is a shard: its death must not end it.
         await asyncio.shield(self._begin(self._begin_anew()))
 
@@ -156,7 +158,10 @@ class Settlement:
         except ControlClosed:
             return
         except (ControlFailure, TimeoutError):
-            _log.warning("%s is killed: it does not end its commits with a dead shard", worker.name)
+            _log.warning(
+                "Killing %s: it failed to resolve in-flight commits after a shard crash",
+                worker.name,
+            )
             if worker.link is link:
                 self._kill(worker)
             return
@@ -172,12 +177,12 @@ class Settlement:
         ended = await end_transactions(links, answers, lost=lost, logged=self._has_logs())
         if ended is None:
             _log.warning(
-                "%s and a shard died in the middle of a transaction: all shards load their logs",
+                "%s and a shard died during a transaction. Reloading all shards from the AOF",
                 worker.name,
             )
             await self._begin_anew()
         elif any(ended):
             _log.warning(
-                "%s left %d transactions; %d were completed, %d had not begun",
+                "%s left %d transactions in flight: %d committed, %d aborted",
                 worker.name, sum(ended), *ended,
             )  # fmt: skip

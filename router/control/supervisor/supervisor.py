@@ -140,9 +140,9 @@ class Supervisor:
         while self.is_loading:
             for child in self.shards:
                 if child.unloadable:
-                    raise LoadFailed(f"{child.name} can't load its data")
+                    raise LoadFailed(f"{child.name} failed to load its data")
                 if child.process is None:
-                    raise StartError(f"{child.name} ended while data were being loaded")
+                    raise StartError(f"{child.name} exited while the dataset was loading")
                 child.changed.clear()
             changes = [asyncio.ensure_future(child.changed.wait()) for child in self.shards]
             try:
@@ -223,7 +223,7 @@ class Supervisor:
                     child.changed.clear()
                     await child.changed.wait()
         if child.epoch == epoch:
-            _log.warning("%s (pid %d) did not end in time; killing it", child.name, child.pid)
+            _log.warning("%s (pid %d) did not exit in time; killing it", child.name, child.pid)
             await self.end_child(child)
         while not child.ready and not self.stopping:
             child.changed.clear()
@@ -264,7 +264,7 @@ class Supervisor:
                     child.changed.clear()
                     await child.changed.wait()
         except TimeoutError:
-            raise StartError(f"{child.name} does not get ready") from None
+            raise StartError(f"timed out waiting for {child.name} to start") from None
 
     async def dismiss(self, worker: Child, seconds: float) -> None:
         """Let a worker end with its last client, or after so long; return when it accepts nobody.
@@ -291,7 +291,7 @@ class Supervisor:
 
     def _forget_gone(self) -> None:
         while self.workers[-1].leaving and self.workers[-1].process is None:
-            _log.info("%s has gone", self.workers[-1].name)
+            _log.info("Removed %s", self.workers[-1].name)
             self._forget_last(self.workers)
             self.broadcast_topology()
 
@@ -311,7 +311,7 @@ class Supervisor:
         except BaseException as error:
             await self.end_shard()
             if isinstance(error, OSError):
-                raise StartError(f"{child.name} cannot be started: {error.strerror}") from None
+                raise StartError(f"cannot start {child.name}: {error.strerror}") from None
             raise
         return child
 
@@ -413,7 +413,7 @@ class Supervisor:
             try:
                 send_listeners(child.descriptors, listeners)
             except OSError as error:
-                _log.error("%s takes no listeners: %s", child.name, error)
+                _log.error("Cannot pass listening sockets to %s: %s", child.name, error)
                 self._kill([child])
                 continue
             message = {"op": "listeners", "kinds": [listener.kind for listener in listeners]}
@@ -515,13 +515,13 @@ class Supervisor:
             async with asyncio.timeout(READY_SECONDS_MAX):
                 await child.changed.wait()
         except TimeoutError:
-            raise StartError(f"{child.name} does not get ready") from None
+            raise StartError(f"timed out waiting for {child.name} to start") from None
         if not child.ready and not child.loading and not child.unloadable:
-            raise StartError(f"{child.name} ended while starting")
+            raise StartError(f"{child.name} exited during startup")
 
     def _requested(self, child: Child, epoch: int, message: Message) -> Any:
         if not isinstance(message, dict):
-            raise TypeError("a control request is a map")
+            raise TypeError("a control request must be a map")
         if message.get("op") == "broken":
             self._spawn_task(self.relinker.relink(child.index, epoch, int(message["shard"])))
             return None
@@ -580,17 +580,23 @@ class Supervisor:
         retired, child.retires = child.retires, False
         how = f"killed by signal {-code}" if code is not None and code < 0 else f"exit code {code}"
         if retired:
-            _log.info("%s has ended as it was told to (pid %d)", child.name, pid)
+            _log.info("%s exited for a planned restart (pid %d)", child.name, pid)
         elif code == 0 and not (child.has_successor and child.joined):
-            _log.info("%s ended (pid %d): nobody uses it any more", child.name, pid)
+            _log.info("%s exited (pid %d): no longer needed", child.name, pid)
         elif not child.unloadable or child not in self._beginning:  # else it has said why itself
-            _log.warning("%s ended (pid %d, epoch %d, %s)", child.name, pid, child.epoch - 1, how)
+            _log.warning(
+                "%s exited unexpectedly (pid %d, epoch %d, %s)",
+                child.name,
+                pid,
+                child.epoch - 1,
+                how,
+            )
         if child in self._beginning:
             return
         if not child.joined:
             return
         if child.role is Role.SHARD and not retired:
-            _log.warning("%s had %d keys; it comes back with what is on disk", child.name, keys)
+            _log.warning("%s had %d keys; restarting it from the data on disk", child.name, keys)
         child.changed.clear()
         if retired:
             child.failures = 0
@@ -616,7 +622,7 @@ class Supervisor:
             try:
                 await self._fork(child)
             except OSError as error:  # no memory or no descriptors at the moment
-                _log.error("%s cannot be started: %s", child.name, error)
+                _log.error("Cannot start %s: %s", child.name, error)
                 await asyncio.sleep(BACKOFF_SECONDS_MAX)
         child.restarting = False
         if not child.has_successor and child.process is None:
@@ -648,7 +654,7 @@ class Supervisor:
             return True
         stuck = [child for child in alive if child.process is not None]
         for child in stuck:
-            _log.warning("%s (pid %d) did not end in time; killing it", child.name, child.pid)
+            _log.warning("%s (pid %d) did not exit in time; killing it", child.name, child.pid)
         self._kill(stuck)
         await asyncio.wait(ends)
         return False

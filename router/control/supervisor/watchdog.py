@@ -107,7 +107,7 @@ class Watchdog:
                 self._stuck(child, pulse)
             elif pulse.told and child.health == "up":
                 pulse.told = False
-                _log.warning("%s (pid %d) answers again", child.name, child.pid)
+                _log.warning("%s (pid %d) is responding again", child.name, child.pid)
             if child.health != before or child.health == "busy":  # maybe with a script by now
                 self._supervisor.health_changed.set()
         self._tell_workers([shard.index for shard in self._supervisor.shards if shard.is_stuck])
@@ -126,12 +126,12 @@ class Watchdog:
         if not pulse.told:
             pulse.told = True
             _log.warning(
-                "%s (pid %d) is stuck: no answer for %.1f seconds, and it does not run%s",
+                "%s (pid %d) is stuck: no heartbeat for %.1f seconds and no CPU activity%s",
                 child.name,
                 child.pid,
                 seconds,
                 f"; it will be killed after {limit} seconds" if limit else "",
             )
         if limit and seconds >= limit:
-            _log.warning("%s (pid %d) is killed, as it is stuck", child.name, child.pid)
+            _log.warning("Killing %s (pid %d) because it is stuck", child.name, child.pid)
             self._supervisor.kill_child(child)

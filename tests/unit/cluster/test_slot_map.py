@@ -28,7 +28,7 @@ def test_what_was_written_is_read_back_for_the_same_number_of_shards(tmp_path: P
     [
         ("shard 0 0-16383\nshard 1 5-5\n", "5-5 twice"),
         ("shard 0 0-99\nshard 1 101-16383\n", "does not assign slot 100"),
-        ("shard 0 0-99\nshard 1 x\n", "is broken"),
+        ("shard 0 0-99\nshard 1 x\n", "has an invalid line"),
     ],
 )
 def test_a_map_that_does_not_name_each_slot_once_is_refused(

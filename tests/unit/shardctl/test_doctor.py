@@ -35,7 +35,7 @@ def findings(
 def test_a_restarted_shard_is_a_risk_and_all_else_is_well() -> None:
     (found,) = findings()
     assert not found.is_wrong
-    assert found.what.startswith("shard 1 has ended")
+    assert found.what.startswith("shard 1 exited")
 
 
 @pytest.mark.parametrize("state", ["down", "stuck"])
@@ -51,7 +51,7 @@ def test_a_process_that_does_not_serve_is_wrong(state: str) -> None:
         ("rdb_last_bgsave_status:err", {}, True, "snapshot"),
         ("aof_last_write_status:err", {}, True, "append-only"),
         ("aof_delayed_fsync:3", {}, False, "3 times"),
-        ("", {"save": ""}, False, "Nothing is kept"),
+        ("", {"save": ""}, False, "Persistence is disabled"),
         ("used_memory:999 maxmemory:1000", {}, False, "maxmemory"),
         ("used_memory:1001 maxmemory:1000", {}, True, "maxmemory"),
         (
@@ -60,7 +60,7 @@ def test_a_process_that_does_not_serve_is_wrong(state: str) -> None:
             True,
             "nothing to evict",
         ),
-        (f"used_memory:{GIGABYTE} total_system_memory:{2 * GIGABYTE}", {}, False, "no limit"),
+        (f"used_memory:{GIGABYTE} total_system_memory:{2 * GIGABYTE}", {}, False, "not set"),
         (
             f"mem_fragmentation_ratio:2.5 mem_fragmentation_bytes:{GIGABYTE}",
             {},
@@ -68,8 +68,8 @@ def test_a_process_that_does_not_serve_is_wrong(state: str) -> None:
             "2.5 times",
         ),
         ("connected_clients:95 maxclients:100", {}, True, "95 clients"),
-        ("rejected_connections:7 maxclients:100", {}, False, "7 clients"),
-        ("", {"protected_mode": "no"}, True, "no password is needed"),
+        ("rejected_connections:7 maxclients:100", {}, False, "7 connections"),
+        ("", {"protected_mode": "no"}, True, "no password is required"),
     ],
 )
 def test_one_thing_is_found_alone(
@@ -132,4 +132,4 @@ def test_a_shard_with_most_of_the_data_is_named() -> None:
     sizes = (GIGABYTE, 1024, 1024)
     lines = (f"shard{index}:{shard},used_memory={size}" for index, size in enumerate(sizes))
     (found,) = findings(figures=" ".join(("shards:3", *lines)))
-    assert found.what.startswith("Shard 0 has 3.0 times")
+    assert found.what.startswith("Shard 0 holds 3.0 times")

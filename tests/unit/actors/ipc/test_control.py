@@ -116,7 +116,7 @@ def test_a_request_fails_with_the_text_of_the_other_side(run: Runner) -> None:
         answerer = await ControlLink.connect(right, fail)
         with pytest.raises(ControlFailure, match="LookupError: no such thing"):
             await asker.request({"op": "x"})
-        with pytest.raises(ControlFailure, match="nothing answers"):
+        with pytest.raises(ControlFailure, match="no request handler"):
             await answerer.request({"op": "x"})
         await close(asker, answerer)
 
@@ -139,10 +139,10 @@ def test_what_is_too_long_fails_and_the_link_goes_on(
             right, lambda message: (later if message["later"] else bytes)(message["length"])
         )
         for is_later in (False, True):
-            with pytest.raises(ControlFailure, match="a control message of"):
+            with pytest.raises(ControlFailure, match="too large"):
                 await asker.request({"length": 1000, "later": is_later})
             assert await asker.request({"length": 1, "later": is_later}) == b"\0"
-        with pytest.raises(ControlFailure, match="a control message of"):
+        with pytest.raises(ControlFailure, match="too large"):
             await asker.request({"op": "x" * 1000})
         asker.notify({"op": "long", "text": "x" * 1000})
         assert await asker.request({"length": 2, "later": False}) == b"\0\0"

@@ -47,5 +47,5 @@ def test_others_than_announced_are_refused(channel: tuple[socket.socket, socket.
     ours, theirs = channel
     with ours, theirs, listening() as one:
         send_listeners(ours, [one])
-        with pytest.raises(ValueError, match="1 listeners came where 2"):
+        with pytest.raises(ValueError, match="1 listening sockets, expected 2"):
             receive_listeners(theirs, ["tcp", "tcp"])

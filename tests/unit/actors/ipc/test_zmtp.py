@@ -137,10 +137,10 @@ def test_messages_may_come_in_any_pieces(messages: list[bytes], cuts: list[int])
         (GREETING[:10] + b"\1" + GREETING[11:], "does not speak ZMTP 3"),
         (GREETING[:12] + b"PLAIN".ljust(52, b"\0"), "mechanism is not NULL"),
         (GREETING + frame(b"early"), "a message before READY"),
-        (GREETING + frame(b"\5ERROR\4oops", COMMAND), "instead of a DEALER's READY"),
-        (GREETING + frame(READY.replace(b"DEALER", b"PUBLIC"), COMMAND), "instead of a DEALER's"),
-        (HELLO + frame(b"a part", MORE), "flags 0x1 of a message"),
-        (HELLO + frame(b"", 0x80), "flags 0x80 of a message"),
+        (GREETING + frame(b"\5ERROR\4oops", COMMAND), "expected a DEALER's READY"),
+        (GREETING + frame(READY.replace(b"DEALER", b"PUBLIC"), COMMAND), "expected a DEALER's"),
+        (HELLO + frame(b"a part", MORE), "invalid message flags 0x1"),
+        (HELLO + frame(b"", 0x80), "invalid message flags 0x80"),
     ],
 )
 def test_a_peer_that_speaks_otherwise_is_an_error(
@@ -235,7 +235,7 @@ def test_nothing_stays_in_the_directory(peer: Peer, tmp_path: Path) -> None:
 
 
 def test_endpoints_that_cannot_be(tmp_path: Path) -> None:
-    with pytest.raises(ValueError, match="no ipc endpoint"):
+    with pytest.raises(ValueError, match="not an ipc endpoint"):
         ZmtpLink("tcp://127.0.0.1:1", True)
     with pytest.raises(OSError, match="too long"):
         ZmtpLink(f"ipc://{tmp_path}/{'x' * 100}", True)

@@ -84,7 +84,7 @@ def test_a_file_that_is_cut_short_or_missing_is_found(tmp_path: Path) -> None:
     (log, _) = logs(tmp_path, [A], [B])
     path = log / f"{NAME}.1.incr.aof"
     path.write_bytes(A[:-1])
-    with pytest.raises(BackupError, match="cut short"):
+    with pytest.raises(BackupError, match="truncated"):
         check(tmp_path)
     path.unlink()
     with pytest.raises(BackupError, match="missing"):

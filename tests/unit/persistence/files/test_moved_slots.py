@@ -57,7 +57,7 @@ def test_the_map_is_that_of_the_end_of_the_second(
 
 def test_nobody_goes_back_to_a_shard_that_has_gone(directory: Path) -> None:
     slot_files.note_moved(directory, 30, [(7, 7, 2)])
-    with pytest.raises(layout.LayoutError, match="shard 2, which has gone"):
+    with pytest.raises(layout.LayoutError, match="shard 2, which has been removed"):
         slot_files.go_back(directory, 29)
     slot_files.go_back(directory, 30)
 
@@ -76,7 +76,7 @@ def test_a_damaged_line_is_named(directory: Path) -> None:
     for broken in ("x 0 5-6\n", "30\n", "30 0 6-5\n", "30 0 5-16384\n", f"30 {'9' * 5000} 5-6\n"):
         path.write_text(broken)
         for use in (slot_files.go_back, slot_files.forget_moved):
-            with pytest.raises(layout.LayoutError, match=r"shards.moved is broken"):
+            with pytest.raises(layout.LayoutError, match=r"shards.moved has an invalid line"):
                 use(directory, 20)
 
 

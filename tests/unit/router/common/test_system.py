@@ -79,6 +79,6 @@ def test_a_limit_that_the_group_can_not_hold_is_said(tmp_path: Path, config: Con
     config.load("maxmemory 900mb")
     ((name, text),) = warnings(config.values, limited)
     assert name == "memory-limit"
-    assert "Set maxmemory to 800mb at most" in text
+    assert "Set maxmemory to at most 800mb" in text
     config.load("maxmemory 800mb")
     assert not list(warnings(config.values, limited))

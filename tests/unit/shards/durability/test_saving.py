@@ -93,7 +93,7 @@ def test_a_save_that_is_given_up_at_once_has_an_outcome(tmp_path: Path) -> None:
             for _ in range(2):
                 router.notify({"op": "release", "abandon": True})
             await cut
-            assert (await router.request({"op": "saved"}, 10))["error"] == "given up"
+            assert (await router.request({"op": "saved"}, 10))["error"] == "aborted"
         assert links.saving.snapshot is None
         assert not path.exists()
 

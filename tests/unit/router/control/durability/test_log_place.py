@@ -118,14 +118,14 @@ def test_logs_that_are_in_use_are_followed_by_nobody(directories: list[Path]) ->
     a, b, _ = directories
     place, values = started_in(a)
     change_dir(place, values, b)
-    with pytest.raises(LayoutError, match="which another server uses"):
+    with pytest.raises(LayoutError, match="which another server is using"):
         found_from(b)
     assert found_from(a) == a, "as in redis-server"
     place.let_go()
     follower = LogPlace(config(b))
     follower.find()
     assert follower.path == a
-    with pytest.raises(LayoutError, match="which another server uses"):
+    with pytest.raises(LayoutError, match="which another server is using"):
         found_from(b)
     follower.let_go()
 
@@ -156,7 +156,7 @@ def test_a_copy_does_not_write_to_the_logs_of_the_original(directories: list[Pat
     a, b, c = directories
     LogPlace(config(a)).stay(b)
     shutil.copy(b / "log-elsewhere", c)
-    with pytest.raises(LayoutError, match="It is a copy: take it from"):
+    with pytest.raises(LayoutError, match="is a copy"):
         found_from(c)
 
 
@@ -165,5 +165,5 @@ def test_logs_that_have_gone_are_missed(directories: list[Path]) -> None:
     a, b, _ = directories
     LogPlace(config(a)).stay(b)
     a.rmdir()
-    with pytest.raises(LayoutError, match="That is not there: put it back"):
+    with pytest.raises(LayoutError, match="does not exist"):
         found_from(b)

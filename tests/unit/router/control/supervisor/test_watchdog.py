@@ -109,7 +109,7 @@ def test_one_that_neither_answers_nor_runs_is_stuck(
     caplog.set_level(logging.WARNING)
     one.look(1, one.shard, one.worker)
     assert one.shard.state == "up"
-    assert "answers again" in caplog.records[-1].message
+    assert "responding again" in caplog.records[-1].message
     assert one.worker.link.told[1:] == [{"op": "stuck", "shards": []}]
     assert one.supervisor.killed == []
 
