@@ -15,7 +15,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from hashlib import sha256
 from hmac import compare_digest
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from protocol.numbers import parse_int64
 from sessions.acl.denials import LUA, MULTI, TOPLEVEL, Denials
@@ -26,11 +26,11 @@ from sessions.acl.permissions import (
     PERMITTED,
     Permissions,
 )
+from sessions.stats.client_info import ClientInfo
 
 if TYPE_CHECKING:
     from protocol.commands import Command
     from protocol.table import NativeTable
-    from sessions.core.session import Session
 
 DEFAULT_USER: Final = b"default"
 DEFAULT_NUMBER: Final = 1
@@ -48,6 +48,13 @@ CHANGED_REASONS: Final = {
     DENIED_CHANNEL: b"no permission to access one of the channels used as arguments",
 }
 SORT_DENIED: Final = b"ERR %b option of SORT denied due to insufficient ACL permissions."
+
+
+class Client(ClientInfo, Protocol):
+    """A session whose commands are checked."""
+
+    @property
+    def permissions(self) -> Permissions: ...
 
 
 @dataclass(slots=True)
@@ -82,7 +89,7 @@ class Accounts:
         """Whether a client has to say AUTH before anything else."""
         return not (self.default.nopass and self.default.enabled)
 
-    def may_listen(self, session: Session, left: list[bytes]) -> bool:
+    def may_listen(self, session: ClientInfo, left: list[bytes]) -> bool:
         """Whether a client has subscribed to nothing but the channels that its user has left."""
         if session.subscribed is None:
             return True
@@ -118,7 +125,7 @@ class Accounts:
             return None
         return account.permissions
 
-    def refuse(self, session: Session, command: Command, verdict: int, subject: bytes) -> bytes:
+    def refuse(self, session: Client, command: Command, verdict: int, subject: bytes) -> bytes:
         """Note that a client's command is refused, for what it was; the error reply."""
         if verdict == DENIED_COMMAND:
             subject = command.name.lower().encode()
@@ -127,7 +134,7 @@ class Accounts:
         self.denials.note(verdict, context, subject, session.user, session, name)
         return denial(session.permissions, verdict, command)
 
-    def refuse_queued(self, session: Session, command: Command, args: list[bytes]) -> bytes | None:
+    def refuse_queued(self, session: Client, command: Command, args: list[bytes]) -> bytes | None:
         """The error of a command that was queued, and may not run at EXEC; None: it may."""
         verdict, at = session.permissions.verdict(args)
         if verdict == PERMITTED:
@@ -142,7 +149,7 @@ class Accounts:
         return account is None or account.permissions.limited
 
     def refuse_waiting(
-        self, number: int, args: list[bytes], client_id: int, session: Session | None
+        self, number: int, args: list[bytes], client_id: int, session: ClientInfo | None
     ) -> bytes | None:
         """The error of a command that has waited, and may not run any more; None: it may."""
         command = self.table.table.by_id[self.table.lookup(args)]
@@ -166,7 +173,7 @@ class Accounts:
         verdict: int,
         subject: bytes,
         client_id: int,
-        session: Session | None,
+        session: ClientInfo | None,
         caller: int,
     ) -> bytes:
         """The error of a command that a script of this user may not run; `caller`: EVAL's id."""

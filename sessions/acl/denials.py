@@ -15,7 +15,7 @@ from sessions.acl.permissions import DENIED_CHANNEL, DENIED_COMMAND, DENIED_KEY
 from sessions.stats.description import describe
 
 if TYPE_CHECKING:
-    from sessions.core.session import Session
+    from sessions.stats.client_info import ClientInfo
 
 DENIED_AUTH: Final = 3
 REASONS: Final = {
@@ -88,7 +88,7 @@ class Denials:
         context: str,
         subject: bytes,
         user: bytes,
-        client: Session | int,
+        client: ClientInfo | int,
         command: str | None = None,
     ) -> None:
         """Note a denial; `client` is the id of one whose connection is another process's.

@@ -6,12 +6,13 @@ redirects to, and tells the shards afterwards (sessions/host/barriers).
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any, Final
 
 from protocol.commands import F, Place, command
 from protocol.errors import NOT_INTEGER, SYNTAX, CommandError
 from protocol.numbers import parse_int64
+from sessions.core.push_state import Tracker
 
 if TYPE_CHECKING:
     from protocol.reply import Reply
@@ -50,20 +51,6 @@ NOT_OPTOUT = b"ERR CLIENT CACHING NO is only valid when tracking is enabled in O
 
 CONNECTION: dict[str, Any] = {"group": "connection"}
 OWN = F.NOSCRIPT | F.LOADING | F.STALE
-
-Send = Callable[[bytes], bool]
-"""Sends the client that is redirected to what follows the word "invalidate"; False: it has gone."""
-
-
-class Tracker:
-    """What a client has said: whom it redirects to, and which prefixes it wants to hear of."""
-
-    __slots__ = ("prefixes", "redirect", "send")
-
-    def __init__(self, redirect: int, send: Send | None, prefixes: list[bytes]) -> None:
-        self.redirect = redirect  # a client id; 0: to nobody
-        self.send = send
-        self.prefixes = prefixes
 
 
 def redirections(args: Sequence[bytes]) -> list[int]:

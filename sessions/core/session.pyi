@@ -1,20 +1,44 @@
-from typing import Any, final
+from collections.abc import Callable, Iterable
+from typing import Any, Protocol, final, type_check_only
 
 from typing_extensions import Buffer
 
 from actors.ipc.page import SharedPage
 from protocol.commands import CommandTable
+from protocol.reply import Reply
 from protocol.table import NativeTable
 from sessions.acl.accounts import Accounts
 from sessions.acl.permissions import Permissions
 from sessions.cluster.cluster import Cluster
-from sessions.commands.tracking import Tracker
-from sessions.push.monitors import Viewer
-from sessions.push.subscriptions import Subscriptions
-from sessions.push.tracking import Trackers
+from sessions.core.push_state import Send, Tracker, Viewer
 from sessions.stats.counts import CommandCounts
 from sessions.stats.feed import Feed
 from sessions.stats.slowlog import Monitor
+
+@type_check_only
+class _Subscriptions(Protocol):
+    """The pub/sub registry that a host plugs in: sessions.push.subscriptions."""
+
+    gathers: bool
+    def change(self, session: Session, word: bytes, names: list[bytes], reply: Reply) -> None: ...
+    def announce(self, session: Session, done: Callable[[], None]) -> None: ...
+    def confirm(self, session: Session, reply: bytes) -> None: ...
+    def leave(self, session: Session) -> None: ...
+    def check(self) -> None: ...
+    @property
+    def by_kind(self) -> list[dict[bytes, dict[Session, Any]]]: ...
+    @property
+    def figures(self) -> tuple[int, int, int]: ...
+
+@type_check_only
+class _Trackers(Protocol):
+    """The tracking registry that a host plugs in: sessions.push.tracking."""
+
+    routes: dict[int, Send]
+    def set(self, session: Session, flags: Iterable[str], tracker: Tracker) -> None: ...
+    def stop(self, session: Session) -> None: ...
+    def cache_next(self, session: Session) -> None: ...
+    def flags_of(self, session: Session) -> list[str]: ...
 
 class Subscribed:
     """What a client has subscribed to."""
@@ -63,7 +87,7 @@ class Session:
     def close_after_reply(self) -> None: ...
     subscribed: Subscribed | None  # None: to nothing
     @property
-    def subscriptions(self) -> Subscriptions | None: ...  # of its process
+    def subscriptions(self) -> _Subscriptions | None: ...  # of its process
     @property
     def subscribes(self) -> bool: ...  # it has subscribed to something
     @property
@@ -87,7 +111,7 @@ class Session:
     tracks: bool  # what its next command reads is remembered for it
     behalf: int  # of an internal session: the client for which it runs; 0: none
     @property
-    def trackers(self) -> Trackers: ...
+    def trackers(self) -> _Trackers: ...
     # SCRIPT DEBUG
     @property
     def can_debug(self) -> bool: ...  # here scripts can be debugged
@@ -188,7 +212,7 @@ class DispatcherBase:
     monitor: Monitor | None
     slow_us: int
     trackers: Any  # sessions.tracking.Trackers; None: nobody can track keys
-    subscriptions: Subscriptions | None
+    subscriptions: _Subscriptions | None
     def __init__(self, table: NativeTable) -> None: ...
     def set_memory_limit(self, page: SharedPage, maximum: int) -> None: ...
     @property

@@ -18,8 +18,9 @@ from actors.ipc.control import ControlClosed, ControlFailure, ControlLink
 from protocol.commands import Command, F, Place
 from protocol.errors import INTERNAL_ERROR, CommandError
 from sessions.cluster.targets import LoopWaits, Targets
-from sessions.commands.tracking import Send, redirections
+from sessions.commands.tracking import redirections
 from sessions.core.dispatcher import Dispatcher
+from sessions.core.push_state import Send
 from sessions.core.session import Session
 from sessions.host.clients import send_here, sessions_of
 from sessions.net.reactor import Reactor

@@ -17,12 +17,12 @@ and is told {"op": "feed-due"} when there is something to take again.
 from __future__ import annotations
 
 import logging
-import time
 from collections import deque
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Any, Final
 
 from actors.ipc.control import cut
+from sessions.core.push_state import Viewer
 from sessions.stats.feed import Feed, text
 
 if TYPE_CHECKING:
@@ -32,15 +32,6 @@ if TYPE_CHECKING:
 
 OPERATIONS: Final = frozenset({"monitored", "feed-take", "feed-rest", "feed-show", "feed-lost"})
 logger = logging.getLogger("shardis")
-
-
-class Viewer:
-    """What a session in monitor mode knows of that."""
-
-    __slots__ = ("since_ns",)
-
-    def __init__(self) -> None:
-        self.since_ns = time.monotonic_ns()  # it is shown nothing that ran earlier
 
 
 class Monitors:

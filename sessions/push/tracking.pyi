@@ -1,7 +1,7 @@
 from collections.abc import Iterable
 from typing import Any, final
 
-from sessions.commands.tracking import Send, Tracker
+from sessions.core.push_state import Send, Tracker
 from sessions.core.session import Session
 
 @final

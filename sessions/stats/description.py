@@ -6,10 +6,10 @@ import time
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from sessions.core.session import Session
+    from sessions.stats.client_info import ClientInfo
 
 
-def describe(session: Session, command: str | None = None) -> bytes:
+def describe(session: ClientInfo, command: str | None = None) -> bytes:
     """One client, as CLIENT LIST shows it, without the line's end. O(blocks of its output).
 
     `command`: what it runs now, where the session itself has not noted that yet.
@@ -51,7 +51,7 @@ def describe(session: Session, command: str | None = None) -> bytes:
     return b" ".join(b"%b=%b" % (name.encode(), _text(value)) for name, value in fields)
 
 
-def flags_of(session: Session) -> str:
+def flags_of(session: ClientInfo) -> str:
     """The letters of Redis for the states that a client is in; N for none."""
     tracking = session.trackers.flags_of(session) if session.tracker is not None else []
     letters = (

@@ -14,7 +14,8 @@ from actors.ipc.control import ANSWER, PART_BYTES, REQUEST, Frames
 from protocol.table import NativeTable
 from router.control.clients.feed import MonitorFeed
 from router.table import full_table
-from sessions.push.monitors import Monitors, Viewer
+from sessions.core.push_state import Viewer
+from sessions.push.monitors import Monitors
 from sessions.stats.feed import Feed
 
 TABLE = NativeTable(full_table())

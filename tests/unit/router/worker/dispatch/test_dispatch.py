@@ -8,7 +8,7 @@ from collections.abc import Sequence
 import pytest
 
 from protocol.reply import Reply
-from sessions.commands.tracking import Tracker
+from sessions.core.push_state import Tracker
 from tests.support.envelopes import (
     PART,
     PART_PARKED,
