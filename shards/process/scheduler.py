@@ -49,7 +49,7 @@ class Scheduler:
         if self.deadline_timer is not None:
             self.deadline_timer.cancel()
         # Its time is up once the clock is beyond it.
-        until_ms = self.executor.serving.blocking.deadline_ms + 1 - time.time() * 1000
+        until_ms = self.executor.serving.blocking.deadline_ms + 1 - time.monotonic() * 1000
         self.deadline_timer = self.loop.call_later(max(until_ms, 0.0) / 1000, self._expire_waiters)
 
     def _expire_waiters(self) -> None:

@@ -281,7 +281,7 @@ cdef class Executor:
         return self.answers.serving
 
     def expire_waiters(self):
-        """Answer commands whose time is up; the next deadline, in Unix ms, or 0."""
+        """Answer commands whose time is up; the next deadline, in monotonic ms, or 0."""
         next_ms = self.answers.serving.expire()
         self.parked.run_granted()
         self.answers.send()

@@ -17,7 +17,7 @@ from protocol.envelope cimport (
     RUN_ATOMIC, RUN_COMMIT, RUN_INTERNAL, RUN_MULTI, RUN_NO_TOUCH, RUN_QUIET, RUN_TRANSACTION,
 )
 from protocol.histogram cimport Histograms, histogram_record
-from protocol.native cimport DEBUG, CLOCK_REALTIME, clock_ns, fatal, likely, ticks, unlikely
+from protocol.native cimport DEBUG, CLOCK_MONOTONIC, CLOCK_REALTIME, clock_ns, fatal, likely, ticks, unlikely
 from protocol.reply cimport Reply, reply_error
 from protocol.resp cimport Span
 from protocol.slots cimport SLOTS, key_slot
@@ -188,11 +188,11 @@ cdef class Runner:
 
     def _calibrate(self):
         """How fast the tick counter runs: measured over 2 ms."""
-        cdef int64_t started = clock_ns(CLOCK_REALTIME)
+        cdef int64_t started = clock_ns(CLOCK_MONOTONIC)
         cdef uint64_t first = ticks()
-        while clock_ns(CLOCK_REALTIME) - started < 2_000_000:
+        while clock_ns(CLOCK_MONOTONIC) - started < 2_000_000:
             pass
-        self.ticks_per_ms = (ticks() - first) * 1e6 / (clock_ns(CLOCK_REALTIME) - started)
+        self.ticks_per_ms = (ticks() - first) * 1e6 / (clock_ns(CLOCK_MONOTONIC) - started)
         self.ns_per_tick = 1e6 / self.ticks_per_ms
 
     cdef int start_batch(self) except -1:

@@ -21,7 +21,7 @@ class Serving:
     @property
     def blocking(self) -> Blocking: ...
     def expire(self) -> int:
-        """Answer those whose time is up; the next deadline in Unix ms, or 0."""
+        """Answer those whose time is up; the next deadline in monotonic ms, or 0."""
     def leave_slots(
         self, slots: bytes, moved: Callable[[int, Session], bytes] | None = None
     ) -> None:

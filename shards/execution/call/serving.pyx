@@ -5,7 +5,7 @@ from protocol.requests import encode
 
 cimport cython
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
-from libc.stdint cimport int32_t, int64_t, uint8_t, uint16_t, uint32_t, uint64_t
+from libc.stdint cimport INT64_MAX, int32_t, int64_t, uint8_t, uint16_t, uint32_t, uint64_t
 from libc.string cimport memset
 
 from actors.ipc.mailbox cimport Message
@@ -14,7 +14,7 @@ from protocol.buffer cimport Buffer, buffer_append, buffer_free
 from protocol.envelope cimport (
     BULK_BYTES_MIN, CANCEL_ERROR, CANCEL_GONE, CANCEL_TIMEOUT, RUN_REPLY_OFF, CommandHeader, RunHeader,
 )
-from protocol.native cimport unlikely
+from protocol.native cimport CLOCK_MONOTONIC, clock_ns, unlikely
 from protocol.reply cimport reply_error, reply_null_array
 from protocol.slots cimport key_slot
 from protocol.table cimport CommandSpec
@@ -50,6 +50,20 @@ def with_time_left(list args not None, int64_t left_ms):
         return [*args[:at], b"%d" % left_ms, *args[at + 1:]]
     at = 1 if name in (b"BLMPOP", b"BZMPOP") else len(args) - 1
     return [*args[:at], b"%d.%03d" % divmod(left_ms, 1000), *args[at + 1:]]
+
+
+cdef int64_t monotonic_ms(Runner runner) noexcept:
+    """The clock of waiters' deadlines. A test's virtual clock stands in for it."""
+    if runner.clock is not None:
+        return runner.keyspace.store.now_ms
+    return clock_ns(CLOCK_MONOTONIC) // 1_000_000
+
+
+cdef int64_t monotonic_deadline(Runner runner, int64_t unix_ms) noexcept:
+    """Convert a handler's deadline, so that a step of the system clock does not affect it."""
+    cdef int64_t now_ms = monotonic_ms(runner)
+    cdef int64_t left_ms = max(unix_ms - runner.keyspace.store.now_ms, 0)
+    return now_ms + min(left_ms, INT64_MAX - now_ms)
 
 
 cdef inline bint takes_nothing(const Waiter *waiter) noexcept nogil:
@@ -128,6 +142,8 @@ cdef class Serving:
         waiter.wants = self.runner.shard.block.wants
         waiter.on_removal = self.runner.shard.block.on_removal
         waiter.deadline_ms = self.runner.shard.block.deadline_ms
+        if waiter.deadline_ms and call != &self.call:       # a retry keeps its converted deadline
+            waiter.deadline_ms = monotonic_deadline(self.runner, waiter.deadline_ms)
         waiter.session = call.session if link == LINK_PORT else NULL
         waiter.command.id = call.id
         # A copy may be elsewhere than the arguments that the call has.
@@ -468,7 +484,7 @@ cdef class Serving:
         self.runner.start_batch()
         self.announced_ms = 0
         while True:
-            waiter = blocking_expired(self.table, self.table.store.now_ms)
+            waiter = blocking_expired(self.table, monotonic_ms(self.runner))
             if waiter == NULL:
                 break
             self._end(waiter, CANCEL_TIMEOUT, False)
@@ -557,7 +573,7 @@ cdef class Serving:
         if error is None:
             self.answerer.parse_command(raw_of(waiter), &waiter.command, &argv)
             arguments = [PyBytes_FromStringAndSize(argv.args[i].data, argv.args[i].length) for i in range(argv.argc)]
-            left_ms = max(waiter.deadline_ms - self.table.store.now_ms, 1) if waiter.deadline_ms else 0
+            left_ms = max(waiter.deadline_ms - monotonic_ms(self.runner), 1) if waiter.deadline_ms else 0
             command = encode(with_time_left(arguments, left_ms))
             if len(command) > BULK_BYTES_MIN:
                 error = UNBLOCKED           # so many keys that it would have to go as a large reply

@@ -15,7 +15,7 @@ Contract
 3. A note keeps its queue alive, even if all its waiters leave meanwhile.
 4. A waiter has one owner: a link and a client's slot there, a slot at the shard's port, or the id of a
    worker's transaction. It is found by that, and an owner waits once.
-5. Times are Unix milliseconds. A waiter's time is up once the clock is beyond its deadline, as in Redis.
+5. Times are monotonic milliseconds. A waiter's time is up once the clock is beyond its deadline, as in Redis.
 
 Adding and removing costs O(keys + log(waiters with a deadline)). Nothing here knows commands.
 """
