@@ -71,6 +71,12 @@ cdef enum:
     HEARERS_MAX = 256                   # subscribers that are written to before others have a turn
 
 SHORT_SECONDS = 0.01    # a pause where not even a spare descriptor is left
+# Errors of a single pending connection, see accept(2). Stopping at them would let a flood of
+# broken connections starve the good ones queued behind (CVE-2025-48367 in Redis).
+ACCEPT_RETRY_ERRORS = frozenset({
+    _errno.ECONNABORTED, _errno.EHOSTDOWN, _errno.EHOSTUNREACH, _errno.ENETDOWN, _errno.ENETUNREACH,
+    _errno.ENONET, _errno.ENOPROTOOPT, _errno.EOPNOTSUPP, _errno.EPROTO,
+})
 
 logger = logging.getLogger("shardis")
 
@@ -224,7 +230,9 @@ cdef class Reactor:
             except OSError as error:
                 if error.errno in (_errno.EMFILE, _errno.ENFILE):
                     self._refuse_without_descriptor(listener)
-                return 0        # nothing left, or the peer has gone
+                elif error.errno in ACCEPT_RETRY_ERRORS:
+                    continue
+                return 0
             try:
                 connection.setblocking(False)
                 if connection.family != _socket.AF_UNIX:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import errno
 import re
 import select
 import socket
@@ -10,7 +11,7 @@ from collections.abc import Iterator
 from functools import partial
 from pathlib import Path
 from typing import Any
-from unittest.mock import patch
+from unittest.mock import Mock, patch
 
 import pytest
 
@@ -438,3 +439,21 @@ def test_few_replies_wait_a_moment_for_the_rest_of_their_pipeline(
     rig.shards[1].answer(reply_to(second, b"$1\r\nb\r\n"))
     rig.tick()
     assert received(connection) == b"$1\r\nb\r\n"
+
+
+@pytest.mark.parametrize(
+    ("code", "retries"),
+    [(errno.ECONNABORTED, True), (errno.EPROTO, True), (errno.ENOMEM, False)],
+)
+def test_a_broken_connection_does_not_delay_the_next_accept(
+    rig: Rig, code: int, retries: bool
+) -> None:
+    readable, peer = socket.socketpair()
+    with readable, peer:
+        peer.send(b"x")
+        listener, take = Mock(fileno=readable.fileno), Mock()
+        listener.accept.side_effect = [OSError(code, ""), (peer, ""), BlockingIOError()]
+        rig.reactor.listen(listener, take)
+        rig.reactor.tick()
+        rig.reactor.stop_listening()
+    assert take.called == retries
