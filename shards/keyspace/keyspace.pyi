@@ -119,7 +119,3 @@ class Keyspace:
     def swap(self, first: int, second: int) -> None: ...
     def active_expire(self, budget_us: int, effort: int) -> int: ...  # how many keys expired
     def check(self) -> None: ...  # AssertionError on a broken invariant. O(n)
-
-def tune_allocator() -> None: ...  # once per shard process: no stalls in malloc
-def allocator_figures() -> dict[str, int]: ...
-def trim_memory() -> None: ...  # give free memory back to the system; may stall

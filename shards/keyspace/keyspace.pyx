@@ -9,10 +9,7 @@ from shards.keyspace.entry cimport part_of
 from shards.keyspace.fenwick cimport fenwick_add
 from shards.keyspace.hidden cimport set_hidden
 from shards.keyspace.invariants cimport store_check
-from shards.memory.allocation cimport (
-    M_ARENA_MAX, M_MXFAST, M_TRIM_THRESHOLD, malloc_trim, malloc_usable_size, mallinfo2,
-    mallinfo2_t, mallopt,
-)
+from shards.memory.allocation cimport malloc_usable_size
 from shards.keyspace.reaper cimport (
     reaper_free_blob, reaper_free_database, reaper_free_value, reaper_freed, reaper_start,
     reaper_stop, reaper_waiting,
@@ -39,37 +36,6 @@ cdef dict ENCODING_NAMES = {
     ENCODING_HT: b"hashtable", ENCODING_INTSET: b"intset", ENCODING_SKIPLIST: b"skiplist",
     ENCODING_QUICKLIST: b"quicklist", ENCODING_STREAM: b"stream", ENCODING_LISTPACK: b"listpack",
 }
-
-
-def tune_allocator() -> None:
-    """Make malloc's stalls go away; a shard process calls it once, before it has data.
-
-    glibc puts small freed blocks aside (fastbins) and merges them all in one go, and gives the
-    top of the heap back within one free(): with a million deleted keys each takes a command 3 to
-    6 ms. Without both, no operation takes more than 0.3 ms (bench/micro/bench_keyspace.py).
-    One arena for all threads lets the reaper sort what it frees (shards/memory/allocation.pxd),
-    instead of leaving that to the next commands.
-    """
-    mallopt(M_MXFAST, 0)
-    mallopt(M_TRIM_THRESHOLD, -1)
-    mallopt(M_ARENA_MAX, 1)
-
-
-def trim_memory() -> None:
-    """Give free memory back to the system (MEMORY PURGE, an idle shard). O(free memory)"""
-    with nogil:
-        malloc_trim(0)
-
-
-def allocator_figures() -> dict[str, int]:
-    """What glibc's malloc says of this process, in bytes. O(free chunks)"""
-    cdef mallinfo2_t info
-    with nogil:
-        info = mallinfo2()
-    return {
-        "arena": info.arena, "mapped": info.hblkhd, "in_use": info.uordblks, "free": info.fordblks,
-        "trimmable": info.keepcost, "chunks_free": info.ordblks,
-    }
 
 
 cdef void let_scratch_go(EntryList *found) noexcept:

@@ -37,9 +37,10 @@ from shards.execution.batch.executor import Executor
 from shards.execution.call.runner import Runner
 from shards.execution.scripts import scripts
 from shards.inspect import contract
-from shards.keyspace.keyspace import Keyspace, trim_memory, tune_allocator
+from shards.keyspace.keyspace import Keyspace
 from shards.lane.context import Context, Settings
 from shards.lane.handler import NativeLane
+from shards.memory.heap import trim_memory, tune_allocator
 from shards.migration.moving import ALL_SLOTS, Moving
 from shards.migration.moving import OPERATIONS as MOVING
 from shards.port.port import ShardPort

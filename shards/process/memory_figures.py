@@ -14,7 +14,8 @@ from typing import Final
 
 from actors.system.figures import resident_bytes
 from shards.execution.batch.executor import Executor
-from shards.keyspace.keyspace import Keyspace, allocator_figures
+from shards.keyspace.keyspace import Keyspace
+from shards.memory.heap import allocator_figures
 
 REST: Final = 50
 """After the indexes were measured, for so many times as long they are not measured again."""

@@ -9,7 +9,7 @@ from shards.durability.appendonly import AppendOnly
 from shards.durability.saving import Saving
 from shards.execution.batch.executor import Executor
 from shards.execution.scripts.scripts import ShardScripts
-from shards.keyspace.keyspace import allocator_figures
+from shards.memory.heap import allocator_figures
 from shards.port.port import ShardPort
 from shards.process.cron import Cron
 from shards.process.loader import Loader

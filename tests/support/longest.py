@@ -21,7 +21,7 @@ import time
 from collections.abc import Callable, Generator, Iterator
 from concurrent.futures import ProcessPoolExecutor
 
-from shards.keyspace.keyspace import tune_allocator
+from shards.memory.heap import tune_allocator
 from tests.support.envelopes import PART, REPLY_HEADER, read_replies, requests
 from tests.support.shard import Shard, Word, run
 

@@ -1,0 +1,3 @@
+def tune_allocator() -> None: ...  # once per shard process: no stalls in malloc
+def allocator_figures() -> dict[str, int]: ...
+def trim_memory() -> None: ...  # give free memory back to the system; may stall
