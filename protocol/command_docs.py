@@ -118,7 +118,7 @@ def parse_syntax(text: str) -> tuple[Argument, ...]:
     parser = _Parser(text)
     arguments = tuple(parser.row())
     if parser.current is not None:
-        raise DocsError(f"{parser.current[0]!r} has no beginning: {text}")
+        raise DocsError(f"unmatched {parser.current[0]!r}: {text}")
     return arguments
 
 
@@ -158,7 +158,7 @@ class _Parser:
                 raise DocsError(f"{leaf[0]} has two names: {self._text}")
             kind = leaf["type"] or ("key" if leaf["spec"] else "string")
             if kind not in TYPES:
-                raise DocsError(f"no type {kind!r}: {self._text}")
+                raise DocsError(f"unknown argument type {kind!r}: {self._text}")
             spec = int(leaf["spec"]) if leaf["spec"] else None
             return Argument(leaf["name"], kind, leaf["shown"] or "", spec)
         if not label:
@@ -173,7 +173,7 @@ class _Parser:
             members = list(self.row())
             self._close("{")
             return Argument(label, "block", arguments=tuple(members))
-        raise DocsError(f"{label!r} names nothing: {self._text}")
+        raise DocsError(f"label {label!r} has no argument: {self._text}")
 
     def _suffixes(self, argument: Argument) -> Argument:
         while (found := self.current) is not None:
@@ -232,7 +232,7 @@ def read_entries(text: str) -> Iterator[tuple[str, list[str]]]:
                 yield lines[0].partition(" ")[0], lines
             lines = [line]
         else:
-            raise DocsError(f"line {number} belongs to no entry: {line}")
+            raise DocsError(f"line {number} is outside any entry: {line}")
     if lines:
         yield lines[0].partition(" ")[0], lines
 
@@ -253,7 +253,7 @@ def parse_entry(group: str, lines: list[str]) -> Docs:
         else:
             details[found["what"]] = found["text"]
     if "since" not in details:
-        raise DocsError(f"{name}: the version it came with is missing")
+        raise DocsError(f"{name}: missing 'since' version")
     deprecated_since, _, replaced_by = details.get("deprecated", "").partition(" ")
     flags = details.get("flags", "").split()
     return Docs(
@@ -302,7 +302,7 @@ def write_command_docs(reply: Reply, command: Command) -> None:
     """
     docs = docs_of(command.name)
     if docs is None:
-        raise DocsError(f"{command.name} is not described")
+        raise DocsError(f"{command.name} has no documentation entry")
     subcommands = [one for one in command.subcommands if F.INTERNAL not in one.flags]
     texts = {
         "summary": docs.summary,

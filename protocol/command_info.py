@@ -145,7 +145,7 @@ def categories_of(command: Command) -> list[str]:
     declared = {category.lower() for category in command.acl}
     unknown = declared - set(CATEGORIES)
     if unknown:
-        raise DeclarationError(f"{command.name}: no ACL category {', '.join(sorted(unknown))}")
+        raise DeclarationError(f"{command.name}: unknown ACL category {', '.join(sorted(unknown))}")
     if not declared and not command.subcommands and command.group in GROUP_CATEGORIES:
         declared.add(GROUP_CATEGORIES[command.group])
     if F.WRITE in command.flags:

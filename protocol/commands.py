@@ -162,11 +162,11 @@ def command(
         if not handler.__doc__:
             raise DeclarationError(f"{name}: the handler has no docstring")
         if name != name.upper():
-            raise DeclarationError(f"{name}: names are declared in upper case")
+            raise DeclarationError(f"{name}: command names must be upper case")
         if F.WRITE in flags and F.READONLY in flags:
-            raise DeclarationError(f"{name}: declared both to read and to write")
+            raise DeclarationError(f"{name}: cannot be both READONLY and WRITE")
         if arity == 0:
-            raise DeclarationError(f"{name}: an arity of 0 is impossible")
+            raise DeclarationError(f"{name}: arity must not be 0")
         declared = Command(
             name=name,
             arity=arity,

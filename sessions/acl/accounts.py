@@ -155,7 +155,7 @@ class Accounts:
         command = self.table.table.by_id[self.table.lookup(args)]
         account = self.by_number.get(number)
         if account is None:
-            return b"NOPERM The user of this command has been deleted"
+            return b"NOPERM The user was deleted while this command was blocked"
         verdict, at = account.permissions.verdict(args)
         if verdict == PERMITTED:
             return None

@@ -271,7 +271,7 @@ cdef class Permissions:
         cdef int reason
         cdef int32_t id = self.table.lookup(given.data, given.spans, given.count)
         if id < 0:
-            raise ValueError("an unknown command")
+            raise ValueError("unknown command")
         if not self.limited:
             return PERMITTED, 0
         reason = self.check(&self.table.specs[id], given.data, given.spans, given.count, &at)

@@ -167,7 +167,7 @@ class LoopWaits:
 
     async def _addresses(self, host: bytes, port: int) -> list[Any]:
         if not host:
-            raise OSError("no host")
+            raise OSError("empty host name")
         with contextlib.suppress(socket.gaierror):  # a name, which takes a thread to look up
             return socket.getaddrinfo(
                 host, port, type=socket.SOCK_STREAM, flags=socket.AI_NUMERICHOST
@@ -206,7 +206,7 @@ def finish_now(command: Coroutine[Any, Any, T]) -> T:
         result: T = done.value
         return result
     command.close()
-    raise AssertionError("it waits for something else")
+    raise AssertionError("a synchronous command awaited the event loop")
 
 
 class Broken(Exception):

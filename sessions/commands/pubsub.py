@@ -25,7 +25,7 @@ SHARD_CHANNELS: Final[dict[str, Any]] = {**HEARS, "keys": Keys(1, last=-1, flags
 
 def _change(session: Session, word: bytes, names: list[bytes], reply: Reply) -> None:
     if session.subscriptions is None:
-        raise CommandError(b"ERR nobody can subscribe here")
+        raise CommandError(b"ERR Pub/Sub is not available on this connection")
     if word in OF_SLOTS and session.cluster is not None and session.cluster.is_node:
         session.cluster.require_own(names, session)
     session.subscriptions.change(session, word, names, reply)

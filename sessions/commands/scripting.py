@@ -24,6 +24,6 @@ def script_debug(session: Session, args: list[bytes], reply: Reply) -> None:
     if mode is None:
         raise CommandError(b"ERR Use SCRIPT DEBUG YES/SYNC/NO")
     if mode and not session.can_debug:
-        raise CommandError(b"ERR Scripts can't be debugged at the port of a shard")
+        raise CommandError(b"ERR SCRIPT DEBUG is not supported on a shard port. Use the main port")
     session.debug_scripts(mode)
     reply.ok()

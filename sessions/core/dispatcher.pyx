@@ -204,7 +204,7 @@ cdef class Dispatcher(DispatcherBase):
         cdef Session session
         cdef uint32_t held = ATTENTION_HELD if slots is not None else 0
         if slots is not None and len(slots) != SLOTS:
-            raise ValueError("a byte for each slot")
+            raise ValueError("the slot mask must have one byte per slot")
         self.held = slots
         self.holds_publishing = slots is not None and SHARD_AWAY in slots
         self.holds_writes = slots is not None and WRITES_HELD in slots

@@ -238,8 +238,8 @@ cdef class DispatcherBase:
         if self.http_seen_ms == 0 or self.now_ms - self.http_seen_ms > HTTP_WARNING_MS:
             self.http_seen_ms = self.now_ms
             logger.warning(
-                "Possible SECURITY ATTACK detected: %s sends HTTP (POST or Host:). The cause is "
-                "likely a web page that attacks this server from a browser; the connection is closed.",
+                "Possible SECURITY ATTACK detected: %s sent an HTTP request (POST or Host:). A web page "
+                "may be attacking this server through a browser. Connection closed.",
                 address,
             )
         return 0

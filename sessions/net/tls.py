@@ -135,7 +135,7 @@ class TlsConnection(asyncio.BufferedProtocol):
         )
         self._transport: asyncio.Transport | None = None
         self._timer: asyncio.TimerHandle | None = driver.host.loop.call_later(
-            HANDSHAKE_SECONDS_MAX, self._fail, "the handshake took too long"
+            HANDSHAKE_SECONDS_MAX, self._fail, "TLS handshake timed out"
         )
         self._reading = True
         self._writing = True  # the transport takes more
@@ -210,7 +210,7 @@ class TlsConnection(asyncio.BufferedProtocol):
             if self._send() and not self._ended:
                 self._resume()
             elif self._ended:
-                self._fail("the connection ended during the handshake")
+                self._fail("connection closed during the TLS handshake")
             return
         except (OSError, ValueError) as error:
             self._send()  # an alert says why

@@ -112,7 +112,9 @@ class Monitors:
                 return self._show(lines)
             case "feed-lost":
                 for session in self._current():
-                    logger.warning("Client %s misses lines of MONITOR", session.description())
+                    logger.warning(
+                        "MONITOR output was dropped for client %s", session.description()
+                    )
                     session.abort()
             case operation:
                 raise ValueError(f"unknown control operation {operation!r}")

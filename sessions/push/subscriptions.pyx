@@ -303,11 +303,11 @@ cdef class Subscriptions:
         cdef size_t size
         while n:
             if unlikely(n < sizeof(ForwardEntry)):
-                raise ValueError("a forward entry that is cut off")
+                raise ValueError("truncated pub/sub entry header")
             memcpy(&entry, data, sizeof(ForwardEntry))
             size = <size_t>entry.channel + entry.message
             if unlikely(size > n - sizeof(ForwardEntry)):
-                raise ValueError("a forward entry that is longer than its message")
+                raise ValueError("pub/sub entry is longer than its message")
             data += sizeof(ForwardEntry)
             if self.sorts:
                 self.waiting.append((
@@ -397,7 +397,7 @@ cdef class Subscriptions:
         }
         if sessions:
             logger.warning(
-                "Closing %d subscribers: this process did not keep up with their messages",
+                "Disconnecting %d subscribers: this process fell behind and messages were dropped",
                 len(sessions),
             )
         for session in sessions:

@@ -120,12 +120,12 @@ cdef class Trackers:
         cdef dict changed = None
         while n:
             if unlikely(n < sizeof(entry)):
-                raise ValueError("an invalidation that is cut off")
+                raise ValueError("truncated invalidation header")
             memcpy(&entry, data, sizeof(entry))
             key = data + sizeof(entry)
             n -= sizeof(entry)
             if unlikely(<size_t>entry.length + <size_t>entry.clients * sizeof(uint64_t) > n):
-                raise ValueError("an invalidation that is longer than its message")
+                raise ValueError("invalidation is longer than its message")
             ids = key + entry.length
             data = ids + entry.clients * sizeof(uint64_t)
             n -= entry.length + entry.clients * sizeof(uint64_t)

@@ -24,7 +24,7 @@ CHUNK = 1000
 CHUNK_BYTES = 1 << 20
 
 NOT_A_COUNT = b"ERR value is out of range, value must between %d and %d"
-TOO_LARGE = b"ERR the elements drawn have more than %d bytes" % DRAWN_BYTES_MAX
+TOO_LARGE = b"ERR count is too large: the reply would exceed %d bytes" % DRAWN_BYTES_MAX
 
 Drawn = TypeVar("Drawn")
 

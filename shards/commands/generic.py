@@ -628,15 +628,15 @@ def swap_databases(ctx: Context, args: list[bytes]) -> None:
 
 OBJECT_HELP = (
     b"ENCODING <key>",
-    b"    Show how the value of a key is stored in memory.",
+    b"    Show the internal encoding of a key's value.",
     b"FREQ <key>",
-    b"    Show how often a key is used, as a logarithmic counter (LFU policies only).",
+    b"    Show a key's logarithmic access frequency counter (LFU policies only).",
     b"HOTKEYS [COUNT <count>]",
-    b"    Show the keys with the most operations.",
+    b"    List the most frequently accessed keys.",
     b"IDLETIME <key>",
-    b"    Show for how many seconds a key has not been used (not with LFU policies).",
+    b"    Show the seconds since a key was last accessed (not with LFU policies).",
     b"REFCOUNT <key>",
-    b"    Show how many references there are to the value of a key.",
+    b"    Show the reference count of a key's value.",
 )
 
 

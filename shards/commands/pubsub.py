@@ -19,15 +19,15 @@ LOOKS: Final = F.PUBSUB | F.LOADING | F.STALE
 
 HELP: Final = (
     b"CHANNELS [<pattern>]",
-    b"    List the channels that have subscribers; those that match, with a pattern.",
+    b"    List channels with subscribers, optionally filtered by a pattern.",
     b"NUMPAT",
-    b"    Show how many patterns have subscribers.",
+    b"    Show the number of patterns with subscribers.",
     b"NUMSUB [<channel> ...]",
-    b"    Show how many clients have subscribed to each channel by its name.",
+    b"    Show each channel's subscriber count, excluding pattern subscriptions.",
     b"SHARDCHANNELS [<pattern>]",
-    b"    As CHANNELS, of shard channels.",
+    b"    List shard channels with subscribers, optionally filtered by a pattern.",
     b"SHARDNUMSUB [<shardchannel> ...]",
-    b"    As NUMSUB, of shard channels.",
+    b"    Show each shard channel's subscriber count.",
 )
 
 

@@ -273,18 +273,18 @@ FUNCTION_HELP = (
     b"DELETE <LIBRARY NAME>",
     b"    Delete the given library.",
     b"LIST [LIBRARYNAME PATTERN] [WITHCODE]",
-    b"    Describe the libraries and their functions, with their code if it is asked for.",
+    b"    List libraries and their functions. WITHCODE includes the source code.",
     b"STATS",
-    b"    Say which function runs, if one does, and how many are loaded.",
+    b"    Show the running function, if any, and the number of loaded functions.",
     b"KILL",
     b"    Kill the current running function.",
     b"FLUSH [ASYNC|SYNC]",
     b"    Delete all the libraries.",
     b"DUMP",
-    b"    Give all libraries as a payload for FUNCTION RESTORE.",
+    b"    Serialize all libraries into a payload for FUNCTION RESTORE.",
     b"RESTORE <PAYLOAD> [FLUSH|APPEND|REPLACE]",
-    b"    Add the libraries of a payload. APPEND, which is the default, refuses libraries that",
-    b"    exist, REPLACE replaces them, FLUSH deletes all others.",
+    b"    Restore libraries from a payload. APPEND (default) fails if a library already exists,",
+    b"    REPLACE overwrites it, and FLUSH deletes all existing libraries first.",
 )
 
 

@@ -1005,19 +1005,19 @@ def xautoclaim(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 GROUP_HELP = (
     b"CREATE <key> <groupname> <id|$> [option]",
-    b"    Make a group that reads a stream from behind an id on. Options are:",
+    b"    Create a consumer group that reads entries after the given ID. Options are:",
     b"    * MKSTREAM",
-    b"      Make an empty stream if there is no such key.",
+    b"      Create an empty stream if the key does not exist.",
     b"    * ENTRIESREAD entries_read",
-    b"      How many entries the group counts as read (for internal use).",
+    b"      Set the group's entries-read counter (internal use).",
     b"CREATECONSUMER <key> <groupname> <consumer>",
-    b"    Make a consumer of a group.",
+    b"    Create a consumer in a group.",
     b"DELCONSUMER <key> <groupname> <consumer>",
-    b"    Remove a consumer with all that is pending for it.",
+    b"    Remove a consumer and its pending entries.",
     b"DESTROY <key> <groupname>",
     b"    Remove a group.",
     b"SETID <key> <groupname> <id|$> [ENTRIESREAD entries_read]",
-    b"    Set the last id that a group has read, and its count of entries read.",
+    b"    Set a group's last delivered ID and its entries-read counter.",
 )
 
 

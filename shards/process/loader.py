@@ -115,11 +115,11 @@ class Loader:
         directory = self.appendonly.root
         if self.moving.forget_foreign() and slot_files.read_slot_map(directory) is None:
             logger.warning(
-                "The append-only file has keys of slots that other shards own: %s is missing. Put "
-                "it back, it was beside the folders of the shards",
+                "The AOF contains keys in slots owned by other shards, and the slot map %s is "
+                "missing. Restore that file and restart the server",
                 directory / slot_files.SLOT_MAP,
             )
-            raise LoadError("no map of the slots")
+            raise LoadError("the slot map is missing")
         self.appendonly.open()
 
     async def _load_saved(self) -> None:

@@ -254,7 +254,7 @@ def test_handshakes_that_never_end_hold_up_nobody(server: Shardis) -> None:
     while "connected_clients:1\r" not in server.info("clients"):
         assert time.monotonic() < deadline
         time.sleep(0.05)
-    assert "the handshake took too long" in server.log(lines=200)  # one line for each of the 50
+    assert "TLS handshake timed out" in server.log(lines=200)  # one line for each of the 50
 
 
 @pytest.mark.timed

@@ -456,7 +456,7 @@ cdef class Executor:
             data += sizeof(SubscriptionEntry)
             if unlikely(entry.length > <size_t>(end - data) or entry.kind > TO_PATTERN):
                 # Never by a worker of ours: nothing in the envelope can be trusted.
-                fatal(b"a subscription in a worker's message is longer than that")
+                fatal(b"truncated subscription entry in a worker's message")
             name = PyBytes_FromStringAndSize(data, entry.length)
             channels.change(link, entry.kind, name, entry.clients)
             if header.since_ns and entry.clients > 0:

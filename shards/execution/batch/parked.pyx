@@ -280,7 +280,7 @@ cdef class ParkedRuns(TicketOffice):
         """
         if transaction.undo is not None:
             if unlikely(transaction.undo.log.incomplete):
-                logger.warning("A transaction has ended half-way; what it has done in this shard stays")
+                logger.warning("A transaction was interrupted; its writes to this shard were not rolled back")
                 transaction.undo.forget()
             else:
                 transaction.undo.put_back()

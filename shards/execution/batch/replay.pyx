@@ -240,7 +240,7 @@ cdef class Replay:
                 self.truncated = True
                 return False
             if unlikely(self.scanned.argc == 0):
-                raise ReplayError("an empty command", self.offset)
+                raise ReplayError("empty command", self.offset)
             id = self.table.lookup(raw, self.scanned.spans, self.scanned.argc)
             if unlikely(id < 0):
                 name = PyBytes_FromStringAndSize(
@@ -265,7 +265,7 @@ cdef class Replay:
             elif unlikely(id == self.exec_id):
                 self.exec_at = 0
             elif unlikely(not self._runs_here(id)):
-                self._note_error(b"ERR %b is nothing that a log can do"
+                self._note_error(b"ERR %b is not allowed in an AOF"
                                  % self.table.table.by_id[id].name.encode())
             else:
                 self._take(raw, id)
@@ -310,7 +310,7 @@ cdef class Replay:
         if end == NULL:
             if n < ANNOTATION_BYTES_MAX:
                 return 0
-            raise ReplayError("an annotation that does not end", at)
+            raise ReplayError("unterminated annotation", at)
         return end + 1 - self.data
 
     cdef bint _pass_annotation(self) except -1:
@@ -333,7 +333,7 @@ cdef class Replay:
         if self.scanned.argc == 2:
             parse_int64(raw + self.scanned.spans[1].offset, self.scanned.spans[1].length, &number)
         if number < 0 or number >= self.store.database_count:
-            raise ReplayError("SELECT of a database that is not there", self.offset)
+            raise ReplayError("SELECT index is out of range", self.offset)
         self.database = <uint32_t>number
         return 0
 

@@ -394,7 +394,7 @@ cdef class Runner:
     cdef void check_declined(self, const Call *call, uint64_t touches, size_t replied) noexcept:
         """A native handler has declined: it must have left no trace (debug builds)."""
         if self.shard.store.touches != touches or replied:
-            fatal(b"%b has declined, but touched something" % self.table.table.by_id[call.id].name.encode())
+            fatal(b"fast path of %b declined after side effects" % self.table.table.by_id[call.id].name.encode())
 
     def run_arguments(self, list args not None, Reply reply not None):
         """Run a command for a Python handler that runs; where and how is that one's. O(the command)
@@ -413,9 +413,9 @@ cdef class Runner:
         cdef Shard outer = self.shard
         cdef Arg *array
         if id < 0:
-            raise ValueError("an unknown command")
+            raise ValueError("unknown command")
         if self.depth >= DEPTH_MAX:
-            raise RecursionError("commands run commands too deeply")
+            raise RecursionError("commands are nested too deeply")
         spec = &self.table.specs[id]
         positions = self.table.keys(id, args)
         memset(&call, 0, sizeof(call))
@@ -462,7 +462,7 @@ cdef class Runner:
     cdef int refuse_foreign(self, const Call *call, Buffer *out) except -1:
         """A mistake in routing, which must not become a value where nobody finds it."""
         name = self.table.table.by_id[call.id].name
-        logger.error("%s for a slot of another shard was refused", name)
+        logger.error("Rejected %s: the slot belongs to another shard", name)
         reply_error(out, PyBytes_AS_STRING(<bytes>INTERNAL_ERROR), PyBytes_GET_SIZE(<bytes>INTERNAL_ERROR))
         return 0
 

@@ -531,7 +531,7 @@ cdef class Blocking:
         cdef Waiter *waiter
         cdef bytes key
         if blocking_find(&self.table, owner) != NULL:
-            raise ValueError("this owner waits already")
+            raise ValueError("this client is already blocked")
         waiter = waiter_new(<uint32_t>len(keys), b"", 0)
         waiter.owner = owner
         waiter.run.database = database

@@ -31,7 +31,7 @@ def test_what_needs_a_client_a_worker_or_the_router_is_passed_over(line: str) ->
     shard = Shard()
     found = replay(shard, "SET a 1", line, "SET b 1")
     assert found.errors == 1
-    assert b"is nothing that a log can do" in (found.first_error or b"")
+    assert b"is not allowed in an AOF" in (found.first_error or b"")
     assert shard.call("EXISTS", "a", "b") == b":2\r\n"
 
 
