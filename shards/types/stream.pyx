@@ -905,10 +905,8 @@ cdef bint stream_acknowledge(Pool *pool, Stream *stream, Group *group, Id id) no
 # How far groups have read
 
 cdef bint deleted_from(const Stream *stream, Id id) noexcept nogil:
-    """Whether entries may have been deleted from an id on, among those that are there."""
+    """Whether entries may have been deleted from an id on."""
     if stream.length == 0 or (stream.max_deleted_id.ms | stream.max_deleted_id.sequence) == 0:
-        return False
-    if id_compare(stream.first_id, stream.max_deleted_id) > 0:
         return False
     return id_compare(id, stream.max_deleted_id) <= 0
 
@@ -918,7 +916,11 @@ cdef int64_t stream_read_up_to(const Stream *stream, Id id) noexcept nogil:
     if stream.entries_added == 0:
         return 0
     order = id_compare(id, stream.last_id)
-    if order == 0 or (stream.length == 0 and order < 0):
+    if stream.length == 0 and order <= 0:
+        return <int64_t>stream.entries_added
+    if (id.ms | id.sequence) != 0 and id_compare(id, stream.max_deleted_id) < 0:
+        return READ_UNKNOWN
+    if order == 0:
         return <int64_t>stream.entries_added
     if order > 0:
         return READ_UNKNOWN
@@ -936,7 +938,8 @@ cdef int64_t stream_read_up_to(const Stream *stream, Id id) noexcept nogil:
 cdef void group_advance(const Stream *stream, Group *group, Id id) noexcept nogil:
     if id_compare(id, group.last_id) <= 0:
         return
-    if group.entries_read != READ_UNKNOWN and not deleted_from(stream, id):
+    if (group.entries_read != READ_UNKNOWN and id_compare(group.last_id, stream.first_id) >= 0
+            and not deleted_from(stream, group.last_id)):
         group.entries_read = <int64_t>(<uint64_t>group.entries_read + 1)
     elif stream.entries_added:
         group.entries_read = stream_read_up_to(stream, id)
@@ -945,8 +948,12 @@ cdef void group_advance(const Stream *stream, Group *group, Id id) noexcept nogi
 
 cdef bint group_lag(const Stream *stream, const Group *group, int64_t *lag) noexcept nogil:
     cdef int64_t known = group.entries_read
-    if stream.entries_added == 0:
+    if stream.entries_added == 0 or stream.length == 0:
         lag[0] = 0
+        return True
+    if (id_compare(group.last_id, stream.first_id) < 0
+            and id_compare(stream.max_deleted_id, stream.first_id) < 0):
+        lag[0] = <int64_t>stream.length     # every entry is unread, whatever the counter says
         return True
     if known == READ_UNKNOWN or deleted_from(stream, group.last_id):
         known = stream_read_up_to(stream, group.last_id)
