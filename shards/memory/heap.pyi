@@ -1,3 +1,11 @@
+from typing import final
+
 def tune_allocator() -> None: ...  # once per shard process: no stalls in malloc
 def allocator_figures() -> dict[str, int]: ...
 def trim_memory() -> None: ...  # give free memory back to the system; may stall
+
+@final
+class HeapSweep:
+    """Returns the free pages of the heap to the kernel, in small steps."""
+
+    def step(self) -> bool: ...  # False: it is complete

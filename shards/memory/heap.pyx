@@ -1,7 +1,12 @@
 """The process's malloc heap as a whole: tuning, stats, and returning free pages to the kernel."""
 
+cimport cython
+from libc.stdint cimport intptr_t, uintptr_t
+from libc.stdlib cimport free, malloc
+
 from shards.memory.allocation cimport (
-    M_ARENA_MAX, M_MXFAST, M_TRIM_THRESHOLD, malloc_trim, mallinfo2, mallinfo2_t, mallopt,
+    M_ARENA_MAX, M_MXFAST, M_TRIM_THRESHOLD, drop_pages, malloc_trim, mallinfo2, mallinfo2_t,
+    mallopt,
 )
 
 cdef extern from *:
@@ -28,6 +33,15 @@ cdef extern from *:
     #endif
     """
 
+cdef extern from "<unistd.h>":
+    void *sbrk(intptr_t)
+
+cdef enum:
+    BLOCK_BYTES_MAX = 64 << 20
+    BLOCK_BYTES_MIN = 16 << 10      # smaller free chunks contain hardly a whole page
+    DROP_BYTES_MAX = 1 << 20        # per system call
+    START_BRK_FIELD = 44            # of /proc/self/stat, counted from 0 after the process name
+
 
 def tune_allocator() -> None:
     """Make malloc's stalls go away; a shard process calls it once, before it has data.
@@ -44,7 +58,7 @@ def tune_allocator() -> None:
 
 
 def trim_memory() -> None:
-    """Give free memory back to the system (MEMORY PURGE, an idle shard). O(free memory)"""
+    """Give free memory back to the system at once, for MEMORY PURGE. O(free memory)"""
     with nogil:
         malloc_trim(0)
 
@@ -58,3 +72,62 @@ def allocator_figures() -> dict[str, int]:
         "arena": info.arena, "mapped": info.hblkhd, "in_use": info.uordblks, "free": info.fordblks,
         "trimmable": info.keepcost, "chunks_free": info.ordblks,
     }
+
+
+@cython.final
+cdef class HeapSweep:
+    """An incremental `trim_memory`, which would lock the heap until it has released everything.
+
+    malloc does not list its free chunks, so the sweep allocates them, largest first, and drops
+    their pages. It holds each block until the end, so that malloc hands out a different one next.
+    """
+
+    cdef uintptr_t heap_start
+    cdef uintptr_t heap_end
+    cdef size_t block_bytes     # the size being allocated
+    cdef void **held            # the newest block; the first word of each links to the previous one
+    cdef char *undropped_end    # the newest block still has its pages below this; NULL: none
+
+    def __cinit__(self):
+        with open("/proc/self/stat", "rb") as file:
+            self.heap_start = int(file.read().rpartition(b")")[2].split()[START_BRK_FIELD])
+        self.heap_end = <uintptr_t>sbrk(0)
+        self.block_bytes = BLOCK_BYTES_MAX
+
+    def __dealloc__(self):
+        while self.held != NULL:
+            self._free_block()
+
+    def step(self) -> bool:
+        """Do one malloc, madvise or free. Returns False when the sweep is complete."""
+        if self.undropped_end != NULL:
+            self._drop_some()
+        elif self.block_bytes >= BLOCK_BYTES_MIN:
+            self._take_block()
+        elif self.held != NULL:
+            self._free_block()
+        else:
+            return False
+        return True
+
+    cdef void _take_block(self) noexcept:
+        cdef void **block = <void **>malloc(self.block_bytes)
+        cdef uintptr_t address = <uintptr_t>block
+        if address <= self.heap_start or address + self.block_bytes > self.heap_end:
+            free(block)         # new memory: no free chunk of this size is left
+            self.block_bytes //= 2
+            return
+        block[0] = self.held
+        self.held = block
+        self.undropped_end = <char *>block + self.block_bytes
+
+    cdef void _drop_some(self) noexcept:
+        cdef char *first = <char *>(self.held + 1)
+        cdef char *cut = <char *>(<uintptr_t>(self.undropped_end - 1) & -<intptr_t>DROP_BYTES_MAX)
+        drop_pages(cut if cut > first else first, self.undropped_end)
+        self.undropped_end = cut if cut > first else NULL
+
+    cdef void _free_block(self) noexcept:
+        cdef void **block = self.held
+        self.held = <void **>block[0]
+        free(block)

@@ -13,6 +13,7 @@ from shards.execution.batch.executor import Executor
 from shards.lane.context import Settings
 from shards.port.port import ShardPort
 from shards.process.memory_figures import used_memory
+from shards.process.reclaimer import Reclaimer
 from shards.process.scheduler import Scheduler
 from shards.process.surveying import Surveying
 
@@ -51,6 +52,7 @@ class Cron:
         self.keyspace = self.runner.keyspace
         self.expire_cycle_us = 0
         self.cron_us = 0
+        self.reclaimer = Reclaimer(loop, self.keyspace)
         self.collected_at = time.monotonic()
         self.expire_from = 0.0  # CLIENT PAUSE: keys do not expire before
         self.paused = False  # DEBUG PAUSE-CRON
@@ -59,6 +61,7 @@ class Cron:
         self._expire()
         self._cron()
         self._keep_memory_limit()
+        self.reclaimer.check()
 
     def set_client_pause(self, mode: str, until: float) -> None:
         """CLIENT PAUSE: nothing expires until then."""
