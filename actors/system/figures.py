@@ -39,6 +39,17 @@ def resident_bytes(pid: int) -> int:
         return 0
 
 
+def shared_excess_bytes(pid: int) -> int:
+    """RSS minus PSS: other processes' share of this one's pages; 0 if unknown. O(resident pages)"""
+    try:
+        with open(f"/proc/{pid}/smaps_rollup", "rb") as file:
+            words = file.read().split()
+        rss_kib, pss_kib = (int(words[words.index(name) + 1]) for name in (b"Rss:", b"Pss:"))
+    except (OSError, ValueError):
+        return 0
+    return (rss_kib - pss_kib) << 10
+
+
 def processor_seconds(pid: int) -> tuple[float, float]:
     """The user and system time of a process so far; 0 when it is gone."""
     try:

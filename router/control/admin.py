@@ -36,6 +36,7 @@ from router.control.lifecycle.shutdown import Shutdown
 from router.control.lifecycle.upgrading import Upgrade
 from router.control.lifecycle.workers import Workers
 from router.control.stats.ledger import Ledgers
+from router.control.stats.resident import ResidentMemory
 from router.control.supervisor.child import Child
 from router.control.supervisor.supervisor import Supervisor
 from router.control.topology.claims import Claims
@@ -149,6 +150,7 @@ class Admin:
         self.node_rates: list[Rates] = []  # of what each shard does, for its own port
         self._begin_rates()
         self.worker_ledgers, self.shard_ledgers = Ledgers(), Ledgers()
+        self.resident = ResidentMemory()
         self.peak_memory = 0
         self.functions = 0, 0  # libraries and functions, when they were last counted
         self.pause = saver.barrier.client_pause

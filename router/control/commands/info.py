@@ -22,7 +22,7 @@ from itertools import compress
 from typing import TYPE_CHECKING, Any, Final
 
 from actors.system.container import memory_bytes
-from actors.system.figures import resident_bytes
+from actors.system.figures import process_figures, resident_bytes
 from protocol.commands import F, Place, Request, Response, command
 from protocol.version import REDIS_VERSION, SHARDIS_VERSION
 from router.common import listeners
@@ -177,15 +177,15 @@ def clients(figures: Figures) -> Fields:
 def memory(figures: Figures) -> Fields:
     admin = figures.admin
     used = figures.used_memory
-    shard_resident = total(figures.shards, "rss")
-    resident = total(figures.workers, "rss") + shard_resident
+    shard_resident = admin.resident.total(figures.shards)
+    resident = admin.resident.total(figures.workers) + shard_resident
     allocated = total(figures.shards, "allocator_allocated")
     active = total(figures.shards, "allocator_active")
     startup = total(figures.shards, "startup_memory")
     overhead = total(figures.shards, "overhead_memory")
     peak = used  # a node keeps no peak of its own
     if figures.node is None:
-        resident += resident_bytes(os.getpid())
+        resident += admin.resident.total([process_figures()])
         peak = admin.peak_memory = max(admin.peak_memory, used)
     installed = memory_bytes()
     limit = admin.config["maxmemory"]

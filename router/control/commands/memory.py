@@ -3,10 +3,9 @@
 from __future__ import annotations
 
 import asyncio
-import os
 from typing import TYPE_CHECKING, Any
 
-from actors.system.figures import resident_bytes
+from actors.system.figures import process_figures
 from protocol.commands import Place, Request, Response, command
 from router.control.stats.stats import Database, merged_databases, total
 
@@ -37,8 +36,8 @@ async def figures(admin: Admin) -> tuple[dict[str, int | float], dict[int, Datab
     startup = total(shards, "startup_memory")
     overhead = startup + total(shards, "overhead_memory")
     clients = total(workers, "client_bytes")
-    shard_resident = total(shards, "rss")
-    resident = resident_bytes(os.getpid()) + shard_resident + total(workers, "rss")
+    shard_resident = admin.resident.total(shards)
+    resident = shard_resident + admin.resident.total([process_figures(), *workers])
     allocated = total(shards, "allocator_allocated")
     active = total(shards, "allocator_active")
     databases = merged_databases(shards)

@@ -1,0 +1,39 @@
+"""The resident memory of several processes, with the pages that they share counted once.
+
+RSS is cheap to read but includes all shared pages. PSS divides them up, but the kernel walks the
+page tables to compute it. The difference is code and interpreter state, never keys, so it changes
+slowly: it is measured now and then, and subtracted from the current RSS.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterable
+from typing import Any, Final
+
+from actors.system.figures import shared_excess_bytes
+
+REFRESH_SECONDS: Final = 10.0
+MEASURED_BYTES_MAX: Final = 256 << 20
+"""A larger process counts with its whole RSS: the walk would stall it, for a small correction."""
+
+
+class ResidentMemory:
+    """Caches the correction for each process."""
+
+    def __init__(self) -> None:
+        self._excess: dict[int, int] = {}  # by pid
+        self._expires_at = 0.0
+
+    def total(self, processes: Iterable[Any]) -> int:
+        """The bytes of these processes, given by their stats. One without stats counts as 0."""
+        now = time.monotonic()
+        if now >= self._expires_at:
+            self._excess.clear()
+            self._expires_at = now + REFRESH_SECONDS
+        return sum(self._of(one.get("pid", 0), one.get("rss", 0)) for one in processes if one)
+
+    def _of(self, pid: int, rss: int) -> int:
+        if pid not in self._excess:
+            self._excess[pid] = shared_excess_bytes(pid) if rss <= MEASURED_BYTES_MAX else 0
+        return max(0, rss - self._excess[pid])

@@ -1,0 +1,48 @@
+"""The server's memory as the operating system sees it."""
+
+from __future__ import annotations
+
+import os
+import re
+from collections.abc import Callable
+from pathlib import Path
+
+import pytest
+
+from tests.support.fake_server import eventually
+from tests.support.resp_client import bulk
+from tests.support.servers import Shardis
+
+MIB = 1 << 20
+
+pytestmark = pytest.mark.usefixtures("ours_only")
+
+
+def kernel_bytes(server: Shardis, field: str) -> int:
+    text = "".join(Path(f"/proc/{pid}/smaps_rollup").read_text() for pid in server.pids())
+    return sum(int(kib) << 10 for kib in re.findall(rf"^{field}: +(\d+)", text, re.MULTILINE))
+
+
+@pytest.mark.skipif("asan" in os.environ.get("LD_PRELOAD", ""), reason="ASAN replaces malloc")
+@pytest.mark.parametrize("mode", ["SYNC", "ASYNC"])
+def test_flushed_memory_is_returned_and_live_keys_are_intact(
+    own_server: Callable[..., Shardis], mode: str
+) -> None:
+    server = own_server(shards=2, workers=2, extra=("--appendonly", "yes"))
+    kept = {f"kept{n}": bytes([n + 1]) * 9000 for n in range(40)}
+    with server.client() as client, server.client() as other:
+        other.call("SELECT", 1)
+        idle = kernel_bytes(server, "Anonymous")
+        for key, value in kept.items():  # scattered through the heap
+            client.call("DEBUG", "POPULATE", 2000, key, 1000)
+            other.call("SET", key, value)
+        assert kernel_bytes(server, "Anonymous") > idle + 70 * MIB
+        client.call("FLUSHDB", mode)
+        eventually(lambda: kernel_bytes(server, "Anonymous") < idle + 25 * MIB, 30)
+        assert other.pipeline(["GET", key] for key in kept) == [*map(bulk, kept.values())]
+
+
+def test_used_memory_rss_counts_shared_pages_once(own_server: Callable[..., Shardis]) -> None:
+    server = own_server(shards=4, workers=2)
+    (reported,) = re.findall(r"used_memory_rss:(\d+)", server.info("memory"))
+    assert int(reported) == pytest.approx(kernel_bytes(server, "Pss"), rel=0.3)
