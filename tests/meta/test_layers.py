@@ -1,14 +1,17 @@
-"""Imports point down only.
+"""Imports point down only, and form no cycle between modules or between folders.
 
 Read from the syntax tree of .py and .pyi files, and from the import and cimport lines of .pyx and
-.pxd files, wherever in a file they are: a late import inside a function is a dependency too.
+.pxd files, wherever in a file they are: a late import inside a function is a dependency too, and so
+is one that only serves type annotations.
 """
 
 from __future__ import annotations
 
 import ast
 import re
-from collections.abc import Iterator
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from graphlib import CycleError, TopologicalSorter
+from itertools import pairwise
 from pathlib import Path
 
 import pytest
@@ -46,9 +49,11 @@ FORBIDDEN = {
         ("shards.keyspace", "shards.types"),
         "the router reads the command table, never the keyspace or types",
     ),
+    "router.worker": (("router.control",), "the two processes share messages only"),
+    "router.control": (("router.worker",), "the two processes share messages only"),
 }
 CYTHON_IMPORT = re.compile(
-    r"^[ \t]*(?:from[ \t]+(?P<source>[.\w]+)[ \t]+c?import[ \t]+(?P<names>[^\n]*)"
+    r"^[ \t]*(?:from[ \t]+(?P<source>[.\w]+)[ \t]+c?import[ \t]+(?P<names>\([^)]*\)|[^\n]*)"
     r"|c?import[ \t]+(?P<direct>[^\n]*))",
     re.MULTILINE,
 )
@@ -85,7 +90,6 @@ def python_imports(text: str, importer: str, is_package: bool) -> Iterator[str]:
             yield from (name.name for name in node.names)
         elif isinstance(node, ast.ImportFrom):
             source = resolve(importer, "." * node.level + (node.module or ""), is_package)
-            yield source
             yield from (f"{source}.{name.name}" for name in node.names)
 
 
@@ -93,32 +97,77 @@ def cython_imports(text: str, importer: str, is_package: bool) -> Iterator[str]:
     for match in CYTHON_IMPORT.finditer(STRINGS.sub("", text)):
         if match["source"]:
             source = resolve(importer, match["source"], is_package)
-            yield source
-            yield from (f"{source}.{name}" for name in re.findall(r"\w+", match["names"]))
+            yield from (
+                f"{source}.{name}" for name in re.findall(r"(?:^|,)[\s(]*(\w+|\*)", match["names"])
+            )
         else:
             for name in match["direct"].split(","):
                 yield name.split("#")[0].split(" as ")[0].strip()
 
 
+def module_of(path: Path) -> str:
+    """The dotted name of a source file; a .pyx, its .pxd and its .pyi are one module."""
+    return ".".join(path.with_suffix("").parts).removesuffix(".__init__")
+
+
+def imports(path: Path, text: str) -> list[str]:
+    read = python_imports if path.suffix in (".py", ".pyi") else cython_imports
+    return sorted(set(read(text, module_of(path), path.stem == "__init__")))
+
+
+def is_within(module: str, package: str) -> bool:
+    return f"{module}.".startswith(f"{package}.")
+
+
 def violations(path: Path, text: str) -> list[str]:
     """What this file (relative to the root) imports against the rules."""
-    parts = path.with_suffix("").parts
-    is_package = parts[-1] == "__init__"
-    importer = ".".join(parts[:-1] if is_package else parts)
-    read = python_imports if path.suffix in (".py", ".pyi") else cython_imports
+    importer = module_of(path)
     own = layer_of(importer)
     assert own is not None, f"{path} belongs to no layer"
-    refused, reason = FORBIDDEN.get(parts[0], ((), ""))
     found = []
-    for target in sorted(set(read(text, importer, is_package))):
+    for target in imports(path, text):
         layer = layer_of(target)
-        if layer is None:
-            continue
-        if LAYERS[layer] > LAYERS[own]:
+        if layer is not None and LAYERS[layer] > LAYERS[own]:
             found.append(f"{path} imports {target}: {layer} stands above {own}")
-        elif any(dotted(target)[: len(dotted(name))] == dotted(name) for name in refused):
-            found.append(f"{path} imports {target}: {reason}")
+        for package, (refused, reason) in FORBIDDEN.items():
+            if is_within(importer, package) and any(is_within(target, name) for name in refused):
+                found.append(f"{path} imports {target}: {reason}")
     return found
+
+
+def dependencies(sources: Mapping[Path, str]) -> Iterator[tuple[Path, Path]]:
+    """(importer, imported) for every import between these files."""
+    by_name = {module_of(path): path for path in sources}
+    for path, text in sources.items():
+        for target in imports(path, text):
+            imported = by_name.get(target) or by_name.get(target.rpartition(".")[0])
+            if imported is not None:
+                yield path, imported
+
+
+def find_cycle(edges: Iterable[tuple[Path, Path]], node_of: Callable[[Path], str]) -> list[str]:
+    """The imports that make up one cycle between the files' nodes; empty if there is none."""
+    graph: dict[str, dict[str, str]] = {}
+    for importer, imported in edges:
+        source, target = node_of(importer), node_of(imported)
+        if source != target:
+            graph.setdefault(source, {})[target] = f"{importer} imports {module_of(imported)}"
+    try:
+        TopologicalSorter(graph).prepare()
+    except CycleError as error:
+        return [graph[source][target] for source, target in pairwise(reversed(error.args[1]))]
+    return []
+
+
+def folder_of(path: Path) -> str:
+    return str(path.parent)
+
+
+@pytest.fixture(scope="module")
+def sources() -> dict[Path, str]:
+    files = modules(".py", ".pyi", ".pyx", ".pxd")
+    assert len(files) > 10, "the packages were not found"
+    return {path: (ROOT / path).read_text() for path in files}
 
 
 def test_every_package_has_a_layer_is_packed_and_is_checked() -> None:
@@ -129,11 +178,42 @@ def test_every_package_has_a_layer_is_packed_and_is_checked() -> None:
     assert set(PROJECT["tool"]["mypy"]["packages"]) == {*PACKAGES, "bench"}
 
 
-def test_imports_point_down_only() -> None:
-    files = modules(".py", ".pyi", ".pyx", ".pxd")
-    assert len(files) > 10, "the packages were not found"
-    found = [line for path in files for line in violations(path, (ROOT / path).read_text())]
+def test_imports_point_down_only(sources: dict[Path, str]) -> None:
+    found = [line for path, text in sources.items() for line in violations(path, text)]
     assert not found, "\n".join(found)
+
+
+@pytest.mark.parametrize("node_of", [module_of, folder_of])
+def test_imports_form_no_cycle(sources: dict[Path, str], node_of: Callable[[Path], str]) -> None:
+    cycle = find_cycle(dependencies(sources), node_of)
+    assert not cycle, "\n".join(cycle)
+
+
+@pytest.mark.parametrize(
+    ("path", "text"),
+    [
+        ("a/three.py", "import a.one\n"),
+        ("a/three.py", "if TYPE_CHECKING:\n    from a.one import One\n"),
+        ("a/three.pyi", "from . import one\n"),
+        ("a/three.pxd", "from a cimport (\n    other,\n    one,\n)\n"),
+    ],
+)
+def test_a_planted_module_cycle_is_found(path: str, text: str) -> None:
+    planted = {Path("a/one.py"): "import a.two", Path("a/two.py"): "import a.three"}
+    assert not find_cycle(dependencies({**planted, Path(path): ""}), module_of)
+    assert len(find_cycle(dependencies({**planted, Path(path): text}), module_of)) == 3
+
+
+@pytest.mark.parametrize("folder", ["b", "a/b"])
+def test_a_planted_folder_cycle_is_found_without_a_module_cycle(folder: str) -> None:
+    middle = Path(folder, "middle.py")
+    planted = {
+        Path("a/top.py"): f"import {module_of(middle)}",
+        middle: "if TYPE_CHECKING:\n    from a.bottom import Bottom",
+        Path("a/bottom.py"): "",
+    }
+    assert not find_cycle(dependencies(planted), module_of)
+    assert len(find_cycle(dependencies(planted), folder_of)) == 2
 
 
 @pytest.mark.parametrize(
@@ -150,6 +230,9 @@ def test_imports_point_down_only() -> None:
         ("shards/planted.pyi", "from router.config import Config\n"),
         ("router/planted.py", "from shards.keyspace import Keyspace\n"),
         ("router/planted.py", "from shards import types\n"),
+        ("router/worker/planted.py", "from shards import types\n"),
+        ("router/worker/dispatch/planted.pyx", "from router.control.admin import Admin\n"),
+        ("router/control/planted.py", "if TYPE_CHECKING:\n    from ..worker import host\n"),
     ],
 )
 def test_a_planted_violation_is_found(path: str, text: str) -> None:
