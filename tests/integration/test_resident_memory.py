@@ -23,7 +23,9 @@ def kernel_bytes(server: Shardis, field: str) -> int:
     return sum(int(kib) << 10 for kib in re.findall(rf"^{field}: +(\d+)", text, re.MULTILINE))
 
 
-@pytest.mark.skipif("asan" in os.environ.get("LD_PRELOAD", ""), reason="ASAN replaces malloc")
+@pytest.mark.skipif(
+    "asan" in os.environ.get("LD_PRELOAD", ""), reason="sanitizers take their own time and memory"
+)
 @pytest.mark.parametrize("mode", ["SYNC", "ASYNC"])
 def test_flushed_memory_is_returned_and_live_keys_are_intact(
     own_server: Callable[..., Shardis], mode: str

@@ -175,7 +175,7 @@ def test_every_package_has_a_layer_is_packed_and_is_checked() -> None:
     assert {
         path.parts[0] for path in tracked() if len(path.parts) == 2 and path.name == "__init__.py"
     } == {*PACKAGES, "bench", "tests"}
-    assert set(PROJECT["tool"]["mypy"]["packages"]) == {*PACKAGES, "bench"}
+    assert set(PROJECT["tool"]["mypy"]["packages"]) == {*PACKAGES, "bench", "scripts"}
 
 
 def test_imports_point_down_only(sources: dict[Path, str]) -> None:
