@@ -45,7 +45,7 @@ SEED = os.environ.get("SHARDIS_DIFF_SEED", "1")
 LANES = (True, False)
 SHAPES = ((1, 2), (2, 1), (4, 2))  # shards, workers; a single worker takes its own code paths
 # A command whose accounts are compared costs an INFO of each server.
-ACCOUNTED_COMMANDS = COMMANDS // 5
+ACCOUNTED_COMMANDS = COMMANDS // scaled(10, 5)
 CONFIGURATIONS = [
     Configuration(shards, workers, lane) for shards, workers in SHAPES for lane in LANES
 ]

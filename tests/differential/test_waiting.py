@@ -14,11 +14,12 @@ import pytest
 
 from tests.differential.conftest import is_72
 from tests.support.servers import Configuration, Oracle, ServerPool
+from tests.support.soak import scaled
 from tests.support.waiting import Story, tell
 
 CLIENTS = 5
 STEPS = 14
-STORIES = 60
+STORIES = scaled(12, 60)
 KEYS = {"one shard": ("{k}1", "{k}2", "{k}3"), "several": ("k1", "k2", "k3")}
 
 
@@ -235,7 +236,7 @@ def test_stories(
     ours = server_pool.get(configuration)
     for resp in (2, 3):
         expected = without_ids(tell(theirs, CLIENTS, story, resp))
-        found = without_ids(tell(ours, CLIENTS, story, resp))
+        found = without_ids(tell(ours, CLIENTS, story, resp, expected=expected))
         for at, step in enumerate(story):
             assert found[at] == expected[at], (resp, at, step)
 
@@ -250,6 +251,6 @@ def test_random_stories(
         story = random_story(seed, names)
         resp = 2 + seed % 2
         expected = without_ids(tell(theirs, CLIENTS, story, resp))
-        found = without_ids(tell(ours, CLIENTS, story, resp))
+        found = without_ids(tell(ours, CLIENTS, story, resp, expected=expected))
         for at, step in enumerate(story):
             assert found[at] == expected[at], (seed, at, step, story)

@@ -101,10 +101,26 @@ def is_id(word: object) -> bool:
 
 
 def tell(
-    server: Server, clients: int, story: Story, resp: int = 2, port: int | None = None
+    server: Server,
+    clients: int,
+    story: Story,
+    resp: int = 2,
+    port: int | None = None,
+    expected: Replies | None = None,
 ) -> Replies:
-    """What each step of a story is answered; the keyspace is empty before it."""
+    """Return the replies to each step of a story, starting from an empty keyspace.
+
+    INFO counts a client as blocked while its cross-shard wake-up is in flight, so each step also
+    waits for the clients that have a reply in `expected`.
+    """
     room = Room(server, clients, resp, port)
     with contextlib.closing(room):
         room.observer.call("FLUSHALL")
-        return [room.step(at, words) for at, words in story]
+        found = []
+        for (at, words), due in zip(story, expected or [[]] * len(story), strict=True):
+            replies = room.step(at, words)
+            for client, _ in due:
+                if client in room.waiting and not room.clients[client].is_quiet(SETTLED_SECONDS):
+                    replies += room.settle()
+            found.append(sorted(replies))
+        return found
