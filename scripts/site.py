@@ -47,7 +47,7 @@ CHAPTERS = {
         *("operations", "deploy", "sentinel", "shardctl", "dashboard"),
     ),
     "Reference": ("commands", "directives", "formats", "benchmarks", "compatibility", "glossary"),
-    "Development": ("architecture", "dependencies", "decisions/README"),
+    "Development": ("architecture", "testing", "dependencies", "decisions/README"),
 }
 
 
