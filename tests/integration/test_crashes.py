@@ -26,8 +26,9 @@ from tests.support.crashes import Writer
 from tests.support.durable import LOGGED, ours, started
 from tests.support.resp_client import encode
 from tests.support.servers import Shardis
+from tests.support.soak import scaled
 
-ROUNDS = int(os.environ.get("SHARDIS_CRASHES", "4"))
+ROUNDS = int(os.environ.get("SHARDIS_CRASHES", scaled(2, 4)))
 SEED = os.environ.get("SHARDIS_CRASHES_SEED", "1")
 USUAL = [
     (1, "everysec", "server"),

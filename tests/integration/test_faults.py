@@ -25,12 +25,13 @@ from tests.support import processes, timings
 from tests.support.processes import stopped
 from tests.support.resp_client import bulk, encode, integer
 from tests.support.servers import Shardis, uses_stand_in
+from tests.support.soak import scaled
 
 LOADING = b"-LOADING Redis is loading the dataset in memory\r\n"
 OK = b"+OK\r\n"
 DISCONNECTED = b"(disconnected)"  # not a reply: what became of a write instead
 TIMEOUT_SECONDS = 30.0
-STALL_SECONDS = 5.0
+STALL_SECONDS = scaled(3.0, 5.0)
 
 StartServer = Callable[..., Shardis]
 

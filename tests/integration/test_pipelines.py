@@ -17,10 +17,11 @@ import pytest
 
 from tests.support.resp_client import RespClient, bulk, encode, integer
 from tests.support.servers import Configuration, ServerPool, Shardis, uses_stand_in
+from tests.support.soak import scaled
 
 pytestmark = pytest.mark.usefixtures("transport")
 CLIENTS = 12
-PIPELINES = int(os.environ.get("SHARDIS_PIPELINES", "25"))  # of each client
+PIPELINES = int(os.environ.get("SHARDIS_PIPELINES", scaled(10, 25)))  # of each client
 PIPELINE_COMMANDS_MAX = 300
 SEED = os.environ.get("SHARDIS_PIPELINE_SEED", "1")
 OK = b"+OK\r\n"

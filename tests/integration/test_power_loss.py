@@ -25,8 +25,9 @@ from tests.support.power import Disk, Loaded
 from tests.support.resp_client import RespClient
 from tests.support.servers import Shardis
 from tests.support.slots import SLOTS, slot
+from tests.support.soak import scaled
 
-MOMENTS = int(os.environ.get("SHARDIS_POWER_LOSSES", "40"))
+MOMENTS = int(os.environ.get("SHARDIS_POWER_LOSSES", scaled(12, 40)))
 USUAL = [("always", 1, True), ("always", 3, True), ("everysec", 3, True)]
 FURTHER = [
     pytest.param(*case, marks=pytest.mark.slow)

@@ -15,6 +15,7 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, ru
 from shards.execution.state.blocking import Blocking
 from shards.keyspace.keyspace import Keyspace
 from shards.lane.effects import Effects
+from tests.support.soak import scaled
 
 LIST = 1
 KEYS = st.sampled_from([b"a", b"b", b"c", b"{a}d", b""])
@@ -163,7 +164,7 @@ class Waiting(RuleBasedStateMachine):
 
 
 TestWaiting = Waiting.TestCase
-TestWaiting.settings = settings(max_examples=60, stateful_step_count=40, deadline=None)
+TestWaiting.settings = settings(max_examples=scaled(20, 60), stateful_step_count=40, deadline=None)
 
 
 def owners() -> Iterator[int]:

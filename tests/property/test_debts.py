@@ -10,6 +10,7 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 
 from persistence.commit.debts import OWED, Debts, Owed
+from tests.support.soak import scaled
 
 SHARD = st.integers(0, 2)
 NUMBER = st.integers(0, 2**64 - 1)
@@ -61,4 +62,4 @@ class DebtsMachine(RuleBasedStateMachine):
 
 
 TestDebts = DebtsMachine.TestCase
-TestDebts.settings = settings(max_examples=40, stateful_step_count=30)
+TestDebts.settings = settings(max_examples=scaled(15, 40), stateful_step_count=30)

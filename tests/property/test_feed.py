@@ -9,6 +9,7 @@ from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 from protocol.table import NativeTable
 from router.table import full_table
 from sessions.stats.feed import Feed, text
+from tests.support.soak import scaled
 
 TABLE = NativeTable(full_table())
 ECHO, CONFIG = TABLE.table["ECHO"].id, TABLE.table["CONFIG|GET"].id
@@ -99,4 +100,4 @@ class FeedMachine(RuleBasedStateMachine):
 
 
 TestFeed = FeedMachine.TestCase
-TestFeed.settings = settings(max_examples=60, stateful_step_count=30)
+TestFeed.settings = settings(max_examples=scaled(20, 60), stateful_step_count=30)

@@ -17,6 +17,7 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, pr
 
 from shards.keyspace.keyspace import Keyspace
 from shards.views.hash import HashView
+from tests.support.soak import scaled
 
 KEYS = [b"h", b"other"]
 keys = st.sampled_from(KEYS)
@@ -169,7 +170,7 @@ class HashMachine(RuleBasedStateMachine):
 
 
 TestHash = HashMachine.TestCase
-TestHash.settings = settings(max_examples=60, stateful_step_count=40, deadline=None)
+TestHash.settings = settings(max_examples=scaled(20, 60), stateful_step_count=40, deadline=None)
 
 
 def test_fields_are_drawn_evenly() -> None:

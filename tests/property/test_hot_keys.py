@@ -10,6 +10,7 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule
 
 from shards.inspect.hot_keys import HotKeys
+from tests.support.soak import scaled
 
 Key = tuple[int, bytes]  # with its database
 KEYS = st.tuples(
@@ -76,7 +77,7 @@ class HotKeysMachine(RuleBasedStateMachine):
 
 
 TestHotKeys = HotKeysMachine.TestCase
-TestHotKeys.settings = settings(max_examples=60, stateful_step_count=40)
+TestHotKeys.settings = settings(max_examples=scaled(20, 60), stateful_step_count=40)
 
 
 def test_it_never_has_more_than_its_room() -> None:

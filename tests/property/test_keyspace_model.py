@@ -16,6 +16,7 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, ru
 from shards.keyspace.keyspace import Keyspace
 from shards.lane.effects import Effects
 from shards.memory.allocation import live_blocks
+from tests.support.soak import scaled
 
 DATABASES = 3
 NOW_MS = 1_700_000_000_000
@@ -284,4 +285,4 @@ class KeyspaceMachine(RuleBasedStateMachine):
 
 
 TestKeyspace = KeyspaceMachine.TestCase
-TestKeyspace.settings = settings(max_examples=60, stateful_step_count=60, deadline=None)
+TestKeyspace.settings = settings(max_examples=scaled(20, 60), stateful_step_count=60, deadline=None)

@@ -15,6 +15,7 @@ from protocol.commands import CommandTable
 from shards.keyspace.keyspace import Keyspace
 from shards.lane.context import Context, Settings
 from shards.views.list import ListView
+from tests.support.soak import scaled
 
 KEY = b"list"
 LISTPACK_ELEMENT_MAX = 8192
@@ -159,5 +160,7 @@ class ListMachine(RuleBasedStateMachine):
             assert encoding == b"quicklist"
 
 
-ListMachine.TestCase.settings = settings(max_examples=60, stateful_step_count=40, deadline=None)
+ListMachine.TestCase.settings = settings(
+    max_examples=scaled(20, 60), stateful_step_count=40, deadline=None
+)
 TestListAgainstModel = ListMachine.TestCase

@@ -8,6 +8,7 @@ from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, 
 
 from shards.types.intset import IntsetProbe
 from shards.types.listpack import ListpackProbe
+from tests.support.soak import scaled
 
 Value = bytes | int
 
@@ -184,6 +185,8 @@ class IntsetMachine(RuleBasedStateMachine):
 
 
 TestListpack = ListpackMachine.TestCase
-TestListpack.settings = settings(max_examples=120, stateful_step_count=40, deadline=None)
+TestListpack.settings = settings(
+    max_examples=scaled(40, 120), stateful_step_count=40, deadline=None
+)
 TestIntset = IntsetMachine.TestCase
-TestIntset.settings = settings(max_examples=60, stateful_step_count=30, deadline=None)
+TestIntset.settings = settings(max_examples=scaled(20, 60), stateful_step_count=30, deadline=None)

@@ -10,6 +10,7 @@ from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 
 from shards.execution.state.locks import ALONE, CHANGES, READS_ALL, SHARES, Locks, Ticket
 from shards.keyspace.keyspace import Keyspace
+from tests.support.soak import scaled
 
 KEYS = st.integers(0, 7).map(lambda number: b"k%d" % number)
 MANY = [b"of many %d" % number for number in range(150)]
@@ -99,4 +100,4 @@ class LockMachine(RuleBasedStateMachine):
 
 
 TestLocks = LockMachine.TestCase
-TestLocks.settings = settings(max_examples=60, stateful_step_count=40, deadline=None)
+TestLocks.settings = settings(max_examples=scaled(20, 60), stateful_step_count=40, deadline=None)

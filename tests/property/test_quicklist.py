@@ -17,6 +17,7 @@ from hypothesis.stateful import (
 )
 
 from shards.types.quicklist import QuicklistProbe
+from tests.support.soak import scaled
 
 values = st.one_of(
     st.integers(0, 9).map(lambda n: b"%d" % n),
@@ -122,4 +123,6 @@ class QuicklistMachine(RuleBasedStateMachine):
 
 
 TestQuicklist = QuicklistMachine.TestCase
-TestQuicklist.settings = settings(max_examples=150, stateful_step_count=50, deadline=None)
+TestQuicklist.settings = settings(
+    max_examples=scaled(50, 150), stateful_step_count=50, deadline=None
+)

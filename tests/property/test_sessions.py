@@ -17,6 +17,7 @@ from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, 
 from tests.support.envelopes import PART_DONE, PART_PARKED, RUN_ATOMIC, RUN_BULK, Part, Run
 from tests.support.resp_client import encode
 from tests.support.rig import Client, Rig
+from tests.support.soak import scaled
 
 SHARDS = 2
 CLIENTS_MAX = 3
@@ -192,4 +193,4 @@ class SessionMachine(RuleBasedStateMachine):
 
 
 TestSessions = SessionMachine.TestCase
-TestSessions.settings = settings(max_examples=60, stateful_step_count=30)
+TestSessions.settings = settings(max_examples=scaled(20, 60), stateful_step_count=30)

@@ -24,6 +24,7 @@ from shards.views.set import (
     subtract,
     unite,
 )
+from tests.support.soak import scaled
 
 KEYS = [b"s", b"other", b"third"]
 INTSET, LISTPACK, HASHTABLE = b"intset", b"listpack", b"hashtable"
@@ -249,7 +250,7 @@ class SetMachine(RuleBasedStateMachine):
 
 
 TestSets = SetMachine.TestCase
-TestSets.settings = settings(max_examples=60, stateful_step_count=40, deadline=None)
+TestSets.settings = settings(max_examples=scaled(20, 60), stateful_step_count=40, deadline=None)
 
 
 def test_a_scan_finds_what_stays_while_the_set_grows_and_shrinks() -> None:

@@ -18,6 +18,7 @@ from protocol.reply import Reply
 from shards.keyspace.keyspace import Keyspace
 from shards.views.stream import HIGHEST, LOWEST, StreamView
 from tests.support.resp_client import parse
+from tests.support.soak import scaled
 
 StreamId = tuple[int, int]
 
@@ -261,4 +262,4 @@ class StreamMachine(RuleBasedStateMachine):
 
 
 TestStreams = StreamMachine.TestCase
-TestStreams.settings = settings(max_examples=30, stateful_step_count=30, deadline=None)
+TestStreams.settings = settings(max_examples=scaled(15, 30), stateful_step_count=30, deadline=None)

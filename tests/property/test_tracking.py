@@ -11,6 +11,7 @@ from protocol.slots import SLOTS
 from shards.execution.state.tracking import Tracking
 from shards.keyspace.keyspace import Keyspace
 from shards.lane.context import Context, Settings
+from tests.support.soak import scaled
 
 Entry = tuple[int, int, int, bytes, list[int]]  # kind, changed by, transaction, key, clients
 KEY, BROADCAST, ALL = range(3)  # envelope.InvalidKind
@@ -132,7 +133,7 @@ class TrackingMachine(RuleBasedStateMachine):
 
 
 TestTracking = TrackingMachine.TestCase
-TestTracking.settings = settings(max_examples=60, stateful_step_count=40)
+TestTracking.settings = settings(max_examples=scaled(20, 60), stateful_step_count=40)
 
 
 def test_little_memory_is_taken_for_each_key_and_client() -> None:

@@ -16,6 +16,7 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, pr
 
 from shards.memory.allocation import live_blocks
 from shards.types.dict import NativeDict
+from tests.support.soak import scaled
 
 members = st.one_of(
     st.integers(0, 60).map(lambda n: b"m%d" % n),
@@ -130,7 +131,9 @@ class DictMachine(RuleBasedStateMachine):
         assert live_blocks() == self.blocks
 
 
-DictMachine.TestCase.settings = settings(max_examples=60, stateful_step_count=40, deadline=None)
+DictMachine.TestCase.settings = settings(
+    max_examples=scaled(20, 60), stateful_step_count=40, deadline=None
+)
 TestDict = DictMachine.TestCase
 
 

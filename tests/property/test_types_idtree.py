@@ -15,6 +15,7 @@ from sortedcontainers import SortedDict
 
 from shards.memory.allocation import live_blocks
 from shards.types.idtree import NativeIdTree
+from tests.support.soak import scaled
 
 LARGEST = 2**64 - 1
 ids = st.one_of(
@@ -103,7 +104,9 @@ class IdTreeMachine(RuleBasedStateMachine):
         assert live_blocks() == self.blocks
 
 
-IdTreeMachine.TestCase.settings = settings(max_examples=80, stateful_step_count=40, deadline=None)
+IdTreeMachine.TestCase.settings = settings(
+    max_examples=scaled(26, 80), stateful_step_count=40, deadline=None
+)
 TestIdTree = IdTreeMachine.TestCase
 
 

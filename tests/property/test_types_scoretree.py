@@ -18,6 +18,7 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, pr
 
 from shards.memory.allocation import live_blocks
 from shards.types.scoretree import NativeZset
+from tests.support.soak import scaled
 
 members = st.one_of(
     st.integers(0, 60).map(lambda n: b"m%d" % n),
@@ -186,7 +187,9 @@ class ZsetMachine(RuleBasedStateMachine):
         assert live_blocks() == self.blocks
 
 
-ZsetMachine.TestCase.settings = settings(max_examples=60, stateful_step_count=40, deadline=None)
+ZsetMachine.TestCase.settings = settings(
+    max_examples=scaled(20, 60), stateful_step_count=40, deadline=None
+)
 TestZset = ZsetMachine.TestCase
 
 

@@ -18,6 +18,7 @@ from protocol.errors import CommandError
 from shards.arguments.ranges import Range
 from shards.keyspace.keyspace import Keyspace
 from shards.views.zset import ADD_GT, ADD_LT, ADD_NX, ADD_XX, ZsetView
+from tests.support.soak import scaled
 
 members = st.one_of(
     st.integers(-2, 12).map(lambda n: b"%d" % n),
@@ -228,4 +229,6 @@ class SortedSets(RuleBasedStateMachine):
 
 
 TestSortedSets = SortedSets.TestCase
-TestSortedSets.settings = settings(max_examples=120, stateful_step_count=40, deadline=None)
+TestSortedSets.settings = settings(
+    max_examples=scaled(40, 120), stateful_step_count=40, deadline=None
+)

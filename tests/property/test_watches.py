@@ -9,6 +9,7 @@ from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 from shards.execution.state.watches import Watches
 from shards.keyspace.keyspace import Keyspace
 from shards.lane.context import Context, Settings
+from tests.support.soak import scaled
 
 CLIENTS = st.integers(1, 4)
 KEYS = st.sampled_from([b"a", b"b", b"c"])
@@ -139,7 +140,7 @@ class WatchMachine(RuleBasedStateMachine):
 
 TestWatches = WatchMachine.TestCase
 # Looking at all watches, after each step, takes some 15 ms.
-TestWatches.settings = settings(max_examples=40, stateful_step_count=30, deadline=None)
+TestWatches.settings = settings(max_examples=scaled(15, 40), stateful_step_count=30, deadline=None)
 
 
 def test_a_worker_that_goes_takes_its_clients_watches_along() -> None:

@@ -15,10 +15,11 @@ import subprocess
 import sys
 import time
 from collections.abc import Iterator
+from pathlib import Path
 
 from tests.support.resp_client import RespClient
-from tests.support.servers import ROOT
 
+ROOT = Path(__file__).resolve().parents[2]
 PAUSE_SECONDS = 0.001
 
 
@@ -27,7 +28,8 @@ def probe(port: int, key: str) -> list[float]:
     seconds = []
     with RespClient(port, timeout=60.0) as client:
         number = 0
-        while not select.select([sys.stdin], [], [], PAUSE_SECONDS)[0]:
+        print(flush=True)  # ready
+        while number < 2 or not select.select([sys.stdin], [], [], PAUSE_SECONDS)[0]:
             started = time.perf_counter()
             client.call(*(("PING",) if number % 2 or not key else ("GET", key)))
             seconds.append(time.perf_counter() - started)
@@ -61,7 +63,8 @@ def latencies(port: int, key: str = "probe") -> Iterator[Latencies]:
         env={**os.environ, "PYTHONPATH": str(ROOT)},
     )
     try:
-        time.sleep(0.3)  # its interpreter starts
+        assert process.stdout is not None
+        process.stdout.readline()
         yield found
         output, _ = process.communicate(timeout=60)
         found.extend(json.loads(output))

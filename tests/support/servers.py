@@ -17,6 +17,7 @@ from __future__ import annotations
 import contextlib
 import copy
 import ctypes
+import functools
 import os
 import random
 import re
@@ -116,9 +117,21 @@ def free_ports(count: int) -> int:
     raise ServerError(f"no {count} ports in a row are free")
 
 
+@functools.cache
+def _find_oracle() -> str | Path | None:
+    return os.environ.get("SHARDIS_ORACLE") or oracles.find()
+
+
+@functools.cache
+def oracle_predates(*release: int) -> bool:
+    """Whether there is an oracle and it is older than this release."""
+    binary = _find_oracle()
+    return bool(binary) and tuple(map(int, oracles.version(Path(binary)).split("."))) < release
+
+
 def oracle_binary() -> str:
     """Return the redis-server to compare with, or skip the test if there is none."""
-    binary = os.environ.get("SHARDIS_ORACLE") or oracles.find()
+    binary = _find_oracle()
     if binary is None:
         pytest.skip(oracles.advice())
     return str(binary)
