@@ -21,7 +21,7 @@ from protocol.replies import elements
 from shards.inspect.digest_parts import fold
 from tests.differential.grammar import Draw
 from tests.property.test_snapshots import random_commands, write_something
-from tests.support.servers import Oracle
+from tests.support.servers import Oracle, oracle_predates
 from tests.support.shard import Shard
 from tests.support.snapshots import digest, load, save
 
@@ -36,11 +36,6 @@ def folded(shard: Shard) -> bytes:
     values = [item.partition(b"\r\n")[2][:-2] for item in elements(digest(shard)) or []]
     found = fold({number: value for number, value in enumerate(values) if value})
     return b"+" + found.hex().encode() + b"\r\n"
-
-
-def is_old(oracle: Oracle) -> bool:
-    shown = subprocess.run([oracle.binary, "--version"], capture_output=True, text=True, check=True)
-    return tuple(map(int, shown.stdout.split("v=")[1].split()[0].split("."))) < (7, 2)
 
 
 def as_version_10(data: bytes) -> bytes:
@@ -69,7 +64,7 @@ def test_redis_server_loads_what_we_write(seed: int) -> None:
     shard.now_ms = int(time.time() * 1000)
     write_something(shard, Draw(seed), 500)
     oracle = Oracle()
-    old = is_old(oracle)
+    old = oracle_predates(7, 2)
     for database in range(2):
 
         def call(*args: str | bytes, database: int = database) -> bytes:
@@ -107,7 +102,7 @@ def test_we_load_what_redis_server_writes(seed: int) -> None:
                 client.call(*args)
             for database in ("0", "1"):
                 client.call("SELECT", database)
-                if is_old(oracle):
+                if oracle_predates(7, 2):
                     keys = [
                         item.split(b"\r\n", 1)[1][:-2]
                         for item in elements(client.call("KEYS", "*")) or []

@@ -14,15 +14,15 @@ import pytest
 
 from protocol.replies import elements
 from tests.differential.grammar import Draw
-from tests.differential.test_rdb_files import drop_what_is_new, is_old
+from tests.differential.test_rdb_files import drop_what_is_new
 from tests.property.test_snapshots import random_commands
 from tests.support.durable import LOGGED, KeptOracle, digest, ours, started
 from tests.support.fake_server import eventually
 from tests.support.resp_client import RespClient, encode
-from tests.support.servers import Oracle, ServerError, Shardis
+from tests.support.servers import ServerError, Shardis, oracle_predates
 from tests.support.shardctl import shardctl
 
-OLD = is_old(Oracle())
+OLD = oracle_predates(7, 2)
 # Redis 7.0 can't read RDB files of 7.2, also if they are empty.
 READABLE = (*LOGGED, "--aof-use-rdb-preamble", "no" if OLD else "yes")
 

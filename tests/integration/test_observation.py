@@ -48,6 +48,7 @@ def client(server_pool: ServerPool) -> Iterator[Values]:
     client.call("LATENCY", "RESET")
     client.call("CONFIG", "RESETSTAT")
     client.call("CONFIG", "SET", "slowlog-log-slower-than", "10000")
+    client.call("SLOWLOG", "RESET")  # under load, CONFIG SET itself is slow
     yield client
     client.call("CONFIG", "SET", "slowlog-log-slower-than", "10000", "slowlog-max-len", "128")
     client.call("CONFIG", "SET", "latency-monitor-threshold", "0")
@@ -105,7 +106,8 @@ def test_commands_of_every_process_are_logged_in_order(client: Values) -> None:
     client.call("CLIENT", "ID")  # the worker itself
     client.call("CONFIG", "SET", "slowlog-log-slower-than", "-1")  # the router
     names = [entry[3][0] for entry in client.call("SLOWLOG", "GET", "-1")]
-    assert names == [b"CLIENT", b"MGET", b"SET", b"SET", b"CONFIG"]
+    assert names[:5] == [b"CLIENT", b"MGET", b"SET", b"SET", b"CONFIG"]
+    assert names[5:] in ([], [b"SLOWLOG"])  # the fixture's reset, if it was slow
 
 
 @pytest.mark.parametrize("keys", [["a"], ["a", "b"]], ids=["one shard", "two shards"])
@@ -114,7 +116,7 @@ def test_the_time_for_which_a_client_is_blocked_does_not_count(
 ) -> None:
     client.call("CONFIG", "SET", "slowlog-log-slower-than", "200000")
     assert client.call("BLPOP", *keys, "0.5") is None
-    assert client.call("SLOWLOG", "LEN") == 0
+    assert b"BLPOP" not in [entry[3][0] for entry in client.call("SLOWLOG", "GET", "-1")]
     calls = fields(client.call("INFO", "commandstats"))["cmdstat_blpop"]
     assert int(calls.split("usec=")[1].split(",")[0]) < 200_000
 

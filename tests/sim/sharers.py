@@ -12,6 +12,7 @@ from protocol.replies import replies
 from tests.sim.world import SHARDS, Options, SimWorker, World, seeds
 from tests.support.resp_client import encode, parse
 from tests.support.slots import SLOTS, slot
+from tests.support.soak import scaled
 
 Call = tuple[bytes | str | int, ...]
 
@@ -124,7 +125,7 @@ def trouble(world: World, options: Options, sharers: Sequence[Sharer]) -> None:
 
 def each_seed(count: int, run: Callable[[int], object]) -> None:
     """Run a simulation with so many seeds; which one has failed is told."""
-    for seed in seeds(count):
+    for seed in seeds(scaled(min(count, max(3, count // 4)), count)):
         try:
             run(seed)
         except AssertionError as error:

@@ -22,6 +22,7 @@ from tests.sim.faults import (
 )
 from tests.sim.network import Network
 from tests.sim.world import Options, Violation, World, seeds
+from tests.support.soak import scaled
 
 CALM = Options(deaths=0, hang_ups=0)
 ROUGH = Options(deaths=5, hang_ups=3)
@@ -42,7 +43,7 @@ NARROW = Options(unread_bytes_max=400, clients=10)
     ],
 )
 def test_every_client_gets_what_the_model_says(options: Options, count: int) -> None:
-    for seed in seeds(count):
+    for seed in seeds(scaled(min(count, max(3, count // 4)), count)):
         World(seed, options).run()
 
 

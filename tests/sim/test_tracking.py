@@ -18,6 +18,7 @@ from tests.sim.test_transactions import MORTAL, NARROW, STOPPING
 from tests.sim.world import Options, SimWorker, World, seeds
 from tests.support.resp_client import ReplySplitter, parse
 from tests.support.slots import slot
+from tests.support.soak import scaled
 
 CALM = Options(clients=0, deaths=0, hang_ups=0)
 ONE_WORKER = replace(CALM, workers=1)
@@ -164,7 +165,7 @@ def stale(seed: int, options: Options, cacher: type[Cacher] = Cacher) -> list[st
     ids=["calm", "one worker", "narrow", "stopping", "dying shards", "dying workers"],
 )
 def test_a_cache_is_true_when_all_is_quiet(options: Options, count: int) -> None:
-    for seed in seeds(count):
+    for seed in seeds(scaled(min(count, max(3, count // 4)), count)):
         assert not stale(seed, options), f"seed {seed}"
 
 

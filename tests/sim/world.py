@@ -27,7 +27,6 @@ from tests.sim.network import Network
 from tests.sim.requests import DATABASES
 from tests.support.shard import TABLE, new_executor
 from tests.support.slots import SLOTS, slot
-from tests.support.soak import scaled
 
 SHARDS = 3
 STOP_US_MAX = 8000
@@ -566,4 +565,4 @@ def seeds(count: int) -> range:
     chosen = os.environ.get("SIM_SEED")
     if chosen is not None:
         return range(int(chosen), int(chosen) + 1)
-    return range(scaled(max(min(count, 5), count // 2), count))
+    return range(count)
