@@ -25,7 +25,6 @@ from tests.differential.machine import (
 )
 from tests.differential.normalise import NORMALISERS, Exchange, equal
 from tests.differential.shrink import shrink
-from tests.differential.test_differential import COMMANDS, CONFIGURATIONS
 from tests.support.resp_client import ReplySplitter, parse
 from tests.support.servers import Configuration, Oracle, ServerPool
 from tests.support.slots import SLOTS
@@ -86,11 +85,11 @@ def test_a_seed_always_makes_the_same_case() -> None:
 
 
 def test_every_family_about_a_type_has_its_share() -> None:
-    """About 5,000 of the commands that test_differential.py sends by default."""
+    """About 5,000 of the 63,000 commands that test_differential.py sends at full length."""
     counts: Counter[str] = Counter()
     for number in range(100):
         counts += count_of_families(steps(f"share {number}"))
-    wanted = 0.95 * counts.total() * 5000 / (COMMANDS * len(CONFIGURATIONS) * 2)
+    wanted = 0.95 * counts.total() * 5000 / 63_000
     for family in FAMILIES:
         assert family.name in ("connection", "server") or counts[family.name] >= wanted, counts
 

@@ -14,6 +14,7 @@ import pytest
 from router.config import DIRECTIVES
 from tests.support.resp_client import RespClient, parse
 from tests.support.servers import Configuration, Oracle, Shardis, uses_stand_in
+from tests.support.soak import scaled
 
 pytestmark = pytest.mark.skipif(uses_stand_in(), reason="about files of our own server")
 
@@ -134,7 +135,7 @@ def test_a_wrong_value_of_any_directive_is_an_answer_and_no_traceback(tls: bool)
                 if name in KEPT:
                     continue
                 before = value(client, name)
-                for wrong in WRONG:
+                for wrong in scaled(WRONG[len(name) % 2 :: 2], WRONG):
                     reply = client.call("CONFIG", "SET", name, wrong)
                     assert reply == b"+OK\r\n" or reply.startswith(b"-ERR CONFIG SET failed (")
                     assert client.call("SET", "key", "value") == b"+OK\r\n", (name, wrong)

@@ -17,6 +17,7 @@ from tests.support.fake_server import eventually
 from tests.support.resp_client import RespClient, encode, parse
 from tests.support.servers import Configuration, Oracle, Server, ServerPool, Shardis
 from tests.support.slots import slot
+from tests.support.soak import scaled
 
 VALUE = b"v" * 1000
 MIB = 1 << 20
@@ -126,8 +127,9 @@ def test_memory_stays_within_the_limit_while_keys_are_written(server: Server, po
                 [("SET", f"key:{n}", VALUE, "EX", 1000 + n) for n in range(start, start + 100)]
             )
             assert set(replies) == {b"+OK\r\n"}
-            # And one command of each shard.
-            assert counted(client) <= maximum * 1.01 + 3 * len(VALUE)
+            if start % scaled(400, 100) == 0:
+                # And one command of each shard.
+                assert counted(client) <= maximum * 1.01 + 3 * len(VALUE)
         size = int(client.call("DBSIZE")[1:])
         evicted = info(client, "evicted_keys")
         assert evicted + size == 8000

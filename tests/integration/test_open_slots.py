@@ -10,6 +10,7 @@ import pytest
 from tests.support.resp_client import RespClient, encode
 from tests.support.servers import Configuration, ServerPool, Shardis
 from tests.support.slots import slot
+from tests.support.soak import scaled
 
 pytestmark = pytest.mark.usefixtures("ours_only")
 TAG = next(f"{{t{number}}}" for number in range(1000) if slot(b"t%d" % number) < 5461)
@@ -159,7 +160,7 @@ def test_the_end_of_the_state_brings_keys_back(server: Shardis, slot_move: Move)
 
 def test_no_increment_is_lost_while_keys_move(server: Shardis, slot_move: Move) -> None:
     keys = [f"{TAG}{number}" for number in range(100)]
-    rounds = 10
+    rounds = scaled(3, 10)
     failures: list[bytes] = []
 
     def increment() -> None:

@@ -20,6 +20,7 @@ from tests.support.durable import digest, ours, started
 from tests.support.resp_client import bulk, parse, simple
 from tests.support.servers import ROOT, Shardis
 from tests.support.shardctl import shardctl
+from tests.support.soak import scaled
 
 FOLDER = Path(os.environ.get("SHARDIS_RELEASED") or ROOT.parent / "shared" / "released")
 INDEXES: dict[str, Any] = {
@@ -47,7 +48,7 @@ def test_released_data_loads(archive: str, name: str, tmp_path: Path) -> None:
         restored = shardctl(None, "restore", tmp_path / name, directory)
         assert restored.returncode == 0, restored.stderr
     shards = int(options[options.index("--shards") + 1])
-    for _ in range(2):  # the first start may rewrite files
+    for _ in range(scaled(1, 2)):  # the first start may rewrite files
         with started(ours(directory, *options, shards=shards)) as server:
             server.wait_until_loaded()
             assert digest(server) == simple(expected)

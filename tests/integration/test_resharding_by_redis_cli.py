@@ -20,6 +20,7 @@ from tests.support.moving import Load, all_keys, die_at_once, move
 from tests.support.resp_client import RespClient, parse
 from tests.support.servers import Shardis
 from tests.support.slots import SLOTS, slot
+from tests.support.soak import scaled
 
 SHARDS = 3
 CLI_SECONDS_MAX = 300
@@ -131,10 +132,11 @@ def test_clients_notice_nothing(start, extra: tuple[str, ...]) -> None:
     with server.client() as client:
         client.call("DEBUG", "POPULATE", 3000)
         with Load(server) as load, ClusterClient(server) as aware:
-            to = ("--cluster-from", first, "--cluster-to", second, "--cluster-slots", "60")
+            count = scaled(15, 60)
+            to = ("--cluster-from", first, "--cluster-to", second, "--cluster-slots", str(count))
             cluster(server, "reshard", *to, "--cluster-yes")
-            assert slots_of(server) == {first: 5401, second: 5521, third: 5462}
-            cluster(server, "rebalance", "--cluster-threshold", "1")
+            assert slots_of(server) == {first: 5461 - count, second: 5461 + count, third: 5462}
+            cluster(server, "rebalance", "--cluster-threshold", "0.1")
             cluster(server, "fix")
             assert "[OK] All 16384 slots covered" in cluster(server, "check")
         assert not load.problems

@@ -18,6 +18,7 @@ from tests.support import processes, timings
 from tests.support.fake_server import eventually
 from tests.support.resp_client import RespClient, bulk, encode, integer
 from tests.support.servers import Configuration, Oracle, Server, ServerPool, Shardis, uses_stand_in
+from tests.support.soak import scaled
 
 pytestmark = pytest.mark.usefixtures("transport")
 
@@ -191,8 +192,8 @@ def test_a_slow_reader_that_leaves_is_forgotten(shardis: Shardis) -> None:
         time.sleep(0.05)
 
 
-ROUNDS = 10
-CONNECTIONS = 10_000
+ROUNDS = scaled(4, 10)
+CONNECTIONS = 1000 * ROUNDS
 BATCH = 100
 # The stand-in is so small that what its allocator keeps for a while is a large part of it.
 RSS_SLACK_BYTES = (16 if uses_stand_in() else 1) << 20

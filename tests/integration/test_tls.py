@@ -18,6 +18,7 @@ from tests.support.fake_server import eventually
 from tests.support.prober import latencies
 from tests.support.resp_client import RespClient, bulk, encode
 from tests.support.servers import Shardis, free_port
+from tests.support.soak import scaled
 
 pytestmark = [
     pytest.mark.usefixtures("ours_only"),
@@ -268,7 +269,7 @@ def test_many_handshakes_hold_up_nobody(server: Shardis) -> None:
             assert client.call("PING") == PONG
 
     with latencies(server.port) as seconds, ThreadPoolExecutor(8) as pool:
-        list(pool.map(connect, range(600)))
+        list(pool.map(connect, range(scaled(150, 600))))
     timings.record("GET during TLS handshakes, p99 s", seconds.p99)
 
 

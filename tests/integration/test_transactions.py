@@ -273,7 +273,7 @@ def test_streams_are_read_where_they_are(server: Server) -> None:
 # Deaths and ends
 
 ELEMENTS = 10_000
-KILLS = 12
+KILLS = scaled(6, 12)
 
 
 def move_for_ever(server: Server, keys: list[bytes], stop: threading.Event) -> None:

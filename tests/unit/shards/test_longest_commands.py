@@ -17,6 +17,7 @@ import pytest
 from tests.support import timings
 from tests.support.envelopes import read_replies
 from tests.support.longest import LIVES, Driver, measure, message
+from tests.support.soak import scaled
 
 LANES = ["native", "python"]
 MEMORY_BYTES_MAX = 3 << 30
@@ -38,7 +39,7 @@ def grow_and_shrink(names: list[str], lane: str, count: int) -> None:
 @pytest.mark.timed
 def test_no_small_command_stalls_a_collection(lane: str) -> None:
     """Up to sizes beyond each conversion, and beyond many a resize."""
-    grow_and_shrink(list(LIVES), lane, 5_000)
+    grow_and_shrink(list(LIVES), lane, scaled(1_500, 5_000))
 
 
 @pytest.mark.slow

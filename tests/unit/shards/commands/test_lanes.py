@@ -6,9 +6,10 @@ from random import Random
 
 import pytest
 
+from tests.support.soak import scaled
 from tests.unit.shards.execution.batch.test_executor import Shard
 
-COMMANDS = 6_000
+COMMANDS = scaled(3_000, 6_000)
 KEYS = ["a", "b", "c", "d", "e"]
 NUMBERS = [*map(str, range(-4, 8)), "x", "", "100", "01", "9223372036854775807"]
 TEXTS = [
