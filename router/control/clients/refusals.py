@@ -38,7 +38,7 @@ class Refusals:
     @property
     def state(self) -> dict[str, Any]:
         """What a process has to be told."""
-        loading = self.supervisor is not None and self.supervisor.is_loading
+        loading = self.supervisor is not None and self.supervisor.answers_loading
         return {"loading": loading, "writes": next(iter(self._writes.values()), b"")}
 
     async def refuse_writes(self, reason: str, message: bytes) -> None:

@@ -92,6 +92,7 @@ class Supervisor:
         # Whose end is that of the start: workers until they are ready, shards until all are.
         self._beginning = set(self._children())
         self._at_once = False
+        self._is_long_load = False
 
     # Life
 
@@ -103,8 +104,12 @@ class Supervisor:
             # Shards first: a worker that accepts a client can serve it, or say what is being done.
             await self._begin_all(self.shards)
             await self._short_load()
+            self._is_long_load = self.is_loading
             await self._begin_all(self.workers)
             await self._load()
+            if self._is_long_load:
+                await self.informed(self.workers)
+                self._is_long_load = False
         except BaseException:
             self.kill()
             raise
@@ -131,6 +136,15 @@ class Supervisor:
     def is_loading(self) -> bool:
         """Whether the server has not had all its data yet."""
         return not self._beginning.isdisjoint(self.shards)
+
+    @property
+    def answers_loading(self) -> bool:
+        """Whether clients get LOADING.
+
+        If the load ends between two forks, the later worker must not report PONG while the earlier
+        one still refuses commands.
+        """
+        return self.is_loading or self._is_long_load
 
     async def _load(self) -> None:
         """Return when all shards have their data. Raises StartError as soon as one has ended.

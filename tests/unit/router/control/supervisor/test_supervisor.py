@@ -8,6 +8,7 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
+from router.control.clients.refusals import Refusals
 from router.control.supervisor.child import Child, Role
 from router.control.supervisor.supervisor import LoadFailed, StartError, Supervisor
 
@@ -109,3 +110,22 @@ def test_shards_come_and_go_while_workers_start(monkeypatch: pytest.MonkeyPatch)
     finally:
         os.close(sentinel)
         os.close(other)
+
+
+def test_workers_agree_on_loading_if_it_ends_between_their_forks(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    start, refusals = Start(monkeypatch, workers=2), Refusals()
+    refusals.supervisor = start.supervisor
+    told = []
+
+    async def fork(child: Child) -> None:
+        if child.role is Role.WORKER:
+            told.append(refusals.state["loading"])
+            for shard in start.supervisor.shards:
+                start.load(shard)
+
+    monkeypatch.setattr(start.supervisor, "_fork", fork)
+    asyncio.run(start.supervisor.start())
+    assert told == [True, True]
+    assert not refusals.state["loading"]
