@@ -1,9 +1,8 @@
-from typing import final
+from typing import Any, final
 
 from actors.ipc.notes import Notes
 from actors.ipc.page import SharedPage
 from lua.debugger import Debugger
-from lua.functions import Functions
 from protocol.table import NativeTable
 from sessions.acl.accounts import Accounts
 from sessions.core.session import Session
@@ -24,7 +23,7 @@ class HostedScripts:
     def counted(self) -> bool: ...
     def flush(self) -> None: ...
     @property
-    def functions(self) -> Functions: ...
+    def functions(self) -> Any: ...
     def __init__(self, table: NativeTable, bytes_max: int) -> None: ...
     def require_library(self, code: bytes, function: bytes) -> None: ...
     def evaluate(
