@@ -11,7 +11,6 @@ and missed, how many keys have expired and how many there are, and compares what
 
 from __future__ import annotations
 
-import itertools
 import os
 import random
 import signal
@@ -39,7 +38,7 @@ from tests.differential.grammar import Command, Draw, Family, finish
 from tests.differential.normalise import Exchange, equal
 from tests.differential.shrink import shrink
 from tests.support.resp_client import MalformedReplyError, Node, RespClient, encode, parse
-from tests.support.servers import Server, oracle_predates
+from tests.support.servers import Server
 
 FAMILIES = [
     STRINGS,
@@ -268,24 +267,13 @@ def _draw_idea(draw: Draw, mostly: Family | None) -> list[Command]:
         family = mostly
     commands: list[Command] = []
     for args in family.draw(draw):
-        command = _for_oracle(finish(draw, args, family.name))
+        command = finish(draw, args, family.name)
         commands.append(command)
         if command.name == b"HELLO" and b"SETNAME" in (arg.upper() for arg in command.args):
             # Redis 7.0 may set the name and then refuse the rest, 7.2 doesn't; the name that
             # CLIENT GETNAME shows later must not depend on it.
             commands.append(AFTER_HELLO)
     return commands
-
-
-def _for_oracle(command: Command) -> Command:
-    """Older oracles do not clamp ENTRIESREAD to the number of entries added, so send them 0."""
-    if command.name != b"XGROUP" or not oracle_predates(7, 2, 11):
-        return command
-    args = [
-        b"0" if option.upper().startswith(b"ENTRIESREAD") and arg.isdigit() else arg
-        for option, arg in itertools.pairwise(command.args)
-    ]
-    return replace(command, args=(command.args[0], *args))
 
 
 def _may_end(command: Command) -> bool:

@@ -15,6 +15,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from tests.support.resp_client import MalformedReplyError, Node, parse
+from tests.support.servers import oracle_predates
 
 Pair = tuple[bytes, bytes]
 
@@ -740,6 +741,14 @@ def stream_times(exchange: Exchange) -> Pair | None:
         for first, second in zip(ours_times, times, strict=True)
     )
     return (ours, oracle) if near else None
+
+
+@normaliser("oracles before 7.2.11 compute entries-read and lag differently")
+def group_counters(exchange: Exchange) -> Pair | None:
+    if exchange.name != b"XINFO" or not oracle_predates(7, 2, 11):
+        return None
+    counter = re.compile(rb"(\n(?:entries-read|lag)\r\n)(?::-?\d+|\$-1|_)")
+    return both(exchange, lambda raw: counter.sub(rb"\1:0", raw))
 
 
 @normaliser("7.2 words the error of an unbalanced list of streams anew", since_72=True)

@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-import re
 from random import Random
 
 import pytest
 
-from tests.support.servers import Oracle, Shardis
+from tests.support.servers import Oracle, Shardis, oracle_predates
 
 
 def history(random: Random) -> list[str]:
@@ -35,8 +34,7 @@ def history(random: Random) -> list[str]:
 
 
 def test_group_counters_match_redis(oracle: Oracle, shardis: Shardis) -> None:
-    patch = re.search(r"redis_version:7\.2\.(\d+)", oracle.info("server"))
-    if patch is None or int(patch[1]) < 11:
+    if oracle_predates(7, 2, 11):
         pytest.skip("needs redis-server 7.2.11 or a later 7.2: patch releases changed the lag")
     with oracle.client() as theirs, shardis.client() as ours:
         for seed in range(300):

@@ -24,6 +24,7 @@ from tests.support.moving import (
 from tests.support.resp_client import RespClient, encode
 from tests.support.servers import Shardis
 from tests.support.shardctl import shardctl
+from tests.support.soak import scaled
 
 ALL = "0-16383"
 
@@ -162,7 +163,10 @@ def kill_meanwhile(server: Shardis, turn: int, victim: str, chance: Random) -> N
 
 @pytest.mark.parametrize(
     ("victims", "rounds"),
-    [*(((victim,), 4) for victim in VICTIMS), pytest.param(VICTIMS, 200, marks=pytest.mark.slow)],
+    [
+        *(((victim,), scaled(2, 4)) for victim in VICTIMS),
+        pytest.param(VICTIMS, 200, marks=pytest.mark.slow),
+    ],
     ids=[*VICTIMS, "all"],
 )
 def test_whoever_dies_each_slot_has_one_owner_and_all_its_data(
