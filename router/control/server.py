@@ -233,7 +233,11 @@ async def _run_until(
             return 1
         admin.rewriter.begin_serving()
         supervisor.plan.directory.set_loading(None)
-        await admin.saver.begin()
+        # Clients are already being served, so a script may keep a shard from answering this.
+        starting = asyncio.ensure_future(admin.saver.begin())
+        await asyncio.wait([starting, stopping], return_when=asyncio.FIRST_COMPLETED)
+    if starting.done():
+        starting.result()
         say_ready(listeners, config["shards"], config["io-workers"])
         await admin.upgrade.predecessor.relieve()
         supervision.tell(STATUS_READY, READY)

@@ -7,6 +7,7 @@ import os
 import signal
 import time
 from collections.abc import Iterator
+from dataclasses import replace
 
 import pytest
 
@@ -57,6 +58,7 @@ def test_what_a_script_has_done_is_undone_when_its_worker_dies(
 ) -> None:
     """It has changed a key in each shard. Without declared keys it has the whole server."""
     keys = [key_in(shard) for shard in range(SHARDS)]
+    workers = lone.worker_pids()
     with lone.client() as client:
         for key in keys:
             client.call("RPUSH", key, "before")
@@ -69,7 +71,8 @@ def test_what_a_script_has_done_is_undone_when_its_worker_dies(
         client.send(encode("EVAL", script, len(keys) if declared else 0, *keys))
         until(lone, b"-UNKILLABLE", "SCRIPT", "KILL")
         time.sleep(0.1)  # it may be at its first key yet; any moment will do
-        os.kill(lone.worker_pids()[0], signal.SIGKILL)
+        for pid in workers.values():  # either may be running the script
+            os.kill(pid, signal.SIGKILL)
     for key in keys:
         until(lone, b"*1\r\n$6\r\nbefore\r\n", "LRANGE", key, 0, -1)
 
@@ -89,7 +92,15 @@ def test_a_shard_that_starts_again_has_the_functions_of_the_others(lone: Shardis
         assert client.call("FCALL", "gone", 1, key) == b"-ERR Function not found\r\n"
 
 
-def test_shutdown_nosave_ends_a_script_that_can_not_be_killed(lone: Shardis) -> None:
+@pytest.mark.parametrize("during_startup", [False, True])
+def test_shutdown_nosave_ends_a_script_that_can_not_be_killed(
+    lone: Shardis, during_startup: bool
+) -> None:
+    if during_startup:  # the first worker accepts the script before the last one is ready
+        lone.stop()
+        lone.directory.mkdir()
+        lone.configuration = replace(lone.configuration, workers=8)
+        lone.start(wait=False).wait_until_loaded()
     with lone.client() as client:
         client.send(encode("EVAL", "redis.call('SET', KEYS[1], 1) while true do end", 1, "a"))
         until(lone, b"-UNKILLABLE", "SCRIPT", "KILL")
