@@ -28,10 +28,10 @@ cdef void skip_string(Reader *reader) noexcept nogil:
 
 cdef void skip_strings(Reader *reader, uint64_t count, uint64_t each) noexcept nogil:
     """So many times so many strings; the product could overflow."""
-    cdef uint64_t i
+    cdef uint64_t _
     while count and not reader.failed:
         count -= 1
-        for i in range(each):
+        for _ in range(each):
             skip_string(reader)
 
 
