@@ -427,10 +427,23 @@ class Shardis(Server):
 
     def start(self, *, wait: bool = True) -> Server:
         super().start(wait=wait)
+        if wait:
+            self._wait_for_all_workers()
         if wait and self.in_cluster_mode and not uses_stand_in():
             for shard in range(self.configuration.shards):
                 self.node(shard).wait_until_loaded()
         return self
+
+    def _wait_for_all_workers(self) -> None:
+        """The first worker answers PING while the others are still starting."""
+        deadline = time.monotonic() + START_SECONDS
+        while not self.ended:
+            _, logs_notices, since = self.log(sys.maxsize).rpartition("shardis is starting")
+            if not logs_notices or "Ready to accept" in since:
+                return
+            if time.monotonic() > deadline:
+                raise ServerError(f"{self.name}: not ready after {START_SECONDS} s\n{self.log()}")
+            time.sleep(0.005)
 
     def node(self, shard: int = 0) -> Shardis:
         """The same server as seen at a shard's own port, for clients only."""
