@@ -29,8 +29,9 @@ from tests.serializability.workloads import (
 )
 from tests.support import processes
 from tests.support.servers import Configuration, ServerPool, Shardis
+from tests.support.soak import scaled
 
-SECONDS = 1.0
+SECONDS = scaled(0.5, 1.0)
 SOAK_SECONDS = float(os.environ.get("SHARDIS_SOAK_SECONDS", "600"))
 SEED = int(os.environ.get("SHARDIS_SOAK_SEED", "1"))
 CLIENTS = 24
@@ -63,19 +64,23 @@ def test_nothing_is_torn_lost_or_out_of_order(
     kind, multi = case
     shards, workers = shape
     server = server_pool.get(Configuration(shards=shards, workers=workers))
-    workload = kind(shards=shards, seed=SEED, transactions=multi)
-    problems = workload.run(Driver(server.port), CLIENTS, SECONDS)
-    assert not problems, "\n".join(problems)
+    for factor in (1, 4, 16):  # a loaded machine needs longer to do enough
+        workload = kind(shards=shards, seed=SEED, transactions=multi)
+        problems = workload.run(Driver(server.port), CLIENTS, SECONDS * factor)
+        assert not problems, "\n".join(problems)
+        if workload.done > DONE_MIN:
+            break
+        server.flush()
     assert workload.done > DONE_MIN
 
 
 @pytest.mark.usefixtures("ours_only")
 def test_without_multi_the_checker_finds_what_is_wrong(server_pool: ServerPool) -> None:
     """The same operations in pipelines: they go to their shards on their own."""
-    server = server_pool.get(Configuration(shards=2, workers=2))
-    for seed in range(10):
+    server = server_pool.get(Configuration(shards=4, workers=4))
+    for seed in range(120):  # anomalies are rare when the processes seldom run in parallel
         server.flush()
-        workload = Appends(shards=2, seed=seed, transactions=False)
+        workload = Appends(shards=4, seed=seed, transactions=False)
         if workload.run(Driver(server.port), CLIENTS, SECONDS):
             break
     kinds = {problem.partition(":")[0] for problem in workload.problems}
