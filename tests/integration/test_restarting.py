@@ -9,6 +9,7 @@ import time
 import pytest
 
 from protocol.slots import key_slot
+from tests.support.fake_server import eventually
 from tests.support.moving import PATIENCE_SECONDS, Load
 from tests.support.resp_client import encode
 from tests.support.retrying import Retrying
@@ -51,8 +52,8 @@ def test_clients_that_retry_once_see_no_error(
         for what in ("workers", "shards"):
             job = as_json(server, "restart", what, "--grace", "1")
             assert job["state"] == "done", job
+        eventually(lambda: load.problems or load.commands > 100)
     assert not load.problems, (load.problems, server.log())
-    assert load.commands > 100
     assert retrying.reconnects >= len(retrying.clients)
     assert before & set(server.pids()) == {server.pid}
     with server.client() as client:

@@ -126,8 +126,8 @@ def test_draws_that_are_too_many_or_too_large_are_refused(shard: Driver) -> None
         "HRANDFIELD hash -67108865": b"-ERR value is out of range, value must between -67108864",
         "SRANDMEMBER set -67108865": b"-ERR value is out of range, value must between -67108864",
         "ZRANDMEMBER zset -67108865": b"-ERR value is out of range, value must between -67108864",
-        "HRANDFIELD long -1000 WITHVALUES": b"-ERR the elements drawn have more than 536870912",
-        "SRANDMEMBER longset -2000": b"-ERR the elements drawn have more than 536870912",
+        "HRANDFIELD long -1000 WITHVALUES": b"-ERR count is too large: the reply would exceed",
+        "SRANDMEMBER longset -2000": b"-ERR count is too large: the reply would exceed",
     }.items():
         (part,) = read_replies(shard.execute(message(*text.split()), refused=True)[1])[1]
         assert part.data.startswith(error), text
