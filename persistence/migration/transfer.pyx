@@ -22,7 +22,7 @@ from protocol.slots cimport key_slot
 from shards.keyspace.entry cimport Entry, entry_key
 from shards.keyspace.keyspace cimport Key, Keyspace
 from shards.keyspace.store cimport (
-    REMOVED_DELETED, Store, store_find, store_hash, store_is_expired, store_key_of, store_remove,
+    REMOVED_DELETED, Store, store_find, store_hash, store_key_of, store_remove,
     store_walk,
 )
 from shards.keyspace.table cimport EntryList
@@ -94,8 +94,6 @@ cdef class Cargo:
             prefetch(found.entries[i])
         large = []
         for i in range(found.count):
-            if store_is_expired(store, found.entries[i]):
-                continue
             name = entry_key(found.entries[i], &n)
             if passed and PyBytes_FromStringAndSize(name, n) in passed:
                 continue
@@ -108,8 +106,6 @@ cdef class Cargo:
     def add_key(self, int database, bytes key not None):
         cdef Key native = self.keyspace.key(key, database)
         cdef const Entry *entry = store_find(self.keyspace.store, &native)
-        if entry != NULL and store_is_expired(self.keyspace.store, entry):
-            entry = NULL
         if entry != NULL and parcel_is_large(self.keyspace.store, entry):
             return False
         self._add_entry(database, native.data, native.length, entry)

@@ -50,8 +50,7 @@ SINCE = "7.2.0"
 def lock(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Lock keys: try or wait, mode, then (key, w alone or r shared) each. Gives this shard's clock.
 
-    The mode is `keys`; or the whole shard is locked, too: `reads` (nothing changes), `alone`, or
-    `undone`, which is alone by who will put back whatever it changes.
+    The mode is `keys`; or the whole shard is locked, too: `reads` (nothing changes) or `alone`.
 
     The executor takes the locks before it calls this. With `try`, it answers the whole run with
     -REFUSED if it would have to wait. RELEASE ends it.

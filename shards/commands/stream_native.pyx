@@ -39,9 +39,10 @@ from shards.types.idtree cimport (
 from shards.types.listpack cimport Element
 from shards.types.stream cimport (
     READ_UNKNOWN, TRIM_ID, TRIM_LENGTH, TRIM_NONE, Consumer, Group, NamePlace, Pending, Stream,
-    Trim, group_consumer, group_lag, id_decrement, id_increment, names_next, stream_acknowledge,
-    stream_add_consumer, stream_add_group, stream_append, stream_delete, stream_edge, stream_fits,
-    stream_group, stream_new, stream_remove_consumer, stream_remove_group, stream_top, stream_trim,
+    Trim, before_consumer, before_group, group_consumer, group_lag, id_decrement, id_increment,
+    names_next, stream_acknowledge, stream_add_consumer, stream_add_group, stream_append,
+    stream_delete, stream_edge, stream_fits, stream_group, stream_new, stream_remove_consumer,
+    stream_remove_group, stream_top, stream_trim,
 )
 from shards.views.stream cimport (
     deliver_again, deliver_new, format_id, insert_header, reply_entries, reply_id,
@@ -523,6 +524,7 @@ cdef int xreadgroup(Shard *shard, const Argv *argv, Buffer *out) noexcept:
             shard_log_arg(shard, &argv.args[at + 1])
             shard_log_arg(shard, &argv.args[2])
             shard_log_arg(shard, name)
+    before_consumer(pool, stream, group, reader)
     reader.seen_ms = now_ms
     if only_new:
         if not stream_top(stream, &top) or id_compare(top, group.last_id) <= 0:
@@ -539,7 +541,7 @@ cdef int xreadgroup(Shard *shard, const Argv *argv, Buffer *out) noexcept:
                 log_claims(shard, argv, &argv.args[at + 1], group, reader, low)
     else:
         open_reply(shard, &argv.args[at + 1], out)
-        deliver_again(out, shard.resp, stream, reader, low, count, now_ms)
+        deliver_again(out, shard.resp, pool, stream, group, reader, low, count, now_ms)
         shard_changed(shard, &argv.key, EVENT_GROUP_STATE, 1)   # even if nothing is pending
     return NATIVE_DONE
 
@@ -641,6 +643,7 @@ cdef int xgroup_setid(Shard *shard, const Argv *argv, Buffer *out) noexcept:
     stream = stream_of_group(shard, argv, &argv.args[3], True, &group)
     if stream == NULL:
         return NATIVE_DECLINED
+    before_group(store_pool(shard.store, argv.key.database), stream, group)
     group.last_id = stream.last_id if at_end else id
     group.entries_read = READ_UNKNOWN
     shard_changed(shard, &argv.key, EVENT_XGROUP_SETID, 1)

@@ -105,6 +105,7 @@ from shards.keyspace.table cimport (
     table_size,
 )
 from shards.types.dict cimport dict_rules_default
+from shards.types.edits cimport EDIT_BYTES, EDIT_RENAME, before_range
 from shards.types.kinds cimport TypeHooks
 from shards.types.registry cimport registered_types
 from shards.types.scoretree cimport zset_rules_default
@@ -921,6 +922,8 @@ cdef char *open_blob(Store *store, const Key *key, uint64_t *bucket, size_t leng
         pool_charge(&database.pool, blob_footprint(blob))
         store64(entry_value(entry), <uint64_t><size_t>blob)
     data = entry_string(entry, scratch, &n)
+    if blob != NULL:
+        before_range(&database.pool, blob, EDIT_BYTES, first, changing)
     if blob == NULL or not blob_is_private(blob) or (
             length > SPARE_BYTES_MAX and length // 2 > blob_capacity(blob)):
         # Much more than there was is mapped as zeros, instead of being written.
@@ -1115,6 +1118,8 @@ cdef Entry *transplant(Store *store, const Key *source, const Key *target, bint 
         tell_before(store, target, NULL)
     if unlikely(store.listening) and not copy:
         tell_removed(store, source, before, REMOVED_MOVED)
+        if entry_has_pointer(before):
+            before_range(&home.pool, entry_pointer(before), EDIT_RENAME, target.slot, 0)
     entry = entry_new(store, database, target, entry_type(before), entry_encoding(before),
                       before.value_length, entry_expire_ms(before))
     memcpy(entry_value(entry), entry_value(before), before.value_length)

@@ -94,6 +94,10 @@ cdef inline bint is_foreign(const EffectsState *state, const Key *key) noexcept 
     return state.own_slots != NULL and not state.own_slots[key.slot]
 
 
+cdef inline bint is_undo_log(const Store *store, const Consumer *consumer) noexcept nogil:
+    return store.hooks.keeper != NULL and consumer.owner == store.hooks.keeper
+
+
 cdef void on_before_change(void *effects, Store *store, const Key *key,
                            Entry *entry) noexcept nogil:
     cdef EffectsState *state = <EffectsState *>effects
@@ -108,6 +112,10 @@ cdef void on_before_change(void *effects, Store *store, const Key *key,
 
 cdef void on_before_node(void *effects, const void *structure, const void *node) noexcept nogil:
     cdef Consumer *consumer = (<EffectsState *>effects).consumers
+    if structure == NULL:       # an Edit (shards/types/edits)
+        if is_undo_log((<EffectsState *>effects).store, consumer):
+            consumer.before_node(consumer.owner, NULL, node)
+        return
     while consumer != NULL:
         if consumer.wants & LISTEN_BEFORE and consumer.before_node != NULL:
             consumer.before_node(consumer.owner, structure, node)
@@ -206,10 +214,11 @@ cdef void forget_unheard(Store *store, EffectsState *state) noexcept nogil:
 cdef void effects_attach(Store *store, Consumer *consumer) noexcept nogil:
     cdef EffectsState *state = <EffectsState *>store.hooks.effects
     cdef Consumer **last = &state.consumers
-    while last[0] != NULL:
+    # The undo log goes first: a deleted value that may come back must not go to a snapshot.
+    while last[0] != NULL and not is_undo_log(store, consumer):
         last = &last[0].next
+    consumer.next = last[0]
     last[0] = consumer
-    consumer.next = NULL
     listen(store)
 
 

@@ -23,6 +23,7 @@ from shards.memory.allocation cimport (
     pool_resize,
     pool_zeroed,
 )
+from shards.types.edits cimport before_member
 
 cdef enum:
     FAR = 255
@@ -496,6 +497,7 @@ cdef void dict_insert(Pool *pool, Dict *dict, uint64_t hash, const char *data, s
     cdef Block *block
     cdef uint8_t *record
     cdef size_t size
+    before_member(pool, dict, data, n)
     before_bucket(pool, dict, bucket)
     if dict.kind == DICT_SET:
         value_n = 0
@@ -567,6 +569,7 @@ cdef bint dict_set(Pool *pool, Dict *dict, uint64_t hash, const char *data, size
         dict_insert(pool, dict, hash, data, n, value, value_n)
         return True
     if dict.kind == DICT_HASH:
+        before_member(pool, dict, data, n)
         before_bucket(pool, dict, bucket)
         if record[1] != FAR and record[2] == value_n:
             memcpy(record + 3 + n, value, value_n)
@@ -586,6 +589,7 @@ cdef bint dict_remove(Pool *pool, Dict *dict, uint64_t hash, const char *data,
     cdef size_t size
     if record == NULL:
         return False
+    before_member(pool, dict, data, n)
     before_bucket(pool, dict, bucket)
     size = record_bytes(dict.kind, record)
     if unlikely(record[1] == FAR):

@@ -3,6 +3,7 @@
 from libc.stdint cimport int64_t, uint8_t, uint64_t
 
 from shards.memory.allocation cimport Pool, before_node
+from shards.types.edits cimport EDIT_INSERT, EDIT_REMOVE, EDIT_REPLACE, announce, before_range
 from shards.types.kinds cimport (
     ENCODING_LISTPACK,
     ENCODING_QUICKLIST,
@@ -176,6 +177,7 @@ cdef void list_shrink(List *list) noexcept nogil:
 
 cdef void list_push(List *list, const char *data, size_t n, bint at_tail) noexcept nogil:
     if list.encoding == ENCODING_QUICKLIST:
+        before_range(list.pool, list.value, EDIT_INSERT, list_count(list) if at_tail else 0, 1)
         quicklist_push(list.pool, <Quicklist *>list.value, &list.rules, data, n, at_tail)
     elif at_tail:
         list.value = listpack_append(list.pool, <Listpack *>list.value, data, n)
@@ -195,6 +197,7 @@ cdef void list_pop(List *list, bint at_tail) noexcept nogil:
     cdef Listpack *pack = <Listpack *>list.value
     cdef uint8_t *p
     if list.encoding == ENCODING_QUICKLIST:
+        before_range(list.pool, list.value, EDIT_REMOVE, list_count(list) - 1 if at_tail else 0, 1)
         quicklist_pop(list.pool, <Quicklist *>list.value, at_tail)
     else:
         p = listpack_last(pack) if at_tail else listpack_first(pack)
@@ -208,6 +211,7 @@ cdef uint64_t list_delete_range(List *list, uint64_t index, uint64_t count) noex
     if count > length - index:
         count = length - index
     if list.encoding == ENCODING_QUICKLIST:
+        before_range(list.pool, list.value, EDIT_REMOVE, index, count)
         return quicklist_delete_range(list.pool, <Quicklist *>list.value, <int64_t>index, count)
     list.value = listpack_delete_range(list.pool, <Listpack *>list.value, <int64_t>index, count)
     return count
@@ -254,6 +258,7 @@ cdef bint walk_delete(ListWalk *walk, bint backwards) noexcept nogil:
     cdef List *list = walk.list
     cdef Listpack *pack
     if list.encoding == ENCODING_QUICKLIST:
+        announce(list.pool, list.value, EDIT_REMOVE, &walk.cursor, NULL, 0, 1)
         return cursor_delete(&walk.cursor, backwards)
     pack = listpack_delete(list.pool, <Listpack *>list.value, &walk.p, 1)
     list.value = pack
@@ -265,6 +270,7 @@ cdef bint walk_delete(ListWalk *walk, bint backwards) noexcept nogil:
 cdef void walk_insert(ListWalk *walk, bint behind, const char *data, size_t n) noexcept nogil:
     cdef List *list = walk.list
     if list.encoding == ENCODING_QUICKLIST:
+        announce(list.pool, list.value, EDIT_INSERT, &walk.cursor, NULL, 1 if behind else 0, 1)
         cursor_insert(&walk.cursor, &list.rules, behind, data, n)
     else:
         list.value = listpack_insert(list.pool, <Listpack *>list.value, &walk.p, behind, data, n)
@@ -273,6 +279,7 @@ cdef void walk_insert(ListWalk *walk, bint behind, const char *data, size_t n) n
 cdef void walk_replace(ListWalk *walk, const char *data, size_t n) noexcept nogil:
     cdef List *list = walk.list
     if list.encoding == ENCODING_QUICKLIST:
+        announce(list.pool, list.value, EDIT_REPLACE, &walk.cursor, NULL, 0, 1)
         cursor_replace(&walk.cursor, &list.rules, data, n)
     else:
         list.value = listpack_replace(list.pool, <Listpack *>list.value, &walk.p, data, n)

@@ -29,6 +29,7 @@ from shards.types.dict cimport (
     dict_rules_default,
     dict_scan,
 )
+from shards.types.edits cimport EDIT_RANKS, before_member, before_range
 
 cdef enum:
     CAPACITY_MIN = 4            # of a root that is a leaf
@@ -639,6 +640,7 @@ cdef Node *zset_insert(Pool *pool, Zset *zset, uint64_t hash, double score, cons
     require_number(score)
     if unlikely(zset_count(zset) == <uint32_t>-1):
         fatal("a sorted set has too many members")
+    before_member(pool, zset, member, n)
     key.score = score
     key.member = member
     key.length = n
@@ -753,6 +755,7 @@ cdef inline void require_entry(const Path *path, const Node *node) noexcept nogi
 cdef void zset_remove(Pool *pool, Zset *zset, Node *node) noexcept nogil:
     cdef Path path
     cdef Key key = key_of(node, node.score)
+    before_member(pool, zset, key.member, key.length)
     if node == page_nodes(zset.first)[0]:       # it is popped, then
         find_path_of_first(zset, &path)
     else:
@@ -780,6 +783,7 @@ cdef uint64_t zset_remove_ranks(Pool *pool, Zset *zset, uint64_t first,
     if last >= zset_count(zset):
         last = zset_count(zset) - 1
     left = last - first + 1
+    before_range(pool, zset, EDIT_RANKS, first, left)
     while left:
         find_path_of_rank(zset, first, &path)
         count = path.pages[0].count - path.places[0]
@@ -836,6 +840,7 @@ cdef void zset_update(Pool *pool, Zset *zset, Node *node, double score) noexcept
     cdef Key moved = key
     cdef Entry entry
     require_number(score)
+    before_member(pool, zset, key.member, key.length)
     if score == node.score:
         if unlikely(pool.node_hook != NULL):
             find_path(zset, &key, &path)

@@ -22,11 +22,14 @@ Contract
    in blocks of bounded size: to find one is O(log n), and so is to add or remove one, but for 8
    bytes of each block after it where a block comes or goes. A NamePlace dies with any change of the
    names.
+7. Whoever assigns to a field of a Group, Consumer or Pending first calls `before_group`,
+   `before_consumer` or `before_pending` (shards/types/edits). stream_assign includes the last.
 """
 
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 
 from shards.memory.allocation cimport Pool
+from shards.types.edits cimport EDIT_CONSUMER, EDIT_GROUP, EDIT_PENDING, announce
 from shards.types.idtree cimport Id, IdCursor, IdTree
 from shards.types.kinds cimport TypeHooks
 from shards.types.limits cimport EncodingLimits
@@ -99,15 +102,6 @@ cdef struct Trim:
     uint64_t length             # TRIM_LENGTH: what stays
     Id id                       # TRIM_ID: ids below go
 
-cdef struct StreamMark:         # where a stream ended that was not empty
-    uint64_t length
-    Id first_id
-    Id last_id
-    Id max_deleted_id
-    uint64_t entries_added
-    Id node                     # the last one,
-    Listpack *pack              # owned: as it was
-
 cdef struct StreamCursor:
     IdCursor node
     Listpack *pack              # NULL: before the first node
@@ -138,13 +132,9 @@ cdef void stream_append(Pool *pool, Stream *stream, const EncodingLimits *limits
 cdef uint64_t stream_delete(Pool *pool, Stream *stream, const Id *ids, size_t count) noexcept nogil
 # How many entries went. O(entries that went)
 cdef uint64_t stream_trim(Pool *pool, Stream *stream, const Trim *trim) noexcept nogil
-# Whether it would remove anything to trim a stream to about so many entries, in whole nodes. O(1)
-cdef bint stream_would_trim(const Stream *stream, uint64_t length) noexcept nogil
-# Take back what is appended between the two; nothing else may change meanwhile. The copy of the
-# last node is in the pool that mark and end_mark are given. O(nodes appended, the size of one)
-cdef void stream_mark(Pool *pool, const Stream *stream, StreamMark *mark) noexcept nogil
-cdef void stream_rewind(Pool *pool, Stream *stream, const StreamMark *mark) noexcept nogil
-cdef void stream_end_mark(Pool *pool, StreamMark *mark) noexcept nogil
+# For rollback: set a node to a copy of `pack`, or remove it (NULL). The header is unchanged.
+cdef void stream_replace_node(Pool *pool, Stream *stream, Id id,
+                              const Listpack *pack) noexcept nogil
 cdef bint stream_has(const Stream *stream, Id id) noexcept nogil
 # The last live id; False: there is none.
 cdef bint stream_top(const Stream *stream, Id *id) noexcept nogil
@@ -186,6 +176,21 @@ cdef bint group_lag(const Stream *stream, const Group *group, int64_t *lag) noex
 
 # Every invariant. O(n). AssertionError.
 cdef int stream_check(const Stream *stream) except -1
+
+
+cdef inline void before_group(const Pool *pool, const Stream *stream,
+                              const Group *group) noexcept nogil:
+    announce(pool, stream, EDIT_GROUP, group.named.name, NULL, 0, group.named.length)
+
+
+cdef inline void before_consumer(const Pool *pool, const Stream *stream, const Group *group,
+                                 const Consumer *consumer) noexcept nogil:
+    announce(pool, stream, EDIT_CONSUMER, consumer.named.name, group, 0, consumer.named.length)
+
+
+cdef inline void before_pending(const Pool *pool, const Stream *stream, const Group *group,
+                                Id id) noexcept nogil:
+    announce(pool, stream, EDIT_PENDING, &id, group, 0, 1)
 
 
 cdef inline Named **block_names(const NameBlock *block) noexcept nogil:

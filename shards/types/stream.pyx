@@ -8,6 +8,7 @@ from protocol.native cimport compare_bytes, likely, out_of_memory, unlikely
 from shards.memory.allocation cimport (
     Pool, before_node, malloc_usable_size, pool_alloc, pool_free, pool_resize,
 )
+from shards.types.edits cimport EDIT_CONSUMER, EDIT_GROUP, EDIT_NODE, announce
 from shards.types.idtree cimport (
     SEEK_LESS_OR_EQUAL,
     Id,
@@ -98,6 +99,10 @@ cdef Listpack *set_integer(Pool *pool, Listpack *pack, uint8_t **p, int64_t numb
         p[0][0] = <uint8_t>number
         return pack
     return listpack_replace_integer(pool, pack, p, number)
+
+
+cdef inline void before_entries(const Pool *pool, const Stream *stream, Id node) noexcept nogil:
+    announce(pool, stream, EDIT_NODE, &node, NULL, 0, 1)
 
 
 # The stream as a whole
@@ -303,6 +308,7 @@ cdef void stream_append(Pool *pool, Stream *stream, const EncodingLimits *limits
             bytes = NODE_BYTES_START
             pack = NULL
 
+    before_entries(pool, stream, id if pack == NULL else base)
     if pack == NULL:
         base = id
         pack = new_node(pool, limits, bytes, items, pairs, scratch)
@@ -495,6 +501,7 @@ cdef bint delete_one(Pool *pool, Stream *stream, Id id) noexcept nogil:
     if not stream_next(&cursor):
         return False
     pack = cursor.pack
+    before_entries(pool, stream, cursor.base)
     if integer_at(listpack_first(pack)) == 1:
         remove_node(pool, stream, cursor.base)
     else:
@@ -587,11 +594,13 @@ cdef uint64_t stream_trim(Pool *pool, Stream *stream, const Trim *trim) noexcept
         else:
             whole = id_compare(last_of_node(node), trim.id) < 0
         if whole:
+            before_entries(pool, stream, node.id)
             remove_node(pool, stream, node.id)
             stream.length -= entries
             deleted += entries
             continue
         if not trim.whole_nodes:
+            before_entries(pool, stream, node.id)
             deleted += trim_within(pool, stream, &cursor, trim)
         break
     if deleted or stream.length == 0:
@@ -600,50 +609,13 @@ cdef uint64_t stream_trim(Pool *pool, Stream *stream, const Trim *trim) noexcept
     return deleted
 
 
-cdef bint stream_would_trim(const Stream *stream, uint64_t length) noexcept nogil:
-    cdef IdCursor cursor
-    if stream.length <= length or not idtree_seek_first(&stream.nodes, &cursor):
-        return False
-    return stream.length - integer_at(
-        listpack_first(<Listpack *>idcursor_entry(&cursor).value)) >= length
-
-
-# Taking back
-
-cdef void stream_mark(Pool *pool, const Stream *stream, StreamMark *mark) noexcept nogil:
-    cdef IdCursor cursor
-    mark.length = stream.length
-    mark.first_id = stream.first_id
-    mark.last_id = stream.last_id
-    mark.max_deleted_id = stream.max_deleted_id
-    mark.entries_added = stream.entries_added
-    idtree_seek_last(&stream.nodes, &cursor)
-    mark.node = idcursor_entry(&cursor).id
-    mark.pack = listpack_copy(pool, <Listpack *>idcursor_entry(&cursor).value)
-
-
-cdef void stream_rewind(Pool *pool, Stream *stream, const StreamMark *mark) noexcept nogil:
+cdef void stream_replace_node(Pool *pool, Stream *stream, Id id,
+                              const Listpack *pack) noexcept nogil:
     cdef uint64_t before = pool.bytes
-    cdef IdCursor cursor
-    cdef IdEntry *node = NULL
-    while idtree_seek_last(&stream.nodes, &cursor):
-        node = idcursor_entry(&cursor)
-        if id_compare(node.id, mark.node) <= 0:
-            break
-        remove_node(pool, stream, node.id)
-    before_node(pool, node.value, node.value)
-    listpack_free(pool, <Listpack *>node.value)
-    node.value = listpack_copy(pool, mark.pack)
-    stream.length = mark.length
-    stream.first_id = mark.first_id
-    stream.last_id = mark.last_id
-    stream.max_deleted_id = mark.max_deleted_id
-    stream.entries_added = mark.entries_added
+    remove_node(pool, stream, id)
+    if pack != NULL:
+        idtree_insert(pool, &stream.nodes, id, listpack_copy(pool, pack))
     stream.bytes += pool.bytes - before
-
-
-cdef void stream_end_mark(Pool *pool, StreamMark *mark) noexcept nogil:
-    listpack_free(pool, mark.pack)
 
 
 # Names
@@ -814,6 +786,7 @@ cdef void names_free(Pool *pool, Names *names) noexcept nogil:
 cdef Group *stream_add_group(Pool *pool, Stream *stream, const char *name, size_t n, Id last_id,
                              int64_t entries_read) noexcept nogil:
     cdef uint64_t before = pool.bytes
+    announce(pool, stream, EDIT_GROUP, name, NULL, 0, n)
     cdef Group *group = <Group *>names_add(pool, &stream.groups, name, n, sizeof(Group))
     if group == NULL:
         return NULL
@@ -824,8 +797,24 @@ cdef Group *stream_add_group(Pool *pool, Stream *stream, const char *name, size_
     return group
 
 
+cdef void before_consumer_removal(const Pool *pool, const Stream *stream, const Group *group,
+                                  const Consumer *consumer) noexcept nogil:
+    cdef IdCursor cursor
+    cdef bint more = pool.node_hook != NULL and idtree_seek_first(&consumer.pending, &cursor)
+    while more:
+        before_pending(pool, stream, group, idcursor_entry(&cursor).id)
+        more = idcursor_next(&cursor)
+    before_consumer(pool, stream, group, consumer)
+
+
 cdef void stream_remove_group(Pool *pool, Stream *stream, Group *group) noexcept nogil:
     cdef uint64_t before = pool.bytes
+    cdef NamePlace place = NamePlace(0, 0)
+    cdef const Consumer *consumer = <const Consumer *>names_next(&group.consumers, &place)
+    while consumer != NULL:
+        before_consumer_removal(pool, stream, group, consumer)
+        consumer = <const Consumer *>names_next(&group.consumers, &place)
+    before_group(pool, stream, group)
     names_remove(pool, &stream.groups, &group.named)
     stream.pending -= idtree_count(&group.pending)
     free_group(pool, group)
@@ -835,6 +824,7 @@ cdef void stream_remove_group(Pool *pool, Stream *stream, Group *group) noexcept
 cdef Consumer *stream_add_consumer(Pool *pool, Stream *stream, Group *group, const char *name,
                                    size_t n, int64_t now_ms) noexcept nogil:
     cdef uint64_t before = pool.bytes
+    announce(pool, stream, EDIT_CONSUMER, name, group, 0, n)
     cdef Consumer *consumer = <Consumer *>names_add(pool, &group.consumers, name, n,
                                                     sizeof(Consumer))
     if consumer == NULL:
@@ -852,6 +842,7 @@ cdef void stream_remove_consumer(Pool *pool, Stream *stream, Group *group,
     cdef IdCursor cursor
     cdef void *pending
     cdef bint more = idtree_seek_first(&consumer.pending, &cursor)
+    before_consumer_removal(pool, stream, group, consumer)
     while more:
         idtree_remove(pool, &group.pending, idcursor_entry(&cursor).id, &pending)
         pool_free(pool, pending)
@@ -874,6 +865,7 @@ cdef Pending *stream_assign(Pool *pool, Stream *stream, Group *group, Id id,
     cdef uint64_t before = pool.bytes
     cdef Pending *pending = pending_find(group, id)
     cdef void *value
+    before_pending(pool, stream, group, id)
     if pending == NULL:
         pending = <Pending *>pool_alloc(pool, sizeof(Pending))
         memset(pending, 0, sizeof(Pending))
@@ -893,6 +885,7 @@ cdef bint stream_acknowledge(Pool *pool, Stream *stream, Group *group, Id id) no
     cdef uint64_t before = pool.bytes
     cdef void *value
     cdef void *same
+    before_pending(pool, stream, group, id)
     if not idtree_remove(pool, &group.pending, id, &value):
         return False
     idtree_remove(pool, &(<Pending *>value).consumer.pending, id, &same)

@@ -56,6 +56,9 @@ from shards.types.stream cimport (
     Stream,
     StreamCursor,
     Trim,
+    before_consumer,
+    before_group,
+    before_pending,
     group_advance,
     group_consumer,
     group_lag,
@@ -176,6 +179,8 @@ cdef uint64_t deliver_new(Buffer *out, Pool *pool, Stream *stream, Group *group,
     high.ms = high.sequence = UINT64_MAX
     id_increment(&low)
     stream_seek(stream, low, high, False, &cursor)
+    before_group(pool, stream, group)
+    before_consumer(pool, stream, group, reader)
     while (count == 0 or sent < count) and stream_next(&cursor):
         group_advance(stream, group, cursor.id)
         reply_entry(out, &cursor)
@@ -189,8 +194,9 @@ cdef uint64_t deliver_new(Buffer *out, Pool *pool, Stream *stream, Group *group,
     return sent
 
 
-cdef void deliver_again(Buffer *out, int resp, const Stream *stream, const Consumer *reader,
-                        Id low, uint64_t count, int64_t now_ms) noexcept nogil:
+cdef void deliver_again(Buffer *out, int resp, const Pool *pool, const Stream *stream,
+                        const Group *group, const Consumer *reader, Id low, uint64_t count,
+                        int64_t now_ms) noexcept nogil:
     cdef StreamCursor entry
     cdef IdCursor cursor
     cdef Pending *pending
@@ -204,6 +210,7 @@ cdef void deliver_again(Buffer *out, int resp, const Stream *stream, const Consu
         stream_seek(stream, id, id, False, &entry)
         if stream_next(&entry):
             reply_entry(out, &entry)
+            before_pending(pool, stream, group, id)
             pending.delivered_ms = now_ms
             pending.deliveries += 1
         else:
@@ -461,6 +468,7 @@ cdef class StreamView:
 
     def set_group(self, bytes name not None, last_id, int64_t entries_read):
         cdef Group *group = self.group(self.changing(), name)
+        before_group(self.pool(), self.stream(), group)
         group.last_id = native_id(last_id)
         group.entries_read = entries_read
 
@@ -502,6 +510,7 @@ cdef class StreamView:
         cdef Consumer *consumer = group_consumer(native, PyBytes_AS_STRING(name),
                                                  PyBytes_GET_SIZE(name))
         if consumer != NULL:
+            before_consumer(self.pool(), stream, native, consumer)
             consumer.seen_ms = now_ms
             return False
         stream_add_consumer(self.pool(), stream, native, PyBytes_AS_STRING(name),
@@ -546,7 +555,8 @@ cdef class StreamView:
         cdef Id id
         cdef list delivered = []
         cdef bint more
-        deliver_again(reply.out, reply.resp, stream, reader, native_id(low), count, now_ms)
+        deliver_again(reply.out, reply.resp, self.pool(), stream, self.group(stream, group), reader,
+                      native_id(low), count, now_ms)
         more = idtree_seek(&reader.pending, native_id(low), SEEK_GREATER_OR_EQUAL, &cursor)
         while more and (count == 0 or seen < count):
             id = idcursor_entry(&cursor).id
@@ -620,4 +630,5 @@ cdef class StreamView:
         cdef Pending *pending = stream_assign(self.pool(), stream, native, native_id(id), reader)
         pending.delivered_ms = delivered_ms
         pending.deliveries = deliveries
+        before_consumer(self.pool(), stream, native, reader)
         reader.active_ms = now_ms

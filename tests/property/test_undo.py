@@ -1,7 +1,7 @@
 """What a transaction has changed in undo mode can be put back, whatever its commands were.
 
 Random commands of all families run in a shard, some of them in transactions that end without a
-COMMIT: afterwards each key is what it was, byte for byte, with its encoding, expiry and usage.
+COMMIT: afterwards each key is what it was, with its encoding, expiry and usage.
 """
 
 from __future__ import annotations
@@ -11,9 +11,9 @@ from random import Random
 
 import pytest
 
-from persistence.migration.parcel import pack
 from tests.differential import machine
 from tests.differential.test_effects import Recorder, is_for_a_shard
+from tests.property.test_snapshots import LARGE_SOON
 from tests.support.envelopes import (
     RUN_COMMIT,
     RUN_LOCKS,
@@ -23,24 +23,13 @@ from tests.support.envelopes import (
     RUN_UNDO,
     Part,
 )
+from tests.support.rollbacks import contents
 from tests.support.shard import Shard, run
 
 COMMANDS = 400
 TRANSACTION = (1 << 40 | 7, 5, 0)
 
 Words = Sequence[bytes]
-
-
-def contents(shard: Shard) -> dict[tuple[int, bytes], bytes]:
-    """All keys with all that can be seen of them."""
-    context = shard.context
-    found = {}
-    before = context.database
-    for context.database in range(16):
-        for key in shard.keyspace.keys(context.database):
-            found[context.database, key] = pack(context, key)
-    context.database = before
-    return found
 
 
 class Rehearsal:
@@ -89,11 +78,17 @@ def commands(seed: str, family: machine.Family) -> Iterator[Words]:
                 yield command.args
 
 
+@pytest.mark.parametrize("large", [False, True], ids=["compact", "large"])
 @pytest.mark.parametrize("native_lane", [True, False], ids=["native", "python"])
 @pytest.mark.parametrize("family", machine.FAMILIES, ids=lambda family: family.name)
-def test_what_is_not_committed_leaves_no_trace(family: machine.Family, native_lane: bool) -> None:
+def test_what_is_not_committed_leaves_no_trace(
+    family: machine.Family, native_lane: bool, large: bool
+) -> None:
     chance = Random(family.name)
     one = Rehearsal(native_lane)
+    if large:
+        one.shard.keyspace.tune(inline_bytes_max=8)
+        one.shard.keyspace.set_limits(LARGE_SOON)
     changed = 0
     left = 0
     for args in commands(f"undo {family.name}", family):
@@ -158,3 +153,18 @@ def test_a_database_that_was_emptied_comes_back_as_it_was() -> None:
     one.end(commit=False)
     assert contents(one.shard) == before
     one.shard.keyspace.check()
+
+
+def test_uncommitted_changes_are_not_evicted_between_commands() -> None:
+    """The DEL would precede the transaction in the AOF, and a rollback would have no value."""
+    one = Rehearsal(True)
+    one.run([b"SADD", b"a", b"x" * 100], 0)
+    one.begin()
+    one.run([b"SADD", b"a", b"y"], RUN_TRANSACTION | RUN_UNDO)
+    runner = one.shard.executor.runner
+    runner.set_memory_limit(1, 16384, b"allkeys-random", 5, 10)
+    runner.memory_limit.keep()
+    assert one.shard.keyspace.size(0) == 1
+    one.end(commit=True)
+    runner.memory_limit.keep()
+    assert one.shard.keyspace.size(0) == 0

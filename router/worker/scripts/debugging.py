@@ -114,8 +114,6 @@ class DebuggedAttempt(Attempt):
         super().__init__(shards, None, scripts)
         self.conversation = conversation
         self.keeps = shards.session.debugs == KEEPS
-        if not self.keeps:
-            self.transaction.mode = b"undone"
 
     async def _answer(self, id: int, args: Any, resp: int) -> Any:
         if id == ASK:

@@ -145,7 +145,7 @@ class Transaction:
         for key, alone in keys.items():
             for shard in self.shards_of(key):
                 self.groups.setdefault(shard, {})[key] = alone
-        # Of the shards as a whole: or `reads`, `alone`, `undone` (alone, and nothing of it stays).
+        # Of the shards as a whole: or `reads`, `alone`.
         self.mode = b"keys"
         self.lines: dict[int, Line] = {}
         self.epochs: dict[int, int] = {}  # of the shards that it has lines to

@@ -1,6 +1,5 @@
 """Park runs, lock keys, and take part in transactions; see parked.pxd."""
 
-import logging
 from collections import deque
 
 from protocol.commands import F
@@ -28,7 +27,7 @@ from shards.execution.state.locks cimport (
 )
 from shards.execution.call.runner cimport GUARD_SLOTS, Runner
 from shards.execution.call.serving cimport TicketOffice
-from shards.execution.undo.undo cimport Undo
+from shards.execution.undo.undo cimport Undo, is_tentative
 from shards.execution.batch.waiting cimport BulkMessage, ParkedRun, Transaction
 from shards.keyspace.keyspace cimport Key, Store, store_hash
 from shards.lane.effects cimport effects_begin, effects_end
@@ -38,17 +37,12 @@ cdef enum:
     LOCKED_KEYS_AT = 3                  # the first argument of SHARDIS.LOCK that is a key
     FEW_KEYS = 32                       # a power of two: for the locks of more, memory is allocated
     RELEASE_BYTES = 26                  # of SHARDIS.RELEASE without arguments
-    # Of a transaction that has the whole server, only values up to this size are copied before they are
-    # changed: nothing but the death of a process can end it, and nobody else runs meanwhile.
-    COPIED_BYTES_MAX = 1 << 20
 
 cdef uint32_t FLAG_WRITE = F.WRITE
 cdef uint32_t FLAG_PUBSUB = F.PUBSUB
 cdef uint32_t FLAG_SCRIPT = F.NO_MANDATORY_KEYS     # EVAL, FCALL and their relatives have it
 cdef uint32_t FLAG_READONLY = F.READONLY
 assert FLAG_WRITE == WRITES
-
-logger = logging.getLogger("shardis")
 
 
 cdef struct Wants:              # of a ticket that is to be made, each key once
@@ -101,7 +95,17 @@ cdef void widen_wants(Wants *wants) noexcept:
 
 
 cdef bint key_is_locked(void *locks, uint64_t hash, uint32_t slot) noexcept:
-    """For active expiry: what a transaction has looked at stays."""
+    """Whether active expiry and eviction must spare a key for a transaction.
+
+    Under a whole-shard lock, an open undo log may cover any key, so only its own commands evict.
+    Under key locks they never do: others could reuse the key before its DEL is logged.
+    """
+    cdef Store *store = (<Locks>locks).keyspace.store
+    if (<Locks>locks).holding[<int>MODE_ALONE]:
+        if store.kept.bytes and not is_tentative(store):
+            return True
+    elif is_tentative(store):
+        return True
     return ((<Locks>locks).tickets != 0 and not slot_is_quiet(<Locks>locks, slot)
             and (<Locks>locks).concerns(hash))
 
@@ -279,11 +283,7 @@ cdef class ParkedRuns(TicketOffice):
         What it has changed in undo mode is put back unless it was committed.
         """
         if transaction.undo is not None:
-            if unlikely(transaction.undo.log.incomplete):
-                logger.warning("A transaction was interrupted; its writes to this shard were not rolled back")
-                transaction.undo.forget()
-            else:
-                transaction.undo.put_back()
+            transaction.undo.put_back()
         if transaction.notes:
             self.serving.put_notes(transaction.notes)
             transaction.notes = None
@@ -673,8 +673,6 @@ cdef class ParkedRuns(TicketOffice):
         if self.answers.run.flags & RUN_UNDO:
             if transaction.undo is None:
                 transaction.undo = Undo(self.runner.keyspace)
-                if transaction.ticket.mode == MODE_ALONE and not transaction.ticket.undone:
-                    transaction.undo.spare(COPIED_BYTES_MAX)
             transaction.undo.begin()
             mark = self.answers.channels.mark()
             try:
@@ -728,12 +726,11 @@ cdef class ParkedRuns(TicketOffice):
                 waits = words[1] != b"try"
                 wants = {words[i]: words[i + 1] == b"w" for i in range(LOCKED_KEYS_AT, len(words) - 1, 2)}
                 mode = MODE_CHANGES if True in wants.values() else MODE_SHARES
-                if words[2] in (b"alone", b"undone") or (words[2] == b"reads" and mode == MODE_CHANGES):
+                if words[2] == b"alone" or (words[2] == b"reads" and mode == MODE_CHANGES):
                     mode = MODE_ALONE
                 elif words[2] == b"reads":
                     mode = MODE_READS_ALL
                 ticket = self.locks.ticket(wants, mode, parked)
-                ticket.undone = words[2] == b"undone"
             if transaction is not None:
                 # What was locked for its turn, or asked for before, may be less than it needs now.
                 return transaction if self.locks.extend(transaction.ticket, ticket) else None

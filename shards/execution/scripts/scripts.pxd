@@ -52,7 +52,6 @@ cdef class ShardScripts(Caller):
     cdef Undo undo                      # of the script that runs, if it may have to be run elsewhere
     cdef Rehearsal rehearsal            # to which it belongs; or None
     cdef uint8_t *how                   # owned, by command id: lua.scripts.Evaluation
-    cdef uint8_t *ways                  # owned, by command id: reversals.Way
     cdef Scan scan                      # of a script that is rehearsed,
     cdef Arg *words                     # and its arguments; owned
     cdef uint32_t words_size

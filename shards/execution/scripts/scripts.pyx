@@ -33,7 +33,6 @@ from shards.execution.batch.executor cimport Executor
 from shards.execution.state.locks cimport Locks, Ticket
 from shards.execution.batch.parked cimport ParkedRuns, is_untouched
 from shards.execution.scripts.rehearsals cimport REHEARSED_KEYS_MAX, Rehearsal, spent_ns
-from shards.execution.undo.reversals cimport Way, new_ways
 from shards.execution.call.runner cimport (
     CALL_PORT, GUARD_MEMORY, GUARD_SLOTS, GUARD_TRACKING, RAN_BLOB, Call, Runner, owns_slot,
 )
@@ -52,10 +51,6 @@ from shards.lane.handler cimport NATIVE_DONE, NATIVE_ELSEWHERE, Arg, Argv, Nativ
 cdef enum:
     KEY_INDEXES_MAX = 256       # only the first key is looked for here
     ARGS_KEEP = 4096
-    # A script that has needed nothing from elsewhere so many times is trusted not to: what it changes is
-    # copied only up to this size.
-    CALLS_MIN = 100
-    VALUE_BYTES_MAX = 64 << 10
     # What scripts that are rehearsed together may call and reply, and how long they may take. A single one may call
     # so much, and take longer.
     REHEARSED_BYTES_MAX = 60 << 10
@@ -85,9 +80,6 @@ cdef const char *DOWN_READS = (
 cdef const char *NOT_ONE_SLOT = b"Script attempted to access keys that do not hash to the same slot"
 
 cdef bytes NOT_WITHOUT_NATIVES = b"ERR Scripts over several shards need the native lane"
-cdef bytes HALF_DONE = (
-    b"ERR The script has changed a large key, and only then used one of another shard for the first time. "
-    b"It ended there")
 
 logger = logging.getLogger("shardis")
 
@@ -107,7 +99,6 @@ cdef class ShardScripts(Caller):
         if self.calls == NULL or self.called == NULL:
             raise MemoryError
         self.failures = []
-        self.ways = new_ways(runner.table.table)
         self.how = <uint8_t *>calloc(runner.table.count, sizeof(uint8_t))
         if self.how == NULL:
             raise MemoryError
@@ -122,7 +113,6 @@ cdef class ShardScripts(Caller):
         free(self.args)
         free(self.words)
         free(self.how)
-        free(self.ways)
         free(self.calls)
         free(self.called)
         scan_free(&self.scan)
@@ -185,7 +175,6 @@ cdef class ShardScripts(Caller):
                 lent += unpack_small(context, some, rehearsal.large, aside)
             runner.lend(lent)
             self.published = self.parked.answers.channels.mark()
-            self.undo.spare(0)
             self.undo.begin()
             self.rehearsal = rehearsal
             if self.accounts is not None:
@@ -357,6 +346,7 @@ cdef class ShardScripts(Caller):
         cdef Shard shard = runner.shard
         cdef uint64_t begun = runner.begun, next_ms_ticks = runner.next_ms_ticks
         cdef size_t start = out.used
+        cdef uint64_t hits = shard.store.hits, misses = shard.store.misses
         cdef bint ended = False, on_cluster, holds
         memset(&self.inner, 0, sizeof(Call))
         self.inner.flags = outer.flags & (RUN_NO_TOUCH | CALL_PORT)
@@ -410,11 +400,8 @@ cdef class ShardScripts(Caller):
         if unlikely(holds):
             self._settle_denials(ended)
         if self.undo.begun and self.rehearsal is None:
-            if ended and self.undo.log.incomplete:
-                ended = False
-                reply_error(out, PyBytes_AS_STRING(HALF_DONE), PyBytes_GET_SIZE(HALF_DONE))
-                self.undo.forget()
-            elif ended:
+            if ended:
+                shard.store.hits, shard.store.misses = hits, misses
                 self.undo.put_back()
                 self.parked.answers.channels.take_since(self.published)
             else:
@@ -462,7 +449,7 @@ cdef class ShardScripts(Caller):
         cdef uint32_t first = 0, i
         cdef uint32_t indexes[KEY_INDEXES_MAX]
         cdef const char *raw = m.raw.data
-        cdef uint64_t changes = 0
+        cdef int ran
         cdef bint keyed = False
         if unlikely(spec.place != PLACE_SHARD):
             if spec.place == PLACE_SESSION:
@@ -532,36 +519,27 @@ cdef class ShardScripts(Caller):
             if self._is_locked(spec, call):
                 return CALL_ENDS
             if not self.undo.begun:
-                self.undo.spare(VALUE_BYTES_MAX if m.calls > CALLS_MIN else 0)
                 self.undo.begin()
                 self.published = self.parked.answers.channels.mark()
         if unlikely(self.is_full) and self.lacks_memory(m, spec.flags):
             return CALL_REFUSED
         if spec.flags & FLAG_WRITE:
             m.flags |= SCRIPT_WROTE
-            if self.undo.active and self.ways[id]:
-                self.undo.foresee(<Way>self.ways[id], &call.argv)
-        mark = None
         if unlikely(m.replication == 0):
-            mark = runner.context.effects.log_mark()
-            changes = runner.shard.store.changes
-        if unlikely(runner.run_one(call, &m.reply) & RAN_BLOB):
+            ran = run_unlogged(self, call, &m.reply)
+        else:
+            ran = runner.run_one(call, &m.reply)
+        if unlikely(ran & RAN_BLOB):
             buffer_append(&m.reply, runner.shard.blob.data, runner.shard.blob.length)
             buffer_append(&m.reply, b"\r\n", 2)
             blob_release(runner.shard.blob)
             runner.shard.blob = NULL
-        self.undo.end_foresight()
         if self.may_move:
             self._count_call(id)
             if unlikely(m.reply.data[0] == c"-"):
                 self._count_failure(id, &m.reply)
         if unlikely(self.rehearsal is not None):
             self.rehearsal.note(spec, call, &m.reply)
-        if unlikely(mark is not None):
-            runner.context.effects.rewind_log(mark)
-            if self.unlogged is not None and runner.shard.store.changes != changes:
-                for key in self._keys_of(call):
-                    self.unlogged(call.database, key)
         if unlikely(self.feed is not None):
             self._note(id)
         return CALL_DONE
@@ -776,6 +754,36 @@ cdef class ShardScripts(Caller):
         if page is not None:
             self.process = <int>WORKERS_MAX + index
             self.figures = page_shard(page, index)
+
+
+class ExpiredKeys(list):
+    """A consumer of effects that collects the keys that expire."""
+
+    def removed(self, database, key, reason):
+        if reason == REMOVED_EXPIRED:
+            self.append((database, key))
+
+
+cdef int run_unlogged(ShardScripts scripts, Call *call, Buffer *out) except -1:
+    """`run_one` under redis.set_repl(redis.REPL_NONE). As in Redis, expiry is still logged."""
+    cdef Runner runner = scripts.runner
+    cdef uint64_t changes = runner.shard.store.changes
+    context = runner.context
+    if not context.logs:
+        return runner.run_one(call, out)
+    mark = context.effects.log_mark()
+    expired = ExpiredKeys()
+    context.effects.attach(expired)
+    try:
+        return runner.run_one(call, out)
+    finally:
+        context.effects.detach(expired)
+        context.effects.rewind_log(mark)
+        for database, key in expired:
+            context.propagate([b"DEL", key], database)
+        if scripts.unlogged is not None and runner.shard.store.changes != changes:
+            for key in scripts._keys_of(call):
+                scripts.unlogged(call.database, key)
 
 
 # -- the native handlers: argv is the first field of the Call that it belongs to

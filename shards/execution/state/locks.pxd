@@ -58,7 +58,6 @@ cdef class Ticket:
     cdef uint8_t mode
     cdef bint mode_held
     cdef bint requested                 # and not released
-    cdef bint undone                    # what changes under it will be put back, so all of that is copied
     cdef readonly uint32_t missing      # how many of its keys, and its mode, it waits for
     cdef readonly object owner          # for whoever made it
 

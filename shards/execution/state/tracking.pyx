@@ -14,6 +14,7 @@ from protocol.envelope cimport (
 from protocol.native cimport likely, unlikely
 from protocol.slots cimport key_slot
 from shards.execution.state.blocking cimport LINK_PORT
+from shards.execution.undo.undo cimport deferred_for, is_tentative
 from shards.keyspace.keyspace cimport Keyspace, store_hash
 from shards.keyspace.store cimport LISTEN_CHANGED, Key, Store, store_random
 from shards.lane.effects cimport effects_attach, effects_detach
@@ -141,10 +142,15 @@ cdef TrackedKey *widen(TrackingTable *table, TrackedKey *key) noexcept nogil:
 
 cdef void remember(TrackingTable *table, uint64_t hash, const char *key, size_t n,
                    uint32_t tracker) noexcept nogil:
-    cdef Segment *segment = segment_of(table, hash)
+    cdef Segment *segment
     cdef TrackedKey **place
     cdef TrackedKey *tracked
     cdef uint32_t i
+    if unlikely(is_tentative(table.store)) and defer_read(table, key, n, tracker):
+        return
+    if unlikely(table.segments == NULL):
+        table.segments = <Segment *>pool_zeroed(&table.pool, SEGMENTS * sizeof(Segment))
+    segment = segment_of(table, hash)
     if unlikely((segment.count + 1) * 4 > segment.size * 3):
         resize(table, segment, segment.size * 2 if segment.size else KEYS_FIRST)
     place = look(segment, hash, key, n)
@@ -237,20 +243,82 @@ cdef void broadcast(TrackingTable *table, const char *key, size_t n, uint64_t by
 cdef void on_changed(void *owner, Store *store, const Key *key, Event event,
                      int64_t count) noexcept nogil:
     cdef TrackingTable *table = <TrackingTable *>owner
-    cdef Segment *segment
-    cdef TrackedKey **place
     # That a key is new is told before what has made it, in another order than Redis signals it.
     if not event_signals(event) or event == EVENT_NEW:
         return
+    if unlikely(is_tentative(store)):
+        defer_change(table, key, event)
+    else:
+        invalidate(table, key.hash, key.data, key.length, event, table.current)
+
+
+cdef void invalidate(TrackingTable *table, uint64_t hash, const char *key, size_t n, Event event,
+                     uint64_t client) noexcept nogil:
+    cdef Segment *segment
+    cdef TrackedKey **place
     if table.segments != NULL:
-        segment = segment_of(table, key.hash)
-        place = look(segment, key.hash, key.data, key.length)
+        segment = segment_of(table, hash)
+        place = look(segment, hash, key, n)
         if place != NULL and place[0] != NULL:
-            tell_trackers(table, segment, <uint32_t>(place - segment.keys), table.current)
+            tell_trackers(table, segment, <uint32_t>(place - segment.keys), client)
     if table.prefix_count:
         # Of a key that goes by itself, the client who has met it is not the cause.
-        broadcast(table, key.data, key.length,
-                  0 if event == EVENT_EXPIRED or event == EVENT_EVICTED else table.current)
+        broadcast(table, key, n, 0 if event == EVENT_EXPIRED or event == EVENT_EVICTED else client)
+
+
+@cython.final
+cdef class TentativeTracking:
+    """The changes of a transaction that may be rolled back, and its later reads of those keys."""
+
+    cdef TrackingTable *table
+    cdef list steps             # (key, event, client ID, tracker); the tracker of a change is 0
+    cdef set changed
+
+    def __cinit__(self):
+        self.steps = []
+        self.changed = set()
+
+    def commit(self):
+        cdef TrackingTable *table = self.table
+        cdef bytes key
+        cdef int event
+        cdef uint64_t hash, client
+        cdef uint32_t tracker
+        for key, event, client, tracker in self.steps:
+            hash = store_hash(table.store, key, len(key))
+            if tracker == 0:
+                invalidate(table, hash, key, len(key), <Event>event, client)
+            elif table.trackers[tracker].id == client and not table.trackers[tracker].gone:
+                remember(table, hash, key, len(key), tracker)
+
+    def rollback(self):
+        pass
+
+    cdef int flush(self) except -1:
+        """Apply the steps so far ahead of a flush, which invalidates everything in any case."""
+        self.changed.clear()
+        self.commit()
+        self.steps.clear()
+        return 0
+
+
+cdef void defer_change(TrackingTable *table, const Key *key, Event event) noexcept with gil:
+    cdef TentativeTracking tentative = deferred_for(table.store, TentativeTracking)
+    name = PyBytes_FromStringAndSize(key.data, key.length)
+    tentative.table = table
+    tentative.changed.add(name)
+    tentative.steps.append((name, <int>event, table.current, 0))
+
+
+cdef bint defer_read(TrackingTable *table, const char *key, size_t n,
+                     uint32_t tracker) noexcept with gil:
+    """A read that follows a deferred change must not be invalidated by it. True: deferred too."""
+    cdef TentativeTracking tentative = deferred_for(table.store, TentativeTracking)
+    name = PyBytes_FromStringAndSize(key, n)
+    if name not in tentative.changed:
+        return False
+    tentative.steps.append((name, 0, table.trackers[tracker].id, tracker))
+    return True
 
 
 @cython.final
@@ -347,11 +415,9 @@ cdef class Tracking:
         cdef uint32_t place
         cdef Tracker *trackers
         found = self.by_id.get(id)
-        if likely(found is not None and self.attached and self.table.segments != NULL):
+        if likely(found is not None and self.attached):
             return found
         self.attach()
-        if self.table.segments == NULL:
-            self.table.segments = <Segment *>pool_zeroed(&self.table.pool, SEGMENTS * sizeof(Segment))
         if found is not None:
             return found
         if not self.free_places:
@@ -515,6 +581,8 @@ cdef class Tracking:
     def flushed(self, uint64_t transaction=0):
         """All keys of a database have gone: everybody who tracks is told, whatever he has read."""
         cdef uint32_t i
+        if is_tentative(self.table.store):
+            (<TentativeTracking>deferred_for(self.table.store, TentativeTracking)).flush()
         self._clear()
         for i in range(self.table.told_size):
             if self.table.told[i].listens:

@@ -11,6 +11,7 @@ from shards.keyspace.keyspace cimport (
     Entry, Keyspace, Store, store_find, store_hash, store_is_expired,
 )
 from shards.execution.state.tracking cimport note_watcher
+from shards.execution.undo.undo cimport deferred_for, is_tentative
 from shards.keyspace.store cimport LISTEN_CHANGED, LISTEN_REMOVED, Key, RemoveReason
 from shards.lane.effects cimport effects_attach, effects_detach, logical_database
 from shards.lane.events cimport EVENT_EXPIRED, Event, event_signals
@@ -45,7 +46,7 @@ cdef void on_emptied(void *owner, Store *store, uint32_t database) noexcept with
         if watches.state(logical, watched.key) == ABSENT:
             continue
         if watched.expired:
-            watched.expired = False     # gone by now
+            set_expired(store, watched, False)     # gone by now
         else:
             watches.make_dirty(watched)
 
@@ -61,11 +62,11 @@ cdef void on_swapped(void *owner, Store *store, uint32_t first, uint32_t second)
         if before == ABSENT and now == ABSENT:
             continue
         if watched.expired and now == ABSENT:
-            watched.expired = False
+            set_expired(store, watched, False)
         elif watched.expired and now == EXPIRED:
             pass
         elif before == ABSENT and now == EXPIRED:
-            watched.expired = True
+            set_expired(store, watched, True)
         else:
             watches.make_dirty(watched)
 
@@ -74,6 +75,39 @@ cdef enum:                      # of a key, as far as it matters here
     ABSENT = 0
     PRESENT = 1
     EXPIRED = 2                 # and not removed
+
+
+@cython.final
+cdef class TentativeWatches:
+    """What a transaction that may be rolled back has done to watched keys."""
+
+    cdef dict touched           # Watched -> its Watches
+    cdef dict expired           # Watched -> its `expired` before the transaction
+
+    def __cinit__(self):
+        self.touched = {}
+        self.expired = {}
+
+    def commit(self):
+        cdef Watched watched
+        cdef Watches watches
+        for watched, watches in self.touched.items():
+            if watched.watcher.keys:    # neither dirty nor unwatched in the meantime
+                watches.make_dirty(watched)
+
+    def rollback(self):
+        cdef Watched watched
+        for watched, expired in self.expired.items():
+            watched.expired = expired
+
+
+cdef int set_expired(Store *store, Watched watched, bint expired) except -1:
+    cdef TentativeWatches tentative
+    if is_tentative(store):
+        tentative = deferred_for(store, TentativeWatches)
+        tentative.expired.setdefault(watched, watched.expired)
+    watched.expired = expired
+    return 0
 
 
 @cython.final
@@ -183,13 +217,18 @@ cdef class Watches:
         cdef Watched watched
         for watched in list(self.by_key.get((database, key), ())):
             if watched.expired and by_expiry:
-                watched.expired = False
+                set_expired(self.keyspace.store, watched, False)
             else:
                 self.make_dirty(watched)
         return 0
 
     cdef int make_dirty(self, Watched watched) except -1:
         cdef Watcher watcher = watched.watcher
+        cdef TentativeWatches tentative
+        if is_tentative(self.keyspace.store):
+            tentative = deferred_for(self.keyspace.store, TentativeWatches)
+            tentative.touched[watched] = self
+            return 0
         if not watcher.dirty and self.tracking is not None:
             note_watcher(&self.tracking.table, watcher.link, watcher.id)
         watcher.dirty = True

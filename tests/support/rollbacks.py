@@ -1,0 +1,69 @@
+"""Scripts that a shard rolls back, and the state that a rollback must restore."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from itertools import count
+
+from persistence.migration.parcel import pack
+from shards.execution.scripts.scripts import ShardScripts
+from shards.inspect.digest import of_value
+from shards.inspect.unseen import unseen
+from tests.support.shard import Shard, Word, run
+from tests.support.slots import SLOTS, slot
+
+SCRIPT_BYTES_MAX = 64 << 20
+FOREIGN = b"elsewhere"
+OWNED = b"\1" * slot(FOREIGN) + b"\0" + b"\1" * (SLOTS - 1 - slot(FOREIGN))
+ENCODING_AT, HASHTABLE, QUICKLIST = 21, 2, 9  # in the header of a serialized key
+# ARGV holds commands, each preceded by its number of arguments.
+TEXT = b"""
+local at = 1
+while at <= #ARGV do
+  local count = tonumber(ARGV[at])
+  redis.pcall(unpack(ARGV, at + 1, at + count))
+  at = at + count + 1
+end
+"""
+_numbers = count()
+
+
+def enable_scripts(shard: Shard) -> Shard:
+    ShardScripts(shard.executor.runner, SCRIPT_BYTES_MAX).join(shard.executor)
+    return shard
+
+
+def new_shard(native_lane: bool = True) -> Shard:
+    """A shard that runs scripts and owns every slot except that of FOREIGN."""
+    shard = Shard(native_lane=native_lane)
+    shard.executor.runner.set_slots(OWNED)
+    return enable_scripts(shard)
+
+
+def run_script(shard: Shard, commands: Sequence[Sequence[Word]], *, commit: bool) -> None:
+    """Run commands in a new script. Without `commit`, it then needs the other shards."""
+    if not commit:
+        commands = [*commands, ["DBSIZE"]]
+    arguments = [word for command in commands for word in (len(command), *command)]
+    shard.send(run([["EVAL", b"-- %d" % next(_numbers) + TEXT, 0, *arguments]]))
+    (part,) = shard.parts()
+    assert bool(part.elsewhere) != commit
+
+
+def contents(shard: Shard) -> dict[tuple[int, bytes], object]:
+    """Each live key's value, encoding, expiry and usage.
+
+    Byte for byte, except for the order within hash tables and the node layout of lists.
+    """
+    context = shard.context
+    found: dict[tuple[int, bytes], object] = {}
+    before = context.database
+    with unseen(context):
+        for context.database in range(16):
+            for key in shard.keyspace.keys(context.database):
+                parcel = pack(context, key)
+                if parcel[ENCODING_AT] in (HASHTABLE, QUICKLIST):
+                    parcel = parcel[: ENCODING_AT + 1] + of_value(context, key)
+                found[context.database, key] = parcel
+    context.database = before
+    return found
