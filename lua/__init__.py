@@ -17,7 +17,7 @@ def _load() -> None:
         for library in Path(folder).glob("lua51.*.so"):
             ctypes.CDLL(str(library), mode=ctypes.RTLD_GLOBAL)
             return
-    raise ImportError("lupa's module lua51 was not found: install lupa")
+    raise ImportError("Lua 5.1 (lupa.lua51) not found. Install the lupa package.")
 
 
 _load()

@@ -67,7 +67,7 @@ cdef void tell(lua_State *L, int what, const char *text, size_t n) noexcept:
     try:
         (<Debugger>machine(L).debugger).hear(L, what, text, n)
     except Exception:
-        logger.exception("the debugger could not show something")
+        logger.exception("Lua debugger failed to produce output")
 
 
 cdef bytes text_at(lua_State *L, int index):

@@ -41,8 +41,10 @@ cdef class HostedScripts(Caller):
     cdef readonly bint counted          # the last reply was an error that was counted when it arose
     cdef public Debugger debugger       # of the scripts of EVAL; or None
     cdef public bint is_full            # commands that need memory are refused
+    cdef readonly bint deprecated_api
 
-    def __init__(self, NativeTable table not None, size_t bytes_max):
+    def __init__(self, NativeTable table not None, size_t bytes_max, bint deprecated_api=True):
+        self.deprecated_api = deprecated_api
         self.scripts = Scripts(table, self, bytes_max)
         self.functions = Functions(table, self, bytes_max)
 

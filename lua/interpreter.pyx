@@ -203,7 +203,7 @@ cdef void *allocate(void *owner, void *data, size_t before, size_t size) noexcep
 
 
 cdef int panic(lua_State *L) noexcept:
-    fatal(b"an error in Lua outside of a protected call")
+    fatal(b"unprotected error in a call to the Lua API")
     return 0
 
 
@@ -929,9 +929,22 @@ cdef int run_protected(lua_State *L) noexcept:
     return 0
 
 
+cdef void remove_global(lua_State *L, const char *name) noexcept:
+    lua_pushnil(L)
+    lua_setfield(L, LUA_GLOBALSINDEX, name)
+
+
 cdef int build(lua_State *L) noexcept:
     cdef Machine *m = machine(L)
+    cdef bint deprecated_api = (<bint *>lua_touserdata(L, 1))[0]
     open_libraries(L)
+    if not deprecated_api:
+        remove_global(L, b"getfenv")
+        remove_global(L, b"setfenv")
+        remove_global(L, b"newproxy")
+    # Lua does not anchor a chunk's name while it parses (CVE-2025-49844). This is the debugger's.
+    lua_pushstring(L, b"@ldb_eval")
+    luaL_ref(L, LUA_REGISTRYINDEX)
     open_others(L)
     open_redis(L)
     lua_pushcfunction(L, handle_error)
@@ -978,8 +991,8 @@ cdef void free_garbage(Machine *m) noexcept:
     m.exhausted = False
 
 
-cdef int restore_protected(lua_State *L) noexcept:
-    """Undo what a script has done to the interpreter itself."""
+cdef void restore_interpreter(lua_State *L) noexcept:
+    """Undo what a script has done to the interpreter. Allocates nothing, so it cannot fail."""
     cdef Machine *m = machine(L)
     lua_rawgeti(L, LUA_REGISTRYINDEX, m.environment)
     lua_replace(L, LUA_GLOBALSINDEX)
@@ -987,10 +1000,14 @@ cdef int restore_protected(lua_State *L) noexcept:
     lua_gc(L, LUA_GCSETPAUSE, GC_PAUSE)
     lua_gc(L, LUA_GCSETSTEPMUL, 200)
     m.thrifty = True
-    return 0
 
 
 cdef class Caller:
+    @property
+    def deprecated_api(self):
+        """lua-enable-deprecated-api: whether scripts have getfenv, setfenv and newproxy."""
+        return True
+
     cdef int act_for(self, uint32_t user, uint64_t client_id, Session client) except -1:
         """The next script is this user's; 0: nobody's."""
         if self.accounts is None or user == 0:
@@ -1029,11 +1046,11 @@ cdef class Caller:
                 self.permissions, id, verdict, subject, self.client_id, self.client, self.command)
             machine.refusal = self.denial
         except Exception:
-            logger.exception("a denial could not be told")
+            logger.exception("Failed to report an ACL denial in a script")
         return True
 
     cdef int call(self, Machine *machine, int32_t id) noexcept:
-        machine.refusal = b"no commands here"
+        machine.refusal = b"Commands cannot be called in this context"
         return CALL_REFUSED
 
     cdef bint interrupt(self, Machine *machine) noexcept:
@@ -1090,7 +1107,7 @@ cdef class Caller:
                     break
                 words.pop()
         except Exception:
-            logger.exception("a script that runs for long could not be noted")
+            logger.exception("Failed to record a slow script for FUNCTION STATS")
 
     cdef void end_busy(self) noexcept:
         """The script is over that was told of in the page."""
@@ -1105,8 +1122,10 @@ cdef class Caller:
         cdef uint32_t at = 0
         if not self.limited:
             return True
-        return PERMITTED == self.permissions.check(
-            &self.permissions.table.specs[id], machine.raw.data, machine.spans, machine.argc, &at)
+        # The arity is unchecked here, and the fast path of `check` assumes that the key is there.
+        return PERMITTED == self.permissions._check_all(
+            &self.permissions.table.specs[id], machine.raw.data, machine.spans, machine.argc, False,
+            &at)
 
     cdef bint lacks_memory(self, Machine *machine, uint32_t flags) noexcept:
         if not flags & FLAG_DENYOOM or machine.flags & (SCRIPT_WROTE | SCRIPT_ALLOW_OOM):
@@ -1117,7 +1136,7 @@ cdef class Caller:
 
 cdef class Registrar:
     cdef bytes register(self, bytes name, bytes description, uint32_t flags, int reference):
-        return b"no functions here"
+        return b"Functions cannot be registered in this context"
 
 
 @cython.final
@@ -1127,6 +1146,7 @@ cdef class Interpreter:
     def __cinit__(self, NativeTable table not None, Caller caller not None, size_t bytes_max,
                   bint has_libraries=False):
         cdef Machine *m = &self.machine
+        cdef bint deprecated_api = caller.deprecated_api
         self.table = table
         self.caller = caller
         m.owner = <void *>self
@@ -1138,8 +1158,8 @@ cdef class Interpreter:
         if m.state == NULL:
             raise MemoryError
         lua_atpanic(m.state, panic)
-        if lua_cpcall(m.state, build, NULL):
-            raise MemoryError("Lua could not be started")
+        if lua_cpcall(m.state, build, &deprecated_api):
+            raise MemoryError("Failed to initialize the Lua interpreter")
         lua_sethook(m.state, hook, LUA_MASKCOUNT, HOOK_INSTRUCTIONS)
 
     def __dealloc__(self):
@@ -1240,7 +1260,7 @@ cdef class Interpreter:
         lua_settop(L, 0)
         if unlikely(m.moved_globals or m.stopped_gc):
             m.moved_globals = m.stopped_gc = False
-            lua_cpcall(L, restore_protected, NULL)
+            restore_interpreter(L)
         if unlikely(m.exhausted):
             free_garbage(m)
         if unlikely(m.thrifty != (m.used > SMALL_BYTES)):

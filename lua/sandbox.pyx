@@ -11,11 +11,11 @@ from lua.api cimport (
     lua_pushcclosure, lua_pushcfunction, lua_pushlstring, lua_pushnil, lua_pushnumber,
     lua_pushstring, lua_pushvalue, lua_rawget, lua_rawgeti, lua_rawset, LUA_REGISTRYINDEX,
     lua_remove, lua_replace, lua_setfenv, lua_setfield, lua_setmetatable, lua_settable,
-    lua_settop, lua_State, LUA_TBOOLEAN, LUA_TFUNCTION, LUA_TNIL, LUA_TNUMBER, lua_tocfunction,
+    lua_settop, lua_State, LUA_TBOOLEAN, LUA_TFUNCTION, LUA_TNIL, lua_tocfunction,
     lua_tolstring, lua_topointer, LUA_TSTRING, LUA_TTABLE, LUA_TUSERDATA, lua_type,
     luaL_addvalue, luaL_argerror, luaL_Buffer, luaL_buffinit, luaL_checkany, luaL_checkinteger,
     luaL_checklstring, luaL_checktype, luaL_error, luaL_getmetafield, luaL_optinteger,
-    luaL_optlstring,
+    luaL_optlstring, lua_objlen,
     luaL_pushresult, luaL_ref, luaL_where, luaopen_base, luaopen_math, luaopen_string,
     luaopen_table, upvalue,
 )
@@ -36,7 +36,7 @@ cdef int end_script(lua_State *L) noexcept:
     if machine(L).flags & SCRIPT_KILLED:
         push_error(L, b"Script killed by user with SCRIPT KILL...", 41)
     else:
-        lua_pushstring(L, b"the script has ended")
+        lua_pushstring(L, b"script aborted")
     return lua_error(L)
 
 
@@ -201,11 +201,10 @@ cdef int unpack(lua_State *L) noexcept:
     """Lua 5.1 counts the results in 32 bits, and writes beyond its stack if there are more."""
     cdef int first, last
     luaL_checktype(L, 1, LUA_TTABLE)
-    if lua_type(L, 3) > LUA_TNIL:
-        first = <int>luaL_optinteger(L, 2, 1)
-        last = <int>luaL_checkinteger(L, 3)
-        if <int64_t>last - first >= UNPACKED_MAX:
-            return luaL_error(L, b"too many results to unpack")
+    first = <int>luaL_optinteger(L, 2, 1)
+    last = <int>luaL_optinteger(L, 3, <int>lua_objlen(L, 1))
+    if <int64_t>last - first >= UNPACKED_MAX:
+        return luaL_error(L, b"too many results to unpack")
     return call_original(L)
 
 
@@ -214,6 +213,7 @@ cdef int unpack(lua_State *L) noexcept:
 cdef int protected_call(lua_State *L) noexcept:
     """pcall, which gives the text of an error that is a table of Redis's."""
     cdef int argc = lua_gettop(L)
+    luaL_checkany(L, 1)
     lua_pushboolean(L, 1)
     lua_insert(L, 1)
     if lua_pcall(L, argc - 1, LUA_MULTRET, 0):
@@ -238,7 +238,7 @@ cdef int call_unless_ended(lua_State *L) noexcept:
 
 
 cdef int set_environment(lua_State *L) noexcept:
-    if lua_type(L, 1) == LUA_TNUMBER:
+    if lua_type(L, 1) != LUA_TFUNCTION:     # a stack level, which may be given as a string
         machine(L).moved_globals = True
     return call_original(L)
 
@@ -433,6 +433,7 @@ cdef void open_libraries(lua_State *L) noexcept:
     source.begun = False
     lua_load(L, read_source, &source, b"=newproxy")
     lua_newtable(L)                             # getfenv gives it away
+    protect(L)
     lua_setfenv(L, -2)
     lua_getfield(L, LUA_GLOBALSINDEX, b"newproxy")
     lua_getfield(L, LUA_GLOBALSINDEX, b"getmetatable")

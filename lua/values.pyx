@@ -5,7 +5,7 @@ from libc.string cimport memchr, strlen
 
 from lua.api cimport (
     LUA_TBOOLEAN, LUA_TNIL, LUA_TNUMBER, LUA_TSTRING, LUA_TTABLE, lua_State, lua_checkstack,
-    lua_concat, lua_createtable, lua_getfield, lua_newtable, lua_next, lua_pop,
+    lua_concat, lua_createtable, lua_newtable, lua_next, lua_pop,
     lua_pushboolean, lua_pushlstring, lua_pushnil, lua_pushnumber, lua_pushstring, lua_pushvalue,
     lua_rawget, lua_rawgeti, lua_rawset, lua_rawseti, lua_setfield, lua_toboolean, lua_tolstring,
     lua_tonumber, lua_type, luaL_checkstack,
@@ -68,7 +68,7 @@ cdef const char *push_reply(lua_State *L, const char *at) noexcept:
     cdef int64_t count, i
     cdef const char *end
     cdef double number
-    luaL_checkstack(L, 8, b"too deep a reply")
+    luaL_checkstack(L, 8, b"reply is nested too deeply")
     at += 1
     if kind == c"$":
         at = read_integer(at, &count)
@@ -235,7 +235,9 @@ cdef void write_table(lua_State *L, Buffer *out, int script_resp, int client_res
     cdef int i
     if field_type(L, b"err") == LUA_TSTRING:
         text = lua_tolstring(L, -1, &n)
-        lua_getfield(L, -2, b"ignore_error_stats_update")
+        # No metamethod may run here: it could resize a map whose length is already written.
+        lua_pushstring(L, b"ignore_error_stats_update")
+        lua_rawget(L, -3)
         counted[0] = lua_type(L, -1) == LUA_TBOOLEAN and lua_toboolean(L, -1)
         buffer_append(out, b"-", 1)
         n = strlen(text)

@@ -121,7 +121,8 @@ class Host(Barriers):
 
     def new_interpreter(self) -> HostedScripts:
         """One more for scripts that no shard can run alone."""
-        return HostedScripts(self.native_table, INTERPRETER_BYTES_MAX)
+        deprecated_api = bool(self.settings.get("lua-enable-deprecated-api", True))
+        return HostedScripts(self.native_table, INTERPRETER_BYTES_MAX, deprecated_api)
 
     def accept(self, connection: Any, peer: Any) -> tuple[int, str, str] | None:
         """A new connection: its client id and addresses, or None to refuse it."""

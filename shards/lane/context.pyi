@@ -22,6 +22,7 @@ class Settings:
     skip_checksum_validation: bool  # DEBUG SET-SKIP-CHECKSUM-VALIDATION
     lazyfree_lazy_user_flush: bool
     cluster_enabled: bool
+    lua_enable_deprecated_api: bool
     client_output_buffer_limit: list[list[int]]
 
     @property

@@ -44,6 +44,7 @@ class Settings:
         self.skip_checksum_validation = False
         self.lazyfree_lazy_user_flush = False
         self.cluster_enabled = False
+        self.lua_enable_deprecated_api = True
         self.client_output_buffer_limit = []
         self.update(config)
 

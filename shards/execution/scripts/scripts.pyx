@@ -79,7 +79,7 @@ cdef const char *DOWN_READS = (
     b"Script attempted to execute a write command while the cluster is down and readonly")
 cdef const char *NOT_ONE_SLOT = b"Script attempted to access keys that do not hash to the same slot"
 
-cdef bytes NOT_WITHOUT_NATIVES = b"ERR Scripts over several shards need the native lane"
+cdef bytes NOT_WITHOUT_NATIVES = b"ERR Cross-shard scripts require 'native-lane yes'"
 
 logger = logging.getLogger("shardis")
 
@@ -229,7 +229,7 @@ cdef class ShardScripts(Caller):
         memset(&limits, 0, sizeof(limits))
         limits.bulk_bytes_max = limits.inline_bytes_max = n
         if scan(&self.scan, &progress, &limits, raw, n) != SCAN_COMMAND or self.scan.argc == 0:
-            raise AssertionError("a worker sent a broken script")
+            raise AssertionError("malformed script command from a worker")
         if self.scan.argc > self.words_size:
             self.words = <Arg *>realloc(self.words, self.scan.argc * sizeof(Arg))
             if self.words == NULL:
@@ -394,7 +394,7 @@ cdef class ShardScripts(Caller):
             if not ended:
                 reply_error(out, PyBytes_AS_STRING(error.message), PyBytes_GET_SIZE(error.message))
         except Exception:
-            logger.exception("a script failed")
+            logger.exception("Internal error while running a script")
             out.used = start
             reply_error(out, PyBytes_AS_STRING(<bytes>INTERNAL_ERROR), PyBytes_GET_SIZE(<bytes>INTERNAL_ERROR))
         if unlikely(holds):
@@ -436,7 +436,7 @@ cdef class ShardScripts(Caller):
         except NeedKeys:
             return self._call_elsewhere()
         except Exception:
-            logger.exception("a script's command failed")
+            logger.exception("Internal error in a command called by a script")
             m.refusal = b"internal error"
             return CALL_REFUSED
         return result
@@ -712,6 +712,10 @@ cdef class ShardScripts(Caller):
         if not self.runner.errors[code]:
             del self.runner.errors[code]
         return 0
+
+    @property
+    def deprecated_api(self):
+        return self.runner.context.settings.lua_enable_deprecated_api
 
     @property
     def runs(self):

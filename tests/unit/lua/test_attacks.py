@@ -51,6 +51,9 @@ ATTACKS = {
     "return unpack({1, 2, 3}, -2, 2147483647)": b"too many results",  # CVE-2025-46817
     "return unpack({1, 2, 3}, -2147483648, 2147483647)": b"too many results",
     "return {unpack({}, 0, 2147483647)}": b"too many results",
+    "return unpack({1, 2, 3}, -2147483647)": b"too many results",
+    "return unpack({1, 2, 3}, '-2147483648', nil)": b"too many results",
+    "return pcall()": b"value expected",
     "return select(-2147483648, 1)": b"",
     "return string.byte(string.rep('x', 1e6), 1, -1)": b"",
     "return string.char(unpack({}, 1, 7000))": b"",
@@ -107,3 +110,33 @@ def test_an_attack_ends_in_an_error_or_in_nothing(
         assert answer.startswith(b"-"), answer[:100]
         assert error in answer
     assert shard.call("EVAL", "return redis.call('INCR', KEYS[1])", 1, "n").startswith(b":")
+
+
+@pytest.mark.parametrize("level", ["0", "'0'", "' 0x0 '", "0.1"])
+@pytest.mark.parametrize("rest", ["", "local t while true do t = {t} end"], ids=["ends", "oom"])
+def test_replaced_globals_do_not_outlive_a_script(shard: Shard, level: str, rest: str) -> None:
+    shard.call("EVAL", f"setfenv({level}, {{_VERSION = 'mine'}}) {rest}", 0)
+    assert shard.call("EVAL", f"return _VERSION -- {level} {rest}", 0) == b"$7\r\nLua 5.1\r\n"
+
+
+def test_proxies_share_no_writable_environment(shard: Shard) -> None:
+    script = """
+        local proxy = newproxy(true)
+        getmetatable(proxy).__index = setmetatable({}, {__index = function() getfenv(2).x = 1 end})
+        return proxy.field
+    """
+    assert b"readonly table" in shard.call("EVAL", script, 0)
+
+
+def test_a_reply_cannot_change_while_it_is_written(shard: Shard) -> None:
+    script = """
+        local map = {0, 0}
+        map[1] = setmetatable({err = 'E'}, {__index = function() map[2] = nil end})
+        return {map = map}
+    """
+    assert shard.call("EVAL", script, 0) == b"*4\r\n:1\r\n-E\r\n:2\r\n:0\r\n"
+
+
+@pytest.mark.parametrize("form", ["error(%s)", "error({err = %s})", "return redis.error_reply(%s)"])
+def test_an_error_cannot_inject_a_reply(shard: Shard, form: str) -> None:
+    assert shard.call("EVAL", form % r"'E x\r\n+OK'", 0).count(b"\n") == 1
