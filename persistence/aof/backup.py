@@ -24,8 +24,9 @@ from persistence.aof.parts import LogError, first_after, whole_until
 from persistence.aof.recovery import Report, verdicts
 from persistence.files.disk import truncate_to
 from persistence.files.layout import LayoutError, shard_folders
+from persistence.files.rdb_header import created
 from persistence.files.slot_files import LOGGED_MAP, MOVED_SLOTS, SLOT_MAP, go_back
-from persistence.rdb.merging import MergeError, created, verify
+from persistence.rdb.merging import MergeError, verify
 
 MANIFEST_ENDING = ".manifest"
 SLOT_FILES = (SLOT_MAP, MOVED_SLOTS, LOGGED_MAP)

@@ -42,8 +42,8 @@ from persistence.files.disk import make_directory, rename_file
 from persistence.files.disk import replace_file as replace_bytes
 from persistence.files.durable import replace_file, sync_directory
 from persistence.files.layout import LayoutError, read_manifest, shard_directory, unfinished
+from persistence.files.rdb_header import created
 from persistence.files.slot_files import LOGGED_MAP, SLOT_MAP, read_began, read_slot_map, slot_map
-from persistence.rdb.merging import created
 
 BEING_MADE: Final = "resharding"
 COUNTS: Final = "resharded"

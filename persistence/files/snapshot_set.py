@@ -31,6 +31,7 @@ from persistence.files.layout import (
     slots_mask,
     unfinished,
 )
+from persistence.files.rdb_header import created
 
 
 def commit(directory: Path, name: str, manifest: Manifest) -> None:
@@ -76,9 +77,15 @@ def shard_files(directory: Path, name: str) -> list[Path]:
 
 
 def require_accounted(directory: Path, name: str) -> None:
-    """Raise LayoutError if slots would load empty although unlisted shard files exist."""
+    """Raise LayoutError if slots would load empty or stale although unlisted shard files exist."""
     manifest = read_manifest(directory)
-    if manifest is None and (directory / name).exists():
+    if manifest is None and (plain := directory / name).exists():
+        for path in shard_files(directory, name):
+            if _is_newer(path, plain):
+                raise LayoutError(
+                    f"{path} is newer than {plain}, but {MANIFEST} is missing. Restore {MANIFEST} "
+                    f"to load the shard files, or move shard-*/{name} away to load {plain}"
+                )
         return
     listed = manifest.shards if manifest is not None and manifest.saving else ()
     if all(slots_mask(span for ranges in listed for span in ranges)):
@@ -90,6 +97,14 @@ def require_accounted(directory: Path, name: str) -> None:
                 f"found {path}, but {MANIFEST} is missing or does not list it. Restore "
                 f"{MANIFEST} to load these files, or move shard-*/{name} away to start without them"
             )
+
+
+def _is_newer(path: Path, other: Path) -> bool:
+    """Whether an RDB file is newer by both its header and its modification time.
+
+    Neither is enough: an imported file may have an old header, and copying resets file times.
+    """
+    return path.stat().st_mtime_ns > other.stat().st_mtime_ns and created(path) >= created(other)
 
 
 @dataclass(frozen=True, slots=True)

@@ -14,6 +14,7 @@ from typing import BinaryIO, Final
 
 from persistence.files.crc64 import checksum
 from persistence.files.durable import sync_directory
+from persistence.files.rdb_header import HEAD_BYTES
 
 SIGNATURE_BYTES: Final = 9
 END: Final = b"\xff"
@@ -23,10 +24,6 @@ LIBRARY: Final = 0xF5
 HEAD_BYTES_MAX: Final = 64 << 20
 """Of aux fields and libraries; more is no head of a file that a shard has written."""
 PIECE_BYTES: Final = 1 << 20
-HEAD_BYTES: Final = 1024
-"""The first aux fields are in them."""
-INT_32: Final = b"\xc2"
-"""The mark of a string that is a number of 32 bits."""
 
 
 class MergeError(Exception):
@@ -78,16 +75,6 @@ def has_keys(path: Path) -> bool:
         return head[_end_of_head(head)] != END[0]
     except IndexError:
         return True
-
-
-def created(path: Path) -> int:
-    """When an RDB file was made, as it says itself (ctime); 0: it does not. Raises OSError."""
-    with path.open("rb") as file:
-        head = file.read(HEAD_BYTES)
-    at = head.find(b"\x05ctime")
-    if not head.startswith(b"REDIS") or at < 0 or head[at + 6 : at + 7] != INT_32:
-        return 0
-    return int.from_bytes(head[at + 7 : at + 11], "little")
 
 
 class _Output:

@@ -194,3 +194,26 @@ def test_a_crash_during_the_first_start_does_not_stop_the_next(tmp_path: Path) -
     (log / f"{NAME}.1.base.rdb").write_bytes(sealed(b""))
     (log / f"{NAME}.manifest").unlink()
     assert start(tmp_path, appendonly=True).is_loaded
+
+
+@pytest.mark.parametrize(
+    ("created", "modified", "is_stale"),
+    [(1, 1, True), (2, 1, True), (3, 3, False), (1, 3, False), (3, 1, False)],
+    ids=["stale", "same second", "saved by one shard", "imported", "copied directory"],
+)
+def test_a_stale_plain_snapshot_does_not_hide_a_lost_manifest(
+    data: Path, created: int, modified: int, is_stale: bool
+) -> None:
+    def write(path: Path, created: int, modified: int) -> None:
+        path.write_bytes(sealed(b"\xfa\x05ctime\xc2" + created.to_bytes(4, "little")))
+        os.utime(path, (modified, modified))
+
+    (data / "shards.manifest").unlink()
+    for path in data.glob("shard-*/dump.rdb"):
+        write(path, 2, 2)
+    write(data / "dump.rdb", created, modified)
+    if is_stale:
+        with pytest.raises(LayoutError, match="manifest is missing"):
+            start(data, appendonly=False)
+    else:
+        assert not start(data, appendonly=False).is_loaded
