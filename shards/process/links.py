@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import errno
+import os
 from functools import partial
 from typing import Any, Final
 
@@ -47,15 +49,17 @@ class ShardLinks:
         self.port = port
         self.runner = executor.runner
         self.zmq = zmq.Context(1)
+        self._owner = os.lstat(boot.directory).st_uid
         self.links: dict[int, tuple[int, int]] = {}  # worker -> (its epoch, link number)
         self._bound: dict[int, tuple[SocketLink, SocketLink]] = {}  # by link number
+        self._deferred: dict[int, tuple[int, int]] = {}  # until "rebind": worker -> (epoch, turn)
 
     def answer(self, message: dict[str, Any]) -> Any:
         """Handle a control message whose "op" is in OPERATIONS."""
         match message["op"]:
             case "links":
                 worker, epoch = message["worker"], message["epoch"]
-                if self.links.get(worker, (0, 0))[0] <= epoch:  # else it has a successor
+                if self._epoch_of(worker) <= epoch:  # else it has a successor
                     self._link(worker, epoch, message["turn"])
             case "rebind":
                 self._rebind()
@@ -73,7 +77,7 @@ class ShardLinks:
         """Be reachable for all workers, and for the ports of other shards, which subscribe here."""
         present = {worker for worker, _ in topology.workers}
         present.update(PORTS + shard for shard, _, _ in topology.shards)
-        for gone in self.links.keys() - present:
+        for gone in {*self.links, *self._deferred} - present:
             self._unlink(gone)
         for worker, epoch in topology.workers:
             self._link(worker, epoch)
@@ -81,8 +85,6 @@ class ShardLinks:
             for shard, epoch, _ in topology.shards:
                 if shard != self.boot.index:
                     self._link(PORTS + shard, epoch)
-                    number = self.links[PORTS + shard][1]
-                    self.runner.context.channels.set_neighbour(number)
         alone = len(topology.workers) == 1 and self.port is None
         self.runner.context.channels.set_alone(alone)
 
@@ -114,22 +116,41 @@ class ShardLinks:
 
         A `turn` other than 0 begins anew: what was on its way is forgotten.
         """
-        known = self.links.get(worker)
-        if known is not None:
-            if known[0] == epoch and not turn:
+        if known := self._epoch_of(worker):
+            if known == epoch and not turn:
                 return
             self._unlink(worker)
         directory, index, own_epoch = self.boot.directory, self.boot.index, self.boot.epoch
         path = link_path(directory, index, own_epoch, worker, epoch, turn)
-        io_threads = bool(self.values["zeromq-io-threads"])
-        main, bulk = open_links(self.zmq, path, bind=True, io_threads=io_threads)
+        bound = self._bind(path)
+        if bound is None:
+            self._deferred[worker] = epoch, turn
+            return
+        main, bulk = bound
         link = self.appendonly.wrap(main)
         number = self.executor.add_links(link, bulk)
         self.appendonly.links[number] = link
         self.links[worker] = epoch, number
-        self._bound[number] = main, bulk
+        self._bound[number] = bound
+        if worker >= PORTS:
+            self.runner.context.channels.set_neighbour(number)
         self.loop.add_reader(link.fileno(), self.scheduler.serve, self.executor.serve, number)
         self.loop.add_reader(bulk.fileno(), self.scheduler.serve, self.executor.serve_bulk, number)
+
+    def _epoch_of(self, worker: int) -> int:
+        """The epoch of a peer's open or deferred link; 0 if there is none."""
+        return (self.links.get(worker) or self._deferred.get(worker, (0, 0)))[0]
+
+    def _bind(self, path: str) -> tuple[SocketLink, SocketLink] | None:
+        """Listen at this endpoint. None if the socket directory is gone or is another user's."""
+        io_threads = bool(self.values["zeromq-io-threads"])
+        try:
+            if os.lstat(self.boot.directory).st_uid == self._owner:
+                return open_links(self.zmq, path, bind=True, io_threads=io_threads)
+        except (OSError, zmq.ZMQError) as error:
+            if error.errno not in (errno.ENOENT, errno.ENOTDIR):
+                raise
+        return None
 
     def _rebind(self) -> None:
         """The socket directory was recreated: listen again for peers that have not connected."""
@@ -137,9 +158,13 @@ class ShardLinks:
             for link, serve in ((main, self.executor.serve), (bulk, self.executor.serve_bulk)):
                 link.rebind()
                 self.scheduler.serve(serve, number)
+        for worker in list(self._deferred):
+            self._link(worker, *self._deferred.pop(worker))
 
     def _unlink(self, worker: int) -> None:
         """Close the links to a worker that has died; what they still hold is discarded."""
+        if self._deferred.pop(worker, None):
+            return
         _, number = self.links.pop(worker)
         del self.appendonly.links[number], self._bound[number]
         for link in self.executor.remove_links(number):
@@ -149,8 +174,7 @@ class ShardLinks:
 
     def _fence(self, worker: int, epoch: int, parts: list[bytes]) -> list[tuple[int, int]]:
         """Hear nothing more of a dead worker; its transactions, and whether they were executed."""
-        known = self.links.get(worker)
-        if known is not None and known[0] == epoch:
+        if self._epoch_of(worker) == epoch:
             self._unlink(worker)
         self.executor.adopt(parts)
         return list(self.executor.open_transactions(coordinator(worker, epoch)).items())

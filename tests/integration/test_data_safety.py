@@ -77,6 +77,31 @@ def test_processes_restart_after_the_socket_directory_is_deleted(
     assert not list(sockets.iterdir())
 
 
+def test_shards_follow_the_topology_while_the_socket_directory_cannot_be_recreated(
+    tmp_path: Path, sockets: Path
+) -> None:
+    """A failed bind for the restarting worker aborted every topology update."""
+    with started(server := sharded(tmp_path)):
+        call(server, "MSET", "a", 1, "b", 1, "c", 1)
+        shards, workers = server.shard_pids(), server.worker_pids()
+        os.kill(server.pid, signal.SIGSTOP)
+        shutil.rmtree(sockets)
+        sockets.touch()
+        os.kill(server.pid, signal.SIGCONT)
+        try:
+            os.kill(workers[0], signal.SIGKILL)
+            wait_for_log(server, "socket directory is unavailable")
+            assert call(server, "INCR", "a") == b":2\r\n"
+            assert call(server, "SAVE") == OK
+        finally:
+            sockets.unlink()
+        wait_for_log(server, "worker 0 is ready again")
+        for _ in range(10):
+            assert call(server, "EXISTS", "a", "b", "c") == b":3\r\n"
+        assert server.shard_pids() == shards
+        assert "Traceback" not in server.log(1000)
+
+
 def test_a_long_load_is_unhealthy_and_outlives_the_socket_directory(
     tmp_path: Path, sockets: Path
 ) -> None:
