@@ -28,6 +28,10 @@ ALIASES: Final = {
     "UPGRADE": Alias("SHUTDOWN UPGRADE", has_arguments=True),
     "UPGRADE-STATUS": Alias("SHUTDOWN UPGRADE", has_arguments=False),
 }
+FORMER_COMMANDS: Final = {
+    f"shardis|{name.lower()}": alias.words.split()[0].lower() for name, alias in ALIASES.items()
+}
+"""The command that each subcommand was part of. Existing configurations restrict it by that."""
 
 
 def resolve_alias(args: list[bytes]) -> list[bytes] | None:

@@ -12,6 +12,7 @@ from dataclasses import dataclass, field
 from hashlib import sha256
 from typing import TYPE_CHECKING, Final
 
+from protocol.admin_aliases import FORMER_COMMANDS
 from router.acl.catalog import Catalog, Entry
 from router.config.words import bytes_of, quote_word, split_words, text_of
 
@@ -193,13 +194,21 @@ class Selector:
         parts = [self.describe_keys(), channels, self.describe_commands()]
         return b" ".join(filter(None, parts))
 
+    def _withheld(self) -> set[str]:
+        """SHARDIS subcommands that a category does not grant: `+@all -shutdown` denies restarts."""
+        return {
+            name
+            for name, former in FORMER_COMMANDS.items()
+            if former not in self.commands
+            and {b"+shardis", b"+" + name.encode()}.isdisjoint(self.rules)
+        }
+
     def compile(self, catalog: Catalog) -> CompiledSelector:
         """As the other processes have it."""
         bits: bytes | None = None
         if len(self.commands) != len(catalog.entries):
-            total = sum(
-                1 << entry.id for name in self.commands if (entry := catalog.entries[name]).id >= 0
-            )
+            names = self.commands - self._withheld()
+            total = sum(1 << entry.id for name in names if (entry := catalog.entries[name]).id >= 0)
             bits = total.to_bytes(catalog.commands // 8 + 1, "little")
         return (
             bits,

@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from actors.ipc.control import Message
-from protocol.admin_aliases import resolve_alias
+from protocol.admin_aliases import FORMER_COMMANDS, resolve_alias
 from protocol.commands import Command, CommandTable, F
 from protocol.errors import CommandError, unknown_command, unknown_subcommand, wrong_count
 from protocol.histogram import Histograms
@@ -54,6 +54,7 @@ ASK_SECONDS_MAX: Final = 5.0
 SAMPLES: Final = 16
 SAMPLE_SECONDS: Final = 0.1
 NO_PERMISSION: Final = b"NOPERM User %b has no permissions to run the '%b' command"
+RENAMED: Final = b"ERR '%b' is disabled because '%b' is renamed and 'shardis' is not"
 
 Caller = dict[str, Any]
 _log = logging.getLogger("shardis")
@@ -321,6 +322,10 @@ class Admin:
             figures[2] += 1
             self._deny(reply, caller, command.name.lower())
             return {"reply": reply.take()}
+        if not aliased and (refusal := self._rename_refusal(command.name.lower())):
+            figures[2] += 1
+            self._error(reply, refusal)
+            return {"reply": reply.take()}
         waits = Waits()
         _waits.set(waits)
         begun = time.perf_counter_ns()
@@ -353,11 +358,20 @@ class Admin:
 
         Renaming SHARDIS disables the aliases, which would otherwise bypass the rename.
         """
-        renames = self.config.lines.get("rename-command", [])
         found = resolve_alias(args)
-        if found is None or any(old.upper() == "SHARDIS" for old, _ in renames):
+        if found is None or self._is_renamed("shardis"):
             return None
         return found if _fits(self.table[f"SHARDIS|{found[1].decode()}"], len(found)) else None
+
+    def _is_renamed(self, name: str) -> bool:
+        return any(old.lower() == name for old, _ in self.config.lines.get("rename-command", []))
+
+    def _rename_refusal(self, name: str) -> bytes | None:
+        """The error for a SHARDIS subcommand that would bypass a rename of BGSAVE or SHUTDOWN."""
+        former = FORMER_COMMANDS.get(name)
+        if former and self._is_renamed(former) and not self._is_renamed("shardis"):
+            return RENAMED % (name.encode(), former.encode())
+        return None
 
     def _deny(self, reply: Reply, caller: Caller, name: str) -> None:
         user, context = caller["user"], MULTI if caller.get("exec") else TOPLEVEL

@@ -66,3 +66,34 @@ def test_disabling_the_command_disables_its_aliases(own_server) -> None:
     with own_server(extra=("--rename-command", "shardis", "")).client() as client:
         assert client.call("BGSAVE", "MOVES") == b"-ERR syntax error\r\n"
         assert client.call("SHUTDOWN", "UPGRADE") == b"-ERR syntax error\r\n"
+
+
+def test_denying_bgsave_or_shutdown_still_denies_their_admin_operations(own_server) -> None:
+    server = own_server()
+    with server.client() as root, server.client() as user:
+        for rules, allowed in {
+            "+@all": ["MOVES", "RESTARTS"],
+            "+@admin": ["MOVES", "RESTARTS"],
+            "+@all -shutdown": ["MOVES"],
+            "+@admin -bgsave": ["RESTARTS"],
+            "(+@all -bgsave -shutdown)": [],
+            "+@all -shutdown +shutdown": ["MOVES", "RESTARTS"],
+            "+@all +shardis -bgsave -shutdown": ["MOVES", "RESTARTS"],
+            "+@all -bgsave -shutdown +shardis|moves": ["MOVES"],
+            "+shardis -@admin": [],
+        }.items():
+            assert root.call("ACL", "SETUSER", "u", "reset", "on", ">pw", *rules.split()) == OK
+            assert user.call("AUTH", "u", "pw") == OK
+            for name in ("MOVES", "RESTARTS"):
+                expected = b"$" if name in allowed else b"-NOPERM"
+                assert user.call("SHARDIS", name).startswith(expected), (rules, name)
+
+
+def test_renaming_shutdown_still_hides_its_admin_operations(own_server) -> None:
+    hidden = ("--rename-command", "shutdown", "secret")
+    with own_server(extra=hidden).client() as client:
+        assert b"is disabled" in client.call("SHARDIS", "RESTARTS")
+        assert client.call("SECRET", "RESTARTS") == b"$2\r\n[]\r\n"
+        assert client.call("SHARDIS", "MOVES") == b"$2\r\n[]\r\n"
+    with own_server(extra=(*hidden, "--rename-command", "shardis", "shardis")).client() as client:
+        assert client.call("SHARDIS", "RESTARTS") == b"$2\r\n[]\r\n"
