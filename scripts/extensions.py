@@ -122,7 +122,7 @@ class CachedBuild(build_ext):
         keys = {}
         for extension in self.extensions:
             flags = (extension.extra_compile_args, extension.extra_link_args, extension.libraries)
-            file = self.get_ext_filename(extension.name)
+            file = self.get_ext_filename(extension.name)  # type: ignore[no-untyped-call]
             digest = hashlib.sha256(repr((tools, options, flags, file)).encode())
             if extension.name != SHARED_UTILITY:
                 inputs = tree.all_dependencies(extension.name.replace(".", "/") + ".pyx")
