@@ -18,7 +18,6 @@ cdef class Function:
     cdef readonly bytes code            # its library's
     cdef int reference
     cdef uint32_t elsewhere             # as in lua.scripts.Script
-    cdef uint64_t calls
 
 cdef class Functions(Registrar):
     cdef NativeTable table

@@ -240,13 +240,10 @@ cdef class Functions(Registrar):
         if unlikely(function.elsewhere) and self.may_move:
             function.elsewhere -= 1
             return RUN_ENDED
-        function.calls += 1
-        self.interpreter.machine.calls = function.calls
         result = self.interpreter.run(
             function.reference, PyBytes_AS_STRING(function.name), flags, args + 3, <uint32_t>keys,
             args + 3 + keys, argc - 3 - <uint32_t>keys, resp, out,
         )
         if unlikely(result == RUN_ENDED) and self.may_move:
             function.elsewhere = CALLS_ELSEWHERE
-            function.calls = 0
         return result

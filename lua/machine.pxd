@@ -78,7 +78,6 @@ cdef struct Machine:
     bint moved_globals          # setfenv(0, ...)
     int64_t started_ns          # CLOCK_MONOTONIC
     int function                # a reference
-    uint64_t calls              # of it, since one was ended to be run elsewhere
     const char *name            # for errors: the digest, or the function's name
     const Arg *keys
     uint32_t key_count

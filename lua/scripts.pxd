@@ -18,7 +18,6 @@ cdef class Script:
     cdef readonly uint32_t flags        # lua.flags.ScriptFlags
     cdef int function
     cdef uint32_t elsewhere             # so many of its next calls are not tried here
-    cdef readonly uint64_t calls        # since one of them was ended to run elsewhere
 
 cdef class Scripts:
     cdef NativeTable table

@@ -158,13 +158,10 @@ cdef class Scripts:
         if unlikely(script.elsewhere) and self.may_move:
             script.elsewhere -= 1
             return RUN_ENDED
-        script.calls += 1
-        self.interpreter.machine.calls = script.calls
         result = self.interpreter.run(
             script.function, PyBytes_AS_STRING(script.digest), flags, args + 3, <uint32_t>keys,
             args + 3 + keys, argc - 3 - <uint32_t>keys, resp, out,
         )
         if unlikely(result == RUN_ENDED) and self.may_move:
             script.elsewhere = CALLS_ELSEWHERE
-            script.calls = 0
         return result

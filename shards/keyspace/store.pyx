@@ -1039,7 +1039,7 @@ cdef Entry *store_set_value(Store *store, const Key *key, EntryType type, EntryE
                             void *value, int64_t expire_ms) noexcept:
     cdef Entry *entry
     if unlikely(store.types[<int>type].free == NULL):
-        fatal("a value of a type that is not registered")
+        fatal("unregistered value type")
     entry = place(store, key, replaced_bucket(store, key), type, encoding, 8, expire_ms)
     store64(entry_value(entry), <uint64_t><size_t>value)
     return entry

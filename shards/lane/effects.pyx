@@ -264,7 +264,7 @@ cdef void end_command(Store *store) noexcept nogil:
     if (not state.said and store.changes != state.changes_before
             and store.listening & LISTEN_RECORDS):
         if DEBUG and not state.logging & LOG_VERBATIM:
-            fatal("a command that is not verbatim has changed something and not said what to log")
+            fatal("a non-verbatim command modified data without propagating it")
         log_raw(store)
     state.depth -= 1
     if state.depth:
