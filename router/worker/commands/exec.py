@@ -34,7 +34,8 @@ from protocol.run_flags import (
     NO_TOUCH,
     QUIET,
 )
-from router.worker.commands.multi_shard import ALSO, SPECIAL, locked_alone, run_over_shards
+from router.worker.commands.multi_shard import SPECIAL, locked_alone, run_over_shards
+from router.worker.dispatch.dispatch import ALSO
 from router.worker.transactions.merge import integer
 from router.worker.transactions.scope import Shards
 from router.worker.transactions.shard_client import (

@@ -16,7 +16,6 @@ command needs decides how it is run:
 
 from __future__ import annotations
 
-import asyncio
 import re
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterable, Sequence
@@ -34,7 +33,6 @@ from protocol.run_flags import (
 )
 from protocol.slots import SLOTS
 from router.worker.commands.migration import migrate_keys
-from router.worker.dispatch.dispatch import LOST_WATCH
 from router.worker.transactions.merge import (
     agg_logical_or,
     first_error,
@@ -61,8 +59,6 @@ OK: Final = b"+OK\r\n"
 NO_SUCH_KEY: Final = b"ERR no such key"
 NOTHING: Final = b"$0\r\n\r\n"  # the parcel of a key that does not exist
 NO_TYPE: Final = b"+none\r\n"
-ALSO: Final = -1
-"""In place of a database: a key of an open slot is watched in a second shard."""
 SCAN_COUNT: Final = 10  # keys that a step visits, unless told otherwise
 CURSOR: Final = re.compile(rb"[+-]?\d{1,20}")
 SCAN_END: Final = b"$1\r\n0\r\n"  # the cursor that ends a scan
@@ -750,38 +746,6 @@ async def keys_of_slot(shards: Shards, args: list[bytes]) -> bytes:
     return answers[shard][0]
 
 
-async def watch(shards: Shards, args: list[bytes]) -> bytes:
-    """WATCH: each key is watched in its shard. Nothing is locked: what changes later is noticed."""
-    session = shards.session
-    homes: dict[int, list[bytes]] = {}
-    also: dict[tuple[int, bytes], int] = {}
-    for key in args[1:]:
-        homes.setdefault(shards.of(key), []).append(key)
-        taker = shards.shard_client.taker_of(key)
-        if taker is not None:  # the key may be there, or go there
-            homes.setdefault(taker, []).append(key)
-            also[ALSO, key] = taker
-    absence = shards.dispatcher.absence_of(homes, locks=False)
-    if absence is not None:
-        raise ShardAbsent(absence)
-    id = b"%d" % session.id
-    epochs = {shard: shards.shard_client.epochs[shard] for shard in homes}
-    watched = {(session.database, key): shards.of(key) for key in args[1:]} | also
-    replies = await asyncio.gather(
-        *(shards.run(shard, [b"SHARDIS.WATCH", id, *keys]) for shard, keys in homes.items())
-    )
-    before = session.watched or {}
-    if (
-        any(before.get(key, shard) != shard for key, shard in watched.items())  # it has moved
-        or any(shards.shard_client.epochs[shard] != epoch for shard, epoch in epochs.items())
-    ):
-        watched |= LOST_WATCH
-    session.note_watched(watched)
-    if session.closed:
-        session.unwatch()
-    return first_error(replies) or OK
-
-
 SPECIAL: Final[dict[str, Callable[[Shards, list[bytes]], Awaitable[bytes]]]] = {
     "RANDOMKEY": random_key,
     "SCAN": scan,
@@ -789,7 +753,6 @@ SPECIAL: Final[dict[str, Callable[[Shards, list[bytes]], Awaitable[bytes]]]] = {
     "MIGRATE": migrate_keys,
     "SWAPDB": swap,
     "SCRIPT|EXISTS": scripts_exist,
-    "WATCH": watch,
     "CLUSTER|COUNTKEYSINSLOT": keys_of_slot,
     "CLUSTER|GETKEYSINSLOT": keys_of_slot,
 }

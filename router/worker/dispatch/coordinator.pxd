@@ -38,6 +38,9 @@ Contract
    all other shards let go of its locks, unless it may have been executed in one already.
 9. Each transaction has a slot among the clients of this process that no session has. Its runs number their
    hops, so an answer that can't be right is found out.
+10. An EXEC with watches always takes locks, on the watched keys too; a shard that only watches gets an empty
+    part. A shard answers -1 instead of its clock if a watched key has changed. COMMIT ends the watches.
+11. EXECs that queue for the same keys would each hold them for two round trips. The host batches these.
 """
 
 from libc.stdint cimport int32_t, int64_t, uint8_t, uint16_t, uint32_t, uint64_t
@@ -92,6 +95,7 @@ cdef struct Participant:
     uint8_t granted
     uint8_t refused
     uint8_t lost                # its shard has died
+    uint8_t watches             # the client watches keys in its shard
     uint32_t releases           # unanswered
     uint32_t blocks             # of the reply that have still to come by the bulk link
     size_t begin                # where what the commands answered begins in `reply`
@@ -111,6 +115,7 @@ cdef struct Transaction:        # its participants are after it, in the same mem
     uint8_t ordered             # asks one shard after the other
     uint8_t awaited             # its session waits for the locks
     uint8_t lost                # a shard has died whose answer was needed
+    uint8_t watch_failed        # a watched key has changed: nothing runs
     uint8_t given_up            # its client has been answered, and shards may have yet to answer
     uint16_t command
     uint16_t flags              # RunFlag of the client's runs
@@ -136,7 +141,15 @@ cdef struct Transaction:        # its participants are after it, in the same mem
     Buffer parts
     Transaction *next           # free one
 
+cdef struct SlotUse:            # contention between EXECs on one hash slot
+    const Transaction *last     # the last EXEC that locked a key of the slot, if it still has this id; or NULL
+    uint64_t id
+    uint64_t hot_until          # EXECs on the slot are batched until `execs` reaches this
+
 cdef class Coordinator:
+    cdef SlotUse *slot_uses             # owned, by hash slot
+    cdef uint64_t execs                 # that were checked for contention
+    cdef public uint32_t unbatched      # so many more EXECs stay here even if they are contended
     cdef Batches batches
     cdef uint8_t *policies              # owned, by command id
     cdef Transaction **all              # owned, `made` of them
@@ -198,7 +211,9 @@ cdef class Coordinator:
     cdef void _make_room(self, Transaction *transaction, uint32_t items) noexcept
     cdef int _take_part(self, Transaction *transaction) noexcept
     cdef void _forget_shards(self, const Transaction *transaction) noexcept
-    cdef int _cut_queue(self, Transaction *transaction, CommandQueue queue) except -1
+    cdef int _cut_queue(self, Transaction *transaction, CommandQueue queue, dict watched) except -1
+    cdef bint _is_contended(self, const Transaction *transaction, Session session) noexcept
+    cdef int _end_watches(self, Transaction *transaction, Session session) except -1
     cdef int _answer_absence(self, Transaction *transaction, Output *output, bytes message) except -1
     cdef int _give_up(self, Transaction *transaction, bytes absence) except -1
     cdef void _forget_replies(self, Transaction *transaction) noexcept

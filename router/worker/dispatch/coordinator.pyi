@@ -20,6 +20,7 @@ class Coordinator:
     debts: Debts | None  # None: shards that have died have no logs
     clock: Callable[[], int] | None  # the time in ms; None: the machine's
     incarnation: int  # actors.boot.coordinator
+    unbatched: int
     open_max: int  # transactions; more clients wait in front of their commands
     part_bytes_max: int  # of what one shard gets; the host sees to larger ones
     reply_bytes_max: int  # of what shards may be expected to answer to all of them

@@ -23,9 +23,9 @@ from protocol.native cimport (
     CLOCK_MONOTONIC, CLOCK_REALTIME, clock_ns, likely, out_of_memory, prefetch, unlikely,
 )
 from protocol.replies cimport skip
-from protocol.reply cimport reply_error
+from protocol.reply cimport reply_error, reply_null_array
 from protocol.resp cimport Span
-from protocol.slots cimport key_slot
+from protocol.slots cimport SLOTS, key_slot
 from protocol.table cimport CommandSpec, NativeTable
 from router.worker.dispatch.batches cimport Batches, some_are_busy
 from sessions.buffers.output cimport (
@@ -52,6 +52,8 @@ cdef enum:
     CUT_DOWN = 2                        # a shard is not up, or can't take part now
     CUT_FULL = 3                        # a shard has too much under way
     CACHE_LINE = 64
+    HOT_EXECS = 1024                    # a contended slot counts as hot for so many EXECs
+    BATCHED_REPLY_BYTES_MAX = 16 << 10  # EXECs are not batched while their replies are larger
 
 cdef const char *COMMIT_RAW = b"*1\r\n$14\r\nSHARDIS.COMMIT\r\n"
 cdef const char *RELEASE_RAW = b"*1\r\n$15\r\nSHARDIS.RELEASE\r\n"
@@ -226,7 +228,8 @@ cdef class Coordinator:
         self.reply_bytes = REPLY_BYTES_MAX // REPLIES_EXPECTED_FIRST
         self.policies = <uint8_t *>calloc(table.count + 1, sizeof(uint8_t))
         self.by_shard = <int32_t *>malloc(SHARDS_MAX * sizeof(int32_t))
-        if self.policies == NULL or self.by_shard == NULL:
+        self.slot_uses = <SlotUse *>calloc(SLOTS, sizeof(SlotUse))
+        if self.policies == NULL or self.by_shard == NULL or self.slot_uses == NULL:
             raise MemoryError
         for i in range(<int32_t>SHARDS_MAX):
             self.by_shard[i] = -1
@@ -251,6 +254,7 @@ cdef class Coordinator:
         free(self.by_slot)
         free(self.policies)
         free(self.by_shard)
+        free(self.slot_uses)
 
     def next_id(self):
         """The id of a new transaction, whoever drives it."""
@@ -341,7 +345,7 @@ cdef class Coordinator:
         if not self._may_begin_for(session, POLICY_IN_ORDER):
             return WAIT
         transaction = self._new()
-        cut = self._cut_queue(transaction, queue)
+        cut = self._cut_queue(transaction, queue, session.watched)
         if unlikely(cut != CUT_DONE):
             self._give_back(transaction)
             if cut == CUT_LARGE:
@@ -354,8 +358,43 @@ cdef class Coordinator:
         transaction.writes = queue.flags & FLAG_WRITE != 0
         transaction.command = id
         transaction.flags = session.run_flags & RUN_NO_TOUCH | RUN_MULTI
-        self._choose_phase(transaction)
+        if session.watched:
+            transaction.writes = True   # nothing may run before all shards have checked their watches
+            transaction.phase = PHASE_LOCKING
+            session.end_watches()
+        else:
+            self._choose_phase(transaction)
+            if transaction.phase == PHASE_LOCKING and self._is_contended(transaction, session):
+                self._give_back(transaction)
+                return HOLD
         return self._begin(session, transaction, <uint32_t>queue.raw.used)
+
+    cdef bint _is_contended(self, const Transaction *transaction, Session session) noexcept:
+        """Whether other clients' EXECs queue for a slot that this one is about to lock. O(commands)"""
+        cdef const CommandHeader *headers = <const CommandHeader *>transaction.headers.data
+        cdef SlotUse *use
+        cdef bint hot = False
+        cdef uint32_t i
+        if self.unbatched:
+            self.unbatched -= 1
+            return False
+        if not transaction.writes or self.reply_bytes > <uint64_t>BATCHED_REPLY_BYTES_MAX:
+            return False
+        self.execs += 1
+        for i in range(transaction.items):
+            if headers[i].key_offset == 0:
+                return False
+            use = &self.slot_uses[headers[i].slot]
+            if (
+                use.last != NULL and use.last.id == use.id and use.last.client != session.slot
+                and (use.last.phase == PHASE_LOCKING or use.last.phase == PHASE_COMMITTING)
+                and use.last != transaction
+            ):
+                use.hot_until = self.execs + <uint64_t>HOT_EXECS
+            hot |= self.execs < use.hot_until
+            use.last = transaction
+            use.id = self.incarnation << TRANSACTION_COUNTER_BITS | (self.begun + 1)
+        return hot
 
     cdef int _choose_phase(self, Transaction *transaction) noexcept:
         """Whether it needs locks: contracts 4 and 5."""
@@ -383,6 +422,7 @@ cdef class Coordinator:
         transaction.ordered = False
         transaction.lost = False
         transaction.given_up = False
+        transaction.watch_failed = False
         transaction.database = <uint16_t>session.database
         transaction.resp = <uint8_t>session.resp
         transaction.client_id = session.id
@@ -550,7 +590,7 @@ cdef class Coordinator:
             participant.items = 0
             participant.bytes = 0
             participant.asked = participant.done = participant.granted = False
-            participant.refused = participant.lost = False
+            participant.refused = participant.lost = participant.watches = False
             participant.releases = participant.blocks = 0
             participant.begin = 0
             participant.reply.tail.used = 0
@@ -654,7 +694,7 @@ cdef class Coordinator:
             headers[i].length = participant.bytes
         return CUT_DONE
 
-    cdef int _cut_queue(self, Transaction *transaction, CommandQueue queue) except -1:
+    cdef int _cut_queue(self, Transaction *transaction, CommandQueue queue, dict watched) except -1:
         """Give each queued command to its shard's part. O(bytes + shards)"""
         cdef Batches batches = self.batches
         cdef const CommandHeader *queued = <const CommandHeader *>queue.headers.data
@@ -677,7 +717,13 @@ cdef class Coordinator:
             shard = batches.owner[queued[i].slot] if queued[i].key_offset else publisher
             owners[i] = <uint16_t>shard
             self.by_shard[shard] = 0
+        if watched:
+            for shard in watched.values():
+                self.by_shard[shard] = 0
         outcome = self._take_part(transaction)
+        if watched:
+            for shard in watched.values():
+                transaction.participants[self.by_shard[shard]].watches = True
         for i in range(queue.count):
             owners[i] = <uint16_t>self.by_shard[owners[i]]
             participant = &transaction.participants[owners[i]]
@@ -729,6 +775,7 @@ cdef class Coordinator:
         run.sequence = transaction.serial << HOP_BITS | <uint32_t>hop
         run.client_id = transaction.client_id
         run.tracks = transaction.tracks
+        run.watches = participant.watches
         run.user = transaction.user
         run.commands = 1
         run.bytes = COMMIT_BYTES if hop == HOP_COMMIT else RELEASE_BYTES
@@ -895,6 +942,7 @@ cdef class Coordinator:
             if transaction.phase == PHASE_LOCKING:
                 if not read_number(data, 0, n, c":", &time_ms, &participant.begin):
                     raise EnvelopeError("lock grant without a timestamp")
+                transaction.watch_failed |= time_ms < 0
                 if transaction.writes and participant.begin != n:
                     raise EnvelopeError("reply to commands that were only prepared")
             if transaction.phase != PHASE_LOCKING or not transaction.writes:
@@ -923,7 +971,7 @@ cdef class Coordinator:
         cdef uint32_t i
         for i in range(transaction.count):
             refused |= transaction.participants[i].refused
-        if unlikely(transaction.lost):
+        if unlikely(transaction.lost or transaction.watch_failed):
             return self._end(transaction)
         if unlikely(refused):
             if transaction.ordered or self.alone:
@@ -1003,6 +1051,7 @@ cdef class Coordinator:
         cdef uint64_t replied = 0
         cdef uint32_t i
         self.ended_ns = now_ns
+        self._end_watches(transaction, session)
         for i in range(transaction.count):
             self._release(transaction, &transaction.participants[i])
             if transaction.noted:
@@ -1016,6 +1065,9 @@ cdef class Coordinator:
             output = NULL if muted else session.output_for(sequence)
             if unlikely(transaction.lost):
                 self._answer_absence(transaction, output, LOADING)
+            elif unlikely(transaction.watch_failed):
+                if output != NULL:
+                    reply_null_array(&output.tail, transaction.resp)
             elif transaction.policy == POLICY_IN_ORDER:
                 self._answer_exec(transaction, output)
                 self._count_commands(session, transaction, elapsed)
@@ -1033,6 +1085,14 @@ cdef class Coordinator:
         session.complete_pending(sequence)
         self._let_go_on(transaction, session)
         return self._end_if_done(transaction)
+
+    cdef int _end_watches(self, Transaction *transaction, Session session) except -1:
+        """End the client's watches if the transaction ends without a COMMIT."""
+        cdef uint32_t i
+        for i in range(transaction.count if transaction.phase == PHASE_LOCKING else 0):
+            if transaction.participants[i].watches:
+                self.batches.host.unwatch(session, transaction.participants[i].shard)
+        return 0
 
     cdef int _end_if_done(self, Transaction *transaction) except -1:
         """Keep the memory for another once all locks are known to be let go."""
@@ -1082,6 +1142,7 @@ cdef class Coordinator:
         cdef uint32_t sequence = transaction.sequence
         cdef uint32_t i
         transaction.given_up = True
+        self._end_watches(transaction, session)
         self.open -= 1
         self.asking -= asks_for_values(transaction.policy)
         if not session.state & STATE_CLOSED:
@@ -1123,6 +1184,8 @@ cdef class Coordinator:
         cdef size_t n = participant.reply.tail.used
         cdef size_t end = 0
         cdef int64_t number = 0
+        if unlikely(participant.items == 0 and n == participant.begin):
+            return 0
         if unlikely(n < participant.begin + 3 or data[n - 2] != c"\r" or data[n - 1] != c"\n"):
             raise EnvelopeError("empty reply")
         if transaction.policy == POLICY_IN_ORDER:

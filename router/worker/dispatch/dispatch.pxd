@@ -30,6 +30,7 @@ cdef class WorkerDispatcher(Batches):
     cdef int _note_synced(self, ShardState *state, const ReplyHeader *header) except -1
     cdef bint _awaits_group(self, ShardState *state) except -1
     cdef list cancels                   # (slot, envelope.CancelAction, sequence), for each shard to be told of
+    cdef readonly set unwatches         # (client id, shard) of each UNWATCH that the host has yet to send
     cdef dict unblocking                # slot -> futures of who wants its blocked command to end
     cdef dict scripts                   # slot -> (command id, raw) of a script that its session waits for
     cdef dict lone_scripts              # slot -> how many of its next scripts go alone, as one has come back
@@ -45,6 +46,8 @@ cdef class WorkerDispatcher(Batches):
                           size_t length, const CommandHeader *header) except -1
     cdef int _append_run(self, Session session, int32_t shard, uint32_t count, const CommandHeader *headers,
                          const char *raw, size_t bytes, uint16_t flags, uint32_t bulk) except -1
+    cdef int _send_watch(self, Session session, int32_t shard, list args, bint muted) except -1
+    cdef int32_t _exec_shard(self, Session session) except? -3
     cdef size_t _argument_bytes(self) noexcept
     cdef int _append_queue(self, Session session, int32_t shard, CommandQueue queue, uint16_t flags,
                            uint32_t replies) except -1

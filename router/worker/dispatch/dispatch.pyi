@@ -8,6 +8,7 @@ from sessions.buffers.queue import CommandQueue
 from sessions.core.dispatcher import Dispatcher
 from sessions.core.session import Session
 
+ALSO: int  # in place of a database: a key of an open slot is watched in a second shard
 LOST_WATCH: dict[tuple[int, bytes], int]  # among the keys that a session watches: one is lost
 
 class WorkerDispatcher(Dispatcher):
@@ -22,6 +23,8 @@ class WorkerDispatcher(Dispatcher):
     def __init__(self, table: NativeTable, shard_count: int) -> None: ...
     @property
     def coordinator(self) -> Coordinator: ...
+    @property
+    def unwatches(self) -> set[tuple[int, int]]: ...  # (client id, shard), not yet sent
     @property
     def shard_count(self) -> int: ...
     @property

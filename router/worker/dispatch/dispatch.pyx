@@ -11,6 +11,7 @@ import logging
 from protocol.commands import F, Place
 from protocol.errors import LOADING as LOADING_ERROR
 from protocol.errors import OUT_OF_MEMORY
+from protocol.requests import encode
 from router.worker.dispatch.coordinator import EnvelopeError
 from sessions.push.subscriptions import subscribe_message
 
@@ -61,6 +62,7 @@ cdef enum:
 cdef int32_t ANY_SHARD = 0
 cdef int32_t SEVERAL_SHARDS = -1
 cdef int32_t PUBLISHES = -2             # no key says where: see `_publish`
+cdef int32_t WATCH_LOST = -3            # see `_exec_shard`
 cdef uint32_t FLAG_WRITE = F.WRITE
 cdef uint32_t FLAG_PROTECTED = F.PROTECTED
 cdef uint32_t FLAG_PUBSUB = F.PUBSUB
@@ -72,6 +74,8 @@ cdef uint32_t FLAGS_ALONE = F.BLOCKING | F.NO_MANDATORY_KEYS
 cdef uint32_t FLAGS_WRITES = F.WRITE | F.NO_MANDATORY_KEYS
 cdef uint32_t FLAG_DENYOOM = F.DENYOOM
 
+ALSO = -1
+"""In place of a database among a session's watched keys: a key of an open slot is watched in a second shard."""
 LOST_WATCH = {(-2, b""): -1}
 """Among a session's watched keys: a shard has forgotten one, which counts as changed, whatever is watched since."""
 
@@ -106,6 +110,7 @@ cdef class WorkerDispatcher(Batches):
         self.single = shard_count == 1
         self.cancels = [[] for _ in range(shard_count)]
         self.unblocking = {}
+        self.unwatches = set()
         self.blocks = {}
         self.scripts = {}
         self.lone_scripts = {}
@@ -453,19 +458,15 @@ cdef class WorkerDispatcher(Batches):
         cdef int submitted
         if queue.mixed or queue.rechecks or self.open_slots is not None or (unlikely(self.feed.on) and session.watched):
             return HOLD                 # MONITOR shows what runs, and only the shard knows whether it does
+        if session.watched:
+            shard = self._exec_shard(session)
+        if shard == WATCH_LOST or (shard == MANY_SHARDS and queue.count == 0):
+            return HOLD
         if shard == MANY_SHARDS:
-            if session.watched:
-                return HOLD
             submitted = self.coordinator.begin_exec(session, queue, <uint16_t>self.exec_id)
             if submitted == TAKEN:
                 session.end_multi()
             return submitted
-        if session.watched:
-            homes = set(session.watched.values())
-            if shard == NO_SHARD:
-                shard = next(iter(homes))
-            if homes != {shard}:
-                return HOLD
         if shard == NO_SHARD:
             if queue.count == 0:
                 session.end_multi()
@@ -485,6 +486,61 @@ cdef class WorkerDispatcher(Batches):
             session.end_watches()           # the shard forgets them, too
         session.end_multi()
         return TAKEN
+
+    cdef int32_t _exec_shard(self, Session session) except? -3:
+        """The shard of all queued and watched keys, or MANY_SHARDS; WATCH_LOST if a watched key has moved."""
+        cdef int32_t home, shard = session.waiting.shard
+        cdef bytes key
+        for (_, key), home in session.watched.items():
+            if home != self.owner[key_slot(key, len(key))]:
+                return WATCH_LOST
+            shard = home if shard == NO_SHARD or shard == home else MANY_SHARDS
+        return shard
+
+    cdef int submit_watch(self, Session session, const CommandSpec *spec, const char *raw) except -1:
+        """Watch each key in its shard, without locks. The session stops until all shards have answered."""
+        cdef dict homes = {}, watched = {}
+        cdef bytes key
+        if not ring_is_empty(&session.ring):
+            return HOLD
+        args = split_command(raw)
+        for key in args[1:]:
+            slot = key_slot(key, len(key))
+            watched[session.database, key] = self.owner[slot]
+            if unlikely(self.open_slots is not None) and slot in self.open_slots:
+                watched[ALSO, key] = self.open_slots[slot]
+        for (_, key), shard in watched.items():
+            homes.setdefault(shard, []).append(key)
+        absence = self.absence_of(homes, False)
+        if absence is not None:
+            session._fail(spec.id, absence)
+            return TAKEN
+        id = b"%d" % session.id
+        for number, (shard, keys) in enumerate(homes.items(), 1):
+            if (session.id, shard) in self.unwatches:
+                self.unwatches.remove((session.id, shard))
+                self._send_watch(session, shard, [b"SHARDIS.UNWATCH", id], True)
+            self._send_watch(session, shard, [b"SHARDIS.WATCH", id, *keys], number < len(homes))
+        if session.watched and any([session.watched.get(name, home) != home for name, home in watched.items()]):
+            watched.update(LOST_WATCH)      # a key has moved since it was first watched
+        session.note_watched(watched)
+        session._count_here(spec.id, 0, args)
+        session.waits_for_barrier = True
+        session.state |= STATE_BARRIER
+        return TAKEN
+
+    cdef int _send_watch(self, Session session, int32_t shard, list args, bint muted) except -1:
+        cdef CommandQueue queue = CommandQueue.__new__(CommandQueue)
+        cdef CommandHeader header
+        cdef bytes raw = encode(args)
+        memset(&header, 0, sizeof(header))
+        header.id = self.table.lookup_list(args)
+        header.length = <uint32_t>len(raw)
+        queue.add(&header, raw, 0, 0)
+        self._append_queue(
+            session, shard, queue, session.run_flags | RUN_INTERNAL | (RUN_REPLY_OFF if muted else 0), 1)
+        ring_last(&session.ring).muted |= muted
+        return 0
 
     def parts_of(self, bytes headers not None, bytes raw not None):
         """Commands, each with all of its keys in one shard, as a shard notes them: {shard: CommandQueue}. O(bytes)"""

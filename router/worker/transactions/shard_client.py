@@ -98,9 +98,13 @@ class ShardClient:
         Not now: the session may be in the middle of its input, and its scanner is that of all.
         """
         if shard >= 0:  # else it is none: LOST_WATCH
+            self.dispatcher.unwatches.add((session.id, shard))
             self.host.loop.call_soon(self._unwatch, session.id, shard)
 
     def _unwatch(self, client_id: int, shard: int) -> None:
+        if (client_id, shard) not in self.dispatcher.unwatches:
+            return  # it was sent ahead of the client's next WATCH
+        self.dispatcher.unwatches.remove((client_id, shard))
         if self.dispatcher.is_up(shard):
             self.call(shard, [[b"SHARDIS.UNWATCH", b"%d" % client_id]], 0, 2).add_done_callback(
                 asyncio.Future.exception

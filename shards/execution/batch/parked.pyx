@@ -551,7 +551,7 @@ cdef class ParkedRuns(TicketOffice):
         cdef const char *data = PyBytes_AS_STRING(parked.data)
         cdef const char *headers
         cdef const char *raw
-        cdef bint opened = False
+        cdef bint opened = False, changed
         memcpy(&run, data, sizeof(RunHeader))
         if run.flags & RUN_BULK and parked.bulk is None:
             parked.bulk = self.arrived.pop((parked.link, run.bulk))
@@ -568,8 +568,7 @@ cdef class ParkedRuns(TicketOffice):
         if run.flags & RUN_TRANSACTION:
             memcpy(&label, data + sizeof(RunHeader), sizeof(TransactionHeader))
             if run.flags & RUN_LOCKS and parked.at == 0 and parked.offset == 0:
-                memcpy(&header, headers, sizeof(CommandHeader))
-                transaction = self._lock(parked, &label, &header, raw)
+                transaction = self._lock(parked, &label, <const CommandHeader *>headers, raw)
                 if transaction is None:
                     if parked.ticket is not None:
                         return False
@@ -577,7 +576,8 @@ cdef class ParkedRuns(TicketOffice):
                 if run.flags & RUN_KEYS:
                     opened = True
                     self.answers.open_part(&run)
-                    reply_integer(&self.answers.out, self.store.now_ms)
+                    changed = run.watches and not self.answers.watches.unchanged(run.client_id)
+                    reply_integer(&self.answers.out, -1 if changed else self.store.now_ms)
             else:
                 transaction = self.transactions.get(label.id)
                 if transaction is None:
@@ -793,6 +793,8 @@ cdef class ParkedRuns(TicketOffice):
         return 0
 
     cdef bint _commit_part(self, const RunHeader *run, Transaction transaction, int64_t time_ms) except -1:
+        if run.watches:
+            self.answers.watches.unwatch(run.client_id)
         self.runner.freeze_time(time_ms)
         try:
             self.answers.open_part(run)
