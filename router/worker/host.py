@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import time
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from typing import Any, cast
 
 from actors.ipc.boot import Topology, coordinator
@@ -18,7 +18,12 @@ from lua.flags import only_reads
 from lua.hosted import HostedScripts
 from protocol.commands import Command, F, Place
 from protocol.errors import CommandError
+from protocol.probes import BATCHED
 from protocol.table import NativeTable
+from router.worker.batching.batcher import Batcher, Runner
+from router.worker.batching.commands import CommandRunner
+from router.worker.batching.execs import ExecRunner
+from router.worker.batching.uniting import SAMPLED, Uniting
 from router.worker.commands.exec import execute
 from router.worker.commands.multi_shard import run_multi_shard
 from router.worker.commands.open_slots import names_keys, run_where_keys_are
@@ -98,15 +103,15 @@ class Host(Barriers):
         self.clients.on_held = self.blocked.hold
         self.tracking = TrackingSync(self, self.shard_client)
         self.scripts = ScriptHost(self.shard_client, self.new_interpreter)
-        self.rehearsals = Rehearsals(
-            self,
-            self.transactions,
-            self.clients,
-            self.table,
-            add_barrier=self.add_barrier,
-            run_unbatched=self.run_alone,
-            unite=self.unite,
-        )
+        self.uniting = Uniting(self.dispatcher.shard_of, loop.time, self.unite)
+        self.rehearsals = Rehearsals(self.transactions, self.table, self.uniting)
+        self.batcher = Batcher(self.transactions, self.clients, self.run_alone)
+        self.runners: dict[str, Runner] = {
+            **{one.name: self.rehearsals for one in self.table if F.NO_MANDATORY_KEYS in one.flags},
+            **dict.fromkeys(BATCHED, CommandRunner(self.table, self.settings)),
+            "EXEC": ExecRunner(self.table),
+        }
+        self.dependent_commands = 0
         self.services = Services(
             host=self,
             native_table=table,
@@ -147,7 +152,7 @@ class Host(Barriers):
             del self.slow_clients[next(iter(self.slow_clients))]
 
     def unite(self, slots: list[int], shard: int) -> None:
-        """Have the server know that these had better be in one shard: scripts use them together."""
+        """Ask the router to co-locate slots whose keys are often used together."""
 
     # Topology
 
@@ -232,27 +237,35 @@ class Host(Barriers):
 
     def run_barrier(self, session: Session, command: Command, args: list[bytes]) -> None:
         """Start a command that needs more than this process and one shard."""
+        runner = self.runners.get(command.name)
+        if runner is not None or (command.place is Place.SHARD and command.name != "MIGRATE"):
+            self.dependent_commands += 1
+            if self.dependent_commands % SAMPLED == 0:
+                self.uniting.note(self._keys_of(session, command, args))
+        if runner is not None:
+            self.batcher.add(runner, session, command, args)
+            return
         tells_all = F.PUBSUB in command.flags or command.name == "CLIENT|TRACKING"
         busy = self.dispatcher.some_busy() if tells_all else None
         if busy is not None:
             self.loop.call_soon(self.fail_barrier, session, command, args, CommandError(busy))
         elif F.PUBSUB in command.flags:
             self.subscribe(session, command, args)
-        elif not (
-            F.NO_MANDATORY_KEYS in command.flags and self.rehearsals.take(session, command, args)
-        ):
+        else:
             self.run_alone(session, command, args)
+
+    def _keys_of(self, session: Session, command: Command, args: list[bytes]) -> Iterator[bytes]:
+        commands = session.waiting if command.name == "EXEC" else [args]
+        for one in commands:
+            for at in self.native_table.keys(self.native_table.lookup(one), one) or ():
+                yield one[at]
 
     def run_alone(self, session: Session, command: Command, args: list[bytes]) -> None:
         """The same for one that is not run together with others."""
         task = self.spawn(self.answer_barrier(session, command, args))
         if command.place is not Place.ADMIN and not is_debugged(session, command):
-            self.add_barrier(task)
-
-    def add_barrier(self, task: asyncio.Task[None]) -> None:
-        """This task works on shards."""
-        self.barriers.add(task)
-        task.add_done_callback(self.barriers.discard)
+            self.barriers.add(task)
+            task.add_done_callback(self.barriers.discard)
 
     def only_reads(self, args: list[bytes]) -> bool:
         name = args[0].upper()

@@ -276,7 +276,7 @@ class Worker(Host):
         await self._shut_down(at_once=False)
 
     def _has_unanswered(self) -> bool:
-        return bool(self.barriers) or any(
+        return bool(self.barriers or self.clients.batch_tasks) or any(
             session is not None and session.unanswered and not session.blocked
             for session in self.dispatcher.sessions
         )

@@ -9,6 +9,7 @@ from protocol.reply import Reply
 from protocol.table import NativeTable
 from sessions.acl.accounts import Accounts
 from sessions.acl.permissions import Permissions
+from sessions.buffers.queue import CommandQueue
 from sessions.cluster.cluster import Cluster
 from sessions.core.push_state import Send, Tracker, Viewer
 from sessions.stats.counts import CommandCounts
@@ -98,6 +99,10 @@ class Session:
     def discard(self) -> None: ...  # what is queued and watched
     def unwatch(self) -> None: ...
     watched: dict[tuple[int, bytes], int] | None  # (database, key) and its shard
+    @property
+    def has_left(self) -> bool: ...
+    @property
+    def waiting(self) -> CommandQueue: ...  # the MULTI queue
     watched_changed: bool  # one of these has
     def note_watched(self, shards: dict[tuple[int, bytes], int]) -> None: ...
     def take_queue(

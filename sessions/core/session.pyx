@@ -331,6 +331,11 @@ cdef class Session:
         return bool(self.state & STATE_CLOSED)
 
     @property
+    def has_left(self):
+        """Whether the client has closed the connection, or its sending side."""
+        return bool(self.input_ended or self.state & STATE_CLOSED)
+
+    @property
     def input_bytes(self):
         return input_size(&self.input)
 

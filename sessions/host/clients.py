@@ -139,6 +139,8 @@ class ClientControl:
         self.loop = loop
         self.flush = flush
         self.barriers = barriers
+        self.batch_tasks: set[asyncio.Task[None]] = set()  # they hand commands on to other tasks
+        self.settling = 0  # while not 0, no command may join a batch
         self.timer: asyncio.TimerHandle | None = None
         self.found: dict[int, Session] = {}  # those that were looked for
         # (EVALSHA or FCALL, script) -> whether it says that it only reads: for the present pause
@@ -263,6 +265,12 @@ class ClientControl:
 
         shard: what others do alone may go on.
         """
+        self.settling += 1
+        try:
+            while self.batch_tasks:
+                await self._hear_shards()
+        finally:
+            self.settling -= 1
         barriers = list(self.barriers())
         marks = self.dispatcher.unanswered_marks(shard)
         while not self.dispatcher.is_answered(marks):

@@ -37,6 +37,7 @@ from shards.inspect.digest import of_database
 from shards.inspect.hashtables import pack as pack_figures
 from shards.inspect.layout import table_figures
 from shards.lane.context import NeedKeys
+from shards.lane.effects import NO_EVENT
 from shards.views.list import ListView
 from shards.views.stream import LOWEST, StreamView
 
@@ -209,6 +210,37 @@ def name(ctx: Context, args: list[bytes], reply: Reply) -> None:
 def give(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """The same, and give the parcels of all these keys but large ones. O(N)"""
     reply.bulk(pack_small(ctx, args[1:]))
+
+
+@command(
+    "SHARDIS.PROBE",
+    arity=-2,
+    flags=F.WRITE | F.INTERNAL,
+    keys=Keys(1, -1, flags="RW ACCESS"),
+)
+def probe(ctx: Context, args: list[bytes], reply: Reply) -> None:
+    """Like NAME, and return a byte of flags for each key (protocol/probes). O(keys)"""
+    reply.bulk(ctx.scripts.probe(args[1:]))
+
+
+@command(
+    "SHARDIS.PUT",
+    arity=4,
+    flags=F.WRITE | F.INTERNAL,
+    keys=Keys(1, flags="OW UPDATE"),
+)
+def put(ctx: Context, args: list[bytes], reply: Reply) -> None:
+    """Store a rehearsed command's result: key, parcel (empty: delete), number of changes. O(N)"""
+    _, key, parcel, changes = args
+    ctx.clear(key)
+    unpack(ctx, key, parcel)
+    if ctx.logs:
+        ctx.propagate(as_restore(ctx, key))
+    if changes == b"0":
+        ctx.notify(key, NO_EVENT)
+    else:
+        ctx.changed(key, NO_EVENT, int(changes))
+    reply.ok()
 
 
 @command("SHARDIS.REHEARSE", arity=-4, flags=F.READONLY | F.INTERNAL)

@@ -138,7 +138,7 @@ def test_its_script_does_not_wait_for_those_that_wait_for_its_locks(
         done[reply[:1]] += 1
 
     for seed in seeds(4):
-        world = World(seed, replace(CALM, scripts=True))
+        world = World(seed, replace(CALM))
 
         def chain(world: World = world) -> list[Call]:
             script: Call = ("EVAL", by_chance, 2, *world.random.sample(KEYS, 2))

@@ -15,13 +15,13 @@ from typing import Any
 import pytest
 
 from protocol.replies import replies as cut_up
-from router.worker.scripts.client_scripts import ClientScripts
+from router.worker.batching.members import Member
 from router.worker.scripts.rehearsals import Rehearsals
 from tests.sim.sharers import Call, Sharer, calm_world, each_seed, keys_of_all_shards, live, trouble
 from tests.sim.world import Options, World, seeds
 from tests.support.resp_client import parse
 
-CALM = Options(clients=0, deaths=0, hang_ups=0, scripts=True, span_us=40_000)
+CALM = Options(clients=0, deaths=0, hang_ups=0, span_us=40_000)
 DEADLY = replace(CALM, worker_deaths=6, hang_ups=4)
 NARROW = replace(DEADLY, unread_bytes_max=200, shard_bytes_max=300, batch_bytes_kept_max=0, stops=8)
 MORTAL = replace(NARROW, worker_deaths=3, deaths=3)
@@ -155,14 +155,14 @@ def test_a_script_is_whole_or_absent(options: Options, count: int) -> None:
 def test_scripts_are_rehearsed_together(monkeypatch: Any) -> None:
     """Else the test above shows less than it says."""
     sizes: list[int] = []
-    run = Rehearsals._run
+    run = Rehearsals.run
 
-    async def noted(self: Rehearsals, kind: Any, together: list[Any]) -> bytes:
-        replies = await run(self, kind, together)
+    async def noted(self: Rehearsals, batch: Any) -> bytes:
+        replies = await run(self, batch)
         sizes.append(len(cut_up(replies)))
         return replies
 
-    monkeypatch.setattr(Rehearsals, "_run", noted)
+    monkeypatch.setattr(Rehearsals, "run", noted)
     for seed in seeds(5):
         world_of(seed, replace(CALM, workers=1))
     assert sum(sizes) > 100
@@ -175,7 +175,7 @@ def test_scripts_are_rehearsed_together(monkeypatch: Any) -> None:
         {"ATTEMPTS_MAX": 1},
         {"ROUNDS_MAX": 1, "ATTEMPTS_MAX": 9},
         {"UNDECLARED_BYTES_MAX": 20},
-        {"SCRIPTS_MAX": 2, "CLIENT_SCRIPTS_MAX": 1, "MORE_KEYS_MAX": 0},
+        {"COMMANDS_MAX": 2, "CLIENT_SCRIPTS_MAX": 1, "MORE_KEYS_MAX": 0},
     ],
     ids=lambda limits: "-".join(limits),
 )
@@ -183,7 +183,8 @@ def test_scripts_beyond_the_limits_run_all_the_same(
     limits: dict[str, int], monkeypatch: Any
 ) -> None:
     for name, value in limits.items():
-        monkeypatch.setattr(f"router.worker.scripts.rehearsals.{name}", value)
+        module = "batching.batcher" if name == "COMMANDS_MAX" else "scripts.rehearsals"
+        monkeypatch.setattr(f"router.worker.{module}.{name}", value)
     each_seed(1, lambda seed: world_of(seed, CALM))
 
 
@@ -290,11 +291,11 @@ def test_scripts_for_one_shard_after_another_keep_their_order(
     """They are rehearsed together, with those that need several; some can't be."""
     had_shards: list[bool] = []
 
-    def noted(*args: Any) -> ClientScripts:
-        had_shards.append(args[-1])
-        return ClientScripts(*args)
+    def noted(*args: Any) -> Member:
+        had_shards.append(args[4])
+        return Member(*args)
 
-    monkeypatch.setattr("router.worker.scripts.rehearsals.ClientScripts", noted)
+    monkeypatch.setattr("router.worker.batching.batcher.Member", noted)
 
     def run(seed: int) -> None:
         world = calm_world(seed, replace(CALM, workers=workers))

@@ -57,7 +57,6 @@ class Options:
     transactions_max: int | None = None  # open at once in a worker; None: its own
     bulk_bytes_max: int | None = None  # of a client's argument; None: the dispatcher's own
     part_bytes_max: int | None = None  # of what the coordinator sends to one shard; likewise
-    scripts: bool = False  # shards can run them
     worker_deaths: int = 0  # spread over `span_us`
     stops: int = 0  # of processes, which go on later
     span_us: int = 60_000  # in which deaths happen
@@ -81,11 +80,8 @@ class SimShard:
             native_lane=world.options.native_lane,
             epoch=epoch,
         )
-        if world.options.scripts:
-            self.executor.runner.set_slots(
-                bytes(number * SHARDS // SLOTS == index for number in range(SLOTS))
-            )
-            ShardScripts(self.executor.runner, SCRIPT_BYTES_MAX).join(self.executor)
+        self.executor.runner.set_slots(bytes(owner == index for owner in world.owners))
+        ShardScripts(self.executor.runner, SCRIPT_BYTES_MAX).join(self.executor)
         self.executor.serving.on_deadline = self.await_deadline
         if world.options.unread_bytes_max is not None:
             self.executor.unread_bytes_max = world.options.unread_bytes_max

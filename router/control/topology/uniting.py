@@ -1,6 +1,6 @@
 """The directive auto-unite: slots whose keys scripts use together come to one shard.
 
-A worker says which (router/worker/scripts/uniting); they move like any others
+A worker says which (router/worker/batching/uniting); they move like any others
 (router/control/topology/moves). That is done only where nobody else minds who has a slot: not in
 cluster mode. One that has moved so stays for a while, whatever else it is used with, and no shard
 gets many more slots than its share.

@@ -125,6 +125,8 @@ async def wait_for_keys(shards: Shards, command: Command, args: list[bytes]) -> 
     wait = shards.wait = Wait(
         shards.services.blocked, shards.session, args, moves=moves, reads=reads, keys=keys
     )
+    if shards.session.has_left:  # while the command was in a batch
+        wait.stop(b"")
     try:
         async with shards.context.semaphore:
             shards.check_acl(args)  # it may have been blocked in a shard that lost the slot

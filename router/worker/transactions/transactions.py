@@ -78,6 +78,7 @@ from router.worker.transactions.shard_client import (
 from sessions.core.session import Session
 from sessions.host.barriers import Unanswerable
 
+LOCK_NAMED: Final = LOCKS | KEYS | QUIET | NO_TOUCH
 OK: Final = b"+OK\r\n"
 REFUSED: Final = (
     b"-REFUSED\r\n"  # by a shard that does not know the transaction, or has not granted it
@@ -269,22 +270,30 @@ class Transaction:
         return answers
 
     async def lock_named(
-        self, parts: Mapping[int, Commands], *, more: bool = False
-    ) -> dict[int, list[bytes]] | None:
-        """Hold the keys that these commands name, and run them, without a trace; their answers.
+        self, named: Mapping[int, Commands], parts: Mapping[int, Commands] | None = None
+    ) -> dict[int, list[bytes]]:
+        """Lock the keys that these commands name, run them without a trace, return their answers.
 
-        more: beside those that are locked; None: that would have to wait for somebody. Raises
-        CommandError if a shard is not there.
+        parts: prepared in the same hop. Raises CommandError if a shard is unavailable.
         """
-        kind = LOCKS | KEYS | QUIET | NO_TOUCH
+        parts = parts or {}
 
         def ask(shard: int, waits: bool) -> list[Run]:
-            return [(kind | (WAIT if waits else PLAIN), parts[shard])]
+            runs: list[Run] = [(LOCK_NAMED | (WAIT if waits else PLAIN), named[shard])]
+            if shard in parts:
+                runs.append((PREPARE | self.flags, parts[shard]))
+            return runs
 
-        if not more:
-            return await self._grant(sorted(parts), ask)
-        with self._asking(parts):
-            answers = await self._ask_all(sorted(parts), ask, False)
+        answers = await self._grant(sorted(named), ask)
+        self.prepared = dict(parts)
+        return answers
+
+    async def lock_more(self, named: Mapping[int, Commands]) -> dict[int, list[bytes]] | None:
+        """Like `lock_named`, while holding locks already; None if that would have to wait."""
+        with self._asking(named):
+            answers = await self._ask_all(
+                sorted(named), lambda shard, _: [(LOCK_NAMED, named[shard])], False
+            )
         if any(answer[0] == REFUSED for answer in answers.values()):
             return None
         for answer in answers.values():

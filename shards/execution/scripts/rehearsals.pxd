@@ -50,7 +50,7 @@ cdef class Rehearsal:
     # Whether the script that runs takes too long for one that others wait for.
     cdef bint is_slow(self) noexcept
     cdef int note_parts(self, const Call *call, const Buffer *reply) except -1
-    cdef int add(self, list words) except -1
+    cdef int add(self, list words, Py_ssize_t key_at=*) except -1
     cdef int _index(self) except -1
     cdef bint holds(self, const char *key, size_t n) noexcept
     cdef bint in_one_shard(self, const CommandSpec *spec, const Call *call) except -1

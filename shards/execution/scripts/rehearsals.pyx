@@ -11,6 +11,7 @@ from libc.string cimport memset
 from protocol.buffer cimport Buffer, buffer_append, buffer_free
 from protocol.envelope cimport CommandHeader
 from protocol.native cimport likely, unlikely
+from protocol.reply cimport reply_bulk, reply_header
 from protocol.slots cimport key_slot
 from protocol.table cimport KEYS_RANGE, CommandSpec
 from shards.execution.state.locks cimport Ticket
@@ -187,20 +188,23 @@ cdef class Rehearsal:
             self.add([b"SHARDIS.POP", words[1], taken_from])
         return 0
 
-    cdef int add(self, list words) except -1:
-        """Have a command repeated whose first argument is its key."""
+    cdef int add(self, list words, Py_ssize_t key_at=1) except -1:
+        """Have a command repeated whose only key is the argument `key_at`."""
         cdef CommandHeader header
-        cdef bytes key = words[1], raw
-        cdef bytes head = b"*%d\r\n$%d\r\n%b\r\n$%d\r\n" % (len(words), len(words[0]), words[0], len(key))
-        raw = head + key + b"\r\n" + b"".join([b"$%d\r\n%b\r\n" % (len(word), word) for word in words[2:]])
+        cdef size_t start = self.raw.used
+        cdef Py_ssize_t i
+        cdef bytes word
         memset(&header, 0, sizeof(header))
+        reply_header(&self.raw, c"*", len(words))
+        for i, word in enumerate(words):
+            reply_bulk(&self.raw, word, len(word))
+            if i == key_at:
+                header.key_length = <uint32_t>len(word)
+                header.key_offset = <uint32_t>(self.raw.used - start) - header.key_length - 2
+                header.slot = <uint16_t>key_slot(word, len(word))
         header.id = <uint16_t>self.runner.table.lookup_list(words)
-        header.length = <uint32_t>len(raw)
-        header.key_offset = <uint32_t>len(head)
-        header.key_length = <uint32_t>len(key)
-        header.slot = <uint16_t>key_slot(PyBytes_AS_STRING(key), PyBytes_GET_SIZE(key))
+        header.length = <uint32_t>(self.raw.used - start)
         buffer_append(&self.headers, &header, sizeof(header))
-        buffer_append(&self.raw, PyBytes_AS_STRING(raw), len(raw))
         return 0
 
     cdef bint is_slow(self) noexcept:

@@ -37,6 +37,7 @@ class ShardScripts:
         notes: Notes | None = None,
         index: int = 0,
     ) -> None: ...
+    def probe(self, keys: list[bytes]) -> bytes: ...
     def rehearse(
         self,
         headers: bytes,

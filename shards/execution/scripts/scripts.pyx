@@ -29,6 +29,7 @@ from protocol.reply cimport Reply, reply_error
 from protocol.resp cimport SCAN_COMMAND, Limits, Progress, scan, scan_free, scan_init
 from protocol.slots cimport key_slot
 from protocol.table cimport EXTRACT_MIGRATE, KEYS_DECLARED, KEYS_RANGE, CommandSpec
+from shards.execution.scripts.batched cimport probe_keys, rehearse_command
 from shards.execution.batch.executor cimport Executor
 from shards.execution.state.locks cimport Locks, Ticket
 from shards.execution.batch.parked cimport ParkedRuns, is_untouched
@@ -65,6 +66,7 @@ cdef dict HOW = {
 
 cdef uint32_t FLAG_WRITE = F.WRITE
 cdef uint32_t FLAG_ARBITRARY_KEYS = F.TOUCHES_ARBITRARY_KEYS
+cdef uint32_t FLAG_SCRIPT = F.NO_MANDATORY_KEYS
 cdef uint32_t FLAG_PUBSUB = F.PUBSUB
 cdef uint32_t NO_WRITES = ScriptFlags.NO_WRITES
 cdef uint8_t PLACE_SHARD = Place.SHARD.value
@@ -145,6 +147,10 @@ cdef class ShardScripts(Caller):
         ended = self.evaluate(&call, how, out) == NATIVE_ELSEWHERE
         free(args)
         return ended
+
+    def probe(self, list keys not None):
+        """See SHARDIS.PROBE."""
+        return probe_keys(self.runner, self.parked.serving, keys)
 
     def rehearse(self, bytes headers not None, bytes raw not None, list undeclared not None,
                  list parcels not None, Reply reply not None):
@@ -315,9 +321,12 @@ cdef class ShardScripts(Caller):
             call.id = header[i].id
             call.argv.argc = self._split(data, header[i].length)
             call.argv.args = self.words
-            data += header[i].length
             self.is_unknown = False
-            ended = self.evaluate(&call, self.how[call.id], out) == NATIVE_ELSEWHERE
+            if runner.table.specs[call.id].flags & FLAG_SCRIPT:
+                ended = self.evaluate(&call, self.how[call.id], out) == NATIVE_ELSEWHERE
+            else:
+                ended = not rehearse_command(rehearsal, &call, &header[i], data, out)
+            data += header[i].length
             if ended or rehearsal.raw.used > REHEARSED_BYTES_MAX:
                 self._end_counting(True)
                 rehearsal.headers.used = headers_used

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from protocol.slots import key_slot
 from router.worker.scripts.uniting import SAMPLED, USES_MIN, Uniting
+
+from protocol.slots import key_slot
 
 
 def test_keys_that_come_again_are_to_be_in_the_shard_that_has_most_of_them() -> None:

@@ -1,0 +1,112 @@
+"""One batch and its transaction: the steps that commands, EXECs and scripts have in common."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from typing import NamedTuple
+
+from protocol.errors import LOADING, CommandError
+from protocol.replies import elements
+from protocol.replies import replies as cut_up
+from protocol.run_flags import MULTI
+from router.worker.batching.members import Member, joined
+from router.worker.transactions.context import TransactionContext
+from router.worker.transactions.transactions import Transaction, bulk
+
+
+class Caller(NamedTuple):
+    """What the members of a batch have in common."""
+
+    database: int
+    resp: int
+    user: int
+    client: int
+    """0 unless ACL LOG may have to name the client."""
+
+
+class Batch:
+    """`members` are those that still wait for a reply, in order of arrival."""
+
+    def __init__(
+        self,
+        context: TransactionContext,
+        caller: Caller,
+        members: list[Member],
+        unbatch: Callable[[Member], None],
+    ) -> None:
+        self.context = context
+        self.caller = caller
+        self.members = members
+        self._unbatch = unbatch
+        self._transaction: Transaction | None = None
+
+    def begin(self) -> Transaction:
+        """Start a transaction for the batch, releasing the previous one."""
+        self.release()
+        database, resp, user, client = self.caller
+        self._transaction = Transaction(
+            self.context, {}, database, resp, user=user, client=(client, False)
+        )
+        self._transaction.flags |= MULTI
+        return self._transaction
+
+    def release(self) -> None:
+        """End the transaction, if there is one."""
+        if self._transaction is not None:
+            self._transaction.release()
+            self._transaction = None
+
+    def stop_waiting(self) -> None:
+        """Fail the lock request that is in flight, if any, with CommandError."""
+        if self._transaction is not None and self._transaction in self.context.asking:
+            for line in self._transaction.lines.values():
+                line.give_up(CommandError(LOADING))
+
+    def expel(self, members: Iterable[Member]) -> None:
+        """Have these members run on their own."""
+        for member in list(members):
+            self.members.remove(member)
+            self._unbatch(member)
+
+
+def flagged(
+    keys: Mapping[int, list[bytes]], answers: Mapping[int, list[bytes]]
+) -> dict[bytes, int]:
+    """The keys for which the first answer of their shard, to SHARDIS.PROBE, has any flags."""
+    found: dict[bytes, int] = {}
+    for shard, some in keys.items():
+        flags = bulk(answers[shard][0])
+        if flags.strip(b"\0"):
+            found.update((key, flag) for key, flag in zip(some, flags, strict=True) if flag)
+    return found
+
+
+async def rehearse(
+    transaction: Transaction,
+    home: int,
+    members: list[Member],
+    parcels: Iterable[bytes],
+    undeclared: Sequence[bytes] = (),
+) -> list[bytes]:
+    """Execute the members speculatively at `home`; see SHARDIS.REHEARSE. Raises CommandError."""
+    args = [b"SHARDIS.REHEARSE", *joined(members), b"%d" % len(undeclared), *undeclared, *parcels]
+    (answer,) = await transaction.hop(home, (transaction.flags, [args]))
+    if not answer.startswith(b"*"):
+        raise CommandError(LOADING)
+    return elements(answer) or []
+
+
+async def commit(transaction: Transaction, lenders: Iterable[int], outcome: list[bytes]) -> bytes:
+    """Apply a rehearsal's writes in the shards that own the keys; return its replies."""
+    replies, headers, raw, used = outcome
+    cut_up(bulk(replies))  # a malformed reply must fail before anything is committed
+    for shard, keys in zip(lenders, map(bulk, elements(used) or ()), strict=True):
+        if keys:
+            transaction.last_words.setdefault(shard, []).append([b"SHARDIS.USED", keys])
+    parts = transaction.context.dispatcher.parts_of(bulk(headers), bulk(raw))
+    if len(parts) > 1:
+        await transaction.prepare(parts)
+        await transaction.commit()
+    elif parts:
+        await transaction.commit(parts)
+    return bulk(replies)

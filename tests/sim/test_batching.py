@@ -1,0 +1,199 @@
+"""Batched commands and EXECs on hot keys, while processes stop and die."""
+
+from __future__ import annotations
+
+from collections import Counter
+from dataclasses import replace
+
+import pytest
+
+from protocol.slots import key_slot
+from tests.sim.sharers import Sharer, calm_world, each_seed, keys_of_all_shards, live, trouble
+from tests.sim.world import Options
+from tests.support.resp_client import encode, parse
+
+CALM = Options(clients=0, deaths=0, hang_ups=0, span_us=60_000)
+DEADLY = replace(CALM, worker_deaths=4, hang_ups=4, stops=6)
+A, B, C, D, E, F = keys_of_all_shards(6)
+
+
+def stats(world):
+    return sum((worker.host.batcher.stats for worker in world.workers), Counter())
+
+
+def direct(world, command, key, *args):
+    return parse(world.shards[world.owners[key_slot(key)]].run([command, key, *args])).value
+
+
+class Connection:
+    """Sends what it is told, and keeps the raw replies."""
+
+    def __init__(self, world, number):
+        self.worker = world.workers[0]
+        self.session = self.worker.host.dispatcher.open_session(number)
+        self.session.driver = self
+        self.replies = b""
+
+    def send(self, *calls):
+        self.session.push(b"".join(encode(*call) for call in calls))
+        self.worker.wake()
+        return self
+
+    def flush_session(self, session):
+        self.replies += session.take_output()
+
+
+def together(world, *calls):
+    """Send each call on its own connection in one instant, and let the world come to rest."""
+    connections = [Connection(world, number).send(call) for number, call in enumerate(calls, 1)]
+    rest(world)
+    return connections
+
+
+def rest(world):
+    while world.clock.step():
+        pass
+
+
+def test_members_of_a_batch_see_the_writes_of_earlier_members():
+    world = calm_world(1, CALM)
+    direct(world, "RPUSH", A, "x", "y")
+    found = together(
+        world,
+        ("LMOVE", A, B, "LEFT", "LEFT"),
+        ("RENAME", B, C),
+        ("RENAME", B, C),
+        ("COPY", C, D),
+        ("BLPOP", E, F, 0),
+        ("LMPOP", 3, B, C, A, "LEFT"),
+        ("MSETNX", B, 1, C, 2),
+        ("MSETNX", B, 3, C, 4),
+    )
+    assert [one.replies for one in found] == [
+        *(b"$1\r\nx\r\n", b"+OK\r\n", b"-ERR no such key\r\n", b":1\r\n", b""),
+        *(b"*2\r\n$%d\r\n%b\r\n*1\r\n$1\r\nx\r\n" % (len(C), C), b":1\r\n", b":0\r\n"),
+    ]
+    assert (stats(world)["batches"], stats(world)["batched"]) == (1, 7)
+    assert [direct(world, "GET", key) for key in (B, C)] == [b"1", b"2"]
+    assert [direct(world, "LPOP", key) for key in (A, D)] == [b"y", b"x"]
+    together(world, ("RPUSH", F, "z"))
+    assert found[4].replies.endswith(b"z\r\n")
+
+
+def test_a_blocked_client_is_served_before_the_next_member():
+    world = calm_world(1, CALM)
+    direct(world, "RPUSH", A, "x")
+    (waiter,) = together(world, ("BLPOP", B, 0))
+    together(world, ("LMOVE", A, B, "LEFT", "LEFT"), ("LMOVE", B, C, "LEFT", "LEFT"))
+    assert waiter.replies.endswith(b"x\r\n")
+
+
+def test_nothing_is_popped_for_a_client_that_left_while_its_batch_waited():
+    world = calm_world(1, CALM)
+    executor = world.shards[0].executor
+    ticket = executor.lock_keys({A: True}, None)
+    (gone,) = together(world, ("BLPOP", A, B, 0))
+    gone.session.closed_by_driver()
+    direct(world, "RPUSH", A, "x")
+    executor.unlock(ticket)
+    live(world, [])
+    assert direct(world, "LLEN", A) == 1
+
+
+@pytest.mark.parametrize("workers", [1, 2])
+def test_a_locked_key_delays_only_the_members_that_need_it(workers):
+    world = calm_world(1, replace(CALM, workers=workers))
+    executor = world.shards[0].executor
+    ticket = executor.lock_keys({A: True}, None)
+    held, free = together(world, ("SINTER", A, B), ("SINTER", D, E))
+    (later,) = together(world, ("SINTER", C, D))
+    assert (held.replies, free.replies, later.replies) == (b"", b"*0\r\n", b"*0\r\n")
+    executor.unlock(ticket)
+    live(world, [])
+    assert held.replies == b"*0\r\n"
+
+
+def test_large_values_are_not_copied():
+    world = calm_world(1, CALM)
+    direct(world, "SADD", A, "m1", "other")
+    for key in (B, C):
+        direct(world, "SADD", key, *(f"m{n}" for n in range(10_000)))
+    found = together(world, ("SINTER", A, B), ("SINTERSTORE", D, A, C), ("SMOVE", B, A, "m2"))
+    assert [one.replies for one in found[::2]] == [b"*1\r\n$2\r\nm1\r\n", b":1\r\n"]
+    assert found[1].replies == b":2\r\n"  # it needs another home, so it ran last
+    assert (stats(world)["batches"], stats(world)["batched"]) == (2, 3)
+
+
+@pytest.mark.parametrize("changed", [None, A, C])
+def test_a_watch_on_a_shard_without_commands_counts_and_then_ends(changed):
+    world = calm_world(1, CALM)
+    client = Connection(world, 9).send(("WATCH", A, C))
+    rest(world)
+    if changed:
+        together(world, ("SET", changed, 0))
+    transaction = [("MULTI",), ("INCR", A), ("INCR", B), ("EXEC",)]
+    client.send(*transaction, ("WATCH", A, C), ("UNWATCH",), ("WATCH", C), *transaction)
+    live(world, [])
+    assert client.replies.count(b"*-1") == bool(changed)
+    assert direct(world, "GET", B) == (b"1" if changed else b"2")
+    assert all(shard.executor.watches.figures == (0, 0) for shard in world.shards)
+
+
+class Counting(Sharer):
+    def pipeline(self):
+        return [("MULTI",), *(("INCR", key) for key in (C, A, B)), ("EXEC",)]
+
+
+@pytest.mark.parametrize("stall_seconds", [0.05, 0.001])
+@pytest.mark.parametrize("options", [CALM, DEADLY], ids=["calm", "deadly"])
+def test_hot_execs_are_batched_and_stay_atomic(options, stall_seconds, monkeypatch):
+    monkeypatch.setattr("router.worker.batching.batcher.STALL_SECONDS", stall_seconds)
+    totals = Counter()
+
+    def run(seed):
+        world, seen = calm_world(seed, options), []
+
+        def heard(call, reply):
+            if call == ("EXEC",):
+                (count,) = {item.value for item in parse(reply).value}
+                seen.append(count)
+
+        sharers = [Counting(world, world.workers[n % 2], n, tuple, heard) for n in range(1, 13)]
+        for sharer in sharers:
+            sharer.quota = 100
+        trouble(world, options, sharers)
+        live(world, sharers)
+        (total,) = {int(direct(world, "GET", key)) for key in (A, B, C)}
+        unknown = sum(sharer.unknown.count(("EXEC",)) for sharer in sharers)
+        assert len(set(seen)) == len(seen) <= total <= len(seen) + unknown
+        totals.update(stats(world))
+
+    each_seed(4, run)
+    assert totals["batched"] > totals["batches"] > 0
+
+
+@pytest.mark.parametrize("workers", [1, 2])
+def test_batches_that_stall_and_split_lose_no_element(workers, monkeypatch):
+    monkeypatch.setattr("router.worker.batching.batcher.STALL_SECONDS", 0.0005)
+    options, keys = replace(DEADLY, workers=workers), [A, B, C, D, E, F]
+
+    def run(seed):
+        world = calm_world(seed, options)
+        direct(world, "RPUSH", A, *range(12))
+
+        def choose():
+            pair = world.random.sample(keys, 2)
+            return world.random.choice(
+                [("RPOPLPUSH", *pair), ("RENAMENX", *pair), ("BRPOPLPUSH", *pair, "0.002")]
+            )
+
+        def heard(call, reply):
+            assert not reply.startswith(b"-") or b"no such key" in reply
+
+        sharers = [Sharer(world, world.workers[n % workers], n, choose, heard) for n in range(1, 9)]
+        trouble(world, options, sharers)
+        live(world, sharers)
+        left = [int(item.value) for key in keys for item in direct(world, "LRANGE", key, 0, -1)]
+        assert sorted(left) == list(range(12))
+
+    each_seed(5, run)
