@@ -23,7 +23,8 @@ from posix.strings cimport strncasecmp
 
 from actors.ipc.page cimport (
     PROCESS_CLIENT_BYTES, PROCESS_SCRIPT, SCRIPT_RUNS, SHARED_BUSY, SharedPage, atomic_load, atomic_store,
-    page_largest_client, page_memory_full, page_shard, page_shards, page_shared, page_sum,
+    page_largest_client, page_memory_full, page_shard, page_shards, page_shared, page_sum, page_worker,
+    page_workers,
 )
 from protocol.buffer cimport Buffer, buffer_append, buffer_free
 from protocol.envelope cimport CANCEL_ENDED, RUN_NO_TOUCH, RUN_REPLY_OFF
@@ -98,12 +99,22 @@ logger = logging.getLogger("shardis")
 
 
 cdef bint refuse_busy(Session session, const CommandSpec *spec) except -1:
-    """With one shard, a script that runs for too long holds up all commands, as in redis-server."""
+    """Refuse PING and transactions while any script is past busy-reply-threshold, as Redis does.
+
+    If it runs in the only shard, refuse all other commands too.
+    """
     cdef SharedPage page = session.dispatcher.page
-    cdef int64_t state
-    if likely(page is None or page_shards(page) != 1 or atomic_load(page_shared(page, SHARED_BUSY)) <= 0):
+    cdef int64_t state = 0
+    cdef int i
+    if likely(page is None or atomic_load(page_shared(page, SHARED_BUSY)) <= 0):
         return False
-    state = atomic_load(page_shard(page, 0) + <int>PROCESS_SCRIPT)
+    if <int32_t>spec.id == session.dispatcher.ping_id or session.attention & ATTENTION_MULTI:
+        for i in range(page_shards(page)):
+            state |= atomic_load(page_shard(page, i) + <int>PROCESS_SCRIPT)
+        for i in range(page_workers(page)):
+            state |= atomic_load(page_worker(page, i) + <int>PROCESS_SCRIPT)
+    elif page_shards(page) == 1:
+        state = atomic_load(page_shard(page, 0) + <int>PROCESS_SCRIPT)
     if state == 0 or spec.flags & FLAG_ALLOW_BUSY or session.pinned >= 0:
         return False
     session.dispatcher.finish(session)

@@ -282,11 +282,10 @@ def test_a_long_script_over_several_shards_keeps_nobody_from_other_keys(
 
 
 def test_a_function_that_runs_for_long_is_shown(server: Shardis) -> None:
-    """With one shard it holds up all commands, as in redis-server; with more, only that shard's."""
+    """PING and transactions are refused meanwhile, as in redis-server."""
     code = (
         "#!lua name=endless\nredis.register_function('endless', function() while true do end end)"
     )
-    alone = len(server.shard_pids()) == 1
     with server.client() as client, server.client() as stuck:
         client.call("FUNCTION", "FLUSH")
         client.call("FUNCTION", "LOAD", code)
@@ -301,12 +300,9 @@ def test_a_function_that_runs_for_long_is_shown(server: Shardis) -> None:
             shown = other.call("FUNCTION", "STATS")
             assert b"$4\r\nname\r\n$7\r\nendless\r\n$7\r\ncommand\r\n*5\r\n$5\r\nFCALL\r\n" in shown
             assert b"x... (872 more bytes)" in shown
-            assert other.call("PING").startswith(b"-BUSY" if alone else b"+PONG")
-            if alone:
-                assert client.call("EXEC").startswith(b"-EXECABORT Transaction discarded because")
+            assert other.call("PING").startswith(b"-BUSY")
+            assert client.call("EXEC").startswith(b"-EXECABORT Transaction discarded because")
             assert other.call("FUNCTION", "KILL") == b"+OK\r\n"
         assert stuck.read_reply().startswith(b"-ERR Script killed")
-        if not alone:
-            assert client.call("DISCARD") == b"+OK\r\n"
         assert client.call("PING") == b"+PONG\r\n"
         client.call("FUNCTION", "FLUSH")
