@@ -190,7 +190,8 @@ class Worker(Host):
                 return self.statistics()
             case "resetstat":
                 self.connections.reset_statistics()
-                self.cron_us = 0
+                self.cron_us = self.dependent_commands = 0
+                self.batcher.stats.clear()
             case "histograms":
                 return self.histograms()
             case "slowlog":
@@ -295,6 +296,8 @@ class Worker(Host):
             **self.connections.statistics(),
             "blocked_clients": len(self.blocked.tasks),
             "migrate_sockets": len(self.targets.idle),
+            **self.batcher.stats,
+            "dependent": self.dependent_commands,
             "cron_us": self.cron_us,
             "lua_bytes": self.scripts.lua_bytes,
             "links": self.dispatcher.statistics(),

@@ -582,6 +582,15 @@ def queued_bytes(workers: list[Any], shard: int) -> int:
     )
 
 
+def batching(figures: Figures) -> Fields:
+    return [
+        ("dependent_requests", total(figures.workers, "dependent")),
+        ("batched_requests", total(figures.workers, "batched")),
+        ("batches", total(figures.workers, "batches")),
+        ("batch_usec", total(figures.workers, "batch_us")),
+    ]
+
+
 def workers(figures: Figures) -> Fields:
     supervisor = figures.admin.supervisor
     children = supervisor.workers if figures.node is None else []
@@ -715,11 +724,12 @@ SECTIONS: Final[dict[str, Section]] = {
     "router": router,
     "slots": slots,
     "debug": debug,
+    "batching": batching,
     "shardlatency": shardlatency,
     "slotstats": slotstats,
     "topkeys": topkeys,
 }
-HIDDEN: Final = frozenset({"debug", "shardlatency", "slotstats", "topkeys"})
+HIDDEN: Final = frozenset({"debug", "batching", "shardlatency", "slotstats", "topkeys"})
 """Shown only by name, as in redis-server, or because they are long."""
 SURVEYED: Final = frozenset({"slotstats", "topkeys"})
 TOP_KEYS_MAX: Final = 20

@@ -123,6 +123,10 @@ class WorkerStats(ProcessStats, ClientStats, total=False):
     """The figures of one worker."""
 
     cron_us: int  # periodic work
+    dependent: int  # cross-shard requests that the native coordinator did not handle
+    batches: int
+    batched: int  # requests answered by a batch
+    batch_us: int  # from each batch's lock request to its release
     lua_bytes: int  # of its interpreters, for scripts over several shards
     blocked_clients: int  # that wait for keys of several shards
 
