@@ -125,7 +125,7 @@ async def serve(config: Config, program: Program, acl: Acl, startup: Startup) ->
     refusals.supervisor = supervisor
     saver = Saver(config, supervisor, refusals)
     moves = Moves(config, supervisor, saver, place)
-    uniting = Uniting(config, moves)
+    uniting = Uniting(config, moves, partial(supervisor.plan.page.total, "used_memory"))
     rewriter = Rewriter(config, supervisor, saver, recovery, place)
     growth = Growth(config, supervisor, saver, rewriter, recovery, moves, members)
 

@@ -468,6 +468,7 @@ class Shardis(Server):
             "--native-lane": "yes" if self.configuration.native_lane else "no",
             "--save": "",
             "--enable-debug-command": "yes",
+            "--auto-unite": "no",  # keys that a test puts on different shards must stay there
         }
         if self.transport == "unix":
             options["--unixsocket"] = self.socket_path

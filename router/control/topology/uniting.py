@@ -1,9 +1,8 @@
-"""The directive auto-unite: slots whose keys scripts use together come to one shard.
+"""The auto-unite directive: co-locates hot slots whose keys are used together.
 
-A worker says which (router/worker/batching/uniting); they move like any others
-(router/control/topology/moves). That is done only where nobody else minds who has a slot: not in
-cluster mode. One that has moved so stays for a while, whatever else it is used with, and no shard
-gets many more slots than its share.
+Workers report the groups (router/worker/batching/uniting), and their slots migrate like any others.
+A group stays pinned for a while and attracts groups that overlap with it, so slots do not bounce.
+Nothing moves in cluster mode, where the operator and the clients care who owns a slot.
 """
 
 from __future__ import annotations
@@ -11,7 +10,7 @@ from __future__ import annotations
 import logging
 import time
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Final
 
 from protocol.slots import SLOTS
@@ -31,35 +30,44 @@ _log = logging.getLogger("shardis")
 class Uniting:
     """The policy of one server."""
 
-    def __init__(self, config: Config, moves: Moves) -> None:
+    def __init__(self, config: Config, moves: Moves, used_memory: Callable[[], int]) -> None:
         self._config = config
         self._moves = moves
-        self._stays: dict[int, float] = {}  # slots that have moved so, and until when
-        self._said = False  # that the directive would help
+        self._used_memory = used_memory
+        self._pinned_until: dict[int, float] = {}
+        self._advised = False
 
     def unite(self, slots: Sequence[int], shard: int, now: float | None = None) -> None:
-        """Bring slots to a shard, if nothing is against that."""
+        """Move a group of slots to one shard: where one of them is pinned, or else `shard`."""
         if self._config["cluster-enabled"]:
             return
         if not self._config["auto-unite"]:
-            if not self._said:
-                self._said = True
+            if not self._advised:
+                self._advised = True
                 _log.info(
-                    "Scripts frequently access the same keys across shards. Set 'auto-unite yes' "
-                    "to speed them up by moving those slots to one shard"
+                    "Hot keys on different shards are often used together. "
+                    "Set 'auto-unite yes' to speed this up by moving their slots to one shard."
                 )
             return
+        # A migrating slot exists twice, and must not push the server over maxmemory.
+        if 0 < self._config["maxmemory"] < 2 * self._used_memory():
+            return
+        if not all(job.has_ended.is_set() for job in self._moves.jobs):
+            return  # the owners are about to change; the workers will ask again
         now = time.monotonic() if now is None else now
         owners = self._moves.owners
-        some = [
-            slot for slot in slots if owners[slot] != shard and now >= self._stays.get(slot, now)
-        ]
+        pinned = {owners[slot] for slot in slots if now < self._pinned_until.get(slot, now)}
+        if len(pinned) > 1:
+            return
+        target = next(iter(pinned), shard)
+        strays = [slot for slot in slots if owners[slot] != target]
         shares = Counter(owners)
-        if not some or shares[shard] + len(some) > SHARE_MAX * SLOTS / len(shares):
+        if not strays or shares[target] + len(strays) > SHARE_MAX * SLOTS / len(shares):
             return
         try:
-            self._moves.begin(some, shard)
+            self._moves.begin(strays, target)
         except MoveError as error:
-            _log.warning("Failed to co-locate slots: %s", error)
+            _log.warning("Cannot co-locate slots: %s", error)
             return
-        self._stays.update(dict.fromkeys(some, now + STAYS_SECONDS))
+        _log.info("auto-unite: moving hot slots %s to shard %d", strays, target)
+        self._pinned_until.update(dict.fromkeys(slots, now + STAYS_SECONDS))

@@ -16,6 +16,7 @@ class Moves:
 
     def __init__(self) -> None:
         self.owners = [0] * (SLOTS // 2) + [1] * (SLOTS // 2)
+        self.jobs = []
 
     def begin(self, slots: list[int], target: int) -> None:
         if target > 1:
@@ -25,8 +26,8 @@ class Moves:
 
 
 def uniting(moves: Moves, **changes: bool) -> Uniting:
-    config: Any = {"auto-unite": True, "cluster-enabled": False} | changes
-    return Uniting(config, moves)  # type: ignore[arg-type]
+    config: Any = {"auto-unite": True, "cluster-enabled": False, "maxmemory": 2000} | changes
+    return Uniting(config, moves, lambda: 1000)  # type: ignore[arg-type]
 
 
 def test_a_slot_that_was_brought_somewhere_stays_for_a_while() -> None:
@@ -35,8 +36,8 @@ def test_a_slot_that_was_brought_somewhere_stays_for_a_while() -> None:
     policy.unite([1, 2, 9000], 1, now=0.0)
     assert moves.owners[1] == moves.owners[2] == moves.owners[9000] == 1
     policy.unite([1, 3, 9001], 0, now=1.0)
-    assert (moves.owners[1], moves.owners[9001]) == (1, 0)
-    policy.unite([1], 0, now=STAYS_SECONDS)
+    assert moves.owners[1] == moves.owners[3] == moves.owners[9001] == 1
+    policy.unite([1], 0, now=STAYS_SECONDS + 1)
     assert moves.owners[1] == 0
 
 
@@ -48,7 +49,9 @@ def test_no_shard_gets_many_more_slots_than_its_share() -> None:
     assert moves.owners.count(1) == SLOTS * 5 // 8
 
 
-@pytest.mark.parametrize("changes", [{"auto-unite": False}, {"cluster-enabled": True}])
+@pytest.mark.parametrize(
+    "changes", [{"auto-unite": False}, {"cluster-enabled": True}, {"maxmemory": 1999}]
+)
 def test_slots_stay_where_others_decide(changes: dict[str, bool]) -> None:
     moves = Moves()
     uniting(moves, **changes).unite([1], 1, now=0.0)

@@ -2,22 +2,37 @@
 
 from __future__ import annotations
 
-from router.worker.scripts.uniting import SAMPLED, USES_MIN, Uniting
+from itertools import count
+from random import Random
 
 from protocol.slots import key_slot
+from router.worker.batching.uniting import Uniting
+
+WAIT = key_slot(b"wait")
 
 
-def test_keys_that_come_again_are_to_be_in_the_shard_that_has_most_of_them() -> None:
-    asked: list[tuple[list[int], int]] = []
-    uniting = Uniting(lambda slots, shard: asked.append((slots, shard)))
-    for number in range(SAMPLED * USES_MIN):
-        uniting.note({0: [b"wait", b"job:%d" % number], 1: [b"active"]}, {1: [b"events"]})
-    assert asked == [([key_slot(b"wait")], 1)]
+def asked_after(commands, shard_of=lambda slot: int(slot != WAIT), seconds_apart=0):
+    asked = []
+    uniting = Uniting(shard_of, count(1, seconds_apart).__next__, lambda *what: asked.append(what))
+    for keys in commands:
+        uniting.note(keys)
+    return asked
 
 
-def test_keys_that_are_together_already_need_nothing() -> None:
-    asked: list[object] = []
-    uniting = Uniting(lambda *what: asked.append(what))
-    for number in range(4 * SAMPLED * USES_MIN):
-        uniting.note({0: [b"wait", b"active"], 1: [b"job:%d" % number]})
-    assert not asked
+def test_a_hot_group_belongs_in_the_shard_that_has_most_of_it():
+    hot = [b"wait", b"active", b"events"]
+    asked = asked_after([*hot, b"job:%d" % number] for number in range(500))
+    assert asked == [(sorted(map(key_slot, hot)), 1)]
+
+
+def test_keys_that_are_together_already_need_nothing():
+    assert not asked_after([[b"active", b"events"]] * 500)
+
+
+def test_keys_that_are_seldom_used_stay():
+    assert not asked_after([[b"wait", b"active"]] * 500, seconds_apart=1)
+
+
+def test_hot_keys_with_changing_partners_stay():
+    random, accounts = Random(1), [b"account:%d" % number for number in range(20)]
+    assert not asked_after((random.sample(accounts, 2) for _ in range(5000)), lambda slot: slot % 2)
