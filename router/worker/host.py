@@ -27,7 +27,7 @@ from router.worker.batching.uniting import SAMPLED, Uniting
 from router.worker.commands.exec import execute
 from router.worker.commands.multi_shard import run_multi_shard
 from router.worker.commands.open_slots import names_keys, run_where_keys_are
-from router.worker.dispatch.dispatch import WorkerDispatcher
+from router.worker.dispatch.dispatch import LOST_WATCH, WorkerDispatcher
 from router.worker.scripts.debugging import debug, is_debugged
 from router.worker.scripts.rehearsals import Rehearsals
 from router.worker.scripts.scripts import ScriptHost
@@ -106,9 +106,10 @@ class Host(Barriers):
         self.uniting = Uniting(self.dispatcher.shard_of, loop.time, self.unite)
         self.rehearsals = Rehearsals(self.transactions, self.table, self.uniting)
         self.batcher = Batcher(self.transactions, self.clients, self.run_alone)
+        self.command_runner = CommandRunner(self.table, self.settings)
         self.runners: dict[str, Runner] = {
             **{one.name: self.rehearsals for one in self.table if F.NO_MANDATORY_KEYS in one.flags},
-            **dict.fromkeys(BATCHED, CommandRunner(self.table, self.settings)),
+            **dict.fromkeys(BATCHED, self.command_runner),
             "EXEC": ExecRunner(self.table),
         }
         self.dependent_commands = 0
@@ -223,7 +224,10 @@ class Host(Barriers):
     def closed(self, session: Session) -> None:
         self.input_ended(session)
         if not isinstance(session.driver, Line):
+            was_watching = session.in_multi and bool(session.watched)
             session.unwatch()
+            if was_watching and session.watched is not None:
+                session.watched.update(LOST_WATCH)  # a pending EXEC must not run unwatched
             self.connection_closed(session)
 
     async def tell_wanted(self) -> None:
@@ -311,7 +315,10 @@ class Host(Barriers):
         has_open_slots = self.dispatcher.open_slots is not None
         if has_open_slots and names_keys(command) and shards.keys(command, args):
             return await run_where_keys_are(shards, command, args)
-        return await run_multi_shard(shards, command, args)
+        reply = await run_multi_shard(shards, command, args)
+        if shards.wait is not None and session not in self.blocked_ns:
+            self.command_runner.found_data(next(self._keys_of(session, command, args)))
+        return reply
 
     # Clients that wait for keys of several shards
 

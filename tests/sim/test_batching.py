@@ -58,6 +58,7 @@ def rest(world):
 def test_members_of_a_batch_see_the_writes_of_earlier_members():
     world = calm_world(1, CALM)
     direct(world, "RPUSH", A, "x", "y")
+    world.workers[0].host.command_runner.found_data(E)
     found = together(
         world,
         ("LMOVE", A, B, "LEFT", "LEFT"),
@@ -92,6 +93,7 @@ def test_nothing_is_popped_for_a_client_that_left_while_its_batch_waited():
     world = calm_world(1, CALM)
     executor = world.shards[0].executor
     ticket = executor.lock_keys({A: True}, None)
+    world.workers[0].host.command_runner.found_data(A)
     (gone,) = together(world, ("BLPOP", A, B, 0))
     gone.session.closed_by_driver()
     direct(world, "RPUSH", A, "x")
@@ -137,6 +139,16 @@ def test_a_watch_on_a_shard_without_commands_counts_and_then_ends(changed):
     assert client.replies.count(b"*-1") == bool(changed)
     assert direct(world, "GET", B) == (b"1" if changed else b"2")
     assert all(shard.executor.watches.figures == (0, 0) for shard in world.shards)
+
+
+def test_a_reset_connection_does_not_make_its_exec_unwatched():
+    world = calm_world(1, CALM)
+    client = Connection(world, 9).send(("WATCH", A))
+    rest(world)
+    together(world, ("SET", A, "theirs"))
+    client.send(("MULTI",), ("MSET", A, "mine", B, "mine"), ("EXEC",)).session.closed_by_driver()
+    live(world, [])
+    assert direct(world, "GET", A) == b"theirs"
 
 
 class Counting(Sharer):

@@ -107,6 +107,8 @@ class Copier:
     ) -> bool:
         job.keys += found["keys"]
         job.bytes += found["bytes"]
+        if 0 < job.bytes_max < job.bytes and job.is_under_way:
+            job.state = "cancelled"
         part = {name: found[name] for name in ("place", "bytes", "cut", "sealed")}
         request = ask_in_time if in_time else ask
         return bool(await request(taker, {"op": "slots-put", **part}))

@@ -14,6 +14,7 @@ from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Final
 
 from protocol.slots import SLOTS
+from router.control.topology.job import Job
 from router.control.topology.retry import MoveError
 
 if TYPE_CHECKING:
@@ -23,6 +24,8 @@ if TYPE_CHECKING:
 STAYS_SECONDS: Final = 600.0
 SHARE_MAX: Final = 1.25
 """Of its share of the slots, that a shard may get so."""
+BYTES_MAX: Final = 64 << 20
+"""Larger slots stay where they are, and the rest of their group moves to them instead."""
 
 _log = logging.getLogger("shardis")
 
@@ -35,6 +38,7 @@ class Uniting:
         self._moves = moves
         self._used_memory = used_memory
         self._pinned_until: dict[int, float] = {}
+        self._last: tuple[Job, Sequence[int]] | None = None  # a move, and its whole group
         self._advised = False
 
     def unite(self, slots: Sequence[int], shard: int, now: float | None = None) -> None:
@@ -55,6 +59,7 @@ class Uniting:
         if not all(job.has_ended.is_set() for job in self._moves.jobs):
             return  # the owners are about to change; the workers will ask again
         now = time.monotonic() if now is None else now
+        self._pin_last()
         owners = self._moves.owners
         pinned = {owners[slot] for slot in slots if now < self._pinned_until.get(slot, now)}
         if len(pinned) > 1:
@@ -65,9 +70,16 @@ class Uniting:
         if not strays or shares[target] + len(strays) > SHARE_MAX * SLOTS / len(shares):
             return
         try:
-            self._moves.begin(strays, target)
+            job = self._moves.begin(strays, target)
         except MoveError as error:
             _log.warning("Cannot co-locate slots: %s", error)
             return
+        job.bytes_max = BYTES_MAX
+        self._last = job, slots
         _log.info("auto-unite: moving hot slots %s to shard %d", strays, target)
-        self._pinned_until.update(dict.fromkeys(slots, now + STAYS_SECONDS))
+
+    def _pin_last(self) -> None:
+        """Pin the last group; or if its move did not complete, the slots that stayed behind."""
+        if self._last is not None:
+            (job, group), self._last = self._last, None
+            self._pinned_until.update(dict.fromkeys(job.slots or group, job.ended + STAYS_SECONDS))

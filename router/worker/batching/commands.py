@@ -12,13 +12,14 @@ that has expired or that clients are blocked on.
 
 from __future__ import annotations
 
+from collections import OrderedDict
 from collections.abc import Mapping
 from typing import Any, Final
 
 from protocol.commands import CommandTable, F
 from protocol.probes import LARGE, UNBATCHED
 from protocol.replies import replies as cut_up
-from router.worker.batching.backoff import Backoff
+from router.worker.batching.backoff import Backoff, remember
 from router.worker.batching.batch import Batch, commit, flagged, rehearse
 from router.worker.batching.members import Member, keys_by_shard, with_keys
 from router.worker.transactions.transactions import bulk
@@ -35,16 +36,27 @@ class CommandRunner:
         self._lock = table["SHARDIS.PROBE"], table["SHARDIS.GIVE"]
         self._settings = settings
         self._backoff = Backoff(BACKOFF_RUNS)  # by a command's first key
+        self._ready: OrderedDict[int, None] = OrderedDict()  # by the hash of that key
+        self._blocking = {command.id for command in table if F.BLOCKING in command.flags}
+
+    def found_data(self, first_key: bytes) -> None:
+        """A blocking command did not have to block, so the next one probably will not either."""
+        remember(self._ready, hash(first_key), None)
 
     def admit(self, member: Member) -> bool:
-        return (
+        if not (
             QUIET_EVENTS.issuperset(self._settings.get("notify-keyspace-events", ""))
             and member.session.tracker is None
             and not member.was_returned
             and member.take_command()
-            and bool(member.keys)
-            and not self._backoff.skips(next(iter(member.keys)))
-        )
+            and member.keys
+        ):
+            return False
+        key = next(iter(member.keys))
+        # A detour through a batch could cost a client its place among the blocked ones.
+        if member.command.id in self._blocking and hash(key) not in self._ready:
+            return False
+        return not self._backoff.skips(key)
 
     async def run(self, batch: Batch) -> bytes:
         keys, transaction = keys_by_shard(batch.members), batch.begin()
@@ -66,7 +78,7 @@ class CommandRunner:
         if len(outcome) == 1:
             self._expel(batch, members[:1])
             return b""
-        gone = [one for one in members if one.session.closed and F.BLOCKING in one.command.flags]
+        gone = [one for one in members if one.session.closed and one.command.id in self._blocking]
         if gone:  # nothing may be popped for them
             batch.expel(gone)
             return b""
@@ -99,5 +111,7 @@ class CommandRunner:
 
     def _expel(self, batch: Batch, members: list[Member]) -> None:
         for member in members:
-            self._backoff.start(next(iter(member.keys)))
+            key = next(iter(member.keys))
+            self._backoff.start(key)
+            self._ready.pop(hash(key), None)
         batch.expel(members)

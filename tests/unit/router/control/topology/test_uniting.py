@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 
 from protocol.slots import SLOTS
+from router.control.topology.job import Job
 from router.control.topology.retry import MoveError
 from router.control.topology.uniting import STAYS_SECONDS, Uniting
 
@@ -18,11 +19,12 @@ class Moves:
         self.owners = [0] * (SLOTS // 2) + [1] * (SLOTS // 2)
         self.jobs = []
 
-    def begin(self, slots: list[int], target: int) -> None:
+    def begin(self, slots: list[int], target: int) -> Job:
         if target > 1:
             raise MoveError("there is no such shard")
         for slot in slots:
             self.owners[slot] = target
+        return Job(1, [], target, len(slots))
 
 
 def uniting(moves: Moves, **changes: bool) -> Uniting:
