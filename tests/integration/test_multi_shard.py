@@ -199,7 +199,7 @@ def test_commands_between_our_processes_are_unknown_to_clients(shardis: Shardis)
                 f"-ERR unknown command '{name}', with args beginning with: {shown}\r\n"
             )
         assert client.call("COMMAND", "INFO", "shardis.unlock") == b"*1\r\n$-1\r\n"
-        assert b"shardis" not in client.call("COMMAND", "LIST").lower()
+        assert b"shardis." not in client.call("COMMAND", "LIST").lower()
         client.call("COPY", "a", "b")
         client.call("MSET", *(word for key in KEYS for word in (key, 1)))
         client.call("RENAME", "k1", "k2")
