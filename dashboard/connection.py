@@ -176,7 +176,7 @@ class Connection:
             return None if number < 0 else (await self._reader.readexactly(number + 2))[:-2]
         if kind == b"*":
             return None if number < 0 else [await self._reply(depth + 1) for _ in range(number)]
-        raise ValueError("the answer is not RESP")
+        raise ValueError("the reply is not RESP")
 
 
 def _bytes(word: Word) -> bytes:

@@ -102,7 +102,7 @@ class Sampler:
     def watched(self) -> Any:
         """Look each second while this lasts. Raises OverflowError when too many do."""
         if self._viewers >= VIEWERS_MAX:
-            raise OverflowError("too many pages are open")
+            raise OverflowError("too many dashboard tabs are open")
         self._viewers += 1
         if self._viewers == 1:
             self._wanted.set()

@@ -309,7 +309,7 @@ def examine(client: Client) -> tuple[Facts, list[Finding]]:
 
 
 @click.command()
-@click.option("--strict", is_flag=True, help="Also exit with 1 if there are only risks.")
+@click.option("--strict", is_flag=True, help="Exit with 1 for risks as well as errors.")
 @server_command
 def doctor(target: Target, as_json: bool, strict: bool) -> None:
     """Check a server for problems and risks, and suggest fixes.

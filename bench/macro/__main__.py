@@ -142,29 +142,29 @@ def arguments(args: list[str] | None) -> argparse.Namespace:
     parser.add_argument("--scenario", choices=SCENARIOS, default="overview")
     parser.add_argument("--rounds", type=int, help="default by scenario, with --quick at most 3")
     parser.add_argument("--seconds", type=float, help="length of a run; default by scenario")
-    parser.add_argument("--quick", action="store_true", help="for day-to-day work")
+    parser.add_argument("--quick", action="store_true", help="run a shorter benchmark")
     parser.add_argument("--depths", help="pipeline depths")
     parser.add_argument("--rows", help="only these rows, by name (standard or opt-in)")
     parser.add_argument("--cases", help="only these cases, by name")
     parser.add_argument(
         "--opt-in",
         default="",
-        help="also these rows: " + ", ".join(variant.name for variant in OPT_IN),
+        help="add optional rows: " + ", ".join(variant.name for variant in OPT_IN),
     )
     parser.add_argument(
         "--row",
         action="append",
         default=[],
         metavar="NAME=OPTIONS",
-        help="also a row with own server options",
+        help="add a row with custom server options",
     )
     parser.add_argument(
         "--tree",
         type=Path,
         help="another built tree, whose rows are shardis-1+1@FOLDER and so on",
     )
-    parser.add_argument("--seed", type=int, help="of the order within rounds")
-    parser.add_argument("--keys", type=int, help="keys to draw from; default 100000")
+    parser.add_argument("--seed", type=int, help="random seed for the order of runs")
+    parser.add_argument("--keys", type=int, help="number of distinct keys; default 100000")
     parser.add_argument("--memory-keys", type=int, default=2_000_000)
     parser.add_argument("--starts", type=int, default=5)
     parser.add_argument("--idle-seconds", type=float, default=2.0)

@@ -72,7 +72,7 @@ def place_of(directory: Path) -> Path:
     except FileNotFoundError:
         return directory
     if number != str(directory.stat().st_ino):  # two servers would write to the same logs
-        problem = f"This directory is a copy and must not share them. Copy them from {name}"
+        problem = f"This directory is a copy and needs its own AOF files. Copy them from {name}"
     elif not Path(name).is_dir():
         problem = "That directory does not exist. Restore it"
     else:

@@ -40,7 +40,7 @@ DEFRAGMENTATION: Final = (
 )
 
 SO_FAR: Final = "not implemented yet"
-TLS_CACHE: Final = "the TLS library has no setting for it"
+TLS_CACHE: Final = "not configurable in Python's ssl module"
 WITH_CLUSTER: Final = "other servers cannot join the cluster yet"
 NOT_NEEDED: Final = "it does not apply to this server"
 FREED_LATER: Final = "large values are always freed in the background"

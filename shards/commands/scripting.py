@@ -120,19 +120,15 @@ def script_flush(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 HELP = (
     b"DEBUG (YES|SYNC|NO)",
-    b"    Set the debug mode for subsequent scripts executed.",
+    b"    Debug this connection's next script. YES rolls back its changes, SYNC keeps them.",
     b"EXISTS <sha1> [<sha1> ...]",
-    b"    Return information about the existence of the scripts in the script cache.",
+    b"    Return 1 for each script that is cached, and 0 for the others.",
     b"FLUSH [ASYNC|SYNC]",
-    b"    Flush the Lua scripts cache. Very dangerous on replicas.",
-    b"    When called without the optional mode argument, the behavior is determined by the",
-    b"    lazyfree-lazy-user-flush configuration directive. Valid modes are:",
-    b"    * ASYNC: Asynchronously flush the scripts cache.",
-    b"    * SYNC: Synchronously flush the scripts cache.",
+    b"    Empty the script cache.",
     b"KILL",
-    b"    Kill the currently executing Lua script.",
+    b"    Stop the running script, unless it has already written data.",
     b"LOAD <script>",
-    b"    Load a script into the scripts cache without executing it.",
+    b"    Compile and cache a script, and return its SHA1 digest.",
 )
 
 
@@ -269,7 +265,7 @@ def function_list(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 FUNCTION_HELP = (
     b"LOAD [REPLACE] <FUNCTION CODE>",
-    b"    Create a new library with the given library name and code.",
+    b"    Load a library. REPLACE overwrites an existing library of the same name.",
     b"DELETE <LIBRARY NAME>",
     b"    Delete the given library.",
     b"LIST [LIBRARYNAME PATTERN] [WITHCODE]",
@@ -277,7 +273,7 @@ FUNCTION_HELP = (
     b"STATS",
     b"    Show the running function, if any, and the number of loaded functions.",
     b"KILL",
-    b"    Kill the current running function.",
+    b"    Stop the running function, unless it has already written data.",
     b"FLUSH [ASYNC|SYNC]",
     b"    Delete all the libraries.",
     b"DUMP",

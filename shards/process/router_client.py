@@ -70,7 +70,7 @@ class RouterClient:
             answer = self.control.request_now(request, on_request, SCRIPT_SECONDS_MAX)
         except (ControlClosed, ControlFailure) as error:
             logger.warning(
-                "The control process did not answer %s called from a script: %s",
+                "The router did not reply to %s called from a script: %s",
                 args[0].decode("latin-1"),
                 error,
             )

@@ -174,8 +174,8 @@ def ports_of(settings: Settings, shards: int) -> tuple[list[int], list[int]]:
     bus_ports = [base + 1 + index for index in range(shards)]
     if max(ports[-1], bus_ports[-1], settings["tls-port"] + shards) > PORT_MAX:
         logger.warning(
-            "Port out of range: with %d shards after port %d or tls-port, a shard port or "
-            "cluster bus port (%d higher, or after cluster-port) would exceed %d",
+            "Port out of range: %d shards need consecutive ports after port (%d), tls-port and "
+            "cluster-port (default: port + %d), and none may exceed %d. Choose a lower port",
             shards,
             port,
             BUS_PORT_DISTANCE,
