@@ -31,17 +31,19 @@ def definitions(unit: str, source: str) -> list[Definition]:
         (range(match.start(), _command_end(source, match.start())), known.SKIPPED_TAGS[tag])
         for match in TAGS.finditer(source)
         for tag in match[1].replace('"', " ").split()
-        if tag in known.SKIPPED_TAGS
+        if tag in known.skipped_tags(unit)
     ]
     found = []
     for match in TEST.finditer(source):
         name = match[1] or match[2] or match[3]
         literals = [name] if match[2] else SUBSTITUTION.split(name)
-        body = source[match.end() : _command_end(source, match.start())]
+        start, end = match.start(), _command_end(source, match.start())
+        # A test that contains a skipped block is skipped too, or it would pass without running it.
+        tagged = (why for block, why in skipped_blocks if block.start < end and start < block.stop)
         skip = (
             known.lookup(known.SKIPPED_UNITS, unit)
-            or next((why for block, why in skipped_blocks if match.start() in block), "")
-            or known.lookup(known.SKIPPED_CODE, body)
+            or next(tagged, "")
+            or known.lookup(known.SKIPPED_CODE, source[match.end() : end])
         )
         found.append(Definition(name, ".*".join(map(re.escape, literals)), skip))
     return found

@@ -139,7 +139,7 @@ def _command(unit: str, port: int, timeout: int) -> list[str]:
         *("tclsh", "tests/test_helper.tcl", "--single", unit, "--durable", "--clients", "1"),
         *("--baseport", str(port), "--portcount", str(PORTS_PER_JOB)),
         *("--timeout", str(timeout // TESTS_PER_TIMEOUT), "--skipfile", "skipfile"),
-        *("--tags", " ".join(f"-{tag}" for tag in known.SKIPPED_TAGS)),
+        *("--tags", " ".join(f"-{tag}" for tag in known.skipped_tags(unit))),
         *("--config", "shards", str(SHARDS), "--config", "io-workers", str(WORKERS)),
         *("--config", "pidfile", "redis.pid"),  # the suite's default is the system-wide file
     ]
