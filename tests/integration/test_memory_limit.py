@@ -239,3 +239,10 @@ def test_nobody_takes_the_memory_of_a_shard_that_loads_its_data(
         assert client.call("SET", first[-1], value) == OOM
         client.call("DEL", *second)
         assert client.call("SET", first[-1], value) == b"+OK\r\n"
+
+
+def test_function_load_is_refused_above_maxmemory(own_server) -> None:
+    code = "#!lua name=one\nredis.register_function('one', function() return 1 end)"
+    with own_server(shards=2, extra=("--maxmemory", "1")).client() as client:
+        assert client.call("SET", "a", 1).startswith(b"-OOM")
+        assert client.call("FUNCTION", "LOAD", code).startswith(b"-OOM")

@@ -49,6 +49,7 @@ from router.worker.transactions.shard_client import (
 )
 from router.worker.transactions.transactions import Transaction, bulk
 from router.worker.transactions.waiting import Wait, null
+from sessions.host.barriers import Rejected
 from shards.arguments.timeouts import timeout_ms
 from shards.commands.stream import BAD_ID, NEW_WITHOUT_GROUP, read_id
 from shards.fanout.debug import debug
@@ -70,6 +71,8 @@ LOOKED_AT: Final = {b"-%b\r\n" % error for error in (WRONG_TYPE, BAD_ID, NEW_WIT
 async def run_multi_shard(shards: Shards, command: Command, args: list[bytes]) -> bytes:
     """The reply of a command with keys on several shards, or that has to run on all of them."""
     shards.reads = F.READONLY in command.flags
+    if command.place is Place.FANOUT and F.DENYOOM in command.flags and shards.dispatcher.is_full:
+        raise Rejected(OUT_OF_MEMORY)
     special = SPECIAL.get(command.name)
     if special is debug or special is migrate_keys:  # nobody has to wait for room behind these
         return await special(shards, args)
