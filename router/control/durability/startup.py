@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 from functools import partial
 from pathlib import Path
 
@@ -12,6 +13,8 @@ from persistence.files import snapshot_set
 from persistence.files.layout import LayoutError
 from persistence.rdb.merging import has_keys
 from router.config import Config
+
+_log = logging.getLogger("shardis")
 
 
 def settle(config: Config, logs: Path, *, logged: bool) -> None:
@@ -41,6 +44,12 @@ def _require_all_logs(config: Config, directory: Path) -> None:
         return  # the shard reports it, in Redis's words
     if count == 1:
         return
+    if count and manifests.path_of(directory / folder, name).exists():
+        _log.warning(
+            "Ignoring the AOF in %s because the shards have their own. To load it instead, stop "
+            "the server and move the shard-* directories away",
+            directory / folder,
+        )
     files = files_of_logs(directory, folder, name)
     files = [path for path in files if path.parent != directory / folder]
     logs = [log_layout.log_directory(directory, folder, index, count) for index in range(count)]
