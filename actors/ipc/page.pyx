@@ -60,7 +60,7 @@ cdef class SharedPage:
         cdef void *base = mmap(NULL, self.bytes, PROT_READ | PROT_WRITE,
                                MAP_SHARED | MAP_ANONYMOUS, -1, 0)
         if base == MAP_FAILED:
-            raise MemoryError("the page of shared counters cannot be mapped")
+            raise MemoryError("cannot map shared memory for the counters")
         self.base = <char *>base
         self.resize(workers, shards)
 

@@ -25,7 +25,6 @@ SKIPPED_CODE = {
     ),
 }
 
-BUSY = "During a slow script, only commands that need its shard get `-BUSY`. `PING` does not."
 NO_FORK = "The test expects a forked child process, but shardis saves without forking."
 FILE_LAYOUT = "The test accesses the RDB or AOF at Redis's path, but each shard has its own files."
 TRACKING_LIMIT = "`tracking-table-max-keys` is divided among the shards."
@@ -33,12 +32,9 @@ BUFFERS = "The test measures Redis's per-client buffers, which shardis allocates
 
 # Names of tests that fail and then hang or break their unit. They count as failed without running.
 DISRUPTIVE = {
-    "^(MULTI|EXEC|MULTI-EXEC body|just EXEC) and script timeout": BUSY,
-    "^Timedout (read-only scripts|script does not cause|scripts and unblocked|scripts that)": BUSY,
-    "^SHUTDOWN NOSAVE can kill a timedout script": BUSY,
-    "^FUNCTION - test (function|script) kill( not working.*)?$": BUSY,
-    "^Don't rehash if redis has child process|^AOF multiple rewrite failures": NO_FORK,
-    "^AOF.LMPOP/BLMPOP: pop elements from the list": FILE_LAYOUT,
+    "^Don't rehash if redis has child process": NO_FORK,
+    "^AOF multiple rewrite failures|^AOF rewrite doesn't open new aof": NO_FORK,
+    r"^AOF\+(LMPOP|ZMPOP)": FILE_LAYOUT,
     "^Server is able to evacuate enough keys": TRACKING_LIMIT,
     "^Tracking invalidation message of eviction keys should be before response": (
         "The invalidation for an evicted key is sent after the reply."
@@ -88,6 +84,15 @@ FAILURES = {
     "EVAL timeout with slow verbatim Lua script from AOF": (
         "During `DEBUG LOADAOF`, other clients wait instead of getting `-LOADING`."
     ),
+    "is the memory limit honoured": (
+        "`used_memory` includes a fixed overhead per shard that `maxmemory` does not count."
+    ),
+    "Regression test for #11715": TRACKING_LIMIT,
+    "after UNSUBSCRIBE without arguments": (
+        "The test publishes without waiting for the reply to another connection's unsubscribe."
+    ),
+    "^integration/aof.*count_message_lines": "Each shard logs the error; the test expects it once.",
+    "^integration/aof(: (Bad|Unfinished|Short|Fixed|AOF.SPOP|Unknown)|.*Multi Part)": FILE_LAYOUT,
 }
 
 
