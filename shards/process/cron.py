@@ -105,7 +105,8 @@ class Cron:
         self.runner.refresh_time()
         unfinished = limit.keep()
         self.executor.serve_waiters()  # who is told of evicted keys need not wait for a command
-        if unfinished:
+        # A transaction that holds the whole shard blocks eviction, so retrying at once would spin.
+        if unfinished and not self.executor.locks.has_whole:
             self.scheduler.serve_more()
             self.loop.call_soon(self._keep_memory_limit)
         else:
