@@ -112,7 +112,7 @@ class Cron:
         else:
             used = self.boot.page.total("limited_memory") if limit.maximum else 0
             # Above it, another shard may have nothing to evict, and waits for this one.
-            near = 0.001 if used > limit.maximum else 0.01
+            near = 0.001 if used > limit.maximum and not unfinished else 0.01
             pause = near if used > limit.maximum * 0.95 else 0.1
             self.loop.call_later(pause, self._keep_memory_limit)
 
