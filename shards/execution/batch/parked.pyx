@@ -25,7 +25,7 @@ from shards.execution.batch.answers cimport Answers
 from shards.execution.state.locks cimport (
     MODE_ALONE, MODE_CHANGES, MODE_READS_ALL, MODE_SHARES, Locks, Ticket, Want, slot_is_quiet,
 )
-from shards.execution.call.runner cimport GUARD_SLOTS, Runner
+from shards.execution.call.runner cimport GUARD_MEMORY, GUARD_SLOTS, Runner
 from shards.execution.call.serving cimport TicketOffice
 from shards.execution.undo.undo cimport Undo, is_tentative
 from shards.execution.batch.waiting cimport BulkMessage, ParkedRun, Transaction
@@ -795,6 +795,8 @@ cdef class ParkedRuns(TicketOffice):
     cdef bint _commit_part(self, const RunHeader *run, Transaction transaction, int64_t time_ms) except -1:
         if run.watches:
             self.answers.watches.unwatch(run.client_id)
+        if unlikely(self.runner.guards & GUARD_MEMORY):
+            self.runner.memory_limit.make_room()    # the commands of a part never evict
         self.runner.freeze_time(time_ms)
         try:
             self.answers.open_part(run)
