@@ -66,7 +66,7 @@ def reply_of(config: Config, *words: str) -> bytes:
 def as_the_oracle() -> Config:
     """The defaults, but for what the oracle is started with."""
     config = Config()
-    config.load('save ""')
+    config.load('save ""\nlua-enable-deprecated-api no')
     return config
 
 

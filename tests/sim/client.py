@@ -28,6 +28,7 @@ class Client:
         self.unsent: deque[tuple[bytes, list[Request]]] = deque()  # chunks, what each completes
         self.received = bytearray()
         self.closed = False
+        self.abandoned: list[Request] = []  # unanswered when it hung up
         self.answered = 0
         self.session: Any = worker.host.dispatcher.open_session(number + 1)  # 0: an internal one
         self.session.driver = self
@@ -46,7 +47,7 @@ class Client:
         """The server hangs up, which it may do only over a write that may be lost."""
         session.closed_by_driver()
         self.world.note(f"{self.name} is disconnected")
-        if not any(
+        if session not in self.worker.host.lost_batches and not any(
             (request.writes or request.large) and self.world.shard_was_down(self, request)
             for request in self.waiting
             if request.sent_us is not None
@@ -108,6 +109,7 @@ class Client:
     def hang_up(self) -> None:
         if not self.closed:
             self.world.note(f"{self.name} hangs up")
+            self.abandoned = [one for one in self.waiting if one.sent_us is not None]
             self.session.closed_by_driver()
             self.gone()
 

@@ -17,6 +17,7 @@ from persistence.commit.journal import Journal
 from protocol.reply import Reply
 from router.control.supervisor.fence import Report, verdict
 from router.worker.host import Host
+from router.worker.transactions.shard_client import ShardLost
 from shards.execution.scripts.scripts import ShardScripts
 from shards.keyspace.keyspace import Keyspace
 from shards.memory.allocation import live_blocks
@@ -137,6 +138,7 @@ class SimHost(Host):
 
     def __init__(self, worker: SimWorker) -> None:
         self.worker = worker
+        self.lost_batches: set[Any] = set()  # sessions in a batch whose commit lost a shard
         loop = VirtualLoop(worker.world.clock, worker.wake)  # type: ignore[abstract]
         super().__init__(TABLE, SHARDS, {"databases": 16}, loop)
         self.coordinator.incarnation = coordinator(worker.index, worker.epoch)
@@ -158,6 +160,11 @@ class SimHost(Host):
         unread = worker.world.options.unread_bytes_max
         if unread is not None:
             self.dispatcher.read_bytes_min = unread // 2
+
+    def fail_barrier(self, session, command, args, error) -> None:
+        if isinstance(error, ShardLost) and asyncio.current_task() in self.clients.batch_tasks:
+            self.lost_batches.add(session)
+        super().fail_barrier(session, command, args, error)
 
     def connect(self, shard: int, epoch: int) -> tuple[Any, Any]:
         return self.worker.world.link(self.worker, shard, epoch)
@@ -522,6 +529,8 @@ class World:
                         self.fail(f"shard{shard.index} holds {name!r}, which is not its own")
                     actual[database, name] = shard.keyspace.read_string(database, name)
         for client in self.clients:
+            for request in client.abandoned:  # it may wait for a batch while a shard restarts
+                client.model.may_have_run(request)
             for key in client.model.values:
                 possible = [value for value, _ in client.model.now(key, 0)]
                 found = actual.pop(key, None)

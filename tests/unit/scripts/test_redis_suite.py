@@ -56,7 +56,7 @@ def test_every_test_is_counted_once() -> None:
 
 
 def test_a_known_failure_that_is_not_run_counts_as_failed() -> None:
-    name = "EXEC and script timeout"
+    name = "Client output buffer hard limit is enforced"
     assert parse(f"[skip]: {name}\n[1/1 done]: unit/multi\n", []).failed == [name]
 
 

@@ -75,8 +75,9 @@ def test_who_has_read_a_key_is_told() -> None:
     tracking = Shard().executor.tracking
     keys = [b"k%d" % number for number in range(5000)]
     tracking.track(1, 0, keys)
-    tracking.leave_slots(mask(*keys[::2]))
-    left = {*keys} - {key for key in keys if mask(*keys[::2])[slot(key)]}
+    leaving = mask(*keys[::2])
+    tracking.leave_slots(leaving)
+    left = {*keys} - {key for key in keys if leaving[slot(key)]}
     assert tracking.tracked().keys() == left
     assert {entry[3] for entry in tracking.take(0)} == {*keys} - left
     tracking.check()
