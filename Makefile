@@ -112,7 +112,7 @@ build-asan build-debug: build-%: copy-% .stamps/run
 SANITIZED = env PYTHONPATH=$(CURDIR)/build/asan PYTHONMALLOC=malloc \
     LD_PRELOAD=$(shell cc -print-file-name=libasan.so):$(shell cc -print-file-name=libubsan.so) \
     ASAN_OPTIONS=detect_leaks=0 UBSAN_OPTIONS=halt_on_error=1:print_stacktrace=1
-ASAN_UNIT ?= tests/property $(addprefix tests/unit/,protocol sessions lua persistence router \
+ASAN_UNIT ?= tests/property $(addprefix tests/unit/,protocol sessions lua persistence router/worker \
     actors/ipc/test_mailbox.py actors/ipc/test_zmtp.py \
     $(addprefix shards/,types execution inspect keyspace process migration durability port test_*.py))
 ASAN_SERVER ?= $(addprefix tests/integration/,test_pipelines.py test_multi_shard.py test_multi.py \
@@ -126,8 +126,10 @@ asan-unit: build-asan .stamps/test oracles
 	    -p no:cacheprovider -p no:faulthandler --capture=sys $(ASAN_UNIT) $(ARGS)
 
 # Only the servers are sanitized here. A sanitizer report in a server's log fails the run.
+# greenlet copies raw stack memory, which ASan tolerates only with its red zones on a fake stack.
 asan-server: build-asan $(BUILT) .stamps/test oracles
-	@SHARDIS_TEST_WRAPPER="$(SANITIZED)" $(PY) -m pytest $(SHARED) -q -p no:cacheprovider \
+	@SHARDIS_TEST_WRAPPER="$(SANITIZED) ASAN_OPTIONS=detect_leaks=0:detect_stack_use_after_return=1" \
+	    $(PY) -m pytest $(SHARED) -q -p no:cacheprovider \
 	    -k "not lookups" $(ASAN_SERVER) $(ARGS)
 
 # In a debug build, a shard aborts when a command breaks the contract of effects, or when a native

@@ -121,7 +121,8 @@ cdef void encode_string(Buffer *out, const void *data, size_t n,
 cdef void append_marked(MarkedBuffer *target, MarkedBuffer *source) noexcept nogil:
     cdef Mark *mark = <Mark *>buffer_reserve(&target.marks, source.marks.used)
     cdef size_t i
-    memcpy(mark, source.marks.data, source.marks.used)
+    if source.marks.used:
+        memcpy(mark, source.marks.data, source.marks.used)
     for i in range(source.marks.used // sizeof(Mark)):
         mark[i].at += target.out.used
     target.marks.used += source.marks.used

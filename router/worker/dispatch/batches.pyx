@@ -135,7 +135,8 @@ cdef class Batches(Dispatcher):
         if unlikely(run.flags & RUN_TRANSACTION):
             memcpy(place + sizeof(RunHeader), label, sizeof(TransactionHeader))
         place += run_head(run)
-        memcpy(place, headers, run.commands * sizeof(CommandHeader))
+        if likely(run.commands):
+            memcpy(place, headers, run.commands * sizeof(CommandHeader))
         if run.bytes:
             memcpy(place + run.commands * sizeof(CommandHeader), raw, run.bytes)
         state.batch.used += size

@@ -93,7 +93,7 @@ ATTACKS = {
 }
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture
 def shard() -> Shard:
     shard = Shard()
     ShardScripts(shard.executor.runner, LIMIT_BYTES).join(shard.executor)
