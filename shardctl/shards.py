@@ -30,7 +30,7 @@ def shards(target: Target, as_json: bool, action: str | None, number: int | None
     with Client(target) as client:
         if action is None:
             if number is not None:
-                raise click.UsageError("NUMBER requires 'add' or 'remove'")
+                raise click.UsageError("Use 'shards add NUMBER' or 'shards remove NUMBER'")
             _show(client, as_json)
             return
         wanted: int = _figures(client)["wanted"]

@@ -64,6 +64,11 @@ class Acl:
         self.users: dict[bytes, User] = {DEFAULT_USER: self._open_user()}
         self.set_password(config["requirepass"])
         self._load_configured()
+        if config["requirepass"] and self.default.nopass:
+            logger.warning(
+                "requirepass has no effect: the ACL configuration overrides it, and gives the "
+                "default user no password"
+            )
         self.loaded = self.definitions()  # the users as last loaded from or saved to a file
 
     @cached_property

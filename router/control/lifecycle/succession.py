@@ -112,7 +112,7 @@ class Predecessor:
 
     def refuse(self, reason: str) -> None:
         """Log why this process can't take over, and tell a server that understands it."""
-        logger.critical("Can't take over: %s", reason)
+        logger.critical("Upgrade aborted: %s", reason)
         if self._channel is not None and self._has_state:
             with contextlib.suppress(OSError):
                 self._channel.send(pack(error=reason))

@@ -647,7 +647,7 @@ class Supervisor:
 
         def kill_if_alive() -> None:
             if child.epoch == epoch and child.process is not None:
-                _log.error("%s (pid %d) closed its control link", child.name, child.pid)
+                _log.error("%s (pid %d) disconnected from the router", child.name, child.pid)
                 self._kill([child])
 
         if not self.stopping and child.epoch == epoch:
