@@ -85,7 +85,6 @@ class ShardProcess:
         scripts.register(lane)
         self.runner = Runner(table, self.keyspace, context, lane)
         self.scripts = scripts.ShardScripts(self.runner, SCRIPT_BYTES_MAX)
-        self.contract = contract.watch(context)  # of effects, in debug builds
         self.runner.native_lane = bool(config["native-lane"])
         self.runner.memory_limit.join(boot.page, boot.index)
         self.surveying = Surveying(self.runner)
@@ -257,6 +256,8 @@ class ShardProcess:
         self.memory.note_start()
         if not self.boot.joins:
             await self.loader.load()
+        # Debug builds check effects from here on; loading adds keys without any.
+        self.contract = contract.watch(self.runner.context)
         self.runner.memory_limit.loaded()
         self.scripts.functions.limited = True
         self.appendonly.tell_trouble()
