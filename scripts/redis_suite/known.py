@@ -73,9 +73,9 @@ FAILURES = {
         "These units read and edit the AOF at Redis's path between restarts, but shardis splits it "
         "into per-shard files. The failures have not been examined individually."
     ),
-    "Temp rdb will be deleted if we use bg_unlink": (
-        "At shutdown, the listening socket closes slightly later than the client connections."
-    ),
+    "^unit/shutdown:": FILE_LAYOUT,
+    "Process title set": "The test expects the program to be named `redis-server`.",
+    "EVAL does not leak": "`used_memory_lua` is the sum over the interpreters of all processes.",
     "SRANDMEMBER with a dict containing long chain": (
         "The test inspects Redis's chained hash table, which shardis does not use."
     ),
@@ -84,15 +84,13 @@ FAILURES = {
     "EVAL timeout with slow verbatim Lua script from AOF": (
         "During `DEBUG LOADAOF`, other clients wait instead of getting `-LOADING`."
     ),
-    "is the memory limit honoured": (
+    "is the memory limit honoured|only allkeys-|should only remove volatile": (
         "`used_memory` includes a fixed overhead per shard that `maxmemory` does not count."
     ),
     "Regression test for #11715": TRACKING_LIMIT,
     "after UNSUBSCRIBE without arguments": (
         "The test publishes without waiting for the reply to another connection's unsubscribe."
     ),
-    "^integration/aof.*count_message_lines": "Each shard logs the error; the test expects it once.",
-    "^integration/aof(: (Bad|Unfinished|Short|Fixed|AOF.SPOP|Unknown)|.*Multi Part)": FILE_LAYOUT,
 }
 
 
