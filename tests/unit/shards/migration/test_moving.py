@@ -289,7 +289,8 @@ def test_the_source_knows_which_slots_still_change(pair: Pair) -> None:
     assert pair.source.ask("slots-left") == ALL
 
 
-def test_few_keys_are_read_at_once_if_that_is_wanted(pair: Pair) -> None:
+def test_few_keys_are_read_at_once_if_that_is_wanted(pair: Pair, monkeypatch) -> None:
+    monkeypatch.setattr("shards.migration.moving.STEP_SECONDS", float("inf"))
     fill(pair.source)
     pair.source.ask("slots-leave", slots=ALL, keys=5)
     found = pair.source.read()
