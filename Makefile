@@ -10,7 +10,7 @@ TESTS ?= tests
 CONFIG ?= configs/shardis.conf
 DASHBOARD ?= 8379
 SHARDIS_BUILD ?= release
-ORACLES ?= redis72
+ORACLES ?= redis72 redis8 valkey9
 export SHARDIS_ORACLES ?= $(CURDIR)/build/oracles
 JOBS ?= $(shell nproc)
 

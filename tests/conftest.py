@@ -120,6 +120,35 @@ def oracle(oracle_server: Oracle) -> Oracle:
 
 
 @pytest.fixture(scope="session")
+def newer_oracle() -> Iterator[Callable[[str], Oracle]]:
+    """Return the shared "redis8" or "valkey9" server, empty. Each starts on first use."""
+    running: dict[str, Oracle] = {}
+
+    def get(release: str) -> Oracle:
+        if release not in running:
+            running[release] = Oracle(release=release)
+            running[release].start()
+        running[release].flush()
+        return running[release]
+
+    yield get
+    for server in running.values():
+        server.stop()
+
+
+@pytest.fixture
+def redis8(newer_oracle: Callable[[str], Oracle]) -> Oracle:
+    """The running Redis 8.8, empty."""
+    return newer_oracle("redis8")
+
+
+@pytest.fixture
+def valkey9(newer_oracle: Callable[[str], Oracle]) -> Oracle:
+    """The running Valkey 9.1, empty."""
+    return newer_oracle("valkey9")
+
+
+@pytest.fixture(scope="session")
 def server_pool() -> Iterator[ServerPool]:
     """Servers of ours by configuration, shared by all tests that don't harm them."""
     pool = ServerPool()

@@ -129,11 +129,14 @@ def oracle_predates(*release: int) -> bool:
     return bool(binary) and tuple(map(int, oracles.version(Path(binary)).split("."))) < release
 
 
-def oracle_binary() -> str:
-    """Return the redis-server to compare with, or skip the test if there is none."""
-    binary = _find_oracle()
-    if binary is None:
-        pytest.skip(oracles.advice())
+def oracle_binary(release: str = "redis72") -> str:
+    """Return the server to compare with, or skip the test if there is none."""
+    binary = _find_oracle() if release == "redis72" else oracles.find(release)
+    if binary is None or (
+        release != "redis72"
+        and not oracles.version(Path(binary)).startswith(oracles.RELEASES[release].series + ".")
+    ):
+        pytest.skip(oracles.advice(release))
     return str(binary)
 
 
@@ -329,8 +332,8 @@ class Server:
 class Oracle(Server):
     """redis-server without persistence; DEBUG allowed."""
 
-    def __init__(self, *options: str) -> None:
-        self.binary = oracle_binary()
+    def __init__(self, *options: str, release: str = "redis72") -> None:
+        self.binary = oracle_binary(release)
         super().__init__("oracle")
         self.options = options
         self.bind = "127.0.0.1"
