@@ -2,6 +2,7 @@
 
 from libc.stdint cimport uint8_t, uint64_t
 
+from persistence.rdb.dialect cimport RDB_STREAM_LISTPACKS_4, RDB_STREAM_LISTPACKS_5
 from persistence.rdb.encode cimport (
     RDB_HASH, RDB_HASH_LISTPACK, RDB_HASH_ZIPLIST, RDB_HASH_ZIPMAP, RDB_LIST, RDB_LIST_QUICKLIST,
     RDB_LIST_QUICKLIST_2, RDB_LIST_ZIPLIST, RDB_SET, RDB_SET_INTSET, RDB_SET_LISTPACK,
@@ -41,7 +42,8 @@ cdef inline bint type_of(uint8_t type, EntryType *found) noexcept nogil:
             type == RDB_HASH_LISTPACK):
         found[0] = TYPE_HASH
     elif type == RDB_STREAM_LISTPACKS or type == RDB_STREAM_LISTPACKS_2 or (
-            type == RDB_STREAM_LISTPACKS_3):
+            type == RDB_STREAM_LISTPACKS_3 or type == RDB_STREAM_LISTPACKS_4) or (
+            type == RDB_STREAM_LISTPACKS_5):
         found[0] = TYPE_STREAM
     else:
         return False
