@@ -57,6 +57,7 @@ cdef class Caller:
     cdef public int64_t busy_ms         # busy-reply-threshold; 0: they may run as long as they like
     cdef public bint calls_all          # also what scripts may not (DEBUG SET-DISABLE-DENY-SCRIPTS)
     cdef public bytes refused_writes    # the error that writes get when nothing can be saved; None
+    cdef public bytes refused_data      # the error for commands that need current data; or None
     cdef bint is_killed(self, Machine *machine) noexcept
     cdef void end_busy(self) noexcept
     cdef void write_note(self, Machine *machine) noexcept

@@ -121,6 +121,7 @@ cdef struct Store:
     bint no_touch               # this command leaves LRU/LFU alone (CLIENT NO-TOUCH)
     bint quiet                  # expired keys that it meets stay, unseen
     bint replaying              # a log is replayed, which says itself when a key goes: none expires
+    bint replica                # the primary expires keys: reads hide them, only writes remove them
     # Whether a key, by hash and slot, must stay as it is although it has expired; NULL: none must.
     bint (*locked)(void *locks, uint64_t hash, uint32_t slot) noexcept
     void *locks
