@@ -144,6 +144,7 @@ cdef enum CancelAction:
     CANCEL_ENDED = 1            # the client sends no more: its blocked command is dropped, as Redis does
     CANCEL_TIMEOUT = 2          # CLIENT UNBLOCK: its blocked command is answered
     CANCEL_ERROR = 3
+    CANCEL_DEMOTED = 4          # the server has become a replica
 
 cdef enum TurnAction:
     TURN_PAUSE = 0              # no turn until it says so (SHARDIS.TURN); one that it has ends

@@ -56,11 +56,14 @@ from __future__ import annotations
 
 import socket
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Any, Final
 
 from actors.ipc.listening import Listener
 from actors.ipc.notes import Notes
 from actors.ipc.passage import Passage
+
+REPLICATOR: Final = 1023
+"""The replicator's worker index: the highest that a transaction id has room for."""
 
 
 def coordinator(worker: int, epoch: int) -> int:

@@ -144,6 +144,9 @@ cdef class DispatcherBase:
     cdef bint holds_publishing              # a shard restarts: it could not publish, nor hear who subscribes
     cdef bint loading                       # only LOADING commands run
     cdef bytes refused_writes               # the error that writes get; b"": none
+    cdef bytes refused_data                 # likewise for commands without the STALE flag
+    cdef bytes refused_ping                 # and for PING
+    cdef bint loads_async                   # NO_ASYNC_LOADING commands get LOADING
     cdef int64_t now_ms                     # monotonic; of this tick
     cdef uint64_t output_hard[OUTPUT_CLASSES]   # bytes; 0: none
     cdef uint64_t output_soft[OUTPUT_CLASSES]
@@ -191,6 +194,7 @@ cdef class Session:
     cdef readonly int debugs                # its next script: see `debug_scripts`
     cdef public object reader               # who gets its input while a barrier runs (router.debugging); or None
     cdef public object viewer               # MONITOR: its sessions.monitors.Viewer; else None
+    cdef public object handshake            # what it has said with REPLCONF; or None
     cdef bytes source                       # how MONITOR names it; None: not asked for yet
     cdef list after_barrier                 # pushes that wait for the end of the barrier that runs; or None
     cdef uint8_t tracking                   # TrackingFlag

@@ -126,6 +126,7 @@ class Session:
     reader: Any  # who gets its input while a barrier runs, and is told by `wake`; or None
     def take_input(self) -> bytes: ...
     def say(self, data: bytes) -> None: ...  # ahead of the reply of the barrier that runs
+    handshake: Any  # what it has said with REPLCONF; or None
     # MONITOR
     viewer: Viewer | None  # it is shown what all clients run; None: it is not
     @property

@@ -33,10 +33,10 @@ ROOMS = (
     ("shards.commands",),
     ("lua",),
     ("shards.execution",),
-    ("shards.migration", "shards.durability", "shards.port", "shards.fanout"),
+    ("shards.migration", "shards.durability", "shards.port", "shards.fanout", "replication.stream"),
     ("shards.process",),
     ("cluster",),
-    ("router",),
+    ("router", "replication"),
     ("shardctl", "dashboard", "sentinel"),
     ("shardis",),
 )

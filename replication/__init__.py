@@ -1,0 +1,1 @@
+"""Replication with Redis's protocol; see docs/internals/replication.md."""

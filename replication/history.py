@@ -1,0 +1,86 @@
+"""The replication ids, offset and backlog: which history the dataset belongs to, and how far.
+
+A history is *resumable* while every change to the dataset is accounted for in the offset. Only then
+is there a backlog, and only then may the id and offset be offered to another server or saved.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable
+from typing import Final, NamedTuple
+
+from replication.backlog import Backlog
+
+NO_ID: Final = "0" * 40
+
+
+class Position(NamedTuple):
+    """A point in a history, as stored in the auxiliary fields of an RDB file."""
+
+    replid: str
+    offset: int
+    database: int
+
+
+def new_id() -> str:
+    return os.urandom(20).hex()
+
+
+class History:
+    """Owned by the replicator. Whoever sets `on_append` trims the backlog."""
+
+    def __init__(self) -> None:
+        self.replid = new_id()
+        self.offset = 0
+        self.database = -1  # selected in the stream at `offset`; -1: a SELECT comes next
+        self.replid2 = NO_ID
+        self.second_offset = -1  # the highest PSYNC offset that is valid with replid2
+        self.backlog: Backlog | None = None
+        self.on_append: Callable[[bytes], None] = lambda data: None
+        self.on_new_id: Callable[[], None] = lambda: None  # replicas must reconnect
+
+    @property
+    def resumable(self) -> bool:
+        return self.backlog is not None
+
+    @property
+    def position(self) -> Position:
+        return Position(self.replid, self.offset, max(self.database, 0))
+
+    def append(self, data: bytes) -> None:
+        """Add whole commands that have been executed here."""
+        if self.backlog is not None:
+            self.offset += len(data)
+            self.backlog.append(data)
+            self.on_append(data)
+
+    def begin(self) -> None:
+        """Start a history of our own from the current dataset."""
+        self.change_id()
+        self.database = -1
+        self.backlog = Backlog(self.offset)
+
+    def adopt(self, replid: str, offset: int, database: int) -> None:
+        """The dataset has been replaced by a snapshot that was taken at this position."""
+        self.change_id()
+        self.replid, self.offset, self.database = replid, offset, database
+        self.backlog = Backlog(offset)
+        self.on_new_id()
+
+    def continue_as(self, replid: str) -> None:
+        """Go on under another id after a promotion. The old one stays valid up to here."""
+        if replid != self.replid:
+            self.replid2, self.second_offset = self.replid, self.offset + 1
+            self.replid = replid
+            self.on_new_id()
+
+    def invalidate(self) -> None:
+        """The dataset no longer matches the offset, so only a full sync can follow."""
+        self.change_id()
+        self.backlog = None
+        self.on_new_id()
+
+    def change_id(self) -> None:
+        """Refuse partial resyncs with the ids used so far."""
+        self.replid, self.replid2, self.second_offset = new_id(), NO_ID, -1

@@ -1,0 +1,83 @@
+"""What the replicator reports to the router for INFO and ROLE. Times are time.monotonic()."""
+
+from __future__ import annotations
+
+from dataclasses import asdict, dataclass, field
+from typing import Any, Literal
+
+from replication.history import NO_ID, new_id
+
+LinkState = Literal["connect", "connecting", "handshake", "sync", "connected"]
+ReplicaState = Literal["wait_bgsave", "send_bulk", "online"]
+
+
+@dataclass(slots=True)
+class LinkStatus:
+    """A replica's link to its primary."""
+
+    state: LinkState = "connect"
+    last_io: float = 0.0
+    down_since: float | None = None  # None: it is up, or has never been
+    read_offset: int = 0  # received, but not necessarily applied
+    sync_total_bytes: int = -1  # -1: not announced yet; 0: diskless
+    sync_read_bytes: int = 0
+    error: str = ""  # why it is down
+    stopped: bool = False  # the error is permanent, so there are no retries
+    failover: Literal["", "accepted", "rejected"] = ""  # the answer to PSYNC FAILOVER
+    address: str = ""
+    local_address: str = ""
+    input_bytes: int = 0
+    rounds: int = 0
+    dependent_rounds: int = 0
+
+
+@dataclass(slots=True)
+class ReplicaStatus:
+    """One of our replicas."""
+
+    client: int
+    ip: str
+    port: int
+    state: ReplicaState
+    offset: int  # acknowledged
+    lag_seconds: int
+    pending_bytes: int
+
+
+@dataclass(slots=True)
+class SyncStats:
+    """The counters that CONFIG RESETSTAT clears."""
+
+    full: int = 0
+    partial_ok: int = 0
+    partial_err: int = 0
+    input_bytes: int = 0
+    output_bytes: int = 0
+    limit_disconnections: int = 0
+
+
+@dataclass(slots=True)
+class Status:
+    """The defaults describe a server that has never replicated."""
+
+    replid: str = field(default_factory=new_id)
+    replid2: str = NO_ID
+    offset: int = 0
+    second_offset: int = -1
+    has_backlog: bool = False
+    backlog_bytes: int = 0
+    good_replicas: int = 0
+    replicas: list[ReplicaStatus] = field(default_factory=list)
+    link: LinkStatus = field(default_factory=LinkStatus)
+    stats: SyncStats = field(default_factory=SyncStats)
+
+    def encode(self) -> dict[str, Any]:
+        return asdict(self)
+
+    @classmethod
+    def decode(cls, fields: dict[str, Any]) -> Status:
+        status = cls(**fields)
+        status.replicas = [ReplicaStatus(**one) for one in fields["replicas"]]
+        status.link = LinkStatus(**fields["link"])
+        status.stats = SyncStats(**fields["stats"])
+        return status
