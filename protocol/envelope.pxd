@@ -155,6 +155,8 @@ cdef packed struct RequestHeader:
     uint8_t reserved[3]
     uint32_t epoch              # incarnation of the shard this is meant for
     uint32_t runs
+    uint32_t first              # `order` of the first run of its round, in any shard
+    int64_t position            # of its round (actors/ipc/rounds); 0: it is executed on arrival
 
 cdef packed struct RunHeader:
     uint32_t client             # the worker's slot for the client
@@ -170,6 +172,7 @@ cdef packed struct RunHeader:
     uint8_t watches             # ATOMIC: nothing runs if a key has changed that the client watches here
     uint8_t tracks              # CLIENT TRACKING: the keys that it reads are remembered for its client
     uint8_t round               # a script of its client is unanswered, which may come back; 0: none is
+    uint32_t order              # counts the worker's runs for all shards, modulo 2^32
 
 cdef packed struct TransactionHeader:
     uint64_t id                 # actors.boot.coordinator << TRANSACTION_COUNTER_BITS | a counter

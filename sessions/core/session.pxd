@@ -233,6 +233,7 @@ cdef class Session:
     cdef size_t returned                    # bytes at the front of the input that were given back
     cdef bint hosts_script                  # the next one is its host's
     cdef public bint gathers_scripts        # so is that, though one shard could run it, with those after it
+    cdef bint sent_bulk                     # since its ring was last empty
     # output
     cdef Output output
     cdef size_t unchecked                   # bytes of replies made here since `_check_output` looked

@@ -104,6 +104,7 @@ cdef struct Store:
     uint64_t seed[2]            # SipHash-1-3 key, the same on every shard of the server
     uint64_t used_memory        # bytes, by malloc_usable_size
     int64_t now_ms              # the command's time, Unix epoch
+    int64_t position            # of the last run admitted (actors/ipc/rounds)
     uint64_t random_state[2]
     bint lfu                    # maxmemory-policy is an LFU one
     uint32_t lfu_log_factor
