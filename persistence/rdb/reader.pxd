@@ -16,6 +16,7 @@ cdef struct Reader:
     const uint8_t *p
     const uint8_t *end
     bint failed                 # something was missing, or wrong; nothing more is read
+    bint starved                # out: it failed only because the input ended
     bint empty                  # out: the value was refused only for having no elements
     bint exact                  # keep the encoding that was written, whatever the limits ask for
     const ListRules *rules      # exact, and of a quicklist: what it was made with; else NULL
@@ -38,6 +39,8 @@ cdef inline const uint8_t *take(Reader *reader, size_t n) noexcept nogil:
     """The next n bytes, or NULL if there are not so many."""
     cdef const uint8_t *p = reader.p
     if reader.failed or <size_t>(reader.end - p) < n:
+        if not reader.failed:
+            reader.starved = True
         reader.failed = True
         return NULL
     reader.p = p + n

@@ -22,6 +22,7 @@ cdef class Context:
     cdef public object watches      # execution.watches.Watches
     cdef public object tracking     # execution.tracking.Tracking; None: nobody can track
     cdef public object scripts      # execution.scripts.ShardScripts
+    cdef public object replica      # durability.replica.ShardReplica
     cdef public object on_flushall  # callable(): FLUSHALL has run; or None
     cdef public object feed         # sessions.feed.Feed: what MONITOR shows of scripts; or None
     cdef public object transaction  # execution.waiting.Transaction of the running command, or None
