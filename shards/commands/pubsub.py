@@ -35,12 +35,14 @@ HELP: Final = (
 def publish(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Send a message to a channel's subscribers. O(N + M) for N patterns and M receivers."""
     reply.integer(ctx.channels.send(args[1], args[2]))
+    ctx.effects.published()
 
 
 @command("SPUBLISH", arity=3, flags=PUBLISHES, keys=Keys(1, flags="not_key"), route_at=1)
 def spublish(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Send a message to a shard channel's subscribers. O(N) for N receivers."""
     reply.integer(ctx.channels.send(args[1], args[2], sharded=True))
+    ctx.effects.published()
 
 
 @command("PUBSUB", arity=-2)

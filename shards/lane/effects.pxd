@@ -21,6 +21,9 @@ Contract of consumers
 Contract of the executor: `effects_begin` and `effects_end` around each command, nested for those
 that a transaction or a script runs. What these log becomes one record, wrapped in MULTI and EXEC
 where it is more than one command.
+
+Each logged command has an audience: the AOF, the replicas, both or neither. Consumers with
+LISTEN_REPLICAS get the replicas' version of a record, and all others get the AOF's.
 """
 
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
@@ -35,6 +38,15 @@ from shards.keyspace.store cimport (
 from shards.lane.events cimport Event, EventClass
 from shards.memory.allocation cimport NodeHook
 from shards.types.kinds cimport EntryEncoding, TypeHooks
+
+cdef enum:                      # audiences; the values of redis.REPL_AOF and redis.REPL_REPLICA
+    AUDIENCE_AOF = 1
+    AUDIENCE_REPLICAS = 2
+    AUDIENCE_ALL = 3
+
+cdef enum:                      # bits of Consumer.wants that modify LISTEN_RECORDS
+    LISTEN_REPLICAS = 1 << 8
+    LISTEN_PUBLISHED = 1 << 9   # PUBLISH and SPUBLISH are replicated
 
 cdef struct Record:
     uint64_t transaction        # its number, or 0
@@ -71,6 +83,7 @@ cdef struct EffectsState:
     const uint8_t *own_slots    # a byte for each slot, 1: it is ours; NULL: all are
     uint32_t depth              # commands that have begun and not ended
     uint64_t transaction        # the number of what runs, or 0: of the outermost command
+    uint8_t excluded            # audiences that do not get the commands logged from now on
     # the innermost command
     uint32_t database           # logical
     const char *raw
@@ -80,6 +93,7 @@ cdef struct EffectsState:
     bint said                   # the handler has said what is to be logged
     # the record under construction
     Buffer log                  # MULTI, then the commands
+    bint tagged                 # some may start with their `excluded` instead of "*"
     uint32_t commands
     uint32_t first_database
     uint32_t last_database
@@ -134,6 +148,8 @@ cdef inline bint effects_logs(const Store *store) noexcept nogil:
 # Log the running command as it came; log nothing of it.
 cdef void log_raw(Store *store) noexcept nogil
 cdef void log_nothing(Store *store) noexcept nogil
+# Send the running PUBLISH or SPUBLISH to the replicas.
+cdef void log_published(Store *store) noexcept nogil
 # Log a command of so many arguments, which must follow; in its logical database.
 cdef void log_command(Store *store, uint32_t database, uint32_t argc) noexcept nogil
 cdef void log_argument(Store *store, const char *data, size_t n) noexcept nogil

@@ -1,8 +1,11 @@
+from contextlib import AbstractContextManager
 from typing import final
 
 from shards.keyspace.keyspace import Keyspace
 from shards.lane.channels import Channels
 
+TO_AOF: int
+TO_REPLICAS: int
 GROUP_STATE: bytes  # of a stream's group: counted and logged, signalled to nobody
 NO_EVENT: bytes  # a change that Redis counts, logs and signals, but tells nobody of
 
@@ -27,6 +30,16 @@ class Effects:
     def detach(self, consumer: object) -> None: ...
     def begin(self, database: int, raw: bytes) -> None: ...
     def end(self) -> None: ...
+    @property
+    def replicates(self) -> bool:
+        """Whether records go to a replication stream."""
+
+    def only(self, audience: int) -> AbstractContextManager[None]:
+        """A context in which logged commands go at most to TO_AOF, TO_REPLICAS or nobody (0)."""
+
+    def published(self) -> None:
+        """Send the running PUBLISH or SPUBLISH to the replicas."""
+
     def log_mark(self) -> tuple[int, int, int]: ...
     def rewind_log(self, mark: tuple[int, int, int]) -> None:
         """Forget what was logged since, for a command that says anew what it has done."""

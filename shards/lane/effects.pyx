@@ -7,7 +7,7 @@ from libc.string cimport memset, strcmp
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
 
 from protocol.buffer cimport Buffer, buffer_append, buffer_free, buffer_reserve
-from protocol.native cimport CLOCK_MONOTONIC, DEBUG, clock_ns, fatal
+from protocol.native cimport CLOCK_MONOTONIC, DEBUG, clock_ns, fatal, unlikely
 from protocol.numbers cimport format_int64
 from protocol.table cimport LOG_APART, LOG_VERBATIM
 from shards.keyspace.entry cimport Entry
@@ -22,11 +22,14 @@ from shards.lane.events cimport (
     CLASS_NEW, CLASS_SET, CLASS_STREAM, CLASS_STRING, CLASS_ZSET, EVENT_COUNT, EVENT_EVICTED,
     EVENT_EXPIRED, EVENT_GROUP_STATE, EVENT_KEY_MISS, EVENT_NEW, EVENT_NONE, Event, EventClass,
 )
+from shards.lane.records cimport MULTI_BYTES, command_length, read_select
 from shards.types.kinds cimport EntryEncoding, TypeHooks
 
 cdef enum:
     LOG_KEEP_BYTES = 1 << 20    # a larger log's memory is given back after its record
-    MULTI_BYTES = 15
+
+TO_AOF = AUDIENCE_AOF
+TO_REPLICAS = AUDIENCE_REPLICAS
 
 # In the order of the enum in events.pxd.
 cdef list EVENTS = [
@@ -293,16 +296,29 @@ cdef void effects_take_up(Store *store, EffectsState *kept) noexcept nogil:
     buffer_free(&state.log)
     kept.consumers = state.consumers
     kept.own_slots = state.own_slots
+    kept.excluded = state.excluded
     state[0] = kept[0]
     forget_unheard(store, state)
     memset(kept, 0, sizeof(EffectsState))
 
 
 cdef void send_record(EffectsState *state) noexcept nogil:
-    cdef Consumer *consumer = state.consumers
-    cdef Record record
     if state.commands == 0 and state.transaction == 0:
         return
+    if unlikely(state.tagged):
+        deliver_tagged(state)
+        state.tagged = False
+    else:
+        deliver(state, AUDIENCE_ALL)
+    state.log.used = 0
+    state.commands = 0
+    if state.log.size > LOG_KEEP_BYTES:
+        buffer_free(&state.log)
+
+
+cdef inline void deliver(EffectsState *state, uint8_t audience) noexcept nogil:
+    cdef Consumer *consumer = state.consumers
+    cdef Record record
     record.transaction = state.transaction
     record.time_ns = clock_ns(CLOCK_MONOTONIC)
     record.database = state.first_database
@@ -318,13 +334,50 @@ cdef void send_record(EffectsState *state) noexcept nogil:
         record.data = state.log.data + MULTI_BYTES
         record.length = state.log.used - MULTI_BYTES
     while consumer != NULL:
-        if consumer.wants & LISTEN_RECORDS:
+        if consumer.wants & LISTEN_RECORDS and audience & (
+                AUDIENCE_REPLICAS if consumer.wants & LISTEN_REPLICAS else AUDIENCE_AOF):
             consumer.record(consumer.owner, &record)
         consumer = consumer.next
-    state.log.used = 0
+
+
+cdef inline uint8_t audience_of(const char *command) noexcept nogil:
+    return AUDIENCE_ALL if command[0] == c"*" else AUDIENCE_ALL ^ <uint8_t>command[0]
+
+
+cdef void deliver_tagged(EffectsState *state) noexcept nogil:
+    """Deliver a separate record to each audience. The tags are inline to survive rollbacks."""
+    cdef Buffer tagged = state.log
+    cdef uint32_t database = state.first_database
+    cdef uint8_t audience
+    if state.commands == 1 and state.transaction == 0:
+        audience = audience_of(state.log.data + MULTI_BYTES)
+        state.log.data[<int>MULTI_BYTES] = c"*"
+        deliver(state, audience)
+        return
+    if state.commands == 0:
+        tagged.used = 0
+    memset(&state.log, 0, sizeof(Buffer))
+    for audience in range(<uint8_t>AUDIENCE_AOF, <uint8_t>AUDIENCE_ALL):
+        filter_log(state, &tagged, database, audience)
+        if state.commands or state.transaction:
+            deliver(state, audience)
+    buffer_free(&tagged)
+
+
+cdef void filter_log(EffectsState *state, const Buffer *tagged, uint32_t database,
+                     uint8_t audience) noexcept nogil:
+    """Rebuild the record from the commands that are meant for one audience."""
+    cdef size_t at = MULTI_BYTES, n
+    cdef const char *command
     state.commands = 0
-    if state.log.size > LOG_KEEP_BYTES:
-        buffer_free(&state.log)
+    while at < tagged.used:
+        command = tagged.data + at
+        n = command_length(command)
+        if not read_select(command, n, &database) and audience_of(command) & audience:
+            log_begin(state, database)
+            buffer_append(&state.log, b"*", 1)
+            buffer_append(&state.log, command + 1, n - 1)
+        at += n
 
 
 cdef void log_header(Buffer *log, char kind, int64_t number) noexcept nogil:
@@ -350,6 +403,12 @@ cdef void log_begin(EffectsState *state, uint32_t database) noexcept nogil:
     state.commands += 1
 
 
+cdef inline void tag_command(EffectsState *state, size_t at) noexcept nogil:
+    if unlikely(state.excluded):
+        state.log.data[at] = <char>state.excluded
+        state.tagged = True
+
+
 cdef void log_raw(Store *store) noexcept nogil:
     cdef EffectsState *state = <EffectsState *>store.hooks.effects
     if not store.listening & LISTEN_RECORDS or state.depth == 0:
@@ -357,6 +416,17 @@ cdef void log_raw(Store *store) noexcept nogil:
     state.said = True
     log_begin(state, state.database)
     buffer_append(&state.log, state.raw, state.raw_length)
+    tag_command(state, state.log.used - state.raw_length)
+
+
+cdef void log_published(Store *store) noexcept nogil:
+    if not store.listening & LISTEN_PUBLISHED:
+        return
+    cdef EffectsState *state = <EffectsState *>store.hooks.effects
+    cdef uint8_t excluded = state.excluded
+    state.excluded |= AUDIENCE_AOF
+    log_raw(store)
+    state.excluded = excluded
 
 
 cdef void log_nothing(Store *store) noexcept nogil:
@@ -370,7 +440,9 @@ cdef void log_command(Store *store, uint32_t database, uint32_t argc) noexcept n
         return
     state.said = True
     log_begin(state, database)
+    cdef size_t at = state.log.used
     log_header(&state.log, c"*", argc)
+    tag_command(state, at)
 
 
 cdef void log_argument(Store *store, const char *data, size_t n) noexcept nogil:
@@ -398,7 +470,10 @@ cdef void log_deletion(Store *store, const Key *key) noexcept nogil:
     """A key has expired or was evicted; the running command is still logged as it says."""
     cdef EffectsState *state = <EffectsState *>store.hooks.effects
     cdef bint said = state.said
+    cdef uint8_t excluded = state.excluded
+    state.excluded = 0          # expiry is propagated even under redis.set_repl
     log_command(store, logical_database(store, key.database), 2)
+    state.excluded = excluded
     log_argument(store, b"DEL", 3)
     log_argument(store, key.data, key.length)
     log_done(store)
@@ -539,6 +614,19 @@ cdef class Effects:
     def end(self):
         effects_end(self.keyspace.store)
 
+    @property
+    def replicates(self):
+        """Whether records go to a replication stream."""
+        return self.keyspace.store.listening & LISTEN_REPLICAS != 0
+
+    def only(self, uint8_t audience):
+        """A context in which logged commands go to this audience at most."""
+        return Restriction(self, AUDIENCE_ALL ^ audience)
+
+    def published(self):
+        """Send the running PUBLISH or SPUBLISH to the replicas."""
+        log_published(self.keyspace.store)
+
     def log_mark(self):
         """How much is logged, for `rewind_log`."""
         return self.state.commands, self.state.log.used, self.state.last_database
@@ -546,6 +634,25 @@ cdef class Effects:
     def rewind_log(self, mark):
         """Forget what was logged since; the record must not have been sent."""
         self.state.commands, self.state.log.used, self.state.last_database = mark
+
+
+@cython.final
+@cython.internal
+cdef class Restriction:
+    cdef Effects effects
+    cdef uint8_t excluded
+    cdef uint8_t before
+
+    def __cinit__(self, Effects effects not None, uint8_t excluded):
+        self.effects = effects
+        self.excluded = excluded
+
+    def __enter__(self):
+        self.before = self.effects.state.excluded
+        self.effects.state.excluded |= self.excluded
+
+    def __exit__(self, *_):
+        self.effects.state.excluded = self.before
 
 
 @cython.final

@@ -47,6 +47,7 @@ from sessions.stats.feed cimport Feed
 from sessions.core.session cimport Session
 from shards.lane.channels cimport Channels
 from shards.lane.context cimport Context
+from shards.lane.effects cimport AUDIENCE_ALL
 from shards.lane.handler cimport NATIVE_DONE, NATIVE_ELSEWHERE, Arg, Argv, NativeLane, Shard
 
 cdef enum:
@@ -522,7 +523,7 @@ cdef class ShardScripts(Caller):
                 if self._leaves_slot(call):
                     return CALL_REFUSED
         if unlikely(self.rehearsal is not None):
-            if not self.rehearsal.admits(spec, call, m.replication != 0):
+            if not self.rehearsal.admits(spec, call, m.replication == AUDIENCE_ALL):
                 return CALL_ENDS
         elif unlikely(self.may_move):
             if self._is_locked(spec, call):
@@ -534,8 +535,8 @@ cdef class ShardScripts(Caller):
             return CALL_REFUSED
         if spec.flags & FLAG_WRITE:
             m.flags |= SCRIPT_WROTE
-        if unlikely(m.replication == 0):
-            ran = run_unlogged(self, call, &m.reply)
+        if unlikely(m.replication != AUDIENCE_ALL):
+            ran = run_restricted(self, call, &m.reply, m.replication)
         else:
             ran = runner.run_one(call, &m.reply)
         if unlikely(ran & RAN_BLOB):
@@ -769,31 +770,14 @@ cdef class ShardScripts(Caller):
             self.figures = page_shard(page, index)
 
 
-class ExpiredKeys(list):
-    """A consumer of effects that collects the keys that expire."""
-
-    def removed(self, database, key, reason):
-        if reason == REMOVED_EXPIRED:
-            self.append((database, key))
-
-
-cdef int run_unlogged(ShardScripts scripts, Call *call, Buffer *out) except -1:
-    """`run_one` under redis.set_repl(redis.REPL_NONE). As in Redis, expiry is still logged."""
+cdef int run_restricted(ShardScripts scripts, Call *call, Buffer *out, int audience) except -1:
+    """`run_one` after redis.set_repl has excluded the AOF, the replicas or both."""
     cdef Runner runner = scripts.runner
     cdef uint64_t changes = runner.shard.store.changes
-    context = runner.context
-    if not context.logs:
-        return runner.run_one(call, out)
-    mark = context.effects.log_mark()
-    expired = ExpiredKeys()
-    context.effects.attach(expired)
     try:
-        return runner.run_one(call, out)
+        with runner.context.effects.only(audience):
+            return runner.run_one(call, out)
     finally:
-        context.effects.detach(expired)
-        context.effects.rewind_log(mark)
-        for database, key in expired:
-            context.propagate([b"DEL", key], database)
         if scripts.unlogged is not None and runner.shard.store.changes != changes:
             for key in scripts._keys_of(call):
                 scripts.unlogged(call.database, key)
