@@ -44,6 +44,7 @@ cdef enum Listening:            # the bits of Store.listening
     LISTEN_REMOVED = 4
     LISTEN_RECORDS = 8          # what is to be logged
     LISTEN_COMMANDS = 16        # where each command begins and ends
+    LISTEN_LENT = 1024          # with LISTEN_CHANGED: also for keys that another shard has lent
 
 cdef struct Key:                # all that is known of a key before it is looked up
     const char *data
