@@ -208,6 +208,7 @@ cdef class Session:
     cdef readonly bint authenticated        # by AUTH, or because no password was needed when it came
     cdef bint ever_authenticated            # it has been so once; RESET does not change this
     cdef public bint no_evict               # CLIENT NO-EVICT
+    cdef public bint follows_redirects      # CLIENT CAPA redirect
     cdef int32_t last_command               # id; -1: none yet
     cdef int64_t active_ms                  # when it last sent or received, by dispatcher.now_ms
     cdef int64_t over_soft_ms               # since when its output has been above the soft limit; 0: it is not

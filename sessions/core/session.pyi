@@ -142,6 +142,7 @@ class Session:
     @property
     def accounts(self) -> Accounts: ...  # all users
     no_evict: bool
+    follows_redirects: bool
     @property
     def no_touch(self) -> bool: ...
     @no_touch.setter
