@@ -131,6 +131,12 @@ cdef enum RunFlag:
     RUN_MULTI = 8192            # its commands are inside of MULTI and EXEC: they never block
     RUN_UNDO = 16384            # keep what its commands change, to be put back; with COMMIT: it stays
 
+cdef enum ClusterFlag:          # with cluster-member server: see sessions/cluster/gate.pxd
+    CLUSTER_CLIENT = 1          # a client sent it, so the shard may redirect it
+    CLUSTER_ASKING = 2
+    CLUSTER_READONLY = 4
+    CLUSTER_TLS = 8             # redirect it to TLS ports
+
 cdef enum PartFlag:
     PART_BULK = 1               # `bulk` on the bulk link follows after the part's inline bytes
     PART_SLOW = 2               # a command of it is in the shard's slow log: remember whose it was
@@ -173,6 +179,7 @@ cdef packed struct RunHeader:
     uint8_t tracks              # CLIENT TRACKING: the keys that it reads are remembered for its client
     uint8_t round               # a script of its client is unanswered, which may come back; 0: none is
     uint32_t order              # counts the worker's runs for all shards, modulo 2^32
+    uint8_t cluster             # ClusterFlag
 
 cdef packed struct TransactionHeader:
     uint64_t id                 # actors.boot.coordinator << TRANSACTION_COUNTER_BITS | a counter

@@ -28,7 +28,8 @@ cdef enum SharedField:
     SHARED_BUSY = 2             # scripts that have run for longer than busy-reply-threshold
     SHARED_WORKERS = 3          # how many there are; only the supervisor changes it
     SHARED_SHARDS = 4
-    SHARED_FIELDS = 5
+    SHARED_CLUSTER_LEASE = 5    # monotonic ms until which this cluster node may serve keys
+    SHARED_FIELDS = 6
 
 # Figures of one process, which only that process writes (the supervisor clears them when it is
 # dead).

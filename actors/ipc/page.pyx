@@ -78,6 +78,10 @@ cdef class SharedPage:
         """How many shards there are now."""
         return page_shards(self)
 
+    def set_cluster_lease(self, int64_t deadline_ms):
+        """Let this cluster node serve keys until a CLOCK_MONOTONIC time. 0 revokes the lease."""
+        atomic_store(page_shared(self, SHARED_CLUSTER_LEASE), deadline_ms)
+
     def resize(self, int workers, int shards):
         """So many workers and shards there are from now on; for the supervisor. O(1)"""
         if not (0 <= workers <= <int>WORKERS_MAX and 0 <= shards <= <int>SHARDS_MAX):

@@ -12,6 +12,8 @@ import resource
 from collections.abc import Mapping
 from typing import Any, Final
 
+from protocol.cluster_mode import has_shard_ports
+
 OWN_DESCRIPTORS: Final = 64
 """What a process has open beside its clients and links: libraries, the log, control, listeners."""
 LINK_DESCRIPTORS: Final = 5
@@ -40,7 +42,7 @@ def router_descriptors(settings: Settings) -> int:
     """What the router needs, with the ports of shards in cluster mode."""
     children: int = settings["shards"] + settings["io-workers"]
     listeners: int = 0
-    if settings["cluster-enabled"]:
+    if has_shard_ports(settings):
         ports = bool(settings["port"]) + bool(settings["tls-port"])
         listeners = ports * len(settings["bind"].split()) * settings["shards"]
     return OWN_DESCRIPTORS + CHILD_DESCRIPTORS * children + listeners

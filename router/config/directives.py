@@ -98,6 +98,7 @@ OWN: Final = (
     Directive("auto-rebalance-threshold", Integer(1, 1000), "20"),
     Directive("auto-rebalance-delay", Integer(0, 86400), "60"),
     Directive("auto-unite", Bool(), "yes"),
+    Directive("cluster-member", Choice(("shards", "server")), "shards", IMMUTABLE),
     Directive("dashboard-port", PORT, "0"),
     Directive("dashboard-bind", Addresses(), "127.0.0.1 -::1"),
     Directive("dashboard-user", Text(unset=True), ""),

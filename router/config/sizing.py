@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from actors.system.container import processors
+from protocol.cluster_mode import has_shard_ports, is_cluster_node
 from router.config.values import Config
 
 SHARD_CPU_SHARE: Final = 0.4
@@ -29,7 +30,11 @@ def default_workers() -> int:
 def resolve_sizing(config: Config, stored_shards: int = 0) -> None:
     """Resolve the automatic values. Call it again once the shard count on disk is known."""
     if not config.requested("shards"):
-        config.derive("shards", stored_shards or default_shards(cluster=config["cluster-enabled"]))
+        config.derive(
+            "shards", stored_shards or default_shards(cluster=has_shard_ports(config.values))
+        )
+    if is_cluster_node(config.values):
+        config.derive("databases", 1)
     if not config.requested("io-workers"):
         config.derive("io-workers", default_workers())
     if config.requested("sched-batch") == "auto":

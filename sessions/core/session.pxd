@@ -123,6 +123,7 @@ cdef class DispatcherBase:
     cdef public object monitor              # sessions.slowlog.Monitor, or None
     cdef public int64_t slow_us             # what takes at least so long is told to the monitor
     cdef public object cluster              # sessions.cluster.Cluster; None: cluster mode is off
+    cdef public object gate                 # sessions.cluster.gate.Gate; None unless the server is a cluster node
     cdef public bint debugs                 # the host can debug scripts
     cdef public bint single                 # one shard: what is run on every shard is run on it, as it is
     cdef uint32_t attention                 # Attention of new sessions: AUTH, PAUSE and FEED
@@ -207,6 +208,7 @@ cdef class Session:
     cdef readonly bint blocked              # its last command waits in a shard, which has said so
     cdef readonly bint authenticated        # by AUTH, or because no password was needed when it came
     cdef bint ever_authenticated            # it has been so once; RESET does not change this
+    cdef public bint reads_replica          # READONLY
     cdef public bint no_evict               # CLIENT NO-EVICT
     cdef public bint follows_redirects      # CLIENT CAPA redirect
     cdef int32_t last_command               # id; -1: none yet

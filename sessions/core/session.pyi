@@ -141,6 +141,7 @@ class Session:
     def denial_in_exec(self, id: int, arguments: list[bytes]) -> bytes | None: ...
     @property
     def accounts(self) -> Accounts: ...  # all users
+    reads_replica: bool  # READONLY
     no_evict: bool
     follows_redirects: bool
     @property
@@ -213,6 +214,7 @@ class DispatcherBase:
 
     host: Any
     cluster: Cluster | None
+    gate: Any  # sessions.cluster.gate.Gate | None
     debugs: bool  # the host can debug scripts
     single: bool  # one shard: what runs on every shard runs on it as it is
     query_buffer_max: int

@@ -6,6 +6,7 @@ from shards.lane.recent import Recent
 class Channels:
     """Who hears what is published in one shard: see channels.pxd."""
 
+    has_bus: bool
     def send(self, channel: bytes, message: bytes, sharded: bool = False) -> int:
         """Publish a message; how many clients receive it."""
     def set_neighbour(self, member: int) -> None: ...

@@ -30,7 +30,7 @@ INVALIDATIONS = 0xFFFFFFFE
 INVALID_ALL = 2
 
 REQUEST_HEADER = struct.Struct("=B3xII12x")  # kind, epoch, runs
-RUN = struct.Struct("=IIIIIQIHHBB2x4x")
+RUN = struct.Struct("=IIIIIQIHHBB2x5x")
 TRANSACTION = struct.Struct("=QQq")  # id, number, time
 COMMAND = struct.Struct("=IIIHH")
 REPLY_HEADER = struct.Struct("=BxHIIQ")  # kind, messages answered, epoch, parts, durable

@@ -29,6 +29,7 @@ from typing import Any, Final
 
 from cluster.balance import make_plan, mixed_loads
 from persistence.aof.log_layout import log_directory
+from protocol.cluster_mode import has_shard_ports
 from router.common.listeners import ListenError
 from router.config import Config, set_failed
 from router.config.sizing import default_shards
@@ -94,7 +95,7 @@ class Growth:
         if "shards" not in changes:
             return
         if not changes["shards"]:
-            changes["shards"] = default_shards(cluster=self._config["cluster-enabled"])
+            changes["shards"] = default_shards(cluster=has_shard_ports(self._config.values))
         if changes["shards"] == self._config["shards"]:
             return
         if in_exec:

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any
 from actors.ipc.listening import Listener
 from cluster.nodes import Identity, NodesFile, NodesFileError, require_closed
 from cluster.slot_map import Slots
+from protocol.cluster_mode import is_cluster_node
 from router.common.listeners import ListenError, Listeners, Settings, Staged, of_node
 from router.common.log import logger
 from router.config import Config
@@ -37,6 +38,8 @@ class Members:
 
         Whatever happened, the caller owes `close`.
         """
+        if is_cluster_node(config.values):
+            return
         if not config["cluster-enabled"]:
             if config["appendonly"]:
                 _require_closed(config["cluster-config-file"])

@@ -9,6 +9,7 @@ from pathlib import Path
 from cluster import nodes
 from persistence.aof import log_layout, manifest
 from persistence.files import layout, slot_files
+from protocol.cluster_mode import has_shard_ports
 from router.config import Config
 from router.control.durability.log_place import LogPlace
 
@@ -40,7 +41,7 @@ def _from_aof(config: Config, place: LogPlace) -> int:
 
 
 def _from_nodes_file(config: Config, place: LogPlace) -> int:
-    if not config["cluster-enabled"]:
+    if not has_shard_ports(config.values):
         return 0
     return len(nodes.parse(Path(config["cluster-config-file"]).read_text("utf-8", "replace")))
 

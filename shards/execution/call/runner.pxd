@@ -43,6 +43,7 @@ cdef enum Guard:                # bits of Runner.guards: what looks at each comm
     GUARD_TRACKING = 4          # somebody wants to know who changes keys, and maybe what is read
     GUARD_PAUSED = 8            # clients are: as in Redis, an expired key that is only read stays, unseen
     GUARD_SAMPLED = 16          # a survey wants to know the next keys
+    GUARD_CLUSTER = 1 << 8      # the server is a cluster node: `gate` may redirect a command
 
 cdef enum Ran:                  # bits of what run_one returns
     RAN_BLOB = 1                # `shard.blob` is the rest of the reply
@@ -57,6 +58,7 @@ cdef struct Call:
     uint16_t flags              # envelope.RunFlag, CallFlag
     bint keyed                  # it has a first key, which `argv.key` is
     uint8_t resp                # 2 or 3
+    uint8_t cluster             # envelope.ClusterFlag
     uint32_t database           # logical
     uint32_t user               # of the ACL; 0: the default user
     uint64_t client_id          # CLIENT ID
@@ -72,6 +74,8 @@ cdef class Runner:
     cdef readonly Context context
     cdef Tracking tracking              # None: nobody can track
     cdef uint32_t tracker               # of the outermost command
+    cdef readonly object gate           # sessions.cluster.gate.Gate, with GUARD_CLUSTER
+    cdef uint8_t cluster                # ClusterFlag of the last Python handler's call
     cdef Survey survey                  # None: nobody asks for one
     cdef list waiting                   # RAN_BLOCKED: its arguments while it waits; None: as they came
     cdef native_handler *natives        # owned, by command id; NULL: Python only

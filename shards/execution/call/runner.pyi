@@ -16,6 +16,8 @@ class Runner:
     """Runs the commands of one shard incarnation, one at a time, and keeps their figures."""
 
     native_lane: bool
+    @property
+    def gate(self) -> Any: ...
     monitor: Monitor | None
     @property
     def table(self) -> NativeTable: ...

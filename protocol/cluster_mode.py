@@ -1,0 +1,16 @@
+"""The two cluster modes that `cluster-member` selects."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+
+def is_cluster_node(settings: Mapping[str, Any]) -> bool:
+    """Whether the whole server is one node of a Redis Cluster."""
+    return bool(settings.get("cluster-enabled")) and settings.get("cluster-member") == "server"
+
+
+def has_shard_ports(settings: Mapping[str, Any]) -> bool:
+    """Whether each shard is a cluster node with its own port."""
+    return bool(settings.get("cluster-enabled")) and not is_cluster_node(settings)
