@@ -26,7 +26,7 @@ cdef class ParkedRun:
     cdef uint32_t at            # the command to go on with
     cdef size_t offset          # of that command's bytes
     cdef Ticket ticket          # that command's, or None
-    cdef object later           # deque with the tickets of its other commands; None: they have not queued
+    cdef list later             # the tickets of its other commands, last first; None: they have not queued
     cdef bint dropped           # its client has gone: it is answered by nothing when its turn has come
     cdef bint may_not_block     # its client sends no more
 
