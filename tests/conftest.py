@@ -149,11 +149,17 @@ def valkey9(newer_oracle: Callable[[str], Oracle]) -> Oracle:
 
 
 @pytest.fixture(scope="session")
-def server_pool() -> Iterator[ServerPool]:
-    """Servers of ours by configuration, shared by all tests that don't harm them."""
+def session_pool() -> Iterator[ServerPool]:
     pool = ServerPool()
     yield pool
     pool.close()
+
+
+@pytest.fixture(scope="module")
+def server_pool(session_pool: ServerPool) -> ServerPool:
+    """Servers of ours by configuration, shared by all tests that don't harm them."""
+    session_pool.reset()
+    return session_pool
 
 
 @pytest.fixture(scope="module", params=TRANSPORTS)

@@ -291,8 +291,7 @@ def test_subscriptions_outlive_a_shard_and_end_with_their_worker(
         for shard, pid in ours.shard_pids().items():
             os.kill(pid, signal.SIGKILL)
             with ours.client() as client:
-                while client.call("DBSIZE").startswith(b":"):
-                    time.sleep(0.001)
+                client.call("DBSIZE")  # answered only once this worker knows of the death
                 for number in range(3):
                     assert shout(client, f"{shard}.{number}") == 12
         sent = [f"{shard}.{number}".encode() for shard in range(2) for number in range(3)]

@@ -124,10 +124,8 @@ def test_a_shard_that_dies_costs_its_clients_the_connection(
         os.kill(server.shard_pids()[slot(b"k1") * 2 // 16384], signal.SIGKILL)
         with pytest.raises(ConnectionError):
             waiting.read_reply()
-        deadline = time.monotonic() + 10
-        while other.call("RPUSH", "k1", "v") != b":1\r\n":
-            assert time.monotonic() < deadline
-            time.sleep(0.01)
+        server.wait_until_loaded()  # a write in flight to the dead shard would disconnect `other`
+        assert other.call("RPUSH", "k1", "v") == b":1\r\n"
         assert other.call("LPOP", "k1") == b"$1\r\nv\r\n"
         assert blocked(other) == 0
 

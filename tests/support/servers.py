@@ -52,6 +52,13 @@ SLOWNESS_MAX = 8.0
 # Servers kept running by a pool at a time: more would only compete for the processors.
 POOL_SERVERS_MAX = 3
 HELD_PORTS_MAX = 64
+RESETS = [
+    *((name, "FLUSH") for name in ("SCRIPT", "FUNCTION")),
+    *((name, "RESET") for name in ("SLOWLOG", "LATENCY")),
+    ("ACL", "LOG", "RESET"),
+    ("CONFIG", "RESETSTAT"),
+    ("QUIT",),
+]
 TRANSPORTS = ("tcp", "tls", "unix")
 ROLE = re.compile(r"shardis-([sw])(\d+)")
 _held: deque[socket.socket] = deque()
@@ -105,7 +112,7 @@ def free_ports(count: int) -> int:
     Drawn below the ports that the kernel gives to connections, so that none is taken meanwhile.
     """
     for _ in range(1000):
-        first = random.randrange(10_000, 22_000)
+        first = random.randrange(10_000, 20_000 - count)  # so no port is another's bus port
         with contextlib.ExitStack() as probes, contextlib.suppress(OSError):
             for port in (*range(first, first + count), first + 10_000, first + 9_999 + count):
                 probe = probes.enter_context(socket.socket())
@@ -310,6 +317,7 @@ class Server:
         while True:
             with contextlib.suppress(OSError), self.client() as client:
                 if not client.call("DBSIZE").startswith(b"-LOADING"):
+                    client.call("INFO", "clients")  # every worker answers, so all have heard
                     client.call("QUIT")  # so that nobody counts it any more
                     client.read_to_end()
                     return
@@ -549,6 +557,7 @@ class ServerPool:
     def __init__(self) -> None:
         self._servers: OrderedDict[Configuration, Shardis] = OrderedDict()
         self._problems: list[str] = []
+        self._settings: dict[Configuration, bytes] = {}  # CONFIG GET * at the start
         self.transport = "tcp"  # of the servers that `get` hands out
 
     def get(self, configuration: Configuration | None = None) -> Shardis:
@@ -568,8 +577,22 @@ class ServerPool:
                 self._stop(self._servers.popitem(last=False)[1])
             server = Shardis(key)
             server.start()
+            with server.client() as client:
+                self._settings[key] = client.call("CONFIG", "GET", "*")
+                client.call("QUIT")
+                client.read_to_end()
         self._servers[key] = server
         return server
+
+    def reset(self) -> None:
+        """Clear what a test file has left behind, as files run in no fixed order."""
+        for key, server in list(self._servers.items()):
+            with contextlib.suppress(OSError), server.client(timeout=30.0) as client:
+                if client.call("CONFIG", "GET", "*") == self._settings[key]:
+                    client.pipeline(RESETS)
+                    client.read_to_end()
+                    continue
+            self._stop(self._servers.pop(key))
 
     def close(self) -> None:
         """Stop all. Raises ServerError naming every server that had to be replaced or killed."""
