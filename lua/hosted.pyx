@@ -42,6 +42,7 @@ cdef class HostedScripts(Caller):
     cdef public Debugger debugger       # of the scripts of EVAL; or None
     cdef public bint is_full            # commands that need memory are refused
     cdef readonly bint deprecated_api
+    cdef readonly int audience          # redis.set_repl, as of the last command
 
     def __init__(self, NativeTable table not None, size_t bytes_max, bint deprecated_api=True):
         self.deprecated_api = deprecated_api
@@ -95,6 +96,7 @@ cdef class HostedScripts(Caller):
             return CALL_REFUSED
         if flags & FLAG_WRITE:
             m.flags |= SCRIPT_WROTE
+        self.audience = m.replication
         try:
             arguments = [
                 PyBytes_FromStringAndSize(m.raw.data + m.spans[i].offset, m.spans[i].length)

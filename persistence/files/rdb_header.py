@@ -1,7 +1,8 @@
-"""Reads the creation time of an RDB file, to decide which files are current."""
+"""The aux fields of an RDB file that matter before loading: its age and replication position."""
 
 from __future__ import annotations
 
+import re
 from pathlib import Path
 from typing import Final
 
@@ -9,6 +10,10 @@ HEAD_BYTES: Final = 1024
 """The first aux fields are in them."""
 INT_32: Final = b"\xc2"
 """The mark of a string that is a number of 32 bits."""
+POSITION_FIELDS: Final = (b"repl-stream-db", b"repl-id", b"repl-offset")
+
+Position = tuple[str, int, int]
+"""Replication id, offset, and the database that is selected there."""
 
 
 def created(path: Path) -> int:
@@ -19,3 +24,36 @@ def created(path: Path) -> int:
     if not head.startswith(b"REDIS") or at < 0 or head[at + 6 : at + 7] != INT_32:
         return 0
     return int.from_bytes(head[at + 7 : at + 11], "little")
+
+
+def position_fields(position: Position) -> list[tuple[bytes, bytes]]:
+    replid, offset, database = position
+    values = b"%d" % database, replid.encode(), b"%d" % offset
+    return list(zip(POSITION_FIELDS, values, strict=True))
+
+
+def read_position(head: bytes) -> Position | None:
+    """The position in the first HEAD_BYTES of an RDB file, if it has one."""
+    fields = {}
+    at = len(b"REDIS0011")
+    try:
+        while head[at] == 0xFA:
+            name, at = _short_string(head, at + 1)
+            fields[name], at = _short_string(head, at)
+    except (IndexError, ValueError):
+        pass
+    database, replid, offset = (fields.get(name, b"") for name in POSITION_FIELDS)
+    if database.isdigit() and offset.isdigit() and re.fullmatch(rb"[0-9a-f]{40}", replid):
+        return replid.decode(), int(offset), int(database)
+    return None
+
+
+def _short_string(data: bytes, at: int) -> tuple[bytes, int]:
+    """A string of up to 63 bytes or an integer, and its end. Raises IndexError, ValueError."""
+    first = data[at]
+    is_integer = 0xC0 <= first <= 0xC2
+    end = at + 1 + (1 << first - 0xC0 if is_integer else first)
+    if end > len(data) or (first >= 0x40 and not is_integer):
+        raise ValueError("not a short string")
+    text = data[at + 1 : end]
+    return b"%d" % int.from_bytes(text, "little", signed=True) if is_integer else text, end

@@ -40,7 +40,9 @@ from persistence.rdb.rdb cimport (
     RdbWriter, write_aux, write_end, write_key, write_library, write_select, write_signature,
     write_sizes,
 )
-from persistence.snapshot.snapshot_file cimport Packing, SnapshotFile, pack
+from persistence.snapshot.snapshot_file cimport (
+    AFTER_HEAD, AFTER_VALUE, AT_END, INSIDE_VALUE, Packing, SnapshotFile, pack,
+)
 from protocol.buffer cimport Buffer, buffer_append, buffer_free
 from protocol.native cimport CLOCK_MONOTONIC, clock_ns, out_of_memory, prefetch, unlikely
 from protocol.slots cimport SLOTS
@@ -94,6 +96,7 @@ cdef struct Walk:
     uint32_t slot               # where in it
     uint64_t cursor             # where in the slot's table: homes before it have been written
     bint resumed                # the slot was begun in an earlier step
+    bint interleaved            # its pieces are mixed with those of other shards
     const uint8_t *own_slots
     EntryList found
     Frozen *frozen              # owned, first come first written
@@ -508,6 +511,8 @@ cdef void begin_database(Walk *walk) noexcept nogil:
     walk.slot = 0
     walk.cursor = 0
     walk.resumed = False
+    if walk.interleaved:        # the replicator writes the total sizes
+        return
     write_select(&walk.writer, part.logical)
     write_sizes(&walk.writer, part.keys, part.expiring)
 
@@ -589,6 +594,9 @@ cdef class Snapshot:
             write_aux(&walk.writer, name, len(name), value, len(value))
         for text in libraries:
             write_library(&walk.writer, text, len(text))
+        walk.interleaved = self.file is not None and self.file.is_socket
+        if walk.interleaved:
+            self.file.give(&walk.writer.text, AFTER_HEAD)
         walk.rank = 1
         if walk.parts_count:
             begin_database(walk)
@@ -663,6 +671,8 @@ cdef class Snapshot:
         while walk.frozen != NULL or walk.rank <= walk.parts_count:
             if walk.frozen != NULL:
                 write_frozen(walk)
+                if walk.interleaved and walk.writing == NULL:
+                    self.hand_over(False)       # another shard can have a turn
             elif walk_database(walk, deadline if deadline else <int64_t>1 << 62):
                 part_free(walk, &walk.parts[walk.order[walk.rank]])
                 walk.rank += 1
@@ -681,7 +691,8 @@ cdef class Snapshot:
         self.release()
 
     cdef int finish(self) except -1:
-        write_end(&self.walk.writer)
+        if not self.walk.interleaved:
+            write_end(&self.walk.writer)
         self.hand_over(True)
         self.done = True
         self.release()
@@ -691,7 +702,12 @@ cdef class Snapshot:
         cdef MarkedBuffer *text = &self.walk.writer.text
         cdef Buffer *packed = &self.packing.out
         if self.file is not None:
-            self.file.give(text, last)
+            if self.walk.writing != NULL:
+                self.file.give(text, INSIDE_VALUE)
+                return 0
+            self.file.give(text, AT_END if last else AFTER_VALUE)
+            if self.walk.interleaved:
+                self.walk.writer.database = -1
             return 0
         pack(&self.packing, text, last)
         text.out.used = text.marks.used = 0

@@ -1,8 +1,8 @@
 """The file that a snapshot goes to: a thread of its own compresses, sums up and writes it.
 
     file = SnapshotFile(path, checked, flushes)
-    file.give(&text, False)         the text is taken over, and another one begun
-    file.give(&text, True)          the last one: the checksum follows, and all is synced
+    file.give(&text, ending)        the text is taken over, and another one begun
+    file.give(&text, AT_END)        the last one: the checksum follows, and all is synced
     file.close()                    that has happened, or `raise_if_failed` says why not
 
 Contract
@@ -11,6 +11,9 @@ Contract
 3. Who gives much looks at `waiting`, the bytes that are not in the file yet.
 4. The thread is of low priority, and may be kept from running for long at any point. So its owner
    never waits for its mutex, and it allocates and frees hardly any memory: that takes malloc's.
+5. For a full sync the pieces go to a socket instead, each after a `PieceHeader`. The first one is
+   the head of the RDB. There is no end marker or checksum, and `wait_below` never waits: it fails
+   the snapshot if more than `backlog_max` bytes are waiting.
 """
 
 from libc.stdint cimport int64_t, uint64_t
@@ -21,6 +24,16 @@ from protocol.buffer cimport Buffer
 
 cdef enum:
     SPARE_MAX = 64              # pieces whose memory is used again: new memory costs page faults
+
+cdef enum Ending:               # where a piece ends
+    INSIDE_VALUE = 0
+    AFTER_VALUE = 1             # on a socket, the next piece selects its database again
+    AFTER_HEAD = 2
+    AT_END = 3
+
+cdef struct PieceHeader:
+    uint64_t length
+    uint64_t ending
 
 cdef struct Packing:            # how far an RDB file is
     bint checked                # rdbchecksum
@@ -34,11 +47,12 @@ cdef void pack(Packing *packing, const MarkedBuffer *text, bint last) noexcept n
 cdef struct Piece:
     Work work                   # links it in the queue
     MarkedBuffer text           # owned
-    bint last
+    Ending ending
 
 cdef struct Writing:            # shared with the thread; its mutex guards what both use
     WorkThread *thread
     int fd
+    uint64_t backlog_max        # 0: `fd` is a file
     bint flushes                # the disk gets it bit by bit, not all in the end
     Packing packing             # the thread's
     uint64_t begun              # the thread's: the disk was told to write the file up to there,
@@ -57,7 +71,7 @@ cdef class SnapshotFile:
     cdef Writing *writing
     cdef readonly object path
 
-    # Unless it is the last one, a text may be left to be given with what follows it.
-    cdef void give(self, MarkedBuffer *text, bint last) noexcept
+    # Except for the head and the end, a text may be left to be given with what follows it.
+    cdef void give(self, MarkedBuffer *text, Ending ending) noexcept
     # Return when no more than so many bytes wait. Nobody else in this process goes on meanwhile.
     cdef void wait_below(self, uint64_t bytes) noexcept

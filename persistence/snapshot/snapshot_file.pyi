@@ -1,17 +1,23 @@
 from pathlib import Path
 from typing import final
 
+ENDS_INSIDE_VALUE: int
+ENDS_SNAPSHOT: int
+
 @final
 class SnapshotFile:
     """A file that a thread of its own writes a snapshot to; a new one, or an old one emptied.
 
     checked: it ends with a checksum. flushes: the disk gets it bit by bit, not all in the end.
+    backlog_max: if given, `path` is a socket, and so many bytes may wait for its reader.
     Raises OSError.
     """
 
     path: Path
     gentle: bool  # the thread works a quarter of the time only, since clients are served
-    def __init__(self, path: Path, checked: bool, flushes: bool) -> None: ...
+    def __init__(self, path: Path, checked: bool, flushes: bool, backlog_max: int = 0) -> None: ...
+    @property
+    def is_socket(self) -> bool: ...
     @property
     def waiting(self) -> int:
         """Bytes that were given and are not in the file yet."""

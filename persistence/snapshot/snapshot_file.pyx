@@ -1,9 +1,10 @@
 """Writing a snapshot's file in a thread; see snapshot_file.pxd."""
 
 import os
+import socket
 
 cimport cython
-from libc.errno cimport errno
+from libc.errno cimport EINTR, errno
 from libc.stdint cimport int64_t, uint64_t
 from libc.stdlib cimport calloc, free
 
@@ -23,6 +24,7 @@ cdef extern from "<errno.h>" nogil:
     const int ECANCELED
     const int EDQUOT
     const int EIO
+    const int ENOBUFS
     const int ENOSPC
 
 cdef extern from "<fcntl.h>" nogil:
@@ -30,6 +32,12 @@ cdef extern from "<fcntl.h>" nogil:
     const unsigned int SYNC_FILE_RANGE_WAIT_BEFORE
     const unsigned int SYNC_FILE_RANGE_WRITE
     const unsigned int SYNC_FILE_RANGE_WAIT_AFTER
+
+cdef extern from "<sys/socket.h>" nogil:
+    ssize_t send(int, const void *, size_t, int)
+    int shutdown(int, int)
+    const int MSG_NOSIGNAL
+    const int SHUT_RDWR
 
 cdef extern from "<time.h>" nogil:
     const int CLOCK_THREAD_CPUTIME_ID
@@ -50,6 +58,9 @@ cdef enum:
     REST_US_MAX = 10_000
     CREDIT_NS = 5_000_000       # if it was woken late, it works on without a rest for that
     NICENESS = 10               # clients come first where there are too few processors
+
+ENDS_INSIDE_VALUE = INSIDE_VALUE
+ENDS_SNAPSHOT = AT_END
 
 
 cdef void pack(Packing *packing, const MarkedBuffer *text, bint last) noexcept nogil:
@@ -95,29 +106,60 @@ cdef void rest(Writing *writing, int64_t worked_ns) noexcept nogil:
         usleep(<unsigned int>(us if us < REST_US_MAX else REST_US_MAX))
 
 
+cdef int send_all(int fd, const char *data, size_t n) noexcept nogil:
+    """Return an errno, or 0."""
+    cdef ssize_t sent
+    while n:
+        sent = send(fd, data, n, MSG_NOSIGNAL)
+        if sent >= 0:
+            data += sent
+            n -= sent
+        elif errno != EINTR:
+            return errno
+    return 0
+
+
+cdef void send_piece(void *owner, Work *work) noexcept nogil:
+    """Unlike `run` it never rests: the replica's output buffer grows until the sync ends."""
+    cdef Writing *writing = <Writing *>owner
+    cdef Piece *piece = <Piece *>work
+    cdef PieceHeader header
+    cdef int problem
+    if writing.problem:
+        return
+    pack(&writing.packing, &piece.text, False)
+    header.length = writing.packing.out.used
+    header.ending = piece.ending
+    problem = (send_all(writing.fd, <const char *>&header, sizeof(header))
+               or send_all(writing.fd, writing.packing.out.data, header.length))
+    writing.written += header.length
+    if problem and writing.problem == 0:
+        writing.problem = problem
+
+
 cdef void run(void *owner, Work *work) noexcept nogil:
     """Write a piece."""
     cdef Writing *writing = <Writing *>owner
     cdef Piece *piece = <Piece *>work
     cdef size_t written
     cdef int problem = writing.problem
-    cdef bint syncs = False
+    cdef bint syncs = False, last = piece.ending == AT_END
     cdef int64_t before_ns = writing.worked_ns
     if before_ns == 0:
         nice(NICENESS)
     if problem == 0:
-        pack(&writing.packing, &piece.text, piece.last)
+        pack(&writing.packing, &piece.text, last)
         problem = write_all(
             writing.fd, writing.packing.out.data, writing.packing.out.used, &written)
         writing.written += written
-        if problem == 0 and piece.last:
+        if problem == 0 and last:
             syncs = True
             problem = errno if file_calls().sync(writing.fd) < 0 else 0
         elif writing.flushes and writing.written - writing.begun >= FLUSH_BYTES:
             problem = flush_part(writing)
             syncs = problem != 0
         writing.worked_ns = clock_ns(CLOCK_THREAD_CPUTIME_ID)
-        if problem == 0 and not piece.last:
+        if problem == 0 and not last:
             rest(writing, writing.worked_ns - before_ns)
     if problem and writing.problem == 0:
         writing.in_sync = syncs
@@ -148,7 +190,7 @@ cdef void free_piece(Piece *piece) noexcept nogil:
 cdef class SnapshotFile:
     """See snapshot_file.pxd."""
 
-    def __cinit__(self, path, bint checked, bint flushes):
+    def __cinit__(self, path, bint checked, bint flushes, uint64_t backlog_max=0):
         cdef Writing *writing = <Writing *>calloc(1, sizeof(Writing))
         if writing == NULL:
             raise MemoryError
@@ -157,8 +199,15 @@ cdef class SnapshotFile:
         self.path = path
         writing.packing.checked = checked
         writing.flushes = flushes
-        writing.fd = create_file(path)
-        writing.thread = work_thread_start(run, settle, writing)
+        writing.backlog_max = backlog_max
+        if backlog_max:
+            with socket.socket(socket.AF_UNIX) as connection:
+                connection.connect(str(path))
+                writing.fd = connection.detach()
+            writing.thread = work_thread_start(send_piece, settle, writing)
+        else:
+            writing.fd = create_file(path)
+            writing.thread = work_thread_start(run, settle, writing)
         if writing.thread == NULL:
             raise OSError(errno, "cannot start the snapshot writer thread")
 
@@ -168,12 +217,12 @@ cdef class SnapshotFile:
             self.close()
             free(self.writing)
 
-    cdef void give(self, MarkedBuffer *text, bint last) noexcept:
+    cdef void give(self, MarkedBuffer *text, Ending ending) noexcept:
         cdef Writing *writing = self.writing
         cdef Piece *piece
         cdef MarkedBuffer given = text[0]
         while not work_thread_try_lock(writing.thread):
-            if not last and given.out.used < GIVEN_BYTES_MAX:
+            if ending < AFTER_HEAD and given.out.used < GIVEN_BYTES_MAX:
                 return
             with nogil:
                 usleep(LOOK_US)
@@ -187,12 +236,17 @@ cdef class SnapshotFile:
                 out_of_memory(sizeof(Piece))
         text[0] = piece.text
         piece.text = given
-        piece.last = last
+        piece.ending = ending
         writing.waiting += given.out.used
         work_thread_add(writing.thread, &piece.work)
         work_thread_unlock(writing.thread)
 
     cdef void wait_below(self, uint64_t bytes) noexcept:
+        if self.writing.backlog_max:
+            if self.writing.waiting > self.writing.backlog_max and self.writing.problem == 0:
+                self.writing.problem = ENOBUFS
+                shutdown(self.writing.fd, SHUT_RDWR)
+            return
         while self.writing.waiting > bytes:
             with nogil:
                 usleep(LOOK_US)
@@ -243,6 +297,12 @@ cdef class SnapshotFile:
         """Drop what waits, and what is given from now on. Never blocks."""
         if self.writing.problem == 0:
             self.writing.problem = ECANCELED
+        if self.is_socket and self.writing.fd >= 0:
+            shutdown(self.writing.fd, SHUT_RDWR)    # the thread may be blocked in send
+
+    @property
+    def is_socket(self):
+        return self.writing.backlog_max != 0
 
     def close(self):
         """Return when nothing waits any more. Twice does no harm.

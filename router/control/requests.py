@@ -8,6 +8,7 @@ from typing import Any
 from actors.ipc.control import Message
 from router.control.admin import Admin
 from router.control.clients.refusals import Refusals, log_failure
+from router.control.durability import exporting
 from router.control.durability.libraries import libraries_beside
 from router.control.durability.recovery import OPERATIONS, Recovery
 from router.control.supervisor.child import Child, Role
@@ -49,6 +50,8 @@ class Requests:
             return libraries_beside(supervisor, child)
         if message.get("op") in OPERATIONS:
             return self.recovery.answer(child, message)
+        if message.get("op") in exporting.OPERATIONS:
+            return exporting.Exporter(admin.config, supervisor, saver, child).answer(message)
         if message.get("op") == "flushed":
             saver.flushed(child, message["changes"])
             return None

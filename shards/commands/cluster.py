@@ -16,6 +16,8 @@ if TYPE_CHECKING:
 
 GIVES = 2
 """In `Context.own_slots`: its keys are on their way to another node, one by one."""
+TAKES = 3
+"""In `Context.own_slots`: its keys arrive from another shard, one by one."""
 
 
 def number(argument: bytes) -> int:
@@ -71,4 +73,9 @@ def home(ctx: Context, args: list[bytes], reply: Reply) -> None:
         and slots[key_slot(args[1])] == GIVES
         and ctx.type(args[1], counted=False) is None
     )
+    if has_gone and ctx.effects.replicates:
+        # An expired key's DEL must reach the replicas before the command does: run both here.
+        expired = ctx.keyspace.expired
+        ctx.meet(args[1])
+        has_gone = ctx.keyspace.expired == expired
     reply.integer(not has_gone)

@@ -14,14 +14,19 @@ from typing import TYPE_CHECKING, Final
 from persistence.rdb.dump import dump, dump_to_send, is_intact, restore
 from protocol.commands import F, Keys, command
 from protocol.errors import CommandError
+from protocol.slots import key_slot
 from sessions.cluster.targets import BlockingWaits, Migration, Targets, Value, finish_now, migrate
 from shards.arguments.options import Option, Options, int64
+from shards.commands.cluster import TAKES
 
 if TYPE_CHECKING:
     from protocol.reply import Reply
     from shards.lane.context import Context
 
 BUSY_KEY = b"BUSYKEY Target key name already exists."
+NOT_REPLICABLE = (
+    b"ERR With replicas, MIGRATE between shards can't use COPY or run in a script or transaction"
+)
 STRUCTURES: Final = {
     9: "Zipmap",
     10: "Ziplist",
@@ -159,6 +164,9 @@ def restore_(ctx: Context, args: list[bytes], reply: Reply) -> None:
     the structures, which trust what they hold.
     """
     key, payload = args[1], args[3]
+    is_imported = ctx.own_slots is not None and ctx.own_slots[key_slot(key)] == TAKES
+    if is_imported and ctx.effects.replicates and args[0].upper() == b"RESTORE-ASKING":
+        raise CommandError(NOT_REPLICABLE)  # replicas would lose the key to the source's DEL
     options = RESTORE_OPTIONS.parse(args, 4)
     replace = b"REPLACE" in options
     if not replace and ctx.exists(key, write=True):

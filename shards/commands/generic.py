@@ -30,6 +30,7 @@ from shards.arguments.options import (
     int64,
     word,
 )
+from shards.commands.propagation import propagate_flush
 from shards.inspect.unseen import unseen
 
 if TYPE_CHECKING:
@@ -570,9 +571,9 @@ def flushdb(ctx: Context, args: list[bytes], reply: Reply) -> None:
     It is logged even if there were none: a replica might have some.
     """
     lazily = is_lazy_flush(ctx, args)
+    propagate_flush(ctx, args, [ctx.database])
     ctx.flush(ctx.database, lazily)
     ctx.flushed()
-    ctx.propagate(args)
     reply.ok()
 
 
@@ -589,10 +590,10 @@ def flushdb(ctx: Context, args: list[bytes], reply: Reply) -> None:
 def flushall(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Delete all keys of all databases. O(N) for N keys."""
     lazily = is_lazy_flush(ctx, args)
+    propagate_flush(ctx, args, range(ctx.databases))
     for database in range(ctx.databases):
         ctx.flush(database, lazily)
     ctx.flushed(everything=True)
-    ctx.propagate(args)
     reply.ok()
 
 

@@ -37,7 +37,7 @@ from shards.inspect.digest import of_database
 from shards.inspect.hashtables import pack as pack_figures
 from shards.inspect.layout import table_figures
 from shards.lane.context import NeedKeys
-from shards.lane.effects import NO_EVENT
+from shards.lane.effects import NO_EVENT, TO_AOF
 from shards.views.list import ListView
 from shards.views.stream import LOWEST, StreamView
 
@@ -305,6 +305,27 @@ def drop(ctx: Context, args: list[bytes], reply: Reply) -> None:
         ctx.propagate([b"DEL", args[1]])
         ctx.notify(args[1], args[2])
     reply.ok()
+
+
+@command("SHARDIS.AUDIENCE", arity=2, flags=F.READONLY | F.INTERNAL)
+def audience(ctx: Context, args: list[bytes], reply: Reply) -> None:
+    """Apply the redis.set_repl of a script that runs in a worker. O(1)"""
+    ctx.effects.set_audience(int(args[1]))
+    reply.ok()
+
+
+@command("SHARDIS.IMPORT", arity=2, flags=F.WRITE | F.INTERNAL, keys=Keys(1, flags="OW UPDATE"))
+def import_key(ctx: Context, args: list[bytes], reply: Reply) -> None:
+    """STORE for a key that only changes its shard, which replicas must not see. O(N)"""
+    with ctx.effects.only(TO_AOF):
+        store(ctx, [*args, b"restore"], reply)
+
+
+@command("SHARDIS.EXPORT", arity=2, flags=F.WRITE | F.INTERNAL, keys=Keys(1, flags="RM DELETE"))
+def export_key(ctx: Context, args: list[bytes], reply: Reply) -> None:
+    """DROP for the source of IMPORT. O(1), and the size of a collection"""
+    with ctx.effects.only(TO_AOF):
+        drop(ctx, [*args, b"del"], reply)
 
 
 @command(

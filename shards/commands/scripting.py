@@ -11,6 +11,7 @@ from protocol.commands import F, Keys, Place, Request, Response, command
 from protocol.errors import CommandError, bad_subcommand, unknown_subcommand
 from protocol.glob import match
 from protocol.help import help_reply
+from shards.commands.propagation import propagate_libraries
 
 if TYPE_CHECKING:
     from protocol.reply import Reply
@@ -159,6 +160,7 @@ def function(ctx: Context, args: list[bytes], reply: Reply) -> None:
 def count_change(ctx: Context) -> None:
     """Libraries are data: a snapshot has them, and a log what has changed them."""
     ctx.keyspace.changes += 1
+    propagate_libraries(ctx)
 
 
 @command("FUNCTION|LOAD", arity=-3, flags=F.NOSCRIPT | F.WRITE | F.DENYOOM, **LIBRARIES)

@@ -5,6 +5,7 @@
     {"op": "save", "path", "keep"}      -> {"changes", "keys", "slots"}: the cut is made, with keys
                                 of these slots (persistence/files/layout.Ranges). The shard goes on,
                                 unless it is kept; the file is written meanwhile
+    {"op": "export", ...}       the same for a full sync: see replication/stream/endpoint.py
     {"op": "saved"}             -> {"error", "bytes", "copied"}: the file is on disk, or is not
     {"op": "changes"}           -> the change counter, to compare with that of the cut
     {"op": "reload", "sources", "flush", "replace"}     (held) -> {"error"}: DEBUG RELOAD
@@ -31,10 +32,12 @@ from pathlib import Path
 from typing import Any, Final
 
 from persistence.files.layout import ranges_in
+from persistence.files.rdb_header import Position, position_fields
 from persistence.files.snapshot_set import Source
 from persistence.rdb.loading import LoadError, Loading, restore_libraries
 from persistence.snapshot.snapshot import Snapshot
 from persistence.snapshot.snapshot_file import SnapshotFile
+from protocol.slots import SLOTS
 from protocol.version import REDIS_VERSION
 from shards.durability.pace import Pace
 from shards.execution.batch.executor import Executor
@@ -45,8 +48,12 @@ UNSERVED_STEP_US: Final = 4_000
 WAITING_BYTES_MAX: Final = 4 << 20
 """Of what the thread that writes the file has not written yet: then it is given no more."""
 LOOK_SECONDS: Final = 0.004
+EXPORT_BACKLOG_BYTES: Final = 256 << 20
+"""Copies of changed keys that may wait for a slow replica, or half the shard if that is more."""
+EXPORT_SPEEDUP: Final = 6
+"""A full sync gets more of a busy shard's time, as writes pile up for the replica meanwhile."""
 
-OPERATIONS: Final = frozenset({"hold", "release", "save", "saved", "changes", "reload"})
+OPERATIONS: Final = frozenset({"hold", "release", "save", "export", "saved", "changes", "reload"})
 logger = logging.getLogger("shardis")
 
 
@@ -92,7 +99,13 @@ class Saving:
                 self.release()
                 return None
             case "save":
-                return self.save(Path(message["path"]), message["keep"])
+                return self.save(
+                    Path(message["path"]), message["keep"], position=message.get("position")
+                )
+            case "export":
+                return self.export(
+                    Path(message["path"]), message["position"], message["only_functions"]
+                )
             case "saved":
                 return self.saved()
             case "changes":
@@ -129,7 +142,9 @@ class Saving:
 
     # Saving
 
-    def save(self, path: Path, keep: bool, *, is_base: bool = False) -> dict[str, Any]:
+    def save(
+        self, path: Path, keep: bool, *, is_base: bool = False, position: Position | None = None
+    ) -> dict[str, Any]:
         """Make the cut, now; `saved` has the outcome. is_base: of a log."""
         assert self.task is None or self.task.done() or self.task.cancelling(), "one at a time"
         changes = self.keyspace.changes
@@ -139,7 +154,7 @@ class Saving:
             path.parent.mkdir(exist_ok=True)
             synced = bool(self.values[f"{kind}-incremental-fsync"])
             file = SnapshotFile(path, bool(self.values["rdbchecksum"]), synced)
-            self.snapshot = self.cut(file, is_base=is_base)
+            self.snapshot = self.cut(file, is_base=is_base, position=position)
             keys = self.snapshot.keys
             self.task = asyncio.ensure_future(self._write(self.snapshot, file, keep))
         except OSError as error:
@@ -154,30 +169,52 @@ class Saving:
             self.release()
         return {"changes": changes, "keys": keys, "slots": ranges_in(self.kept_slots())}
 
+    def export(
+        self, path: Path, position: Position | None, only_functions: bool
+    ) -> list[tuple[int, int, int]]:
+        """Like `save`, to the replicator's socket. Return the databases' sizes. Raises OSError."""
+        keyspace = self.keyspace
+        backlog_max = max(EXPORT_BACKLOG_BYTES, keyspace.used_memory // 2)
+        file = SnapshotFile(path, False, False, backlog_max)
+        slots = bytes(SLOTS) if only_functions else None
+        self.snapshot = self.cut(file, slots=slots, position=position, only_keys=position is None)
+        if only_functions:
+            self.snapshot.step(0)  # before a write makes it copy a key
+        self.task = asyncio.ensure_future(self._write(self.snapshot, file, False))
+        self.release()
+        return [
+            (database, keyspace.size(database), keyspace.expiring_size(database))
+            for database in range(int(self.values["databases"]))
+            if keyspace.size(database) and not only_functions
+        ]
+
     def cut(
         self,
         write: Callable[[bytes], object] | SnapshotFile,
         *,
         is_base: bool = False,
         slots: bytes | None = None,
+        position: Position | None = None,
+        only_keys: bool = False,
     ) -> Snapshot:
         """A snapshot of this moment, by the configuration.
 
         is_base: of a log (aof-base). slots: of these only (a byte for each); None: of all that have
-        keys here.
+        keys here. only_keys: without aux fields and functions.
         """
         aux = [
             (b"redis-ver", REDIS_VERSION.encode()),
             (b"redis-bits", b"64"),
             (b"ctime", b"%d" % int(time.time())),
             (b"used-mem", b"%d" % self.keyspace.used_memory),
+            *(position_fields(position) if position else ()),
             (b"aof-base", b"%d" % is_base),
         ]
         return Snapshot(
             self.keyspace,
             write,
-            aux=aux,
-            libraries=self.libraries(),
+            aux=() if only_keys else aux,
+            libraries=() if only_keys else self.libraries(),
             compress=bool(self.values["rdbcompression"]),
             checked=bool(self.values["rdbchecksum"]),
             policy=str(self.values["maxmemory-policy"]).encode(),
@@ -198,7 +235,8 @@ class Saving:
         except OSError as error:
             problem = error.strerror or str(error)
             operation = "fsync" if file.in_sync else "rdbSaveRio"
-            logger.warning("Write error while saving DB to the disk(%s): %s", operation, problem)
+            target = "the replicas" if file.is_socket else f"the disk({operation})"
+            logger.warning("Write error while saving DB to %s: %s", target, problem)
         except asyncio.CancelledError:
             problem = "aborted"
         finally:
@@ -219,6 +257,8 @@ class Saving:
         pace = Pace(time.monotonic(), runner.commands_processed)
         while True:
             step_us = pace.next_step_us(time.monotonic(), runner.commands_processed)
+            if file.is_socket and pace.is_busy:
+                step_us *= EXPORT_SPEEDUP
             file.gentle = pace.is_busy and not kept
             if file.waiting > WAITING_BYTES_MAX:
                 await asyncio.sleep(LOOK_SECONDS)
@@ -261,6 +301,7 @@ class Saving:
             self.own_slots(),
             checked=bool(self.values["rdbchecksum"]),
             replace=message["replace"],
+            preamble=self.executor.runner.context.effects.replicates,  # expired keys need a DEL
             on_libraries=partial(restore_libraries, self.restore_libraries, policy),
         )
         try:

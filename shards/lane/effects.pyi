@@ -37,6 +37,9 @@ class Effects:
     def only(self, audience: int) -> AbstractContextManager[None]:
         """A context in which logged commands go at most to TO_AOF, TO_REPLICAS or nobody (0)."""
 
+    def set_audience(self, audience: int) -> None:
+        """Choose the audience for the rest of the running transaction."""
+
     def published(self) -> None:
         """Send the running PUBLISH or SPUBLISH to the replicas."""
 

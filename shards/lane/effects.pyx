@@ -27,6 +27,7 @@ from shards.types.kinds cimport EntryEncoding, TypeHooks
 
 cdef enum:
     LOG_KEEP_BYTES = 1 << 20    # a larger log's memory is given back after its record
+    UNTIL_RECORD_ENDS = 4       # a bit of `excluded`
 
 TO_AOF = AUDIENCE_AOF
 TO_REPLICAS = AUDIENCE_REPLICAS
@@ -205,10 +206,16 @@ cdef void listen(Store *store) noexcept nogil:
     store_hook_nodes(store, &state.node_hook if nodes else NULL)
 
 
+cdef inline void end_restriction(EffectsState *state) noexcept nogil:
+    if unlikely(state.excluded & UNTIL_RECORD_ENDS):
+        state.excluded = 0
+
+
 cdef void forget_unheard(Store *store, EffectsState *state) noexcept nogil:
     """After consumers have gone: what commands under way have begun for them ends here."""
     if store.listening == 0:
         state.depth = 0         # they have no end that anybody sees
+        end_restriction(state)
     if not store.listening & LISTEN_RECORDS:
         state.commands = 0      # what they have logged belongs into no later log
         state.log.used = 0
@@ -275,6 +282,7 @@ cdef void end_command(Store *store) noexcept nogil:
         return
     send_record(state)
     state.transaction = 0
+    end_restriction(state)
     if store.listening & LISTEN_COMMANDS:
         while consumer != NULL:
             if consumer.end != NULL:
@@ -289,6 +297,7 @@ cdef void effects_set_aside(Store *store, EffectsState *kept) noexcept nogil:
     state.depth = 0
     state.commands = 0
     state.transaction = 0
+    state.excluded = 0
 
 
 cdef void effects_take_up(Store *store, EffectsState *kept) noexcept nogil:
@@ -296,7 +305,6 @@ cdef void effects_take_up(Store *store, EffectsState *kept) noexcept nogil:
     buffer_free(&state.log)
     kept.consumers = state.consumers
     kept.own_slots = state.own_slots
-    kept.excluded = state.excluded
     state[0] = kept[0]
     forget_unheard(store, state)
     memset(kept, 0, sizeof(EffectsState))
@@ -341,7 +349,7 @@ cdef inline void deliver(EffectsState *state, uint8_t audience) noexcept nogil:
 
 
 cdef inline uint8_t audience_of(const char *command) noexcept nogil:
-    return AUDIENCE_ALL if command[0] == c"*" else AUDIENCE_ALL ^ <uint8_t>command[0]
+    return AUDIENCE_ALL if command[0] == c"*" else AUDIENCE_ALL & ~<uint8_t>command[0]
 
 
 cdef void deliver_tagged(EffectsState *state) noexcept nogil:
@@ -622,6 +630,11 @@ cdef class Effects:
     def only(self, uint8_t audience):
         """A context in which logged commands go to this audience at most."""
         return Restriction(self, AUDIENCE_ALL ^ audience)
+
+    def set_audience(self, uint8_t audience):
+        """Choose the audience for the rest of the running transaction."""
+        if self.state.depth:
+            self.state.excluded = (AUDIENCE_ALL & ~audience) | UNTIL_RECORD_ENDS
 
     def published(self):
         """Send the running PUBLISH or SPUBLISH to the replicas."""

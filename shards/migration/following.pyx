@@ -111,7 +111,9 @@ cdef void on_swapped(void *owner, Store *store, uint32_t first, uint32_t second)
 
 cdef void on_changed(void *owner, Store *store, const Key *key, Event event,
                      int64_t count) noexcept nogil:
-    if (event == EVENT_GROUP_STATE or event == EVENT_XGROUP_CREATECONSUMER) and (
+    if (<const EffectsState *>store.hooks.effects).excluded and (<Hook *>owner).slots[key.slot]:
+        lose((<Hook *>owner).following, store, key)     # redis.set_repl: there may be no record
+    elif (event == EVENT_GROUP_STATE or event == EVENT_XGROUP_CREATECONSUMER) and (
             (<Hook *>owner).slots[key.slot]):
         note_read((<Hook *>owner).following, store, key, event == EVENT_XGROUP_CREATECONSUMER)
 
@@ -228,8 +230,6 @@ cdef class Following:
         self.end()
         if self.attached and self.keyspace.store.hooks.effects != NULL:
             effects_detach(self.keyspace.store, &self.consumer)
-            if self.context.scripts is not None:
-                self.context.scripts.unlogged = None
         self.attached = False
 
     def end(self):
@@ -247,9 +247,11 @@ cdef class Following:
         if not self.attached:
             effects_attach(self.keyspace.store, &self.consumer)
             self.attached = True
-            if self.context.scripts is not None:
-                self.context.scripts.unlogged = self.lose
-        found = lend(self.context, key, database)
+        self.keyspace.store.replaying = True    # it moves even if expired: a replica must keep it
+        try:
+            found = lend(self.context, key, database)
+        finally:
+            self.keyspace.store.replaying = False
         if isinstance(found, Lent):
             self.lent = found
             self.copying = database, key

@@ -29,6 +29,7 @@ the first one was sent; then come the commands that have changed it since
 
 The target logs the keys that it is given as if somebody had set them, the source deletes those that
 have gone. After a crash in between, a log has keys of other shards; `forget_foreign` deletes them.
+Replicas see none of this.
 
 What the runner is told of slots is told here only: those that the shard owns, without the sealed
 ones, and over them those that are open.
@@ -55,11 +56,12 @@ from persistence.migration.transfer import WHOLE, Cargo, forget, item, keep
 from persistence.rdb.dump import as_restore
 from protocol.slots import SLOTS, key_slot, mask_of
 from sessions.core.session import Session
-from shards.commands.cluster import GIVES
+from shards.commands.cluster import GIVES, TAKES
 from shards.execution.batch.executor import Executor
 from shards.execution.batch.replay import run_followed
 from shards.execution.call.runner import Runner
 from shards.execution.state.locks import Locks
+from shards.lane.effects import TO_AOF
 from shards.migration.following import Following
 from shards.migration.leaving import Changes
 
@@ -328,14 +330,14 @@ class Moving:
     def kept(self) -> bytes | None:
         """The slots that have keys here, or may: a byte for each; None: all, and only here.
 
-        It is GIVES if they are on their way to another shard, one by one.
+        It is GIVES if they are on their way to another shard, one by one, and TAKES at that one.
         """
         if not self._open:
             return self.owned
         found = bytearray(self.owned or ALL_SLOTS)
         for slot, gives in self._open.items():
             if bool(found[slot]) == gives:  # else it has got its new owner
-                found[slot] = GIVES if gives else 1
+                found[slot] = GIVES if gives else TAKES
         return bytes(found)
 
     def _tell_runner(self) -> None:
@@ -399,7 +401,8 @@ class Moving:
             case "slots-size":
                 return self._size(message["slots"])
             case "slots-put":
-                return self._put(message)
+                with self._context.effects.only(TO_AOF):
+                    return self._put(message)
             case "slots-drop":
                 self._drop(message["slots"])
             case "slots-count":
@@ -595,7 +598,8 @@ class Moving:
             # SWAPDB may have given what is logged to another database, or is logged only later.
             is_swapped = self._exchanges != self._keyspace.exchanges
             for one in range(self._context.databases) if is_swapped else (database,):
-                self._context.propagate([b"DEL", key], one)
+                with self._context.effects.only(TO_AOF):
+                    self._context.propagate([b"DEL", key], one)
 
     def _drop(self, slots: Iterable[int]) -> None:
         """The slots of `slots-put` do not come after all."""
@@ -674,7 +678,8 @@ class Moving:
         until = time.perf_counter() + STEP_SECONDS
         self._runner.refresh_time()
         while self._doomed:
-            left = forget(self._context, self._doomed[0], KEYS_AT_ONCE, *self._rest)
+            with self._context.effects.only(TO_AOF):
+                left = forget(self._context, self._doomed[0], KEYS_AT_ONCE, *self._rest)
             if left is None:
                 self._hidden.discard(self._doomed.popleft())
                 if self._freed is not None:

@@ -40,7 +40,7 @@ from shards.keyspace.keyspace cimport (
 )
 from shards.execution.state.locks cimport Ticket
 from shards.execution.state.watches cimport Watches
-from shards.lane.effects cimport effects_begin, effects_end
+from shards.lane.effects cimport LISTEN_REPLICAS, effects_begin, effects_end
 
 cdef extern from "strings.h" nogil:
     int strncasecmp(const char *, const char *, size_t)
@@ -243,6 +243,8 @@ cdef class LocalDispatcher(Dispatcher):
         native.database = store.physical[0]
         native.hash = store_hash(store, key, n)
         entry = store_find(store, &native)
+        if store.listening & LISTEN_REPLICAS:   # a late DEL would hit the key's successor there
+            return entry != NULL
         return entry != NULL and not store_is_expired(store, entry)
 
     cdef Verdict _judge_queue(self, Session session) except *:

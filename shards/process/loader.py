@@ -13,6 +13,7 @@ from typing import Any
 from actors.ipc.boot import Boot
 from persistence.files import layout, slot_files, snapshot_set
 from persistence.rdb.loading import LoadError, Loading
+from replication.stream.endpoint import stream_path
 from shards.durability.appendonly import AppendOnly
 from shards.durability.saving import Saving
 from shards.execution.call.runner import Runner
@@ -143,6 +144,8 @@ class Loader:
             sources,
             wanted,
             checked=bool(self.values["rdbchecksum"]),
+            # Replicas still have the expired keys, so these must expire here with a DEL.
+            preamble=stream_path(self.boot.directory).exists(),
             on_libraries=self.saving.on_libraries,
         )
         self.router.notify({"op": "loading"})

@@ -18,6 +18,7 @@ from persistence.files import layout
 from persistence.files.disk_trace import trace_disk
 from persistence.rdb.loading import restore_libraries
 from protocol.table import NativeTable
+from replication.stream.recording import Recording
 from sessions.acl import accounts, denials
 from sessions.acl.accounts import Accounts
 from sessions.acl.renames import use_renames
@@ -150,6 +151,8 @@ class ShardProcess:
             passage=boot.passage,
             shard=boot.index,
         )
+        has_bus = config["cluster-enabled"] and config["cluster-member"] == "server"
+        self.recording = Recording(boot.directory, self.loop, self.keyspace, published=not has_bus)
         self.port: ShardPort | None = None
         if boot.topology.nodes:
             self.port = ShardPort(
@@ -256,6 +259,7 @@ class ShardProcess:
         self.memory.note_start()
         if not self.boot.joins:
             await self.loader.load()
+        self.recording.loaded()
         # Debug builds check effects from here on; loading adds keys without any.
         self.contract = contract.watch(self.runner.context)
         self.runner.memory_limit.loaded()
@@ -285,6 +289,10 @@ class ShardProcess:
                 self.config.apply(message["changes"])
                 if self.port is not None:
                     self.port.connections.apply_tls(message["changes"])
+            case "stream-switch" if message["on"]:
+                self.recording.follow()
+            case "stream-switch":
+                self.recording.stop()
             case "join":
                 return self.loader.join()
             case "open-slots":
@@ -348,6 +356,7 @@ class ShardProcess:
 
     def _install(self, topology: Topology) -> None:
         """Speak to those that are there now, and serve the slots that are ours by now."""
+        self.recording.follow()  # the stream may have started before this shard joined
         self.links.link_all(topology)
         if self.port is not None:
             self.port.install(topology)
@@ -378,6 +387,7 @@ class ShardProcess:
 
     def _exit(self) -> None:
         self.appendonly.finish()
+        self.recording.finish()
         os._exit(0)
 
     async def _open_slots(self, states: Sequence[Sequence[int]], closing: int) -> None:

@@ -19,6 +19,7 @@ from pathlib import Path
 from typing import Final
 
 from persistence.files import durable, layout, snapshot_set
+from persistence.files.rdb_header import Position
 from router.config import Config
 from router.control.clients.refusals import NOT_SAVED, Refusals
 from router.control.durability import startup
@@ -80,6 +81,9 @@ class Saver:
         self._target = Path(), ""  # and `dir` and `dbfilename` at its cut
         # Where the last snapshot is that counts: CONFIG SET may have changed both since.
         self.saved_in = self._target
+        # Yields the replication position for a snapshot, while the shards are held.
+        self.position: Callable[[], Awaitable[Position | None]] = _nothing
+        self.loaded_position: Position | None = None  # of the snapshot that is loaded at startup
 
     def settle(self, logs: Path, *, logged: bool) -> None:
         """Finish what an earlier server has left half done. Raises LayoutError, OSError.
@@ -88,6 +92,8 @@ class Saver:
         """
         self.saved_in = self.place()
         startup.settle(self._config, logs, logged=logged)
+        if not logged:
+            self.loaded_position = startup.saved_position(*self.saved_in)
 
     def place(self) -> tuple[Path, str]:
         """Where snapshots are: the directory, and their files' name."""
@@ -189,9 +195,22 @@ class Saver:
             raise
         _log.info("Background saving started by pid %d", self._supervisor.shards[0].pid)
         self.saves += 1
+        self.run_in_background(self._end_background(number, scheduled))
+
+    def run_in_background(self, work: Awaitable[None]) -> None:
+        """Count `work` as the background save. The caller holds `busy`, which ends with it."""
+
+        async def run() -> None:
+            try:
+                await work
+            finally:
+                self.started = None
+                self.requesters.clear()
+                self._busy.release()
+
         self._given_up = False
         self.started = time.monotonic()
-        task = asyncio.get_running_loop().create_task(self._end_background(number, scheduled))
+        task = asyncio.get_running_loop().create_task(run())
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
 
@@ -212,10 +231,6 @@ class Saver:
             self.last_seconds = int(time.monotonic() - began)
             self.failed = self._refuses = False
             await self.apply()
-        finally:
-            self.started = None
-            self.requesters.clear()
-            self._busy.release()
 
     async def _note_failure(self, error: SaveError) -> None:
         """Try again by and by. Writes are refused until then, if that is configured."""
@@ -289,9 +304,13 @@ class Saver:
         self._unfinished = [self._path(shard, number, pid) for shard in shards]
         try:
             await self.barrier.hold(alone)
+            epochs = self.barrier.epochs
+            save = {"op": "save", "keep": keep, "position": await self.position()}
+            if self.barrier.epochs != epochs:
+                raise NotNow("a shard restarted during the operation")
             cuts = await asyncio.gather(
                 *(
-                    self.barrier.ask(shard, {"op": "save", "path": str(path), "keep": keep})
+                    self.barrier.ask(shard, {**save, "path": str(path)})
                     for shard, path in zip(shards, self._unfinished, strict=True)
                 )
             )

@@ -11,6 +11,7 @@ from persistence.aof import manifest as manifests
 from persistence.aof.backup import files_of_logs, has_no_commands
 from persistence.files import snapshot_set
 from persistence.files.layout import LayoutError
+from persistence.files.rdb_header import HEAD_BYTES, Position, read_position
 from persistence.rdb.merging import has_keys
 from router.config import Config
 
@@ -29,6 +30,16 @@ def settle(config: Config, logs: Path, *, logged: bool) -> None:
         _require_all_logs(config, logs)
     else:
         snapshot_set.require_accounted(directory, name)
+
+
+def saved_position(directory: Path, name: str) -> Position | None:
+    """The replication position of the snapshot, if all its files agree on one."""
+    try:
+        with snapshot_set.open_snapshot(directory, name) as files:
+            positions = {read_position(file.read(HEAD_BYTES)) for file in files}
+    except (LayoutError, OSError):
+        return None  # the shards report it when they load
+    return positions.pop() if len(positions) == 1 else None
 
 
 def _require_all_logs(config: Config, directory: Path) -> None:

@@ -101,8 +101,8 @@ async def move_some(
         leave = [key for key in found if key not in refused]
         arrive = [key for key in leave if exists is Exists.REPLACE or key not in there]
         parts = {
-            target: [[b"SHARDIS.STORE", key, b"restore"] for key in arrive],
-            source: [[b"SHARDIS.DROP", key, b"del"] for key in leave],
+            target: [[b"SHARDIS.IMPORT", key] for key in arrive],
+            source: [[b"SHARDIS.EXPORT", key] for key in leave],
         }
         if leave:
             borrowed = await transaction.bring({key: found[key] for key in arrive}, target)

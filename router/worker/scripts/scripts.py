@@ -45,6 +45,7 @@ FUNCTION: Final = 4
 """How a script was given, as the interpreter knows it."""
 TEXT: Final = 8
 """It came by EVAL: after that its client may use the digest."""
+REPL_ALL: Final = 3
 INTERPRETERS_MAX: Final = 16  # scripts that run here at once; more wait
 NEEDS_MAX: Final = 10_000  # digests of which it is remembered that they need everything
 IDLE_BYTES_MAX: Final = 32 << 20  # an interpreter with more forgets its scripts when it is done
@@ -172,6 +173,7 @@ class Attempt:
         self.session = ScriptSession(self.table, shards.databases, shards.settings)
         self.session.database = shards.database
         self.session.freeze()
+        self.audience = REPL_ALL
         self.called: list[tuple[int, int, list[bytes]]] = []  # for MONITOR
 
     async def run(self, args: list[bytes], how: int) -> bytes:
@@ -186,6 +188,7 @@ class Attempt:
             if self.undoable:
                 transaction.begin_undoable()
             reply = await self._converse(args, how & ~TEXT)
+            await self._set_audience(REPL_ALL)
             if self.undoable and self.keeps:
                 await transaction.keep()
             self.shards.host.monitors.note_script(self.called)
@@ -245,7 +248,15 @@ class Attempt:
         homes = {shards.of(key) for key in keys}
         is_one_shards = len(homes) == 1 and names_all and command.name not in SPECIAL
         home = homes.pop() if is_one_shards else None
+        await self._set_audience(self.scripts.audience)
         return await inside.run_command(home, command, args)
+
+    async def _set_audience(self, audience: int) -> None:
+        """Pass redis.set_repl on to the shards."""
+        if audience != self.audience:
+            self.audience = audience
+            for shard in filter(self.transaction.holds, range(self.shards.count)):
+                await self.inside.run_locked(shard, [[b"SHARDIS.AUDIENCE", b"%d" % audience]])
 
     def _run_here(self, command: Command, args: list[bytes], resp: int) -> bytes:
         """A command that concerns no key: PING, SELECT, TIME."""

@@ -11,7 +11,7 @@ import pytest
 from actors.ipc.passage import PLACE_BYTES, Passage
 from persistence.migration.transfer import item
 from protocol.slots import SLOTS, key_slot, mask_of
-from shards.commands.cluster import GIVES
+from shards.commands.cluster import GIVES, TAKES
 from shards.execution.scripts.scripts import ShardScripts
 from shards.execution.undo.undo import Undo
 from shards.inspect.digest import of_database
@@ -531,7 +531,7 @@ def test_open_slots_are_laid_over_those_that_a_shard_owns() -> None:
     moving.open({comes: False, goes: True})
     kept = moving.kept
     assert kept is not None
-    assert (kept[comes], kept[goes], kept[foreign]) == (1, GIVES, 0)
+    assert (kept[comes], kept[goes], kept[foreign]) == (TAKES, GIVES, 0)
     assert moving.forget_foreign() == 1
     side.rest()
     assert sorted(keyspace.keys(0)) == [b"comes", b"goes", b"own"]

@@ -1,0 +1,174 @@
+"""The replicator's end of the rings: accepts them from the shards and runs the merger.
+
+While writes arrive it polls on a short timer, which batches them and costs the shards no system
+calls. When the rings stay empty it asks for a wake-up instead.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import mmap
+import os
+import socket
+from collections import deque
+from collections.abc import Callable
+from pathlib import Path
+from typing import Final
+
+from replication.stream.endpoint import listen, read_wakeups
+from replication.stream.merger import Merger, StreamBroken, watermark
+from replication.stream.ring import Ring
+
+POLL_SECONDS: Final = 0.001
+IDLE_POLL_SECONDS: Final = 0.25
+BLOCKED_POLLS_MAX: Final = 60_000
+"""After so many POLL_SECONDS, a transaction's missing part counts as lost."""
+
+
+class Collector:
+    """One uninterrupted stream. After a loss it closes itself and calls `broken`."""
+
+    def __init__(
+        self,
+        path: Path,
+        loop: asyncio.AbstractEventLoop,
+        emit: Callable[[bytes], None],
+        broken: Callable[[str], None],
+    ) -> None:
+        self.merger = Merger()
+        self.closed = False
+        self._path = path
+        self._loop = loop
+        self._emit = emit
+        self._broken = broken
+        self._listener = listen(path)
+        self._accepted: list[socket.socket] = []  # their rings have not arrived yet
+        self._rings: dict[socket.socket, Ring] = {}
+        self._drains: deque[tuple[int, asyncio.Future[None]]] = deque()
+        self._timer: asyncio.TimerHandle | None = None
+        self._asleep = False
+        self._wakeups_requested = False
+        self._blocked_on = self._blocked_polls = 0
+        loop.add_reader(self._listener.fileno(), self._poll)
+
+    def close(self) -> None:
+        if self.closed:
+            return
+        self.closed = True
+        self._path.unlink(missing_ok=True)
+        for connection in (self._listener, *self._accepted, *self._rings):
+            self._disconnect(connection)
+        if self._timer is not None:
+            self._timer.cancel()
+        self._end_drains()
+
+    async def drain(self) -> None:
+        """Return when every write so far has been emitted, or the collector has closed."""
+        stamp = watermark()
+        self._poll()
+        if not self.closed and self.merger.merged < stamp:
+            drained = self._loop.create_future()
+            self._drains.append((stamp, drained))
+            await drained
+
+    def _poll(self, readable: socket.socket | None = None) -> None:
+        if self.closed:
+            return
+        limit = watermark()  # first: a ring that arrives later has only later records
+        try:
+            if readable is not None:
+                self._check(readable)
+            self._accept()
+            data = self.merger.merge(limit)
+            self._check_progress()
+        except (StreamBroken, OSError) as error:
+            self.close()
+            self._broken(str(error))
+            return
+        if self.merger.merged < limit:
+            self._request_spills()
+        if not self.merger.idle or self.merger.merged < limit or self._accepted:
+            self._stay_awake()
+        if data:
+            self._emit(data)
+        self._end_drains()
+
+    def _end_drains(self) -> None:
+        while self._drains and (self.closed or self._drains[0][0] <= self.merger.merged):
+            _, drained = self._drains.popleft()
+            if not drained.done():
+                drained.set_result(None)
+
+    def _request_spills(self) -> None:
+        for connection, ring in self._rings.items():
+            if ring.behind:
+                with contextlib.suppress(OSError):
+                    connection.send(b"!")
+
+    def _check_progress(self) -> None:
+        if not self._blocked_on or self.merger.blocked_on != self._blocked_on:
+            self._blocked_on, self._blocked_polls = self.merger.blocked_on, 0
+        elif self._blocked_polls > BLOCKED_POLLS_MAX:
+            raise StreamBroken("a cross-shard transaction did not commit on all its shards")
+
+    def _stay_awake(self) -> None:
+        self._wakeups_requested = False
+        if self._timer is not None and self._asleep:
+            self._timer.cancel()
+        if self._timer is None or self._asleep:
+            self._asleep = False
+            self._timer = self._loop.call_later(POLL_SECONDS, self._on_timer)
+
+    def _on_timer(self) -> None:
+        self._timer = None
+        self._blocked_polls += 1
+        self._poll()
+        if self._timer is not None or self.closed:
+            return
+        # A shard may miss the request while it writes a record, so poll once more before sleeping.
+        self._asleep, self._wakeups_requested = self._wakeups_requested, True
+        for ring in self._rings.values():
+            ring.request_wakeup()
+        delay = IDLE_POLL_SECONDS if self._asleep else POLL_SECONDS
+        self._timer = self._loop.call_later(delay, self._on_timer)
+
+    def _accept(self) -> None:
+        with contextlib.suppress(BlockingIOError):
+            while True:
+                connection, _ = self._listener.accept()
+                connection.setblocking(False)
+                self._accepted.append(connection)
+        for connection in self._accepted.copy():
+            with contextlib.suppress(BlockingIOError):
+                self._receive_ring(connection)
+
+    def _receive_ring(self, connection: socket.socket) -> None:
+        _, fds, _, _ = socket.recv_fds(connection, 1, 1)
+        if not fds:
+            raise StreamBroken("a shard failed to attach to the stream")
+        try:
+            ring = Ring(mmap.mmap(fds[0], 0))
+        finally:
+            os.close(fds[0])
+        for other in list(self._rings):  # the new shard may replace one that crashed
+            self._check(other)
+        self._accepted.remove(connection)
+        self._rings[connection] = ring
+        self.merger.add(ring)
+        self._loop.add_reader(connection.fileno(), self._poll, connection)
+        self._stay_awake()
+
+    def _check(self, connection: socket.socket) -> None:
+        """Consume a shard's wake-ups. Raises StreamBroken if it has crashed."""
+        self._stay_awake()
+        if read_wakeups(connection):
+            return
+        if not self._rings[connection].closed:
+            raise StreamBroken("a shard exited unexpectedly")
+        del self._rings[connection]
+        self._disconnect(connection)
+
+    def _disconnect(self, connection: socket.socket) -> None:
+        self._loop.remove_reader(connection.fileno())
+        connection.close()

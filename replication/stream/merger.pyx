@@ -1,0 +1,359 @@
+"""Merges the shards' rings into one replication stream in Redis's format.
+
+Contract
+1. Records go out in the order of their stamps, up to a watermark that the caller reads before
+   `merge` reads the rings. A ring that is behind lowers the watermark to its last stamp.
+2. A cross-shard transaction goes out as one MULTI/EXEC at the stamp of its earliest part. It held
+   all its locks then, so the records that its other parts overtake are for other keys. Nothing
+   passes a transaction with a missing part.
+3. FLUSHALL, FLUSHDB, SWAPDB and FUNCTION are in every part. Each goes out once, after what precedes
+   it in all parts.
+4. Other records are copied without parsing. The output never ends inside a transaction.
+"""
+
+cimport cython
+from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize
+from libc.stdint cimport INT64_MAX, int64_t, uint32_t, uint64_t
+from libc.string cimport memmove, strncasecmp
+
+from persistence.aof.log cimport PARTICIPANTS_MAX
+from protocol.buffer cimport Buffer, buffer_append, buffer_consume, buffer_free
+from protocol.native cimport CLOCK_MONOTONIC, clock_ns, likely, unlikely
+from protocol.numbers cimport format_int64
+from protocol.reply cimport reply_bulk
+from replication.stream.ring cimport (
+    RING_BEHIND, RING_CLOSED, RING_OVERFLOWED, Frame, Ring, load_acquire,
+)
+from shards.lane.records cimport (
+    EXEC_BYTES, MULTI_BYTES, SELECT_BYTES, command_length, is_multi, read_length, read_select,
+)
+
+cdef enum:
+    QUEUE_BYTES_MAX = 512 << 20     # held up in all queues, besides the largest record of each
+    KEEP_BYTES = 1 << 20            # a larger buffer is freed when it is empty
+
+
+class StreamBroken(Exception):
+    """Records have been lost, so the stream cannot continue."""
+
+
+def watermark():
+    """The stamp up to which the rings can be merged, if they are read after this call.
+
+    A shard publishes a record before anything can depend on it. So the causes of every record
+    stamped until now are already published, however idle or busy their shards are.
+    """
+    return clock_ns(CLOCK_MONOTONIC)
+
+
+@cython.final
+@cython.internal
+cdef class Queue:
+    """The frames that were read from one ring and have not gone out."""
+
+    cdef Ring ring
+    cdef Buffer frames
+    cdef size_t start           # of the next frame
+    cdef size_t end             # of the last complete frame
+    cdef int64_t last_stamp     # no unread frame has a lower one
+    cdef size_t largest
+    cdef bint closed
+
+    def __dealloc__(self):
+        buffer_free(&self.frames)
+
+    cdef inline const Frame *head(self) noexcept:
+        return <const Frame *>(self.frames.data + self.start)
+
+    cdef inline int64_t stamp(self) noexcept:
+        return self.head().stamp if self.start < self.end else INT64_MAX
+
+    cdef inline void pop(self) noexcept:
+        self.start += sizeof(Frame) + self.head().length
+
+    cdef void compact(self) noexcept:
+        if self.start == self.end:
+            self.largest = 0
+        if self.start > self.frames.used // 2:
+            buffer_consume(&self.frames, self.start)
+            self.end -= self.start
+            self.start = 0
+        if self.frames.used == 0 and self.frames.size > KEEP_BYTES:
+            buffer_free(&self.frames)
+
+
+@cython.final
+@cython.internal
+@cython.no_gc
+cdef class Part:
+    """A cursor over one shard's commands in a transaction."""
+
+    cdef Queue queue
+    cdef bytes commands
+    cdef size_t at
+    cdef uint32_t database
+
+
+@cython.final
+@cython.internal
+@cython.no_gc
+cdef class Transaction:
+    cdef list parts             # without the empty ones
+    cdef uint32_t missing
+
+
+cdef inline bint is_part(const Frame *frame) noexcept nogil:
+    return frame.transaction & PARTICIPANTS_MAX > 1
+
+
+cdef bint is_global(const char *command) noexcept nogil:
+    read_length(&command)
+    cdef size_t n = read_length(&command)
+    if n == 8:
+        return not strncasecmp(command, b"FLUSHALL", n) or not strncasecmp(command, b"FUNCTION", n)
+    if n == 7:
+        return not strncasecmp(command, b"FLUSHDB", n)
+    return n == 6 and not strncasecmp(command, b"SWAPDB", n)
+
+
+@cython.final
+cdef class Merger:
+    cdef list queues
+    cdef dict transactions      # by number, until they go out
+    cdef Buffer out
+    cdef int64_t database       # selected in the stream; -1: unknown
+    cdef size_t commands        # written of the current transaction
+    cdef size_t queue_bytes_max
+    cdef readonly int64_t merged
+    cdef readonly uint64_t blocked_on
+    cdef readonly bint idle
+
+    def __cinit__(self, size_t queue_bytes_max=QUEUE_BYTES_MAX):
+        self.queues = []
+        self.transactions = {}
+        self.database = -1
+        self.queue_bytes_max = queue_bytes_max
+
+    def __dealloc__(self):
+        buffer_free(&self.out)
+
+    def add(self, Ring ring not None):
+        cdef Queue queue = Queue.__new__(Queue)
+        queue.ring = ring
+        self.queues.append(queue)
+
+    def reselect(self):
+        self.database = -1
+
+    def merge(self, int64_t limit):
+        cdef Queue queue
+        cdef size_t queued = 0
+        self.idle = True
+        for queue in self.queues:
+            if not self._read(queue):
+                limit = min(limit, queue.last_stamp)
+        self._emit_until(limit)
+        for queue in self.queues[:]:
+            queued += queue.end - queue.start - min(queue.largest, queue.end - queue.start)
+            queue.compact()
+            if queue.closed and queue.start == queue.end:
+                self.queues.remove(queue)
+        if queued > self.queue_bytes_max:
+            raise StreamBroken("too many writes are queued behind a slow shard")
+        data = PyBytes_FromStringAndSize(self.out.data, self.out.used)
+        self.out.used = 0
+        if self.out.size > KEEP_BYTES:
+            buffer_free(&self.out)
+        return data
+
+    cdef bint _read(self, Queue queue) except -1:
+        """Empty a ring. Return whether it had all of its shard's records."""
+        cdef uint64_t state = load_acquire(&queue.ring.view.shared.state)   # before the bytes
+        cdef const Frame *frame
+        if state == RING_OVERFLOWED:
+            raise StreamBroken("the replicator fell too far behind a shard")
+        queue.closed = state == RING_CLOSED
+        if queue.ring.read_into(&queue.frames):
+            self.idle = False
+        while queue.frames.used - queue.end >= sizeof(Frame):
+            frame = <const Frame *>(queue.frames.data + queue.end)
+            if queue.frames.used - queue.end - sizeof(Frame) < frame.length:
+                break
+            queue.end += sizeof(Frame) + frame.length
+            queue.last_stamp = frame.stamp
+            queue.largest = max(queue.largest, <size_t>frame.length)
+            if unlikely(is_part(frame)):
+                self._add_part(queue, frame)
+        return state != RING_BEHIND
+
+    cdef int _add_part(self, Queue queue, const Frame *frame) except -1:
+        cdef object number = frame.transaction
+        cdef Transaction transaction = self.transactions.get(number)
+        cdef const char *data = <const char *>(frame + 1)
+        cdef size_t n = frame.length
+        cdef Part part
+        if transaction is None:
+            transaction = self.transactions[number] = Transaction.__new__(Transaction)
+            transaction.parts = []
+            transaction.missing = frame.transaction & PARTICIPANTS_MAX
+        transaction.missing -= 1
+        if is_multi(data, n):
+            data += <size_t>MULTI_BYTES
+            n -= MULTI_BYTES + EXEC_BYTES
+        if n:
+            part = Part.__new__(Part)
+            part.queue = queue
+            part.commands = PyBytes_FromStringAndSize(data, n)
+            part.database = frame.database
+            transaction.parts.append(part)
+        elif not transaction.missing and not transaction.parts:
+            del self.transactions[number]
+        return 0
+
+    cdef int _emit_until(self, int64_t limit) except -1:
+        cdef Queue queue, first = None
+        cdef int64_t stamp, lowest, second
+        self.blocked_on = 0
+        while True:
+            lowest = second = INT64_MAX
+            for queue in self.queues:
+                stamp = queue.stamp()
+                if stamp < lowest:
+                    first, lowest, second = queue, stamp, lowest
+                elif stamp < second:
+                    second = stamp
+            if lowest > limit or lowest == INT64_MAX:
+                self.merged = max(self.merged, limit)
+                return 0
+            if unlikely(is_part(first.head())):
+                if not self._emit_head(self._break_tie(first) if second == lowest else first):
+                    self.merged = lowest - 1
+                    return 0
+                continue
+            second = min(second, limit, INT64_MAX - 1)
+            while first.stamp() <= second and likely(not is_part(first.head())):
+                self._emit_plain(first.head())
+                first.pop()
+
+    cdef Transaction _transaction_at(self, const Frame *frame):
+        """None unless the frame is a part with commands that have not gone out."""
+        return self.transactions.get(frame.transaction) if frame.length else None
+
+    cdef Queue _break_tie(self, Queue queue):
+        """The queue to take from, so that no part overtakes a record with the same stamp."""
+        cdef int64_t stamp = queue.stamp()
+        cdef Transaction transaction
+        cdef Part part
+        for _ in self.queues:
+            transaction = self._transaction_at(queue.head())
+            if transaction is None:
+                break
+            for part in transaction.parts:
+                if (part.queue.stamp() == stamp
+                        and part.queue.head().transaction != queue.head().transaction):
+                    queue = part.queue
+                    break
+            else:
+                break
+        return queue
+
+    cdef bint _emit_head(self, Queue queue) except -1:
+        """Return False if the frame belongs to an incomplete transaction."""
+        cdef const Frame *frame = queue.head()
+        cdef Transaction transaction = self._transaction_at(frame)
+        if not is_part(frame):
+            self._emit_plain(frame)
+        elif transaction is not None:
+            if transaction.missing:
+                self.blocked_on = frame.transaction
+                return False
+            del self.transactions[frame.transaction]
+            self._emit_transaction(transaction.parts)
+        queue.pop()
+        return True
+
+    cdef inline void _emit_plain(self, const Frame *frame) noexcept:
+        cdef const char *data = <const char *>(frame + 1)
+        cdef size_t head = 0
+        if unlikely(frame.length == 0):
+            return
+        if unlikely(<int64_t>frame.database != self.database):
+            if is_multi(data, frame.length):
+                head = MULTI_BYTES      # Redis 7.2 puts SELECT after MULTI
+                buffer_append(&self.out, data, head)
+            self._select(frame.database)
+        buffer_append(&self.out, data + head, frame.length - head)
+        self.database = frame.last_database
+
+    cdef int _emit_transaction(self, list parts) except -1:
+        cdef size_t start = self.out.used, n
+        cdef bint more = True
+        cdef Part part
+        buffer_append(&self.out, b"*1\r\n$5\r\nMULTI\r\n", MULTI_BYTES)
+        self.commands = 0
+        while more:
+            more = False
+            for part in parts:
+                self._emit_until_global(part)
+            for part in parts:
+                if part.at < <size_t>len(part.commands):
+                    n = command_length(PyBytes_AS_STRING(part.commands) + part.at)
+                    if not more:
+                        self._emit_command(part, n)
+                    part.at += n
+                    more = True
+        if self.commands > 1:
+            buffer_append(&self.out, b"*1\r\n$4\r\nEXEC\r\n", EXEC_BYTES)
+        else:
+            self.out.used -= MULTI_BYTES
+            memmove(self.out.data + start, self.out.data + start + <size_t>MULTI_BYTES,
+                    self.out.used - start)
+        return 0
+
+    cdef int _emit_until_global(self, Part part) except -1:
+        cdef const char *command
+        cdef size_t n
+        while part.at < <size_t>len(part.commands):
+            command = PyBytes_AS_STRING(part.commands) + part.at
+            if is_global(command):
+                break
+            n = command_length(command)
+            if not read_select(command, n, &part.database):
+                self._emit_command(part, n)
+            part.at += n
+        return 0
+
+    cdef void _emit_command(self, Part part, size_t n) noexcept:
+        if <int64_t>part.database != self.database:
+            self._select(part.database)
+        buffer_append(&self.out, PyBytes_AS_STRING(part.commands) + part.at, n)
+        self.commands += 1
+
+    cdef void _select(self, uint32_t database) noexcept:
+        cdef char digits[24]
+        buffer_append(&self.out, b"*2\r\n$6\r\nSELECT\r\n", SELECT_BYTES)
+        reply_bulk(&self.out, digits, <size_t>format_int64(digits, database))
+        self.database = database
+
+    def check(self):
+        cdef Queue queue
+        cdef Transaction transaction
+        cdef const Frame *frame
+        cdef size_t at
+        cdef int64_t stamp
+        queued = dict.fromkeys(self.transactions, 0)
+        for queue in self.queues:
+            queue.ring.check()
+            assert queue.start <= queue.end <= queue.frames.used
+            at, stamp = queue.start, 0
+            while at < queue.end:
+                frame = <const Frame *>(queue.frames.data + at)
+                assert stamp <= frame.stamp <= queue.last_stamp
+                stamp = frame.stamp
+                if self._transaction_at(frame) is not None:
+                    queued[frame.transaction] += 1
+                at += sizeof(Frame) + frame.length
+            assert at == queue.end
+        for number, transaction in self.transactions.items():
+            assert len(transaction.parts) == queued[number]
+            assert 0 < transaction.missing + len(transaction.parts) <= number & PARTICIPANTS_MAX

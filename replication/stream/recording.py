@@ -1,0 +1,99 @@
+"""A shard's end of the replication stream: its ring and its connection to the replicator."""
+
+from __future__ import annotations
+
+import asyncio
+import mmap
+import os
+import socket
+import time
+from typing import Final
+
+from replication.stream.endpoint import read_wakeups, stream_path
+from replication.stream.producer import Producer
+from replication.stream.ring import HEADER_BYTES, Ring
+from shards.keyspace.keyspace import Keyspace
+
+RING_BYTES: Final = 2 << 20
+EXIT_SECONDS_MAX: Final = 1.0
+"""How long an exiting shard waits for room in its ring. After that, replicas need a full sync."""
+EXIT_POLL_SECONDS: Final = 0.001
+
+
+class Recording:
+    """`published`: whether PUBLISH is replicated."""
+
+    def __init__(
+        self,
+        directory: str,
+        loop: asyncio.AbstractEventLoop,
+        keyspace: Keyspace,
+        *,
+        published: bool,
+    ) -> None:
+        self._path = stream_path(directory)
+        self._loop = loop
+        self._keyspace = keyspace
+        self._published = published
+        self._loaded = False
+        self._producer: Producer | None = None
+        self._ring_fd = -1
+        self._connection: socket.socket | None = None
+
+    def loaded(self) -> None:
+        """The shard has loaded its data, so changes from now on belong in the stream."""
+        self._loaded = True
+        self.follow()
+
+    def follow(self) -> None:
+        """Record if the stream is on. Raises OSError."""
+        if self._connection is not None:
+            self._on_readable()  # it may belong to a stream that has ended
+        if self._connection is not None or not self._loaded or not self._path.exists():
+            return
+        producer = self._producer or self._attach()
+        if self._path.is_file():  # see record_from_boot
+            return
+        connection = self._connection = socket.socket(socket.AF_UNIX)
+        try:
+            connection.connect(str(self._path))
+            socket.send_fds(connection, [b"!"], [self._ring_fd])
+        except (ConnectionError, FileNotFoundError):  # the replicator is gone
+            self.stop()
+            return
+        connection.setblocking(False)
+        producer.wake_through(connection.fileno())
+        self._loop.add_reader(connection.fileno(), self._on_readable)
+
+    def stop(self) -> None:
+        if self._producer is not None:
+            self._producer.detach()
+            self._producer = None
+            os.close(self._ring_fd)
+        if self._connection is not None:
+            self._loop.remove_reader(self._connection.fileno())
+            self._connection.close()
+            self._connection = None
+
+    def finish(self) -> None:
+        """Hand over the last records before a planned exit, so that the stream continues."""
+        if self._producer is not None:
+            deadline = time.monotonic() + EXIT_SECONDS_MAX
+            while not self._producer.flush() and time.monotonic() < deadline:
+                time.sleep(EXIT_POLL_SECONDS)
+            self._producer.close()
+
+    def _attach(self) -> Producer:
+        self._ring_fd = os.memfd_create("shardis-stream")
+        os.ftruncate(self._ring_fd, HEADER_BYTES + RING_BYTES)
+        self._producer = Producer(Ring(mmap.mmap(self._ring_fd, 0)))
+        self._producer.attach(self._keyspace, published=self._published)
+        return self._producer
+
+    def _on_readable(self) -> None:
+        assert self._connection is not None
+        assert self._producer is not None
+        if read_wakeups(self._connection):
+            self._producer.flush()
+        else:
+            self.stop()

@@ -1,0 +1,22 @@
+from mmap import mmap
+from typing import final
+
+HEADER_BYTES: int
+
+@final
+class Ring:
+    """`memory` has HEADER_BYTES plus a power of two, all zero at first."""
+
+    def __init__(self, memory: mmap | bytearray) -> None: ...
+    @property
+    def behind(self) -> bool:
+        """Whether the shard has records that did not fit."""
+
+    @property
+    def closed(self) -> bool:
+        """Whether the shard wrote all its records and exited on purpose."""
+
+    def request_wakeup(self) -> None:
+        """Have the shard signal its next record. It may miss one that it is writing right now."""
+
+    def check(self) -> None: ...

@@ -1,0 +1,158 @@
+"""Joins the snapshots that the shards send for a full sync into one RDB.
+
+Each shard sends frames (persistence/snapshot/snapshot_file.pxd). The shards take turns, switching
+only between values, so they all serialize and compress in parallel. A slow reader slows down their
+snapshots but not their clients.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+import tempfile
+from collections import Counter
+from collections.abc import AsyncIterator
+from contextlib import AsyncExitStack, asynccontextmanager
+from dataclasses import dataclass
+from struct import Struct
+from typing import IO, Final
+
+from persistence.files.crc64 import checksum
+from persistence.rdb.merging import CHECKSUM_BYTES, END, SIGNATURE_BYTES
+from persistence.snapshot.snapshot_file import ENDS_INSIDE_VALUE, ENDS_SNAPSHOT
+from replication.stream.endpoint import SnapshotReply
+
+CHUNK_BYTES: Final = 256 << 10
+QUEUED_CHUNKS_MAX: Final = 8
+SPOOL_BYTES: Final = 1 << 20
+"""Written to the temporary file, or read from it, at a time."""
+FRAME: Final = Struct("=QQ")
+SELECTDB: Final = b"\xfe"
+RESIZEDB: Final = b"\xfb"
+ABORTED: Final = "a shard aborted its snapshot"
+
+
+class SyncError(Exception):
+    """The snapshot for a full sync failed."""
+
+
+@dataclass(frozen=True, slots=True)
+class Rdb:
+    """Iterating yields the bytes once, and may raise SyncError."""
+
+    chunks: AsyncIterator[bytes]
+    size: int | None = None  # unknown if it is diskless
+
+    def __aiter__(self) -> AsyncIterator[bytes]:
+        return self.chunks
+
+
+@asynccontextmanager
+async def receive(listener: socket.socket, reply: SnapshotReply) -> AsyncIterator[Rdb]:
+    """Read from the shards, which have all connected. Raises OSError, SyncError."""
+    queue: asyncio.Queue[bytes | SyncError | None] = asyncio.Queue(QUEUED_CHUNKS_MAX)
+    turn = asyncio.Lock()
+    heads = []
+    async with AsyncExitStack() as stack:
+        for _ in reply["sizes"]:
+            connection, _ = listener.accept()
+            reader, writer = await asyncio.open_unix_connection(sock=connection, limit=CHUNK_BYTES)
+            stack.callback(writer.close)
+            length, _ = await _read_frame(reader)
+            heads.append(await _read(reader, length))
+            stack.callback(asyncio.create_task(_forward(reader, turn, queue)).cancel)
+        head = max(head[:SIGNATURE_BYTES] for head in heads)
+        head += b"".join(head[SIGNATURE_BYTES:] for head in heads) + _size_hints(reply)
+        yield Rdb(_chunks(head, queue, len(heads), reply["checked"]))
+
+
+async def _chunks(
+    head: bytes, queue: asyncio.Queue[bytes | SyncError | None], shards: int, checked: bool
+) -> AsyncIterator[bytes]:
+    crc = checksum(head)
+    yield head
+    while shards:
+        chunk = await queue.get()
+        if isinstance(chunk, SyncError):
+            raise chunk
+        if chunk is None:
+            shards -= 1
+            continue
+        if checked:
+            crc = checksum(chunk, crc)
+        yield chunk
+    yield END + (checksum(END, crc) if checked else 0).to_bytes(CHECKSUM_BYTES, "little")
+
+
+async def _forward(
+    reader: asyncio.StreamReader, turn: asyncio.Lock, queue: asyncio.Queue[bytes | SyncError | None]
+) -> None:
+    """Queue one shard's keys, then None. After a failure inside a value it keeps the turn."""
+    ending = None
+    try:
+        while ending != ENDS_SNAPSHOT:
+            has_turn = ending == ENDS_INSIDE_VALUE
+            length, ending = await _read_frame(reader)
+            if not has_turn:
+                await turn.acquire()
+            for at in range(0, length, CHUNK_BYTES):
+                await queue.put(await _read(reader, min(CHUNK_BYTES, length - at)))
+            if ending != ENDS_INSIDE_VALUE:
+                turn.release()
+    except SyncError as error:
+        await queue.put(error)
+    else:
+        await queue.put(None)
+
+
+async def _read_frame(reader: asyncio.StreamReader) -> tuple[int, ...]:
+    return FRAME.unpack(await _read(reader, FRAME.size))
+
+
+async def _read(reader: asyncio.StreamReader, length: int) -> bytes:
+    try:
+        return await reader.readexactly(length)
+    except (asyncio.IncompleteReadError, OSError):
+        raise SyncError(ABORTED) from None
+
+
+def _size_hints(reply: SnapshotReply) -> bytes:
+    """Each database's total size, so that Redis allocates its tables once."""
+    keys: Counter[int] = Counter()
+    expiring: Counter[int] = Counter()
+    for sizes in reply["sizes"]:
+        for database, count, with_ttl in sizes:
+            keys[database] += count
+            expiring[database] += with_ttl
+    return b"".join(
+        SELECTDB + _length(database) + RESIZEDB + _length(count) + _length(expiring[database])
+        for database, count in sorted(keys.items())
+    )
+
+
+def _length(number: int) -> bytes:
+    return bytes([number]) if number < 0x40 else b"\x81" + number.to_bytes(8, "big")
+
+
+@asynccontextmanager
+async def spool(rdb: Rdb, directory: str) -> AsyncIterator[Rdb]:
+    """Write an RDB to an unnamed file at full speed, to read it back. Raises OSError, SyncError."""
+    with tempfile.TemporaryFile(prefix="temp-", suffix=".rdb", dir=directory) as file:
+        pending = bytearray()
+        async for chunk in rdb:
+            pending += chunk
+            if len(pending) >= SPOOL_BYTES:
+                await asyncio.to_thread(file.write, pending)
+                pending = bytearray()
+        await asyncio.to_thread(file.write, pending)
+        size = file.tell()
+        file.seek(0)
+        yield Rdb(_read_back(file), size)
+
+
+async def _read_back(file: IO[bytes]) -> AsyncIterator[bytes]:
+    try:
+        while chunk := await asyncio.to_thread(file.read, SPOOL_BYTES):
+            yield chunk
+    except OSError as error:
+        raise SyncError(f"can't read the temporary RDB file: {error.strerror}") from None

@@ -1,0 +1,143 @@
+"""The replicator's source of commands and snapshots."""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import AsyncExitStack, asynccontextmanager
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+from actors.ipc.boot import Boot
+from actors.ipc.control import ControlFailure, Message
+from replication.stream.collector import Collector
+from replication.stream.endpoint import SnapshotReply, SnapshotRequest, Switch, listen, stream_path
+from replication.stream.snapshot import Rdb, SyncError, receive, spool
+
+OnCut = Callable[[], Awaitable[tuple[str, int, int]]]
+"""Yields the replication id, offset and selected database that a snapshot corresponds to."""
+
+
+class Stream:
+    """`emit` gets whole commands and transactions. `ask` sends a request to the router.
+
+    If records are lost, the stream stops and calls `broken` with the reason.
+    """
+
+    def __init__(
+        self,
+        boot: Boot,
+        loop: asyncio.AbstractEventLoop,
+        emit: Callable[[bytes], None],
+        broken: Callable[[str], None],
+        ask: Callable[[Message], Awaitable[Any]],
+    ) -> None:
+        self._directory = boot.directory
+        self._loop = loop
+        self._emit = emit
+        self._broken = broken
+        self._ask = ask
+        self._collector: Collector | None = None
+        self._snapshot_names = (f"rdb.{boot.epoch}.{number}" for number in itertools.count())
+        self._cuts: dict[str, OnCut] = {}  # by socket path
+
+    @property
+    def running(self) -> bool:
+        return self._collector is not None
+
+    async def start(self) -> None:
+        """Record in all shards. No cross-shard write may commit until this returns."""
+        try:
+            if self._collector is None:
+                path = stream_path(self._directory)
+                self._collector = Collector(path, self._loop, self._emit, self._break)
+            await self._ask({**Switch(op="stream-switch", on=True)})
+        except (OSError, ControlFailure) as error:
+            self._break(f"can't start the replication stream: {error}")
+
+    async def stop(self) -> None:
+        """Stop recording, and discard what has not been emitted."""
+        self._close()
+        path = stream_path(self._directory)
+        from_boot = path.is_file()
+        path.unlink(missing_ok=True)
+        if from_boot:  # the shards have no connection that could close
+            await self._ask({**Switch(op="stream-switch", on=False)})
+
+    async def drain(self) -> None:
+        """Return when every write so far has been emitted, or the stream has stopped."""
+        if self._collector is not None:
+            await self._collector.drain()
+
+    def reselect(self) -> None:
+        """Put a SELECT before the next command."""
+        if self._collector is not None:
+            self._collector.merger.reselect()
+
+    def topology_changed(self) -> None:
+        """A shard that started without finding the socket is not recording."""
+        if self.running and not stream_path(self._directory).exists():
+            self._break("the socket of the replication stream was deleted")
+
+    def _close(self) -> None:
+        if self._collector is not None:
+            self._collector.close()
+            self._collector = None
+
+    def _break(self, reason: str) -> None:
+        self._close()
+        self._broken(reason)
+
+    @asynccontextmanager
+    async def snapshot(
+        self, *, diskless: bool, only_functions: bool, on_cut: OnCut, record: bool = True
+    ) -> AsyncIterator[Rdb]:
+        """One RDB of all shards. Leaving the block aborts it. Raises SyncError.
+
+        `on_cut` is called while the shards are held, after every write in the snapshot has been
+        emitted. With `record`, the stream starts then if it is off.
+        """
+        await self.drain()  # so that little is left to wait for while the shards are held
+        path = Path(self._directory, next(self._snapshot_names))
+        request = SnapshotRequest(
+            op="stream-snapshot",
+            path=str(path),
+            diskless=diskless,
+            only_functions=only_functions,
+            starts_stream=record and not self.running,
+        )
+        async with AsyncExitStack() as stack:
+            self._cuts[str(path)] = partial(self._at_cut, on_cut, record)
+            stack.callback(self._cuts.pop, str(path))
+            stack.callback(path.unlink, missing_ok=True)
+            try:
+                listener = stack.enter_context(listen(path))
+                reply: SnapshotReply = await self._ask({**request})
+                if reply["error"]:
+                    if request["starts_stream"] and self.running:  # perhaps after the hold ended
+                        self._break(reply["error"])
+                    raise SyncError(reply["error"])
+                rdb = await stack.enter_async_context(receive(listener, reply))
+                if not diskless:
+                    rdb = await stack.enter_async_context(spool(rdb, reply["directory"]))
+            except (OSError, ControlFailure) as error:
+                raise SyncError(str(error)) from None
+            yield rdb
+
+    async def cut(self, path: str) -> tuple[str, int, int] | None:
+        """Answer the router's `Cut`."""
+        try:
+            return await self._cuts[path]() if path in self._cuts else None
+        except SyncError:
+            return None
+
+    async def _at_cut(self, on_cut: OnCut, record: bool) -> tuple[str, int, int]:
+        if record and not self.running:
+            await self.start()
+        await self.drain()
+        if record and not self.running:
+            raise SyncError("the replication stream has stopped")
+        self.reselect()
+        return await on_cut()

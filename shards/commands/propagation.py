@@ -1,0 +1,44 @@
+"""Propagation of server-wide commands that ran on one shard only, at its own port.
+
+A replica would apply them to all its data, so it is sent their effect instead.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import TYPE_CHECKING, Final
+
+from persistence.rdb.libraries import pack_libraries
+from shards.lane.effects import TO_AOF, TO_REPLICAS
+
+if TYPE_CHECKING:
+    from shards.lane.context import Context
+
+UNLINK_KEYS_MAX: Final = 1024
+
+
+def propagate_flush(ctx: Context, args: list[bytes], databases: Iterable[int]) -> None:
+    """Call before flushing. O(keys) at a shard's port while replicating, otherwise O(1)."""
+    if not ctx.effects.replicates or ctx.transaction is not None or ctx.own_slots is None:
+        ctx.propagate(args)
+        return
+    with ctx.effects.only(TO_AOF):
+        ctx.propagate(args)
+    keyspace = ctx.keyspace
+    slots = [slot for slot, is_ours in enumerate(ctx.own_slots) if is_ours]
+    with ctx.effects.only(TO_REPLICAS):
+        for database in filter(keyspace.size, databases):
+            for slot in slots:
+                keys = keyspace.slot_keys(database, slot, keyspace.slot_size(database, slot))
+                for at in range(0, len(keys), UNLINK_KEYS_MAX):
+                    ctx.propagate([b"UNLINK", *keys[at : at + UNLINK_KEYS_MAX]], database)
+
+
+def propagate_libraries(ctx: Context) -> None:
+    """Cluster clients repeat a FUNCTION write on every shard, so make it idempotent."""
+    if ctx.effects.replicates and ctx.transaction is None and ctx.cluster:
+        with ctx.effects.only(TO_AOF):
+            ctx.propagate_raw()
+        libraries = pack_libraries(ctx.scripts.functions.codes, ctx.settings.rdbcompression)
+        with ctx.effects.only(TO_REPLICAS):
+            ctx.propagate([b"FUNCTION", b"RESTORE", libraries, b"FLUSH"])

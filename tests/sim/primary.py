@@ -1,0 +1,141 @@
+"""A simulated server whose stream is merged at random moments and applied by a replica."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Sequence
+from functools import reduce
+from pathlib import Path
+
+from persistence.rdb.loader import RdbLoader
+from replication.stream.merger import Merger, watermark
+from replication.stream.producer import Producer
+from replication.stream.ring import HEADER_BYTES, Ring
+from shards.execution.batch.replay import Replay
+from shards.inspect.digest import of_database
+from shards.inspect.digest_parts import xor
+from tests.differential.test_effects import split
+from tests.sim.requests import DATABASES
+from tests.sim.router import MovingWorld
+from tests.sim.sharers import Call, Sharer, live
+from tests.sim.world import Options, SimShard
+from tests.support.resp_client import encode
+from tests.support.snapshots import save
+
+MERGE_CHANCE = 0.1
+
+
+class Script(Sharer):
+    """A client that sends the given pipelines, each when the one before is answered."""
+
+    def __init__(self, world: Primary, pipelines: Iterable[Sequence[Call]]) -> None:
+        self.pipelines = [list(calls) for calls in pipelines if calls]
+        self.replies: list[bytes] = []
+        world.scripts.append(self)
+        worker = world.random.choice(world.workers)
+        super().__init__(world, worker, len(world.scripts), tuple, self._heard)
+        self.quota = sum(map(len, self.pipelines))
+
+    def pipeline(self) -> list[Call]:
+        return self.pipelines.pop(0)
+
+    def _heard(self, call: Call, reply: bytes) -> None:
+        self.replies.append(reply)
+
+
+class Primary(MovingWorld):
+    """`on_applied` is called after each command or transaction that the replica applies."""
+
+    def __init__(self, seed: int, directory: Path, ring_bytes: int = 4096) -> None:
+        super().__init__(seed, Options(clients=0, deaths=0, hang_ups=0), directory, moves=0)
+        self.scripts: list[Sharer] = []
+        self.merger = Merger()
+        self.producers: list[Producer] = []
+        for shard in self.shards:
+            ring = Ring(bytearray(HEADER_BYTES + ring_bytes))
+            self.merger.add(ring)
+            self.producers.append(Producer(ring))
+            self.producers[-1].attach(shard.keyspace, published=True)
+        self.stream: list[list[bytes]] = []
+        self.on_applied: Callable[[], object] = int
+        self.full_sync()
+
+    def full_sync(self) -> None:
+        """Replace the replica with a snapshot. No transaction may be in flight."""
+        self.drain()
+        self.merger.reselect()
+        self.selected = b"invalid"
+        self.replica = SimShard(self, 0, 1)
+        runner = self.replica.executor.runner
+        runner.set_slots(None)
+        for shard in self.shards:
+            assert RdbLoader(self.replica.keyspace, save(shard.keyspace), preamble=True).step(10**9)
+        runner.context.scripts.functions.restore(libraries(self.shards[0]), b"FLUSH")
+
+    def merge(self) -> None:
+        unit: list[list[bytes]] = []
+        for args in split(self.merger.merge(watermark())):
+            unit.append(args)
+            if args == [b"EXEC"] or (unit[0] != [b"MULTI"] and args[0] != b"SELECT"):
+                self._apply(unit)
+                unit = []
+        assert not unit
+        self.merger.check()
+        shard = self.random.choice(self.shards)
+        if shard.stopped_until_us <= self.clock.now_us:
+            self.producers[shard.index].flush()
+
+    def _apply(self, unit: list[list[bytes]]) -> None:
+        data = b""
+        for args in unit:
+            if args[0] == b"SELECT":
+                self.selected = args[1]
+                continue
+            self.stream.append(args)
+            if args not in ([b"MULTI"], [b"EXEC"]):
+                data += encode("SELECT", self.selected) + encode(*args)
+        replay = Replay(self.replica.executor.runner, data)  # it refuses internal commands
+        replay.step(0)
+        assert replay.first_error is None, unit
+        self.on_applied()
+
+    def drain(self) -> None:
+        stamp = watermark()
+        while self.merger.merged < stamp:
+            unflushed = [producer for producer in self.producers if not producer.flush()]
+            self.merge()
+            assert unflushed or not self.merger.blocked_on
+
+    def run_until(self, condition: Callable[[], object] = bool) -> None:
+        """Run until the condition holds or nothing is left to happen."""
+        while not condition() and self.clock.step():
+            if self.random.random() < MERGE_CHANCE:
+                self.merge()
+
+    def call(self, *calls: Call) -> list[bytes]:
+        """Send a pipeline and return its replies."""
+        client = Script(self, [calls])
+        self.run_until(lambda: len(client.replies) == len(calls))
+        return client.replies
+
+    def finish(self) -> None:
+        """Run to the end. The replica must then have the same keys, expired ones included."""
+        self.run_until()
+        live(self, self.scripts)
+        self.drain()
+        for database in range(DATABASES):
+            sizes = [shard.keyspace.size(database) for shard in self.shards]
+            assert self.replica.keyspace.size(database) == sum(sizes)
+            digests = [digest(shard, database) for shard in self.shards]
+            assert digest(self.replica, database) == reduce(xor, digests)
+        assert sorted(libraries(self.replica)) == sorted(libraries(self.shards[0]))
+
+
+def libraries(shard: SimShard) -> list[bytes]:
+    return list(shard.executor.runner.context.scripts.functions.codes)
+
+
+def digest(shard: SimShard, database: int) -> bytes:
+    runner = shard.executor.runner
+    runner.refresh_time()
+    runner.context.database = database
+    return of_database(runner.context)

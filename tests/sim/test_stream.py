@@ -1,0 +1,172 @@
+"""The schedules that could make the replication stream differ from the primary's history."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from tests.differential.grammar import Draw
+from tests.differential.test_effects import Recorder
+from tests.sim.primary import Primary, Script
+from tests.sim.sharers import each_seed, keys_of_all_shards, trouble
+from tests.sim.world import Options
+from tests.support.slots import SLOTS
+from tests.support.workload import next_commands
+
+A, B, C, A2, B2, C2 = keys_of_all_shards(6)
+ROUGH = Options(deaths=0, worker_deaths=2, stops=6, hang_ups=2)
+
+
+@pytest.fixture
+def world(tmp_path: Path) -> Iterator[Primary]:
+    world = Primary(1, tmp_path, ring_bytes=256)
+    yield world
+    world.abandon()
+
+
+def counter(world: Primary, key: bytes) -> int:
+    return int(world.replica.keyspace.read_string(0, key) or 0)
+
+
+def add_random_clients(world: Primary, seed: int) -> None:
+    draw = Draw(seed)
+    for _ in range(4):
+        Script(world, ([*map(tuple, next_commands(draw))] for _ in range(60)))
+
+
+def test_a_replica_follows_all_commands_through_moves_and_worker_crashes(tmp_path: Path) -> None:
+    def run(seed: int) -> None:
+        world = Primary(seed, tmp_path)
+        add_random_clients(world, seed)
+        trouble(world, ROUGH, world.scripts)
+        for _ in range(2):
+            world.at_random(world.begin_move)
+        world.finish()
+
+    each_seed(16, run)
+
+
+def test_a_replica_sees_neither_an_effect_without_its_cause_nor_half_a_transaction(
+    tmp_path: Path,
+) -> None:
+    def run(seed: int) -> None:
+        world = Primary(seed, tmp_path, ring_bytes=64)
+
+        def check() -> None:
+            assert counter(world, B) - counter(world, A) in (0, 1)
+            assert counter(world, A2) == counter(world, B2) == counter(world, C2)
+
+        world.on_applied = check
+        Script(world, [[("INCR", B)], [("INCR", A)]] * 20)
+        Script(world, [[("MSET", A2, n, B2, n, C2, n)] for n in range(20)])
+        Script(world, [[("MULTI",), ("INCR", C2), ("INCR", B2), ("INCR", A2), ("EXEC",)]] * 20)
+        trouble(world, Options(deaths=0, stops=8, hang_ups=0), world.scripts)
+        world.finish()
+
+    each_seed(16, run)
+
+
+def test_idle_shards_and_blocked_clients_do_not_hold_the_stream_back(world: Primary) -> None:
+    Script(world, [[("BLPOP", A, 0)]])
+    Script(world, [[("BLPOP", A2, B2, 0)]])
+    world.run_until()
+    world.call(("INCR", B))
+    world.merge()
+    assert world.stream == [[b"INCR", B]]
+    world.call(("RPUSH", A, 1, 2), ("RPUSH", B2, 1, 2))
+    world.finish()
+    assert sorted(args[1] for args in world.stream if args[0] == b"LPOP") == sorted([A, B2])
+
+
+def test_nothing_passes_a_transaction_that_lacks_a_part(world: Primary) -> None:
+    Script(world, [[("MSET", A, 1, B, 1)]])
+    first, second, _ = world.shards
+    world.run_until(lambda: first.keyspace.size(0) or second.keyspace.size(0))
+    (second if first.keyspace.size(0) else first).stop(world.clock.now_us + 10**6)
+    world.call(("INCR", C))
+    world.merge()
+    assert world.stream == []
+    world.finish()
+    assert [args[0] for args in world.stream] == [b"MULTI", b"MSET", b"MSET", b"EXEC", b"INCR"]
+
+
+def test_a_stalled_shard_does_not_stall_the_writes_of_others(world: Primary) -> None:
+    until_us = world.clock.now_us + 10**6
+    world.shards[0].stop(until_us)
+    world.call(*[("INCR", B)] * 100)
+    world.drain()
+    assert counter(world, B) == 100
+    assert world.clock.now_us < until_us
+
+
+def test_slot_moves_are_invisible_and_carry_expired_keys(world: Primary) -> None:
+    world.call(("SET", A, 5, "PX", 50), ("SET", A2, "x" * 70_000, "PX", 50), ("SET", B, 1))
+    world.call(("SADD", B2, *(b"%0100d" % n for n in range(1000))), ("SET", C, 1))
+    world.drain()
+    world.stream.clear()
+    world.some_slots = lambda: range(SLOTS)  # type: ignore[method-assign]
+    while world.shards[2].keyspace.size(0) < 5:
+        assert len(world.jobs) < 50
+        world.clock.after(100_000, world.begin_move)
+        world.finish()
+    assert world.stream == []
+    assert world.call(("INCR", A), ("INCR", A2)) == [b":1\r\n"] * 2
+    world.finish()
+
+
+def test_global_commands_go_out_once_between_the_writes_around_them(world: Primary) -> None:
+    calls = [("SET", C, 1), ("FLUSHALL",), ("SET", B, 1), ("SWAPDB", 0, 1), ("SET", A, 1)]
+    world.call(("MULTI",), *calls, ("EXEC",), ("FUNCTION", "FLUSH"), ("SWAPDB", 0, 1))
+    world.call(("EVAL", "redis.call('FLUSHDB') redis.call('INCR', KEYS[1])", 1, B))
+    world.finish()
+    assert b" ".join(args[0] for args in world.stream) == (
+        b"MULTI SET FLUSHALL SET SWAPDB SET EXEC FUNCTION SWAPDB MULTI FLUSHDB INCR EXEC"
+    )
+
+
+def test_a_key_that_expires_in_a_rolled_back_script_is_deleted_on_replicas(world: Primary) -> None:
+    world.call(("SET", A, 5, "PX", 50))
+    world.clock.after(100_000, int)
+    world.run_until()
+    world.call(("EVAL", "redis.call('GET', KEYS[1]) redis.call('INCR', ARGV[1])", 1, A, B))
+    world.call(("INCR", A))
+    world.finish()
+    assert counter(world, A) == 1
+
+
+def test_a_write_is_in_the_snapshot_or_after_its_offset_but_not_both(tmp_path: Path) -> None:
+    def run(seed: int) -> None:
+        world = Primary(seed, tmp_path, ring_bytes=64)
+        for key in (A, B, C):
+            Script(world, [[("INCR", key)] * 5] * 10)
+        world.run_until(lambda: len(world.stream) > 3)
+        applied = len(world.stream)
+        world.full_sync()
+        assert len(world.stream) > applied, "no write was still in a ring"
+        world.finish()
+
+    each_seed(8, run)
+
+
+@pytest.mark.parametrize("keys", [(A, A2), (A, B)], ids=["one shard", "two shards"])
+def test_each_command_reaches_only_its_audience(world: Primary, keys: tuple[bytes, ...]) -> None:
+    aof = Recorder()
+    for shard in world.shards:
+        shard.executor.runner.context.effects.attach(aof)
+    aof.record = lambda *record: record[-1] and Recorder.record(aof, *record)  # type: ignore[method-assign]
+    script = """
+        for index, name in ipairs({'AOF', 'REPLICA', 'NONE', 'ALL'}) do
+            redis.set_repl(redis['REPL_' .. name])
+            redis.call('SELECT', index)
+            redis.call('SET', KEYS[1], name)
+            redis.call('SET', KEYS[2], name)
+            redis.call('PUBLISH', 'news', name)
+        end"""
+    world.call(("EVAL", script, 2, *keys))
+    world.drain()
+    logged = sorted((database, args[2]) for database, args in aof.logged if args[1:])
+    assert logged == [(1, b"AOF")] * 2 + [(4, b"ALL")] * 2
+    assert [world.replica.keyspace.size(database) for database in range(5)] == [0, 0, 2, 0, 2]
+    assert [args[2] for args in world.stream if args[0] == b"PUBLISH"] == [b"REPLICA", b"ALL"]
