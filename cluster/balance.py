@@ -8,6 +8,11 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass
+from typing import Final
+
+STRIPE_SLOTS: Final = 16
+"""A cluster node deals its slots out to shards in blocks of this size."""
+GOLDEN_RATIO: Final = (5**0.5 - 1) / 2
 
 
 @dataclass(slots=True)
@@ -25,11 +30,19 @@ class Plan:
         return max(shares, default=1.0)
 
 
-def make_plan(owners: Sequence[int], loads: Sequence[float], weights: Sequence[float]) -> Plan:
+def make_plan(
+    owners: Sequence[int],
+    loads: Sequence[float],
+    weights: Sequence[float],
+    *,
+    striped: bool = False,
+) -> Plan:
     """Move slots from shards with more than their share to those with less. O(slots + shards^2)
 
     They are taken from the end of what a shard has, and go to one shard until that has its share,
     so that ranges stay whole where they can. A slot that is heavier than what is to be moved stays.
+
+    striped: take blocks from all over the slot space instead, so that every range stays balanced.
     """
     total, parts = sum(loads), sum(weights)
     wanted = [total * weight / parts for weight in weights]
@@ -39,7 +52,10 @@ def make_plan(owners: Sequence[int], loads: Sequence[float], weights: Sequence[f
     before = list(now)
     found: dict[tuple[int, int], list[int]] = {}
     targets: dict[int, int] = {}  # by source, the last one
-    for slot in reversed(range(len(owners))):
+    order = list(reversed(range(len(owners))))
+    if striped:
+        order.sort(key=lambda slot: slot // STRIPE_SLOTS * GOLDEN_RATIO % 1)
+    for slot in order:
         source, load = owners[slot], loads[slot]
         empties = weights[source] == 0
         if now[source] - load / 2 < wanted[source] and not empties:

@@ -23,10 +23,11 @@ class ScriptSession:
         self.now_us = 0
         self.cluster: Any = None  # sessions.cluster.Cluster, at a shard's own port
         self.local_address = self.transport = ""
+        self.server_cluster: Any = None  # the same for all clients, if the server is one node
 
     def come_by(self, client: Any) -> None:
         """A script has begun for this client of a shard's own port; None: for a worker's."""
-        self.cluster = None if client is None else client.cluster
+        self.cluster = self.server_cluster if client is None else client.cluster
         if client is not None:
             self.local_address, self.transport = client.local_address, client.transport
 

@@ -13,3 +13,4 @@ KEYS = envelope.RUN_KEYS
 WAIT = envelope.RUN_WAIT
 MULTI = envelope.RUN_MULTI
 UNDO = envelope.RUN_UNDO
+REPLY_OFF = envelope.RUN_REPLY_OFF

@@ -40,6 +40,7 @@ from router.control.process.titles import name_router
 from router.control.program import Program
 from router.control.topology.members import Members
 from router.control.topology.stored import stored_shards
+from router.control.topology.striping import stripe_new_node
 
 DEFAULT_PIDFILE: Final = "/var/run/redis.pid"
 """Of a daemon that is not told another, as redis-server's: who replaces it looks there."""
@@ -105,6 +106,7 @@ def run(config: Config, load: Callable[[], Program]) -> int:
         place = LogPlace(config)
         place.find()
         _keep_stored_shards(config, place)
+        stripe_new_node(config, place)
         slots = first_slots(place.path, config["shards"])
         members.open(config, slots)
         predecessor.forget_unused([listeners, *members.listeners])

@@ -12,6 +12,7 @@ from router.control.durability import exporting
 from router.control.durability.libraries import libraries_beside
 from router.control.durability.recovery import OPERATIONS, Recovery
 from router.control.supervisor.child import Child, Role
+from router.control.topology.node_data import NodeData
 from router.control.topology.uniting import Uniting
 
 
@@ -23,6 +24,7 @@ class Requests:
     recovery: Recovery
     refusals: Refusals
     uniting: Uniting
+    node_data: NodeData | None
 
     def answer(self, child: Child, message: Message) -> Any:
         """The reply, or an awaitable of it. Raises ValueError for an unknown operation."""
@@ -42,6 +44,9 @@ class Requests:
             return None
         if message.get("op") == "feed-due":
             admin.feed.due.set()
+            return None
+        if message.get("op") == "cluster-relay" and self.node_data is not None:
+            self.node_data.relay(message["messages"])
             return None
         if message.get("op") == "unite":
             self.uniting.unite(message["slots"], message["shard"])

@@ -15,6 +15,7 @@ from actors.ipc.notes import Notes
 from actors.ipc.page import ROOM_FOR_SHARDS, ROOM_FOR_WORKERS, SharedPage
 from cluster.slot_map import Slots, write_anew
 from persistence.files.layout import LayoutError
+from protocol.cluster_mode import is_cluster_node
 from router.acl.users import Acl
 from router.common.daemon import write_pidfile
 from router.common.directory import PrivateDirectory
@@ -44,9 +45,11 @@ from router.control.supervisor.watchdog import Watchdog
 from router.control.topology.growth import Growth
 from router.control.topology.members import Members
 from router.control.topology.moves import Moves
+from router.control.topology.node_data import NodeData
 from router.control.topology.rebalancing import Rebalancing
 from router.control.topology.uniting import Uniting
 from sessions.acl.renames import RenameError, renames_of
+from sessions.cluster.messages import BOOT_VIEW
 
 LONG_START_SECONDS: Final = 2.0
 """After so long the dashboard starts, too, and shows how far the data are."""
@@ -109,6 +112,7 @@ async def serve(config: Config, program: Program, acl: Acl, startup: Startup) ->
                 "open-slots": admin.open_slots.state,
                 "closing-slot": admin.open_slots.closing,
                 "dropped-slots": admin.claims.state,
+                BOOT_VIEW: None if node_data is None else node_data.view.encode(),
             },
             on_request=lambda child, message: requests.answer(child, message),
             on_doubt=recovery.begin_anew,
@@ -153,7 +157,10 @@ async def serve(config: Config, program: Program, acl: Acl, startup: Startup) ->
         growth,
         acl,
     )
-    requests: Requests = Requests(admin, recovery, refusals, uniting)
+    node_data: NodeData | None = None
+    if is_cluster_node(config.values):
+        node_data = NodeData(supervisor, moves)
+    requests: Requests = Requests(admin, recovery, refusals, uniting, node_data)
     if members.file is not None:
         admin.claims.keep_in(members.file)
 

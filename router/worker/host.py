@@ -19,6 +19,8 @@ from lua.hosted import HostedScripts
 from protocol.commands import Command, F, Place
 from protocol.errors import CommandError
 from protocol.probes import BATCHED
+from protocol.requests import encode
+from protocol.run_flags import REPLY_OFF
 from protocol.table import NativeTable
 from router.worker.batching.batcher import Batcher, Runner
 from router.worker.batching.commands import CommandRunner
@@ -167,7 +169,7 @@ class Host(Barriers):
         self.dispatcher.set_slots(topology.slots)
         self.transactions.workers = len(topology.workers)
         self.transactions.set_order()
-        if self.dispatcher.cluster is not None:
+        if self.dispatcher.cluster is not None and topology.nodes:
             now_ms = time.time_ns() // 1_000_000
             self.dispatcher.cluster.set_nodes(topology.nodes)
             self.dispatcher.cluster.update(topology.slots, topology.shards, now_ms)
@@ -257,6 +259,15 @@ class Host(Barriers):
             self.subscribe(session, command, args)
         else:
             self.run_alone(session, command, args)
+
+    def resubmit(self, session: Session, args: list[bytes]) -> None:
+        """Parse a blocked command again that its shard has returned, so that it is routed anew."""
+        aliases = {name: alias for alias, name in (session.renames or {}).items()}
+        session.put_back(encode([aliases.get(args[0].upper(), args[0]), *args[1:]]))
+        if session.run_flags & REPLY_OFF:
+            session.skip_next_reply()
+        session.complete_barrier(b"")
+        self.schedule_flush()
 
     def _keys_of(self, session: Session, command: Command, args: list[bytes]) -> Iterator[bytes]:
         commands = session.waiting if command.name == "EXEC" else [args]

@@ -7,12 +7,12 @@ import gc
 import os
 import time
 from functools import partial
-from typing import Any
+from typing import Any, cast
 
 import uvloop
 import zmq
 
-from actors.ipc.boot import Boot, Topology, coordinator, link_path
+from actors.ipc.boot import REPLICATOR, Boot, Topology, coordinator, link_path
 from actors.ipc.control import ControlLink
 from actors.ipc.links import SocketLink, open_links
 from actors.ipc.zmtp import ZmtpLink
@@ -22,11 +22,13 @@ from actors.system.figures import process_figures
 from actors.system.scheduling import apply_scheduling
 from lua.hosted import HostedScripts
 from protocol.table import NativeTable
+from router.worker import node
 from router.worker.commands import key_moves
 from router.worker.host import Host
 from sessions.acl import accounts, denials
 from sessions.acl.renames import use_renames
 from sessions.cluster.cluster import Cluster
+from sessions.cluster.messages import BOOT_VIEW
 from sessions.core.session import Session
 from sessions.host import clients
 from sessions.host.clients import sessions_of
@@ -60,6 +62,10 @@ class Worker(Host):
         self.coordinator.debts = boot.debts
         if boot.topology.nodes:
             self.dispatcher.cluster = Cluster(boot.topology.nodes, self.settings)
+        view = self.settings.pop(BOOT_VIEW, None)
+        self.node: node.WorkerNode | None = None
+        if view is not None and boot.index != REPLICATOR:
+            self.node = node.WorkerNode(self, boot.page, view)
         self.zmq = zmq.Context(1)
         page, index = boot.page, boot.index
         self.connections = Connections(
@@ -212,6 +218,8 @@ class Worker(Host):
             case "open-slots":
                 self.set_open_slots(message["slots"])
                 return self.clients.settle()
+            case operation if self.node is not None and operation in node.OPERATIONS:
+                return self.node.answer(cast("Any", message))
             case operation if operation in key_moves.OPERATIONS:
                 return key_moves.answer(self.transactions, message)
             case "pause-cron":

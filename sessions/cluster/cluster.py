@@ -72,6 +72,11 @@ class Cluster:
         # CLUSTER SETSLOT at this node: slot, the other one, and whether the keys go there.
         self.open: list[tuple[int, int, bool]] = []
 
+    @classmethod
+    def of_server(cls, settings: Mapping[str, Any]) -> Cluster:
+        """For `cluster-member server`, where the bus has the nodes and the gate redirects."""
+        return cls((), settings, is_node=True)
+
     # State
 
     def set_nodes(self, nodes: Sequence[Sequence[Any]]) -> None:
@@ -207,6 +212,8 @@ class Cluster:
 
     def require_own(self, names: Iterable[bytes], reached: Reached) -> None:
         """Refuse shard channels of slots that are not this node's. Raises CommandError."""
+        if not self.nodes:  # see of_server
+            return
         slots = {key_slot(name) for name in names}
         if len(slots) > 1:
             raise CommandError(CROSS_SLOT)

@@ -15,14 +15,17 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import socket
+import ssl
 import time
-from collections.abc import Callable, Coroutine, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Iterator, Sequence
 from dataclasses import dataclass
+from functools import partial
 from typing import Any, Final, Protocol, TypeVar
 
 from protocol.errors import NOT_INTEGER, SYNTAX, CommandError
 from protocol.numbers import parse_int64
 from protocol.requests import encode
+from sessions.cluster.tunnel import Tunnel
 
 IDLE_SECONDS: Final = 10.0
 IDLE_MAX: Final = 64
@@ -221,10 +224,20 @@ class Broken(Exception):
 class Target:
     """A connection to a server that is given keys."""
 
-    def __init__(self, address: tuple[bytes, bytes], opened: socket.socket, waits: Waits) -> None:
+    def __init__(
+        self,
+        address: tuple[bytes, bytes],
+        opened: socket.socket,
+        waits: Waits,
+        tls: ssl.SSLContext | None = None,
+    ) -> None:
         self.address = address
         self.socket = opened
-        self.waits = waits
+        self._send: Callable[[Any, int], Awaitable[None]] = partial(waits.send, opened)
+        self._receive: Callable[[int], Awaitable[bytes]] = partial(waits.receive, opened)
+        if tls is not None:
+            tunnel = Tunnel(tls, self._send, self._receive)
+            self._send, self._receive = tunnel.send, tunnel.receive
         self.database = -1  # that is selected there; -1: nobody knows
         self.older = False  # it reads values as Redis 7.0 writes them
         self.idle_since = 0.0
@@ -235,7 +248,7 @@ class Target:
         """Send all of this. Raises Broken."""
         try:
             for piece in pieces(requests):
-                await self.waits.send(self.socket, piece, timeout_ms)
+                await self._send(piece, timeout_ms)
         except OSError as error:
             raise Broken(b"writing", error) from error
 
@@ -243,7 +256,7 @@ class Target:
         """The next reply, which has one line, without its end. Raises Broken."""
         try:
             while (end := self.received.find(b"\n")) < 0:
-                data = await self.waits.receive(self.socket, timeout_ms)
+                data = await self._receive(timeout_ms)
                 if not data or len(self.received) > LINE_BYTES_MAX:
                     raise ConnectionResetError
                 self.received += data
@@ -290,6 +303,7 @@ class Targets:
     ) -> None:
         self.waits = waits
         self.call_later = call_later
+        self.tls: Callable[[], ssl.SSLContext | None] = lambda: None  # for a new connection
         self.idle: list[Target] = []  # the one that was used last is the last
 
     def find(self, migration: Migration) -> Target | None:
@@ -304,6 +318,7 @@ class Targets:
             self.idle.remove(idle)
             return idle
         try:
+            tls = self.tls()
             opened = await self.waits.connect(
                 migration.host, port_number(migration.port), migration.timeout_ms
             )
@@ -312,7 +327,7 @@ class Targets:
             raise CommandError(BROKEN % b"writing") from None
         except (OSError, UnicodeError, OverflowError, ValueError):
             raise CommandError(UNREACHABLE) from None
-        return Target((migration.host, migration.port), opened, self.waits)
+        return Target((migration.host, migration.port), opened, self.waits, tls)
 
     async def node_of(self, migration: Migration) -> bytes:
         """The id of the cluster's node that is the target; b"": it is none. Raises CommandError."""

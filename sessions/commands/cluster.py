@@ -1,8 +1,8 @@
 """CLUSTER and its kin, as far as a process can answer them from what it knows of the cluster.
 
 At a shard's port they answer for that node; at the endpoint for the cluster, with the first node
-as "myself", so that cluster-aware clients may begin there. READONLY and READWRITE change nothing,
-as there are no replicas, nor does ASKING at the endpoint, which redirects nobody.
+as "myself", so that cluster-aware clients may begin there. READONLY and ASKING matter at the
+endpoint only with `cluster-member server`.
 """
 
 from __future__ import annotations
@@ -208,8 +208,9 @@ def help_(session: Session, args: list[bytes], reply: Reply) -> None:
 
 @command("READONLY", arity=1, flags=F.FAST | F.LOADING | F.STALE, **CONNECTION)
 def readonly(session: Session, args: list[bytes], reply: Reply) -> None:
-    """Allow reads from a replica, of which there are none yet. O(1)."""
+    """Allow reads from a replica. O(1)."""
     cluster_of(session)
+    session.reads_replica = True
     reply.ok()
 
 
@@ -217,6 +218,7 @@ def readonly(session: Session, args: list[bytes], reply: Reply) -> None:
 def readwrite(session: Session, args: list[bytes], reply: Reply) -> None:
     """End what READONLY began. O(1)."""
     cluster_of(session)
+    session.reads_replica = False
     reply.ok()
 
 

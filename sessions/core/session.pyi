@@ -11,6 +11,7 @@ from sessions.acl.accounts import Accounts
 from sessions.acl.permissions import Permissions
 from sessions.buffers.queue import CommandQueue
 from sessions.cluster.cluster import Cluster
+from sessions.cluster.gate import Gate
 from sessions.core.push_state import Send, Tracker, Viewer
 from sessions.stats.counts import CommandCounts
 from sessions.stats.feed import Feed
@@ -142,6 +143,8 @@ class Session:
     @property
     def accounts(self) -> Accounts: ...  # all users
     reads_replica: bool  # READONLY
+    @property
+    def cluster_flags(self) -> int: ...
     no_evict: bool
     follows_redirects: bool
     @property
@@ -214,7 +217,7 @@ class DispatcherBase:
 
     host: Any
     cluster: Cluster | None
-    gate: Any  # sessions.cluster.gate.Gate | None
+    gate: Gate | None
     debugs: bool  # the host can debug scripts
     single: bool  # one shard: what runs on every shard runs on it as it is
     query_buffer_max: int

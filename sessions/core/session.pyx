@@ -27,13 +27,16 @@ from actors.ipc.page cimport (
     page_workers,
 )
 from protocol.buffer cimport Buffer, buffer_append, buffer_free
-from protocol.envelope cimport CANCEL_ENDED, RUN_NO_TOUCH, RUN_REPLY_OFF
+from protocol.envelope cimport (
+    CANCEL_ENDED, CLUSTER_ASKING, CLUSTER_CLIENT, CLUSTER_READONLY, CLUSTER_TLS, RUN_NO_TOUCH, RUN_REPLY_OFF,
+)
 from protocol.native cimport CLOCK_MONOTONIC, clock_ns, likely, unlikely
 from protocol.reply cimport Reply
 from protocol.resp cimport (
     Limits, Progress, SCAN_COMMAND, Scan, SCAN_MORE, ScanResult, scan, scan_free, scan_init,
 )
 from protocol.table cimport UNKNOWN_COMMAND, UNKNOWN_SUBCOMMAND, CommandSpec, NativeTable, takes
+from sessions.cluster.gate cimport Gate, has_one_key
 from sessions.stats.counts cimport CommandCounts
 from sessions.stats.feed cimport Feed
 from sessions.buffers.input cimport (
@@ -261,6 +264,35 @@ cdef inline size_t touched(const Buffer *buffer) noexcept nogil:
     return min(buffer.size, buffer.used + <size_t>UNTOUCHED_BYTES_MIN)
 
 
+cdef bint redirect(Session session, const CommandSpec *spec, const char *raw) except -1:
+    """Answer the scanned command if this cluster node does not serve its keys."""
+    cdef DispatcherBase dispatcher = session.dispatcher
+    cdef Gate gate = <Gate>dispatcher.gate
+    cdef CommandQueue queue = session.waiting if session.attention & ATTENTION_MULTI else None
+    cdef uint8_t client = cluster_flags(session)
+    cdef bytes error
+    if queue is not None and <int32_t>spec.id == dispatcher.exec_id:
+        error = gate.check_exec(queue, session.watched, client, dispatcher.now_ms)
+    else:
+        if <int32_t>spec.id == dispatcher.watch_id:
+            queue = None
+        error = gate.check_command(spec, raw, &dispatcher.scan, client, dispatcher.now_ms, queue)
+    if likely(error is None):
+        return False
+    dispatcher.finish(session)
+    session._refuse(spec.id, error)
+    return True
+
+
+cdef inline uint8_t cluster_flags(Session session) noexcept:
+    return (
+        <uint8_t>CLUSTER_CLIENT
+        | (<uint8_t>CLUSTER_ASKING if session.attention & ATTENTION_ASKING else 0)
+        | (<uint8_t>CLUSTER_READONLY if session.reads_replica else 0)
+        | (<uint8_t>CLUSTER_TLS if session.transport == "tls" else 0)
+    )
+
+
 cdef class Subscribed:
     def __cinit__(self):
         self.by_kind = [{}, {}, {}]
@@ -338,6 +370,11 @@ cdef class Session:
         return bool(self.attention & ATTENTION_ASKING)
 
     @property
+    def cluster_flags(self):
+        """The envelope.ClusterFlag bits of its current command."""
+        return cluster_flags(self)
+
+    @property
     def closed(self):
         return bool(self.state & STATE_CLOSED)
 
@@ -404,6 +441,7 @@ cdef class Session:
         self.reply_off = False
         self.run_flags = RUN_REPLY_OFF if self.attention & ATTENTION_SKIP else 0
         self.no_evict = False
+        self.reads_replica = False
         self.viewer = None
         if self.tracker is not None:
             self.dispatcher.trackers.leave(self)
@@ -740,6 +778,7 @@ cdef class Session:
         cdef const CommandSpec *spec
         cdef int32_t id = self.last_command
         cdef int admission, submitted
+        cdef bint gated = dispatcher.gate is not None and self.id != 0
         self.chunk = data
         self.wanted = 0
         dispatcher.limits.unauthenticated = self.attention & ATTENTION_AUTH
@@ -776,7 +815,7 @@ cdef class Session:
             if unlikely(self.attention & ATTENTION_SCRIPT) and self._waits_for_script(id, raw):
                 # With more after it, its host may run all of these together: no other one is waited for.
                 self.gathers_scripts = (
-                    id >= 0 and self.attention == ATTENTION_SCRIPT and dispatcher.renames is None
+                    id >= 0 and self.attention == ATTENTION_SCRIPT and dispatcher.renames is None and not gated
                     and dispatcher.table.specs[id].flags & FLAG_SCRIPT != 0
                     and n - position > <size_t>GATHERED_MIN * dispatcher.scan.length
                 )
@@ -797,7 +836,8 @@ cdef class Session:
                 dispatcher.finish(self)
                 self._reject(spec, raw)
                 self._check_output()
-            elif unlikely(self.attention) and (admission := self._admit(spec, raw, length)) != ADMITTED:
+            elif unlikely(self.attention or (gated and not has_one_key(spec))) and (
+                    admission := self._admit(spec, raw, length)) != ADMITTED:
                 if admission == POSTPONED or (admission == HOSTED and self._barrier(spec, raw) == HOLD):
                     break
                 self._check_output()
@@ -984,6 +1024,8 @@ cdef class Session:
             self._refuse(spec.id, NOT_AUTHENTICATED)
             return REFUSED
         if self.attention & ATTENTION_ACL and self._check_user(spec, raw) != ADMITTED:
+            return REFUSED
+        if unlikely(self.dispatcher.gate is not None) and self.id and redirect(self, spec, raw):
             return REFUSED
         if unlikely(self.attention & ATTENTION_SUBSCRIBED) and self.resp == 2 and (
             <int32_t>spec.id not in self.dispatcher.subscriber_ids
@@ -1339,6 +1381,7 @@ cdef class Session:
         elif unlikely(self.attention & ATTENTION_ASKING) and not self.attention & ATTENTION_MULTI and not (
             self.state & STATE_BARRIER and not self.waits_for_barrier
         ):
+            self.dispatcher.finish(self)    # its run carries the flag
             self.attention &= ~ATTENTION_ASKING
         if self.attention & ATTENTION_CACHING and not self.attention & ATTENTION_MULTI and not (
             self.state & STATE_BARRIER and not self.waits_for_barrier

@@ -97,6 +97,14 @@ def client_context(settings: Settings) -> ssl.SSLContext:
     return context
 
 
+def migration_context(settings: Settings) -> ssl.SSLContext | None:
+    """The context for a MIGRATE connection, or None for plain TCP. Raises OSError."""
+    try:
+        return client_context(settings) if settings["tls-cluster"] else None
+    except TlsError as error:
+        raise OSError(str(error)) from None
+
+
 def _configure(context: ssl.SSLContext, settings: Settings, verify: ssl.VerifyMode) -> None:
     if not settings["tls-cert-file"]:
         raise _refused("No tls-cert-file configured!")

@@ -32,6 +32,7 @@ class ClientInfo(Protocol):
     library_name: bytes
     library_version: bytes
     no_evict: bool
+    reads_replica: bool
     no_touch: bool
     waits_for_keys: bool
     watched_changed: bool

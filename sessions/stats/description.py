@@ -65,6 +65,7 @@ def flags_of(session: ClientInfo) -> str:
         ("d", session.watched_changed),
         ("c", session.closing),
         ("U", session.transport == "unix"),
+        ("r", session.reads_replica),
         ("e", session.no_evict),
         ("T", session.no_touch),
     )

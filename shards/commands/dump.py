@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Sequence
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from persistence.rdb.dump import dump, dump_to_send, is_intact, restore
@@ -16,6 +17,7 @@ from protocol.commands import F, Keys, command
 from protocol.errors import CommandError
 from protocol.slots import key_slot
 from sessions.cluster.targets import BlockingWaits, Migration, Targets, Value, finish_now, migrate
+from sessions.net.tls_context import migration_context
 from shards.arguments.options import Option, Options, int64
 from shards.commands.cluster import TAKES
 
@@ -110,6 +112,8 @@ def migrate_(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """
     migration = Migration.parse(args)
     targets = Targets(BlockingWaits(), lambda seconds, sweep: None)
+    if ctx.cluster and (gate := ctx.runner.gate) is not None:
+        targets.tls = partial(migration_context, gate.routes.settings)
     try:
         asking = ctx.settings.cluster_enabled
         reply.raw(finish_now(migrate(targets, migration, OwnKeys(ctx), asking=asking)))

@@ -67,7 +67,8 @@ def _list(ctx: Context, args: list[bytes], reply: Reply, *, sharded: bool) -> No
     if len(args) > 3:
         raise bad_subcommand(args)
     found = ctx.channels.names(sharded)
-    if sharded and ctx.cluster and ctx.own_slots is not None:  # a node shows its own
+    is_port = ctx.cluster and not ctx.channels.has_bus
+    if sharded and is_port and ctx.own_slots is not None:  # a node shows its own
         found = [name for name in found if ctx.own_slots[key_slot(name)]]
     if len(args) == 3:
         found = matching(args[2], found)

@@ -9,6 +9,7 @@ from libc.string cimport memset
 from protocol.buffer cimport buffer_append, buffer_free
 from protocol.envelope cimport (
     FORWARD_KNOWN, FORWARD_LOST, TO_CHANNEL, TO_PATTERN, TO_SHARD_CHANNEL, ForwardEntry,
+    ForwardHeader,
 )
 from protocol.glob cimport glob_match
 from protocol.native cimport CLOCK_MONOTONIC, clock_ns, out_of_memory, unlikely
@@ -30,6 +31,22 @@ cdef bint may_begin(bytes name, bint pattern, bytes beginning):
         if data[i] != beginning[i]:
             return False
     return n >= <size_t>len(beginning)
+
+
+def forwarded(bytes data not None):
+    """(time, (channel, message, sharded)) for each message in a forward message."""
+    cdef size_t at = sizeof(ForwardHeader), payload
+    cdef const ForwardEntry *entry
+    cdef list found = []
+    while at < <size_t>len(data):
+        entry = <const ForwardEntry *>(PyBytes_AS_STRING(data) + at)
+        payload = at + sizeof(ForwardEntry) + entry.channel
+        at = payload + entry.message
+        if entry.kind in (TO_CHANNEL, TO_SHARD_CHANNEL):
+            channel = data[payload - entry.channel:payload]
+            sharded = entry.kind == TO_SHARD_CHANNEL
+            found.append((entry.time_ns, (channel, data[payload:at], sharded)))
+    return found
 
 
 @cython.final
@@ -180,6 +197,8 @@ cdef class Channels:
             entry.message = <uint32_t>m
             entry.kind = kind
             self.recent.note(&entry, channel, message)
+        if unlikely(self.has_bus) and not event and not self.members[self.bus].overrun:
+            self._append(&self.members[self.bus], kind, 0, channel, n, message, m)
         if clients:
             for i in range(self.count):
                 if self.members[i].receives:
@@ -253,6 +272,22 @@ cdef class Channels:
     def set_neighbour(self, uint32_t member):
         """This link is that of another shard's port."""
         self._member(member).neighbour = True
+
+    def set_bus(self, uint32_t member):
+        """This link leads to the cluster bus, which gets all messages except keyspace events."""
+        self._member(member)
+        self.bus = member
+        self.has_bus = True
+
+    def send_locally(self, messages):
+        """Publish (channel, message, sharded) from other nodes, without sending them back."""
+        cdef bint has_bus = self.has_bus
+        self.has_bus = False
+        try:
+            for channel, message, sharded in messages:
+                self.send(channel, message, sharded)
+        finally:
+            self.has_bus = has_bus
 
     def set_alone(self, bint alone):
         """Whether all clients are in one process."""

@@ -6,7 +6,7 @@ import os
 from collections.abc import Sequence
 from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import Any, cast
 
 import uvloop
 
@@ -22,6 +22,7 @@ from replication.stream.recording import Recording
 from sessions.acl import accounts, denials
 from sessions.acl.accounts import Accounts
 from sessions.acl.renames import use_renames
+from sessions.cluster.messages import BOOT_VIEW
 from sessions.core.session import Session
 from sessions.host import clients
 from sessions.host.draining import drain
@@ -45,7 +46,7 @@ from shards.memory.heap import trim_memory, tune_allocator
 from shards.migration.moving import ALL_SLOTS, Moving
 from shards.migration.moving import OPERATIONS as MOVING
 from shards.port.port import ShardPort
-from shards.process import aof_control, links, stats
+from shards.process import aof_control, links, node, stats
 from shards.process.cron import Cron
 from shards.process.flush_gate import FlushGate
 from shards.process.links import ShardLinks
@@ -182,6 +183,11 @@ class ShardProcess:
         self.links = ShardLinks(
             boot, self.loop, self.executor, self.values, self.appendonly, self.scheduler, self.port
         )
+        self.node: node.ShardNode | None = None
+        if (view := self.values.pop(BOOT_VIEW, None)) is not None:
+            self.node = node.ShardNode(
+                self.scheduler, self.scripts, self.appendonly, self.router, self.values, view
+            )
         self.loader = Loader(
             boot,
             self.runner,
@@ -297,6 +303,8 @@ class ShardProcess:
                 return self.loader.join()
             case "open-slots":
                 return self._open_slots(message["slots"], message["closing"])
+            case operation if self.node is not None and operation in node.OPERATIONS:
+                return self.node.answer(cast("Any", message))
             case "dropped-slots":
                 if self.port is not None:
                     self.port.drop_slots(message["slots"])

@@ -23,6 +23,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from actors.system.container import memory_bytes
 from actors.system.figures import process_figures, resident_bytes
+from protocol.cluster_mode import is_cluster_node
 from protocol.commands import F, Place, Request, Response, command
 from protocol.version import REDIS_VERSION, SHARDIS_VERSION
 from router.common import listeners
@@ -125,7 +126,12 @@ def server(figures: Figures) -> Fields:
         ("redis_git_sha1", "00000000"),
         ("redis_git_dirty", 0),
         ("redis_build_id", BUILD_ID),
-        ("redis_mode", "standalone" if figures.node is None else "cluster"),
+        (
+            "redis_mode",
+            "cluster"
+            if figures.node is not None or is_cluster_node(figures.admin.config.values)
+            else "standalone",
+        ),
         ("shardis_version", SHARDIS_VERSION),
         ("os", f"{system.sysname} {system.release} {system.machine}"),
         ("arch_bits", struct.calcsize("P") * 8),

@@ -145,6 +145,11 @@ class LogPlace:
                 directory,
             )
 
+    @property
+    def has_aof(self) -> bool:
+        """Whether there is an AOF of any shard count or format, loaded or not."""
+        return self._has_logs(self.path) or (self.path / self._config["appendfilename"]).exists()
+
     def _has_logs(self, directory: Path) -> bool:
         logs = f"{glob.escape(self._config['appenddirname'])}/*.manifest"
         return any(any(directory.glob(where)) for where in (logs, f"shard-*/{logs}"))

@@ -45,7 +45,7 @@ RELIEF_SECONDS_MAX: Final = 10.0
 """For the old server to tell the supervisor; then it is believed to have gone."""
 DATA: Final = (
     *("dir", "dbfilename", "appendonly", "appenddirname", "appendfilename", "aclfile"),
-    *("cluster-enabled", "cluster-config-file"),
+    *("cluster-enabled", "cluster-member", "cluster-config-file"),
 )
 """Directives that say where the data are: the same in both servers."""
 

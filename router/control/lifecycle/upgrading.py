@@ -244,7 +244,8 @@ class Upgrade:
             if not message:
                 raise UpgradeError("the new process exited during startup; see the server log")
             for name in DATA:
-                here, there = self._config.show(name), message["data"][name]
+                here = self._config.show(name)
+                there = message["data"].get(name, here)  # an older version may not know it
                 if here != there:
                     raise UpgradeError(
                         f"{name} would change from {here!r} to {there!r}; run CONFIG REWRITE first"

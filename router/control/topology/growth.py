@@ -29,7 +29,7 @@ from typing import Any, Final
 
 from cluster.balance import make_plan, mixed_loads
 from persistence.aof.log_layout import log_directory
-from protocol.cluster_mode import has_shard_ports
+from protocol.cluster_mode import has_shard_ports, is_cluster_node
 from router.common.listeners import ListenError
 from router.config import Config, set_failed
 from router.config.sizing import default_shards
@@ -248,7 +248,9 @@ class Growth:
         shards = len(self._supervisor.shards)
         loads = mixed_loads(await self._moves.keys())
         weights = [float(shard < count) for shard in range(shards)]
-        plan = make_plan(self._moves.owners, loads, weights)
+        plan = make_plan(
+            self._moves.owners, loads, weights, striped=is_cluster_node(self._config.values)
+        )
         self._jobs = [self._moves.begin(slots, to) for slots, _, to in plan.moves]
         while any(job.is_under_way for job in self._jobs):
             await self._rest(LOOK_SECONDS)

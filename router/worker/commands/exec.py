@@ -37,6 +37,7 @@ from protocol.run_flags import (
 from router.worker.commands.multi_shard import SPECIAL, locked_alone, run_over_shards
 from router.worker.dispatch.dispatch import ALSO
 from router.worker.transactions.merge import integer
+from router.worker.transactions.routing import LockedRoute
 from router.worker.transactions.scope import Shards
 from router.worker.transactions.shard_client import (
     Client,
@@ -91,6 +92,7 @@ class Plan:
         self.is_simple = (
             None not in self.homes
             and not rechecked
+            and shards.dispatcher.gate is None  # it may yet be redirected
             and shards.dispatcher.open_slots is None  # which keys of these are where?
         )
         # One for all messages, which keeps their order.
@@ -184,6 +186,8 @@ async def attempt(
                     shards.shard_client.unwatch(session, shard)
                 shown.note_exec(session, [], exec_args)
                 raise CommandError(ABORTED + error.message) from error
+            if (gate := shards.dispatcher.gate) is not None:
+                await LockedRoute(gate, session, transaction).admit_exec(queued, plan.keys)
             if not all(integer(answers[shard][0]) for shard in plan.watching):
                 shown.note_exec(session, [], exec_args)
                 return CHANGED[session.resp]

@@ -45,8 +45,9 @@ from router.worker.dispatch.group_commit cimport group_answered, group_waits
 from sessions.buffers.output cimport Block, Output, block_free, block_new, output_append_block
 from sessions.buffers.queue cimport MANY_SHARDS, NO_SHARD, CommandQueue, split_command
 from sessions.buffers.ring cimport Pending, ring_at, ring_count, ring_has, ring_is_empty, ring_last
+from sessions.cluster.gate cimport Gate
 from sessions.core.session cimport (
-    ATTENTION_CACHING, ATTENTION_MULTI, ATTENTION_SCRIPT, ATTENTION_SKIP, HOLD, STATE_BLOCKED,
+    ATTENTION_ASKING, ATTENTION_CACHING, ATTENTION_MULTI, ATTENTION_SCRIPT, ATTENTION_SKIP, HOLD, STATE_BLOCKED,
     STATE_CLOSED, STATE_BARRIER, STATE_SHARD_FULL, TAKEN, WAIT, Session,
 )
 from sessions.push.subscriptions cimport Subscriptions
@@ -264,7 +265,8 @@ cdef class WorkerDispatcher(Batches):
             found = self.table.key_indexes(spec.id, raw, self.scan.spans, argc, indexes, KEY_INDEXES_MAX)
             if found <= 0:
                 return ANY_SHARD if session.pinned < 0 else session.pinned
-            if found > KEY_INDEXES_MAX or (unlikely(spec.extractor == EXTRACT_MIGRATE) and session.pinned < 0):
+            if (found > KEY_INDEXES_MAX and self.gate is None) or (
+                    unlikely(spec.extractor == EXTRACT_MIGRATE) and session.pinned < 0):
                 return SEVERAL_SHARDS       # the host speaks to the other server
             first = indexes[0]
         elif session.pinned >= 0:
@@ -288,6 +290,8 @@ cdef class WorkerDispatcher(Batches):
             return SEVERAL_SHARDS       # the host finds out where its keys are
         if likely(spec.key_last == spec.key_first and spec.key_mode == KEYS_RANGE) or self.shard_count == 1:
             return shard
+        if unlikely(self.gate is not None):
+            return shard                # the gate admits one slot only
         if spec.key_mode == KEYS_DECLARED:
             if spec.incomplete and argc > 2:
                 return SEVERAL_SHARDS
@@ -712,6 +716,8 @@ cdef class WorkerDispatcher(Batches):
         return (
             not spec.flags & FLAG_BLOCKING and self.scan.length <= BULK_BYTES_MIN
             and self._place(session, spec, raw, &key_offset, &key_length, &slot) == session.script_shard
+            and (self.gate is None or (<Gate>self.gate).check_command(
+                spec, raw, &self.scan, session.cluster_flags, self.now_ms, None) is None)
         )
 
     cdef int _submit_script(self, Session session, int32_t shard, const CommandSpec *spec, const char *raw,
@@ -722,7 +728,7 @@ cdef class WorkerDispatcher(Batches):
         if (
             session.hosts_script or session.gathers_scripts
             # They are about this command, and would be forgotten if it came back.
-            or unlikely(session.attention & (ATTENTION_SKIP | ATTENTION_CACHING))
+            or unlikely(session.attention & (ATTENTION_SKIP | ATTENTION_CACHING | ATTENTION_ASKING))
         ):
             self.finish(session)
             session.gathers_scripts = session.gathers_scripts and shard >= 0 and not session.hosts_script
@@ -802,6 +808,9 @@ cdef class WorkerDispatcher(Batches):
                 self.table.specs[<uint32_t>id].flags & FLAG_SCRIPT):
             session.complete_barrier(b"")       # as in Redis it waits no longer
             return
+        if self.gate is not None and not self.table.specs[<uint32_t>id].flags & FLAG_SCRIPT:
+            self.host.loop.call_soon(self.host.resubmit, session, split_command(PyBytes_AS_STRING(raw)))
+            return
         session.last_command = id
         self.host.run_barrier(session, self.table.table.by_id[id], split_command(PyBytes_AS_STRING(raw)))
 
@@ -857,6 +866,8 @@ cdef class WorkerDispatcher(Batches):
             if session.transaction is not None:
                 run.flags |= RUN_TRANSACTION
                 label.id, label.number, label.time_ms = session.transaction
+        elif unlikely(self.gate is not None):
+            run.cluster = session.cluster_flags
         return self.append(shard, &run, &label, headers, raw)
 
     cdef int _submit_bulk(self, Session session, int32_t shard, const CommandSpec *spec, const char *raw,

@@ -33,6 +33,7 @@ from protocol.run_flags import (
 from router.worker.commands.exec import Inside
 from router.worker.commands.multi_shard import SPECIAL
 from router.worker.transactions.merge import is_null
+from router.worker.transactions.routing import LockedRoute
 from router.worker.transactions.scope import Shards
 from router.worker.transactions.shard_client import (
     ShardClient,
@@ -174,6 +175,7 @@ class Attempt:
         self.session.database = shards.database
         self.session.freeze()
         self.audience = REPL_ALL
+        self.route: LockedRoute | None = None
         self.called: list[tuple[int, int, list[bytes]]] = []  # for MONITOR
 
     async def run(self, args: list[bytes], how: int) -> bytes:
@@ -185,6 +187,11 @@ class Attempt:
                 await transaction.lock(quiet={min(transaction.groups): [load]})
             else:
                 await transaction.lock()
+            if (gate := self.shards.dispatcher.gate) is not None:
+                self.session.come_by(self.shards.session)
+                self.route = LockedRoute(gate, self.shards.session, transaction)
+                id = self.shards.services.native_table.lookup(args)
+                await self.route.admit_script(id, args, in_exec=isinstance(self.shards, Inside))
             if self.undoable:
                 transaction.begin_undoable()
             reply = await self._converse(args, how & ~TEXT)
@@ -245,6 +252,10 @@ class Attempt:
         )
         if self.keys is not None and not (keys and names_all and self.keys.keys() >= {*keys}):
             raise MoreKeys
+        if self.route is not None:
+            crosses = self.scripts.crosses_slots
+            if refusal := await self.route.refuse_call(command, args, crosses_slots=crosses):
+                return refusal
         homes = {shards.of(key) for key in keys}
         is_one_shards = len(homes) == 1 and names_all and command.name not in SPECIAL
         home = homes.pop() if is_one_shards else None

@@ -16,6 +16,8 @@ from protocol.envelope cimport (
 )
 from protocol.native cimport fatal, out_of_memory, unlikely
 from protocol.numbers cimport format_int64
+from protocol.reply cimport reply_error
+from sessions.cluster.gate cimport Gate
 from shards.execution.call.runner cimport (
     GUARD_MEMORY, RAN_BLOB, RAN_BLOCKED, RAN_ELSEWHERE, RAN_SLOW, RAN_UNBLOCKED, Call, Runner,
 )
@@ -41,6 +43,22 @@ cdef enum:
 
 cdef void release_blob(void *data, void *hint) noexcept nogil:
     blob_release(<Blob *>hint)
+
+
+cdef bint redirects_exec(Answers answers, const RunHeader *run, const char *headers, const char *raw) except -1:
+    """Answer an EXEC whose keys this cluster node does not serve."""
+    cdef size_t start = answers.out.used
+    cdef bytes error = (<Gate>answers.runner.gate).check_block(
+        headers, raw, run.commands, run.cluster, answers.store.now_ms)
+    if error is None:
+        return False
+    if run.watches:
+        answers.watches.unwatch(run.client_id)
+    reply_error(&answers.out, error, len(error))
+    answers.runner.note_rejected(answers.runner.table.table["EXEC"].id, &answers.out, start)
+    answers.part_commands += 1
+    answers.close_part(PART_DONE, 0)
+    return True
 
 
 @cython.final
@@ -217,6 +235,7 @@ cdef class Answers(Answerer):
             memcpy(&self.run, run, sizeof(RunHeader))
         self.call.database = self.run.database
         self.call.resp = self.run.resp
+        self.call.cluster = self.run.cluster
         self.call.flags = self.run.flags
         self.call.user = self.run.user
         self.call.client_id = self.run.client_id
@@ -686,6 +705,9 @@ cdef class Answers(Answerer):
         if unlikely(self.runner.guards & GUARD_MEMORY):
             self.runner.memory_limit.make_room()    # whoever is to be refused was refused by its session
         self.open_part(run)
+        if unlikely(run.cluster) and redirects_exec(self, run, headers, raw):
+            self.runner.next_ms_ticks = next_ms_ticks
+            return 0
         if unlikely(run.watches) and not self._is_unchanged(run):
             buffer_append(&self.out, b"*-1\r\n" if run.resp == 2 else b"_\r\n", 5 if run.resp == 2 else 3)
             self.part_commands += 1

@@ -4,6 +4,7 @@ from typing import Any, final
 from protocol.histogram import Histograms
 from protocol.reply import Reply
 from protocol.table import NativeTable
+from sessions.cluster.gate import Gate
 from sessions.stats.slowlog import Monitor
 from shards.execution.state.memory_limit import MemoryLimit
 from shards.inspect.survey import Survey
@@ -17,7 +18,9 @@ class Runner:
 
     native_lane: bool
     @property
-    def gate(self) -> Any: ...
+    def gate(self) -> Gate | None: ...
+    def set_gate(self, gate: Gate) -> None: ...
+    def has_key(self, name: bytes) -> bool: ...
     monitor: Monitor | None
     @property
     def table(self) -> NativeTable: ...

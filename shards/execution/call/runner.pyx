@@ -22,9 +22,10 @@ from protocol.reply cimport Reply, reply_error
 from protocol.resp cimport Span
 from protocol.slots cimport SLOTS, key_slot
 from protocol.table cimport KEYS_DECLARED, KEYS_NONE, KEYS_RANGE, CommandSpec, NativeTable
+from sessions.cluster.gate cimport Gate, gate_serves
 from sessions.core.session cimport Session
 from shards.execution.state.memory_limit cimport MemoryLimit
-from shards.keyspace.keyspace cimport Keyspace, blob_release, store_hash
+from shards.keyspace.keyspace cimport Entry, Key, Keyspace, blob_release, store_find, store_hash, store_is_expired
 from shards.inspect.survey cimport Survey
 from shards.execution.state.tracking cimport LIMITED_AT_ONCE, TrackingTable, remember
 from shards.lane.effects cimport effects_begin, effects_end
@@ -46,6 +47,19 @@ cdef uint32_t FLAGS_TRACKED = F.READONLY | F.PUBSUB | F.NOSCRIPT
 cdef uint32_t FLAG_DENYOOM = F.DENYOOM
 
 logger = logging.getLogger("shardis")
+
+
+cdef inline bint redirects(Runner runner, const Call *call, Buffer *out) except -1:
+    """Answer a command that this cluster node does not serve. EXEC and scripts check their own."""
+    cdef bytes error
+    if not call.keyed or runner.depth or call.flags & RUN_ATOMIC or likely(gate_serves(
+            <Gate>runner.gate, call.argv.key.slot, runner.table.specs[call.id].flags, call.cluster,
+            runner.shard.store.now_ms)):
+        return False
+    error = (<Gate>runner.gate).refusal(call.id, call.argv.raw, call.cluster)
+    if error is not None:
+        reply_error(out, error, len(error))
+    return error is not None
 
 
 @cython.final
@@ -124,6 +138,23 @@ cdef class Runner:
         for slot in range(<uint32_t>SLOTS):
             if not owned[slot]:
                 self.owned[slot >> 3] &= ~<uint8_t>(1 << (slot & 7))
+
+    def set_gate(self, Gate gate not None):
+        """Redirect clients' commands as a cluster node does."""
+        self.gate = gate
+        self.guards |= GUARD_CLUSTER
+
+    def has_key(self, bytes name not None):
+        """Whether database 0 has the key. Unlike a lookup, this has no side effects."""
+        cdef Key key
+        memset(&key, 0, sizeof(key))
+        key.data = name
+        key.length = len(name)
+        key.slot = key_slot(key.data, key.length)
+        key.database = self.shard.store.physical[0]
+        key.hash = store_hash(self.shard.store, key.data, key.length)
+        cdef Entry *entry = store_find(self.shard.store, &key)
+        return entry != NULL and not store_is_expired(self.shard.store, entry)
 
     def lend(self, keys):
         """Let the commands that run from now on use these keys, whatever their slots."""
@@ -315,6 +346,8 @@ cdef class Runner:
 
     cdef bint refused(self, const Call *call, Buffer *out) except -1:
         """Whether a guard has refused a command, and answered it."""
+        if unlikely(call.cluster) and redirects(self, call, out):
+            return True
         if self.guards & GUARD_SLOTS and call.keyed and (
                 self.is_foreign(call.argv.key.data, call.argv.key.length, call.argv.key.slot)
                 or self.foreign(call)):
@@ -481,7 +514,8 @@ cdef class Runner:
         context.now_ms = self.keyspace.store.now_ms
         context.database = call.database
         if self.depth == 0:
-            context.cluster = call.flags & CALL_PORT != 0
+            context.cluster = call.flags & CALL_PORT != 0 or self.gate is not None
+            self.cluster = call.cluster
         context.may_block = call.may_block
         context.blocked.wants = WANTS_NOTHING
         reply.out = out

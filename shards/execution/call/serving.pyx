@@ -405,6 +405,7 @@ cdef class Serving:
         call.keyed = True
         call.may_block = True
         call.resp = waiter.run.resp
+        call.cluster = waiter.run.cluster
         call.database = waiter.run.database
         call.user = waiter.run.user
         call.client_id = waiter.run.client_id

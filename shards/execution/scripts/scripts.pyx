@@ -7,6 +7,7 @@ from lua.session import ScriptSession
 from persistence.migration.parcel import end_small, unpack, unpack_small
 from protocol.commands import F, Place
 from protocol.errors import INTERNAL_ERROR, CommandError
+from sessions.cluster.routes import script_error
 from shards.lane.context import NeedKeys
 
 cimport cython
@@ -43,6 +44,7 @@ from shards.keyspace.keyspace cimport (
     REMOVED_EXPIRED, Entry, Key, Store, blob_release, store_find, store_hash,
 )
 from shards.keyspace.store cimport store_is_expired, store_prefetch_all, store_remove
+from sessions.cluster.gate cimport NO_SLOT, Gate, gate_serves
 from sessions.stats.feed cimport Feed
 from sessions.core.session cimport Session
 from shards.lane.channels cimport Channels
@@ -85,6 +87,32 @@ cdef const char *NOT_ONE_SLOT = b"Script attempted to access keys that do not ha
 cdef bytes NOT_WITHOUT_NATIVES = b"ERR Cross-shard scripts require 'native-lane yes'"
 
 logger = logging.getLogger("shardis")
+
+
+cdef bint leaves_node(ShardScripts scripts, const CommandSpec *spec) except -1:
+    """Refuse a script's command if this cluster node does not serve its keys."""
+    cdef Runner runner = scripts.runner
+    cdef Gate gate = <Gate>runner.gate
+    cdef Machine *m = scripts.machine
+    cdef uint8_t client = scripts.inner.cluster
+    cdef int32_t slot = gate.slot_of(spec, m.raw.data, m.spans, m.argc)
+    cdef bytes error
+    if slot == NO_SLOT:
+        return False
+    if slot < 0 or not gate_serves(gate, slot, spec.flags, client, runner.shard.store.now_ms):
+        if slot >= 0 and not spec.flags & FLAG_PUBSUB and not owns_slot(runner, slot) and gate.routes.is_open(slot):
+            return False        # another shard has the keys, so the worker will run the script
+        error = gate.refusal(spec.id, m.raw.data, client)
+        if error is not None:
+            error = script_error(error)
+            m.refusal = error
+            return True
+    if not m.flags & SCRIPT_CROSS_SLOT:
+        if 0 <= scripts.slot != slot:
+            m.refusal = NOT_ONE_SLOT
+            return True
+        scripts.slot = slot
+    return False
 
 
 @cython.final
@@ -144,6 +172,7 @@ cdef class ShardScripts(Caller):
         call.database = self.runner.shard.database
         call.flags = self.runner.shard.flags
         call.user = self.runner.user
+        call.cluster = self.runner.cluster
         call.resp = resp
         ended = self.evaluate(&call, how, out) == NATIVE_ELSEWHERE
         free(args)
@@ -362,6 +391,7 @@ cdef class ShardScripts(Caller):
         self.inner.flags = outer.flags & (RUN_NO_TOUCH | CALL_PORT)
         self.inner.database = outer.database
         self.inner.user = outer.user
+        self.inner.cluster = outer.cluster
         self.inner.client_id = outer.client_id
         self.inner.tracker = outer.tracker
         self.inner.transaction = outer.transaction
@@ -381,7 +411,7 @@ cdef class ShardScripts(Caller):
         holds = self.limited and self.may_move and self.rehearsal is None
         if unlikely(holds):
             self.accounts.denials.hold()
-        on_cluster = outer.flags & CALL_PORT != 0
+        on_cluster = outer.flags & CALL_PORT != 0 or outer.cluster != 0
         self.is_full = runner.guards & GUARD_MEMORY and not runner.memory_limit.make_room()
         try:
             # What can't be rehearsed may well run here.
@@ -475,6 +505,8 @@ cdef class ShardScripts(Caller):
                 spec.extractor == EXTRACT_MIGRATE       # its worker need not hold up the shard
                 or spec.flags & FLAG_ARBITRARY_KEYS)):  # SCAN: others have some, too
             return CALL_ENDS
+        if unlikely(call.cluster) and leaves_node(self, spec):
+            return CALL_REFUSED
         if unlikely(self.args_size < m.argc):
             self.args = <Arg *>realloc(self.args, 2 * m.argc * sizeof(Arg))
             if self.args == NULL:
@@ -734,12 +766,19 @@ cdef class ShardScripts(Caller):
 
     def only_reads(self, bytes how not None, bytes name not None):
         """Whether a script (EVALSHA) or a function (FCALL) declares no-writes; None: it is not known."""
+        flags = self.flags_of(how, name)
+        return None if flags is None else flags & NO_WRITES != 0
+
+    def flags_of(self, bytes how not None, bytes name not None):
+        """The ScriptFlags of a script (EVALSHA) or a function (FCALL), or None if it is unknown."""
         if how == b"FCALL":
             function = self.functions.function(name)
-            flags = None if function is None else function.flags
-        else:
-            flags = self.scripts.flags_of(name)
-        return None if flags is None else flags & NO_WRITES != 0
+            return None if function is None else function.flags
+        return self.scripts.flags_of(name)
+
+    def join_cluster(self, cluster):
+        """Let all scripts see that the server is a cluster node."""
+        self.session.server_cluster = cluster
 
     def set_down(self, bint down, bint reads_when_down):
         """At this shard's own port scripts may not reach keys while the cluster is down, or not write."""

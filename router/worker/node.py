@@ -1,0 +1,98 @@
+"""A worker's part of a `cluster-member server` node: follows the view and empties lost slots."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import Any, Final
+
+from actors.ipc.page import SharedPage
+from protocol.errors import CommandError
+from protocol.replies import elements
+from router.worker.host import Host
+from router.worker.transactions.shard_client import ShardLost
+from router.worker.transactions.transactions import Transaction, bulk
+from sessions.cluster.cluster import Cluster
+from sessions.cluster.gate import Gate
+from sessions.cluster.messages import DeleteSlots, SetView
+from sessions.cluster.view import ClusterView
+from sessions.net.tls_context import migration_context
+
+OPERATIONS: Final = frozenset({"cluster-view", "cluster-delete"})
+DELETE_BATCH_KEYS: Final = 256
+
+
+class WorkerNode:
+    def __init__(self, host: Host, page: SharedPage, view: list[Any]) -> None:
+        self._host = host
+        self._gate = Gate(host.native_table, page, host.settings)
+        self._gate.install(ClusterView.decode(view))
+        host.dispatcher.gate = self._gate
+        host.dispatcher.cluster = Cluster.of_server(host.settings)
+        host.targets.tls = partial(migration_context, host.settings)
+        host.runners.clear()  # a batch cannot redirect one of its members
+
+    def answer(self, message: SetView | DeleteSlots) -> Awaitable[bool] | None:
+        if message["op"] == "cluster-delete":
+            return self._delete(message["slots"])
+        before = self._gate.routes
+        self._gate.install(ClusterView.decode(message["view"]))
+        subscriptions = self._host.dispatcher.subscriptions
+        assert subscriptions is not None
+        subscriptions.leave_slots(self._gate.routes.reassigned_since(before))
+        self._host.schedule_flush()
+        return None
+
+    async def _delete(self, slots: list[int] | None) -> bool:
+        """Use ordinary commands, which wait for locks and reach the AOF and replicas."""
+        try:
+            if slots is None:
+                return await self._step(self._flush)
+            for slot in slots:
+                while await self._step(partial(self._delete_some, slot)):
+                    pass
+        except (CommandError, ShardLost):
+            return False
+        return True
+
+    async def _step(self, step: Callable[[], Awaitable[bool]]) -> bool:
+        """Run a step as a client's command would run, so that slot moves wait for it."""
+
+        async def admitted() -> bool:
+            await self._host.clients.admit()
+            return await step()
+
+        task: Any = self._host.spawn(admitted())
+        self._host.barriers.add(task)
+        task.add_done_callback(self._host.barriers.discard)
+        return bool(await task)
+
+    async def _delete_some(self, slot: int) -> bool:
+        """Whether there may be more to delete."""
+        host = self._host
+        shard = host.dispatcher.shard_of(slot)
+        query = [b"CLUSTER", b"GETKEYSINSLOT", b"%d" % slot, b"%d" % DELETE_BATCH_KEYS]
+        keys = [bulk(key) for key in elements(await self._call(shard, query)) or ()]
+        routes = self._gate.routes
+        is_back = routes.owners[slot] == routes.view.myself or slot in routes.importing
+        if not keys or is_back or routes.view.primary >= 0:
+            return False
+        await self._call(shard, [b"UNLINK", *keys])
+        return len(keys) == DELETE_BATCH_KEYS
+
+    async def _call(self, shard: int, args: list[bytes]) -> bytes:
+        reply = await self._host.shard_client.call(shard, [args], 0, 2)
+        if reply.startswith(b"-"):
+            raise CommandError(reply[1:-2])
+        return reply
+
+    async def _flush(self) -> bool:
+        shards = range(self._host.dispatcher.shard_count)
+        transaction = Transaction(self._host.transactions, {}, 0, 2)
+        try:
+            await transaction.execute(
+                {shard: [[b"FLUSHDB", b"ASYNC"]] for shard in shards}, writes=True
+            )
+        finally:
+            transaction.release()
+        return True

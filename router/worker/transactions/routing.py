@@ -1,0 +1,93 @@
+"""Cluster redirections for requests that a worker coordinates.
+
+Shards do not check a transaction's runs, so the worker decides once it holds the locks. Its view
+is recent enough: keys leave only after SETSLOT MIGRATING has reached every process.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from protocol.commands import Command
+from protocol.errors import TRY_AGAIN
+from protocol.run_flags import MULTI, NO_TOUCH, QUIET
+from protocol.slots import key_slot
+from router.worker.transactions.merge import integer
+from router.worker.transactions.transactions import Transaction
+from sessions.cluster.gate import Gate
+from sessions.cluster.routes import SCRIPT_CROSS_SLOT, Request, script_error
+from sessions.core.session import Session
+from sessions.host.barriers import Rejected
+
+
+class LockedRoute:
+    """Create it after locking. It keeps that moment's view, so a script cannot fail halfway."""
+
+    def __init__(self, gate: Gate, session: Session, transaction: Transaction) -> None:
+        self._gate = gate
+        self._routes = gate.routes
+        self._leased = gate.check_lease()
+        self._client = session.cluster_flags
+        self._transaction = transaction
+        self._script_slot: int | None = None
+
+    async def admit_exec(
+        self, queued: list[tuple[int, list[bytes]]], locked: Iterable[bytes]
+    ) -> None:
+        """Raise Rejected unless the block may run. `locked` includes the watched keys."""
+        request = self._gate.request(queued, self._client, True)
+        await self._admit(request)
+        # A watch does not see changes on the node that its key has migrated to.
+        watched = {*locked} - {*request.keys}
+        leaving = {key for key in watched if key_slot(key) in self._routes.migrating}
+        if leaving != await self._existing(leaving):
+            raise Rejected(TRY_AGAIN)
+
+    async def admit_script(self, id: int, args: list[bytes], *, in_exec: bool) -> None:
+        """Raise Rejected unless the script may start."""
+        request = self._gate.request([(id, args)], self._client)
+        if request.keys:
+            self._script_slot = key_slot(request.keys[0])
+        if not in_exec:
+            await self._admit(request)
+
+    async def refuse_call(
+        self, command: Command, args: list[bytes], *, crosses_slots: bool
+    ) -> bytes | None:
+        """The error reply for a command that the script may not call."""
+        request = self._gate.request([(command.id, args)], self._client)
+        if refusal := await self._refusal(request):
+            return b"-ERR %b\r\n" % script_error(refusal)
+        if request.keys and not crosses_slots:
+            slot = key_slot(request.keys[0])
+            if self._script_slot not in (None, slot):
+                return b"-ERR %b\r\n" % SCRIPT_CROSS_SLOT
+            self._script_slot = slot
+        return None
+
+    async def _admit(self, request: Request) -> None:
+        if refusal := await self._refusal(request):
+            raise Rejected(refusal)
+
+    async def _refusal(self, request: Request) -> bytes | None:
+        routes = self._routes
+        refusal = routes.refusal(request, self._leased)
+        if refusal or not request.keys or not routes.is_open(key_slot(request.keys[0])):
+            return refusal
+        existing = await self._existing(request.keys)
+        return routes.refusal(request, self._leased, existing.__contains__)
+
+    async def _existing(self, keys: Iterable[bytes]) -> set[bytes]:
+        transaction = self._transaction
+        groups: dict[int, list[bytes]] = {}
+        for key in keys:
+            groups.setdefault(transaction.shard_of(key), []).append(key)
+        found: set[bytes] = set()
+        for shard, group in groups.items():
+            if not transaction.holds(shard):  # shard channels are not locked
+                continue
+            probes = [[b"EXISTS", key] for key in group]
+            replies = await transaction.hop(shard, (QUIET | NO_TOUCH | MULTI, probes))
+            transaction.require(replies)
+            found.update(key for key, reply in zip(group, replies, strict=True) if integer(reply))
+        return found

@@ -1,0 +1,24 @@
+from collections.abc import Callable, Iterable, Mapping
+from typing import Any, final
+
+from actors.ipc.page import SharedPage
+from protocol.table import NativeTable
+from sessions.cluster.routes import Request, Routes
+from sessions.cluster.view import ClusterView
+
+@final
+class Gate:
+    """Decides whether a cluster node serves a command: see gate.pxd."""
+
+    exists: Callable[[bytes], bool] | None
+    declares_writes: Callable[[list[bytes]], bool] | None
+    def __init__(
+        self, table: NativeTable, page: SharedPage, settings: Mapping[str, Any]
+    ) -> None: ...
+    @property
+    def routes(self) -> Routes: ...
+    def install(self, view: ClusterView) -> None: ...
+    def check_lease(self) -> bool: ...
+    def request(
+        self, commands: Iterable[tuple[int, list[bytes]]], client: int, is_exec: bool = False
+    ) -> Request: ...

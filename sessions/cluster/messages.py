@@ -1,0 +1,42 @@
+"""Control messages between the router and the other processes of a cluster node."""
+
+from __future__ import annotations
+
+from typing import Any, Final, Literal, TypedDict
+
+BOOT_VIEW: Final = "cluster-view"
+"""The key of the encoded ClusterView in a starting process's configuration."""
+BATCH_BYTES_MAX: Final = 48 << 20
+"""Limit on the pub/sub messages in one control message. A larger message is dropped."""
+MESSAGE_OVERHEAD_BYTES: Final = 32
+
+Published = tuple[bytes, bytes, bool]
+"""Channel, payload, and whether it is a shard channel."""
+
+
+class SetView(TypedDict):
+    """To workers and shards."""
+
+    op: Literal["cluster-view"]
+    view: list[Any]
+
+
+class DeleteSlots(TypedDict):
+    """To one worker. The answer is True once the slots are empty; None stands for all slots."""
+
+    op: Literal["cluster-delete"]
+    slots: list[int] | None
+
+
+class Deliver(TypedDict):
+    """To one shard: messages from other nodes, for local subscribers."""
+
+    op: Literal["cluster-deliver"]
+    messages: list[Published]
+
+
+class Relay(TypedDict):
+    """From a shard: messages for other nodes, each with its monotonic time in nanoseconds."""
+
+    op: Literal["cluster-relay"]
+    messages: list[tuple[int, Published]]

@@ -1,0 +1,150 @@
+"""Redis Cluster's rules for serving or redirecting a request, applied to one view."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from enum import IntEnum
+from typing import Any, Final, NamedTuple
+
+from protocol.errors import CLUSTER_DOWN, CLUSTER_DOWN_READS, CROSS_SLOT, SLOT_UNSERVED, TRY_AGAIN
+from protocol.slots import SLOTS, key_slot
+from sessions.cluster.view import ClusterView, NodeView
+
+UNASSIGNED: Final = -1
+NO_CLUSTER: Final = ClusterView(0, [NodeView("", "", "", 0, 0)], [], -1, [], [], False)
+
+SCRIPT_NOT_LOCAL: Final = b"Script attempted to access a non local key in a cluster node"
+SCRIPT_CROSS_SLOT: Final = b"Script attempted to access keys that do not hash to the same slot"
+_SCRIPT_ERRORS: Final = {
+    CLUSTER_DOWN: b"Script attempted to execute a command while the cluster is down",
+    CLUSTER_DOWN_READS: (
+        b"Script attempted to execute a write command while the cluster is down and readonly"
+    ),
+}
+
+
+def script_error(refusal: bytes) -> bytes:
+    """What a script gets in place of a redirection. The result is a constant."""
+    return _SCRIPT_ERRORS.get(refusal, SCRIPT_NOT_LOCAL)
+
+
+class SlotState(IntEnum):
+    """What can be said about a slot without looking at the request's keys."""
+
+    UNDECIDED = 0
+    OWNED = 1  # serves everything
+    REPLICATED = 2  # serves reads after READONLY
+
+
+class Request(NamedTuple):
+    """A command or an EXEC block, reduced to what routing depends on."""
+
+    keys: Sequence[bytes]
+    writes: bool = False
+    asking: bool = False
+    readonly: bool = False
+    tls: bool = False
+    is_migrate: bool = False
+    is_channel: bool = False  # `keys` are shard channels
+
+
+class Routes:
+    """Immutable, except that `settings` is the process's live configuration."""
+
+    def __init__(self, view: ClusterView, settings: Mapping[str, Any]) -> None:
+        self.view = view
+        self.settings = settings
+        self.migrating = dict(view.migrating)
+        self.importing = dict(view.importing)
+        self.owners = [UNASSIGNED] * SLOTS
+        for first, last, node in view.ranges:
+            self.owners[first : last + 1] = [node] * (last + 1 - first)
+
+    def is_open(self, slot: int) -> bool:
+        """Whether the slot is being migrated or imported, so that it matters which keys exist."""
+        return slot in self.migrating or slot in self.importing
+
+    def states(self) -> bytes:
+        """The SlotState of each slot."""
+        view = self.view
+        if not view.ok:
+            return bytes(SLOTS)
+        states = self._fill({view.myself: SlotState.OWNED, view.primary: SlotState.REPLICATED}, 0)
+        for slot in (*self.migrating, *self.importing):
+            states[slot] = SlotState.UNDECIDED
+        return bytes(states)
+
+    def foreign(self) -> bytes:
+        """A byte for each slot: 1 unless this node owns or imports it."""
+        mask = self._fill({self.view.myself: 0}, 1)
+        for slot in self.importing:
+            mask[slot] = 0
+        return bytes(mask)
+
+    def reassigned_since(self, before: Routes) -> bytes:
+        """A byte for each slot: 1 if the node that owned it before no longer does."""
+        indexes = {node.id: index for index, node in enumerate(self.view.nodes)}
+        mask = bytearray(SLOTS)
+        for first, last, node in before.view.ranges:
+            index = indexes.get(before.view.nodes[node].id)
+            owners = self.owners[first : last + 1]
+            if index is None or owners.count(index) != len(owners):
+                mask[first : last + 1] = [owner != index for owner in owners]
+        return bytes(mask)
+
+    def _fill(self, by_owner: Mapping[int, int], default: int) -> bytearray:
+        values = bytearray([default]) * SLOTS
+        for first, last, node in self.view.ranges:
+            if node in by_owner:
+                values[first : last + 1] = bytes([by_owner[node]]) * (last + 1 - first)
+        return values
+
+    def refusal(
+        self, request: Request, leased: bool, exists: Callable[[bytes], bool] | None = None
+    ) -> bytes | None:
+        """The error for a request that this node must not serve. O(keys)
+
+        Without `exists`, all keys are assumed to be here, and the caller must ask again with the
+        keys locked.
+        """
+        keys, view = request.keys, self.view
+        if not keys:
+            return None
+        slot = key_slot(keys[0])
+        owner = self.owners[slot]
+        if owner == UNASSIGNED:
+            return SLOT_UNSERVED
+        if len(keys) > 1 and any(key_slot(key) != slot for key in keys):
+            return CROSS_SLOT
+        if not (view.ok and leased) and (down := self._refusal_while_down(request)):
+            return down
+        migrating = owner == view.myself and slot in self.migrating
+        if migrating or slot in self.importing:
+            if request.is_migrate:
+                return None
+            distinct = set(keys)
+            missing = 0
+            if exists is not None and not request.is_channel:
+                missing = sum(not exists(key) for key in distinct)
+            if migrating and missing == len(distinct):
+                return self._redirect(b"ASK", slot, self.migrating[slot], request)
+            if migrating or request.asking:
+                return TRY_AGAIN if missing and len(distinct) > 1 else None
+        reads_replica = (request.readonly or request.is_channel) and not request.writes
+        if owner == view.myself or (reads_replica and owner == view.primary):
+            return None
+        return self._redirect(b"MOVED", slot, owner, request)
+
+    def _refusal_while_down(self, request: Request) -> bytes | None:
+        if request.is_channel:
+            return None if self.settings["cluster-allow-pubsubshard-when-down"] else CLUSTER_DOWN
+        if not self.settings["cluster-allow-reads-when-down"]:
+            return CLUSTER_DOWN
+        return CLUSTER_DOWN_READS if request.writes else None
+
+    def _redirect(self, code: bytes, slot: int, index: int, request: Request) -> bytes:
+        node = self.view.nodes[index]
+        hosts = {"ip": node.ip, "hostname": node.hostname or "?", "unknown-endpoint": ""}
+        host = hosts[self.settings["cluster-preferred-endpoint-type"]]
+        port = node.tls_port if request.tls else node.port
+        return b"%b %d %b:%d" % (code, slot, host.encode(errors="replace"), port)

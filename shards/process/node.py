@@ -1,0 +1,117 @@
+"""A shard's part of a `cluster-member server` node: follows the view and relays pub/sub."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from functools import partial
+from typing import Any, Final
+
+from actors.ipc.mailbox import MemoryLink
+from lua.flags import ScriptFlags, script_flags
+from protocol.errors import CommandError
+from sessions.cluster.cluster import Cluster
+from sessions.cluster.gate import Gate
+from sessions.cluster.messages import (
+    BATCH_BYTES_MAX,
+    MESSAGE_OVERHEAD_BYTES,
+    Deliver,
+    Relay,
+    SetView,
+)
+from sessions.cluster.view import ClusterView
+from sessions.push.subscriptions import read_message
+from shards.durability.appendonly import AppendOnly
+from shards.execution.scripts.scripts import ShardScripts
+from shards.lane.channels import forwarded
+from shards.migration.moving import ALL_SLOTS
+from shards.process.router_client import RouterClient
+from shards.process.scheduler import Scheduler
+
+OPERATIONS: Final = frozenset({"cluster-view", "cluster-deliver"})
+
+logger = logging.getLogger("shardis")
+
+
+class ShardNode:
+    """The bus subscribes to everything through a link of its own.
+
+    Messages for other nodes are therefore treated like those for a worker: they wait for the AOF,
+    are withdrawn by a rollback, and are dropped if the router falls too far behind.
+    """
+
+    def __init__(
+        self,
+        scheduler: Scheduler,
+        scripts: ShardScripts,
+        appendonly: AppendOnly,
+        router: RouterClient,
+        settings: dict[str, Any],
+        view: list[Any],
+    ) -> None:
+        self._scheduler = scheduler
+        self._executor = executor = scheduler.executor
+        self._scripts = scripts
+        self._router = router
+        runner = executor.runner
+        self._channels = runner.context.channels
+        self._gate = Gate(runner.table, router.boot.page, settings)
+        self._gate.exists = runner.has_key
+        self._gate.declares_writes = self._declares_writes
+        self._gate.install(ClusterView.decode(view))
+        runner.set_gate(self._gate)
+        scripts.join_cluster(Cluster.of_server(settings))
+        self._link = MemoryLink("bus", self._relay)
+        logged = appendonly.wrap(self._link)
+        self._number = executor.add_links(logged, MemoryLink("bus-bulk"))
+        appendonly.links[self._number] = logged
+        self._channels.set_bus(self._number)
+
+    def answer(self, message: SetView | Deliver) -> bool:
+        if message["op"] == "cluster-view":
+            view = ClusterView.decode(message["view"])
+            self._gate.install(view)
+            # Workers resubmit these blocked commands, which are then redirected.
+            lost = self._gate.routes.foreign() if view.ok else ALL_SLOTS
+            self._executor.serving.leave_slots(lost)
+        else:
+            self._channels.send_locally(message["messages"])
+        self._executor.serve_waiters()
+        self._scheduler.serve_more()
+        return True
+
+    def _declares_writes(self, args: list[bytes]) -> bool:
+        """Whether a script has a shebang, or is a function, and lacks the no-writes flag."""
+        name = args[0].upper()
+        try:
+            flags = (
+                script_flags(args[1])[0]
+                if name == b"EVAL"
+                else self._scripts.flags_of(name, args[1].lower())
+            )
+        except CommandError:
+            return False
+        return flags is not None and not flags & (ScriptFlags.NO_WRITES | ScriptFlags.COMPATIBLE)
+
+    def _relay(self, link: MemoryLink, data: bytes) -> None:
+        control = self._router.control
+        assert control is not None
+        batch = Relay(op="cluster-relay", messages=[])
+        room = BATCH_BYTES_MAX
+        for time_ns, message in forwarded(data):
+            size = len(message[0]) + len(message[1]) + MESSAGE_OVERHEAD_BYTES
+            if size > BATCH_BYTES_MAX:
+                logger.warning("Not sending a message of %d bytes to other cluster nodes", size)
+                continue
+            if size > room:
+                control.notify({**batch})
+                batch["messages"], room = [], BATCH_BYTES_MAX
+            batch["messages"].append((time_ns, message))
+            room -= size
+        control.start_request({**batch}).add_done_callback(partial(self._acknowledge, len(data)))
+
+    def _acknowledge(self, size: int, request: asyncio.Future[Any]) -> None:
+        if not request.cancelled():
+            request.exception()
+        self._link.deliver(read_message(self._router.boot.epoch, size))
+        self._scheduler.serve(self._executor.serve, self._number)
