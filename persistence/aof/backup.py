@@ -24,7 +24,7 @@ from persistence.aof.parts import LogError, first_after, whole_until
 from persistence.aof.recovery import Report, verdicts
 from persistence.files.disk import truncate_to
 from persistence.files.layout import LayoutError, shard_folders
-from persistence.files.rdb_header import created
+from persistence.files.rdb_header import created, has_signature
 from persistence.files.slot_files import LOGGED_MAP, MOVED_SLOTS, SLOT_MAP, go_back
 from persistence.rdb.merging import MergeError, verify
 
@@ -73,7 +73,7 @@ def check(directory: Path) -> int:
 
 
 def _check(path: Path, part: Part, data: mmap.mmap | bytes) -> None:
-    if data[:5] == b"REDIS" and part.kind == BASE:
+    if has_signature(data) and part.kind == BASE:
         try:
             verify(path)
         except MergeError as error:

@@ -1,11 +1,15 @@
-"""The aux fields of an RDB file that matter before loading: its age and replication position."""
+"""What matters about an RDB file before loading: its signature, age and replication position."""
 
 from __future__ import annotations
 
 import re
+from mmap import mmap
 from pathlib import Path
 from typing import Final
 
+REDIS: Final = b"REDIS"
+VALKEY: Final = b"VALKEY"
+SIGNATURE: Final = re.compile(rb"%b\d{4}|%b\d{3}" % (REDIS, VALKEY))
 HEAD_BYTES: Final = 1024
 """The first aux fields are in them."""
 INT_32: Final = b"\xc2"
@@ -16,12 +20,17 @@ Position = tuple[str, int, int]
 """Replication id, offset, and the database that is selected there."""
 
 
+def has_signature(data: bytes | mmap) -> bool:
+    """Whether the data starts like an RDB file of Redis or Valkey."""
+    return SIGNATURE.match(data) is not None
+
+
 def created(path: Path) -> int:
     """When an RDB file was made, as it says itself (ctime); 0: it does not. Raises OSError."""
     with path.open("rb") as file:
         head = file.read(HEAD_BYTES)
     at = head.find(b"\x05ctime")
-    if not head.startswith(b"REDIS") or at < 0 or head[at + 6 : at + 7] != INT_32:
+    if not has_signature(head) or at < 0 or head[at + 6 : at + 7] != INT_32:
         return 0
     return int.from_bytes(head[at + 7 : at + 11], "little")
 

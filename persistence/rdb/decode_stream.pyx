@@ -4,11 +4,13 @@ from libc.stdint cimport UINT32_MAX, int64_t, uint8_t, uint32_t, uint64_t
 from libc.stdlib cimport free, realloc
 
 from persistence.rdb.decoded cimport Decoded, Growing
+from persistence.rdb.dialect cimport RDB_STREAM_LISTPACKS_4, RDB_STREAM_LISTPACKS_5
 from persistence.rdb.encode cimport RDB_STREAM_LISTPACKS, RDB_STREAM_LISTPACKS_3
 from persistence.rdb.packs cimport read_pack
 from persistence.rdb.reader cimport (
     Reader, Text, read_length, read_string, swapped64, take, text_free,
 )
+from persistence.rdb.skip cimport skip_producers
 from protocol.native cimport load64
 from shards.keyspace.store cimport Store, store_pool
 from shards.memory.allocation cimport Pool
@@ -203,15 +205,36 @@ cdef Delivery *find_delivery(Delivery *deliveries, uint64_t count, Id id) noexce
     return NULL
 
 
-cdef bint decode_consumers(Pool *pool, Stream *stream, Group *group, bint active, Reader *reader,
-                           Delivery *deliveries, uint64_t count) noexcept nogil:
-    cdef uint64_t consumers = read_length(reader)
-    cdef uint64_t left
-    cdef uint64_t assigned = 0
-    cdef Consumer *consumer
+cdef bint assign_pending(Pool *pool, Stream *stream, Group *group, Consumer *consumer,
+                         uint64_t left, Reader *reader, Delivery *deliveries,
+                         uint64_t count) noexcept nogil:
+    """Give the next `left` IDs to a consumer. False: one is not pending, or has an owner."""
     cdef Delivery *one
     cdef Pending *pending
     cdef const uint8_t *p
+    while left:
+        left -= 1
+        p = take(reader, sizeof(Id))
+        if p == NULL:
+            return False
+        one = find_delivery(deliveries, count, id_from(p))
+        if one == NULL or one.assigned:
+            return False
+        one.assigned = True
+        pending = stream_assign(pool, stream, group, one.id, consumer)
+        pending.delivered_ms = one.delivered_ms
+        pending.deliveries = one.deliveries
+    return True
+
+
+cdef bint decode_consumers(Pool *pool, Stream *stream, Group *group, uint8_t type, Reader *reader,
+                           Delivery *deliveries, uint64_t count) noexcept nogil:
+    cdef uint64_t consumers = read_length(reader)
+    cdef uint64_t owned, released
+    cdef uint64_t assigned = 0
+    cdef bint active = type >= RDB_STREAM_LISTPACKS_3
+    cdef Consumer *consumer
+    cdef Consumer *unnamed = NULL
     cdef Text name
     while consumers and read_string(reader, &name):
         consumers -= 1
@@ -219,23 +242,20 @@ cdef bint decode_consumers(Pool *pool, Stream *stream, Group *group, bint active
         text_free(&name)
         if consumer == NULL:
             return False
+        if name.n == 0:
+            unnamed = consumer
         consumer.seen_ms = read_ms(reader)
         consumer.active_ms = read_ms(reader) if active else consumer.seen_ms
-        left = read_length(reader)
-        while left:
-            left -= 1
-            p = take(reader, sizeof(Id))
-            if p == NULL:
-                return False
-            one = find_delivery(deliveries, count, id_from(p))
-            if one == NULL or one.assigned:
-                return False
-            one.assigned = True
-            assigned += 1
-            pending = stream_assign(pool, stream, group, one.id, consumer)
-            pending.delivered_ms = one.delivered_ms
-            pending.deliveries = one.deliveries
-    return not reader.failed and assigned == count
+        owned = read_length(reader)
+        if not assign_pending(pool, stream, group, consumer, owned, reader, deliveries, count):
+            return False
+        assigned += owned
+    # RDB 11 needs an owner for every pending entry, so those released by XNACK go to consumer "".
+    released = read_length(reader) if type >= RDB_STREAM_LISTPACKS_5 else 0
+    if released and unnamed == NULL:
+        unnamed = stream_add_consumer(pool, stream, group, b"", 0, 0)
+    return (assign_pending(pool, stream, group, unnamed, released, reader, deliveries, count)
+            and not reader.failed and assigned + released == count)
 
 
 cdef bint decode_groups(Pool *pool, Stream *stream, uint8_t type, Reader *reader) noexcept nogil:
@@ -263,7 +283,7 @@ cdef bint decode_groups(Pool *pool, Stream *stream, uint8_t type, Reader *reader
             return False
         deliveries = read_deliveries(reader, &count)
         sound = not reader.failed and decode_consumers(
-            pool, stream, group, type == RDB_STREAM_LISTPACKS_3, reader, deliveries, count)
+            pool, stream, group, type, reader, deliveries, count)
         free(deliveries)
         if not sound:
             return False
@@ -292,7 +312,11 @@ cdef bint decode_stream(Store *store, uint32_t database, uint8_t type, Reader *r
     stream_top(stream, &top)
     if id_compare(last, top) > 0 and id_compare(last, stream.max_deleted_id) > 0:
         stream.max_deleted_id = last
-    return not reader.failed and decode_groups(pool, stream, type, reader)
+    if reader.failed or not decode_groups(pool, stream, type, reader):
+        return False
+    if type >= RDB_STREAM_LISTPACKS_4:
+        skip_producers(reader)
+    return not reader.failed
 
 
 cdef bint decode_stream_piece(Pool *pool, Growing *growing, Reader *reader) noexcept nogil:

@@ -27,6 +27,11 @@ cdef enum:
     RDB_HASH_VALKEY = 128 + 22          # never written to a file
     RDB_UNKNOWN = 255
 
+cdef enum:
+    OPCODE_KEY_METADATA = 243           # Redis
+    OPCODE_SLOT_IMPORT = 243            # Valkey
+    OPCODE_SLOT_INFO = 244
+
 
 cdef inline bint is_known_version(int version) noexcept nogil:
     return version <= VERSION_REDIS_MAX or version == VERSION_VALKEY

@@ -8,6 +8,7 @@ from libc.string cimport memset
 from persistence.files.crc64 cimport crc64
 from persistence.rdb.decode cimport decode_value, decoded_free
 from persistence.rdb.decoded cimport Decoded
+from persistence.rdb.dialect cimport is_known_version, value_type
 from persistence.rdb.encode cimport (
     COMPRESS_NOT, COMPRESS_NOW, RDB_VERSION, RDB_VERSION_70, Compression, encode_for_70,
     encode_value, rdb_type,
@@ -93,7 +94,7 @@ def is_intact(bytes payload not None) -> bool:
     """Whether version and checksum of a dump are right."""
     cdef const char *data = PyBytes_AS_STRING(payload)
     cdef size_t n = PyBytes_GET_SIZE(payload)
-    if n < FOOTER_BYTES or load16(data + n - FOOTER_BYTES) > RDB_VERSION:
+    if n < FOOTER_BYTES or not is_known_version(load16(data + n - FOOTER_BYTES)):
         return False
     return crc64(0, data, n - 8) == load64(data + n - 8)
 
@@ -148,8 +149,8 @@ def restore(ctx, bytes key not None, bytes payload not None, database=None) -> R
     reader.failed = False
     reader.exact = False
     reader.rules = NULL
-    if not decode_value(restored.keyspace.store, restored.key.database, data[0], &reader,
-                        &restored.decoded):
+    if not decode_value(restored.keyspace.store, restored.key.database,
+                        value_type(load16(reader.end), data[0]), &reader, &restored.decoded):
         return None
     restored.waits = True
     return restored

@@ -1,4 +1,4 @@
-"""Reading RDB files of every version from 1 to 11 into a keyspace, in steps of bounded time.
+"""Reading RDB files of Redis and Valkey (dialect.pxd) into a keyspace, in steps of bounded time.
 
 The bytes are the caller's, usually a file that is mapped (persistence/rdb/loading.py): what is read
 is copied from there once, to where it stays, and no memory is taken for a length that only claims
@@ -8,16 +8,22 @@ Nobody is told of the keys that come in but those who keep a copy of what is the
 are no changes, and are neither logged nor announced.
 """
 
+from persistence.files.rdb_header import REDIS, VALKEY
+from persistence.rdb.unsupported import refusal
+
 cimport cython
 from cpython.buffer cimport PyBUF_SIMPLE, PyBuffer_Release, PyObject_GetBuffer
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
-from libc.string cimport memcmp, memset
+from libc.string cimport memset
 
 from persistence.files.crc64 cimport crc64
 from persistence.rdb.decode cimport decode_value, decoded_free
 from persistence.rdb.decoded cimport Decoded
-from persistence.rdb.encode cimport RDB_VERSION
+from persistence.rdb.dialect cimport (
+    OPCODE_KEY_METADATA, OPCODE_SLOT_IMPORT, OPCODE_SLOT_INFO, VERSION_REDIS_MAX, VERSION_VALKEY,
+    value_type,
+)
 from persistence.rdb.rdb cimport (
     CHECKSUM_BYTES, OPCODE_AUX, OPCODE_EOF, OPCODE_EXPIRETIME, OPCODE_EXPIRETIME_MS, OPCODE_FREQ,
     OPCODE_FUNCTION2, OPCODE_FUNCTION_PRE_GA, OPCODE_IDLE, OPCODE_MODULE_AUX, OPCODE_RESIZEDB,
@@ -25,6 +31,7 @@ from persistence.rdb.rdb cimport (
 )
 from persistence.rdb.reader cimport Reader, Text, read_length, read_string, text_free
 from persistence.rdb.skip cimport skip_value
+from persistence.rdb.unsupported cimport module_name, skip_key_metadata, unsupported_value
 from protocol.native cimport CLOCK_MONOTONIC, clock_ns, load32, load64
 from protocol.slots cimport SLOTS, key_slot
 from shards.keyspace.entry cimport EXPIRE_NONE, TYPE_STRING, Entry
@@ -36,25 +43,10 @@ from shards.keyspace.store cimport (
 cdef enum:
     KEYS_PER_CLOCK = 32         # between two looks at the clock
     VERSION_CHECKSUM = 5        # the first with a checksum
-    TYPE_MODULE = 6
-    TYPE_MODULE_2 = 7
-    MODULE_NAME_CHARACTERS = 9
-
-cdef bytes MODULE_CHARACTERS = (
-    b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_"
-)
 
 
 class RdbError(Exception):
     """The file can't be loaded; the text says why, as redis-server's log does."""
-
-
-cdef str module_name(uint64_t id):
-    """The name of a module's type, which is in the upper 54 bits of its id."""
-    return "".join([
-        chr(MODULE_CHARACTERS[id >> (10 + 6 * (MODULE_NAME_CHARACTERS - 1 - i)) & 63])
-        for i in range(MODULE_NAME_CHARACTERS)
-    ])
 
 
 @cython.final
@@ -185,16 +177,15 @@ cdef class RdbLoader:
             text_free(&text)
 
     cdef int read_signature(self) except -1:
-        cdef const uint8_t *p
-        cdef bytes digits
-        p = self.take(SIGNATURE_BYTES)
-        if memcmp(p, b"REDIS", 5) != 0:
+        cdef bytes signature = self.take(SIGNATURE_BYTES)[:SIGNATURE_BYTES]
+        cdef bint valkey = signature.startswith(VALKEY)
+        if not valkey and not signature.startswith(REDIS):
             raise RdbError("Wrong signature trying to load DB from file")
-        digits = PyBytes_FromStringAndSize(<const char *>p + 5, 4)
-        self.version = int(digits) if digits.isdigit() else 0
-        if not 1 <= self.version <= RDB_VERSION:
-            version, self.version = self.version, 0
+        digits = signature.removeprefix(VALKEY if valkey else REDIS)
+        version = int(digits) if digits.isdigit() else 0
+        if not (version == VERSION_VALKEY if valkey else 1 <= version <= VERSION_REDIS_MAX):
             raise RdbError(f"Can't handle RDB format version {version}")
+        self.version = version
         return 0
 
     cdef int read_next(self) except -1:
@@ -222,6 +213,15 @@ cdef class RdbLoader:
         elif opcode == OPCODE_RESIZEDB:
             self.length()       # tables grow without a stall: there is no need for a hint
             self.length()
+        elif opcode == OPCODE_SLOT_INFO:
+            for _ in range(3):  # the slot, and the same hint for it
+                self.length()
+        elif opcode == OPCODE_SLOT_IMPORT and self.version == VERSION_VALKEY:
+            raise RdbError(
+                "The RDB file was saved during a slot import and holds incomplete slots. "
+                "Finish or cancel the slot migration, then save again")
+        elif opcode == OPCODE_KEY_METADATA:
+            self.refuse_key_metadata()
         elif opcode == OPCODE_AUX:
             name = self.string()
             self.aux.append((name, self.string()))
@@ -260,8 +260,6 @@ cdef class RdbLoader:
         cdef Store *store = self.keyspace.store
         cdef Text name
         cdef Key key
-        if type == TYPE_MODULE or type == TYPE_MODULE_2:
-            self.refuse_module(type)
         if not read_string(&self.reader, &name):
             raise self.short_read()
         key.data = <const char *>name.data
@@ -270,12 +268,12 @@ cdef class RdbLoader:
         key.slot = key_slot(key.data, key.length)
         try:
             if self.slots is not None and not self.slots[key.slot]:
-                if not skip_value(type, &self.reader):
-                    self.refuse(type)
+                if not skip_value(value_type(self.version, type), &self.reader):
+                    self.refuse(type, &key)
             elif (self.expire_ms != EXPIRE_NONE and self.expire_ms < store.now_ms
                     and not self.preamble):
-                if not skip_value(type, &self.reader):
-                    self.refuse(type)
+                if not skip_value(value_type(self.version, type), &self.reader):
+                    self.refuse(type, &key)
                 self.expired += 1
             else:
                 key.hash = store_hash(store, key.data, key.length)
@@ -290,9 +288,10 @@ cdef class RdbLoader:
         cdef Decoded decoded
         cdef Entry *entry
         cdef uint64_t before
-        if not decode_value(store, key.database, type, &self.reader, &decoded):
+        if not decode_value(store, key.database, value_type(self.version, type), &self.reader,
+                            &decoded):
             if not self.reader.empty:
-                self.refuse(type)
+                self.refuse(type, key)
             self.empty.append(PyBytes_FromStringAndSize(key.data, key.length))
             return 0
         before = size_of(store, key.database)
@@ -312,15 +311,15 @@ cdef class RdbLoader:
             raise RdbError(f"RDB has duplicated key '{text}'\nDuplicated key found in RDB file")
         return 0
 
-    cdef int refuse_module(self, uint8_t type) except -1:
-        if type == TYPE_MODULE:
-            raise RdbError(self.at_offset("Pre-release module format not supported"))
-        self.string()           # the key
-        raise RdbError(self.at_offset(
-            "The RDB file contains module data I can't load: no matching module type "
-            f"'{module_name(self.length())}'"))
+    cdef int refuse_key_metadata(self) except -1:
+        skip_key_metadata(&self.reader)
+        self.take(1)            # the type
+        raise RdbError(refusal(self.string(), "module metadata"))
 
-    cdef int refuse(self, uint8_t type) except -1:
+    cdef int refuse(self, uint8_t type, const Key *key) except -1:
+        what = unsupported_value(value_type(self.version, type), &self.reader)
+        if what is not None and not self.reader.failed:
+            raise RdbError(refusal(key.data[:key.length], what))
         if self.reader.p >= self.reader.end:
             raise self.short_read()
         raise RdbError(

@@ -155,6 +155,8 @@ class Loading:
                 logger.info("RDB '%s': %s", name.decode("utf-8", "backslashreplace"), text)
             elif name.lower() == b"redis-ver":
                 logger.info("Loading RDB produced by version %s", text)
+            elif name.lower() == b"valkey-ver":
+                logger.info("Loading RDB produced by Valkey version %s", text)
             elif name.lower() == b"ctime":
                 logger.info("RDB age %d seconds", max(0, int(time.time()) - number))
             elif name.lower() == b"used-mem":

@@ -14,7 +14,7 @@ from typing import BinaryIO, Final
 
 from persistence.files.crc64 import checksum
 from persistence.files.durable import sync_directory
-from persistence.files.rdb_header import HEAD_BYTES
+from persistence.files.rdb_header import HEAD_BYTES, has_signature
 
 SIGNATURE_BYTES: Final = 9
 END: Final = b"\xff"
@@ -63,8 +63,7 @@ def verify(path: Path) -> None:
 def is_rdb(path: Path) -> bool:
     """Whether a file starts with an RDB signature. Raises OSError."""
     with path.open("rb") as file:
-        signature = file.read(SIGNATURE_BYTES)
-    return signature.startswith(b"REDIS") and signature[5:].isdigit()
+        return has_signature(file.read(SIGNATURE_BYTES))
 
 
 def has_keys(path: Path) -> bool:
@@ -91,7 +90,7 @@ def _copy(file: BinaryIO, output: _Output, *, with_head: bool) -> None:
     path = file.name
     size = os.fstat(file.fileno()).st_size
     head = file.read(min(size, HEAD_BYTES_MAX))
-    if size < SIGNATURE_BYTES + len(END) + CHECKSUM_BYTES or not head.startswith(b"REDIS"):
+    if size < SIGNATURE_BYTES + len(END) + CHECKSUM_BYTES or not has_signature(head):
         raise MergeError(f"{path} is not an RDB file")
     try:
         start = _end_of_head(head)

@@ -7,3 +7,5 @@ from persistence.rdb.reader cimport Reader
 
 # Go past a value of which nothing but its length is looked at. False: it is broken, or unknown.
 cdef bint skip_value(uint8_t type, Reader *reader) noexcept nogil
+# Skip the state of idempotent producers (XADD IDMP) that ends a stream of Redis 8.6 or later.
+cdef void skip_producers(Reader *reader) noexcept nogil

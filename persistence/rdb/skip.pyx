@@ -3,6 +3,7 @@
 from libc.stdint cimport UINT64_MAX, uint8_t, uint64_t
 
 from persistence.rdb.decoded cimport type_of
+from persistence.rdb.dialect cimport RDB_STREAM_LISTPACKS_4, RDB_STREAM_LISTPACKS_5
 from persistence.rdb.encode cimport (
     RDB_HASH, RDB_LIST, RDB_LIST_QUICKLIST, RDB_LIST_QUICKLIST_2, RDB_SET, RDB_STREAM_LISTPACKS,
     RDB_STREAM_LISTPACKS_3, RDB_ZSET, RDB_ZSET_2, STRING_INT8, STRING_INT32, STRING_LZF,
@@ -41,6 +42,28 @@ cdef void skip_lengths(Reader *reader, int count) noexcept nogil:
         read_length(reader)
 
 
+cdef void skip_ids(Reader *reader) noexcept nogil:
+    cdef uint64_t count = read_length(reader)
+    if count > UINT64_MAX // sizeof(Id):
+        reader.failed = True
+    take(reader, count * sizeof(Id))
+
+
+cdef void skip_producers(Reader *reader) noexcept nogil:
+    cdef uint64_t producers, records
+    skip_lengths(reader, 2)             # IDMP-DURATION and IDMP-MAXSIZE
+    producers = read_length(reader)
+    while producers and not reader.failed:
+        producers -= 1
+        skip_string(reader)
+        records = read_length(reader)
+        while records and not reader.failed:
+            records -= 1
+            skip_string(reader)
+            skip_lengths(reader, 2)     # the entry's ID
+    skip_lengths(reader, 2)             # counters for XINFO
+
+
 cdef void skip_stream(uint8_t type, Reader *reader) noexcept nogil:
     cdef bint counted = type != RDB_STREAM_LISTPACKS
     cdef uint64_t groups, consumers, pending
@@ -60,11 +83,12 @@ cdef void skip_stream(uint8_t type, Reader *reader) noexcept nogil:
         while consumers and not reader.failed:
             consumers -= 1
             skip_string(reader)
-            take(reader, 16 if type == RDB_STREAM_LISTPACKS_3 else 8)
-            pending = read_length(reader)
-            if pending > UINT64_MAX // sizeof(Id):
-                reader.failed = True
-            take(reader, pending * sizeof(Id))
+            take(reader, 16 if type >= RDB_STREAM_LISTPACKS_3 else 8)
+            skip_ids(reader)
+        if type >= RDB_STREAM_LISTPACKS_5:
+            skip_ids(reader)
+    if type >= RDB_STREAM_LISTPACKS_4:
+        skip_producers(reader)
 
 
 cdef bint skip_value(uint8_t type, Reader *reader) noexcept nogil:

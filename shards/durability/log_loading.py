@@ -19,6 +19,7 @@ from typing import Any, Final
 from persistence.aof import manifest as manifests
 from persistence.aof.manifest import Manifest, ManifestError, Part
 from persistence.files.disk import make_directory, rename_file, truncate_to
+from persistence.files.rdb_header import has_signature
 from persistence.rdb.loader import RdbError, RdbLoader
 from persistence.rdb.loading import LoadError
 from shards.execution.batch.replay import Replay, ReplayError
@@ -154,7 +155,7 @@ class LogLoading:
             raise LoadError(str(error)) from None
         data.madvise(mmap.MADV_SEQUENTIAL)
         start = 0
-        if data[:5] == b"REDIS":
+        if has_signature(data):
             start = await self._load_preamble(part, data)
         replay = Replay(self._runner, data, start)
         await self._replay(part, replay, data)
