@@ -19,7 +19,7 @@ from typing import Final, TextIO
 from protocol.version import REDIS_VERSION, SHARDIS_VERSION
 from router.common.log import LineFormatter
 from router.common.system import report
-from router.config import BY_NAME, Config, ConfigError, FileUnreadable
+from router.config import Config, ConfigError, FileUnreadable, lookup
 from router.config.reader import read_text, source_text
 from router.config.sizing import resolve_sizing
 from router.config.words import quote_word, split_words
@@ -93,7 +93,7 @@ def read_command_line(arguments: Sequence[str]) -> Config:
     except ConfigError as error:
         raise Finished(1, f"{error}\n", error=True) from None
     names = (line.partition(" ")[0].lower() for line in options.split("\n"))
-    config.options = {BY_NAME[name].name for name in names if name in BY_NAME}
+    config.options = {directive.name for directive in map(lookup, names) if directive}
     resolve_sizing(config)
     if checks_only:
         good, text = report(config.values)

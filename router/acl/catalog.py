@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import Final
 
+from protocol import unsupported
 from protocol.command_info import CATEGORIES, categories_of
 from protocol.commands import CommandTable, F
 
@@ -131,6 +132,13 @@ class Catalog:
     def find(self, name: str) -> Entry | None:
         """A command by its name, in any case."""
         return self.entries.get(name.lower())
+
+    def is_unsupported(self, name: str) -> bool:
+        """Whether only newer servers have this command or @category."""
+        name = name.lower()
+        if name.startswith("@"):
+            return name[1:] in unsupported.CATEGORIES and name[1:] not in self.categories
+        return name in unsupported.COMMANDS and name not in self.entries
 
     def covered(self, category: str) -> set[str]:
         """What a rule for a category concerns: a container's subcommands with it."""

@@ -33,6 +33,9 @@ BAD_HASH = (
     b"characters"
 )
 NO_SUCH_PASSWORD = b"The password you are trying to remove from the user does not exist"
+NO_DATABASE_RULES = (
+    b"Database permissions (db=, resetdbs) are not supported. Restrict the user with key patterns"
+)
 AFTER_ALL = (
     b"Adding a pattern after the * pattern (or the '%b' flag) is not valid and does not have any "
     b"effect. Try '%b' to start with an empty list of %b"
@@ -88,6 +91,10 @@ class Selector:
                 self._all_commands(True, catalog)
             case b"nocommands" | b"-@all":
                 self._all_commands(False, catalog)
+            case b"alldbs":
+                pass  # Valkey's default, and true of every selector here
+            case lowered if lowered == b"resetdbs" or lowered.startswith(b"db="):
+                raise RuleError(NO_DATABASE_RULES)
             case _:
                 self._apply_prefixed(rule, word, catalog)
 
@@ -101,6 +108,8 @@ class Selector:
                 if has_spaces(rule[1:]):
                     raise RuleError(SYNTAX)
                 self.channels[rule[1:]] = None
+            case (b"+" | b"-") as sign if catalog.is_unsupported(word[1:].decode("latin-1")):
+                self._note(word[1:], sign)  # nobody can run it, but a saved file keeps the rule
             case (b"+" | b"-") as sign if word[1:2] == b"@":
                 category = word[2:].decode("latin-1").lower()
                 if category not in catalog.categories:

@@ -4,6 +4,7 @@
     kinds       how values are read, printed and written to a file
     directives  the table: every directive of Redis 7.2, and our own
     pending     which of them nothing acts on yet, and whether they are refused
+    newer       aliases and directives of Redis 7.4, Redis 8 and Valkey
     reader      files to lines, with Redis's errors
     values      Config: the values, loading, CONFIG GET and SET
     sizing      default shard and worker counts
@@ -28,7 +29,7 @@ How a directive gets its effect:
 6. `is_sensitive(name)` says whose values SLOWLOG and MONITOR must not show.
 """
 
-from router.config.directives import BY_NAME, DIRECTIVES, Directive, Mark, is_sensitive
+from router.config.directives import BY_NAME, DIRECTIVES, Directive, Mark, is_sensitive, lookup
 from router.config.kinds import ValueRefused
 from router.config.pending import NOT_ACTED_ON
 from router.config.reader import ConfigError, FileUnreadable
@@ -46,5 +47,6 @@ __all__ = [
     "SetError",
     "ValueRefused",
     "is_sensitive",
+    "lookup",
     "set_failed",
 ]

@@ -35,6 +35,7 @@ from router.config.kinds import (
     processor_list,
     title_template,
 )
+from router.config.newer import ALIASES
 from router.config.words import text_of
 
 PROCESSES_MAX: Final = 1024
@@ -394,7 +395,12 @@ LINES_ONLY: Final = frozenset({"include", "rename-command", "user", "loadmodule"
 """What is in files only, and is no value: CONFIG GET does not know it."""
 
 
+def lookup(name: str) -> Directive | None:
+    """The directive with this lower-case name, in Redis 7.2 or in a newer server."""
+    return BY_NAME.get(ALIASES.get(name, name))
+
+
 def is_sensitive(name: bytes) -> bool:
     """Whether CONFIG SET's value for this name must not be shown in SLOWLOG and MONITOR."""
-    directive = BY_NAME.get(text_of(name).lower())
+    directive = lookup(text_of(name).lower())
     return directive is not None and Mark.SENSITIVE in directive.marks

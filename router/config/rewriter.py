@@ -18,8 +18,9 @@ from pathlib import Path
 from typing import Final
 
 from persistence.files.durable import sync_directory
-from router.config.directives import BY_NAME, LINES_ONLY
+from router.config.directives import LINES_ONLY, lookup
 from router.config.kinds import Rewritten
+from router.config.newer import WITHOUT_EFFECT
 from router.config.reader import normalized
 from router.config.words import bytes_of, split_words, text_of
 
@@ -54,8 +55,8 @@ def rewritten(old: str, directives: Iterable[tuple[str, Rewritten]]) -> str:
             continue
         words = split_words(line)
         name = words[0].lower() if words else ""
-        directive = BY_NAME.get(name)
-        if directive is None and name not in LINES_ONLY:
+        directive = lookup(name)
+        if directive is None and name not in LINES_ONLY and name not in WITHOUT_EFFECT:
             lines.append(NOT_UNDERSTOOD + line)
             continue
         lines.append(line)

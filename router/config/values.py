@@ -17,8 +17,10 @@ from router.config.directives import (
     OWN,
     Directive,
     Mark,
+    lookup,
 )
 from router.config.kinds import Directory, Rewritten, ValueRefused
+from router.config.newer import SUBSTITUTES, WITHOUT_EFFECT
 from router.config.pending import NOT_ACTED_ON
 from router.config.reader import read_lines
 from router.config.rewriter import rewrite_file
@@ -84,7 +86,7 @@ class Config:
 
     def _load_words(self, words: list[str]) -> None:
         name, arguments = words[0], words[1:]
-        directive = BY_NAME.get(name)
+        directive = lookup(name)
         if directive is None:
             self._load_line(name, arguments)
             return
@@ -93,6 +95,9 @@ class Config:
         if directive.kind.several and len(arguments) == 1 and arguments[0]:
             # One argument may hold several words: --save "60 1". Unbalanced quotes make it none.
             arguments = split_words(arguments[0]) or []
+        if substitute := SUBSTITUTES.get((name, " ".join(arguments).lower())):
+            self.remarks.append(f"{name} {arguments[0]} is not supported; using {substitute}")
+            arguments = [substitute]
         current = self.values[directive.name]
         if directive.kind.accumulates and directive.name not in self.given:
             current = ""
@@ -112,6 +117,12 @@ class Config:
     def _load_line(self, name: str, arguments: list[str]) -> None:
         """A line that sets no value."""
         if name in FORGOTTEN and len(arguments) == 1:
+            return
+        if arguments and (newer := WITHOUT_EFFECT.get(name)):
+            if not newer.taken and " ".join(arguments).lower() not in newer.allowed:
+                raise ValueRefused(newer.reason)
+            if newer.taken and name not in self.accepted:
+                self.accepted.append(name)
             return
         fits = {
             "rename-command": len(arguments) == 2,
@@ -172,8 +183,8 @@ class Config:
                     and glob_match(pattern, name.encode(), nocase=True)
                 ]
             else:
-                name = text_of(pattern).lower()
-                hits = [(pattern, name)] if name in BY_NAME else []
+                named = lookup(text_of(pattern).lower())
+                hits = [(pattern, named.name)] if named else []
             for shown, name in hits:
                 if shown.lower() not in known:
                     known.add(shown.lower())
@@ -196,7 +207,7 @@ class Config:
         for raw_name, raw_value in pairs:
             shown = text_of(raw_name)
             name = shown.lower()
-            directive = BY_NAME.get(name)
+            directive = lookup(name)
             if directive is None:
                 shown = shown.partition("\0")[0]
                 raise SetError(

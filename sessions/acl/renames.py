@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 
+from protocol import unsupported
 from protocol.commands import CommandTable, F
 from protocol.table import NativeTable
 
@@ -27,6 +28,8 @@ def renames_of(lines: Sequence[Sequence[str]], table: CommandTable) -> Renames:
     known = dict(originals)
     for old, new in lines:
         name = known.pop(old.upper(), None)
+        if name is None and old.lower() in unsupported.COMMANDS:
+            continue
         if name is None:
             raise RenameError(f"No such command in rename-command: '{old}'")
         if new.upper() in known:

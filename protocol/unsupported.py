@@ -1,0 +1,48 @@
+"""Commands and ACL categories of Redis 8 and Valkey 9 that this server lacks, in lower case.
+
+ACL rules and rename-command may name them, and error messages say what data they stand for.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+ARRAY_COMMANDS: Final = frozenset(
+    {
+        *("arcount", "ardel", "ardelrange", "arget", "argetrange", "argrep", "arinfo", "arinsert"),
+        *("arlastitems", "arlen", "armget", "armset", "arnext", "arop", "arring", "arscan"),
+        *("arseek", "arset"),
+    }
+)
+VECTOR_SET_COMMANDS: Final = frozenset(
+    {
+        *("vadd", "vcard", "vdim", "vemb", "vgetattr", "vinfo", "vismember", "vlinks"),
+        *("vrandmember", "vrange", "vrem", "vsetattr", "vsim"),
+    }
+)
+COMMANDS: Final = frozenset(
+    {
+        *ARRAY_COMMANDS,
+        *VECTOR_SET_COMMANDS,
+        *("client|import-source", "clusterscan", "increx", "trimslots"),
+        *("cluster|flushslot", "cluster|migration", "cluster|syncslots"),
+        "commandlog",
+        *(f"commandlog|{name}" for name in ("get", "help", "len", "reset")),
+        "hotkeys",
+        *(f"hotkeys|{name}" for name in ("get", "help", "reset", "start", "stop")),
+    }
+)
+CATEGORIES: Final = frozenset(
+    {"array", "bloom", "cms", "cuckoo", "json", "search", "tdigest", "timeseries", "topk"}
+)
+
+
+def data_type(command: str) -> str | None:
+    """The unsupported data that an unknown command works on, such as "an array"."""
+    command = command.lower()
+    if command in ARRAY_COMMANDS:
+        return "an array"
+    if command in VECTOR_SET_COMMANDS:
+        return "a vector set"
+    module, dot, _ = command.partition(".")
+    return f"data of the module {module!r}" if dot else None

@@ -1,0 +1,73 @@
+"""Directives of Redis 7.4, Redis 8 and Valkey, so that their config files start this server.
+
+ALIASES work wherever a directive's name does. WITHOUT_EFFECT are valid in files and on the command
+line only; CONFIG REWRITE keeps their lines. A directive that restricts access or changes what
+clients see must be `refuses`, never `harmless`.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from router.config.pending import NOT_NEEDED, Pending, harmless, refuses
+
+ALIASES: Final = {
+    "aof-rewrite-cpulist": "aof_rewrite_cpulist",
+    "bgsave-cpulist": "bgsave_cpulist",
+    "bio-cpulist": "bio_cpulist",
+    "commandlog-execution-slower-than": "slowlog-log-slower-than",
+    "commandlog-slow-execution-max-len": "slowlog-max-len",
+    "lua-enable-insecure-api": "lua-enable-deprecated-api",
+    "primaryauth": "masterauth",
+    "primaryuser": "masteruser",
+    "server-cpulist": "server_cpulist",
+}
+
+SUBSTITUTES: Final = {
+    ("repl-diskless-load", "flushdb"): "on-empty-db",
+    ("repl-diskless-load", "flush-before-load"): "on-empty-db",
+}
+"""Newer values of older directives, and the safe value that a config file gets instead."""
+
+TUNING: Final = """
+    active-defrag-cycle-us aof-load-corrupt-tail-max-size array-slice-size array-sparse-kmax
+    array-sparse-kmin availability-zone cluster-blacklist-ttl cluster-compatibility-sample-ratio
+    cluster-config-save-behavior cluster-manual-failover-timeout cluster-message-gossip-perc
+    cluster-slot-migration-handoff-max-lag-bytes cluster-slot-migration-log-max-len
+    cluster-slot-migration-max-archived-tasks cluster-slot-migration-sync-buffer-drain-timeout
+    cluster-slot-migration-write-pause-timeout cluster-slot-stats-enabled
+    commandlog-large-reply-max-len commandlog-large-request-max-len commandlog-reply-larger-than
+    commandlog-request-larger-than debug-context dual-channel-replication-enabled
+    enable-debug-assert events-per-io-thread extended-redis-compatibility hash-seed
+    hide-user-data-from-log io-threads-always-active key-memory-histograms
+    lazyexpire-nested-arbitrary-keys log-format log-timestamp-format lookahead
+    max-new-connections-per-cycle max-new-tls-connections-per-cycle min-io-threads-avoid-copy-reply
+    min-string-size-avoid-copy-reply min-string-size-avoid-copy-reply-threaded mptcp
+    prefetch-batch-max-size rdb-version-check rdma-bind rdma-completion-vector rdma-rx-size
+    repl-mptcp repl-rdb-channel replica-full-sync-buffer-limit
+    slot-migration-max-failover-repl-bytes slowlog-entry-max-argc slowlog-entry-max-string-len
+    stream-idmp-duration stream-idmp-maxsize vset-force-single-threaded-execution
+"""
+CLIENT_ADDRESS: Final = (
+    "a separate address for clients is not supported; use cluster-announce-hostname"
+)
+
+WITHOUT_EFFECT: Final[dict[str, Pending]] = {
+    **dict.fromkeys(TUNING.split(), harmless(NOT_NEEDED)),
+    "cluster-announce-client-ipv4": refuses(CLIENT_ADDRESS, ""),
+    "cluster-announce-client-ipv6": refuses(CLIENT_ADDRESS, ""),
+    "cluster-announce-client-port": refuses(CLIENT_ADDRESS, "0"),
+    "cluster-announce-client-tls-port": refuses(CLIENT_ADDRESS, "0"),
+    "cluster-databases": refuses("cluster mode supports only one database", "1"),
+    "import-mode": refuses("import mode is not supported; use shardctl migrate", "no"),
+    "rdma-port": refuses("RDMA is not supported", "0"),
+    "tls-auth-clients-user": refuses(
+        "mapping client certificates to users is not supported; clients must use AUTH", "off"
+    ),
+    "tls-auto-reload-interval": refuses(
+        "certificates are not reloaded automatically; use CONFIG SET tls-cert-file", "0"
+    ),
+    "unixsocketgroup": refuses(
+        "setting the socket's group is not supported; put it in a setgid directory", ""
+    ),
+}
