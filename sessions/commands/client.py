@@ -28,6 +28,8 @@ HELP = (
     b"CLIENT <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
     b"CACHING (YES|NO)",
     b"    Track (OPTIN mode) or skip (OPTOUT mode) the keys read by the next command.",
+    b"CAPA <capability> [<capability> ...]",
+    b"    Declare capabilities. REDIRECT: a replica redirects writes to its primary.",
     b"GETNAME",
     b"    Show the name of this connection.",
     b"GETREDIR",
@@ -43,6 +45,8 @@ HELP = (
     b"    * ADDR (<ip:port>|<unixsocket>:0), LADDR (<ip:port>|<unixsocket>:0)",
     b"      Match the client's address (ADDR) or the server's local address (LADDR).",
     b"    * ID <client-id>, USER <username>, TYPE (NORMAL|MASTER|REPLICA|PUBSUB)",
+    b"    * MAXAGE <seconds>",
+    b"      Match connections that are at least this old.",
     b"    * SKIPME (YES|NO)",
     b"      Skip the calling connection (default: YES).",
     b"LIST [TYPE (NORMAL|MASTER|REPLICA|PUBSUB) | ID <client-id> ...]",
@@ -161,6 +165,14 @@ def client_no_evict(session: Session, args: list[bytes], reply: Reply) -> None:
 def client_no_touch(session: Session, args: list[bytes], reply: Reply) -> None:
     """Let this connection read keys without making them look recently used. O(1)."""
     session.no_touch = _on_or_off(args[2])
+    reply.ok()
+
+
+@command("CLIENT|CAPA", arity=-3, flags=OWN | F.ALLOW_BUSY, **CONNECTION)
+def client_capa(session: Session, args: list[bytes], reply: Reply) -> None:
+    """Declare capabilities. Unknown ones are ignored, as in Valkey. O(N)."""
+    if b"redirect" in map(bytes.lower, args[2:]):
+        session.follows_redirects = True
     reply.ok()
 
 

@@ -111,6 +111,8 @@ def kill_clients(dispatcher: Dispatcher, filters: dict[str, Any], caller: int) -
 def _matches(session: Session, filters: dict[str, Any], caller: int) -> bool:
     if session.id == caller and filters.get("skipme"):
         return False
+    if "maxage" in filters and time.time() - session.created_ms / 1000 < filters["maxage"]:
+        return False
     return all(FACTS[name](session) == value for name, value in filters.items() if name in FACTS)
 
 

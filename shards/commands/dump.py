@@ -13,6 +13,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from persistence.rdb.dump import dump, dump_to_send, is_intact, restore
+from persistence.rdb.unsupported import payload_refusal
 from protocol.commands import F, Keys, command
 from protocol.errors import CommandError
 from protocol.slots import key_slot
@@ -182,6 +183,8 @@ def restore_(ctx: Context, args: list[bytes], reply: Reply) -> None:
         raise CommandError(b"ERR DUMP payload version or checksum are wrong")
     value = restore(ctx, key, payload)
     if value is None:
+        if reason := payload_refusal(key, payload):
+            raise CommandError(b"ERR Bad data format. " + reason.encode())
         structure = STRUCTURES.get(payload[0] if payload else -1, "Value")
         logger.warning("RESTORE refused a payload: %s integrity check failed", structure)
         raise CommandError(b"ERR Bad data format")

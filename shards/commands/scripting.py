@@ -104,6 +104,22 @@ def script_exists(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 
 @command(
+    "SCRIPT|SHOW",
+    arity=3,
+    flags=F.NOSCRIPT | F.STALE,
+    request=Request.ALL_SHARDS,  # EVAL caches a script only where it runs
+    response=Response.ONE_SUCCEEDED,
+    **SCRIPT,
+)
+def script_show(ctx: Context, args: list[bytes], reply: Reply) -> None:
+    """Return the source of a cached script. O(its length)"""
+    source = ctx.scripts.scripts.text_of(args[2])
+    if source is None:
+        raise CommandError(b"NOSCRIPT No matching script.")
+    reply.bulk(source)
+
+
+@command(
     "SCRIPT|FLUSH",
     arity=-2,
     flags=F.NOSCRIPT,
@@ -130,6 +146,8 @@ HELP = (
     b"    Stop the running script, unless it has already written data.",
     b"LOAD <script>",
     b"    Compile and cache a script, and return its SHA1 digest.",
+    b"SHOW <sha1>",
+    b"    Return the source of a cached script.",
 )
 
 

@@ -223,6 +223,8 @@ def parse_trimming(ctx: Context, args: list[bytes], adding: bool) -> Trimming:
             limit_given = True
         elif adding and option == b"NOMKSTREAM":
             found.create = False
+        elif adding and ctx.replaying and option in (b"IDMP", b"IDMPAUTO") and more > 2:
+            index += 2 if option == b"IDMP" else 1  # Redis 8 has already dropped duplicates
         elif adding:
             given_id(args[index])  # a word that is no option must be the id
             break

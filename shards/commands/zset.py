@@ -780,6 +780,7 @@ class Operands:
         self.aggregate: Callable[[float, float], float] = add_scores
         self.with_scores = False
         self.limit = 0
+        counts = False
         while index < len(args):
             option, left = word(args[index]), len(args) - index
             if option == b"WEIGHTS" and weighs and left > numkeys:
@@ -793,6 +794,7 @@ class Operands:
                 if aggregate is None:
                     raise CommandError(SYNTAX)
                 self.aggregate = aggregate
+                counts = word(args[index]) == b"COUNT"
             elif option == b"WITHSCORES" and shows:
                 self.with_scores = True
             elif option == b"LIMIT" and limits and left > 1:
@@ -803,6 +805,8 @@ class Operands:
             else:
                 raise CommandError(SYNTAX)
             index += 1
+        if counts:
+            self.sources = [CountedSource(source) for source in self.sources]
 
     def by_size(self) -> list[tuple[Source, float]]:
         """Sources and weights, the smallest first: in this order scores are added up."""
@@ -827,7 +831,25 @@ class SetSource:
         return 1.0 if member in self.view else None
 
 
-Source = ZsetView | SetSource
+class CountedSource:
+    """A source under AGGREGATE COUNT, which sums the weights and ignores the scores."""
+
+    __slots__ = ("source",)
+
+    def __init__(self, source: Source) -> None:
+        self.source = source
+
+    def __len__(self) -> int:
+        return len(self.source)
+
+    def items(self) -> list[Item]:
+        return [(member, 1.0) for member, _ in self.source.items()]
+
+    def score(self, member: bytes) -> float | None:
+        return None if self.source.score(member) is None else 1.0
+
+
+Source = ZsetView | SetSource | CountedSource
 
 
 def open_source(ctx: Context, key: bytes) -> Source:
@@ -845,6 +867,7 @@ def add_scores(score: float, other: float) -> float:
 
 AGGREGATES: dict[bytes, Callable[[float, float], float]] = {
     b"SUM": add_scores,
+    b"COUNT": add_scores,
     b"MIN": lambda score, other: other if other < score else score,
     b"MAX": lambda score, other: other if other > score else score,
 }

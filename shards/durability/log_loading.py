@@ -22,7 +22,7 @@ from persistence.files.disk import make_directory, rename_file, truncate_to
 from persistence.files.rdb_header import has_signature
 from persistence.rdb.loader import RdbError, RdbLoader
 from persistence.rdb.loading import LoadError
-from shards.execution.batch.replay import Replay, ReplayError
+from shards.execution.batch.replay import Replay, ReplayError, UnsupportedData
 from shards.execution.call.runner import Runner
 
 LOAD_STEP_US: Final = 20_000
@@ -197,7 +197,9 @@ class LogLoading:
                     data.madvise(mmap.MADV_DONTNEED, given_back, end - given_back)
                     given_back = end
         except ReplayError as error:
-            if str(error).startswith("Unknown command"):
+            if isinstance(error, UnsupportedData):
+                logger.warning("Cannot load the append only file %s: %s", part.name, error)
+            elif str(error).startswith("Unknown command"):
                 logger.warning("%s reading the append only file %s", error, part.name)
             else:
                 logger.warning("At offset %d: %s", error.offset, error)

@@ -19,6 +19,7 @@ from tests.support.resp_client import Node, RespClient, parse
 
 BEYOND_72 = frozenset(
     {
+        *("CLIENT|CAPA", "SCRIPT|SHOW", "XCFGSET", "XIDMPRECORD", "XNACK"),
         *("CLUSTER|SLOT-STATS", "CLUSTER|MIGRATESLOTS", "CLUSTER|GETSLOTMIGRATIONS"),
         *("CLUSTER|CANCELSLOTMIGRATIONS", "MEMORY|BIGKEYS", "OBJECT|HOTKEYS"),
         *("SHARDIS", "SHARDIS|HELP", *(f"SHARDIS|{name}" for name in ALIASES)),

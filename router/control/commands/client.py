@@ -99,6 +99,13 @@ def _filters(words: list[bytes], users: Container[bytes]) -> dict[str, Any]:
                 if number is None or number < 1:
                     raise CommandError(BAD_KILL_ID)
                 filters["id"] = number
+            case b"maxage":
+                seconds = parse_int64(value)
+                if seconds is None:
+                    raise CommandError(b"ERR maxage is not an integer or out of range")
+                if seconds < 1:
+                    raise CommandError(b"ERR maxage should be greater than 0")
+                filters["maxage"] = seconds
             case b"type":
                 filters["kind"] = _kind(value)
             case b"addr" | b"laddr" as name:

@@ -9,6 +9,8 @@ class ReplayError(Exception):
     offset: int
     def __init__(self, text: str, offset: int) -> None: ...
 
+class UnsupportedData(ReplayError): ...
+
 def run_part(runner: Runner, raw: bytes, number: int, database: int, time_ms: int) -> None:
     """Run commands as one part of a transaction, logged as such. O(these)"""
 

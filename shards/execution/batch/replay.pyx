@@ -6,6 +6,7 @@ and EXEC runs only if EXEC is there. Annotations are passed over; the part of a 
 several shards (persistence/aof/log) is run as a whole or not at all.
 """
 
+from persistence.aof.unsupported import command_refusal
 from protocol.commands import F, Place
 
 cimport cython
@@ -54,6 +55,10 @@ class ReplayError(Exception):
     def __init__(self, text, offset):
         super().__init__(text)
         self.offset = offset
+
+
+class UnsupportedData(ReplayError):
+    """The log is intact, but a newer server wrote data to it that this one cannot hold."""
 
 
 def run_part(Runner runner not None, bytes raw not None, uint64_t number, uint32_t database,
@@ -243,6 +248,7 @@ cdef class Replay:
                 raise ReplayError("empty command", self.offset)
             id = self.table.lookup(raw, self.scanned.spans, self.scanned.argc)
             if unlikely(id < 0):
+                self._refuse_unsupported(self.offset)
                 name = PyBytes_FromStringAndSize(
                     raw + self.scanned.spans[0].offset,
                     min(self.scanned.spans[0].length, <size_t>128),
@@ -281,6 +287,20 @@ cdef class Replay:
             return self.time_ms != 0        # a part of a transaction as the worker has sent it
         return (spec.place == PLACE_SHARD or spec.place == PLACE_FANOUT) \
             and not spec.flags & FLAG_PROTECTED
+
+    cdef int _refuse_unsupported(self, size_t at) except -1:
+        """Stop at an unknown or failed command if skipping it would drop a newer server's data."""
+        if not self.store.replaying:
+            return 0
+        self._scan(at)
+        reason = command_refusal([
+            PyBytes_FromStringAndSize(
+                self.data + at + self.scanned.spans[i].offset, self.scanned.spans[i].length)
+            for i in range(self.scanned.argc)
+        ])
+        if reason is not None:
+            raise UnsupportedData(reason, at)
+        return 0
 
     cdef int _note_error(self, bytes message) except -1:
         self.errors += 1
@@ -402,6 +422,7 @@ cdef class Replay:
                 blob_release(runner.shard.blob)
                 runner.shard.blob = NULL
             if unlikely(self.out.used and self.out.data[0] == c"-"):
+                self._refuse_unsupported(call.argv.raw - self.data)
                 self._note_error(PyBytes_FromStringAndSize(self.out.data + 1, self.out.used - 3))
         self.commands += self.count
         self.count = 0
