@@ -22,6 +22,8 @@ SHARED = -n $(TESTERS) --dist loadfile -p no:benchmark
 
 # The tests start hundreds of servers, and each would compile every module anew.
 unexport PYTHONDONTWRITEBYTECODE
+# A simulation's seed reproduces its run only if sets iterate in the same order.
+test asan-unit asan-server debug: export PYTHONHASHSEED = 0
 
 PACKAGES := $(filter-out bench tests,$(patsubst %/__init__.py,%,$(wildcard */__init__.py)))
 KERNELS := $(shell find $(PACKAGES) -name '*.pyx' -o -name '*.pxd')

@@ -143,7 +143,8 @@ def test_a_script_that_may_be_undone_evicts_no_more_than_it_needs(server: Server
         limit(client, "allkeys-random", 0)
         write = "for n = 1, 1000 do redis.call('SET', 'new:' .. n, '0123456789') end"
         assert client.call("EVAL", write, 0) == b"$-1\r\n"
-        assert info(client, "evicted_keys") < 1800
+        # Shards can evict for the same excess at once, before they see each other's progress.
+        assert info(client, "evicted_keys") < (1800 if len(server.shard_pids()) == 1 else 3000)
 
 
 def test_keys_without_an_expiry_stay_under_a_volatile_policy(server: Server) -> None:

@@ -104,6 +104,7 @@ class Witness:
         for args in (
             ("CONFIG", "SET", "notify-keyspace-events", "KEAnm"),
             ("CONFIG", "SET", "repl-ping-replica-period", "3600"),
+            ("CONFIG", "SET", "repl-timeout", "7200"),  # the replica below never acknowledges
         ):
             self.client.send(*args)
             assert self.client.raw() == b"+OK\r\n"
