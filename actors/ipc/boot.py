@@ -61,6 +61,7 @@ from typing import Any, Final
 from actors.ipc.listening import Listener
 from actors.ipc.notes import Notes
 from actors.ipc.passage import Passage
+from actors.ipc.rounds import Rounds
 
 REPLICATOR: Final = 1023
 """The replicator's worker index: the highest that a transaction id has room for."""
@@ -132,6 +133,7 @@ class Boot:
     hash_seed: bytes  # 16 bytes, one for the server instance
     run_id: str  # 40 hex digits
     topology: Topology
+    rounds: Rounds = field(default_factory=Rounds)
     listeners: list[Listener] = field(default_factory=list)  # bound and listening
     descriptors: socket.socket | None = None  # this process's end of what brings later listeners
     journal: Any = None  # actors.journal.Journal of the worker that may be the only one

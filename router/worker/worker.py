@@ -57,6 +57,7 @@ class Worker(Host):
     def __init__(self, boot: Boot, table: NativeTable) -> None:
         super().__init__(table, len(boot.topology.shards), boot.config, uvloop.new_event_loop())
         self.boot = boot
+        self.dispatcher.join(boot.rounds, boot.index, boot.epoch)
         self.coordinator.incarnation = coordinator(boot.index, boot.epoch)
         self.coordinator.journal = boot.journal
         self.coordinator.debts = boot.debts

@@ -128,7 +128,7 @@ class ShardLinks:
             return
         main, bulk = bound
         link = self.appendonly.wrap(main)
-        number = self.executor.add_links(link, bulk)
+        number = self.executor.add_links(link, bulk, worker if worker < PORTS else None, epoch)
         self.appendonly.links[number] = link
         self.links[worker] = epoch, number
         self._bound[number] = bound
@@ -175,6 +175,7 @@ class ShardLinks:
     def _fence(self, worker: int, epoch: int, parts: list[bytes]) -> list[tuple[int, int]]:
         """Hear nothing more of a dead worker; its transactions, and whether they were executed."""
         if self._epoch_of(worker) == epoch:
+            self.executor.catch_up()
             self._unlink(worker)
         self.executor.adopt(parts)
         return list(self.executor.open_transactions(coordinator(worker, epoch)).items())

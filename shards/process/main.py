@@ -91,6 +91,7 @@ class ShardProcess:
         self.runner.memory_limit.join(boot.page, boot.index)
         self.surveying = Surveying(self.runner)
         self.executor = Executor(self.runner, boot.epoch)
+        self.executor.join(boot.rounds, boot.index)
         self.scripts.join(self.executor, boot.page, boot.notes, boot.index)
         self.router = RouterClient(boot)
         self.scripts.ask_router = partial(self.router.ask_for_script, self._answer_inside)

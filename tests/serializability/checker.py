@@ -7,7 +7,7 @@ of transactions (Adya's dependencies):
     ww  who wrote the next version
     wr  who read what was written
     rw  who wrote what a reader did not see yet
-    rt  who began when the other had been answered
+    rt  who began when the other had been answered, or was pipelined behind it
 
 A history is strictly serializable when this graph has no cycle. `rt` would be quadratic; so each
 end of a transaction is a node of its own, these are chained by their time, and a transaction hangs
@@ -82,6 +82,7 @@ class _Check:
         self.edges = [[] for _ in range(2 * len(self.history))]
         self._connect_data(lost)
         self._connect_times()
+        self._connect_pipelines()
         self._find_cycles()
         return self.anomalies
 
@@ -232,6 +233,13 @@ class _Check:
             place = bisect.bisect_left(ends, transaction.start)
             if place:
                 self.edges[count + place - 1].append(number << 2 | RT)
+
+    def _connect_pipelines(self) -> None:
+        previous: dict[int, int] = {}
+        for number, transaction in enumerate(self.history):
+            if transaction.pipelined:
+                self._connect(previous[transaction.client], number, RT)
+            previous[transaction.client] = number
 
     def _find_cycles(self) -> None:
         cyclic = components(range(len(self.edges)), self._targets(0b1111))

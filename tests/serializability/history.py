@@ -50,6 +50,7 @@ class Transaction:
     end: float = math.inf
     operations: tuple[Operation, ...] = ()
     outcome: Outcome = Outcome.COMMITTED
+    pipelined: bool = False  # sent behind its client's previous transaction, on one connection
 
     def __str__(self) -> str:
         state = "" if self.outcome is Outcome.COMMITTED else f" {self.outcome.value}"

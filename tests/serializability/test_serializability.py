@@ -15,11 +15,13 @@ from collections.abc import Callable
 
 import pytest
 
+from tests.serializability.checker import check
 from tests.serializability.driver import Driver
 from tests.serializability.workloads import (
     AllOrNothing,
     Appends,
     CompareAndSet,
+    Pipelines,
     Queues,
     Registers,
     Rings,
@@ -41,7 +43,7 @@ Kind = Callable[..., Workload]
 CASES: list[tuple[Kind, bool]] = [
     *((kind, False) for kind in (Registers, AllOrNothing, Rings, Queues)),
     *((kind, True) for kind in (Appends, Scripts, CompareAndSet, Registers, AllOrNothing)),
-    *((kind, True) for kind in (Transfers, Rings, Queues)),
+    *((kind, True) for kind in (Transfers, Rings, Queues, Pipelines)),
 ]
 SHAPES = [(2, 2), (3, 1)]
 SOAK_SHARDS = 3
@@ -76,15 +78,15 @@ def test_nothing_is_torn_lost_or_out_of_order(
 
 @pytest.mark.usefixtures("ours_only")
 def test_without_multi_the_checker_finds_what_is_wrong(server_pool: ServerPool) -> None:
-    """The same operations in pipelines: they go to their shards on their own."""
-    server = server_pool.get(Configuration(shards=4, workers=4))
+    """The same operations in pipelines that yield to other clients at each change of shard."""
+    server = server_pool.get(Configuration(shards=4, extra=("--pipeline-order", "strict")))
     for seed in range(120):  # anomalies are rare when the processes seldom run in parallel
         server.flush()
         workload = Appends(shards=4, seed=seed, transactions=False)
-        if workload.run(Driver(server.port), CLIENTS, SECONDS):
-            break
-    kinds = {problem.partition(":")[0] for problem in workload.problems}
-    assert kinds & {"G0", "G1c", "G-single", "G2"}, kinds
+        workload.run(Driver(server.port), CLIENTS, SECONDS)
+        if {one.kind for one in check(workload.history)} & {"G0", "G1c", "G-single", "G2"}:
+            return
+    pytest.fail("no cycle was found")
 
 
 # --- The soak -----------------------------------------------------------------------------------

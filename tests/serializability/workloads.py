@@ -220,6 +220,33 @@ class Appends(Workload):
             self.say(str(anomaly))
 
 
+class Pipelines(Appends):
+    """Several transactions in one write, which must take effect in that order."""
+
+    def client(self, number: int, draw: random.Random) -> Client:
+        while self.under_way():
+            sent = []
+            for index in range(draw.randint(1, 5)):
+                operations = tuple(self.draw(draw)[: 4 if draw.random() < 0.3 else 1])
+                transaction = Transaction(
+                    number, time.monotonic(), math.inf, operations, Outcome.UNKNOWN, index > 0
+                )
+                self.history.append(transaction)
+                calls = [call_of(operation) for operation in operations]
+                sent.append((transaction, in_multi(calls) if len(calls) > 1 else calls))
+            try:
+                replies = iter((yield [call for _, calls in sent for call in calls]))
+            except ConnectionLost:
+                self.lost += 1
+                continue
+            for transaction, calls in sent:
+                transaction.end, transaction.outcome = time.monotonic(), Outcome.COMMITTED
+                self.conclude(transaction, [next(replies) for _ in calls])
+
+    def answers(self, replies: Sequence[bytes]) -> list[Node] | None:
+        return self.results(replies) if len(replies) > 1 else [parse(replies[0])]
+
+
 class Scripts(Appends):
     """The same in EVAL, whose keys are declared, in part, or not at all; beside some MULTI.
 

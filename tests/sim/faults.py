@@ -12,10 +12,6 @@ from tests.support.envelopes import (
     MESSAGE_REPLIES,
     MESSAGE_RUNS,
     REPLY_HEADER,
-    RUN_KEYS,
-    RUN_LOCKS,
-    RUN_PREPARE,
-    RUN_TRANSACTION,
     read_replies,
     read_requests,
     requests,
@@ -49,11 +45,11 @@ class LosingNetwork(Network):
 
 
 class RepeatingNetwork(Network):
-    """Now and then a message is delivered twice."""
+    """Now and then a reply is delivered twice. A repeated request is dropped by its position."""
 
     def carry(self, link: MemoryLink, data: bytes) -> None:
         super().carry(link, data)
-        if is_main(link) and self.random.random() < 0.05:
+        if is_main(link) and data[0] == MESSAGE_REPLIES and self.random.random() < 0.1:
             self.faults += 1
             super().carry(link, data)
 
@@ -136,40 +132,14 @@ class HauntedNetwork(Network):
                     self.faults += 1
                     if self.forging:
                         old = old[:4] + struct.pack("=I", epoch) + old[8:]
+                        if old[0] == MESSAGE_RUNS:
+                            old = requests(*read_requests(old))  # without its old position
                     peer.deliver(old)
         super().arrive(link, data)
 
 
 class ForgingNetwork(HauntedNetwork):
     forging = True
-
-
-class UnlockingNetwork(Network):
-    """Reads over several shards are executed without locks, as if these had been switched off."""
-
-    def __init__(self, *args: object) -> None:
-        super().__init__(*args)  # type: ignore[arg-type]
-        self.unlocked: set[tuple[str, int, int]] = set()
-
-    def carry(self, link: MemoryLink, data: bytes) -> None:
-        place = link.name.rpartition("/")[0]
-        if is_main(link) and data[0] == MESSAGE_RUNS:
-            epoch, runs = read_requests(data)
-            for run in runs:
-                if run.flags & RUN_KEYS and not run.flags & RUN_PREPARE:
-                    self.faults += 1
-                    self.unlocked.add((place, run.client, run.sequence))
-                    run.flags &= ~(RUN_KEYS | RUN_LOCKS | RUN_TRANSACTION)
-                    run.transaction = None
-            data = requests(epoch, runs)
-        elif is_main(link) and data[0] == MESSAGE_REPLIES:
-            _, parts = read_replies(data)
-            for part in parts:
-                if (place, part.client, part.sequence) in self.unlocked:
-                    self.unlocked.discard((place, part.client, part.sequence))
-                    part.data = b":1700000000000\r\n" + part.data
-            data = data[: REPLY_HEADER.size] + b"".join(part.packed() for part in parts)
-        super().carry(link, data)
 
 
 def world_with(network: type[Network]) -> type[World]:

@@ -13,8 +13,8 @@ from typing import Any
 
 import pytest
 
+from actors.ipc.boot import Topology
 from protocol.slots import key_slot
-from tests.sim.faults import UnlockingNetwork
 from tests.sim.sharers import (
     Call,
     Sharer,
@@ -317,12 +317,16 @@ def test_what_one_client_does_is_seen_in_its_order(options: Options) -> None:
 
 
 class UnlockedWorld(World):
-    network_type = UnlockingNetwork
+    """Each worker skips the locks, as if it were the only one."""
+
+    def topology(self) -> Topology:
+        return replace(super().topology(), workers=[(0, 1)])
 
 
 def test_without_locks_halves_are_seen(monkeypatch: Any) -> None:
     """Else the tests above show nothing."""
     monkeypatch.setattr("tests.sim.sharers.World", UnlockedWorld)
+    monkeypatch.setattr(SimShard, "join_order", lambda _: None)
     torn = 0
     for seed in seeds(10):
         try:

@@ -13,6 +13,7 @@ from typing import Any, NoReturn
 
 from actors.ipc.boot import Topology, coordinator
 from actors.ipc.mailbox import MemoryLink
+from actors.ipc.rounds import Rounds
 from persistence.commit.journal import Journal
 from protocol.reply import Reply
 from router.control.supervisor.fence import Report, verdict
@@ -81,12 +82,16 @@ class SimShard:
             native_lane=world.options.native_lane,
             epoch=epoch,
         )
+        self.join_order()
         self.executor.runner.set_slots(bytes(owner == index for owner in world.owners))
         ShardScripts(self.executor.runner, SCRIPT_BYTES_MAX).join(self.executor)
         self.executor.serving.on_deadline = self.await_deadline
         if world.options.unread_bytes_max is not None:
             self.executor.unread_bytes_max = world.options.unread_bytes_max
             self.executor.out_bytes_max = world.options.unread_bytes_max // 8
+
+    def join_order(self) -> None:
+        self.executor.join(self.world.rounds, self.index)
 
     def stop(self, until_us: int) -> None:
         """Do nothing until then, as a process that was sent SIGSTOP."""
@@ -105,6 +110,8 @@ class SimShard:
         self.due = False
         if self.alive:
             self.executor.service()
+            if self.executor.has_more:
+                self.wake()
 
     def await_deadline(self) -> None:
         """Look at commands that wait when the first of them has waited long enough."""
@@ -193,6 +200,7 @@ class SimWorker:
         self.connections = 0
         self.links: dict[tuple[int, int], tuple[MemoryLink, MemoryLink, int]] = {}
         self.heard = 0  # the version of the topology that it knows
+        self.fenced_us = 0  # when all shards have fenced its predecessors
         self.control_us = 0  # when its last control message arrives
         self.journal = Journal(JOURNAL_BYTES)
         self.host = SimHost(self)
@@ -234,12 +242,16 @@ class SimWorker:
     def tell(self, topology: Topology) -> None:
         """The topology of now reaches the worker later, in order."""
         delay = self.world.random.randrange(10, 5000)
-        self.control_us = max(self.control_us + 1, self.world.clock.now_us + delay)
+        self.control_us = max(
+            self.control_us + 1, self.fenced_us + 1, self.world.clock.now_us + delay
+        )
         self.world.clock.at(self.control_us, lambda: self.hear(topology))
 
     def hear(self, topology: Topology) -> None:
         if not self.alive or topology.version < self.heard:
             return  # a successor has started with the newest, and the link never goes back
+        if not self.heard:
+            self.host.dispatcher.join(self.world.rounds, self.index, self.epoch)
         self.heard = topology.version
         before = list(self.host.shard_client.epochs)
         self.host.install(topology)
@@ -267,6 +279,7 @@ class World:
         self.digest = 0
         self.blocks_before = live_blocks()
         self.network = self.network_type(self.clock, self.random)
+        self.rounds = Rounds()
         self.version = 1
         self.workers_lost = 0
         self.settled = 0  # transactions that a dead worker had left
@@ -336,7 +349,7 @@ class World:
         main = self.network.pair(name, worker.wake, shard.wake)
         bulk = self.network.pair(name + ".bulk", worker.wake, shard.wake)
         if shard.alive and shard.epoch == epoch:
-            number = shard.executor.add_links(main[1], bulk[1])
+            number = shard.executor.add_links(main[1], bulk[1], worker.index, worker.epoch)
             worker.links[index, epoch] = main[0], bulk[0], number
             shard.links += [main[1], bulk[1]]
         else:
@@ -375,7 +388,7 @@ class World:
         shards = [shard for shard in self.shards if shard.alive]
         reports: list[Report] = []
         sent = worker.journal.take()
-        fenced_us = 0
+        fenced_us = max(0, worker.fenced_us - self.clock.now_us)
         for shard in shards:
             delay = self.random.randrange(10, 3000)
             fenced_us = max(fenced_us, delay)
@@ -383,6 +396,7 @@ class World:
                 delay, lambda shard=shard: self.fence(worker, shard, reports, shards, sent)
             )
         successor = SimWorker(self, worker.index, worker.epoch + 1)
+        successor.fenced_us = self.clock.now_us + fenced_us
         self.workers[worker.index] = successor
         for shard in self.shards:
             self.outages[worker.index, shard.index] = [[0, None]]
@@ -399,6 +413,7 @@ class World:
         def leave() -> None:
             known = worker.links.pop((index, shard.epoch), None)
             if shard.alive and known is not None:
+                shard.wake()
                 for link in shard.executor.remove_links(known[2]):
                     link.close()
                 number = coordinator(worker.index, worker.epoch)
@@ -419,6 +434,8 @@ class World:
         if shard.alive:
             known = worker.links.get((shard.index, shard.epoch))
             if known is not None:
+                shard.executor.catch_up()
+                shard.wake()
                 for link in shard.executor.remove_links(known[2]):
                     link.close()
             self.adopt(shard, sent)
@@ -544,6 +561,7 @@ class World:
 
     def check_idle(self) -> None:
         """Nothing is left over of all that was under way."""
+        self.rounds.check()
         for worker in self.workers:
             left = [one for one in worker.host.dispatcher.sessions if one is not None]
             if left:

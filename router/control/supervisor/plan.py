@@ -12,6 +12,7 @@ from actors.ipc.listening import Listener
 from actors.ipc.notes import Notes
 from actors.ipc.page import SharedPage
 from actors.ipc.passage import Passage
+from actors.ipc.rounds import Rounds
 from router.common.directory import PrivateDirectory
 from router.control.supervisor.child import Child
 
@@ -41,4 +42,5 @@ class Plan:
     snapshots: dict[int, str] = field(default_factory=dict)  # by shard index; see Boot.snapshot
     tls: Any = None  # the ssl.SSLContext of processes that start from now on
     passage: Passage = field(default_factory=Passage)
+    rounds: Rounds = field(default_factory=Rounds)
     nodes: list[list[Any]] = field(default_factory=list)  # cluster mode: fields of each node

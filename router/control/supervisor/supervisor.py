@@ -503,6 +503,7 @@ class Supervisor:
             page=plan.page,
             notes=plan.notes,
             passage=plan.passage,
+            rounds=plan.rounds,
             config=plan.configuration(),
             hash_seed=plan.hash_seed,
             run_id=plan.run_id,

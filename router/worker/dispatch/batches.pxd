@@ -16,11 +16,13 @@ from sessions.core.session cimport Session
 cdef struct ShardState:
     Buffer batch                # the message under construction; a small one may outlast the tick
     uint32_t runs               # in the batch
+    uint32_t first              # `order` of the first of them
     uint32_t epoch              # incarnation
     uint32_t messages_in_flight # sent, not yet taken and answered by the shard
     uint32_t bulk_sent          # number of the last bulk message to it
     uint32_t bulk_received
     bint up
+    bint leaves                 # the batch is part of the round being flushed
     bint stuck                  # it does not turn (router/control/supervisor/watchdog)
     bint due                    # its link has to be looked at: a wake-up came, or may have been eaten
     bint bulk_due
@@ -39,6 +41,8 @@ cdef class Batches(Dispatcher):
     cdef public dict open_slots         # slot -> who takes it over key by key (router/worker/commands/open_slots); None: none is
     cdef public bint strict_order       # pipeline-order strict: one shard after the other
     cdef public uint64_t shard_bytes_max    # with more under way to a shard, its clients wait
+    cdef uint32_t order                 # of the next run
+    cdef bint coupled                   # the batches share a client or a transaction, so they form one round
     cdef list full                      # (session, shard with too much in flight for which it waits)
     # The error for a command that needs a shard with a script that runs for too long, else None.
     cdef bytes busy(self, int32_t shard)

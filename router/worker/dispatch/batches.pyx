@@ -12,7 +12,7 @@ from actors.ipc.page cimport (
 )
 from protocol.buffer cimport buffer_append, buffer_free, buffer_reserve
 from protocol.envelope cimport (
-    RUN_TRANSACTION, CommandHeader, RequestHeader, RunHeader, TransactionHeader, run_head, run_size,
+    RUN_INTERNAL, RUN_TRANSACTION, CommandHeader, RequestHeader, RunHeader, TransactionHeader, run_head, run_size,
 )
 from protocol.native cimport likely, unlikely
 from protocol.table cimport NativeTable
@@ -130,8 +130,12 @@ cdef class Batches(Dispatcher):
         if state.batch.used == 0:
             memset(&request, 0, sizeof(request))
             buffer_append(&state.batch, &request, sizeof(request))
+            state.first = self.order
         place = buffer_reserve(&state.batch, size)
         memcpy(place, run, sizeof(RunHeader))
+        (<RunHeader *>place).order = self.order
+        self.order += 1
+        self.coupled |= run.flags & RUN_INTERNAL != 0
         if unlikely(run.flags & RUN_TRANSACTION):
             memcpy(place + sizeof(RunHeader), label, sizeof(TransactionHeader))
         place += run_head(run)

@@ -11,19 +11,15 @@ same. All smaller parts go by the main link: by the bulk link, requests for lock
 
 Contract
 1. A transaction's reply has its place in its client's ring from the moment it began, so later commands need
-   not wait for it: what they ask for comes after its locks, on the same links. But where it may be refused
-   its locks, its session stops (STATE_LOCKING) until it has them, or a later command could overtake it.
-2. A transaction begins when no run of its client is unanswered that could be parked: the shards keep no
-   order between runs of a client and those of a transaction.
-3. `alone`: there is no other worker, so all lock requests of this server come from here. All are made in one
-   order for all shards, so nobody can wait in a circle, and waiting at once in all shards is safe. Otherwise
-   it tries first; refused, it asks one shard after the other, in their order, as everybody else does
-   (docs/decisions/locks-in-the-order-of-shards.md).
+   not wait for it: what they ask for comes after its locks, on the same links.
+2. Likewise it need not wait for its client's earlier runs: even parked, they are queued on their keys.
+   Messages have no keys, so an EXEC that publishes does wait.
+3. All its lock requests leave in one round, and all shards admit rounds in the same order. It can therefore
+   wait in all shards at once without deadlock (docs/decisions/one-order-for-all-shards.md).
 4. `orders_all`: nobody else sends commands at all, neither another worker nor clients at the shards' own
    ports. Then what this worker sends is executed as if in the order in which it is sent: to each shard in that
    order, and what a lock keeps back keeps back what is after it on its keys. All that is sent in one moment
-   happens in one moment, so reads need no locks. (Nothing overtakes a run of the worker's own. Where it
-   overtakes a client's, that client has not got its answer yet.)
+   happens in one moment, so reads need no locks.
 5. Nor do writes need locks then, each shard executing its part whole, while nobody else relies on locks who
    takes them one after the other, or lets a shard take them (`holders`), and while there is no log: a log
    can't tell what was built upon a part that another one lacks. The parts are in the `journal` until all are
@@ -112,8 +108,6 @@ cdef struct Transaction:        # its participants are after it, in the same mem
     uint8_t phase
     uint8_t policy
     uint8_t writes
-    uint8_t ordered             # asks one shard after the other
-    uint8_t awaited             # its session waits for the locks
     uint8_t lost                # a shard has died whose answer was needed
     uint8_t watch_failed        # a watched key has changed: nothing runs
     uint8_t given_up            # its client has been answered, and shards may have yet to answer
@@ -127,7 +121,6 @@ cdef struct Transaction:        # its participants are after it, in the same mem
     uint32_t user
     uint32_t client             # the session's slot
     uint32_t sequence           # its place in the session's ring
-    uint32_t turn               # ordered: the participant that is asked
     uint32_t unanswered         # participants that are `asked`
     uint32_t releases           # unanswered, of all participants
     uint32_t shards             # places in `participants`
@@ -165,7 +158,6 @@ cdef class Coordinator:
     cdef public uint64_t reply_bytes_max
     cdef uint64_t reply_bytes           # what values that are asked for may be expected to take
     cdef object waiting                 # deque of sessions that may not begin one
-    cdef public bint alone              # no other worker asks for locks
     cdef public bint orders_all         # all that this server executes comes from here
     cdef public bint logged             # shards write logs
     cdef public uint32_t holders        # transactions of the host that have locks, and clients that wait for keys
@@ -200,14 +192,13 @@ cdef class Coordinator:
     cdef uint64_t _next_number(self, uint32_t participants) noexcept
     cdef bint _may_begin(self, uint8_t policy) noexcept
     cdef void _note_reply(self, uint64_t size) noexcept
-    cdef bint _comes_first(self, Session session) noexcept
     cdef Transaction *_new(self) except NULL
     cdef void _widen(self, Transaction *transaction) noexcept
     cdef void _free_participants(self, Transaction *transaction) noexcept
     cdef void _give_back(self, Transaction *transaction) noexcept
     cdef size_t _trim(self, Transaction *transaction) noexcept
     cdef int _begin(self, Session session, Transaction *transaction, uint32_t bytes) except -1
-    cdef bint _may_begin_for(self, Session session, uint8_t policy)
+    cdef bint _may_begin_for(self, Session session, uint8_t policy, bint publishes)
     cdef void _make_room(self, Transaction *transaction, uint32_t items) noexcept
     cdef int _take_part(self, Transaction *transaction) noexcept
     cdef void _forget_shards(self, const Transaction *transaction) noexcept
@@ -224,7 +215,7 @@ cdef class Coordinator:
     cdef int _cut(self, Transaction *transaction, const CommandSpec *spec, const char *raw) except -1
     cdef int _choose_phase(self, Transaction *transaction) noexcept
     cdef int64_t _now_ms(self) except -1
-    cdef int _send(self, Transaction *transaction, Participant *participant, int hop, bint waits) except -1
+    cdef int _send(self, Transaction *transaction, Participant *participant, int hop) except -1
     cdef int _ask(self, Transaction *transaction) except -1
     cdef int _release(self, Transaction *transaction, Participant *participant) except -1
     cdef Participant *_participant(self, Transaction *transaction, int32_t shard) noexcept
@@ -233,7 +224,6 @@ cdef class Coordinator:
     cdef int _locks_answered(self, Transaction *transaction) except -1
     cdef int _end(self, Transaction *transaction) except -1
     cdef int _end_if_done(self, Transaction *transaction) except -1
-    cdef int _let_go_on(self, Transaction *transaction, Session session) except -1
     cdef int _check_reply(self, const Transaction *transaction, Participant *participant,
                           const char *data) except -1
     cdef int _answer(self, Transaction *transaction, Output *output) except -1

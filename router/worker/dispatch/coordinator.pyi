@@ -12,7 +12,6 @@ class EnvelopeError(Exception):
 class Coordinator:
     """Drives the transactions of a worker whose parts are known beforehand."""
 
-    alone: bool  # no other worker asks for locks
     orders_all: bool  # all that this server executes comes from here
     logged: bool  # shards write logs
     holders: int  # transactions of the host that have locks, and clients that wait for keys

@@ -32,9 +32,9 @@ from sessions.buffers.output cimport (
     Block, Output, _release_buffer, block_new, output_append_block, output_bytes, output_free,
 )
 from sessions.buffers.queue cimport CommandQueue, split_command
-from sessions.buffers.ring cimport Pending, ring_at, ring_is_empty
+from sessions.buffers.ring cimport ring_at, ring_is_empty
 from sessions.core.session cimport (
-    HOLD, STATE_CLOSED, STATE_BARRIER, STATE_LOCKING, STATE_SHARD_FULL, TAKEN, WAIT, Session,
+    HOLD, STATE_CLOSED, STATE_BARRIER, STATE_SHARD_FULL, TAKEN, WAIT, Session,
 )
 
 cdef enum:
@@ -297,19 +297,6 @@ cdef class Coordinator:
         else:
             self.reply_bytes -= (self.reply_bytes - size) // REPLY_DECAY
 
-    cdef bint _comes_first(self, Session session) noexcept:
-        """Whether no run of its client is unanswered: those before another transaction are answered."""
-        cdef uint32_t sequence = session.ring.tail
-        cdef const Pending *pending
-        while sequence != session.ring.head:
-            sequence -= 1
-            pending = ring_at(&session.ring, sequence)
-            if pending.shard == COORDINATED:
-                return True
-            if not pending.done:
-                return False
-        return True
-
     cdef int begin(self, Session session, const CommandSpec *spec, const char *raw) except -1:
         cdef Batches batches = self.batches
         cdef Transaction *transaction
@@ -318,7 +305,7 @@ cdef class Coordinator:
             return HOLD
         if self.policies[spec.id] == POLICY_NONE or (batches.scan.argc - 1) % <uint32_t>spec.key_step:
             return HOLD
-        if not self._may_begin_for(session, self.policies[spec.id]):
+        if not self._may_begin_for(session, self.policies[spec.id], False):
             return WAIT
         transaction = self._new()
         cut = self._cut(transaction, spec, raw)
@@ -342,7 +329,7 @@ cdef class Coordinator:
     cdef int begin_exec(self, Session session, CommandQueue queue, uint16_t id) except -1:
         cdef Transaction *transaction
         cdef int cut
-        if not self._may_begin_for(session, POLICY_IN_ORDER):
+        if not self._may_begin_for(session, POLICY_IN_ORDER, queue.flags & FLAG_PUBSUB):
             return WAIT
         transaction = self._new()
         cut = self._cut_queue(transaction, queue, session.watched)
@@ -419,7 +406,6 @@ cdef class Coordinator:
         transaction.time_ms = 0
         transaction.started_ns = clock_ns(CLOCK_MONOTONIC)
         transaction.serial = (transaction.serial + 1) & SERIAL_MASK
-        transaction.ordered = False
         transaction.lost = False
         transaction.given_up = False
         transaction.watch_failed = False
@@ -437,16 +423,14 @@ cdef class Coordinator:
             if transaction.policy == POLICY_IN_ORDER:
                 transaction.time_ms = self._now_ms()
         session.open_pending(COORDINATED, 1, bytes, False)
-        transaction.awaited = not self.alone
-        if transaction.awaited:
-            session.state |= STATE_LOCKING
         self._ask(transaction)
         return TAKEN
 
-    cdef bint _may_begin_for(self, Session session, uint8_t policy):
+    cdef bint _may_begin_for(self, Session session, uint8_t policy, bint publishes):
         """Whether a client may begin one now; else it goes on when it may."""
-        if not ring_is_empty(&session.ring) and (
-                self.batches.strict_order or not self._comes_first(session)):
+        if ring_is_empty(&session.ring):
+            session.sent_bulk = False
+        elif self.batches.strict_order or session.sent_bulk or publishes:
             session.waits_for_barrier = True
             session.state |= STATE_BARRIER
             return False
@@ -763,7 +747,7 @@ cdef class Coordinator:
 
     # -- hops
 
-    cdef int _send(self, Transaction *transaction, Participant *participant, int hop, bint waits) except -1:
+    cdef int _send(self, Transaction *transaction, Participant *participant, int hop) except -1:
         cdef RunHeader run
         cdef TransactionHeader label
         cdef const CommandHeader *header
@@ -789,11 +773,9 @@ cdef class Coordinator:
         label.time_ms = transaction.time_ms
         if hop == HOP_ONLY or hop == HOP_LOCK:
             if hop == HOP_LOCK:
-                run.flags |= RUN_LOCKS | RUN_KEYS
+                run.flags |= RUN_LOCKS | RUN_KEYS | RUN_WAIT
                 if transaction.writes:
                     run.flags |= RUN_PREPARE
-                if waits:
-                    run.flags |= RUN_WAIT
             elif transaction.phase == PHASE_RUNNING:
                 run.flags |= RUN_TRANSACTION | RUN_AT_ONCE
             run.commands = participant.commands
@@ -827,12 +809,12 @@ cdef class Coordinator:
         cdef uint32_t i
         cdef int hop = <int>hop_of(transaction.phase)
         for i in range(transaction.count):
-            self._send(transaction, &transaction.participants[i], hop, self.alone)
+            self._send(transaction, &transaction.participants[i], hop)
         return 0
 
     cdef int _release(self, Transaction *transaction, Participant *participant) except -1:
         if participant.granted and not participant.lost:
-            self._send(transaction, participant, HOP_RELEASE, False)
+            self._send(transaction, participant, HOP_RELEASE)
         participant.granted = False
         return 0
 
@@ -934,10 +916,8 @@ cdef class Coordinator:
             (transaction.phase == PHASE_LOCKING or transaction.phase == PHASE_COMMITTING)
             and n == REFUSED_BYTES and memcmp(data, REFUSED, REFUSED_BYTES) == 0
         ):
-            # Of a COMMIT, by a shard that is another incarnation by now.
-            participant.refused = True
-            if transaction.phase == PHASE_COMMITTING:
-                transaction.lost = True
+            # By a shard that is another incarnation by now.
+            participant.refused = transaction.lost = True
         else:
             if transaction.phase == PHASE_LOCKING:
                 if not read_number(data, 0, n, c":", &time_ms, &participant.begin):
@@ -967,36 +947,16 @@ cdef class Coordinator:
 
     cdef int _locks_answered(self, Transaction *transaction) except -1:
         cdef Participant *participant
-        cdef bint refused = False
         cdef uint32_t i
-        for i in range(transaction.count):
-            refused |= transaction.participants[i].refused
-        if unlikely(transaction.lost or transaction.watch_failed):
-            return self._end(transaction)
-        if unlikely(refused):
-            if transaction.ordered or self.alone:
-                transaction.lost = True     # it waits, so the shard must be another incarnation
-                return self._end(transaction)
-            transaction.ordered = True
-            transaction.turn = 0
-            for i in range(transaction.count):
-                participant = &transaction.participants[i]
-                self._release(transaction, participant)
-                participant.refused = False
-                participant.reply.tail.used = 0
-            return self._send(transaction, &transaction.participants[0], HOP_LOCK, True)
-        if unlikely(transaction.ordered) and transaction.turn + 1 < transaction.count:
-            transaction.turn += 1
-            return self._send(transaction, &transaction.participants[transaction.turn], HOP_LOCK, True)
-        if not transaction.writes:
+        if unlikely(transaction.lost or transaction.watch_failed) or not transaction.writes:
             return self._end(transaction)
         transaction.phase = PHASE_COMMITTING
         transaction.number = self._next_number(transaction.count)
         for i in range(transaction.count):
             participant = &transaction.participants[i]
             participant.reply.tail.used = 0
-            self._send(transaction, participant, HOP_COMMIT, False)
-        return self._let_go_on(transaction, <Session>self.batches.slots[transaction.client])
+            self._send(transaction, participant, HOP_COMMIT)
+        return 0
 
     cdef int shard_down(self, int32_t shard) except -1:
         """What this shard has not answered will never be."""
@@ -1083,7 +1043,6 @@ cdef class Coordinator:
             self._note_reply(replied)
         self._forget_replies(transaction)
         session.complete_pending(sequence)
-        self._let_go_on(transaction, session)
         return self._end_if_done(transaction)
 
     cdef int _end_watches(self, Transaction *transaction, Session session) except -1:
@@ -1154,14 +1113,6 @@ cdef class Coordinator:
             participant = &transaction.participants[i]
             participant.granted |= participant.asked and transaction.phase == PHASE_LOCKING
             self._release(transaction, participant)
-        return self._let_go_on(transaction, session)
-
-    cdef int _let_go_on(self, Transaction *transaction, Session session) except -1:
-        """The client's later commands come after the locks."""
-        if transaction.awaited:
-            transaction.awaited = False
-            session.state &= ~STATE_LOCKING
-            session.resume()
         return 0
 
     cdef bint wake(self) except -1:

@@ -3,6 +3,7 @@
 from libc.stdint cimport int32_t, int64_t, uint8_t, uint16_t, uint32_t, uint64_t
 
 from actors.ipc.mailbox cimport Link
+from actors.ipc.rounds cimport Outbox, Rounds
 from protocol.envelope cimport CommandHeader, PartHeader, ReplyHeader
 from protocol.table cimport CommandSpec
 from router.worker.dispatch.batches cimport Batches, ShardState
@@ -22,7 +23,12 @@ cdef class WorkerDispatcher(Batches):
     cdef const char *run_start          # in the session's input
     cdef const char *run_end
     cdef bint run_writes
-    cdef bint _elsewhere(self, Session session, int32_t shard) noexcept
+    cdef Rounds sequencer
+    cdef Outbox *outbox                 # this worker's, in `sequencer`
+    cdef bint _keeps(self, ShardState *state) except -1
+    cdef int64_t _number_round(self) noexcept
+    cdef bint _send_round(self) except -1
+    cdef bint _must_wait(self, Session session, int32_t shard) noexcept
     cdef public size_t batch_bytes_kept_max # 0: every batch goes at once (simulation)
     cdef public uint64_t read_bytes_min     # a shard is told that so much has been read
     cdef public object clock                # nanoseconds (tests); None: the machine's

@@ -1,7 +1,7 @@
 """Runs into batches, replies back to sessions; see dispatch.pxd and protocol/envelope.pxd.
 
 What a worker must get right, and where: the order of one client's replies (the session's ring);
-the order of one client's commands on one shard (one FIFO link, one batch); that of all requests for locks,
+the order of one client's commands (its batches leave in one round); that of all requests for locks,
 which therefore never go by the bulk link; bounded bytes in flight per client (session.pyx) and per shard
 (here); nothing from a dead incarnation of a shard (the epoch).
 """
@@ -24,6 +24,7 @@ from actors.ipc.mailbox cimport (
     Link, Message, message_move_zmq, message_release, release_memory, zmq_message_close,
 )
 from actors.ipc.page cimport SHARDS_MAX
+from actors.ipc.rounds cimport Rounds
 from protocol.buffer cimport Buffer, buffer_append, buffer_free
 from protocol.envelope cimport (
     BULK_BYTES_MIN, FORWARDS, INVALIDATIONS, CANCEL_ENDED, CANCEL_ERROR, CANCEL_GONE, CANCEL_TIMEOUT, MESSAGE_CANCEL, MESSAGE_CLAIM, MESSAGE_FORWARD,
@@ -102,6 +103,7 @@ cdef class WorkerDispatcher(Batches):
         self.headers = <CommandHeader *>calloc(RUN_COMMANDS_MAX, sizeof(CommandHeader))
         if self.headers == NULL:
             raise MemoryError
+        self.join(Rounds(), 0, 1)
         self.coordinator = Coordinator(self)
         self.links = [None] * shard_count
         self.bulk_links = [None] * shard_count
@@ -126,6 +128,11 @@ cdef class WorkerDispatcher(Batches):
         free(self.headers)
 
     # -- topology
+
+    def join(self, Rounds rounds not None, int worker, uint32_t epoch):
+        """Share one order with the other workers. Call this before anything is sent."""
+        self.outbox = rounds.join(worker, epoch)
+        self.sequencer = rounds
 
     def set_shard_count(self, int32_t count):
         """There are more shards from now on, which are not up yet, or fewer: the last ones have been left."""
@@ -179,6 +186,7 @@ cdef class WorkerDispatcher(Batches):
         links = self.links[shard], self.bulk_links[shard]
         self.links[shard] = None
         self.bulk_links[shard] = None
+        self.sequencer.forget(self.outbox, shard)
         state.up = False
         state.batch.used = 0
         state.runs = 0
@@ -338,7 +346,7 @@ cdef class WorkerDispatcher(Batches):
                     session._refuse(spec.id, OUT_OF_MEMORY)
                     return TAKEN
                 return self.coordinator.begin(session, spec, raw)
-            if unlikely(self.strict_order and session.pinned < 0 and self._elsewhere(session, shard)):
+            if unlikely(self._must_wait(session, shard) and session.pinned < 0):
                 return HOLD
             if unlikely(not self.shards[shard].up):
                 self.unreachable += 1
@@ -477,7 +485,7 @@ cdef class WorkerDispatcher(Batches):
                 session.reply_here(b"*0\r\n", 4)
                 return TAKEN
             shard = ANY_SHARD
-        if self.strict_order and self._elsewhere(session, shard):
+        if self._must_wait(session, shard):
             return HOLD
         if not self.shards[shard].up:
             self.unreachable += 1
@@ -655,7 +663,7 @@ cdef class WorkerDispatcher(Batches):
         if shard < 0 and spec.flags & FLAG_DENYOOM and self.memory_full():
             session._refuse(spec.id, OUT_OF_MEMORY)
             return TAKEN
-        if shard < 0 or (self.strict_order and self._elsewhere(session, shard)):
+        if shard < 0 or self._must_wait(session, shard):
             return HOLD
         if not self.shards[shard].up:
             self.unreachable += 1
@@ -686,7 +694,7 @@ cdef class WorkerDispatcher(Batches):
             shard < 0 or session.hosts_script or session.gathers_scripts
             or session.attention & ~<uint32_t>ATTENTION_SCRIPT
             or session.run_flags & RUN_REPLY_OFF or length > BULK_BYTES_MIN or self.open_slots is not None
-            or self.strict_order or not self.shards[shard].up
+            or self.strict_order or session.sent_bulk or not self.shards[shard].up
             or (self.lone_scripts and self._sends_lone_script(session))
         ):
             return True
@@ -814,12 +822,15 @@ cdef class WorkerDispatcher(Batches):
         session.last_command = id
         self.host.run_barrier(session, self.table.table.by_id[id], split_command(PyBytes_AS_STRING(raw)))
 
-    cdef bint _elsewhere(self, Session session, int32_t shard) noexcept:
-        """Whether the session's last command has gone to another shard, and is unanswered."""
-        return (
-            not ring_is_empty(&session.ring)
-            and ring_last(&session.ring).shard != shard
-        )
+    cdef bint _must_wait(self, Session session, int32_t shard) noexcept:
+        """Whether the session needs its replies from another shard before it sends to this one.
+
+        A bulk command has no place in the order until its bytes have arrived.
+        """
+        if ring_is_empty(&session.ring):
+            session.sent_bulk = False
+            return False
+        return unlikely(self.strict_order or session.sent_bulk) and ring_last(&session.ring).shard != shard
 
     cdef int finish(self, Session session) except -1:
         """Close the open run: copy it into its shard's batch."""
@@ -856,6 +867,8 @@ cdef class WorkerDispatcher(Batches):
         run.database = <uint16_t>session.database
         run.resp = <uint8_t>session.resp
         run.flags = flags
+        session.sent_bulk |= flags & RUN_BULK != 0
+        self.coupled |= not ring_is_empty(&session.ring)
         if unlikely(session.attention & ATTENTION_SCRIPT):
             run.round = session.round
         if unlikely(flags & RUN_ATOMIC and session.watched is not None):
@@ -918,30 +931,68 @@ cdef class WorkerDispatcher(Batches):
         """Send the shards their batches; whether `receive` is due, as sending can have eaten a wake-up
         (see actors.mailbox, rule 4).
         """
-        cdef bint due = False
+        cdef bint due = False, leaves = False
+        cdef int32_t i
+        cdef ShardState *state
+        for i in range(self.shard_count):
+            state = &self.shards[i]
+            state.leaves = state.batch.used != 0 and not self._keeps(state)
+            leaves |= state.leaves
+        if leaves:
+            due = self._send_round()
+        for i in range(self.shard_count):
+            if unlikely(len(self.cancels[i]) > 0) and self.shards[i].batch.used == 0:
+                self._send_cancels(i)
+                due = True
+        return due
+
+    cdef bint _keeps(self, ShardState *state) except -1:
+        """Whether a batch had better wait for more commands."""
+        if state.messages_in_flight and state.batch.used < self.batch_bytes_kept_max:
+            # It goes when the answer is here, with what comes until then: a message costs tens of
+            # microseconds in both processes, a command in it a fraction of one.
+            return True
+        return unlikely(state.group.runs_awaited) and self._awaits_group(state)
+
+    cdef int64_t _number_round(self) noexcept:
+        """Finish the batches that leave now; their position."""
+        cdef uint32_t span = 0
         cdef int32_t i
         cdef ShardState *state
         cdef RequestHeader *header
+        for i in range(self.shard_count):
+            state = &self.shards[i]
+            state.leaves |= self.coupled and state.batch.used != 0
+            if state.leaves:
+                span = max(span, <uint32_t>(self.order - state.first))
+        self.coupled = False
+        self.sequencer.begin(self.outbox)
+        for i in range(self.shard_count):
+            state = &self.shards[i]
+            if state.leaves:
+                header = <RequestHeader *>state.batch.data
+                header.kind = MESSAGE_RUNS
+                header.epoch = state.epoch
+                header.runs = state.runs
+                header.first = self.order - span
+                self.sequencer.add(self.outbox, i, state.epoch, state.batch.data, state.batch.used)
+        self.sequencer.seal(self.outbox, span)
+        return self.sequencer.number(self.outbox)
+
+    cdef bint _send_round(self) except -1:
+        cdef int64_t position = self._number_round()
+        cdef bint due = False
+        cdef int32_t i
+        cdef ShardState *state
         cdef Link link
         for i in range(self.shard_count):
             state = &self.shards[i]
-            if state.batch.used == 0:
-                if unlikely(len(self.cancels[i]) > 0):
-                    self._send_cancels(i)
-                    due = True
+            if not state.leaves:
                 continue
-            if state.messages_in_flight and state.batch.used < self.batch_bytes_kept_max:
-                # It goes when the answer is here, with what comes until then: a message costs tens of
-                # microseconds in both processes, a command in it a fraction of one.
-                continue
-            if unlikely(state.group.runs_awaited) and self._awaits_group(state):
-                continue
-            header = <RequestHeader *>state.batch.data
-            header.kind = MESSAGE_RUNS
-            header.epoch = state.epoch
-            header.runs = state.runs
+            (<RequestHeader *>state.batch.data).position = position
             link = self.links[i]
             link.send(state.batch.data, state.batch.used)
+            self.sequencer.mark_sent(self.outbox, i, position)
             if unlikely(not link.wakes):
                 due = state.due = True
             if unlikely(state.syncs):
@@ -952,9 +1003,6 @@ cdef class WorkerDispatcher(Batches):
             state.batch.used = 0
             if state.batch.size > BATCH_KEEP_BYTES:
                 buffer_free(&state.batch)
-            if unlikely(len(self.cancels[i]) > 0):
-                self._send_cancels(i)
-                due = True
         return due
 
     cdef int64_t _now_ns(self) except -1:
@@ -1010,18 +1058,24 @@ cdef class WorkerDispatcher(Batches):
         return 0
 
     cdef int cancel(self, Session session) except -1:
-        """Tell the shards that a client has gone, after what it has sent them. O(runs under way)"""
-        cdef uint32_t i
-        cdef Pending *pending
+        """Cancel the last runs of a client that has gone. O(runs under way)
+
+        Those before its last change of shard still execute, as later ones may already have.
+        """
+        cdef uint32_t sequence = session.ring.tail
+        cdef const Pending *pending
+        cdef int32_t shard = -1
         if session.pinned >= 0:
             return 0
-        shards = set()
-        for i in range(ring_count(&session.ring)):
-            pending = ring_at(&session.ring, session.ring.head + i)
-            if pending.shard >= 0 and not pending.done and self.shards[pending.shard].up:
-                shards.add(pending.shard)
-        for shard in shards:
-            self.cancels[shard].append((session.slot, CANCEL_GONE, 0))
+        while sequence != session.ring.head:
+            pending = ring_at(&session.ring, sequence - 1)
+            if pending.shard != -1:
+                if pending.done or (shard != -1 and pending.shard != shard):
+                    break
+                shard = pending.shard
+            sequence -= 1
+        if shard >= 0 and self.shards[shard].up:
+            self.cancels[shard].append((session.slot, CANCEL_GONE, sequence))
         if self.unblocking:
             self._settle_unblocking(session, False)
         return 0

@@ -68,12 +68,9 @@ class TransactionContext:
         A shard locks keys by itself for a client that waits. Where such a client will change two
         shards, others must not read these without locks.
         """
-        self.coordinator.alone = self.workers == 1
-        self.dispatcher.hears_all = self.coordinator.alone and self.dispatcher.cluster is None
+        self.dispatcher.hears_all = self.workers == 1 and self.dispatcher.cluster is None
         self.host.reactor.stamps = not self.dispatcher.hears_all
-        self.coordinator.orders_all = (
-            self.coordinator.alone and self.dispatcher.cluster is None and not self.moving
-        )
+        self.coordinator.orders_all = self.dispatcher.hears_all and not self.moving
 
     def begin_moving(self) -> None:
         self.moving += 1

@@ -10,8 +10,7 @@
 Each shard that has a key of it is a participant and is spoken to through one line. A hop is one
 message to a participant and its answer:
 
-    LOCK      on all shards at once, trying; if one refuses, all is let go and asked for again in
-              the order of shards, waiting. The same hop brings what is to be looked at under the
+    LOCK      on all shards at once. The same hop brings what is to be looked at under the
               locks, and the shard's part, where that is known beforehand.
     PREPARE   brings the part to a shard that must have it before others are committed.
     COMMIT    executes the parts. At most one shard gets its part only now: that goes first, alone,
@@ -375,7 +374,7 @@ class Transaction:
     async def _grant(
         self, shards: Sequence[int], ask: Callable[[int, bool], list[Run]]
     ) -> dict[int, list[bytes]]:
-        """Have all locks: try at once, else wait for one shard after the other, in their order.
+        """Acquire all locks.
 
         The answers of each but for its clock. Raises CommandError if a shard is not there.
         """
@@ -389,10 +388,9 @@ class Transaction:
         self, shards: Sequence[int], ask: Callable[[int, bool], list[Run]]
     ) -> dict[int, list[bytes]]:
         """All answers of each, the clock first, or what refuses."""
-        # Without another worker, all requests are made in one order: nobody can wait in a circle.
-        # But for locks of one that waits for its turn, which a shard may have taken meanwhile.
-        alone = self.context.coordinator.alone
-        waits = alone and (self.wait is None or not self.wait.registered)
+        # Shards see all requests in one order, so waiting cannot deadlock. The exception is a
+        # blocked command, for which a shard may already have taken locks.
+        waits = self.wait is None or not self.wait.registered
         answers = await self._ask_all(shards, ask, waits)
         if any(answer[0] == REFUSED for answer in answers.values()) and not waits:
             granted = [shard for shard, answer in answers.items() if answer[0] != REFUSED]
@@ -401,10 +399,7 @@ class Transaction:
             self.let_go(granted)
             self.last_words.clear()
             self.lookups.clear()
-            if alone:
-                answers = await self._ask_all(shards, ask, True)
-            else:
-                answers = {shard: await self.hop(shard, *ask(shard, True)) for shard in shards}
+            answers = await self._ask_all(shards, ask, True)
         return answers
 
     async def _ask_all(

@@ -6,7 +6,7 @@
     same id, and tells by a claim message (`claimed`)
     the whole command is tried again under that id: shards where it has its turn grant at once, the
     others if they can. If one refuses, all is let go, no turn is taken for a while (`pause`), and
-    the locks are asked for in the order of shards.
+    the locks are requested again.
 
 XREAD takes nothing, so its turn locks nothing: it leaves all queues, and tries as if it came anew.
 

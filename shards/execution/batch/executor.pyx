@@ -5,29 +5,29 @@
         pass 2  run_one (runner.pxd), by way of answers.pxd
     one reply message per link and batch
 
-Here is what comes and in which order it is executed; answers.pxd has what is sent, parked.pxd the runs
+inbox.pxd decides which message is next; answers.pxd has what is sent, parked.pxd the runs
 that must wait for keys or bytes.
 
-While a worker is stalled (answers.pxd) its messages are deferred, cut where execution stopped, but for
-the runs of the worker itself (RUN_INTERNAL): others may wait for what only they can end.
+While a worker is stalled (answers.pxd) its clients' runs are parked. The worker's own runs (RUN_INTERNAL)
+still execute: others may wait for what only they can end.
 """
 
-from collections import deque
-
 cimport cython
-from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
-from libc.stdint cimport uint8_t, uint16_t, uint32_t, uint64_t
-from libc.string cimport memcpy, memset
+from cpython.bytes cimport PyBytes_FromStringAndSize
+from libc.stdint cimport int64_t, uint8_t, uint16_t, uint32_t, uint64_t
+from libc.string cimport memcpy
 
-from actors.ipc.mailbox cimport Link, Message, message_release
+from actors.ipc.mailbox cimport Link
+from actors.ipc.rounds cimport Rounds
 from protocol.envelope cimport (
-    MESSAGE_CANCEL, MESSAGE_READ, MESSAGE_RUNS, MESSAGE_SUBSCRIBE, MESSAGE_TURN, PART_DONE, RUN_ATOMIC, RUN_BULK, RUN_INTERNAL, RUN_TRANSACTION, CommandHeader,
+    MESSAGE_CANCEL, MESSAGE_READ, MESSAGE_RUNS, MESSAGE_SUBSCRIBE, MESSAGE_TURN, PART_DONE, RUN_ATOMIC, RUN_BULK, RUN_TRANSACTION, CommandHeader,
     ReadHeader, RequestHeader, RunHeader, SubscribeHeader, SubscriptionEntry, TO_PATTERN, TURN_END, TurnHeader,
     run_head, run_size,
 )
 from protocol.native cimport fatal, likely, prefetch, unlikely
 from protocol.table cimport CommandSpec
 from shards.execution.batch.answers cimport Answers, Unread
+from shards.execution.batch.inbox cimport Inbox, Source
 from shards.execution.state.locks cimport (
     MODE_ALONE, MODE_CHANGES, MODE_READS_ALL, MODE_SHARES, Locks, Ticket,
 )
@@ -41,7 +41,7 @@ from shards.keyspace.keyspace cimport (
 
 cdef enum:
     WINDOW = 16
-    MESSAGES_MAX = 64                   # taken from one link before the next one has its turn
+    MESSAGES_MAX = 64                   # answered by one reply
     SERVICE_MESSAGES_MAX = 256          # taken in one go: then control messages and the cron have theirs
 
 
@@ -54,30 +54,6 @@ cdef struct Step:
     uint32_t left                       # commands of its run after it
 
 
-cdef bytes rest_of_run(const char *run, uint32_t done):
-    """A run without its first commands."""
-    cdef RunHeader header
-    cdef CommandHeader command
-    cdef const char *headers = run + sizeof(RunHeader)
-    cdef const char *raw
-    cdef size_t skipped = 0
-    cdef uint32_t i
-    memcpy(&header, run, sizeof(RunHeader))
-    raw = headers + <size_t>header.commands * sizeof(CommandHeader)
-    for i in range(done):
-        memcpy(&command, headers + i * sizeof(CommandHeader), sizeof(CommandHeader))
-        skipped += command.length
-    header.commands -= done
-    header.bytes -= skipped
-    return (
-        PyBytes_FromStringAndSize(<const char *>&header, sizeof(RunHeader))
-        + PyBytes_FromStringAndSize(
-            headers + done * sizeof(CommandHeader), header.commands * sizeof(CommandHeader)
-        )
-        + PyBytes_FromStringAndSize(raw + skipped, header.bytes)
-    )
-
-
 @cython.final
 cdef class Executor:
     """The executor of one shard incarnation: its workers' links, and what came by them."""
@@ -88,16 +64,22 @@ cdef class Executor:
         self.epoch = epoch
         self.answers = Answers(runner, epoch)
         self.parked = ParkedRuns(self.answers)
-        self.deferred = []
+        self.inbox = Inbox()
         self.awaited = set()
 
-    def add_links(self, Link link, Link bulk_link):
-        """A worker's two links; returns their number, maybe one that has become free."""
+    def join(self, Rounds rounds not None, int shard):
+        """Admit requests in the order of `rounds`. Call this before `add_links`."""
+        self.inbox.join(rounds, shard, self.epoch)
+        self.take_position()
+
+    def add_links(self, Link link, Link bulk_link, worker=None, uint32_t epoch=0):
+        """A peer's two links, with its index and epoch if it is a worker.
+
+        Returns their number, maybe one that has become free.
+        """
         cdef uint32_t number = self.answers.add_links(link, bulk_link)
         self.parked.add_links(number)
-        if number == len(self.deferred):
-            self.deferred.append(None)
-        self.deferred[number] = deque()
+        self.inbox.add(number, link, worker, epoch)
         return number
 
     def remove_links(self, uint32_t link):
@@ -108,7 +90,7 @@ cdef class Executor:
         links = self.answers.links[link], self.answers.bulk_links[link]
         self.answers.links[link] = None
         self.answers.bulk_links[link] = None
-        self.deferred[link].clear()
+        self.inbox.remove(link)
         self.parked.remove_links(link)
         self.answers.watches.forget_link(link)
         self.answers.tracking.forget_link(link)
@@ -167,6 +149,7 @@ cdef class Executor:
 
         They stay locked. O(parts)
         """
+        self.take_position()
         self.parked.complete(transactions)
 
     def end_transactions(self, ids):
@@ -271,8 +254,8 @@ cdef class Executor:
 
     @property
     def unfinished(self):
-        """Runs that wait for bulk messages, and messages whose worker is stalled."""
-        return sum(map(len, self.parked.runs.values())) + sum(map(len, self.deferred))
+        """How many runs are parked."""
+        return sum(map(len, self.parked.runs.values()))
 
     # -- commands that wait
 
@@ -300,16 +283,16 @@ cdef class Executor:
     def service(self):
         """Execute what has come on all links, and answer. Returns how many messages there were.
 
-        After SERVICE_MESSAGES_MAX of a link, and after `run_granted`, `has_more` is true: the caller
+        After SERVICE_MESSAGES_MAX, and after `run_granted`, `has_more` is true: the caller
         owes another call, as no wake-up for the rest will come.
         """
-        cdef int total = 0
         self.parked.has_more = False
         self.answers.sent_elsewhere = False
         for link in range(len(self.answers.links)):
             if self.answers.links[link] is not None:
                 self.parked.receive_bulk(link)
-                total += self._serve(link)
+                self.inbox.wake(link)
+        total = self._serve()
         if len(self.parked.granted) > 0:
             self.parked.run_granted()
             self.answers.send()
@@ -320,64 +303,60 @@ cdef class Executor:
 
         Asking a link that has nothing costs system calls (four inside libzmq), so no other one is asked.
         """
-        self._serve(link)
+        self.inbox.wake(link)
+        self._serve()
 
     def serve_bulk(self, uint32_t link):
         """A worker's bulk link has become readable."""
         if self.answers.bulk_links[link] is not None:
             self.parked.receive_bulk(link)
             # What was unparked has been answered on the main link, whose wake-up that can have eaten.
-            self._serve(link)
+            self.serve(link)
 
-    cdef int _serve(self, uint32_t number) except -1:
-        cdef int taken = 1, total = 0
+    def catch_up(self):
+        """Admit the rounds numbered so far, also those that a dead worker never finished sending."""
+        if self.inbox.rounds is not None:
+            self.inbox.horizon = self.inbox.rounds.latest() + 1
+            self._serve()
+
+    cdef int _serve(self) except -1:
+        cdef int taken = 0, total = 0   # messages since the last reply, and in all
         cdef uint16_t answered = 0
-        cdef Message message
-        cdef Link link
-        cdef bytes deferred
-        while taken:
-            if self.answers.links[number] is None:
-                break
-            if total >= SERVICE_MESSAGES_MAX:
-                self.parked.has_more = True
-                break
-            link = self.answers.links[number]
-            taken = 0
-            while taken < MESSAGES_MAX:
-                if unlikely(len(self.deferred[number]) > 0 and not self.answers.unread[number].stalled):
-                    deferred = self.deferred[number].popleft()
-                    self.runner.start_batch()
-                    self.answers.out_link = number
-                    answered += self.execute_message(
-                        number, PyBytes_AS_STRING(deferred), PyBytes_GET_SIZE(deferred)
-                    )
-                elif link.receive(&message):
-                    if taken == 0:
-                        self.runner.start_batch()
-                        self.answers.out_link = number
-                    try:
-                        answered += self._take(number, message.data, message.size)
-                    finally:
-                        message_release(&message)
-                else:
-                    break
-                taken += 1
-            if taken:
-                self.answers.taken = answered
-                answered = 0
-                self.answers.send()
-                total += taken
-                if unlikely(len(self.parked.granted) > 0):
-                    self.parked.run_granted()
-            if unlikely(self.answers.bulk_used):
-                # Sending on the bulk link can have eaten its wake-up.
-                self.answers.bulk_used = False
-                self.parked.receive_bulk(number)
-                taken = 1
-        return total
+        cdef uint32_t link = 0
+        cdef Source source
+        while True:
+            source = self.inbox.next() if total < SERVICE_MESSAGES_MAX else None
+            if taken and (source is None or source.number != link or taken == MESSAGES_MAX):
+                self._reply(link, answered)
+                taken = answered = 0
+                continue
+            if source is None:
+                self.parked.has_more |= total >= SERVICE_MESSAGES_MAX
+                return total
+            if taken == 0:
+                self.runner.start_batch()
+                self.answers.out_link = link = source.number
+            try:
+                answered += self._take(link, source.message.data, source.message.size, source.position)
+            finally:
+                source.release()
+            taken += 1
+            total += 1
 
-    cdef bint _take(self, uint32_t link, const char *data, size_t n) except -1:
-        """A message has come. Whether it is one that is answered now."""
+    cdef int _reply(self, uint32_t link, uint16_t answered) except -1:
+        self.answers.taken = answered
+        self.answers.send()
+        if unlikely(len(self.parked.granted) > 0):
+            self.parked.run_granted()
+        while unlikely(self.answers.bulk_used):
+            # Sending can have eaten the wake-up of either link.
+            self.answers.bulk_used = False
+            self.parked.receive_bulk(link)
+        return self.inbox.wake(link)
+
+    cdef bint _take(self, uint32_t link, const char *data, size_t n, int64_t position) except -1:
+        """A message has come. Whether it is one that is answered."""
+        cdef RequestHeader header
         if unlikely(<uint8_t>data[0] != MESSAGE_RUNS):
             if <uint8_t>data[0] == MESSAGE_READ:
                 self._note_read(link, data)
@@ -388,38 +367,24 @@ cdef class Executor:
             elif <uint8_t>data[0] == MESSAGE_SUBSCRIBE:
                 self._subscribe(link, data, n)
             return False
-        if unlikely(self.answers.unread[link].stalled):
-            return self._take_stalled(link, data, n)
-        return self.execute_message(link, data, n)
-
-    cdef bint _take_stalled(self, uint32_t link, const char *data, size_t n) except -1:
-        """A message of a stalled worker: its internal runs are executed, the others deferred.
-
-        Whether it is one that is answered now: nothing of it was deferred.
-        """
-        cdef RequestHeader header
-        cdef list rest
         memcpy(&header, data, sizeof(RequestHeader))
-        if header.kind != MESSAGE_RUNS or header.epoch != self.epoch:
+        if header.epoch != self.epoch:
             return False
-        rest = self._run_internal(link, data + sizeof(RequestHeader), data + n)
-        if not rest:
-            return True
-        self.deferred[link].append(PyBytes_FromStringAndSize(data, sizeof(RequestHeader)) + b"".join(rest))
-        return False
+        self.round_position = position
+        self.round_first = header.first
+        self._execute_runs(link, data + sizeof(RequestHeader), data + n)
+        if self.inbox.rounds is not None:
+            self.inbox.rounds.mark_admitted(self.inbox.shard, self.round_last)
+        return True
 
-    cdef list _run_internal(self, uint32_t link, const char *cursor, const char *end):
-        """Execute the worker's own runs among these; the others."""
-        cdef RunHeader run
-        cdef list rest = []
-        while cursor < end:
-            memcpy(&run, cursor, sizeof(RunHeader))
-            if run.flags & RUN_INTERNAL:
-                self.parked.run_or_park(link, cursor, run_size(&run))
-            else:
-                rest.append(PyBytes_FromStringAndSize(cursor, run_size(&run)))
-            cursor += run_size(&run)
-        return rest
+    cdef void _reach(self, const RunHeader *run) noexcept:
+        self.round_last = self.round_position + <uint32_t>(run.order - self.round_first)
+        self.store.position = max(self.store.position, self.round_last)
+
+    cpdef void take_position(self) noexcept:
+        """Order what this shard writes next, outside any round, after everything so far."""
+        if self.inbox.rounds is not None:
+            self.store.position = self.inbox.rounds.take()
 
     cdef int _note_read(self, uint32_t link, const char *data) except -1:
         cdef ReadHeader header
@@ -430,7 +395,7 @@ cdef class Executor:
         unread.bytes -= min(unread.bytes, header.bytes)
         if unlikely(self.answers.tracking.table.told[link].lost):
             self.answers.tracking.table.due = True
-        # Not at once: with little room, each deferred message would be cut to pieces.
+        # Not at once: with little room, each parked run would be cut to pieces.
         if unread.stalled and unread.bytes <= self.answers.unread_bytes_max // 2:
             unread.stalled = False
             self.answers.channels.lose(link)
@@ -477,32 +442,8 @@ cdef class Executor:
             self.answers.serving.take_turn(header.id, header.action == TURN_END)
         return 0
 
-    cdef bint execute_message(self, uint32_t link, const char *data, size_t n) except -1:
-        """Execute a message, or as much of it as the worker may have answers for now.
-
-        Whether its last answer is made. If not, either a deferred message has the rest, or it was meant for an
-        earlier incarnation.
-        """
-        cdef RequestHeader header
-        memcpy(&header, data, sizeof(RequestHeader))
-        if header.kind != MESSAGE_RUNS or header.epoch != self.epoch:
-            return False
-        return self._execute_runs(link, data + sizeof(RequestHeader), data + n)
-
-    cdef int _defer(self, uint32_t link, bytes run, const char *rest, const char *end) except -1:
-        """The rest of a message, `run` and what follows it, has to wait: it goes ahead of all that does."""
-        cdef RequestHeader header
-        memset(&header, 0, sizeof(header))
-        header.kind = MESSAGE_RUNS
-        header.epoch = self.epoch
-        self.deferred[link].appendleft(
-            PyBytes_FromStringAndSize(<const char *>&header, sizeof(header))
-            + run + PyBytes_FromStringAndSize(rest, end - rest)
-        )
-        return 0
-
-    cdef bint _execute_runs(self, uint32_t link, const char *data, const char *end) except -1:
-        """Whether all of them were executed; the rest is deferred."""
+    cdef int _execute_runs(self, uint32_t link, const char *data, const char *end) except -1:
+        """Execute or park each of these runs."""
         cdef Step steps[WINDOW]
         cdef Step *step
         cdef Answers answers = self.answers
@@ -514,22 +455,19 @@ cdef class Executor:
         cdef const char *raw = NULL         # and that command's bytes
         cdef const char *run_at = NULL
         cdef uint32_t left = 0              # commands of it not yet gathered
-        cdef uint32_t count
+        cdef uint32_t count, tickets
         cdef uint32_t i
         cdef uint32_t physical = 0         # as now; a SWAPDB ahead of the command may change it
-        cdef bint first = False
+        cdef bint first = False, stalled
         cdef bint locked = False            # its next command may have to wait
         cdef Key *key
         while left or cursor < end:
-            # A run that was parked or has locked something can have done this; the loop over the
-            # window looks for itself.
-            if unlikely(answers.unread[link].stalled) and left == 0:
-                return self._defer_rest(link, cursor, end)
             if unlikely(locked):
                 locked = False
                 if answers.part_open:
                     answers.park_part()
                 memcpy(&run, run_at, sizeof(RunHeader))
+                self._reach(&run)
                 self.parked.run_rest_or_park(link, run_at, run_size(&run), run.commands - left, raw)
                 left = 0
                 continue
@@ -540,20 +478,20 @@ cdef class Executor:
                         break
                     memcpy(&run, cursor, sizeof(RunHeader))
                     if unlikely(run.flags & (RUN_BULK | RUN_TRANSACTION | RUN_ATOMIC)) or unlikely(
-                        self.parked.counts[link].runs and self.parked.has_parked(link, run.client)
+                        answers.unread[link].stalled
+                        or (self.parked.counts[link].runs and self.parked.has_parked(link, run.client))
                     ):
                         if count:
                             break           # what is gathered comes first
+                        self._reach(&run)
                         if (
                             run.flags & (RUN_BULK | RUN_ATOMIC) == RUN_ATOMIC and locks.tickets == 0
-                            and not self.parked.has_parked(link, run.client)
+                            and not self.parked.has_parked(link, run.client) and not answers.unread[link].stalled
                         ):
                             self._execute_all(&run, cursor)
                         else:
                             self.parked.run_or_park(link, cursor, run_size(&run))
                         cursor += run_size(&run)
-                        if unlikely(answers.unread[link].stalled):
-                            break
                         continue
                     run_at = cursor
                     headers = cursor + sizeof(RunHeader)
@@ -595,38 +533,33 @@ cdef class Executor:
             for i in range(count):
                 if likely(steps[i].header.key_offset != 0):
                     store_prefetch_entry(self.store, &steps[i].key)
+            tickets = locks.tickets
             for i in range(count):
                 step = &steps[i]
                 if step.first:
+                    self._reach(<const RunHeader *>step.run)
                     answers.open_part(<const RunHeader *>step.run)
                 # Looked up again: a SWAPDB may have run since the key was prefetched.
                 step.key.database = self.store.physical[answers.run.database]
                 answers.execute(&step.header, &step.key, step.raw)
                 if step.left == 0:
                     answers.close_part(PART_DONE, 0)
-                    if likely(not answers.unread[link].stalled):
-                        continue
-                    memcpy(&run, step.run, sizeof(RunHeader))
-                    return self._defer_rest(link, step.run + run_size(&run), end)
-                if unlikely(answers.out.used > answers.cut_at) and answers.cut_part():
-                    memcpy(&run, step.run, sizeof(RunHeader))
-                    self._defer(
-                        link, rest_of_run(step.run, run.commands - step.left),
-                        step.run + run_size(&run), end,
-                    )
-                    return False
-        return True
+                    stalled = answers.unread[link].stalled
+                else:
+                    stalled = unlikely(answers.out.used > answers.cut_at) and answers.cut_part()
+                if likely(not stalled and locks.tickets == tickets):
+                    continue
+                # The worker is stalled, or a blocked client has locked its keys: drop the window.
+                run_at = step.run
+                cursor = run_at + run_size(<const RunHeader *>run_at)
+                raw = step.raw + step.header.length
+                left = step.left
+                locked = left != 0
+                break
+        return 0
 
     cdef int _execute_all(self, const RunHeader *run, const char *data) except -1:
         cdef const char *headers = data + run_head(run)
         return self.answers.execute_all(
             run, headers, headers + <size_t>run.commands * sizeof(CommandHeader), NULL
         )
-
-    cdef bint _defer_rest(self, uint32_t link, const char *cursor, const char *end) except -1:
-        """The worker is stalled: execute its internal runs only. Whether nothing is left."""
-        cdef list rest = self._run_internal(link, cursor, end)
-        if not rest:
-            return True
-        self._defer(link, b"".join(rest), end, end)
-        return False

@@ -5,6 +5,9 @@ command is locked, or while an earlier run of its client is parked; the shard go
 While its worker is stalled (answers.pxd) a parked run stays so, unless it is the worker's own
 (RUN_INTERNAL): others may wait for what only that can end.
 
+Every command of a parked run queues on its keys at once, so nothing admitted later can overtake it. A run
+whose bytes come by the bulk link cannot do that; its worker sends the client's next commands to no other shard.
+
 Without tickets, no command is looked at for locks; with some, one look at its slot's counter tells that a
 command with one key is free (`is_untouched`).
 """

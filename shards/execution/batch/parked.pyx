@@ -136,6 +136,58 @@ cdef int end_wait(ParkedRuns parks, uint32_t link, uint32_t client) except -1:
     return 0
 
 
+cdef Ticket ticket_of_command(ParkedRuns parks, const CommandHeader *header, const char *raw, ParkedRun parked):
+    cdef const CommandSpec *spec = &parks.table.specs[header.id]
+    cdef Want want
+    if spec.key_mode != KEYS_RANGE or spec.key_first != spec.key_last or header.key_offset == 0:
+        return parks.ticket_of(header.id, parks.answers.arguments(header, raw), parked)
+    memset(&want, 0, sizeof(Want))
+    want.hash = store_hash(parks.store, raw + header.key_offset, header.key_length)
+    want.slot = header.slot
+    want.alone = spec.flags & FLAG_WRITE != 0
+    return parks.locks.ticket_for(&want, 1, MODE_CHANGES if want.alone else MODE_SHARES, parked)
+
+
+cdef int queue_on_keys(ParkedRuns parks, ParkedRun parked) except -1:
+    """Queue every remaining command of a run on its keys, so that it keeps its place in the order."""
+    cdef const char *data = PyBytes_AS_STRING(parked.data)
+    cdef const RunHeader *run = <const RunHeader *>data
+    cdef const CommandHeader *headers = <const CommandHeader *>(data + run_head(run))
+    cdef const char *raw = <const char *>(headers + run.commands) + parked.offset
+    cdef uint32_t i
+    if run.flags & (RUN_BULK | RUN_TRANSACTION):
+        return 0
+    parked.later = []
+    if run.flags & RUN_ATOMIC:
+        if parked.ticket is None:
+            parked.ticket = parks._ticket_of_run(parked, run, raw)
+            parks.locks.request(parked.ticket)
+        return 0
+    for i in range(parked.at, run.commands):
+        if i == parked.at and parked.ticket is not None:
+            ticket = parked.ticket
+        else:
+            ticket = ticket_of_command(parks, &headers[i], raw, parked)
+            parks.locks.request(ticket)
+        parked.later.append(ticket)
+        raw += headers[i].length
+    parked.later.reverse()
+    take_next_ticket(parked)
+    return 0
+
+
+cdef inline int take_next_ticket(ParkedRun parked) except -1:
+    parked.ticket = parked.later.pop() if parked.later else None
+    return 0
+
+
+cdef int leave_queues(ParkedRuns parks, ParkedRun parked) except -1:
+    while parked.ticket is not None:
+        parks.release(parked.ticket)
+        take_next_ticket(parked)
+    return 0
+
+
 @cython.final
 @cython.no_gc_clear     # the keyspace has to outlive what hangs on it
 cdef class ParkedRuns(TicketOffice):
@@ -197,8 +249,7 @@ cdef class ParkedRuns(TicketOffice):
         cdef ParkedRun parked
         for key in [key for key in self.runs if key[0] == link]:
             for parked in self.runs.pop(key):
-                if parked.ticket is not None:
-                    self.release(parked.ticket)
+                leave_queues(self, parked)
         # `by_client` may be looked at while a run of this link goes on: add_links frees it. So may `ran`, by `adopt`.
         self.counts[link].runs = 0
         self.serving.forget_link(link)
@@ -374,13 +425,11 @@ cdef class ParkedRuns(TicketOffice):
                         parked.may_not_block = True
             return 0
         for parked in self.runs[link, header.client]:
-            parked.dropped = True
-            if parked.ticket is not None:
-                self.release(parked.ticket)
-                parked.ticket = None
-        self.answers.send()
+            memcpy(&run, PyBytes_AS_STRING(parked.data), sizeof(RunHeader))
+            if <int32_t>(run.sequence - header.sequence) >= 0:
+                parked.dropped = True
+                leave_queues(self, parked)
         self._go_on((link, header.client))
-        self.answers.out_link = link
         return 0
 
     # -- parked runs
@@ -401,27 +450,24 @@ cdef class ParkedRuns(TicketOffice):
         """Run what waited for a bulk message that is here now, or for the worker to read."""
         for key in [key for key in self.runs if key[0] == link]:
             self._go_on(key)
+        self.answers.send()
         self.run_granted()
         return 0
 
     cdef int _go_on(self, tuple key) except -1:
-        """Run what a client has parked, as far as nothing is missing."""
+        """Run what a client has parked, as far as nothing is missing. The caller sends the replies."""
         cdef ParkedRun parked
-        cdef RunHeader run
         cdef ParkedCounts *counts = &self.counts[<uint32_t>key[0]]
-        cdef bint stalled
         waiting = self.runs.get(key)
         while waiting:
             parked = waiting[0]
-            memcpy(&run, PyBytes_AS_STRING(parked.data), sizeof(RunHeader))
-            stalled = self.answers.unread[parked.link].stalled
-            if (stalled and not run.flags & RUN_INTERNAL) or not self._ready(parked):
+            if self.answers.out_link != parked.link or self.answers.out.used > self.answers.cut_at:
+                self.answers.send()
+            if not self._ready(parked):
                 break
             self.runner.start_batch()
             self.answers.out_link = parked.link
-            done = self._run_parked(parked)
-            self.answers.send()
-            if not done:
+            if not self._run_parked(parked):
                 break
             waiting.popleft()
             counts.by_client[<uint32_t>key[1]] -= 1
@@ -432,9 +478,11 @@ cdef class ParkedRuns(TicketOffice):
 
     cdef bint _ready(self, ParkedRun parked) except -1:
         cdef RunHeader run
+        memcpy(&run, PyBytes_AS_STRING(parked.data), sizeof(RunHeader))
+        if self.answers.unread[parked.link].stalled and not run.flags & RUN_INTERNAL:
+            return False
         if parked.ticket is not None:
             return parked.ticket.missing == 0
-        memcpy(&run, PyBytes_AS_STRING(parked.data), sizeof(RunHeader))
         return parked.bulk is not None or not run.flags & RUN_BULK or (parked.link, run.bulk) in self.arrived
 
     cdef bint has_parked(self, uint32_t link, uint32_t client) noexcept:
@@ -458,6 +506,9 @@ cdef class ParkedRuns(TicketOffice):
         waiting = self.runs.get(key)
         if waiting is None:
             waiting = self.runs[key] = deque()
+        # Not ahead of an earlier run that has yet to queue: the two could deadlock.
+        if not waiting or (<ParkedRun>waiting[len(waiting) - 1]).later is not None:
+            queue_on_keys(self, parked)
         waiting.append(parked)
         return 0
 
@@ -605,11 +656,11 @@ cdef class ParkedRuns(TicketOffice):
             parked.ticket = None
             if ticket is None and transaction is None:
                 ticket = self._ticket_for(&header, &key, raw, parked)
-                if ticket is not None and ticket.missing:
-                    parked.ticket = ticket
-                    if opened:
-                        self.answers.park_part()
-                    return False
+            if ticket is not None and ticket.missing:
+                parked.ticket = ticket
+                if opened:
+                    self.answers.park_part()
+                return False
             if not opened:
                 opened = True
                 self.answers.open_part(&run)
@@ -627,6 +678,7 @@ cdef class ParkedRuns(TicketOffice):
             raw += header.length
             parked.offset += header.length
             parked.at += 1
+            take_next_ticket(parked)
             if (
                 unlikely(self.answers.out.used > self.answers.cut_at and parked.at < run.commands)
                 and not run.flags & RUN_INTERNAL and self.answers.cut_part()
@@ -954,7 +1006,7 @@ cdef class ParkedRuns(TicketOffice):
         cdef Ticket ticket
         if self.locks.tickets == 0 or is_untouched(self, &self.table.specs[header.id], key):
             return None
-        ticket = self.ticket_of(header.id, self.answers.arguments(header, raw), parked)
+        ticket = ticket_of_command(self, header, raw, parked)
         if not self.locks.blocks(ticket):
             return None
         self.locks.request(ticket)
@@ -987,12 +1039,18 @@ cdef class ParkedRuns(TicketOffice):
         """
         cdef Ticket ticket
         cdef RunHeader run
+        cdef bint unsent = False
         while self.granted:
             ticket = self.granted.popleft()
             if isinstance(ticket.owner, ParkedRun):
                 memcpy(&run, PyBytes_AS_STRING((<ParkedRun>ticket.owner).data), sizeof(RunHeader))
                 self._go_on(((<ParkedRun>ticket.owner).link, run.client))
-                self.has_more = True
+                self.has_more = unsent = True
             else:
+                if unsent:
+                    self.answers.send()
+                    unsent = False
                 ticket.owner(ticket)
+        if unsent:
+            self.answers.send()
         return 0

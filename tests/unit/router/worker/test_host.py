@@ -146,11 +146,11 @@ def test_a_value_is_moved_by_the_target_first_and_then_by_the_source(host: Playe
     source, target = host.key(0), host.key(1)
     client = client_of(host, ["RENAMENX", source, target])
     assert hop(host, 0, CLOCK + b"$6\r\nparcel\r\n", b"") == [
-        [[b"SHARDIS.LOCK", b"try", b"keys", source, b"w"], [b"SHARDIS.LEND", source]],
+        [[b"SHARDIS.LOCK", b"wait", b"keys", source, b"w"], [b"SHARDIS.LEND", source]],
         [[b"SHARDIS.DROP", source, b"rename_from"]],
     ]
     assert answered(host, 1, CLOCK + b":0\r\n") == [
-        [b"SHARDIS.LOCK", b"try", b"keys", target, b"w"],
+        [b"SHARDIS.LOCK", b"wait", b"keys", target, b"w"],
         [b"EXISTS", target],
     ]
     assert hop(host, 1, OK, OK) == [
@@ -179,7 +179,7 @@ def test_keys_that_are_only_read_are_shared_and_told_of_their_use(host: PlayedHo
     source, target = host.key(0), host.key(1)
     client = client_of(host, ["SUNIONSTORE", target, source])
     assert answered(host, 0, CLOCK + b"$6\r\nparcel\r\n") == [
-        [b"SHARDIS.LOCK", b"try", b"keys", source, b"r"],
+        [b"SHARDIS.LOCK", b"wait", b"keys", source, b"r"],
         [b"SHARDIS.LEND", source],
     ]
     hop(host, 1, CLOCK)
@@ -189,21 +189,6 @@ def test_keys_that_are_only_read_are_shared_and_told_of_their_use(host: PlayedHo
     ]
     assert client.take() == b":1\r\n"
     assert answered(host, 0, OK) == [[b"SHARDIS.RELEASE", source, b"12345"]]
-
-
-def test_a_command_that_is_refused_a_key_waits_at_one_shard_after_the_other(
-    host: PlayedHost,
-) -> None:
-    source, target = host.key(1), host.key(0)
-    client = client_of(host, ["RENAMENX", source, target])
-    hop(host, 0, CLOCK + b":1\r\n")
-    hop(host, 1, REFUSED * 2, b"")
-    released, locked = hop(host, 0, OK, CLOCK + b":1\r\n")
-    assert released == [[b"SHARDIS.RELEASE"]]
-    assert locked[0] == [b"SHARDIS.LOCK", b"wait", b"keys", target, b"w"]
-    asked = hop(host, 1, CLOCK + b"$6\r\nparcel\r\n", b"")
-    assert asked[0][0][:2] == [b"SHARDIS.LOCK", b"wait"]
-    assert client.take() == b":0\r\n"
 
 
 def short_keys(host: PlayedHost, count: int) -> list[bytes]:
@@ -243,7 +228,7 @@ def test_keys_with_too_long_names_are_locked_by_whole_shards(
     long = b"{%b}%b" % (host.key(0), b"x" * (1 << 20))
     client_of(host, [name, long, host.key(1)])
     lock, _ = host.runs(1)
-    assert words(lock.raw) == [[b"SHARDIS.LOCK", b"try", mode]]
+    assert words(lock.raw) == [[b"SHARDIS.LOCK", b"wait", mode]]
 
 
 def test_keys_are_let_go_when_a_shard_dies_that_holds_others(host: PlayedHost) -> None:
@@ -298,9 +283,9 @@ def test_a_command_that_asks_for_more_keys_is_run_again(host: PlayedHost) -> Non
     assert asked == [[b"SHARDIS.WITH", b"SORT", source, b"BY", b"w_*"]]
     assert hop(host, 0, OK, CLOCK + b":1\r\n") == [
         [[b"SHARDIS.RELEASE"]],
-        [[b"SHARDIS.LOCK", b"try", b"keys", source, b"r"], [b"EXISTS", source]],
+        [[b"SHARDIS.LOCK", b"wait", b"keys", source, b"r"], [b"EXISTS", source]],
     ]
-    assert answered(host, 1, CLOCK) == [[b"SHARDIS.LOCK", b"try", b"keys", wanted, b"r"]]
+    assert answered(host, 1, CLOCK) == [[b"SHARDIS.LOCK", b"wait", b"keys", wanted, b"r"]]
     assert answered(host, 1, bulk(b"parcels")) == [[b"SHARDIS.GIVE", wanted]]
     assert answered(host, 0, with_reply(b"*0\r\n", b"*0\r\n", b"used")) == [
         [b"SHARDIS.WITHMANY", b"1", b"parcels", b"SORT", source, b"BY", b"w_*"]
@@ -401,7 +386,7 @@ def test_who_joins_others_that_wait_locks_them_out_of_nothing(host: PlayedHost) 
         client_of(host, [command, *keys, 0])
         for shard, key in enumerate(keys):
             assert answered(host, shard, there) == [
-                [b"SHARDIS.LOCK", b"try", b"keys", key, how],
+                [b"SHARDIS.LOCK", b"wait", b"keys", key, how],
                 [b"TYPE", key],
             ]
         for shard, key in enumerate(keys):

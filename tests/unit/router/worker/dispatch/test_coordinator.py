@@ -34,7 +34,7 @@ LATER = b":1700000000005\r\n"
 REFUSED = b"-REFUSED\r\n"
 LOADING = b"-LOADING Redis is loading the dataset in memory\r\n"
 OK = b"+OK\r\n"
-LOCK = RUN_INTERNAL | RUN_TRANSACTION | RUN_LOCKS | RUN_KEYS
+LOCK = RUN_INTERNAL | RUN_TRANSACTION | RUN_LOCKS | RUN_KEYS | RUN_WAIT
 COMMIT = RUN_INTERNAL | RUN_TRANSACTION | RUN_COMMIT
 RELEASE = RUN_INTERNAL | RUN_TRANSACTION | RUN_RELEASE
 AT_ONCE = RUN_INTERNAL | RUN_TRANSACTION | RUN_AT_ONCE
@@ -119,7 +119,7 @@ def test_a_read_is_answered_with_its_locks(rig: Rig) -> None:
 
 
 def test_a_read_needs_no_locks_where_everything_is_ordered_here(rig: Rig) -> None:
-    rig.dispatcher.coordinator.alone = rig.dispatcher.coordinator.orders_all = True
+    rig.dispatcher.coordinator.orders_all = True
     client = rig.client()
     rig.send(client, ["CLIENT", "NO-TOUCH", "ON"])
     client.take()
@@ -135,7 +135,7 @@ def test_a_read_needs_no_locks_where_everything_is_ordered_here(rig: Rig) -> Non
 def order_all(rig: Rig) -> Journal:
     """This is the only worker: what it notes before it sends."""
     journal = Journal(1 << 12)
-    rig.dispatcher.coordinator.alone = rig.dispatcher.coordinator.orders_all = True
+    rig.dispatcher.coordinator.orders_all = True
     rig.dispatcher.coordinator.journal = journal
     return journal
 
@@ -177,7 +177,7 @@ def test_but_it_locks_beside_what_relies_on_locks(rig: Rig, why: str) -> None:
         value = "1" * 2000
     rig.send(client, ["MSET", rig.key(0), value, rig.key(1), "2"])
     for shard in (0, 1):
-        answer(rig, shard, LOCK | RUN_WAIT | RUN_PREPARE, CLOCK)
+        answer(rig, shard, LOCK | RUN_PREPARE, CLOCK)
     assert journal.take() == []
     for flags in (COMMIT, RELEASE):
         for shard in (0, 1):
@@ -197,48 +197,35 @@ def test_a_client_whose_write_may_have_reached_a_dead_shard_gets_no_reply(rig: R
     assert rig.dispatcher.coordinator.open == 0
 
 
-def test_who_is_refused_waits_at_one_shard_after_the_other(rig: Rig) -> None:
+def test_a_refused_lock_aborts_the_transaction(rig: Rig) -> None:
     client = rig.client()
-    rig.send(client, ["DEL", rig.key(0), rig.key(1), rig.key(2)], ["GET", rig.key(0)])
+    rig.send(client, ["DEL", rig.key(0), rig.key(1)])
     answer(rig, 0, LOCK | RUN_PREPARE, CLOCK)
     answer(rig, 1, LOCK | RUN_PREPARE, REFUSED)
-    answer(rig, 2, LOCK | RUN_PREPARE, CLOCK)
-    release, lock = rig.shards[0].runs()
-    assert (release.flags, lock.flags) == (RELEASE, LOCK | RUN_PREPARE | RUN_WAIT)
-    rig.shards[0].answer(reply_to(release, OK), reply_to(lock, CLOCK))
-    rig.tick()
-    answer(rig, 2, RELEASE, OK)
-    for shard in (1, 2):
-        assert rig.shards[3 - shard].runs() == []
-        answer(rig, shard, LOCK | RUN_PREPARE | RUN_WAIT, CLOCK)
-    # Only now can nothing of it be refused any more: the client goes on.
-    commit, get = rig.shards[0].runs()
-    assert (commit.flags, words(get)) == (COMMIT, [b"GET", rig.key(0)])
-    rig.shards[0].answer(reply_to(commit, b":1\r\n"), reply_to(get, b"$-1\r\n"))
-    for shard in (1, 2):
-        answer(rig, shard, COMMIT, b":0\r\n")
-    assert client.take() == b":1\r\n$-1\r\n"
+    answer(rig, 0, RELEASE, OK)
+    assert client.take().startswith(b"-LOADING")
 
 
 def test_a_pipeline_does_not_wait_where_nothing_is_refused(rig: Rig) -> None:
-    rig.dispatcher.coordinator.alone = True
     client = rig.client()
     both = [rig.key(0), rig.key(1)]
     rig.send(client, ["DEL", *both], ["UNLINK", *both], ["GET", both[0]])
     runs = rig.shards[0].runs()
-    lock = LOCK | RUN_PREPARE | RUN_WAIT
+    lock = LOCK | RUN_PREPARE
     assert [run.flags for run in runs] == [lock, lock, 0]
     assert runs[0].client != runs[1].client
 
 
-def test_what_a_client_has_asked_before_is_answered_first(rig: Rig) -> None:
-    rig.dispatcher.coordinator.alone = True
+def test_a_transaction_waits_for_its_client_s_bulk_command(rig: Rig) -> None:
     client = rig.client()
     both = [rig.key(0), rig.key(1)]
-    rig.send(client, ["GET", both[0]], ["DEL", *both])
-    answer(rig, 0, 0, b"$-1\r\n")
-    assert client.take() == b"$-1\r\n"
-    grant_all = LOCK | RUN_PREPARE | RUN_WAIT
+    rig.send(client, ["SET", both[0], b"x" * 70_000], ["DEL", *both])
+    assert rig.shards[1].runs() == []
+    (run,) = rig.shards[0].runs()
+    rig.shards[0].answer(reply_to(run, OK))
+    rig.tick()
+    assert client.take() == OK
+    grant_all = LOCK | RUN_PREPARE
     for shard in (0, 1):
         answer(rig, shard, grant_all, CLOCK)
 
@@ -261,12 +248,10 @@ def test_a_shard_that_is_down_refuses_the_whole_command(rig: Rig) -> None:
     assert rig.shards[0].runs() == []
 
 
-@pytest.mark.parametrize("alone", [True, False])
-def test_nobody_else_waits_for_a_shard_that_does_not_turn(rig: Rig, alone: bool) -> None:
+def test_nobody_else_waits_for_a_shard_that_does_not_turn(rig: Rig) -> None:
     """What waits for it is refused, and lets go of what it has locked or asked for elsewhere."""
     coordinator = rig.dispatcher.coordinator
-    coordinator.alone = alone
-    lock = LOCK | RUN_PREPARE | (RUN_WAIT if alone else 0)
+    lock = LOCK | RUN_PREPARE
     clients = [rig.client(), rig.client()]
     rig.send(clients[0], ["DEL", rig.key(0), rig.key(1)], ["GET", rig.key(2)])
     answer(rig, 0, lock, CLOCK)
@@ -566,7 +551,7 @@ def test_a_slow_command_is_in_the_slow_log_as_it_came(rig: Rig) -> None:
 
 
 def test_the_time_for_which_commands_wait_for_one_another_counts_once(rig: Rig) -> None:
-    rig.dispatcher.coordinator.alone = rig.dispatcher.coordinator.orders_all = True
+    rig.dispatcher.coordinator.orders_all = True
     began = time.perf_counter_ns()
     clients = [rig.client(), rig.client()]
     for client in clients:
@@ -702,7 +687,7 @@ def test_an_exec_over_shards_is_prepared_everywhere_and_answered_in_order(rig: R
 
 
 def test_an_exec_that_only_reads_runs_at_once_where_everything_is_ordered_here(rig: Rig) -> None:
-    rig.dispatcher.coordinator.alone = rig.dispatcher.coordinator.orders_all = True
+    rig.dispatcher.coordinator.orders_all = True
     client = rig.client()
     rig.send(client, *multi(["GET", rig.key(0)], ["GET", rig.key(1)], ["GET", rig.key(0)]))
     answer_all(rig, 0, AT_ONCE | RUN_MULTI, b"$1\r\na\r\n$-1\r\n", 2)
@@ -711,11 +696,10 @@ def test_an_exec_that_only_reads_runs_at_once_where_everything_is_ordered_here(r
 
 
 def test_an_exec_that_only_reads_is_answered_with_its_locks(rig: Rig) -> None:
-    rig.dispatcher.coordinator.alone = True
     client = rig.client()
     rig.send(client, *multi(["GET", rig.key(0)], ["GET", rig.key(1)], ["GET", rig.key(0)]))
-    answer_all(rig, 0, MULTI_LOCK | RUN_WAIT, CLOCK + b"$1\r\na\r\n$-1\r\n", 2)
-    answer_all(rig, 1, MULTI_LOCK | RUN_WAIT, CLOCK + b"$1\r\nb\r\n", 1)
+    answer_all(rig, 0, MULTI_LOCK, CLOCK + b"$1\r\na\r\n$-1\r\n", 2)
+    answer_all(rig, 1, MULTI_LOCK, CLOCK + b"$1\r\nb\r\n", 1)
     assert client.take() == OK + QUEUED * 3 + b"*3\r\n$1\r\na\r\n$1\r\nb\r\n$-1\r\n"
     for shard in (0, 1):
         answer(rig, shard, RELEASE | RUN_MULTI, OK)

@@ -254,7 +254,7 @@ def test_a_shard_hears_of_a_client_that_has_gone_after_its_commands(rig: Rig) ->
     client.close_session(client.session)
     rig.tick()
     (run,) = rig.shards[0].runs()
-    assert rig.shards[0].gone == [run.client]
+    assert rig.shards[0].gone == []  # the command after it may have been executed
     (other,) = rig.shards[1].runs()
     assert rig.shards[1].gone == [run.client]
     assert rig.shards[2].runs() == []
@@ -317,7 +317,7 @@ def test_a_message_comes_after_what_its_shard_has_answered(rig: Rig) -> None:
 def test_a_message_comes_after_what_several_shards_have_answered(rig: Rig) -> None:
     """It came before the last of them: a cache kept a value that had changed."""
     client = subscriber(rig)
-    rig.dispatcher.coordinator.alone = rig.dispatcher.coordinator.orders_all = True
+    rig.dispatcher.coordinator.orders_all = True
     slow, fast = ["MGET", rig.key(0), rig.key(2)], ["MGET", rig.key(0), rig.key(1)]
     rig.send(client, slow, fast, fast)
     for shard in (0, 1):
@@ -389,8 +389,12 @@ def test_a_large_command_in_pieces_keeps_what_stands_around_it(rig: Rig) -> None
     for start in range(0, len(whole), 9_000):
         client.session.push(whole[start : start + 9_000])
     rig.tick()
-    assert [run.flags for run in rig.shards[0].runs()] == [RUN_BULK, RUN_BULK]
-    assert [rig.shards[0].bulk.fetch() for _ in range(3)] == [large, large, None]
+    for _ in range(2):
+        assert rig.shards[1].runs() == []
+        (run,) = rig.shards[0].runs()
+        assert (run.flags, rig.shards[0].bulk.fetch()) == (RUN_BULK, large)
+        rig.shards[0].answer(reply_to(run, b"+OK\r\n"))
+        rig.tick()
     (run,) = rig.shards[1].runs()
     assert run.raw == encode("GET", rig.key(1))
 

@@ -282,7 +282,7 @@ def test_the_bound_on_unread_replies_holds_while_something_is_locked(locked: str
     shard.keyspace.set_string(0, b"value", b"x" * 60_000)
     lease = Lease(shard, locked.encode())
     keys = ["value", "k7"] if locked == "k7" else ["value"]
-    shard.send(*(run([["GET", keys[n % len(keys)]]], client=n) for n in range(3000)))
+    shard.send(*(run([["GET", keys[n % len(keys)]]], client=n) for n in range(10_000, 13_000)))
     shard.executor.service()
     unread = 0
     while (message := shard.links[0].fetch()) is not None:

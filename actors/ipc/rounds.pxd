@@ -1,0 +1,74 @@
+"""One order for the requests of all workers, kept in shared memory.
+
+The messages that a worker flushes together form a *round*. Each round takes a *position* from a
+shared counter, and every shard admits its rounds by position (shards/execution/batch/inbox).
+
+    worker:  begin, add (for each shard), seal, number, then for each shard: send, mark_sent
+    shard:   look
+
+Nothing here blocks. If a worker stops in the middle of a round, a shard numbers the round for it
+and reads the message from the copy in the worker's outbox. A shard depends on the worker only for a
+message that is too large for the copy, or that is still queued behind a full socket.
+"""
+
+from libc.stdint cimport int64_t, uint32_t
+
+from actors.ipc.page cimport SHARDS_MAX
+
+cdef enum:
+    COPY_BYTES_MAX = 224 << 10  # of one round, for all shards together
+
+cdef enum Finding:              # what a worker has for a shard between two positions
+    NOTHING = 0
+    ON_THE_LINK = 1             # one or more messages that only the link can deliver
+    IN_THE_OUTBOX = 2           # exactly one message, which `fetch` can copy
+
+cdef struct Address:            # of one shard, in an outbox
+    int64_t sent                # position of the last round that was handed to the link
+    int64_t serial              # of the last round that was addressed to the shard
+    uint32_t epoch              # the shard's
+    uint32_t offset             # of the message in `copy`
+    uint32_t length             # 0: it was not copied
+
+cdef struct Outbox:             # of one worker
+    int64_t state               # 0: being written; -serial: complete; else the round's position
+    int64_t serial              # counts rounds, across restarts too
+    int64_t span                # positions that the round takes
+    int64_t epoch               # the worker's; 0: it has never started
+    size_t used                 # of `copy`
+    Address addresses[SHARDS_MAX]
+    char copy[COPY_BYTES_MAX]
+
+cdef struct Progress:           # of one shard; a cache line
+    int64_t admitted            # it has admitted all its rounds up to this position
+    int64_t epoch               # 0: it has never started
+    char padding[48]
+
+cdef class Rounds:
+    cdef char *base             # owned mapping
+    cdef size_t size
+    cdef int64_t *counter       # the last position taken
+    cdef int64_t *joins         # changes whenever a worker starts
+    cdef char *joined           # by worker
+    cdef Progress *progress     # by shard
+    cdef Outbox *outboxes       # by worker
+
+    cpdef int64_t latest(self) noexcept
+    # A position of its own, for a write that belongs to no round.
+    cdef int64_t take(self) noexcept nogil
+    cdef int64_t version(self) noexcept nogil
+    cdef Outbox *join(self, int worker, uint32_t epoch) except NULL
+    cdef void begin(self, Outbox *outbox) noexcept nogil
+    cdef void add(self, Outbox *outbox, int shard, uint32_t epoch, const char *data,
+                  size_t n) noexcept nogil
+    cdef void seal(self, Outbox *outbox, uint32_t span) noexcept nogil
+    cdef int64_t number(self, Outbox *outbox) noexcept nogil
+    cdef void mark_sent(self, Outbox *outbox, int shard, int64_t position) noexcept nogil
+    # The link to this shard was closed, and what it held is lost.
+    cdef void forget(self, Outbox *outbox, int shard) noexcept nogil
+    cdef void mark_admitted(self, int shard, int64_t position) noexcept nogil
+    # Both bounds are exclusive. `position` is set for IN_THE_OUTBOX.
+    cdef Finding look(self, Outbox *outbox, int shard, uint32_t epoch, int64_t after,
+                      int64_t before, int64_t *position) noexcept nogil
+    # None if the worker has moved on meanwhile.
+    cdef bytes fetch(self, Outbox *outbox, int shard, int64_t position)

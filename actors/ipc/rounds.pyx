@@ -1,0 +1,175 @@
+"""See rounds.pxd."""
+
+cimport cython
+from cpython.bytes cimport PyBytes_FromStringAndSize
+from libc.stdint cimport int64_t, uint32_t
+from libc.string cimport memcpy
+from posix.mman cimport (
+    MAP_ANONYMOUS, MAP_FAILED, MAP_NORESERVE, MAP_SHARED, PROT_READ, PROT_WRITE, mmap, munmap,
+)
+
+from actors.ipc.page cimport LINE_BYTES, SHARDS_MAX, WORKERS_MAX, atomic_add
+
+cdef extern from * nogil:
+    """
+    #define ROUNDS_LOAD(p) __atomic_load_n((p), __ATOMIC_SEQ_CST)
+    #define ROUNDS_STORE(p, v) __atomic_store_n((p), (v), __ATOMIC_SEQ_CST)
+    #define ROUNDS_FENCE() __atomic_thread_fence(__ATOMIC_ACQ_REL)
+    """
+    int64_t load "ROUNDS_LOAD"(const int64_t *at)
+    void store "ROUNDS_STORE"(int64_t *at, int64_t value)
+    void fence "ROUNDS_FENCE"()
+    bint swap_if "__sync_bool_compare_and_swap"(int64_t *at, int64_t old, int64_t new)
+
+
+@cython.final
+cdef class Rounds:
+    """Created before the first fork. Only the pages in use take memory."""
+
+    def __cinit__(self):
+        cdef size_t header = 2 * <size_t>LINE_BYTES + <size_t>WORKERS_MAX
+        self.size = (header + <size_t>SHARDS_MAX * sizeof(Progress)
+                     + <size_t>WORKERS_MAX * sizeof(Outbox))
+        cdef void *base = mmap(NULL, self.size, PROT_READ | PROT_WRITE,
+                               MAP_SHARED | MAP_ANONYMOUS | MAP_NORESERVE, -1, 0)
+        if base == MAP_FAILED:
+            raise MemoryError("cannot map shared memory for the workers' outboxes")
+        self.base = <char *>base
+        self.counter = <int64_t *>self.base
+        self.joins = <int64_t *>(self.base + <size_t>LINE_BYTES)
+        self.joined = self.base + 2 * <size_t>LINE_BYTES
+        self.progress = <Progress *>(self.base + header)
+        self.outboxes = <Outbox *>(self.progress + <size_t>SHARDS_MAX)
+
+    def __dealloc__(self):
+        if self.base != NULL:
+            munmap(self.base, self.size)
+
+    cpdef int64_t latest(self) noexcept:
+        return load(self.counter)
+
+    cdef int64_t take(self) noexcept nogil:
+        return atomic_add(self.counter, 1)
+
+    def admitted(self, int shards):
+        """The position up to which these shards have admitted everything. O(workers * shards)"""
+        cdef int64_t lowest = self.latest(), done, position = 0
+        cdef int shard, worker
+        cdef list workers = self.workers()
+        for shard in range(min(shards, <int>SHARDS_MAX)):
+            done = load(&self.progress[shard].admitted)
+            for worker in workers:
+                if self.look(&self.outboxes[worker], shard, <uint32_t>self.progress[shard].epoch,
+                             done, lowest + 1, &position) != NOTHING:
+                    lowest = min(lowest, done)
+        return lowest
+
+    cdef int64_t version(self) noexcept nogil:
+        return load(self.joins)
+
+    def workers(self):
+        """The workers that have ever started."""
+        cdef int worker
+        return [worker for worker in range(<int>WORKERS_MAX) if self.joined[worker]]
+
+    # The worker's side
+
+    cdef Outbox *join(self, int worker, uint32_t epoch) except NULL:
+        cdef int shard
+        if not 0 <= worker < <int>WORKERS_MAX:
+            raise ValueError(f"invalid worker index {worker}")
+        cdef Outbox *outbox = &self.outboxes[worker]
+        if self.joined[worker]:
+            for shard in range(<int>SHARDS_MAX):
+                self.forget(outbox, shard)
+        store(&outbox.epoch, epoch)
+        self.joined[worker] = True
+        atomic_add(self.joins, 1)
+        return outbox
+
+    cdef void begin(self, Outbox *outbox) noexcept nogil:
+        store(&outbox.state, 0)
+        fence()
+        outbox.serial += 1
+        outbox.used = 0
+
+    cdef void add(self, Outbox *outbox, int shard, uint32_t epoch, const char *data,
+                  size_t n) noexcept nogil:
+        cdef Address *address = &outbox.addresses[shard]
+        address.serial = outbox.serial
+        address.epoch = epoch
+        address.length = 0
+        if n <= <size_t>COPY_BYTES_MAX - outbox.used:
+            memcpy(outbox.copy + outbox.used, data, n)
+            address.offset = <uint32_t>outbox.used
+            address.length = <uint32_t>n
+            outbox.used += n
+
+    cdef void seal(self, Outbox *outbox, uint32_t span) noexcept nogil:
+        outbox.span = span
+        store(&outbox.state, -outbox.serial)
+
+    cdef int64_t number(self, Outbox *outbox) noexcept nogil:
+        """The position of the sealed round. Whoever asks first, worker or shard, assigns it."""
+        cdef int64_t state = load(&outbox.state)
+        cdef int64_t span = outbox.span
+        if state < 0:
+            swap_if(&outbox.state, state, atomic_add(self.counter, span) - span + 1)
+            state = load(&outbox.state)
+        return state
+
+    cdef void mark_sent(self, Outbox *outbox, int shard, int64_t position) noexcept nogil:
+        store(&outbox.addresses[shard].sent, position)
+
+    cdef void forget(self, Outbox *outbox, int shard) noexcept nogil:
+        store(&outbox.state, 0)
+        store(&outbox.addresses[shard].sent, 0)
+
+    # The shard's side
+
+    cdef void mark_admitted(self, int shard, int64_t position) noexcept nogil:
+        if position > self.progress[shard].admitted:
+            store(&self.progress[shard].admitted, position)
+
+    cdef Finding look(self, Outbox *outbox, int shard, uint32_t epoch, int64_t after,
+                      int64_t before, int64_t *position) noexcept nogil:
+        # `sent` is read last: if the worker has moved on since `state` was read, `sent` covers the
+        # old round, and the new one will be numbered after `before`.
+        cdef Address *address = &outbox.addresses[shard]
+        cdef int64_t state = self.number(outbox)
+        cdef bint due = after < state < before and address.serial == outbox.serial
+        cdef bint copied = address.length != 0
+        if address.epoch != epoch:
+            return NOTHING
+        fence()
+        due = due and load(&outbox.state) == state
+        if load(&address.sent) > after:
+            return ON_THE_LINK
+        if not due:
+            return NOTHING
+        position[0] = state
+        return IN_THE_OUTBOX if copied else ON_THE_LINK
+
+    cdef bytes fetch(self, Outbox *outbox, int shard, int64_t position):
+        cdef Address address = outbox.addresses[shard]
+        fence()
+        if load(&outbox.state) != position:
+            return None
+        data = PyBytes_FromStringAndSize(outbox.copy + address.offset, address.length)
+        fence()
+        return data if load(&outbox.state) == position else None
+
+    def check(self):
+        """Raise AssertionError if an invariant is broken. No other process may be running."""
+        cdef const Outbox *outbox
+        cdef const Address *address
+        cdef int shard
+        for worker in self.workers():
+            outbox = &self.outboxes[<int>worker]
+            assert outbox.used <= <size_t>COPY_BYTES_MAX
+            assert outbox.state == -outbox.serial or 0 <= outbox.state <= self.latest()
+            for shard in range(<int>SHARDS_MAX):
+                address = &outbox.addresses[shard]
+                assert 0 <= address.sent <= self.latest() and address.serial <= outbox.serial
+                if address.serial == outbox.serial and address.length:
+                    assert address.offset + address.length <= outbox.used

@@ -1,0 +1,99 @@
+"""A connection's commands take effect in order, whichever shards, workers and locks they meet."""
+
+from __future__ import annotations
+
+import itertools
+from dataclasses import replace
+
+import pytest
+
+from tests.serializability.checker import check
+from tests.serializability.history import Append, Outcome, Read, Transaction
+from tests.sim.sharers import Sharer, calm_world, each_seed, keys_of_all_shards, live, trouble
+from tests.sim.world import Options
+from tests.support.resp_client import parse
+
+KEYS = [key.decode() for key in keys_of_all_shards(5)]
+CALM = Options(workers=3, clients=0, deaths=0, hang_ups=0)
+WORLDS = {
+    "calm": CALM,
+    "one worker": replace(CALM, workers=1),
+    "stalled": replace(CALM, unread_bytes_max=300),
+    "stopped": replace(CALM, stops=10),
+    "hang-ups": replace(CALM, hang_ups=10),
+    "killed workers": replace(CALM, worker_deaths=4, stops=4),
+}
+
+
+class Appender(Sharer):
+    """Pipelines appends and reads, alone and in MULTI, and records them in a shared history."""
+
+    def __init__(self, world, number, history, values, multi):
+        super().__init__(world, world.random.choice(world.workers), number, None, self.note)
+        self.number, self.history, self.values, self.multi = number, history, values, multi
+        self.quota = 70
+        self.open = []  # for each call, the transaction that its reply ends
+
+    def pipeline(self):
+        draw = self.world.random
+        calls, self.open = [], []
+        for index in range(draw.randint(1, 6)):
+            keys = draw.sample(KEYS, 2 if draw.random() < self.multi else 1)
+            operations = tuple(
+                draw.choice([Append(key, next(self.values)), Read(key, ())]) for key in keys
+            )
+            words = [
+                ("RPUSH", *one) if isinstance(one, Append) else ("LRANGE", one.key, 0, -1)
+                for one in operations
+            ]
+            if len(words) > 1:
+                words = [("MULTI",), *words, ("EXEC",)]
+            transaction = Transaction(self.number, self.world.clock.now_us, pipelined=index > 0)
+            transaction.operations, transaction.outcome = operations, Outcome.UNKNOWN
+            self.history.append(transaction)
+            calls += words
+            self.open += [*[None] * (len(words) - 1), transaction]
+        return calls
+
+    def note(self, call, reply):
+        if (transaction := self.open.pop(0)) is None:
+            return
+        replies = parse(reply).value if call == ("EXEC",) else [parse(reply)]
+        transaction.operations = tuple(
+            Read(one.key, tuple(int(item.value) for item in found.value))
+            if isinstance(one, Read)
+            else one
+            for one, found in zip(transaction.operations, replies, strict=True)
+        )
+        transaction.end, transaction.outcome = self.world.clock.now_us, Outcome.COMMITTED
+
+
+def anomalies(seed, options, multi=0.25):
+    world = calm_world(seed, options)
+    history, values = [], itertools.count()
+    clients = [Appender(world, number, history, values, multi) for number in range(1, 8)]
+    trouble(world, options, clients)
+    live(world, clients)
+    assert sum(one.outcome is Outcome.COMMITTED for one in history) > 50
+    return check(history)
+
+
+def require_order(seed, options):
+    found = anomalies(seed, options)
+    assert not found, f"seed {seed}: {found[0]}"
+
+
+@pytest.mark.parametrize("name", WORLDS)
+def test_pipelines_are_strictly_serializable_in_their_order(name):
+    each_seed(20, lambda seed: require_order(seed, WORLDS[name]))
+
+
+def test_the_checker_finds_shards_that_ignore_the_order(monkeypatch):
+    monkeypatch.setattr("tests.sim.world.SimShard.join_order", lambda _: None)
+    assert all(anomalies(seed, CALM, multi=0) for seed in range(3))
+
+
+@pytest.mark.slow
+def test_a_thousand_seeds():
+    for seed, options in zip(range(1000), itertools.cycle(WORLDS.values())):
+        require_order(seed, options)
