@@ -34,6 +34,9 @@ NOT_FLOAT = b"ERR value is not a valid float"
 NO_SUCH_KEY = b"ERR no such key"
 SAME_OBJECT = b"ERR source and destination objects are the same"
 NAN_OR_INFINITY = b"ERR increment would produce NaN or Infinity"
+DEMOTED = (
+    b"UNBLOCKED force unblock from blocking operation, instance state changed (master -> replica?)"
+)
 UNBLOCKED = b"UNBLOCKED client unblocked via CLIENT UNBLOCK"
 OUT_OF_MEMORY = b"OOM command not allowed when used memory > 'maxmemory'."
 LOADING = b"LOADING Redis is loading the dataset in memory"

@@ -42,6 +42,7 @@ class ReplicaStatus:
     offset: int  # acknowledged
     lag_seconds: int
     pending_bytes: int
+    acknowledges: bool  # not so after SYNC, or when it only wants the RDB
 
 
 @dataclass(slots=True)
@@ -60,16 +61,27 @@ class SyncStats:
 class Status:
     """The defaults describe a server that has never replicated."""
 
+    version: int = 0  # grows with every status of one process
     replid: str = field(default_factory=new_id)
     replid2: str = NO_ID
     offset: int = 0
     second_offset: int = -1
+    database: int = 0
     has_backlog: bool = False
     backlog_bytes: int = 0
     good_replicas: int = 0
+    acked_replicas: int = 0  # that have all writes so far; 0 unless the stream was drained
+    fsynced_replicas: int = 0  # likewise, in their AOF
+    crashes: int = 0  # the shard crashes that the history accounts for
+    is_unused: bool = False
     replicas: list[ReplicaStatus] = field(default_factory=list)
     link: LinkStatus = field(default_factory=LinkStatus)
     stats: SyncStats = field(default_factory=SyncStats)
+
+    def buffer_bytes(self, backlog_size: int) -> tuple[int, int]:
+        """How much of the buffer counts as backlog, and how much as the replicas' output."""
+        excess = max(self.backlog_bytes - backlog_size, 0) if self.replicas else 0
+        return self.backlog_bytes - excess, excess
 
     def encode(self) -> dict[str, Any]:
         return asdict(self)

@@ -49,13 +49,19 @@ DEFAULT_PIDFILE: Final = "/var/run/redis.pid"
 def load_program() -> Program:
     """The server itself. Imports everything that workers and shards will need."""
     from protocol.table import NativeTable
+    from replication.process.replicator import replicator_main
     from router.table import full_table
     from router.worker.worker import worker_main
     from shards.process.main import shard_main
 
     table = full_table()
     native = NativeTable(table)
-    return Program(partial(worker_main, table=native), partial(shard_main, table=native), table)
+    return Program(
+        partial(worker_main, table=native),
+        partial(shard_main, table=native),
+        table,
+        partial(replicator_main, table=native),
+    )
 
 
 def main(arguments: Sequence[str] | None = None, load: Callable[[], Program] = load_program) -> int:

@@ -91,6 +91,8 @@ cdef class SharedPage:
         atomic_store(page_shared(self, SHARED_SHARDS), shards)
 
     cdef int64_t *line(self, bint is_shard, int index) except NULL:
+        if not is_shard and index == <int>WORKERS_MAX - 1:     # the replicator's, which no sum counts
+            return page_worker(self, index)
         if index < 0 or index >= (page_shards(self) if is_shard else page_workers(self)):
             raise IndexError("no such process")
         return page_shard(self, index) if is_shard else page_worker(self, index)

@@ -31,7 +31,6 @@ def harmless(reason: str) -> Pending:
     return Pending(reason)
 
 
-REPLICATION: Final = "replication is not supported yet"
 TLS: Final = "TLS between servers is not supported yet"
 MODULES: Final = "modules are not supported"
 DEFRAGMENTATION: Final = (
@@ -50,11 +49,8 @@ NOT_ACTED_ON: Final[dict[str, Pending]] = {
     # Promises of safety
     "activedefrag": refuses(DEFRAGMENTATION),
     "loadmodule": refuses(MODULES),
-    "min-replicas-to-write": refuses(REPLICATION),
-    "replicaof": refuses(REPLICATION),
     "sentinel": refuses("only valid with shardis-sentinel or --sentinel"),
     "tls-cluster": refuses(TLS),
-    "tls-replication": refuses(TLS),
     # Without effect
     "active-defrag-cycle-max": harmless(NOT_NEEDED),
     "active-defrag-cycle-min": harmless(NOT_NEEDED),
@@ -65,7 +61,6 @@ NOT_ACTED_ON: Final[dict[str, Pending]] = {
     "activerehashing": harmless(NOT_NEEDED),
     "aof_rewrite_cpulist": harmless(NOT_NEEDED),
     "bgsave_cpulist": harmless(NOT_NEEDED),
-    "bind-source-addr": harmless(REPLICATION),
     "bio_cpulist": harmless(NOT_NEEDED),
     "cluster-allow-pubsubshard-when-down": harmless(WITH_CLUSTER),
     "cluster-allow-replica-migration": harmless(WITH_CLUSTER),
@@ -88,34 +83,10 @@ NOT_ACTED_ON: Final[dict[str, Pending]] = {
     "lazyfree-lazy-user-del": harmless(FREED_LATER),
     "loading-process-events-interval-bytes": harmless(NOT_NEEDED),
     "locale-collate": harmless(SO_FAR),
-    "masterauth": harmless(REPLICATION),
-    "masteruser": harmless(REPLICATION),
-    "min-replicas-max-lag": harmless(REPLICATION),
-    "propagation-error-behavior": harmless(REPLICATION),
-    "rdb-del-sync-files": harmless(REPLICATION),
-    "repl-backlog-size": harmless(REPLICATION),
-    "repl-backlog-ttl": harmless(REPLICATION),
-    "repl-disable-tcp-nodelay": harmless(REPLICATION),
-    "repl-diskless-load": harmless(REPLICATION),
-    "repl-diskless-sync": harmless(REPLICATION),
-    "repl-diskless-sync-delay": harmless(REPLICATION),
-    "repl-diskless-sync-max-replicas": harmless(REPLICATION),
-    "repl-ping-replica-period": harmless(REPLICATION),
-    "repl-timeout": harmless(REPLICATION),
-    "replica-announce-ip": harmless(REPLICATION),
-    "replica-announce-port": harmless(REPLICATION),
-    "replica-announced": harmless(REPLICATION),
-    "replica-ignore-disk-write-errors": harmless(REPLICATION),
-    "replica-ignore-maxmemory": harmless(REPLICATION),
-    "replica-lazy-flush": harmless(REPLICATION),
-    "replica-priority": harmless(REPLICATION),
-    "replica-read-only": harmless(REPLICATION),
-    "replica-serve-stale-data": harmless(REPLICATION),
+    "rdb-del-sync-files": harmless("the files of a full sync are always deleted"),
+    "replica-lazy-flush": harmless(FREED_LATER),
     "sanitize-dump-payload": harmless(CHECKED),
     "server_cpulist": harmless(NOT_NEEDED),
-    "tls-client-cert-file": harmless(REPLICATION),
-    "tls-client-key-file": harmless(REPLICATION),
-    "tls-client-key-file-pass": harmless(REPLICATION),
     "tls-session-cache-size": harmless(TLS_CACHE),
     "tls-session-cache-timeout": harmless(TLS_CACHE),
     "use-exit-on-panic": harmless(NOT_NEEDED),

@@ -7,6 +7,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
+from protocol.cluster_mode import is_cluster_node
 from protocol.errors import LOADING
 from protocol.patterns import glob_match
 from router.config.directives import (
@@ -153,7 +154,7 @@ class Config:
                 os.close(os.open(self["logfile"], os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o666))
             except OSError as error:
                 raise ValueRefused(f"Can't open the log file: {error.strerror}") from None
-        if self["cluster-enabled"] and self["replicaof"]:
+        if is_cluster_node(self.values) and self["replicaof"]:
             raise ValueRefused("replicaof directive not allowed in cluster mode")
         for directive in DIRECTIVES:
             if directive.clamp is not None:

@@ -17,12 +17,14 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
+from actors.ipc.boot import REPLICATOR
 from actors.ipc.control import Message
 from protocol.admin_aliases import FORMER_COMMANDS, resolve_alias
 from protocol.commands import Command, CommandTable, F
 from protocol.errors import CommandError, unknown_command, unknown_subcommand, wrong_count
 from protocol.histogram import Histograms
 from protocol.reply import Reply
+from replication.status import SyncStats
 from router.acl.users import Acl
 from router.config import Config, SetError, is_sensitive, set_failed
 from router.control.clients.feed import MonitorFeed
@@ -35,6 +37,8 @@ from router.control.lifecycle.restarting import Restarts
 from router.control.lifecycle.shutdown import Shutdown
 from router.control.lifecycle.upgrading import Upgrade
 from router.control.lifecycle.workers import Workers
+from router.control.replication.failover import Failover
+from router.control.replication.role import Replication
 from router.control.stats.ledger import Ledgers
 from router.control.stats.resident import ResidentMemory
 from router.control.supervisor.child import Child
@@ -119,6 +123,8 @@ class Admin:
     """
 
     upgrade: Upgrade  # set once the server is complete
+    replication: Replication
+    failover: Failover
 
     def __init__(
         self,
@@ -146,11 +152,11 @@ class Admin:
         self.restarts = Restarts(config, supervisor, saver, rewriter, moves)
         self.growth = growth  # of shards
         self.cron_paused = False  # DEBUG PAUSE-CRON
-        self.replication_id = supervisor.plan.run_id
         self.started = time.time()
         self.node_rates: list[Rates] = []  # of what each shard does, for its own port
         self._begin_rates()
         self.worker_ledgers, self.shard_ledgers = Ledgers(), Ledgers()
+        self.replicator_ledgers = Ledgers()
         self.resident = ResidentMemory()
         self.peak_memory = 0
         self.functions = 0, 0  # libraries and functions, when they were last counted
@@ -180,6 +186,12 @@ class Admin:
         """Send a control request to every worker; their answers in worker order."""
         return await self._ask(self.supervisor.workers, request)
 
+    async def replicator_stats(self) -> list[Any]:
+        """The replicator's stats as a worker; empty if there has never been one."""
+        children = list(filter(None, [self.supervisor.replicator]))
+        asked = self._ask(children, {"op": "stats"})
+        return await self.replicator_ledgers.stats.complete(children, asked)
+
     async def ask_client_holders(self, request: Message, node: int | None = None) -> list[Any]:
         """The answers of every process that may hold connections; without those that have none.
 
@@ -200,8 +212,7 @@ class Admin:
         A shard whose script runs for too long hears it at the end of that; `patient`: so does the
         caller.
         """
-        everyone = [*self.supervisor.workers, *self.supervisor.shards]
-        await self.supervisor.ask(everyone, request, patient=patient)
+        await self.supervisor.ask(self.supervisor.everyone, request, patient=patient)
 
     async def tell_users(self, message: Message) -> None:
         """Have all processes know the users' new rights: after this nobody has more than these.
@@ -273,6 +284,7 @@ class Admin:
         self.acl.log.trim(self.config["acllog-max-len"])
         await self.broadcast({"op": "config", "changes": changes})
         await self.endpoint.hand_over(staged)
+        await self.replication.reconfigure()
         await self.saver.apply()
         if "io-workers" in changes:
             await self.workers.resize(changes["io-workers"])
@@ -386,7 +398,7 @@ class Admin:
                 continue
             shards = range(len(self.supervisor.shards))
             self.node_rates = [self.rates_of(shard) for shard in shards]
-            for rates in (self.rates, *self.node_rates):
+            for rates in (self.rates, self.replication_rates, *self.node_rates):
                 rates.sample()
             self.peak_memory = max(self.peak_memory, self.supervisor.plan.page.total("used_memory"))
 
@@ -405,11 +417,14 @@ class Admin:
         self.histograms.clear()
         self.worker_ledgers.reset()
         self.shard_ledgers.reset()
+        self.replicator_ledgers.reset()
+        self.replication.replicator.status.stats = SyncStats()
         self._begin_rates()
 
     def _begin_rates(self) -> None:
         page = self.supervisor.plan.page
         self.rates = Rates(page.total)
+        self.replication_rates = Rates(partial(page.worker, REPLICATOR))
         self.node_rates = []
 
     def rates_of(self, shard: int) -> Rates:

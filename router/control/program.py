@@ -16,3 +16,4 @@ class Program:
     worker_main: Callable[[Boot], None]
     shard_main: Callable[[Boot], None]
     table: CommandTable
+    replicator_main: Callable[[Boot], None] | None = None

@@ -6,6 +6,8 @@ from dataclasses import dataclass
 from typing import Any
 
 from actors.ipc.control import Message
+from replication.orders import REPORT
+from replication.primary.request import waits_path
 from router.control.admin import Admin
 from router.control.clients.refusals import Refusals, log_failure
 from router.control.durability import exporting
@@ -33,6 +35,11 @@ class Requests:
         if message.get("op") == "admin":
             message["caller"]["process"] = child
             return supervisor.to_its_end(admin.dispatch(message))
+        if message.get("op") == REPORT:
+            admin.replication.replicator.receive(message["status"])
+            return None
+        if message.get("op") == "locate-replicator":
+            return admin.replication.replicator.locate(waits_path)
         if message.get("op") == "move-keys":
             return supervisor.to_its_end(admin.open_slots.move_keys(message))
         if message.get("op") == "others-keys":

@@ -37,6 +37,9 @@ from router.control.process.dashboard import Dashboard
 from router.control.process.supervision import READY, STATUS_READY, STOPPING, Supervision
 from router.control.process.titles import child_title
 from router.control.program import Program
+from router.control.replication.continuity import Continuity
+from router.control.replication.failover import Failover
+from router.control.replication.role import Replication
 from router.control.requests import Requests
 from router.control.settings import RouterSettings
 from router.control.supervisor.plan import Plan
@@ -96,10 +99,12 @@ async def serve(config: Config, program: Program, acl: Acl, startup: Startup) ->
             shards=shards,
             worker_main=program.worker_main,
             shard_main=program.shard_main,
+            replicator_main=program.replicator_main,
             listeners=listeners.sockets,
             tls=startup.context,
             configuration=lambda: {
                 **config.snapshot(),
+                **replication.boot_settings,
                 "appendonly": config["appendonly"] and rewriter.has_base,
                 "log-place": str(place.path),
                 "saved-in": [str(saver.saved_in[0]), saver.saved_in[1]],
@@ -139,7 +144,18 @@ async def serve(config: Config, program: Program, acl: Acl, startup: Startup) ->
         await moves.stop()
 
     saver.before_end = end_others
-    shutdown = Shutdown(config, saver, rewriter)
+    replication: Replication = Replication(
+        config,
+        supervisor,
+        refusals,
+        saver.barrier.client_pause,
+        lambda: rewriter.is_on and rewriter.is_whole.is_set(),
+    )
+    supervisor.plan.on_ready = replication.process_ready
+    supervisor.plan.on_exit = replication.process_exited
+    saver.position = replication.position
+    continuity = Continuity(config, supervisor, replication, saver, rewriter)
+    shutdown = Shutdown(config, saver, rewriter, continuity)
     dashboard = Dashboard(config)
     dashboard.open()
     router = RouterSettings(config, supervisor, dashboard)
@@ -161,6 +177,7 @@ async def serve(config: Config, program: Program, acl: Acl, startup: Startup) ->
     if is_cluster_node(config.values):
         node_data = NodeData(supervisor, moves)
     requests: Requests = Requests(admin, recovery, refusals, uniting, node_data)
+    admin.replication, admin.failover = replication, Failover(replication)
     if members.file is not None:
         admin.claims.keep_in(members.file)
 
@@ -219,6 +236,7 @@ async def _run_until(
     try:
         logged = admin.rewriter.settle()
         admin.saver.settle(admin.rewriter.place.path, logged=logged)
+        shutdown.continuity.restore(from_aof=logged)
     except (OSError, LayoutError) as error:
         logger.critical("Fatal error loading the DB: %s. Exiting.", error)
         return 1
@@ -241,7 +259,7 @@ async def _run_until(
         admin.rewriter.begin_serving()
         supervisor.plan.directory.set_loading(None)
         # Clients are already being served, so a script may keep a shard from answering this.
-        starting = asyncio.ensure_future(admin.saver.begin())
+        starting = asyncio.ensure_future(_begin_serving(admin))
         await asyncio.wait([starting, stopping], return_when=asyncio.FIRST_COMPLETED)
     if starting.done():
         starting.result()
@@ -253,6 +271,7 @@ async def _run_until(
             admin.sample(),
             watchdog.run(),
             admin.saver.run(),
+            admin.replication.run(),
             admin.rewriter.run(),
             Rebalancing(config, supervisor, admin.moves).run(),
         )
@@ -272,13 +291,19 @@ async def _run_until(
     for listener in listeners:  # whoever comes now is refused, and does not wait for nothing
         listener.close()
     at_once = (shutdown.gives_up and supervisor.end_scripts()) or shutdown.saved
-    await supervisor.stop(shutdown.timeout_seconds, at_once=at_once)
+    await shutdown.continuity.stop_processes(shutdown.timeout_seconds, at_once=at_once)
     return 0
+
+
+async def _begin_serving(admin: Admin) -> None:
+    await admin.replication.begin_serving()
+    await admin.saver.begin()
 
 
 def stuck_timeouts(config: Config) -> dict[str, int]:
     """After how many seconds a stuck process is killed, by its role; 0: never."""
-    return {role: int(config[f"{role}-stuck-timeout"]) for role in ("worker", "shard")}
+    seconds = {role: int(config[f"{role}-stuck-timeout"]) for role in ("worker", "shard")}
+    return {**seconds, "replicator": seconds["worker"]}
 
 
 def _handle_signals(shutdown: Shutdown) -> None:

@@ -42,7 +42,8 @@ from router.worker.transactions.shard_client import (
 from router.worker.transactions.tracking import TrackingSync
 from router.worker.transactions.waiting import BlockedClients, Wait
 from sessions.core.session import Session
-from sessions.host.barriers import REPLICAS_AT, Barriers
+from sessions.host.acks import AckWait
+from sessions.host.barriers import Barriers
 from sessions.host.clients import ClientControl
 from sessions.net.reactor import Reactor
 from sessions.push.monitors import Monitors
@@ -333,17 +334,16 @@ class Host(Barriers):
 
     # Clients that wait for keys of several shards
 
-    async def wait_for_replicas(
-        self, session: Session, command: Command, args: list[bytes], reply: bytes
-    ) -> bytes:
-        if int(args[REPLICAS_AT[command.name]]) <= 0:
-            return reply
+    async def wait_for_replicas(self, session: Session, args: list[bytes], acks: AckWait) -> bytes:
         wait = Wait(self.blocked, session, args, moves=False)
         try:
-            wait.limit(int(args[-1]), reply)
-            return await wait.turn() or b""
+            with self.acks.watch(acks, lambda reply: wait.limit(0, reply), wait.stop):
+                return await wait.turn() or b""
         finally:
             wait.end()
+
+    def end_waiting(self, session: Session, reply: bytes) -> None:
+        self.blocked.waits_by_slot[session.slot].stop(reply)
 
     def input_ended(self, session: Session) -> None:
         if session.reader is not None:

@@ -23,6 +23,7 @@ from actors.system.scheduling import apply_scheduling
 from lua.hosted import HostedScripts
 from protocol.table import NativeTable
 from router.worker import node
+from replication.primary.relay import relay_replica
 from router.worker.commands import key_moves
 from router.worker.host import Host
 from sessions.acl import accounts, denials
@@ -32,7 +33,7 @@ from sessions.cluster.messages import BOOT_VIEW
 from sessions.core.session import Session
 from sessions.host import clients
 from sessions.host.clients import sessions_of
-from sessions.host.draining import drain
+from sessions.host.draining import drain, has_clients
 from sessions.net.admission import Admission
 from sessions.net.connections import Connections
 from sessions.push import monitors
@@ -175,6 +176,9 @@ class Worker(Host):
     def connection_closed(self, session: Session) -> None:
         self.connections.admission.closed(session)
 
+    async def serve_replica(self, session: Session, args: list[bytes], path: str) -> bytes:
+        return await relay_replica(self, session, args, path)
+
     # Control
 
     def _on_control(self, message: dict[str, Any]) -> Any:
@@ -215,7 +219,7 @@ class Worker(Host):
                 return self.transactions.end_commits()
             case "refuse":
                 self.scripts.refused_writes = message["writes"] or None
-                self.dispatcher.set_refusals(message["loading"], message["writes"])
+                clients.apply_refusals(self.dispatcher, message)
             case "open-slots":
                 self.set_open_slots(message["slots"])
                 return self.clients.settle()
@@ -279,8 +283,7 @@ class Worker(Host):
         Who is still here after so many seconds is disconnected between two commands.
         """
         deadline = time.monotonic() + seconds
-        admission = self.connections.admission
-        while sum(admission.connections.values()) and time.monotonic() < deadline:  # noqa: ASYNC110
+        while has_clients(self.connections) and time.monotonic() < deadline:  # noqa: ASYNC110
             await asyncio.sleep(LEAVE_POLL_SECONDS)
         await drain(self.connections, LEAVE_GRACE_SECONDS, alone=False)
         await self._shut_down(at_once=False)
@@ -312,6 +315,10 @@ class Worker(Host):
             "links": self.dispatcher.statistics(),
         }
 
+    def traffic(self) -> tuple[int, int]:
+        """Bytes received from the network, and sent to it."""
+        return self.reactor.input_bytes, self.reactor.output_bytes
+
     def _cron(self) -> None:
         if self.cron_paused:
             self.loop.call_later(IDLE_CRON_SECONDS, self._cron)
@@ -320,8 +327,9 @@ class Worker(Host):
         busy = self.reactor.input_bytes != self.published_input_bytes
         self.published_input_bytes = self.reactor.input_bytes
         page.set_worker(index, "commands", self.dispatcher.counts.commands)
-        page.set_worker(index, "input_bytes", self.reactor.input_bytes)
-        page.set_worker(index, "output_bytes", self.reactor.output_bytes)
+        input_bytes, output_bytes = self.traffic()
+        page.set_worker(index, "input_bytes", input_bytes)
+        page.set_worker(index, "output_bytes", output_bytes)
         page.set_worker(index, "cycles", self.reactor.cycles)
         page.set_worker(index, "cycle_us", self.reactor.cycle_ns // 1000)
         now = time.monotonic()

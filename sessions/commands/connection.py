@@ -172,7 +172,7 @@ def hello(session: Session, args: list[bytes], reply: Reply) -> None:
     is_node = session.cluster is not None and session.cluster.is_node
     for key, value in (
         (b"mode", b"cluster" if is_node else b"standalone"),
-        (b"role", b"master"),
+        (b"role", b"replica" if session.settings.get("replicaof") else b"master"),
     ):
         reply.bulk(key)
         reply.bulk(value)

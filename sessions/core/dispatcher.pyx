@@ -3,6 +3,8 @@
 import logging
 import time
 
+from protocol.envelope cimport CANCEL_DEMOTED
+from protocol.errors import DEMOTED
 from protocol.commands import F, Place
 
 from actors.ipc.page cimport (
@@ -250,15 +252,19 @@ cdef class Dispatcher(DispatcherBase):
                 return True
         return False
 
-    def set_refusals(self, bint loading, bytes writes not None):
-        """Refuse most commands while data are loaded, and writes with this error; b"": not.
+    def set_refusals(self, bint loading, bytes writes not None, bytes data not None=b"",
+                     bytes ping not None=b"", bint loads_async=False):
+        """Refuse most commands while data are loaded, and others with these errors; b"": not.
 
-        O(clients)
+        `data` is for commands without the STALE flag. O(clients)
         """
         cdef Session session
-        cdef uint32_t refuse = ATTENTION_REFUSE if loading or writes else 0
+        cdef uint32_t refuse = ATTENTION_REFUSE if loading or writes or data or ping or loads_async else 0
         self.loading = loading
         self.refused_writes = writes
+        self.refused_data = data
+        self.refused_ping = ping
+        self.loads_async = loads_async
         self.attention = self.attention & ~ATTENTION_REFUSE | refuse
         for session in self.sessions:
             if session is not None and session.id:
@@ -341,6 +347,15 @@ cdef class Dispatcher(DispatcherBase):
     def unblock(self, Session session not None, bint error):
         """End a client's blocked command; whether it was one, or a future of that."""
         return False
+
+    def disconnect_if_blocked(self, Session session not None):
+        """The server has become a replica, so a blocked command must not take anything."""
+        if session.waits_for_keys:
+            session.close_after_reply()
+            self.host.end_waiting(session, b"-" + DEMOTED + b"\r\n")
+        elif session.blocked:
+            session.close_after_reply()
+            self.end_blocking(session, CANCEL_DEMOTED)
 
     def set_output_limits(self, limits):
         """Apply client-output-buffer-limit: (hard bytes, soft bytes, seconds) of each class."""

@@ -127,7 +127,12 @@ class Session:
     reader: Any  # who gets its input while a barrier runs, and is told by `wake`; or None
     def take_input(self) -> bytes: ...
     def say(self, data: bytes) -> None: ...  # ahead of the reply of the barrier that runs
-    handshake: Any  # what it has said with REPLCONF; or None
+    # Replication
+    handshake: Any  # sessions.commands.replication.Handshake, or None
+    @property
+    def is_link(self) -> bool: ...  # to a replica or the primary
+    def become_link(self) -> None: ...
+    def touch(self) -> None: ...
     # MONITOR
     viewer: Viewer | None  # it is shown what all clients run; None: it is not
     @property

@@ -85,6 +85,8 @@ cdef bytes SUBSCRIBED_ONLY = (
 cdef uint32_t FLAG_PROTECTED = F.PROTECTED
 cdef uint32_t FLAG_WRITE = F.WRITE
 cdef uint32_t FLAG_LOADING = F.LOADING
+cdef uint32_t FLAG_STALE = F.STALE
+cdef uint32_t FLAG_NO_ASYNC_LOADING = F.NO_ASYNC_LOADING
 cdef uint32_t FLAG_SCRIPT = F.NO_MANDATORY_KEYS     # EVAL, FCALL and their relatives have it
 cdef uint32_t FLAG_NO_MULTI = F.NO_MULTI
 cdef uint32_t FLAG_DENYOOM = F.DENYOOM
@@ -123,6 +125,16 @@ cdef bint refuse_busy(Session session, const CommandSpec *spec) except -1:
     session.dispatcher.finish(session)
     session._refuse(spec.id, BUSY % (b"SCRIPT" if state & SCRIPT_RUNS else b"FUNCTION"))
     return True
+
+
+cdef bint all_have_flag(Session session, const CommandSpec *spec, uint32_t flag) noexcept:
+    """Whether a command has this flag; for EXEC, whether all queued commands have it."""
+    cdef uint32_t i
+    if session.attention & ATTENTION_MULTI and <int32_t>spec.id == session.dispatcher.exec_id:
+        for i in range(session.waiting.count):
+            if not session.dispatcher.table.specs[session.waiting.header(i).id].flags & flag:
+                return False
+    return spec.flags & flag != 0
 
 
 cdef bint only_reads(Session session, const CommandSpec *spec, const char *raw) except -1:
@@ -478,7 +490,22 @@ cdef class Session:
     @property
     def kind(self):
         """Its class, by the names of CLIENT LIST TYPE."""
-        return ("normal", "replica", "pubsub")[self.output_class]
+        if self.output_class == CLASS_REPLICA:
+            return self.handshake.kind
+        return "pubsub" if self.output_class == CLASS_PUBSUB else "normal"
+
+    @property
+    def is_link(self):
+        return self.output_class == CLASS_REPLICA
+
+    def become_link(self):
+        """It carries replication from now on. The replicator applies the limits and timeouts."""
+        self.output_class = CLASS_REPLICA
+        self.no_evict = True
+
+    def touch(self):
+        """Count it as active now."""
+        self.active_ms = clock_ns(CLOCK_MONOTONIC) // 1_000_000
 
     @property
     def last_command_name(self):
@@ -574,7 +601,7 @@ cdef class Session:
         cdef uint64_t soft = dispatcher.output_soft[self.output_class]
         cdef bint stranger = self.attention & ATTENTION_AUTH and not self.ever_authenticated
         cdef size_t unsent
-        if likely(hard == 0 and soft == 0 and not stranger):
+        if likely(hard == 0 and soft == 0 and not stranger) or self.output_class == CLASS_REPLICA:
             return False
         unsent = self.unsent()
         if unsent <= OUTPUT_FREE_BYTES:
@@ -1119,19 +1146,24 @@ cdef class Session:
         return self.dispatcher.accounts.refuse_queued(self, self.dispatcher.table.table.by_id[id], arguments)
 
     cdef bint _refuse_for_now(self, const CommandSpec *spec, uint32_t flags) except -1:
-        """Whether it may not run while data are loaded, or can't be saved: then it is answered."""
+        """Whether the state of the server rules it out: then it is answered."""
         cdef DispatcherBase dispatcher = self.dispatcher
-        if dispatcher.refused_writes and (
-            flags & FLAG_WRITE or <int32_t>spec.id == dispatcher.ping_id    # so that monitors notice
-        ):
-            dispatcher.finish(self)
-            self._refuse(spec.id, dispatcher.refused_writes)
-            return True
-        if dispatcher.loading and not spec.flags & FLAG_LOADING:
-            dispatcher.finish(self)
-            self._refuse(spec.id, LOADING)
-            return True
-        return False
+        cdef bytes error
+        if dispatcher.refused_ping and <int32_t>spec.id == dispatcher.ping_id:
+            error = dispatcher.refused_ping
+        elif dispatcher.refused_writes and flags & FLAG_WRITE:
+            error = dispatcher.refused_writes
+        elif dispatcher.refused_data and not all_have_flag(self, spec, FLAG_STALE):
+            error = dispatcher.refused_data
+        elif dispatcher.loading and not all_have_flag(self, spec, FLAG_LOADING):
+            error = LOADING
+        elif dispatcher.loads_async and flags & FLAG_NO_ASYNC_LOADING:
+            error = LOADING
+        else:
+            return False
+        dispatcher.finish(self)
+        self._refuse(spec.id, error)
+        return True
 
     # -- MONITOR
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import os
 import time
 from collections.abc import Awaitable, Callable, Coroutine
 from functools import partial
@@ -22,14 +23,15 @@ from sessions.commands.tracking import redirections
 from sessions.core.dispatcher import Dispatcher
 from sessions.core.push_state import Send
 from sessions.core.session import Session
+from sessions.host.acks import REPLICAS_AT, Acks, AckWait
 from sessions.host.clients import send_here, sessions_of
 from sessions.net.reactor import Reactor
 from sessions.push.monitors import Monitors
 
 logger = logging.getLogger("shardis")
 
-REPLICAS_AT = {"WAIT": 1, "WAITAOF": 2}
-"""Where a command that waits for replicas says how many."""
+SYNCS = frozenset({"SYNC", "PSYNC"})
+"""The router accepts these by replying with the path of the replicator's socket."""
 
 NOT_INSIDE = b"-ERR SSUBSCRIBE isn't allowed for a DENY BLOCKING client\r\n"
 
@@ -57,6 +59,7 @@ class Barriers:
         self.loop = loop
         self.tasks: set[asyncio.Task[Any]] = set()
         self.targets = Targets(LoopWaits(loop), loop.call_later)  # of MIGRATE
+        self.acks = Acks(loop, self._locate_replicator)
         self.flush_due = False
         self.blocked_ns: dict[Session, int] = {}  # of a command that runs, while it waited for keys
 
@@ -88,10 +91,31 @@ class Barriers:
         reply: bytes = answer["reply"]
         return reply
 
-    async def wait_for_replicas(
-        self, session: Session, command: Command, args: list[bytes], reply: bytes
-    ) -> bytes:
-        """WAIT and WAITAOF: let the time pass if replicas are wanted, as there are none."""
+    async def _answer_wait(self, session: Session, command: Command, args: list[bytes]) -> bytes:
+        """The router checks the arguments and gives the reply that holds without blocking."""
+        started = self.loop.time()
+        is_plain = command.name == "WAIT" and not session.settings.get("replicaof")
+        if is_plain and self.acks.can_bypass_router(args):
+            reply = b":0\r\n"
+            self.dispatcher.count_call(session, command.id, 0, args, reply)
+        else:
+            reply = await self.ask_router(session, args)
+        if reply.startswith(b"-") or session.closed:
+            return reply
+        wait = AckWait.of(command.name, args, reply, self.loop.time() - started)
+        return reply if wait.is_done else await self.wait_for_replicas(session, args, wait)
+
+    async def _locate_replicator(self) -> str:
+        if self.control is None:
+            raise ControlClosed("there is no router")
+        return str(await self.control.request({"op": "locate-replicator"}))
+
+    async def wait_for_replicas(self, session: Session, args: list[bytes], acks: AckWait) -> bytes:
+        """Block a client in WAIT or WAITAOF; the raw reply."""
+        raise NotImplementedError
+
+    async def serve_replica(self, session: Session, args: list[bytes], path: str) -> bytes:
+        """Relay an accepted SYNC or PSYNC until the connection ends; b"" or an error reply."""
         raise NotImplementedError
 
     async def ask_shards(self, session: Session, command: Command, args: list[bytes]) -> bytes:
@@ -162,10 +186,13 @@ class Barriers:
                 reply = await self.monitors.begin(session, self.ask_router(session, args))
             elif command.name == "CLIENT|TRACKING":
                 reply = await self.track(session, command, args)
+            elif command.name in REPLICAS_AT:
+                reply = await self._answer_wait(session, command, args)
             elif command.place is Place.ADMIN:
                 reply = await self.ask_router(session, args)
-                if command.name in REPLICAS_AT and not reply.startswith(b"-"):
-                    reply = await self.wait_for_replicas(session, command, args, reply)
+                if command.name in SYNCS and not reply.startswith(b"-"):
+                    path = os.fsdecode(reply.partition(b"\r\n")[2][:-2])
+                    reply = await self.serve_replica(session, args, path)
             else:
                 reply = await self.ask_shards(session, command, args)
                 elapsed = time.perf_counter_ns() - started - self.blocked_ns.get(session, 0)

@@ -6,6 +6,7 @@ hold connections, workers and shards alike, by control messages:
     {"op": "clients", "kind", "ids"}   -> [[id, line], ...]
     {"op": "kill", filters, "caller"}  -> how many were closed
     {"op": "unblock", "id", "error"}   -> whether this client was blocked here, and is no more
+    {"op": "demoted"}                  disconnect the blocked clients: the primary has changed
     {"op": "pause", "mode", "until"}   -> when nothing that the pause forbids runs any more;
                                           with "at_once" it does not wait for that
     {"op": "hold-slots", "slots", "shard"}
@@ -42,7 +43,7 @@ POLL_SECONDS: Final = 0.001
 OPERATIONS: Final = frozenset(
     {
         *("clients", "kill", "pause", "hold-slots", "settle", "leave-shard", "unblock"),
-        *("has-client", "redirected", "redirection-broken"),
+        *("has-client", "redirected", "redirection-broken", "demoted"),
     }
 )
 PAUSE_MODES: Final = ("", "write", "all")  # each forbids more than the one before
@@ -56,6 +57,11 @@ FACTS: Final[dict[str, Callable[[Session], Any]]] = {
     "user": attrgetter("user"),
 }
 """What CLIENT KILL's filters are about."""
+
+
+def apply_refusals(dispatcher: Dispatcher, message: dict[str, Any]) -> None:
+    """Handle {"op": "refuse"}."""
+    dispatcher.set_refusals(**{name: value for name, value in message.items() if name != "op"})
 
 
 def holds_only_writes(slots: bytes | None) -> bool:
@@ -166,6 +172,10 @@ class ClientControl:
                 return killed
             case "unblock":
                 return self._unblock(message["id"], message["error"])
+            case "demoted":
+                for session in sessions_of(self.dispatcher):
+                    self.dispatcher.disconnect_if_blocked(session)
+                self.flush()
             case "pause":
                 return self._pause(message["mode"], message["until"], message.get("at_once", False))
             case "hold-slots":

@@ -6,6 +6,7 @@ on another connection.
 
 Clients that are within a transaction, wait for keys or listen to channels have a grace time to end
 that. Afterwards a transaction is forgotten, and a command that waits ends with nothing taken.
+Replicas stay until the process exits, so that they get the last writes.
 """
 
 from __future__ import annotations
@@ -52,7 +53,7 @@ async def drain(connections: Connections, grace_seconds: float, *, alone: bool) 
     lasting_until, deadline = deadline, max(deadline, now + grace_seconds if alone else 0.0)
     late = 0
     while (now := time.monotonic()) < deadline + FAREWELL_SECONDS:
-        left = [session for session in sessions_of(dispatcher) if not session.closing]
+        left = [one for one in sessions_of(dispatcher) if not one.closing and not one.is_link]
         for session in left:
             if _is_between(session):
                 if session.unanswered or now >= min(quiet, deadline):
@@ -62,10 +63,20 @@ async def drain(connections: Connections, grace_seconds: float, *, alone: bool) 
                 session.end_input()
                 session.close_after_reply()
         connections.schedule_flush()
-        if not sum(connections.admission.connections.values()):
+        if not has_clients(connections):
             break
         await asyncio.sleep(max(LOOK_SECONDS, REST * (time.monotonic() - now)))
     return {"since": since, "late": late}
+
+
+def has_clients(connections: Connections) -> bool:
+    """Whether any connection is left that is not a replication link."""
+    links = 0
+    for session in sessions_of(connections.dispatcher):
+        if not session.is_link:
+            return True
+        links += 1
+    return sum(connections.admission.connections.values()) > links
 
 
 def _any_lasts(connections: Connections) -> bool:

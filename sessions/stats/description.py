@@ -56,6 +56,8 @@ def flags_of(session: ClientInfo) -> str:
     tracking = session.trackers.flags_of(session) if session.tracker is not None else []
     letters = (
         ("O", session.viewer is not None),
+        ("S", session.kind == "replica"),
+        ("M", session.kind == "master"),
         ("P", session.subscribes),
         ("x", session.in_multi),
         ("b", session.paused or session.blocked or session.waits_for_keys),
@@ -66,7 +68,7 @@ def flags_of(session: ClientInfo) -> str:
         ("c", session.closing),
         ("U", session.transport == "unix"),
         ("r", session.reads_replica),
-        ("e", session.no_evict),
+        ("e", session.no_evict and not session.is_link),
         ("T", session.no_touch),
     )
     return "".join(letter for letter, holds in letters if holds) or "N"

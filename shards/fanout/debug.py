@@ -57,6 +57,8 @@ HELP: Final = (
     b"    * MERGE: keys in the snapshot overwrite existing keys.",
     b"    * NOFLUSH: do not flush the dataset before loading.",
     b"    * NOSAVE: load the existing snapshot without saving first.",
+    b"REPLICATE <command> [<argument> ...]",
+    b"    Send a command to the replicas without executing it.",
     b"SET-DISABLE-DENY-SCRIPTS <0|1>",
     b"    If 1, scripts may call commands flagged noscript, such as DEBUG.",
     b"REPLYBUFFER <PEAK-RESET-TIME <NEVER|RESET|milliseconds>|RESIZING <0|1>>",
@@ -116,7 +118,7 @@ async def debug(shards: Targets, args: list[bytes]) -> bytes:
     subcommand = word(args[1])
     if subcommand in REFUSED:
         raise CommandError(b"ERR DEBUG %s is refused: %s" % (subcommand, REFUSED[subcommand]))
-    if IN_ROUTER.get(subcommand) == len(args):
+    if IN_ROUTER.get(subcommand) == len(args) or (subcommand == b"REPLICATE" and len(args) > 2):
         return await shards.ask_router([b"SHARDIS.DEBUG", *args[1:]])
     here = HERE.get(subcommand)
     if here is not None:

@@ -27,7 +27,8 @@ from protocol.slots import SLOTS
 from protocol.table import NativeTable
 from sessions.cluster.cluster import DROPPED, DROPPED_ANOTHERS, Cluster
 from sessions.core.session import Session
-from sessions.host.barriers import REPLICAS_AT, Barriers
+from sessions.host.acks import AckWait
+from sessions.host.barriers import Barriers
 from sessions.host.clients import ClientControl
 from sessions.net.admission import Admission
 from sessions.net.connections import Connections
@@ -205,26 +206,18 @@ class ShardPort(Barriers):
 
     # WAIT and WAITAOF: with no replicas, only time, CLIENT UNBLOCK or its end helps a client
 
-    async def wait_for_replicas(
-        self, session: Session, command: Command, args: list[bytes], reply: bytes
-    ) -> bytes:
-        if int(args[REPLICAS_AT[command.name]]) <= 0 or session.closed:
-            return reply
-        slot, timeout_ms = session.slot, int(args[-1])
+    async def wait_for_replicas(self, session: Session, args: list[bytes], acks: AckWait) -> bytes:
+        slot = session.slot
         self.waits[slot] = self.loop.create_future()
-        self.in_vain[slot] = reply
-        timer = None
-        if timeout_ms:
-            timer = self.loop.call_later(timeout_ms / 1000, self.end_waiting, session, reply)
+        update = partial(self.in_vain.__setitem__, slot)
         session.begin_waiting()
         self.schedule_flush()
         try:
-            return await self.waits[slot]
+            with self.acks.watch(acks, update, partial(self.end_waiting, session)):
+                return await self.waits[slot]
         finally:
             session.waits_for_keys = False
             del self.waits[slot], self.in_vain[slot]
-            if timer is not None:
-                timer.cancel()
 
     def end_waiting(self, session: Session, reply: bytes) -> bool:
         """Answer a client that waits for replicas; False: it does not, or no more."""

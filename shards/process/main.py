@@ -345,7 +345,7 @@ class ShardProcess:
             case "refuse":
                 self.scripts.refused_writes = message["writes"] or None
                 if self.port is not None:
-                    self.port.dispatcher.set_refusals(message["loading"], message["writes"])
+                    clients.apply_refusals(self.port.dispatcher, message)
             case operation if operation in MOVING:
                 return self.moving.answer(message)
             case operation if operation in SAVING:

@@ -4,9 +4,12 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
+from typing import Final
 
 from sessions.host.clients import PAUSE_MODES
+
+INDEFINITE_SECONDS: Final = 365 * 86400.0
 
 
 @dataclass(slots=True)
@@ -19,17 +22,28 @@ class ClientPause:
     mode: str = ""
     until: float = 0.0  # by the clock, in seconds
     clock: Callable[[], float] = time.monotonic
+    holds: dict[str, float] = field(default_factory=dict)  # the server's own: reason -> end
+
+    @property
+    def is_held(self) -> bool:
+        return any(until > self.clock() for until in self.holds.values())
+
+    def hold(self, reason: str, seconds: float | None = None) -> None:
+        """Pause writes for a failover or the like, which CLIENT UNPAUSE does not end."""
+        self.holds[reason] = self.clock() + (INDEFINITE_SECONDS if seconds is None else seconds)
 
     @property
     def state(self) -> tuple[str, float]:
         """What a process has to be told: mode and end, ("", 0) when nothing is paused."""
         if self.until <= self.clock():
             self.end()
+        if self.is_held:
+            return self.mode or "write", max(self.until, *self.holds.values())
         return self.mode, self.until
 
     def extend(self, mode: str, seconds: float) -> None:
         """Pause in this mode for so long from now on."""
-        before, until = self.state
+        before, until = (self.mode, self.until) if self.until > self.clock() else ("", 0.0)
         self.mode = max(before, mode, key=PAUSE_MODES.index)
         self.until = max(until, self.clock() + seconds)
 

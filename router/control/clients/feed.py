@@ -57,7 +57,7 @@ class MonitorFeed:
         await self.supervisor.ask(self._everyone(), message, patient=False)
 
     def _everyone(self) -> list[Child]:
-        return [*self.supervisor.workers, *self.supervisor.shards]
+        return self.supervisor.everyone
 
     async def _run(self) -> None:
         while True:

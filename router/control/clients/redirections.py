@@ -25,7 +25,7 @@ class Redirections:
         processes = self.supervisor.client_holders
         answers = await self.supervisor.ask(processes, {"op": "has-client", "id": client})
         for process, has in zip(processes, answers, strict=True):
-            if has:
+            if has and process is not self.supervisor.replicator:
                 return [process.role.value, process.index]
         return None
 

@@ -1,13 +1,14 @@
 """What clients are refused for now, in every process: all while data are loaded, writes while the
-disk fails.
+disk fails, and what replication rules out.
 
-    {"op": "refuse", "loading": bool, "writes": bytes}      to workers and shards; b"": none are
+    {"op": "refuse", "loading", "writes", ...}  to workers and shards: see Dispatcher.set_refusals
 
 A shard that starts again alone is refused for its own keys only, by the topology.
 """
 
 from __future__ import annotations
 
+from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final
 
 if TYPE_CHECKING:
@@ -27,6 +28,16 @@ def log_failure(error: str) -> bytes:
     return b"MISCONF Errors writing to the AOF file: " + error.encode() if error else b""
 
 
+@dataclass(frozen=True, slots=True)
+class Restrictions:
+    """The errors that follow from the replication state; b"" for none."""
+
+    writes: bytes = b""
+    data: bytes = b""  # for commands without the STALE flag
+    ping: bytes = b""
+    saving: bool = False  # the dataset must not replace the files on disk
+
+
 class Refusals:
     """One for a server. Who has something to refuse says so under a name of its own."""
 
@@ -34,12 +45,34 @@ class Refusals:
         self._writes: dict[str, bytes] = {}
         self._told: dict[str, Any] = {}
         self.supervisor: Supervisor | None = None
+        self.restrictions = Restrictions()
+        self._loading = self._loads_async = False  # a snapshot from the primary
 
     @property
     def state(self) -> dict[str, Any]:
         """What a process has to be told."""
         loading = self.supervisor is not None and self.supervisor.answers_loading
-        return {"loading": loading, "writes": next(iter(self._writes.values()), b"")}
+        disk_error, restrictions = next(iter(self._writes.values()), b""), self.restrictions
+        return {
+            "loading": loading or self._loading,
+            "writes": disk_error or restrictions.writes,
+            "data": restrictions.data,
+            "ping": restrictions.ping or disk_error,  # so that monitors notice
+            "loads_async": self._loads_async,
+        }
+
+    def restrict(self, restrictions: Restrictions) -> None:
+        """Send these ahead of any later control message, without waiting for the processes."""
+        if restrictions != self.restrictions:
+            self.restrictions, self._told = restrictions, {}
+            if self.supervisor is not None:
+                everyone = [*self.supervisor.workers, *self.supervisor.shards]
+                self.supervisor.notify(everyone, {"op": "refuse", **self.state})
+
+    async def set_loading(self, loading: bool, *, serves_reads: bool = False) -> None:
+        """A replica loads its primary's snapshot, or has finished."""
+        self._loading, self._loads_async = loading and not serves_reads, loading and serves_reads
+        await self.tell()
 
     async def refuse_writes(self, reason: str, message: bytes) -> None:
         """Answer writes with this error from now on, or (b"") not for this reason any more."""

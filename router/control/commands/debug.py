@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-import os
 import re
 from typing import TYPE_CHECKING
 
 from protocol.commands import F, Place, command
 from protocol.errors import CommandError, quoted
+from replication import orders
+from replication.history import new_id
 from router.common.log import logger
 from router.control.commands.config import rewrite_config
 from router.control.durability import reloading
@@ -57,7 +58,11 @@ async def debug(admin: Admin, caller: Caller, args: list[bytes], reply: Reply) -
         rewrite_config(admin, all_values=True)
     elif subcommand == b"CHANGE-REPL-ID":
         logger.info("Changing replication IDs after receiving DEBUG change-repl-id")
-        admin.replication_id = os.urandom(20).hex()
+        admin.replication.replicator.status.replid = new_id()
+        admin.replication.replicator.tell(orders.ChangeId())
+    elif subcommand == b"REPLICATE":
+        admin.replication.replicator.tell(orders.Inject(args[2:]))
+        await admin.replication.status()
     elif subcommand == b"AOF-FLUSH-SLEEP":
         number = LEADING_INTEGER.match(args[2])
         pause_us = max(int(number[1]), 0) if number is not None else 0

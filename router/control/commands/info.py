@@ -26,8 +26,10 @@ from actors.system.figures import process_figures, resident_bytes
 from protocol.cluster_mode import is_cluster_node
 from protocol.commands import F, Place, Request, Response, command
 from protocol.version import REDIS_VERSION, SHARDIS_VERSION
+from replication.status import Status
 from router.common import listeners
 from router.control.commands.latency import command_histograms
+from router.control.replication.info import replication_fields
 from router.control.stats.stats import (
     Histogram,
     SurveyFigures,
@@ -47,7 +49,6 @@ if TYPE_CHECKING:
 
 DAY_SECONDS: Final = 86400
 BUILD_ID: Final = hashlib.sha1(SHARDIS_VERSION.encode()).hexdigest()[:16]
-NO_REPLICATION_ID: Final = "0" * 40
 SLOT_OF_LINE: Final = re.compile(rb"slot_(\d+)")
 Fields = list[tuple[str, Any]]
 
@@ -66,6 +67,8 @@ class Figures:
     node: int | None = None  # asked at this shard's own port: the figures of that node alone
     times: list[list[tuple[int, int]] | None] = field(default_factory=list)  # for shardlatency
     surveys: list[SurveyFigures | None] = field(default_factory=list)  # for slotstats and topkeys
+    replication: Status = field(default_factory=Status)
+    replicator: list[Any] = field(default_factory=list)  # its WorkerStats, if there is one
     clients: list[Any] = field(init=False)  # ClientStats of workers and of shards' ports
 
     def __post_init__(self) -> None:
@@ -74,7 +77,7 @@ class Figures:
             self.times = self.times[self.node : self.node + 1]
             self.surveys = self.surveys[self.node : self.node + 1]
         ports = [shard["clients"] for shard in self.shards if shard and "clients" in shard]
-        self.clients = [*self.workers, *ports]
+        self.clients = [*self.workers, *ports, *(self.replicator if self.node is None else ())]
 
     @property
     def processes(self) -> list[Any]:
@@ -161,8 +164,12 @@ def server(figures: Figures) -> Fields:
 
 
 def clients(figures: Figures) -> Fields:
+    connected = total(figures.clients, "connections")
+    if figures.node is None:  # as in Redis, the primary counts and replicas do not
+        status = figures.replication
+        connected += (status.link.state == "connected") - len(status.replicas)
     return [
-        ("connected_clients", total(figures.clients, "connections")),
+        ("connected_clients", max(connected, 0)),
         ("cluster_connections", 0),
         ("maxclients", figures.admin.config["maxclients"]),
         ("client_recent_max_input_buffer", largest(figures.clients, "query_buffer_bytes_max")),
@@ -184,7 +191,7 @@ def memory(figures: Figures) -> Fields:
     admin = figures.admin
     used = figures.used_memory
     shard_resident = admin.resident.total(figures.shards)
-    resident = admin.resident.total(figures.workers) + shard_resident
+    resident = admin.resident.total([*figures.workers, *figures.replicator]) + shard_resident
     allocated = total(figures.shards, "allocator_allocated")
     active = total(figures.shards, "allocator_active")
     startup = total(figures.shards, "startup_memory")
@@ -193,6 +200,7 @@ def memory(figures: Figures) -> Fields:
     if figures.node is None:
         resident += admin.resident.total([process_figures()])
         peak = admin.peak_memory = max(admin.peak_memory, used)
+    backlog, of_replicas = figures.replication.buffer_bytes(admin.config["repl-backlog-size"])
     installed = memory_bytes()
     limit = admin.config["maxmemory"]
     return [
@@ -230,9 +238,9 @@ def memory(figures: Figures) -> Fields:
         ("mem_fragmentation_bytes", active - allocated),
         # What an empty shard takes counts once only (shards/execution/state/memory_limit).
         ("mem_not_counted_for_evict", total(figures.shards[1:], "startup_memory")),
-        ("mem_replication_backlog", 0),
-        ("mem_total_replication_buffers", 0),
-        ("mem_clients_slaves", 0),
+        ("mem_replication_backlog", backlog),
+        ("mem_total_replication_buffers", backlog + of_replicas),
+        ("mem_clients_slaves", of_replicas),
         ("mem_clients_normal", total(figures.clients, "client_bytes")),
         ("mem_cluster_links", 0),
         ("mem_aof_buffer", 0),
@@ -376,23 +384,24 @@ def stats(figures: Figures) -> Fields:
     subscriptions = max(
         (shard.get("subscriptions", [0, 0, 0]) for shard in shards if shard), default=[0, 0, 0]
     )
+    syncs, sync_rates = figures.replication.stats, figures.admin.replication_rates
     command_us = sum(us for _, us, *_ in merged_commands(figures.processes).values())
     return [
         ("total_connections_received", total(figures.clients, "total_connections")),
         ("total_commands_processed", total([*figures.clients, *shards], "processed") + own),
         ("instantaneous_ops_per_sec", round(rates["commands"])),
-        ("total_net_input_bytes", total(figures.clients, "input_bytes")),
+        ("total_net_input_bytes", total(figures.clients, "input_bytes") + syncs.input_bytes),
         ("total_net_output_bytes", total(figures.clients, "output_bytes")),
-        ("total_net_repl_input_bytes", 0),
-        ("total_net_repl_output_bytes", 0),
+        ("total_net_repl_input_bytes", syncs.input_bytes),
+        ("total_net_repl_output_bytes", syncs.output_bytes),
         ("instantaneous_input_kbps", f"{rates['input_bytes'] / 1024:.2f}"),
         ("instantaneous_output_kbps", f"{rates['output_bytes'] / 1024:.2f}"),
-        ("instantaneous_input_repl_kbps", "0.00"),
-        ("instantaneous_output_repl_kbps", "0.00"),
+        ("instantaneous_input_repl_kbps", f"{sync_rates['input_bytes'] / 1024:.2f}"),
+        ("instantaneous_output_repl_kbps", f"{sync_rates['output_bytes'] / 1024:.2f}"),
         ("rejected_connections", total(figures.clients, "rejected_connections")),
-        ("sync_full", 0),
-        ("sync_partial_ok", 0),
-        ("sync_partial_err", 0),
+        ("sync_full", syncs.full),
+        ("sync_partial_ok", syncs.partial_ok),
+        ("sync_partial_err", syncs.partial_err),
         ("expired_keys", total(shards, "expired")),
         ("expired_stale_perc", f"{average(shards, 'expired_stale_percent'):.2f}"),
         ("expired_time_cap_reached_count", total(shards, "expired_time_cap_reached")),
@@ -449,24 +458,17 @@ def stats(figures: Figures) -> Fields:
 
 
 def replication(figures: Figures) -> Fields:
-    return [
-        ("role", "master"),
-        ("connected_slaves", 0),
-        ("master_failover_state", "no-failover"),
-        ("master_replid", figures.admin.replication_id),
-        ("master_replid2", NO_REPLICATION_ID),
-        ("master_repl_offset", 0),
-        ("second_repl_offset", -1),
-        ("repl_backlog_active", 0),
-        ("repl_backlog_size", figures.admin.config["repl-backlog-size"]),
-        ("repl_backlog_first_byte_offset", 0),
-        ("repl_backlog_histlen", 0),
-    ]
+    admin = figures.admin
+    return replication_fields(
+        admin.config, admin.replication, figures.replication, admin.failover.state
+    )
 
 
 def cpu(figures: Figures) -> Fields:
     own = resource.getrusage(resource.RUSAGE_SELF)
-    processes = [answer for answer in (*figures.workers, *figures.shards) if answer]
+    processes = [
+        answer for answer in (*figures.workers, *figures.replicator, *figures.shards) if answer
+    ]
     system = sum(answer.get("cpu_system", 0.0) for answer in processes)
     user = sum(answer.get("cpu_user", 0.0) for answer in processes)
     if figures.node is None:
@@ -616,6 +618,18 @@ def workers(figures: Figures) -> Fields:
                 f",output_bytes={figure.get('output_bytes', 0)}"
                 f",messages={sum(link['messages'] for link in figure.get('links', ()))}"
                 f",commands={figure.get('processed', 0)},cpu={cpu_seconds(figure)}",
+            )
+        )
+    if (replicator := supervisor.replicator) is not None and figures.node is None:
+        figure, link = next(filter(None, figures.replicator), {}), figures.replication.link
+        fields.append(
+            (
+                "replicator",
+                f"state={replicator.state},pid={replicator.pid},epoch={replicator.epoch}"
+                f",restarts={replicator.restarts},rss={figure.get('rss', 0)}"
+                f",rounds={link.rounds},dependent_rounds={link.dependent_rounds}"
+                f",dropped_replicas={figures.replication.stats.limit_disconnections}"
+                f",cpu={cpu_seconds(figure)}",
             )
         )
     return fields
@@ -780,14 +794,19 @@ async def info(admin: Admin, caller: Caller, args: list[bytes], reply: Reply) ->
     chosen = chosen_sections(args[1:])
     if "topkeys" in chosen and not may_see_keys(admin, caller):
         chosen.remove("topkeys")
+    status = await admin.replication.status(drain=not caller.get("exec"))
+    if chosen == {"replication"}:  # it needs no shard, so it never waits for one
+        reply.verbatim(render(Figures(admin, [], [], {}, replication=status), chosen), b"txt")
+        return
     stats = {"op": "stats"}
     # All at once: a busy process then keeps the caller waiting once.
-    workers, shards, by_command, times, surveys = await asyncio.gather(
+    workers, shards, by_command, times, surveys, replicator = await asyncio.gather(
         admin.worker_ledgers.stats.complete(admin.supervisor.workers, admin.ask_workers(stats)),
         admin.shard_ledgers.stats.complete(admin.supervisor.shards, admin.ask_shards(stats)),
         command_histograms(admin) if "latencystats" in chosen else nothing(),
         shard_times(admin) if "shardlatency" in chosen else nothing(),
         admin.ask_shards({"op": "survey", "slots": True}) if chosen & SURVEYED else nothing(),
+        admin.replicator_stats(),
     )
     figures = Figures(
         admin,
@@ -797,6 +816,8 @@ async def info(admin: Admin, caller: Caller, args: list[bytes], reply: Reply) ->
         caller.get("node"),
         times,
         surveys,
+        status,
+        replicator,
     )
     reply.verbatim(render(figures, chosen), b"txt")
 

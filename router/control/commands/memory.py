@@ -43,12 +43,14 @@ async def figures(admin: Admin) -> tuple[dict[str, int | float], dict[int, Datab
     databases = merged_databases(shards)
     keys = sum(database.keys for database in databases.values())
     dataset = max(used - overhead, 0)
+    status = await admin.replication.status(drain=False)
+    backlog, of_replicas = status.buffer_bytes(admin.config["repl-backlog-size"])
     result: dict[str, int | float] = {
         "peak.allocated": admin.peak_memory,
         "total.allocated": used,
         "startup.allocated": startup,
-        "replication.backlog": 0,
-        "clients.slaves": 0,
+        "replication.backlog": backlog,
+        "clients.slaves": of_replicas,
         "clients.normal": clients,
         "cluster.links": 0,
         "aof.buffer": 0,

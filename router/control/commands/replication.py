@@ -1,16 +1,25 @@
-"""What clients ask about replicas while there are none: ROLE, WAIT, WAITAOF, ..."""
+"""REPLICAOF, PSYNC, FAILOVER, ROLE, WAIT and their kin."""
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
+import os
 import time
 from typing import TYPE_CHECKING, Any
 
+from actors.ipc.control import ControlClosed, ControlFailure
+from protocol.cluster_mode import is_cluster_node
 from protocol.commands import F, Place, Request, Response, command
-from protocol.errors import NOT_INTEGER, CommandError
+from protocol.errors import NOT_INTEGER, SYNTAX, CommandError
 from protocol.numbers import parse_int64
 from protocol.version import REDIS_VERSION
+from protocol.words import bytes_of, text_of
+from replication.primary.request import sync_path
+from router.common.log import logger
+from router.control.replication.failover import replicas_at
+from router.control.replication.role import DAMAGED, Address
+from sessions.commands.replication import NOT_A_FLAG
 from shards.arguments.timeouts import duration_ms
 
 if TYPE_CHECKING:
@@ -25,9 +34,176 @@ WAITS: dict[str, Any] = {
     "request": Request.ALL_SHARDS,
     "response": Response.AGG_MIN,
 }
-NOT_A_FLAG = b"ERR value is out of range, value must between 0 and 1"
+ROLE_FLAGS = F.ADMIN | F.NOSCRIPT | F.STALE | F.NO_ASYNC_LOADING
+SYNC_FLAGS = F.ADMIN | F.NOSCRIPT | F.NO_ASYNC_LOADING | F.NO_MULTI
+WAIT_ON_REPLICA = (
+    b"ERR WAIT cannot be used with replica instances. Please also note that since Redis 4.0 if a "
+    b"replica is configured to be writable (which is not the default) writes to replicas are just "
+    b"local and are not propagated."
+)
+WAITAOF_ON_REPLICA = (
+    b"ERR WAITAOF cannot be used with replica instances. Please also note that writes to replicas "
+    b"are just local and are not propagated."
+)
 NOT_POSITIVE = b"ERR value is out of range, must be positive"
 NO_LOG = b"ERR WAITAOF cannot be used when numlocal is set but appendonly is disabled."
+
+
+@command("REPLICAOF", arity=3, flags=ROLE_FLAGS, **SERVER)
+async def replicaof(admin: Admin, caller: Caller, args: list[bytes], reply: Reply) -> None:
+    """Replicate another server, or with NO ONE become a primary.
+
+    Inside EXEC the change completes after the transaction; writes wait for it.
+    """
+    replication = admin.replication
+    if is_cluster_node(admin.config.values) or "node" in caller:
+        raise CommandError(b"ERR REPLICAOF not allowed in cluster mode.")
+    if admin.failover.is_running:
+        raise CommandError(b"ERR REPLICAOF not allowed while failing over.")
+    primary = replication.primary
+    if (args[1].lower(), args[2].lower()) != (b"no", b"one"):
+        host, port = _primary_named(args[1], args[2])
+        is_same = primary is not None and (primary[0].lower(), primary[1]) == (host.lower(), port)
+        if is_same and not (await replication.status(drain=False)).link.stopped:
+            logger.info(
+                "REPLICAOF would result into synchronization with the master we are already "
+                "connected with. No operation performed."
+            )
+            reply.status(b"OK Already connected to specified master")
+            return
+        replication.follow(host, port)
+        logger.info("REPLICAOF %s:%d enabled (user request from '%s')", host, port, _who(caller))
+    elif primary is not None:
+        if replication.damaged:
+            raise CommandError(DAMAGED)
+        replication.promote()
+        logger.info("MASTER MODE enabled (user request from '%s')", _who(caller))
+    if not caller.get("exec"):
+        await replication.settled()
+    reply.ok()
+
+
+@command("SLAVEOF", arity=3, flags=ROLE_FLAGS, **SERVER)
+async def slaveof(admin: Admin, caller: Caller, args: list[bytes], reply: Reply) -> None:
+    """The former name of REPLICAOF."""
+    await replicaof(admin, caller, args, reply)
+
+
+def _primary_named(host: bytes, port: bytes) -> Address:
+    number = parse_int64(port)
+    if number is None or not 0 <= number <= 65535:
+        raise CommandError(b"ERR Invalid master port")
+    # CONFIG REWRITE writes the name unquoted.
+    if not host or any(byte <= ord(" ") or byte in b"\"'" for byte in host):
+        raise CommandError(b"ERR Invalid master host")
+    return text_of(host), number
+
+
+def _who(caller: Caller) -> str:
+    name, user = text_of(caller["name"]), text_of(caller["user"])
+    return f"id={caller['id']} addr={caller['address']} name={name} user={user}"
+
+
+@command("SYNC", arity=1, flags=SYNC_FLAGS, **SERVER)
+async def sync(admin: Admin, caller: Caller, args: list[bytes], reply: Reply) -> None:
+    """Send a snapshot, then all writes.
+
+    The reply tells the client's worker where to relay the connection (replication/primary/relay).
+    """
+    replication = admin.replication
+    if "node" in caller:
+        raise CommandError(b"ERR Replicas must connect to the server's main port")
+    if admin.failover.is_running:
+        raise CommandError(b"NOMASTERLINK Can't SYNC while failing over")
+    await replication.settled()
+    await replication.replicator.start()
+    try:
+        path = await replication.replicator.locate(sync_path)
+    except (ControlClosed, ControlFailure):
+        raise CommandError(b"NOMASTERLINK Can't SYNC while the replicator is restarting") from None
+    if replication.damaged:
+        raise CommandError(DAMAGED)
+    if replication.primary is not None and not replication.is_link_up:
+        raise CommandError(b"NOMASTERLINK Can't SYNC while not connected with my master")
+    reply.bulk(os.fsencode(path))
+
+
+@command("PSYNC", arity=-3, flags=SYNC_FLAGS, **SERVER)
+async def psync(admin: Admin, caller: Caller, args: list[bytes], reply: Reply) -> None:
+    """Send all writes from an offset on, after a snapshot if the backlog does not reach it."""
+    replication = admin.replication
+    _integer(args[2])
+    if len(args) > 3 and args[3].lower() == b"failover":
+        if is_cluster_node(admin.config.values) or "node" in caller:
+            raise CommandError(b"ERR PSYNC FAILOVER not allowed in cluster mode.")
+        if replication.primary is None:
+            raise CommandError(b"ERR PSYNC FAILOVER can't be sent to a master.")
+        replid = (await replication.status()).replid
+        if text_of(args[1]).lower() != replid:
+            raise CommandError(b"ERR PSYNC FAILOVER replid must match my replid.")
+        logger.info("Failover request received for replid %s.", replid)
+        replication.promote()
+        logger.info("MASTER MODE enabled (failover request from '%s')", _who(caller))
+    await sync(admin, caller, args, reply)
+
+
+@command("FAILOVER", arity=-1, flags=F.ADMIN | F.NOSCRIPT | F.STALE, **SERVER)
+async def failover(admin: Admin, caller: Caller, args: list[bytes], reply: Reply) -> None:
+    """Start swapping roles with a replica, or abort that."""
+    if is_cluster_node(admin.config.values) or "node" in caller:
+        raise CommandError(
+            b"ERR FAILOVER not allowed in cluster mode. Use CLUSTER FAILOVER command instead."
+        )
+    if len(args) == 2 and args[1].lower() == b"abort":
+        if not admin.failover.is_running:
+            raise CommandError(b"ERR No failover in progress.")
+        admin.failover.abort("Failover manually aborted")
+        reply.ok()
+        return
+    target, timeout_ms, force = _failover_options(args[1:])
+    status = await admin.replication.status(drain=False)
+    if admin.failover.is_running:
+        raise CommandError(b"ERR FAILOVER already in progress.")
+    if admin.replication.primary is not None:
+        raise CommandError(b"ERR FAILOVER is not valid when server is a replica.")
+    if not status.replicas:
+        raise CommandError(b"ERR FAILOVER requires connected replicas.")
+    if force and not (timeout_ms and target):
+        raise CommandError(
+            b"ERR FAILOVER with force option requires both a timeout and target HOST and IP."
+        )
+    if target is not None:
+        states = {replica.state for replica in replicas_at(status, target)}
+        if not states:
+            raise CommandError(b"ERR FAILOVER target HOST and PORT is not a replica.")
+        if "online" not in states:
+            raise CommandError(b"ERR FAILOVER target replica is not online.")
+    admin.failover.begin(target, timeout_ms, force=force)
+    reply.ok()
+
+
+def _failover_options(words: list[bytes]) -> tuple[Address | None, int, bool]:
+    target, timeout_ms, force = None, 0, False
+    while words:
+        match words[0].lower(), *words[1:]:
+            case b"timeout", value, *words if not timeout_ms:
+                timeout_ms = _integer(value)
+                if timeout_ms <= 0:
+                    raise CommandError(b"ERR FAILOVER timeout must be greater than 0")
+            case b"to", host, port, *words if target is None:
+                target = text_of(host), _integer(port)
+            case b"force", *words if not force:
+                force = True
+            case _:
+                raise CommandError(SYNTAX)
+    return target, timeout_ms, force
+
+
+def _integer(word: bytes) -> int:
+    number = parse_int64(word)
+    if number is None:
+        raise CommandError(NOT_INTEGER)
+    return number
 
 
 @command(
@@ -38,11 +214,26 @@ NO_LOG = b"ERR WAITAOF cannot be used when numlocal is set but appendonly is dis
     **SERVER,
 )
 async def role(admin: Admin, caller: Caller, args: list[bytes], reply: Reply) -> None:
-    """Say that this is a master, its replication offset, and its replicas: none. O(1)"""
+    """Show the role and offset, with the replicas or the state of the link. O(replicas)"""
+    status = await admin.replication.status(drain=not caller.get("exec"))
+    if admin.replication.primary is not None:
+        host, port = admin.replication.primary
+        reply.array(5)
+        reply.bulk(b"slave")
+        reply.bulk(bytes_of(host))
+        reply.integer(port)
+        reply.bulk(status.link.state.encode())
+        reply.integer(status.offset if status.link.state == "connected" else -1)
+        return
+    online = [replica for replica in status.replicas if replica.state == "online"]
     reply.array(3)
     reply.bulk(b"master")
-    reply.integer(0)
-    reply.array(0)
+    reply.integer(status.offset)
+    reply.array(len(online))
+    for replica in online:
+        reply.array(3)
+        for value in (replica.ip, replica.port, replica.offset):
+            reply.bulk(str(value).encode())
 
 
 @command("LOLWUT", arity=-1, flags=F.READONLY | F.FAST, **SERVER)
@@ -55,15 +246,17 @@ async def lolwut(admin: Admin, caller: Caller, args: list[bytes], reply: Reply) 
 
 @command("WAIT", arity=3, **WAITS)
 async def wait(admin: Admin, caller: Caller, args: list[bytes], reply: Reply) -> None:
-    """Wait until so many replicas have what this client has written; there are none. O(1)
+    """Wait until so many replicas have what this client has written. O(replicas)
 
-    It is answered what a wait in vain is; the client's process waits (sessions/host/barriers).
+    This gives the present count; the client's process does the waiting (sessions/host/acks).
     """
-    wanted = parse_int64(args[1])
-    if wanted is None:
-        raise CommandError(NOT_INTEGER)
+    if admin.replication.primary is not None:
+        raise CommandError(WAIT_ON_REPLICA)
+    _integer(args[1])
     duration_ms(args[2], time.time_ns() // 1_000_000)
-    reply.integer(0)
+    if not caller.get("exec"):
+        await admin.replication.settled()
+    reply.integer((await admin.replication.status()).acked_replicas)
 
 
 @command("WAITAOF", arity=4, flags=F.NOSCRIPT, **WAITS)
@@ -80,6 +273,8 @@ async def wait_for_log(admin: Admin, caller: Caller, args: list[bytes], reply: R
     if wanted is None or wanted < 0:
         raise CommandError(NOT_POSITIVE)
     timeout_ms = duration_ms(args[3], time.time_ns() // 1_000_000)
+    if admin.replication.primary is not None:
+        raise CommandError(WAITAOF_ON_REPLICA)
     if local:
         if not admin.config["appendonly"]:
             raise CommandError(NO_LOG)
@@ -92,4 +287,4 @@ async def wait_for_log(admin: Admin, caller: Caller, args: list[bytes], reply: R
                 local = int(all(await admin.supervisor.ask(shards, {"op": "sync-log"}, seconds)))
     reply.array(2)
     reply.integer(local)
-    reply.integer(0)
+    reply.integer((await admin.replication.status()).fsynced_replicas)

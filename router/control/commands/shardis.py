@@ -51,6 +51,8 @@ HELP: Final = (
     b"    Start replacing the running server with the installed version.",
     b"UPGRADE-STATUS",
     b"    Return the state of the current or last upgrade as JSON.",
+    b"ACCEPT-LOSS",
+    b"    Let a damaged server serve its remaining data. Its replicas lose the same keys.",
 )
 
 
@@ -147,6 +149,17 @@ async def shardis_upgrade_status(
 ) -> None:
     """Return the state of the current or last upgrade as JSON."""
     _reply_json(reply, admin.upgrade.figures())
+
+
+@command("SHARDIS|ACCEPT-LOSS", arity=2, flags=LIFECYCLE, **SERVER)
+async def shardis_accept_loss(
+    admin: Admin, caller: Caller, args: list[bytes], reply: Reply
+) -> None:
+    """Let a damaged server serve its remaining data. Its replicas lose the same keys."""
+    if not admin.replication.damaged:
+        raise CommandError(b"ERR The dataset is not damaged")
+    await admin.replication.accept_loss()
+    reply.ok()
 
 
 @command("SHARDIS|HELP", arity=2, flags=F.LOADING | F.STALE, **SERVER)

@@ -124,7 +124,7 @@ class Barrier:
 
     @property
     def _living(self) -> list[int]:
-        return [worker.epoch for worker in self._supervisor.workers] + self.epochs
+        return [worker.epoch for worker in self._supervisor.coordinators] + self.epochs
 
     async def pause(self, paused: bool) -> None:
         """Pause writes, or go back to what clients have asked for (CLIENT PAUSE)."""
@@ -134,7 +134,7 @@ class Barrier:
         if paused:
             mode = mode or "write"
             until = max(until, time.monotonic() + HOLD_SECONDS_MAX + HOLD_ATTEMPT_SECONDS)
-        everyone = [*self._supervisor.workers, *self._supervisor.shards]
+        everyone = [*self._supervisor.coordinators, *self._supervisor.shards]
         message = {"op": "pause", "mode": mode, "until": until}
         await self._supervisor.ask(everyone, message, HOLD_SECONDS_MAX, patient=paused)
 

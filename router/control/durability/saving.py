@@ -293,6 +293,8 @@ class Saver:
         alone: nothing is read meanwhile, either. pid: who is said to write the file of a single
         shard, instead of that. Raises SaveError.
         """
+        if self._refusals.restrictions.saving:
+            raise NotNow("the dataset is damaged")
         shards = self._supervisor.shards
         self._flushes_cut = self._flushes
         self._target = directory, _ = self.place()
@@ -398,6 +400,8 @@ class Saver:
     def _why_now(self) -> str:
         """The reason to save; "": there is none."""
         if self.in_background or self.is_ending or time.monotonic() < self._next_try:
+            return ""
+        if self._refusals.restrictions.saving:
             return ""
         if not all(shard.ready for shard in self._supervisor.shards):
             return ""

@@ -39,7 +39,7 @@ class RuntimeState:
         state = cls()
         for name in sorted(config.changed):
             loaded, current = config.loaded[name], config[name]
-            if current != loaded and is_carried(name):
+            if current != loaded and (is_carried(name) or name == "replicaof"):
                 state.directives[name] = as_text(name, loaded), as_text(name, current)
         users = acl.definitions()
         for user in sorted(users.keys() | acl.loaded.keys()):
@@ -66,6 +66,8 @@ class RuntimeState:
             in_file = name in config.given and name not in config.options
             if in_file and as_text(name, config.requested(name)) not in (loaded, current):
                 logger.warning("Upgrade: the edited config file overrides the value of %s", name)
+            elif name == "replicaof":  # REPLICAOF changes it, CONFIG SET cannot
+                config.commit({name: current})
             else:
                 kept.append((bytes_of(name), bytes_of(current)))
                 logger.info("Upgrade: keeping the runtime value of %s", name)

@@ -3,7 +3,7 @@
     signal --> requested --(nothing is being set up, the cron is not paused)--> begun
     SHUTDOWN command ------------------------------------------------> begun, or refused
 
-What is requested can be aborted; what has begun can't: clients are already being turned away.
+What is requested, or waits for lagging replicas, can be aborted; what has begun can't.
 With SAVE, or save points and no NOSAVE, all data are saved first, and nothing changes from then on.
 If that fails, the server goes on; FORCE says that the data may go. So it does while acknowledged
 changes may be missing in the append-only file, unless it is told NOSAVE.
@@ -24,6 +24,7 @@ from router.config import Config
 from router.control.durability.errors import SaveError, ShardDown
 from router.control.durability.rewriting import Rewriter
 from router.control.durability.saving import Saver
+from router.control.replication.continuity import Continuity
 
 NOW_SECONDS: Final = 1.0
 """How long processes may take to end when nobody wants to wait: less is no orderly end."""
@@ -45,7 +46,10 @@ class ShutdownRefused(Exception):
 class Shutdown:
     """The one shutdown of a server. `begun` is set when there is no way back."""
 
-    def __init__(self, config: Config, saver: Saver, rewriter: Rewriter) -> None:
+    def __init__(
+        self, config: Config, saver: Saver, rewriter: Rewriter, continuity: Continuity
+    ) -> None:
+        self.continuity = continuity
         self._config = config
         self._saver = saver
         self._rewriter = rewriter
@@ -59,6 +63,8 @@ class Shutdown:
         self.gives_up = False  # SHUTDOWN NOSAVE: scripts that run for too long end, too
         self._signalled = False  # what a signal has asked for is under way
         self._resting = False
+        self._catching_up: asyncio.Task[None] | None = None  # waits for the replicas
+        self._hurry = asyncio.Event()
         self.begun = asyncio.Event()
 
     def signalled(self, number: signal.Signals) -> None:
@@ -83,7 +89,9 @@ class Shutdown:
 
     def abort(self) -> bool:
         """Take back what is requested; False when there is nothing that could be taken back."""
-        if self._requested is None:
+        if self._catching_up is not None and self._catching_up.cancel():
+            self.continuity.cancel()
+        elif self._requested is None:
             return False
         self._requested = None
         logger.info("Shutdown manually aborted.")
@@ -92,6 +100,28 @@ class Shutdown:
     async def begin(self, flags: Collection[str]) -> None:
         """Shut down, by these words of SHUTDOWN in lower case. Raises ShutdownRefused."""
         logger.info("User requested shutdown...")
+        try:
+            await self._wait_for_replicas(flags)
+            await self._begin_with_retries(flags)
+        except ShutdownRefused:
+            self.continuity.cancel()
+            raise
+
+    async def _wait_for_replicas(self, flags: Collection[str]) -> None:
+        """Concurrent requests share one wait, and NOW ends it for all."""
+        if self._catching_up is None or self._catching_up.done():
+            seconds = 0 if "now" in flags else self._config["shutdown-timeout"]
+            self._hurry.clear()
+            waiting = self.continuity.wait_for_replicas(seconds, self._hurry)
+            self._catching_up = asyncio.ensure_future(waiting)
+        elif "now" in flags:
+            self._hurry.set()
+        task = self._catching_up
+        await asyncio.wait([task])
+        if task.cancelled():
+            raise ShutdownRefused
+
+    async def _begin_with_retries(self, flags: Collection[str]) -> None:
         retries: Counter[int] = Counter()  # by shard
         may_retry = True
         while True:
@@ -147,7 +177,9 @@ class Shutdown:
             logger.warning("Error trying to write the append-only file, can't exit.")
             raise ShutdownRefused
         self._waited = time.monotonic() - begun
-        if "save" in flags or (self._config["save"] and "nosave" not in flags):
+        if self.continuity.is_damaged:
+            logger.warning("Not saving the final RDB snapshot: the dataset is damaged.")
+        elif "save" in flags or (self._config["save"] and "nosave" not in flags):
             logger.info("Saving the final RDB snapshot before exiting.")
             try:
                 await self._saver.save_at_the_end()

@@ -53,6 +53,8 @@ from router.control.topology.members import Members
 
 PREPARE_SECONDS_MAX: Final = 60.0
 """For the new program to be imported."""
+REPLICAS_SECONDS_MAX: Final = 2.0
+"""For replicas to catch up, while clients wait. Slower ones need a full sync afterwards."""
 KILLED_SECONDS: Final = 0.1
 """For the kernel to end what a failed successor had started, before the data are used again."""
 
@@ -200,8 +202,12 @@ class Upgrade:
                 if self._settings() != before:
                     await self._supervisor.hand_listeners(self._supervisor.client_holders)
                     raise UpgradeError("the configuration or ACL changed meanwhile; try again")
+                await self._shutdown.continuity.wait_for_replicas(
+                    REPLICAS_SECONDS_MAX, asyncio.Event()
+                )
                 await self._save()
         except Exception as error:
+            self._shutdown.continuity.cancel()
             if successor is not None:
                 successor.leave()
             if not isinstance(error, UpgradeError):
@@ -294,7 +300,7 @@ class Upgrade:
         """
         successor, self._successor = self._successor, None
         assert successor is not None
-        await self._supervisor.stop(self._shutdown.timeout_seconds)
+        await self._shutdown.continuity.stop_processes(self._shutdown.timeout_seconds)
         self._shutdown.rest()
         if self._members.file is not None:
             self._members.file.close()

@@ -74,4 +74,5 @@ def child_title(config: Config, role: str, index: int) -> bytes:
     if not config["set-proc-title"]:
         return b""
     address = listen_address(config)
-    return f"{sys.argv[0]}: {role} {index} {address}".encode("utf-8", "surrogateescape")
+    name = role if role == "replicator" else f"{role} {index}"
+    return f"{sys.argv[0]}: {name} {address}".encode("utf-8", "surrogateescape")

@@ -14,6 +14,7 @@ from actors.ipc.control import ControlLink
 class Role(Enum):
     WORKER = "worker"
     SHARD = "shard"
+    REPLICATOR = "replicator"
 
 
 @dataclass(slots=True, eq=False)
@@ -44,6 +45,8 @@ class Child:
 
     @property
     def name(self) -> str:
+        if self.role is Role.REPLICATOR:
+            return self.role.value
         return f"{self.role.value} {self.index}"
 
     @property

@@ -29,7 +29,11 @@ def fork_child(plan: Plan, role: Role, boot: Boot, ends: Sequence[socket.socket]
         kept.add(boot.debts.fileno())
     # What multiprocessing opens from here on (its sentinel's other end) is not in the list.
     unwanted = [fd for fd in map(int, os.listdir("/proc/self/fd")) if fd not in kept]
-    main = plan.worker_main if role is Role.WORKER else plan.shard_main
+    main = {
+        Role.WORKER: plan.worker_main,
+        Role.SHARD: plan.shard_main,
+        Role.REPLICATOR: plan.replicator_main,
+    }[role]
     title = plan.title(role.value, boot.index)
     process = ForkProcess(
         target=_child_main,
@@ -69,7 +73,8 @@ def _child_main(
         die_with_parent(signal.SIGKILL, parent)
     except ProcessLookupError:
         os._exit(1)
-    set_name(f"shardis-{role.value[0]}{boot.index}".encode())
+    name = "repl" if role is Role.REPLICATOR else f"{role.value[0]}{boot.index}"
+    set_name(f"shardis-{name}".encode())
     if title:
         set_title(title)
     gc.freeze()

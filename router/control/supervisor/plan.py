@@ -36,6 +36,11 @@ class Plan:
     on_request: Callable[[Child, Message], Any]  # what children ask, but for "ready"
     on_doubt: Callable[[], None] = lambda: None  # all shards load their logs anew
     on_shard_ready: Callable[[int], None] = lambda index: None  # with its data
+    replicator_main: Callable[[Boot], None] | None = None
+    on_ready: Callable[[Child], None] = lambda child: None
+    on_exit: Callable[[Child, bool], None] = lambda child, planned: (
+        None
+    )  # before a successor starts
     keep_descriptors: frozenset[int] = frozenset()  # where crash reports go, say
     title: Callable[[str, int], bytes] = lambda role, index: b""  # for ps; b"": the router's
     shard_listeners: dict[int, list[Listener]] = field(default_factory=dict)  # by shard index

@@ -63,7 +63,8 @@ class Relinker:
         Should one of them die meanwhile, its successor finds no links to the other one, and gets
         them as any that starts.
         """
-        child, peer = self._workers[worker], self._shards[shard]
+        child = next(one for one in self._workers if one.index == worker)
+        peer = self._shards[shard]
         link, peer_epoch = peer.link, peer.epoch
         if link is None or child.epoch != epoch:
             return

@@ -32,7 +32,7 @@ from collections.abc import Awaitable, Callable, Coroutine, Iterable, Sequence
 from dataclasses import replace
 from typing import Any, Final
 
-from actors.ipc.boot import Boot, Topology
+from actors.ipc.boot import REPLICATOR, Boot, Topology
 from actors.ipc.control import ControlLink, Message
 from actors.ipc.listening import Listener, send_listeners
 from router.control.supervisor import requests
@@ -73,6 +73,8 @@ class Supervisor:
         self.plan = plan
         self.shards = [Child(Role.SHARD, index) for index in range(plan.shards)]
         self.workers = [Child(Role.WORKER, index) for index in range(plan.workers)]
+        self.replicator: Child | None = None
+        self.coordinators = list(self.workers)  # all that have links to the shards
         self.topology_version = 1
         self.stopping = False
         self._epochs: dict[tuple[Role, int], int] = {}  # the next one of those that have gone
@@ -80,9 +82,9 @@ class Supervisor:
         self._broadcast_due = False
         self._tasks: set[asyncio.Task[Any]] = set()
         self._orders: set[asyncio.Task[Any]] = set()  # those of them that children have asked for
-        self.relinker = Relinker(self.workers, self.shards, plan.directory)
+        self.relinker = Relinker(self.coordinators, self.shards, plan.directory)
         self.settlement = Settlement(
-            self.workers,
+            self.coordinators,
             self.shards,
             kill=self.kill_child,
             end=self.end_child,
@@ -90,7 +92,7 @@ class Supervisor:
             on_doubt=plan.on_doubt,
         )
         # Whose end is that of the start: workers until they are ready, shards until all are.
-        self._beginning = set(self._children())
+        self._beginning = set(self.everyone)
         self._at_once = False
         self._is_long_load = False
 
@@ -105,7 +107,7 @@ class Supervisor:
             await self._begin_all(self.shards)
             await self._short_load()
             self._is_long_load = self.is_loading
-            await self._begin_all(self.workers)
+            await self._begin_all(self.coordinators)
             await self._load()
             if self._is_long_load:
                 await self.informed(self.workers)
@@ -174,7 +176,7 @@ class Supervisor:
         self.stopping = True
         self._at_once = at_once
         begun = time.monotonic()
-        clean = await self._stop_group(self.workers, begun + timeout_seconds / 2)
+        clean = await self._stop_group(self.coordinators, begun + timeout_seconds / 2)
         clean = await self._stop_group(self.shards, begun + timeout_seconds) and clean
         orders = list(self._orders)
         for order in orders:
@@ -186,8 +188,8 @@ class Supervisor:
     def revive(self) -> None:
         """After `stop`: be as before the first start, which may follow. Epochs go on."""
         self.stopping = self._at_once = False
-        self._beginning.update(self._children())
-        for child in self._children():
+        self._beginning.update(self.everyone)
+        for child in self.everyone:
             child.loading = child.unloadable = False
             child.changed.clear()
         self.settlement.forget()
@@ -208,7 +210,7 @@ class Supervisor:
     def kill(self) -> None:
         """Kill whatever still runs, without waiting: for the way out after an error."""
         self.stopping = True
-        self._kill(self._children())
+        self._kill(self.everyone)
 
     def kill_child(self, child: Child) -> None:
         """Kill one process, stopped or not; it is started again."""
@@ -256,7 +258,7 @@ class Supervisor:
 
     def pids(self) -> list[int]:
         """The processes that live now."""
-        return [child.pid for child in self._children() if child.pid]
+        return [child.pid for child in self.everyone if child.pid]
 
     # Workers that come and go
 
@@ -309,6 +311,37 @@ class Supervisor:
             self._forget_last(self.workers)
             self.broadcast_topology()
 
+    # The replicator
+
+    def add_replicator(self) -> None:
+        """Before `start`: have it start with the workers."""
+        self._beginning.add(self.replicator or self._new_replicator())
+
+    async def begin_replicator(self) -> None:
+        """Start it beside running workers. A single worker first ends its lock-free commands."""
+        child = self._new_replicator()
+        self.broadcast_topology()
+        await self.all_informed()
+        await self.ask(self.workers, {"op": "settle"})
+        self._spawn_task(self._restart(child))
+
+    async def end_replicator(self) -> None:
+        child = self.replicator
+        assert child is not None
+        child.leaving = True
+        await self._stop_group([child], time.monotonic() + END_SECONDS_MAX)
+        await self.settlement.over()
+        self._epochs[child.role, child.index] = child.epoch
+        self.replicator = None
+        self._count_children()
+        self.broadcast_topology()
+
+    def _new_replicator(self) -> Child:
+        epoch = self._epochs.get((Role.REPLICATOR, REPLICATOR), 1)
+        child = self.replicator = Child(Role.REPLICATOR, REPLICATOR, epoch)
+        self._count_children()
+        return child
+
     # Shards that come and go
 
     async def begin_shard(self) -> Child:
@@ -351,6 +384,7 @@ class Supervisor:
         self._count_children()
 
     def _count_children(self) -> None:
+        self.coordinators[:] = filter(None, (*self.workers, self.replicator))
         self.plan.page.resize(len(self.workers), len(self.shards))
 
     # Messages
@@ -361,7 +395,7 @@ class Supervisor:
         return Topology(
             version=self.topology_version,
             shards=[(child.index, child.epoch, child.ready) for child in joined],
-            workers=[(child.index, child.epoch) for child in self.workers],
+            workers=[(child.index, child.epoch) for child in self.coordinators],
             slots=list(self.plan.slots),
             nodes=self.plan.nodes[: len(joined)],
         )
@@ -397,6 +431,12 @@ class Supervisor:
             children, message, timeout_seconds, is_awaited, self.health_changed, late
         )
 
+    def notify(self, children: Iterable[Child], message: Message) -> None:
+        """Send a message that needs no answer to those that are running."""
+        for child in children:
+            if child.link is not None:
+                child.link.notify(message)
+
     def is_deaf(self, child: Child) -> bool:
         """Whether it can't answer for long: it is stuck, or a shard whose script runs too long."""
         has_script = child.role is Role.SHARD and self.plan.page.shard(child.index, "script")
@@ -404,14 +444,14 @@ class Supervisor:
 
     @property
     def client_holders(self) -> list[Child]:
-        """Who may have clients: the workers, and shards that have ports of their own."""
-        return [*self.workers, *(self.shards if self.plan.nodes else ())]
+        """Who may have clients: the workers, the replicator, and shards with their own ports."""
+        return [*self.coordinators, *(self.shards if self.plan.nodes else ())]
 
     def listeners_of(self, child: Child) -> list[Listener]:
         """What this process accepts from when it starts now."""
         if child.role is Role.WORKER:
             return self.plan.listeners
-        return self.plan.shard_listeners.get(child.index, [])
+        return self.plan.shard_listeners.get(child.index, []) if child.role is Role.SHARD else []
 
     async def hand_listeners(self, children: Sequence[Child]) -> None:
         """Have running processes accept from their present listeners, and from no others.
@@ -455,7 +495,7 @@ class Supervisor:
 
     async def all_informed(self) -> None:
         """Return when all processes know the present topology."""
-        await self.informed(self._children())
+        await self.informed(self.everyone)
 
     async def informed(self, children: Sequence[Child]) -> None:
         """Return when these know it; it has been sent to all others as well by then."""
@@ -468,12 +508,13 @@ class Supervisor:
             return
         self.relinker.repair_directory()
         message = self.topology.message()
-        for child in (*self.shards, *self.workers):  # who has new slots needs the most time
+        for child in (*self.shards, *self.coordinators):  # who has new slots needs the most time
             if child.link is not None:
                 child.link.notify(message if child.joined else self._topology_for(child).message())
 
-    def _children(self) -> list[Child]:
-        return [*self.workers, *self.shards]
+    @property
+    def everyone(self) -> list[Child]:
+        return [*self.coordinators, *self.shards]
 
     # Birth
 
@@ -494,7 +535,7 @@ class Supervisor:
                 end.close()
             return
         plan = self.plan
-        is_worker = child.role is Role.WORKER
+        is_worker = child.role is not Role.SHARD
         boot = Boot(
             index=child.index,
             epoch=epoch,
@@ -548,7 +589,8 @@ class Supervisor:
             return self.plan.on_request(child, message)
         if child.epoch == epoch and not child.ready:
             child.ready, child.loading = True, False
-            if child.role is Role.WORKER:
+            self.plan.on_ready(child)
+            if child.role is not Role.SHARD:
                 self._beginning.discard(child)
             else:
                 if all(shard.ready for shard in self.shards):
@@ -581,7 +623,7 @@ class Supervisor:
             child.descriptors.close()
             child.descriptors = None
         keys = 0
-        if child.role is Role.WORKER:
+        if child.role is not Role.SHARD:
             self.plan.page.clear_worker(child.index)
         else:
             page = self.plan.page
@@ -590,6 +632,7 @@ class Supervisor:
             if child.joined:  # its successor needs as much
                 page.set_shard(child.index, "limited_memory", used)
         child.changed.set()
+        self.plan.on_exit(child, code == 0 and (child.retires or self.stopping))
         if self.stopping:
             return
         retired, child.retires = child.retires, False
@@ -618,7 +661,7 @@ class Supervisor:
         else:
             child.restarts += 1
             child.failures = 0 if lived >= STABLE_SECONDS else child.failures + 1
-        if child.role is Role.WORKER:
+        if child.role is not Role.SHARD:
             self.settlement.worker_died(child, child.epoch - 1)
         self.broadcast_topology()
         if child.role is Role.SHARD:

@@ -94,7 +94,7 @@ class Watchdog:
 
     def look(self) -> None:
         """Look at all processes once. O(processes)."""
-        for child in (*self._supervisor.workers, *self._supervisor.shards):
+        for child in self._supervisor.everyone:
             if not child.ready or child.link is None:
                 self._pulses.pop(child, None)
                 continue
@@ -114,7 +114,7 @@ class Watchdog:
 
     def _tell_workers(self, stuck: list[int]) -> None:
         """Let workers know which shards are stuck, so that nobody else waits for those."""
-        for worker in self._supervisor.workers:
+        for worker in self._supervisor.coordinators:
             pulse = self._pulses.get(worker)
             if pulse is not None and pulse.stuck != stuck and worker.link is not None:
                 pulse.stuck = stuck

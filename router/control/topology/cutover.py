@@ -98,7 +98,7 @@ class Cutover:
         await self._supervisor.informed((giver, taker))
 
     def _incarnations(self) -> list[tuple[int, bool]]:
-        everyone = [*self._supervisor.workers, *self._supervisor.shards]
+        everyone = [*self._supervisor.coordinators, *self._supervisor.shards]
         return [(process.epoch, process.ready) for process in everyone]
 
     async def _seal(

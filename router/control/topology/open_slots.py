@@ -298,7 +298,7 @@ class OpenSlots:
         return {"op": OPERATION, "slots": self.state, "closing": self.closing}
 
     async def _tell_workers(self) -> None:
-        await self._supervisor.ask(self._supervisor.workers, self._message())
+        await self._supervisor.ask(self._supervisor.coordinators, self._message())
 
     async def _tell_shards(self) -> None:
         await self._supervisor.ask(self._supervisor.shards, self._message())

@@ -1,6 +1,6 @@
 """Waiters run again, timed out and dropped; see serving.pxd."""
 
-from protocol.errors import UNBLOCKED
+from protocol.errors import DEMOTED, UNBLOCKED
 from protocol.requests import encode
 
 cimport cython
@@ -12,7 +12,8 @@ from actors.ipc.mailbox cimport Message
 
 from protocol.buffer cimport Buffer, buffer_append, buffer_free
 from protocol.envelope cimport (
-    BULK_BYTES_MIN, CANCEL_ERROR, CANCEL_GONE, CANCEL_TIMEOUT, RUN_REPLY_OFF, CommandHeader, RunHeader,
+    BULK_BYTES_MIN, CANCEL_DEMOTED, CANCEL_ERROR, CANCEL_GONE, CANCEL_TIMEOUT, RUN_REPLY_OFF,
+    CommandHeader, RunHeader,
 )
 from protocol.native cimport CLOCK_MONOTONIC, clock_ns, unlikely
 from protocol.reply cimport reply_error, reply_null_array
@@ -465,6 +466,8 @@ cdef class Serving:
             reply_null_array(&self.reply, waiter.run.resp)
         elif why == CANCEL_ERROR:
             reply_error(&self.reply, PyBytes_AS_STRING(<bytes>UNBLOCKED), PyBytes_GET_SIZE(<bytes>UNBLOCKED))
+        elif why == CANCEL_DEMOTED:
+            reply_error(&self.reply, PyBytes_AS_STRING(<bytes>DEMOTED), PyBytes_GET_SIZE(<bytes>DEMOTED))
         if self.reply.used:
             self.runner.note_unblocked(waiter.command.id, &self.reply)
         if waiter.session == NULL or why != CANCEL_GONE:

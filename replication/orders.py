@@ -1,0 +1,92 @@
+"""What the router tells the replicator. Every order is answered with the resulting `Status`."""
+
+from __future__ import annotations
+
+from dataclasses import asdict, dataclass
+from typing import Any, Final
+
+ORDER: Final = "replication-order"
+REPORT: Final = "replication-report"
+"""The replicator's notice that something in its `Status` has changed which the router acts on."""
+
+
+@dataclass(frozen=True)
+class Order:
+    def encode(self) -> dict[str, Any]:
+        return {"op": ORDER, "order": type(self).__name__, "fields": asdict(self)}
+
+    @staticmethod
+    def decode(message: dict[str, Any]) -> Order:
+        return _BY_NAME[message["order"]](**message["fields"])
+
+
+@dataclass(frozen=True)
+class Describe(Order):
+    """Change nothing. With `drain`, try to include all acknowledged writes in the offset."""
+
+    drain: bool
+
+
+@dataclass(frozen=True)
+class Settle(Order):
+    """Writes have stopped: bring the offset up to exactly the dataset."""
+
+
+@dataclass(frozen=True)
+class Listen(Order):
+    """Bind the sockets that workers connect to, if they are missing."""
+
+
+@dataclass(frozen=True)
+class Resume(Order):
+    """The dataset was loaded from files that were written at this position."""
+
+    replid: str
+    offset: int
+    database: int
+
+
+@dataclass(frozen=True)
+class Follow(Order):
+    host: str
+    port: int
+    failover: bool
+
+
+@dataclass(frozen=True)
+class Promote(Order):
+    """Be a primary. Writes are paused until this is answered."""
+
+
+@dataclass(frozen=True)
+class EndHistory(Order):
+    """A shard has crashed. `Status.crashes` repeats the count once nothing older is left."""
+
+    crashes: int
+
+
+@dataclass(frozen=True)
+class Freeze(Order):
+    """Stop or resume adding PING and GETACK to the stream, so that replicas can catch up."""
+
+    frozen: bool
+
+
+@dataclass(frozen=True)
+class RequestAcks(Order):
+    """Add one GETACK to the stream, even while it is frozen."""
+
+
+@dataclass(frozen=True)
+class Inject(Order):
+    """DEBUG REPLICATE."""
+
+    args: list[bytes]
+
+
+@dataclass(frozen=True)
+class ChangeId(Order):
+    """DEBUG CHANGE-REPL-ID."""
+
+
+_BY_NAME: Final = {order.__name__: order for order in Order.__subclasses__()}

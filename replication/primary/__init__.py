@@ -1,0 +1,1 @@
+"""Serving replicas, as a primary or as a link in a chain."""

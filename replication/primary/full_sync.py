@@ -1,0 +1,131 @@
+"""One snapshot, sent to all the replicas that were waiting for it.
+
+It goes at the pace of the slowest replica. One that stops reading holds the others up for
+STALL_SECONDS; after that its share is buffered, until it exceeds its output limit.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import time
+from collections.abc import Awaitable, Callable
+from typing import Final
+
+from replication.history import Position, new_id
+from replication.primary.connection import Replica
+from replication.stream.snapshot import SyncError
+from replication.stream.source import Stream
+
+STALL_SECONDS: Final = 1.0
+BUFFERED_BYTES_MAX: Final = 256 * 1024 * 1024
+"""For a stalled replica that has no hard output limit."""
+
+_log = logging.getLogger("shardis")
+
+
+class FullSync:
+    """`position` is called at the snapshot point; `hard_limit` gives the output limit, or 0."""
+
+    def __init__(
+        self,
+        replicas: list[Replica],
+        position: Callable[[], Awaitable[Position]],
+        hard_limit: Callable[[], int],
+        over_limit: Callable[[Replica], None],
+        *,
+        diskless: bool,
+    ) -> None:
+        self._replicas = replicas
+        self._position = position
+        self._hard_limit = hard_limit
+        self._over_limit = over_limit
+        self.diskless = diskless
+        self.changed = asyncio.Event()  # a replica has gone, or can take more
+
+    @property
+    def replicas(self) -> list[Replica]:
+        return [replica for replica in self._replicas if not replica.closed]
+
+    async def run(self, stream: Stream, *, record: bool) -> None:
+        """Leave every replica online, finished or dropped. `record` starts the stream."""
+        target = "replicas sockets" if self.diskless else "disk"
+        _log.info("Starting BGSAVE for SYNC with target: %s", target)
+        try:
+            async with stream.snapshot(
+                diskless=self.diskless,
+                only_functions=self._replicas[0].request.handshake.only_functions,
+                on_cut=self._announce,
+                record=record,
+            ) as rdb:
+                marker = self._begin(rdb.size)
+                async for chunk in rdb:
+                    for replica in self.replicas:
+                        replica.send(chunk)
+                    await self._wait_for_room()
+        except (SyncError, OSError) as error:
+            _log.warning("SYNC failed. BGSAVE for replication failed: %s", error)
+            for replica in self.replicas:
+                replica.drop()
+        else:
+            self._end(marker)
+
+    async def _announce(self) -> Position:
+        position = await self._position()
+        for replica in self.replicas:
+            if not replica.request.handshake.rdb_only:
+                replica.cursor = position.offset
+            if replica.request.replid is not None:
+                replica.send(f"+FULLRESYNC {position.replid} {position.offset}\r\n".encode())
+        return position
+
+    def _begin(self, size: int | None) -> bytes:
+        """Send the RDB's header, and return its end marker."""
+        marker = new_id().encode() if size is None else b""
+        for replica in self.replicas:
+            replica.receives_rdb = True
+            if size is None:
+                replica.send(b"$EOF:%b\r\n" % marker)
+            else:
+                replica.state = "send_bulk"
+                replica.send(b"$%d\r\n" % size)
+        return marker
+
+    async def _wait_for_room(self) -> None:
+        await asyncio.sleep(0)  # a file can be read without ever waiting
+        while full := [one.full_since for one in self.replicas if one.full_since is not None]:
+            if len(full) < len(self.replicas) and time.monotonic() - max(full) > STALL_SECONDS:
+                for replica in self.replicas:
+                    if replica.buffered_bytes > (self._hard_limit() or BUFFERED_BYTES_MAX):
+                        self._over_limit(replica)
+                return
+            self.changed.clear()
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(STALL_SECONDS):
+                    await self.changed.wait()
+
+    def _end(self, marker: bytes) -> None:
+        if marker:
+            _log.info(
+                "Diskless rdb transfer, done reading from pipe, %d replicas still up.",
+                len(self.replicas),
+            )
+            _log.info("Background RDB transfer terminated with success")
+        for replica in self.replicas:
+            replica.send(marker)
+            if replica.request.handshake.rdb_only:
+                _log.info(
+                    "RDB transfer completed, rdb only replica (%s) should be disconnected asap",
+                    replica.name,
+                )
+                replica.finish()
+                continue
+            if marker:
+                _log.info(
+                    "Streamed RDB transfer with replica %s succeeded (socket). Waiting for "
+                    "REPLCONF ACK from replica to enable streaming",
+                    replica.name,
+                )
+            replica.put_online(awaits_ack=bool(marker))
+            _log.info("Synchronization with replica %s succeeded", replica.name)

@@ -1,0 +1,153 @@
+"""The worker's part: it keeps a replica's connection and relays bytes to and from the replicator.
+
+TLS, ACLs and CLIENT KILL therefore work as for any client. The relay holds at most a window of
+output; the rest stays in the backlog, where the replicator enforces the output limit.
+
+The replicator shuts down its sending side to have the remaining output delivered, and closes the
+socket to drop the replica at once.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import re
+import select
+import socket
+from typing import Final, cast
+
+from protocol.words import text_of
+from replication.primary.request import SyncRequest
+from sessions.commands.replication import Handshake
+from sessions.core.session import Session
+from sessions.host.barriers import Barriers
+
+WINDOW_BYTES: Final = 512 * 1024
+INPUT_BYTES_MAX: Final = 1024 * 1024
+"""Acknowledgements that the replicator has not read yet."""
+TEXT_LENGTH_MAX: Final = 1024
+POLL_SECONDS_MIN: Final = 0.001
+POLL_SECONDS_MAX: Final = 0.02
+NEEDS_EOF: Final = b"-ERR Filtered replica requires EOF capability\r\n"
+UNAVAILABLE: Final = b"-NOMASTERLINK Can't SYNC while the replicator is restarting\r\n"
+UNSAFE: Final = re.compile(r"[^!-~]|[,=]")
+"""What would break a line of INFO or of the log."""
+
+
+async def relay_replica(host: Barriers, session: Session, args: list[bytes], path: str) -> bytes:
+    """Serve SYNC or PSYNC until the connection ends. Returns an error reply if it never began."""
+    handshake = session.handshake = session.handshake or Handshake()
+    if handshake.only_functions and not handshake.eof:
+        return NEEDS_EOF
+    try:
+        _, relay = await host.loop.create_unix_connection(lambda: Relay(host, session), path)
+    except OSError:
+        return UNAVAILABLE
+    try:
+        if not session.closed:
+            session.become_link()
+            if session.settings["repl-disable-tcp-nodelay"]:
+                _enable_nagle(session)
+            await relay.run(_request_of(session, handshake, args))
+    finally:
+        relay.close()
+    return b""
+
+
+def _request_of(session: Session, handshake: Handshake, args: list[bytes]) -> SyncRequest:
+    ip = handshake.ip or session.address.rpartition(":")[0].strip("[]")
+    handshake.ip = UNSAFE.sub("_", ip)
+    replid, offset = None, -1
+    if len(args) > 1:
+        replid, offset = UNSAFE.sub("_", text_of(args[1][:TEXT_LENGTH_MAX])), int(args[2])
+    description = session.description()[:TEXT_LENGTH_MAX]
+    return SyncRequest(session.id, description, handshake, replid, offset)
+
+
+def _enable_nagle(session: Session) -> None:
+    with (
+        contextlib.suppress(OSError),
+        socket.fromfd(session.descriptor, socket.AF_INET, socket.SOCK_STREAM) as copy,
+    ):
+        copy.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 0)
+
+
+class Relay(asyncio.Protocol):
+    """The connection to the replicator, and the `Session.reader` of the replica's."""
+
+    _transport: asyncio.Transport
+
+    def __init__(self, host: Barriers, session: Session) -> None:
+        self._host = host
+        self._session = session
+        self._ended = asyncio.Event()
+        self._window_bytes = 0  # added since the session's output was last empty
+        self._is_complete = False
+        self._hangup = select.poll()
+
+    async def run(self, request: SyncRequest) -> None:
+        if not self._transport.is_closing():
+            self._transport.write(request.encode())
+        self._session.reader = self
+        self.wake()
+        await self._ended.wait()
+
+    def close(self) -> None:
+        self._ended.set()
+        self._session.reader = None
+        self._transport.abort()
+        if self._is_complete and not self._session.output_bytes:
+            self._session.close_after_reply()
+        else:
+            self._session.abort()
+
+    # From the replica
+
+    def wake(self) -> None:
+        data = self._session.take_input()
+        if self._transport.is_closing():
+            return
+        self._transport.write(data)
+        if self._transport.get_write_buffer_size() > INPUT_BYTES_MAX:
+            self.leave()
+
+    def leave(self) -> None:
+        self._ended.set()
+
+    # From the replicator
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self._transport = cast(asyncio.Transport, transport)
+        self._hangup.register(transport.get_extra_info("socket").fileno(), select.POLLHUP)
+
+    def data_received(self, data: bytes) -> None:
+        if not self._session.output_bytes:
+            self._window_bytes = 0
+        self._window_bytes += len(data)
+        self._session.say(data)
+        self._host.reactor.flush_sessions()
+        if self._window_bytes >= WINDOW_BYTES:
+            self._transport.pause_reading()
+            self._await_output(POLL_SECONDS_MIN)
+
+    def eof_received(self) -> bool:
+        self._is_complete = True
+        self._await_output(POLL_SECONDS_MIN)
+        return True
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        self._ended.set()
+
+    def _await_output(self, delay_seconds: float) -> None:
+        """Polled, because a callback would cost every client's writes a branch."""
+        if self._ended.is_set():
+            return
+        if self._transport.is_closing() or self._hangup.poll(0):
+            self.leave()
+        elif self._session.output_bytes:
+            longer = min(delay_seconds * 1.25, POLL_SECONDS_MAX)
+            self._host.loop.call_later(delay_seconds, self._await_output, longer)
+        elif self._is_complete:
+            self.leave()
+        else:
+            self._transport.resume_reading()

@@ -1,0 +1,265 @@
+"""The replicas of this server: partial or full resync, feeding, timeouts and output limits."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import time
+from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import Any, Final
+
+from replication.history import History, Position
+from replication.primary.connection import Replica
+from replication.primary.full_sync import FullSync
+from replication.status import SyncStats
+from replication.stream.source import Stream
+
+REPLICA_CLASS: Final = 1
+"""In client-output-buffer-limit."""
+NO_LINK: Final = b"-NOMASTERLINK Can't SYNC while not connected with my master\r\n"
+
+_log = logging.getLogger("shardis")
+
+
+class Replicas:
+    """`settle` brings the offset up to the dataset while writes are stopped.
+
+    `on_change` is called when a replica comes, goes or acknowledges something.
+    """
+
+    def __init__(
+        self,
+        history: History,
+        stream: Stream,
+        settings: dict[str, Any],
+        settle: Callable[[], Awaitable[None]],
+        on_change: Callable[[], None],
+    ) -> None:
+        self.history = history
+        self._stream = stream
+        self._settings = settings
+        self._settle = settle
+        self._on_change = on_change
+        self.stats = SyncStats()
+        self.is_chained = False  # the history comes from our own primary
+        self.all: tuple[Replica, ...] = ()
+        self._waiting: list[Replica] = []  # for a snapshot to begin
+        self._syncs: dict[FullSync, asyncio.Task[None]] = {}
+        history.on_append = self._feed
+
+    @property
+    def online(self) -> list[Replica]:
+        return [replica for replica in self.all if replica.state == "online"]
+
+    @property
+    def good_count(self) -> int:
+        """How many count for min-replicas-to-write."""
+        lag_max = self._settings["min-replicas-max-lag"]
+        return sum(1 for replica in self.online if replica.lag_seconds <= lag_max)
+
+    def drop_all(self) -> None:
+        for replica in self.all:
+            replica.drop()
+
+    async def abort_syncs(self) -> None:
+        """Drop the replicas that are in a full sync, and wait until their snapshots have ended."""
+        for replica in self.all:
+            if replica.state != "online":
+                replica.drop()
+        if self._syncs:
+            await asyncio.wait(self._syncs.values())
+
+    # What connections report
+
+    def attach(self, replica: Replica) -> None:
+        if self.is_chained and not self.history.resumable:
+            replica.send(NO_LINK)
+            replica.finish()
+            return
+        _log.info("Replica %s asks for synchronization", replica.name)
+        self.all += (replica,)
+        if self._can_resume(replica):
+            self._resume(replica)
+        else:
+            self.stats.full += 1
+            self.stats.partial_err += not (replica.request.replid or "?").startswith("?")
+            self._waiting.append(replica)
+            if self._delay_seconds([replica]):
+                _log.info("Delay next BGSAVE for diskless SYNC")
+            self.start_sync()
+        self._on_change()
+
+    def detach(self, replica: Replica) -> None:
+        if replica not in self.all:
+            return
+        _log.info("Connection with replica %s lost.", replica.name)
+        self.all = tuple(other for other in self.all if other is not replica)
+        if replica in self._waiting:
+            self._waiting.remove(replica)
+        for sync, task in self._syncs.items():
+            if not sync.replicas and not task.cancelling() and task.cancel() and sync.diskless:
+                _log.warning("Diskless rdb transfer, last replica dropped, stopping the snapshot.")
+        self.has_room()
+        self._on_change()
+
+    def acknowledged(self) -> None:
+        self._on_change()
+
+    def has_room(self) -> None:
+        for sync in self._syncs:
+            sync.changed.set()
+
+    # Partial resync
+
+    def _can_resume(self, replica: Replica) -> bool:
+        history, replid, offset = self.history, replica.request.replid, replica.request.offset
+        backlog = history.backlog
+        if replid is None:
+            return False
+        if replid.startswith("?"):
+            _log.info("Full resync requested by replica %s", replica.name)
+        elif replid.lower() not in (history.replid, history.replid2):
+            _log.info(
+                "Partial resynchronization not accepted: Replication ID mismatch (Replica asked "
+                "for '%s', my replication IDs are '%s' and '%s')",
+                *(replid, history.replid, history.replid2),
+            )
+        elif replid.lower() != history.replid and offset > history.second_offset:
+            _log.info(
+                "Partial resynchronization not accepted: Requested offset for second ID was %d, "
+                "but I can reply up to %d",
+                *(offset, history.second_offset),
+            )
+        elif backlog is None or not backlog.start <= offset - 1 <= backlog.end:
+            _log.info(
+                "Unable to partial resync with replica %s for lack of backlog (Replica request "
+                "was: %d).",
+                *(replica.name, offset),
+            )
+        else:
+            return True
+        return False
+
+    def _resume(self, replica: Replica) -> None:
+        self.stats.partial_ok += 1
+        replica.cursor = replica.request.offset - 1
+        replid = f" {self.history.replid}" if replica.request.handshake.psync2 else ""
+        replica.send(f"+CONTINUE{replid}\r\n".encode())
+        _log.info(
+            "Partial resynchronization request from %s accepted. Sending %d bytes of backlog "
+            "starting from offset %d.",
+            *(replica.name, replica.pending_bytes, replica.request.offset),
+        )
+        replica.put_online(awaits_ack=False)
+
+    # Full sync
+
+    def start_sync(self) -> None:
+        """Begin a snapshot for the waiting replicas, if it is due and none is being written."""
+        if not self._waiting or any(
+            replica.state == "wait_bgsave" for sync in self._syncs for replica in sync.replicas
+        ):
+            return
+        first = self._waiting[0]
+        filtered = first.request.handshake.only_functions
+        group = [one for one in self._waiting if one.request.handshake.only_functions == filtered]
+        if time.monotonic() - first.connected_at < self._delay_seconds(group):
+            return
+        self._waiting = [one for one in self._waiting if one not in group]
+        record = not self.is_chained and not all(one.request.handshake.rdb_only for one in group)
+        sync = FullSync(
+            group,
+            partial(self._position, record),
+            self._hard_limit,
+            self._drop_over_limit,
+            diskless=filtered or self._is_diskless(group),
+        )
+        task = self._syncs[sync] = asyncio.ensure_future(sync.run(self._stream, record=record))
+        task.add_done_callback(partial(self._sync_ended, sync))
+
+    def _is_diskless(self, group: list[Replica]) -> bool:
+        wanted = bool(self._settings["repl-diskless-sync"])
+        return wanted and all(replica.request.handshake.eof for replica in group)
+
+    def _delay_seconds(self, group: list[Replica]) -> int:
+        is_complete = 0 < self._settings["repl-diskless-sync-max-replicas"] <= len(group)
+        if is_complete or not self._is_diskless(group):
+            return 0
+        return int(self._settings["repl-diskless-sync-delay"])
+
+    async def _position(self, record: bool) -> Position:
+        await self._settle()
+        history = self.history
+        if record and not history.resumable and self._stream.running:
+            history.begin()
+            _log.info(
+                "Replication backlog created, my new replication IDs are '%s' and '%s'",
+                *(history.replid, history.replid2),
+            )
+        return history.position
+
+    def _sync_ended(self, sync: FullSync, task: asyncio.Task[None]) -> None:
+        del self._syncs[sync]
+        if not task.cancelled() and task.exception() is not None:
+            _log.error("The full sync failed", exc_info=task.exception())
+            for replica in sync.replicas:
+                replica.drop()
+        self._on_change()
+
+    # The stream
+
+    def _feed(self, data: bytes) -> None:
+        for replica in self.all:
+            replica.feed(data)
+            if replica.pending_bytes:
+                self._enforce_limit(replica)
+        self.trim()
+
+    def trim(self) -> None:
+        """Free what is older than repl-backlog-size and has been sent to all replicas."""
+        backlog = self.history.backlog
+        if backlog is not None:
+            needed = backlog.end - self._settings["repl-backlog-size"]
+            for replica in self.all:
+                if replica.cursor is not None and replica.cursor < needed:
+                    needed = replica.cursor
+            backlog.trim(needed)
+
+    def _hard_limit(self) -> int:
+        """A limit below the backlog size would drop a replica right after a partial resync."""
+        hard = self._settings["client-output-buffer-limit"][REPLICA_CLASS][0]
+        return int(hard and max(hard, self._settings["repl-backlog-size"]))
+
+    def _enforce_limit(self, replica: Replica) -> None:
+        _, soft, seconds = self._settings["client-output-buffer-limit"][REPLICA_CLASS]
+        pending, now = replica.pending_bytes, time.monotonic()
+        replica.over_soft_since = (replica.over_soft_since or now) if 0 < soft <= pending else None
+        if 0 < self._hard_limit() <= pending or now - (replica.over_soft_since or now) > seconds:
+            self._drop_over_limit(replica)
+
+    def _drop_over_limit(self, replica: Replica) -> None:
+        _log.warning(
+            "Client %s scheduled to be closed ASAP for overcoming of output buffer limits.",
+            replica.request.description,
+        )
+        self.stats.limit_disconnections += 1
+        replica.drop()
+
+    def every_second(self) -> None:
+        """Keep waiting replicas alive, and drop those that are silent or too far behind."""
+        deadline = time.monotonic() - self._settings["repl-timeout"]
+        for replica in self.all:
+            self._enforce_limit(replica)
+        for replica in self.all:
+            if replica.state == "online":
+                if replica.acknowledges and replica.lag_seconds > self._settings["repl-timeout"]:
+                    _log.warning(
+                        "Disconnecting timedout replica (streaming sync): %s", replica.name
+                    )
+                    replica.drop()
+            elif not replica.receives_rdb:
+                replica.send(b"\n")
+            elif replica.full_since is not None and replica.full_since < deadline:
+                _log.warning("Disconnecting timedout replica (full sync): %s", replica.name)
+                replica.drop()

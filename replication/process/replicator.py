@@ -1,0 +1,330 @@
+"""The replicator: a worker without listeners that owns the history and both ends of replication.
+
+On a primary the history grows by what `Stream` merges from the shards; on a replica, by what
+`PrimaryLink` has applied. Either way `Replicas` passes it on. The router decides the role.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import os
+import time
+from collections.abc import Callable
+from dataclasses import replace
+from typing import Any, Final
+
+from actors.ipc.boot import Boot
+from actors.ipc.control import Message
+from actors.system.scheduling import apply_scheduling
+from protocol.requests import encode
+from protocol.table import NativeTable
+from replication import orders
+from replication.history import History, new_id
+from replication.primary.connection import Replica
+from replication.primary.replicas import Replicas
+from replication.primary.request import sync_path, waits_path
+from replication.primary.waits import Waits
+from replication.process.primary_client import PrimaryClient
+from replication.replica.link import PrimaryLink
+from replication.status import LinkStatus, Status, SyncStats
+from replication.stream.source import Stream
+from router.worker.worker import NO_REFUSALS, Worker
+from sessions.core.session import Session
+
+TICK_SECONDS: Final = 0.1
+TICKS_PER_SECOND: Final = 10
+DRAIN_SECONDS_MAX: Final = 1.0
+"""How long INFO waits for a transaction that only some of its shards have published."""
+UNUSED_SECONDS: Final = 60.0
+"""Without a backlog, replicas or a primary for this long, the process is no longer needed."""
+PING: Final = encode([b"ping"])
+GETACK: Final = encode([b"REPLCONF", b"GETACK", b"*"])
+
+_log = logging.getLogger("shardis")
+
+
+class Replicator(Worker):
+    def __init__(self, boot: Boot, table: NativeTable) -> None:
+        super().__init__(boot, table)
+        self.settings["refusals"] = NO_REFUSALS
+        before = Status.decode(self.settings.pop("replication"))
+        self.history = History()
+        self.history.replid, self.history.offset = before.replid, before.offset
+        self.history.on_new_id = self._history_changed
+        self.stream = Stream(boot, self.loop, self._emit, self._stream_broken, self._ask)
+        self.replicas = Replicas(
+            self.history, self.stream, self.settings, self._settle, self._replicas_changed
+        )
+        self.replicas.stats = before.stats
+        self.replicas.is_chained = bool(self.settings["replicaof"])
+        self.waits = Waits(self.replicas, self._drain, self._request_acks)
+        self.link: PrimaryLink | None = None
+        self._primary: orders.Follow | None = None
+        self._primary_client: PrimaryClient | None = None
+        self._changing = asyncio.Lock()  # the role, or whether the stream runs
+        self._servers: dict[str, asyncio.Server] = {}
+        self._write_offset = before.offset  # after the last write; PING and GETACK do not count
+        self._asked_offset = -1  # after the last GETACK
+        self._is_frozen = False
+        self._crashes = before.crashes
+        self._version = before.version
+        self._reported: object = None
+        self._ticks = 0
+        self._pinged_at = self._used_at = time.monotonic()
+        self.loop.call_later(TICK_SECONDS, self._tick)
+
+    def connection_closed(self, session: Session) -> None:
+        """The primary's session does not count towards maxclients."""
+
+    def _on_control(self, message: Message) -> Any:
+        match message["op"]:
+            case orders.ORDER:
+                return self._obey(orders.Order.decode(message))
+            case "stream-cut":
+                return self.stream.cut(message["path"])
+            case "resetstat":
+                self.replicas.stats = SyncStats(input_bytes=-self._link_status.input_bytes)
+        return super()._on_control(message)
+
+    async def _ask(self, message: Message) -> Any:
+        assert self.control is not None
+        return await self.control.request(message)
+
+    async def _obey(self, order: orders.Order) -> dict[str, Any]:
+        match order:
+            case orders.Describe(drain=True):
+                with contextlib.suppress(TimeoutError):
+                    async with asyncio.timeout(DRAIN_SECONDS_MAX):
+                        await self.stream.drain()
+                    return self._status(drained=True).encode()
+            case orders.Settle():
+                await self._settle()
+            case orders.Listen():
+                await self._listen()
+            case orders.Resume(replid, offset, database):
+                self.history.adopt(replid, offset, database)
+                if not self.replicas.is_chained:  # the old id holds only up to this offset
+                    await self._promote()
+            case orders.Follow():
+                await self._follow(order)
+            case orders.Promote():
+                await self._promote()
+            case orders.EndHistory(crashes):
+                await self._end_history()
+                self._crashes = crashes
+            case orders.Freeze(frozen):
+                self._is_frozen = frozen
+            case orders.RequestAcks() if self._is_source:
+                self.history.append(GETACK)
+            case orders.Inject(args) if self._is_source:
+                await self.stream.drain()
+                self._emit(encode(args))
+            case orders.ChangeId():
+                self.history.change_id()
+        return self._status().encode()
+
+    async def _listen(self) -> None:
+        self._used_at = time.monotonic()
+        place = self.boot.directory, self.boot.epoch
+        protocols: dict[str, Callable[[], asyncio.Protocol]] = {
+            sync_path(*place): lambda: Replica(self.replicas),
+            waits_path(*place): self.waits.accept,
+        }
+        for path, protocol in protocols.items():
+            if not os.access(path, os.F_OK):
+                if path in self._servers:
+                    self._servers[path].close()
+                self._servers[path] = await self.loop.create_unix_server(protocol, path)
+
+    # Roles
+
+    async def _follow(self, primary: orders.Follow) -> None:
+        async with self._changing:
+            await self._stop_link()
+            if not self.replicas.is_chained:
+                self.replicas.is_chained = True
+                await self.replicas.abort_syncs()
+                await self.stream.drain()
+                await self.stream.stop()
+                self.waits.fail_all()
+                self.history.database = -1  # a promoted server begins with SELECT
+            self._start_link(primary)
+
+    async def _promote(self) -> None:
+        async with self._changing:
+            history = self.history
+            await self._stop_link()
+            if history.resumable and not self.stream.running:
+                history.continue_as(new_id())
+                history.database = -1
+                _log.info(
+                    "Setting secondary replication ID to %s, valid up to offset: %d. New "
+                    "replication ID is %s",
+                    *(history.replid2, history.second_offset, history.replid),
+                )
+                self._write_offset = history.offset
+                self.stream.reselect()
+                await self.stream.start()
+            elif not self.stream.running:
+                await self.stream.stop()  # the shards may have been recording since they started
+            self.replicas.is_chained = False
+            self._used_at = time.monotonic()
+
+    async def _end_history(self) -> None:
+        self.history.invalidate()
+        async with self._changing:
+            primary = self._primary
+            await self._stop_link()
+            await self.stream.stop()
+            self.history.invalidate()  # a sync that was in flight may have finished meanwhile
+            if primary is not None:
+                self._start_link(replace(primary, failover=False))
+
+    def _start_link(self, primary: orders.Follow) -> None:
+        self._primary = primary
+        self.link = PrimaryLink(
+            self,
+            self.history,
+            (primary.host, primary.port),
+            failover=primary.failover,
+            on_change=self._link_changed,
+        )
+        self.link.start()
+
+    async def _stop_link(self) -> None:
+        if self.link is not None:
+            await self.link.stop()
+            self.replicas.stats.input_bytes += self.link.status.input_bytes
+            self.link = self._primary = None
+            self._link_changed()
+
+    def _link_changed(self) -> None:
+        if self.link is not None and self.link.status.state == "connected":
+            self._primary_client = self._primary_client or PrimaryClient(self, self.link)
+        elif self._primary_client is not None:
+            self._primary_client.session.closed_by_driver()
+            self._primary_client = None
+        self._report()
+
+    # The stream
+
+    @property
+    def _is_source(self) -> bool:
+        """Whether we may add commands of our own to the history."""
+        return not self.replicas.is_chained and self.history.resumable
+
+    def _emit(self, data: bytes) -> None:
+        self.history.append(data)
+        self._write_offset = self.history.offset
+
+    async def _drain(self) -> int:
+        await self.stream.drain()
+        return self._write_offset
+
+    async def _settle(self) -> None:
+        if self.link is not None:
+            await self.link.between_rounds()
+        await self.stream.drain()
+
+    def _request_acks(self) -> None:
+        if self._is_source and not self._is_frozen and self._asked_offset != self.history.offset:
+            self.history.append(GETACK)
+            self._asked_offset = self.history.offset
+
+    def _stream_broken(self, reason: str) -> None:
+        _log.warning("The replication history has ended: %s. Replicas need a full sync", reason)
+        self.history.invalidate()
+
+    def _history_changed(self) -> None:
+        self._write_offset = self.history.offset
+        self.waits.fail_all()
+        self.replicas.drop_all()
+
+    def _replicas_changed(self) -> None:
+        self.waits.recount()
+        self._report()
+
+    # Periodic work
+
+    def _tick(self) -> None:
+        self.loop.call_later(TICK_SECONDS, self._tick)
+        if self.cron_paused:
+            return
+        self.replicas.start_sync()
+        self.replicas.trim()
+        if self._primary_client is not None:
+            self._primary_client.refresh(self.history.database)
+        self._ticks += 1
+        if self._ticks % TICKS_PER_SECOND == 0:
+            self.replicas.every_second()
+            self._ping()
+            self._expire_backlog()
+        self._report()
+
+    def _ping(self) -> None:
+        now = time.monotonic()
+        if now - self._pinged_at >= self.settings["repl-ping-replica-period"] - TICK_SECONDS:
+            self._pinged_at = now
+            if self._is_source and self.replicas.all and not self._is_frozen:
+                self.history.append(PING)
+
+    def _expire_backlog(self) -> None:
+        now, ttl = time.monotonic(), self.settings["repl-backlog-ttl"]
+        if self.replicas.all or self.replicas.is_chained or self.waits.pending:
+            self._used_at = now
+        elif self.history.resumable and 0 < ttl < now - self._used_at:
+            _log.info("Replication backlog freed after %d seconds without connected replicas.", ttl)
+            self.spawn(self._end_history())
+
+    # Status
+
+    @property
+    def _link_status(self) -> LinkStatus:
+        return LinkStatus() if self.link is None else self.link.status
+
+    @property
+    def _is_unused(self) -> bool:
+        is_busy = self.history.resumable or self.stream.running or self.waits.pending
+        return not is_busy and time.monotonic() - self._used_at > UNUSED_SECONDS
+
+    def traffic(self) -> tuple[int, int]:
+        stats = self.replicas.stats
+        return stats.input_bytes + self._link_status.input_bytes, stats.output_bytes
+
+    def _report(self) -> None:
+        link, replicas = self._link_status, self.replicas
+        facts = link.state, link.failover, len(replicas.all), replicas.good_count, self._is_unused
+        if facts != self._reported and self.control is not None:
+            self._reported = facts
+            self.control.notify({"op": orders.REPORT, "status": self._status().encode()})
+
+    def _status(self, *, drained: bool = False) -> Status:
+        history, replicas, link = self.history, self.replicas, self._link_status
+        self._version += 1
+        replicas.trim()
+        return Status(
+            version=self._version,
+            replid=history.replid,
+            replid2=history.replid2,
+            offset=history.offset,
+            second_offset=history.second_offset,
+            database=history.position.database,
+            has_backlog=history.resumable,
+            backlog_bytes=0 if history.backlog is None else history.backlog.size,
+            good_replicas=replicas.good_count,
+            acked_replicas=self.waits.count(self._write_offset, fsynced=False) if drained else 0,
+            fsynced_replicas=self.waits.count(self._write_offset, fsynced=True) if drained else 0,
+            crashes=self._crashes,
+            is_unused=self._is_unused,
+            replicas=[replica.status() for replica in replicas.all],
+            link=link,
+            stats=replace(replicas.stats, input_bytes=self.traffic()[0]),
+        )
+
+
+def replicator_main(boot: Boot, table: NativeTable) -> None:
+    """Run the process; ends by os._exit."""
+    apply_scheduling(boot.config["sched-batch"] == "yes", str(boot.config["worker-cpulist"]))
+    Replicator(boot, table).run()

@@ -1,0 +1,130 @@
+"""Keeps the history across a clean shutdown or an upgrade, so that nobody needs a full sync.
+
+Writes pause and the replicas catch up. The position then goes into the final snapshot, or with an
+AOF into a marker file, and the next start resumes from it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from typing import Final
+
+from replication.stream.endpoint import record_from_boot
+
+from replication import orders
+from replication.history import Position
+from replication.status import ReplicaStatus, Status
+from router.common.log import logger
+from router.config import Config
+from router.control.durability.rewriting import Rewriter
+from router.control.durability.saving import Saver
+from router.control.replication.markers import take_position, write_position
+from router.control.replication.role import Replication
+from router.control.supervisor.supervisor import Supervisor
+
+SHUTDOWN: Final = "shutdown"
+POLL_SECONDS: Final = 0.005
+SETTLE_SECONDS_MIN: Final = 1.0
+"""For commands in flight, even when replicas are not waited for."""
+
+
+class Continuity:
+    def __init__(
+        self,
+        config: Config,
+        supervisor: Supervisor,
+        replication: Replication,
+        saver: Saver,
+        rewriter: Rewriter,
+    ) -> None:
+        self._config = config
+        self._supervisor = supervisor
+        self._replication = replication
+        self._saver = saver
+        self._rewriter = rewriter
+        self._final: Status | None = None
+
+    @property
+    def is_damaged(self) -> bool:
+        return self._replication.damaged
+
+    def restore(self, *, from_aof: bool) -> None:
+        """Before the first fork, once the data files are in order. Raises OSError."""
+        replication = self._replication
+        self._final = None
+        position = take_position(self._rewriter.place.path, self._config)
+        if not from_aof:
+            stored = self._saver.loaded_position
+            position = None if stored is None else Position(*stored)
+        replication.damage.load()
+        if replication.damaged:
+            replication.log_damage()
+            position = None
+        if position is not None and replication.primary is None:
+            record_from_boot(self._supervisor.plan.directory.path)
+        replication.prepare(position)
+
+    async def wait_for_replicas(self, seconds: float, interrupt: asyncio.Event) -> None:
+        """Pause writes until `cancel`, and give the replicas this long to catch up."""
+        replication = self._replication
+        if not replication.replicator.ready.is_set():
+            return
+        loop = asyncio.get_running_loop()
+        deadline = loop.time() + seconds
+        replication.hold_writes(SHUTDOWN)
+        self._final = None
+        is_busy = any(map(self._supervisor.is_deaf, self._supervisor.shards))
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(max(0 if is_busy else seconds, SETTLE_SECONDS_MIN)):
+                await replication.settled()
+                self._final = await replication.final_status()
+        if self._final is None:
+            return
+        status, offset = self._final, self._final.offset
+        if seconds and _lagging(status, offset):
+            logger.info("Waiting for replicas before shutting down.")
+            replication.replicator.tell(orders.RequestAcks())
+            status = await replication.status(drain=False)
+        while _lagging(status, offset) and loop.time() < deadline and not interrupt.is_set():
+            await asyncio.sleep(POLL_SECONDS)
+            status = await replication.status(drain=False)
+        self._final = status
+        _log_replicas(status, offset)
+
+    def cancel(self) -> None:
+        """The server goes on."""
+        self._final = None
+        self._replication.release_writes(SHUTDOWN)
+
+    async def stop_processes(self, timeout_seconds: float, *, at_once: bool = False) -> None:
+        """Stop the workers and shards, then record the position at which their AOF ends."""
+        final, rewriter = self._final, self._rewriter
+        is_synced = (
+            final is not None and rewriter.is_on and await rewriter.is_complete(SETTLE_SECONDS_MIN)
+        )
+        last = self._replication.replicator.status
+        is_clean = await self._supervisor.stop(timeout_seconds, at_once=at_once)
+        position = final and self._replication.position_of(final)
+        if position and is_synced and is_clean and position == self._replication.position_of(last):
+            try:
+                write_position(rewriter.place.path, self._config, position)
+            except OSError as error:
+                logger.warning("Cannot save the replication offset: %s", error)
+
+
+def _lagging(status: Status, offset: int) -> list[ReplicaStatus]:
+    return [one for one in status.replicas if one.acknowledges and one.offset < offset]
+
+
+def _log_replicas(status: Status, offset: int) -> None:
+    lagging, count = _lagging(status, offset), len(status.replicas)
+    for one in lagging:
+        logger.info(
+            "Lagging replica %s:%d reported offset %d behind master, lag=%d, state=%s.",
+            *(one.ip, one.port, offset - one.offset, one.lag_seconds, one.state),
+        )
+    if count:
+        logger.info(
+            "%d of %d replicas are in sync when shutting down.", count - len(lagging), count
+        )

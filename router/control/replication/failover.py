@@ -1,0 +1,96 @@
+"""FAILOVER: swap roles with a replica without losing a write.
+
+Writes pause, commands in flight finish and the stream is drained. When the target has acknowledged
+that offset, this server becomes its replica and promotes it with PSYNC FAILOVER.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Final, Literal
+
+from replication.status import ReplicaStatus, Status
+from router.common.log import logger
+from router.control.replication.role import Address, Replication
+
+REASON: Final = "failover"
+POLL_SECONDS: Final = 0.01
+
+State = Literal["no-failover", "waiting-for-sync", "failover-in-progress"]
+
+
+def replicas_at(status: Status, address: Address | None) -> list[ReplicaStatus]:
+    """The replicas that announce this address; all of them for None."""
+    return [
+        replica
+        for replica in status.replicas
+        if address is None or (replica.ip.lower(), replica.port) == (address[0].lower(), address[1])
+    ]
+
+
+class Failover:
+    def __init__(self, replication: Replication) -> None:
+        self._replication = replication
+        self._task: asyncio.Task[None] | None = None
+        self._target: Address | None = None
+        self.state: State = "no-failover"
+
+    @property
+    def is_running(self) -> bool:
+        return self.state != "no-failover"
+
+    @property
+    def _target_name(self) -> str:
+        return "any replica" if self._target is None else "{}:{}".format(*self._target)
+
+    def begin(self, target: Address | None, timeout_ms: int, *, force: bool) -> None:
+        self._target, self.state = target, "waiting-for-sync"
+        logger.info("FAILOVER requested to %s.", self._target_name)
+        self._replication.hold_writes(REASON)
+        self._task = asyncio.ensure_future(self._run(timeout_ms, force))
+
+    def abort(self, reason: str) -> None:
+        logger.info("FAILOVER to %s aborted: %s", self._target_name, reason)
+        if self._task is not None:
+            self._task.cancel()
+        self._replication.promote()
+        self._end()
+
+    def _end(self) -> None:
+        self.state, self._task = "no-failover", None
+        self._replication.release_writes(REASON)
+
+    async def _run(self, timeout_ms: int, force: bool) -> None:
+        replication = self._replication
+        try:
+            async with asyncio.timeout(timeout_ms / 1000 or None):
+                self._target = await self._synced_replica()
+            logger.info("Failover target %s is synced, failing over.", self._target_name)
+        except TimeoutError:
+            if not force:
+                self.abort("Replica never caught up before timeout")
+                return
+            logger.info("FAILOVER to %s time out exceeded, failing over.", self._target_name)
+        assert self._target is not None
+        self.state = "failover-in-progress"
+        replication.follow(*self._target, failover=True)
+        await replication.settled()
+        while True:
+            link = (await replication.status(drain=False)).link
+            if link.failover == "rejected":
+                self.abort("Failover target rejected psync request")
+                return
+            if link.failover == "accepted" or link.state == "connected":
+                self._end()
+                return
+            await asyncio.sleep(POLL_SECONDS)
+
+    async def _synced_replica(self) -> Address:
+        status = await self._replication.final_status()
+        while True:
+            for replica in replicas_at(status, self._target):
+                is_online = replica.state == "online" and replica.acknowledges
+                if is_online and replica.offset == status.offset:
+                    return replica.ip, replica.port
+            await asyncio.sleep(POLL_SECONDS)
+            status = await self._replication.status()

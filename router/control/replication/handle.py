@@ -1,0 +1,90 @@
+"""The router's handle on the replicator: starts it on first use and keeps its last status."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from typing import Any, Final
+
+from actors.ipc.control import ControlClosed
+from replication import orders
+from replication.status import Status
+from router.control.supervisor.child import Child
+from router.control.supervisor.supervisor import Supervisor
+
+STATUS_SECONDS_MAX: Final = 5.0
+"""After this long INFO shows the last known status."""
+
+
+class ReplicatorHandle:
+    """`on_status` is called whenever `status` has been replaced."""
+
+    def __init__(self, supervisor: Supervisor, on_status: Callable[[], None]) -> None:
+        self._supervisor = supervisor
+        self._on_status = on_status
+        self._starting = asyncio.Lock()
+        self.ready = asyncio.Event()
+        self.status = Status()
+
+    @property
+    def child(self) -> Child | None:
+        return self._supervisor.replicator
+
+    async def start(self) -> None:
+        """Return when it runs. This waits for commands in flight, so never call it inside EXEC."""
+        async with self._starting:
+            if self.child is None:
+                await self._supervisor.begin_replicator()
+        await self.ready.wait()
+
+    async def stop_if_unused(self) -> None:
+        """Give a single worker its lock-free paths back."""
+        async with self._starting:
+            if self.ready.is_set() and (await self.refresh()).is_unused:
+                self.ready.clear()
+                await self._supervisor.end_replicator()
+
+    async def order(self, order: orders.Order) -> Status:
+        """Raises ControlClosed if the replicator is not running or dies, and ControlFailure."""
+        link = self.child.link if self.child is not None else None
+        if link is None:
+            raise ControlClosed("the replicator is not running")
+        return self.receive(await link.start_request(order.encode()))
+
+    def tell(self, order: orders.Order) -> None:
+        """Send an order without waiting, if the replicator is running."""
+        if self.child is not None and self.child.link is not None:
+            self.child.link.notify(order.encode())
+
+    async def refresh(self, *, drain: bool = True) -> Status:
+        """The current status, or the last known one if the replicator cannot answer."""
+        if self.child is not None and self.child.ready:
+            message = orders.Describe(drain).encode()
+            (answer,) = await self._supervisor.ask([self.child], message, STATUS_SECONDS_MAX)
+            if answer is not None:
+                return self.receive(answer)
+        return self.status
+
+    async def locate(self, path_of: Callable[[str, int], str]) -> str:
+        """The path of one of its sockets, once it runs. Raises ControlClosed, ControlFailure."""
+        await self.ready.wait()
+        if not self._supervisor.relinker.repair_directory():
+            raise ControlClosed("the socket directory is unavailable")
+        await self.order(orders.Listen())
+        assert self.child is not None
+        return path_of(self._supervisor.plan.directory.path, self.child.epoch)
+
+    def receive(self, fields: dict[str, Any]) -> Status:
+        """An answer can be processed after a later report, or after the sender has died."""
+        status = Status.decode(fields)
+        if status.version > self.status.version and self.ready.is_set():
+            # Counts for WAIT hold only for the caller that asked for them.
+            self.status = Status.decode({**fields, "acked_replicas": 0, "fsynced_replicas": 0})
+            self._on_status()
+        return status
+
+    def died(self, crashes: int) -> None:
+        """Its history has ended with it. The successor goes on from this offset and these stats."""
+        self.ready.clear()
+        self.status = Status(offset=self.status.offset, stats=self.status.stats, crashes=crashes)
+        self._on_status()

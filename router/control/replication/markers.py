@@ -1,0 +1,87 @@
+"""Two small files in the data directory that carry replication state across restarts."""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+from typing import Final
+
+from persistence.aof.backup import files_of_logs
+from persistence.files import durable
+from replication.history import Position
+from router.common.log import logger
+from router.config import Config
+
+DAMAGE_FILE: Final = "shardis-damaged"
+POSITION_FILE: Final = "shardis-replication.json"
+
+
+class Damage:
+    """Why the dataset is known to be incomplete; "" if it is not."""
+
+    def __init__(self, config: Config) -> None:
+        self._config = config
+        self._paths = {Path(config["dir"]) / DAMAGE_FILE}  # CONFIG SET dir can add another
+        self.reason = ""
+
+    def load(self) -> None:
+        """Raises OSError."""
+        for path in self._paths:
+            if path.exists():
+                self.reason = " ".join(path.read_text(errors="replace").split()) or "data was lost"
+
+    def set(self, reason: str) -> None:
+        """Durable on return, unless the disk fails."""
+        self.reason = reason
+        self._paths.add(Path(self._config["dir"]) / DAMAGE_FILE)
+        for path in self._paths:
+            try:
+                durable.replace_file(path, reason + "\n")
+            except OSError as error:
+                logger.warning("Cannot write %s: %s. A restart will hide the loss", path, error)
+
+    def clear(self) -> None:
+        self.reason = ""
+        for path in self._paths:
+            try:
+                _remove(path)
+            except OSError as error:
+                logger.warning("Cannot remove %s: %s", path, error)
+
+
+def write_position(directory: Path, config: Config, position: Position) -> None:
+    """Record the position at which the AOF ends, after all shards have exited. Raises OSError."""
+    fields = {**position._asdict(), "files": _fingerprint(directory, config)}
+    durable.replace_file(directory / POSITION_FILE, json.dumps(fields) + "\n")
+
+
+def take_position(directory: Path, config: Config) -> Position | None:
+    """Read and durably remove the record; None if the AOF has changed since. Raises OSError."""
+    path = directory / POSITION_FILE
+    if not path.exists():
+        return None
+    data = path.read_bytes()
+    _remove(path)
+    try:
+        fields = json.loads(data)
+    except ValueError:
+        return None
+    match fields:
+        case {"replid": str(replid), "offset": int(offset), "database": int(db), "files": files}:
+            if files == _fingerprint(directory, config):
+                return Position(replid, offset, db)
+    return None
+
+
+def _fingerprint(directory: Path, config: Config) -> dict[str, list[int]]:
+    """Detects a restored backup, a truncation, or a run of a version that ignores the record."""
+    return {
+        str(path.relative_to(directory)): [(stat := path.stat()).st_size, stat.st_mtime_ns]
+        for path in files_of_logs(directory, config["appenddirname"], config["appendfilename"])
+    }
+
+
+def _remove(path: Path) -> None:
+    if path.exists():
+        path.unlink()
+        durable.sync_directory(path.parent)

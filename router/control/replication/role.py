@@ -1,0 +1,340 @@
+"""The server's role, and what follows from it: which commands are refused, and what a crash means.
+
+`follow` and `promote` only record the role, so they are safe inside EXEC. One task then puts the
+latest role in force, with writes paused:
+
+    demotion   finish commands in flight, unblock clients, stop expiry, drain the stream, connect
+    promotion  finish the current round, switch ids, start the stream, resume expiry
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import Awaitable, Callable
+from dataclasses import replace
+from typing import Any, Final
+
+from actors.ipc.control import ControlClosed, ControlFailure
+from protocol.cluster_mode import is_cluster_node
+from replication import orders
+from replication.history import Position
+from replication.status import LinkStatus, Status
+from router.common.log import logger
+from router.config import Config
+from router.control.clients.client_pause import ClientPause
+from router.control.clients.refusals import Refusals, Restrictions
+from router.control.replication.handle import ReplicatorHandle
+from router.control.replication.markers import Damage
+from router.control.supervisor.child import Child, Role
+from router.control.supervisor.supervisor import Supervisor
+
+TICK_SECONDS: Final = 0.1
+ROLE_CHANGE: Final = "role change"
+READ_ONLY: Final = b"READONLY You can't write against a read only replica."
+NO_REPLICAS: Final = b"NOREPLICAS Not enough good replicas to write."
+LINK_DOWN: Final = (
+    b"MASTERDOWN Link with MASTER is down and replica-serve-stale-data is set to 'no'."
+)
+DAMAGED: Final = (
+    b"DAMAGED A shard has lost its data. Sync from another server with REPLICAOF, or run "
+    b"'shardctl accept-loss'"
+)
+STUCK: Final = b"STUCK Shard %d is not responding"
+
+Address = tuple[str, int]
+
+
+def _as_directive(primary: Address | None) -> str:
+    return "" if primary is None else f"{primary[0]} {primary[1]}"
+
+
+class Replication:
+    """`has_complete_aof` says whether a crashed shard will get all its data back."""
+
+    def __init__(
+        self,
+        config: Config,
+        supervisor: Supervisor,
+        refusals: Refusals,
+        pause: ClientPause,
+        has_complete_aof: Callable[[], bool],
+    ) -> None:
+        self._config = config
+        self._supervisor = supervisor
+        self._refusals = refusals
+        self._pause = pause
+        self._has_complete_aof = has_complete_aof
+        self.replicator = ReplicatorHandle(supervisor, self._status_changed)
+        self.damage = Damage(config)
+        host, _, port = config["replicaof"].rpartition(" ")
+        self.primary: Address | None = (host, int(port)) if port else None
+        self.crashes = 0  # of shards
+        self._in_force = self.primary  # as the workers and shards know it
+        self._is_failover = False
+        self._has_served = False  # a replica holds our data, or has held it
+        self._resume_at: Position | None = None
+        self._is_serving = False
+        self._is_stale = False  # the role has to be put in force again
+        self._settled = asyncio.Event()
+        self._settled.set()
+        self._is_frozen = False
+        self._told_pause = "", 0.0
+        self._changing: asyncio.Task[None] | None = None
+
+    @property
+    def damaged(self) -> bool:
+        return bool(self.damage.reason)
+
+    @property
+    def is_replicated(self) -> bool:
+        return self.primary is not None or self._has_served
+
+    @property
+    def boot_settings(self) -> dict[str, Any]:
+        """For a process that is forked now."""
+        status = self.replicator.status.encode()
+        return {"replicaof": _as_directive(self._in_force), "replication": status}
+
+    async def status(self, *, drain: bool = True) -> Status:
+        status = await self.replicator.refresh(drain=drain)
+        if not self._settled.is_set():  # it may still describe the previous primary
+            return replace(status, link=LinkStatus())
+        return status
+
+    # Start
+
+    def prepare(self, position: Position | None) -> None:
+        """Before the first fork. The dataset will be loaded as it was at `position`."""
+        self._is_serving = self._is_frozen = False
+        self._pause.holds.clear()
+        self._in_force, self._resume_at = self.primary, position
+        self._has_served |= position is not None and self.primary is None
+        if self.primary is not None or position is not None:
+            self._supervisor.add_replicator()
+            self._change_role()
+        self.update_refusals()
+
+    async def begin_serving(self) -> None:
+        """The dataset has been loaded."""
+        self._is_serving = True
+        if self._is_stale:
+            self._change_role()
+        await self.settled()
+
+    async def run(self) -> None:
+        """Follow what changes without an event, for as long as there is a replicator."""
+        while True:
+            if self.replicator.child is None and not self.is_replicated:
+                await self.replicator.ready.wait()
+            await asyncio.sleep(TICK_SECONDS)
+            self.update_refusals()
+            if self._pause.holds and self._pause.state != self._told_pause:
+                self._announce_pause()
+            self._update_freeze()
+            if self.replicator.status.is_unused and self._settled.is_set():
+                await self.replicator.stop_if_unused()
+
+    # Role changes
+
+    def follow(self, host: str, port: int, *, failover: bool = False) -> None:
+        self._is_failover = failover
+        self._set_primary((host, port))
+
+    def promote(self) -> None:
+        if self.primary is not None:
+            self._set_primary(None)
+
+    async def settled(self) -> None:
+        """Return when the recorded role is in force. Inside EXEC this would deadlock."""
+        await self._settled.wait()
+
+    def _set_primary(self, primary: Address | None) -> None:
+        self.primary = primary
+        if not is_cluster_node(self._config.values):  # a node's role is in nodes.conf
+            self._config.commit({"replicaof": _as_directive(primary)})
+        self._pause.hold(ROLE_CHANGE)
+        self._announce_pause()
+        self._change_role()
+        self.update_refusals()
+
+    def _change_role(self) -> None:
+        self._is_stale = True
+        self._settled.clear()
+        if self._is_serving and self._changing is None:
+            self._changing = asyncio.ensure_future(self._put_in_force())
+
+    async def _put_in_force(self) -> None:
+        while self._is_stale:
+            self._is_stale = False
+            await self.replicator.start()
+            try:
+                await self._apply(self.primary)
+            except (ControlClosed, ControlFailure) as error:
+                if isinstance(error, ControlFailure) and self.replicator.child is not None:
+                    self._supervisor.kill_child(self.replicator.child)
+                self._is_stale = True
+                await asyncio.sleep(TICK_SECONDS)
+        self._changing = None
+        self._settled.set()
+        self._status_changed()
+        self.release_writes(ROLE_CHANGE)
+
+    async def _apply(self, primary: Address | None) -> None:
+        position, self._resume_at = self._resume_at, None
+        if position is not None:
+            await self.replicator.order(orders.Resume(*position))
+        if primary is None:
+            await self.replicator.order(orders.Promote())
+            await self._announce_role(None)
+            return
+        if self._in_force is None:
+            await self._finish_writes()
+        if self._in_force != primary:
+            await self._supervisor.ask(self._supervisor.client_holders, {"op": "demoted"})
+        await self._announce_role(primary)
+        failover, self._is_failover = self._is_failover, False
+        await self.replicator.order(orders.Follow(*primary, failover))
+
+    async def _announce_role(self, primary: Address | None) -> None:
+        if self._in_force != primary:
+            self._in_force = primary
+            message = {"op": "config", "changes": {"replicaof": _as_directive(primary)}}
+            await self._supervisor.ask(self._supervisor.everyone, message)
+
+    # Pausing writes
+
+    def hold_writes(self, reason: str, seconds: float | None = None) -> None:
+        """Postpone new writes, expiry and the stream's PINGs."""
+        self._pause.hold(reason, seconds)
+        self._announce_pause()
+        self._update_freeze()
+
+    def release_writes(self, reason: str) -> None:
+        if self._pause.holds.pop(reason, None) is not None:
+            self._announce_pause()
+            self._update_freeze()
+
+    async def final_status(self) -> Status:
+        """After `hold_writes`: the status once every write is in the offset."""
+        await self._finish_writes()
+        with contextlib.suppress(ControlClosed, ControlFailure):
+            return await self.replicator.order(orders.Settle())
+        return Status(offset=self.replicator.status.offset)
+
+    async def pause_writes(self, seconds: float) -> int:
+        """For a manual cluster failover. Returns the offset that the replica has to reach."""
+        self.hold_writes("cluster failover", seconds)
+        return (await self.final_status()).offset
+
+    async def resume_writes(self) -> None:
+        self.release_writes("cluster failover")
+
+    async def _finish_writes(self) -> None:
+        await self._supervisor.ask(self._supervisor.everyone, self._pause_message(at_once=False))
+        await self._supervisor.settlement.over()
+
+    def _announce_pause(self) -> None:
+        self._supervisor.notify(self._supervisor.everyone, self._pause_message(at_once=True))
+
+    def _pause_message(self, *, at_once: bool) -> dict[str, Any]:
+        mode, until = self._told_pause = self._pause.state
+        return {"op": "pause", "mode": mode, "until": until, "at_once": at_once}
+
+    def _update_freeze(self) -> None:
+        if self._is_frozen != self._pause.is_held:
+            self._is_frozen = not self._is_frozen
+            self.replicator.tell(orders.Freeze(self._is_frozen))
+
+    async def position(self) -> Position | None:
+        """Where the dataset is in its history. All shards must be held."""
+        child = self.replicator.child
+        if child is None or not child.ready:
+            return None
+        (answer,) = await self._supervisor.ask([child], orders.Settle().encode())
+        return None if answer is None else self.position_of(Status.decode(answer))
+
+    def position_of(self, status: Status) -> Position | None:
+        if not status.has_backlog or status.crashes != self.crashes:
+            return None
+        return Position(status.replid, status.offset, status.database)
+
+    # Refusals
+
+    @property
+    def is_link_up(self) -> bool:
+        return self._settled.is_set() and self.replicator.status.link.state == "connected"
+
+    def update_refusals(self) -> None:
+        config, writes, data, ping = self._config, b"", b"", b""
+        if self.primary is not None:
+            writes = READ_ONLY if config["replica-read-only"] else b""
+            data = b"" if self.is_link_up or config["replica-serve-stale-data"] else LINK_DOWN
+        elif config["min-replicas-max-lag"]:
+            has_enough = self.replicator.status.good_replicas >= config["min-replicas-to-write"]
+            writes = b"" if has_enough else NO_REPLICAS
+        if self.damaged:
+            writes = data = ping = DAMAGED
+        elif self.is_replicated:
+            ping = next((STUCK % one.index for one in self._supervisor.shards if one.is_stuck), b"")
+        self._refusals.restrict(Restrictions(writes, data, ping, saving=self.damaged))
+
+    async def reconfigure(self) -> None:
+        """After CONFIG SET."""
+        await self.replicator.refresh(drain=False)
+        self.update_refusals()
+        await self._refusals.tell()
+
+    def _status_changed(self) -> None:
+        status = self.replicator.status
+        self._has_served |= any(replica.acknowledges for replica in status.replicas)
+        if self.damaged and self.is_link_up and self.position_of(status) is not None:
+            logger.warning("The full sync has replaced the damaged dataset")
+            self.damage.clear()
+        self.update_refusals()
+
+    # Crashes
+
+    def accept_loss(self) -> Awaitable[None]:
+        """Serve the dataset as it is. Replicas that sync from here lose the same keys."""
+        logger.warning("Data loss accepted (%s)", self.damage.reason)
+        self.damage.clear()
+        self.update_refusals()
+        return self._refusals.tell()
+
+    def process_ready(self, child: Child) -> None:
+        if child.role is Role.REPLICATOR:
+            self.replicator.ready.set()
+
+    def process_exited(self, child: Child, planned: bool) -> None:
+        """Called before the successor is forked."""
+        if child.role is Role.REPLICATOR:
+            self._is_frozen = False
+            self.replicator.died(self.crashes)
+            if self.primary is not None and not self._supervisor.stopping:
+                self._change_role()
+        elif child.role is Role.SHARD and child.joined and not planned:
+            self._shard_crashed(child)
+
+    def _shard_crashed(self, shard: Child) -> None:
+        self.crashes += 1
+        self._resume_at = None
+        if self.replicator.child is None or self.replicator.child.link is None:
+            self.replicator.status.crashes = self.crashes
+        self.replicator.tell(orders.EndHistory(self.crashes))
+        supervisor = self._supervisor
+        if self.damaged or supervisor.stopping or supervisor.is_loading:
+            return
+        if self._has_complete_aof() or shard.index in supervisor.plan.snapshots:
+            return
+        if self.is_replicated and self._config["shard-loss-policy"] == "stop":
+            self.damage.set(f"{shard.name} crashed without a complete AOF")
+            self.log_damage()
+            self.update_refusals()
+
+    def log_damage(self) -> None:
+        logger.warning(
+            "The dataset is damaged: %s. Refusing data commands and replicas until a full sync "
+            "from another server or 'shardctl accept-loss'",
+            self.damage.reason,
+        )

@@ -1,0 +1,80 @@
+"""REPLCONF: what a replica says about itself before it sends PSYNC."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Final
+
+from protocol.commands import F, Place, command
+from protocol.errors import NOT_INTEGER, SYNTAX, CommandError, quoted
+from protocol.numbers import parse_int64
+from protocol.words import text_of
+
+if TYPE_CHECKING:
+    from protocol.reply import Reply
+    from sessions.core.session import Session
+
+HOST_BYTES_MAX: Final = 255
+HOST_TOO_LONG: Final = b"ERR REPLCONF ip-address provided by replica instance is too long: %d bytes"
+NOT_A_FLAG: Final = b"ERR value is out of range, value must between 0 and 1"
+
+
+@dataclass(slots=True)
+class Handshake:
+    """`Session.handshake`."""
+
+    ip: str = ""
+    port: int = 0
+    eof: bool = False  # it accepts an RDB of unknown length
+    psync2: bool = False
+    rdb_only: bool = False
+    only_functions: bool = False
+    kind: str = "replica"  # its type in CLIENT LIST, once it is a replication link
+
+
+@command(
+    "REPLCONF",
+    arity=-1,
+    flags=F.ADMIN | F.NOSCRIPT | F.LOADING | F.STALE | F.ALLOW_BUSY,
+    place=Place.SESSION,
+    group="server",
+)
+def replconf(session: Session, args: list[bytes], reply: Reply) -> None:
+    """Configure a replication link. ACK and GETACK have no reply. O(1)"""
+    if len(args) % 2 == 0:
+        raise CommandError(SYNTAX)
+    handshake = session.handshake = session.handshake or Handshake()
+    for option, value in zip(args[1::2], args[2::2], strict=True):
+        match option.lower():
+            case b"listening-port":
+                handshake.port = _integer(value)
+            case b"ip-address":
+                if len(value) > HOST_BYTES_MAX:
+                    raise CommandError(HOST_TOO_LONG % len(value))
+                handshake.ip = text_of(value)
+            case b"capa":
+                handshake.eof |= value.lower() == b"eof"
+                handshake.psync2 |= value.lower() == b"psync2"
+            case b"ack" | b"getack":
+                return
+            case b"rdb-only":
+                if _integer(value) not in (0, 1):
+                    raise CommandError(NOT_A_FLAG)
+                handshake.rdb_only = value == b"1"
+            case b"rdb-filter-only":
+                handshake.only_functions = True
+                for name in value.split():
+                    if name.lower() != b"functions":
+                        raise CommandError(
+                            b"ERR Unsupported rdb-filter-only option: %b" % quoted(name)
+                        )
+            case _:
+                raise CommandError(b"ERR Unrecognized REPLCONF option: %b" % quoted(option))
+    reply.ok()
+
+
+def _integer(value: bytes) -> int:
+    number = parse_int64(value)
+    if number is None:
+        raise CommandError(NOT_INTEGER)
+    return number
