@@ -43,7 +43,7 @@ CHAPTERS = {
         *("scripts", "pubsub", "cluster"),
     ),
     "Administration": (
-        *("configuration", "sizing", "memory", "persistence"),
+        *("configuration", "sizing", "memory", "persistence", "replication"),
         *("operations", "deploy", "sentinel", "shardctl", "dashboard"),
     ),
     "Reference": ("commands", "directives", "formats", "benchmarks", "compatibility", "glossary"),

@@ -5,6 +5,7 @@ from __future__ import annotations
 import click
 
 from protocol.version import SHARDIS_VERSION
+from shardctl.accept_loss import accept_loss
 from shardctl.backup import backup, restore
 from shardctl.bigkeys import bigkeys
 from shardctl.clients import clients
@@ -39,7 +40,7 @@ def main() -> None:
 
 for subcommand in (
     *(status, doctor, top, slowlog, latency, clients, hot, big, bigkeys),
-    *(config, slots, move, moves, rebalance, shards, restart, upgrade),
+    *(config, slots, move, moves, rebalance, shards, restart, upgrade, accept_loss),
     *(export, import_, backup, restore, completion),
 ):
     main.add_command(subcommand)

@@ -111,7 +111,6 @@ class FullSync:
                 "Diskless rdb transfer, done reading from pipe, %d replicas still up.",
                 len(self.replicas),
             )
-            _log.info("Background RDB transfer terminated with success")
         for replica in self.replicas:
             replica.send(marker)
             if replica.request.handshake.rdb_only:

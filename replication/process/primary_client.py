@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
-from replication.replica.link import PrimaryLink
+from typing import TYPE_CHECKING
+
 from router.worker.worker import Worker
 from sessions.commands.replication import Handshake
 from sessions.core.session import Session
+
+if TYPE_CHECKING:
+    from replication.replica.link import PrimaryLink
 
 
 class PrimaryClient:

@@ -13,7 +13,7 @@ import os
 import time
 from collections.abc import Callable
 from dataclasses import replace
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from actors.ipc.boot import Boot
 from actors.ipc.control import Message
@@ -27,17 +27,19 @@ from replication.primary.replicas import Replicas
 from replication.primary.request import sync_path, waits_path
 from replication.primary.waits import Waits
 from replication.process.primary_client import PrimaryClient
-from replication.replica.link import PrimaryLink
 from replication.status import LinkStatus, Status, SyncStats
 from replication.stream.source import Stream
 from router.worker.worker import NO_REFUSALS, Worker
 from sessions.core.session import Session
 
+if TYPE_CHECKING:
+    from replication.replica.link import PrimaryLink
+
 TICK_SECONDS: Final = 0.1
 TICKS_PER_SECOND: Final = 10
 DRAIN_SECONDS_MAX: Final = 1.0
 """How long INFO waits for a transaction that only some of its shards have published."""
-UNUSED_SECONDS: Final = 60.0
+UNUSED_SECONDS: Final = 10.0
 """Without a backlog, replicas or a primary for this long, the process is no longer needed."""
 PING: Final = encode([b"ping"])
 GETACK: Final = encode([b"REPLCONF", b"GETACK", b"*"])
@@ -183,6 +185,8 @@ class Replicator(Worker):
                 self._start_link(replace(primary, failover=False))
 
     def _start_link(self, primary: orders.Follow) -> None:
+        from replication.replica.link import PrimaryLink
+
         self._primary = primary
         self.link = PrimaryLink(
             self,

@@ -22,8 +22,8 @@ from actors.system.figures import process_figures
 from actors.system.scheduling import apply_scheduling
 from lua.hosted import HostedScripts
 from protocol.table import NativeTable
-from router.worker import node
 from replication.primary.relay import relay_replica
+from router.worker import node
 from router.worker.commands import key_moves
 from router.worker.host import Host
 from sessions.acl import accounts, denials

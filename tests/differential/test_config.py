@@ -329,7 +329,6 @@ def test_included_files_count_their_own_lines(
         f"dir sub\ninclude ../a.inc\n{STOP}",
         "include a.inc\ninclude nosuch.inc",
         "logfile /nosuch/x\n",
-        "cluster-enabled yes\nreplicaof a 1\n",
     ):
         ours, theirs = loaded(text, capsys), run([oracle.binary, "test.conf"], tmp_path)
         assert ours == theirs, text

@@ -135,7 +135,7 @@ def test_the_next_server_removes_what_a_killed_one_left(tmp_path: Path) -> None:
         assert second.process.wait(PATIENCE_SECONDS) == 0
 
 
-@pytest.mark.parametrize("words", [["--replicaof", "a", "1"], ["--nosuch", "1"], ["missing.conf"]])
+@pytest.mark.parametrize("words", [["--loadmodule", "a"], ["--nosuch", "1"], ["missing.conf"]])
 def test_a_wrong_configuration_stops_the_start(words: list[str]) -> None:
     done = subprocess.run(
         [sys.executable, str(FAKES), *words], capture_output=True, timeout=10, check=False

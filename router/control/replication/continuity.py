@@ -10,11 +10,10 @@ import asyncio
 import contextlib
 from typing import Final
 
-from replication.stream.endpoint import record_from_boot
-
 from replication import orders
 from replication.history import Position
 from replication.status import ReplicaStatus, Status
+from replication.stream.endpoint import record_from_boot
 from router.common.log import logger
 from router.config import Config
 from router.control.durability.rewriting import Rewriter
@@ -68,7 +67,7 @@ class Continuity:
     async def wait_for_replicas(self, seconds: float, interrupt: asyncio.Event) -> None:
         """Pause writes until `cancel`, and give the replicas this long to catch up."""
         replication = self._replication
-        if not replication.replicator.ready.is_set():
+        if not replication.replicator.ready.is_set() or self._supervisor.is_loading:
             return
         loop = asyncio.get_running_loop()
         deadline = loop.time() + seconds

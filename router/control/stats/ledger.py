@@ -66,8 +66,8 @@ class Ledger:
         """
         children = [(child, child.epoch) for child in group]
         found = []
-        for (child, epoch), answer in zip(children, await asked, strict=True):
-            account = self._accounts.setdefault(child.index, Account(epoch))
+        for index, ((child, epoch), answer) in enumerate(zip(children, await asked, strict=True)):
+            account = self._accounts.setdefault(index, Account(epoch))
             if epoch > account.epoch:
                 self._close(account)
                 account.epoch = epoch

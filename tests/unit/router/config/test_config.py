@@ -118,7 +118,6 @@ def test_a_file_and_arguments_are_read_in_order() -> None:
         ("port 1 2", "wrong number of arguments"),
         ("port 70000", "argument must be between 0 and 65535 inclusive"),
         ('dir "a', "Unbalanced quotes in configuration line"),
-        ("replicaof 127.0.0.1 6379", "replication is not supported yet"),
     ],
 )
 def test_what_cannot_be_done_stops_the_start(text: str, reason: str) -> None:
@@ -236,7 +235,6 @@ def test_what_is_not_acted_on_takes_its_default(name: str) -> None:
 @pytest.mark.parametrize(
     ("name", "value", "reason"),
     [
-        ("min-replicas-to-write", "2", "replication is not supported yet"),
         ("slave-priority", "x", "argument couldn't be parsed into an integer"),
         ("dbfilename", "x", "can't set protected config"),
         ("DIR", "/", "can't set protected config"),

@@ -1,0 +1,296 @@
+"""Role changes, restarts and crashes, with a real Redis at the other end."""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import os
+import signal
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from tests.support import processes
+from tests.support.replicas import (
+    OK,
+    PATIENCE_SECONDS,
+    PROMPT,
+    ManualReplica,
+    await_info,
+    await_sync,
+    call,
+    crash,
+    follow,
+    full_syncs,
+    info,
+    pid_of,
+    restart,
+    running,
+    until,
+)
+from tests.support.resp_client import encode
+from tests.support.servers import Oracle, Server, Shardis
+from tests.support.shardctl import as_json
+
+AOF = ("--appendonly", "yes")
+SNAPSHOTS = ("--save", "3600 1")
+
+
+@pytest.fixture
+def redis() -> Iterator[Server]:
+    server = Oracle(*PROMPT, "--repl-diskless-sync", "no", "--hz", "100").start()
+    yield server
+    server.kill()
+
+
+@pytest.fixture(scope="module")
+def shared() -> Iterator[Shardis]:
+    with running(*AOF, shards=3) as server:
+        yield server
+
+
+@pytest.fixture
+def ours(shared: Shardis, redis: Server) -> Iterator[Shardis]:
+    shared.flush()
+    call(shared, "CONFIG", "RESETSTAT")
+    yield shared
+    assert call(shared, "REPLICAOF", "NO", "ONE") == OK
+
+
+def write(server: Server) -> None:
+    """Not idempotent, over all shards, and in a database that the stream has to select."""
+    commands = [["SELECT", 5], ["MULTI"], *(["INCR", key] for key in "abcdefgh"), ["EXEC"]]
+    with server.client(PATIENCE_SECONDS) as client:
+        assert client.pipeline(commands)[-1].startswith(b"*8\r\n:")
+
+
+def test_failover_swaps_roles_both_ways_without_a_full_sync(ours: Shardis, redis: Server) -> None:
+    follow(redis, ours)
+    fields = []
+    for primary, replica in ((ours, redis), (redis, ours)):
+        fields.append((list(info(primary)), list(info(replica))))
+        write(primary)
+        assert call(primary, "FAILOVER", "TO", "127.0.0.1", replica.port) == OK
+        await_info(primary, role="slave", master_failover_state="no-failover")
+        assert call(primary, "SET", "a", "1").startswith(b"-READONLY")
+        write(replica)
+        await_sync(replica, primary)
+    assert fields[0] == fields[1]
+    assert (full_syncs(ours), full_syncs(redis)) == (1, 0)
+
+
+def test_replicaof_works_inside_a_transaction_that_holds_keys(ours: Shardis, redis: Server) -> None:
+    write(redis)
+    with ours.client(PATIENCE_SECONDS) as client:
+        demote = [["MSET", "a", 1, "b", 1], ["REPLICAOF", "127.0.0.1", redis.port], ["ROLE"]]
+        *_, executed, after = client.pipeline([["MULTI"], *demote, ["EXEC"], ["SET", "a", 2]])
+        assert executed.startswith(b"*3\r\n+OK\r\n+OK\r\n*5\r\n$5\r\nslave")
+        assert after.startswith(b"-READONLY")
+        await_sync(redis, ours)
+        promote = [
+            ["MGET", "a", "b"],
+            ["REPLICAOF", "NO", "ONE"],
+            ["CLIENT", "KILL", "TYPE", "normal"],
+        ]
+        assert client.pipeline([["MULTI"], *promote, ["EXEC"], ["SET", "a", 3]])[-1] == OK
+    assert info(ours)["master_replid2"] == info(redis)["master_replid"]
+    follow(redis, ours)
+    assert full_syncs(ours) == 0
+
+
+def test_demotion_disconnects_blocked_clients(ours: Shardis, redis: Server) -> None:
+    commands = ["BLPOP", "a", 0], ["BLPOP", *"abcdefgh", 0], ["WAIT", 1, 0]
+    with contextlib.ExitStack() as stack:
+        clients = [stack.enter_context(ours.client(PATIENCE_SECONDS)) for _ in commands]
+        for client, command in zip(clients, commands, strict=True):
+            client.send(encode(*command))
+        await_info(ours, "clients", blocked_clients=len(commands))
+        follow(ours, redis)
+        call(redis, "RPUSH", "a", "x")
+        for client in clients:
+            assert client.read_to_end().startswith(b"-UNBLOCKED force unblock")
+    await_sync(redis, ours)
+
+
+def test_a_chained_replica_gets_the_primarys_bytes(ours: Shardis, redis: Server) -> None:
+    follow(ours, redis)
+    assert b"flags=M " in call(ours, "CLIENT", "LIST", "TYPE", "master")
+    with ManualReplica(ours) as chained:
+        assert chained.sync().replid == info(redis)["master_replid"]
+        assert call(ours, "CLIENT", "KILL", "TYPE", "master") == b":1\r\n"
+        write(redis)
+        chained.read_through(b"EXEC")
+        assert chained.offset == int(info(redis)["master_repl_offset"])
+        assert full_syncs(redis) == 1
+        call(ours, "REPLICAOF", "NO", "ONE")
+        chained.await_close()
+    with ManualReplica(ours) as again:
+        assert again.psync(chained.replid, chained.offset) == "+CONTINUE"
+        assert again.replid != chained.replid
+
+
+def test_a_shard_crash_with_an_aof_starts_a_new_history(ours: Shardis) -> None:
+    """The shard may have logged a write that it never published."""
+    with ManualReplica(ours) as replica:
+        replica.sync()
+        crash(ours, "shard1")
+        replica.await_close()
+    ours.wait_until_loaded()
+    assert info(ours)["master_replid2"] == "0" * 40
+    with ManualReplica(ours) as again:
+        assert again.psync(replica.replid, replica.offset) == "+FULLRESYNC"
+
+
+@pytest.mark.parametrize("process", ["shard0", "replicator"])
+def test_a_replica_syncs_again_after_a_crash(ours: Shardis, redis: Server, process: str) -> None:
+    write(redis)
+    follow(ours, redis)
+    crash(ours, process)
+    write(redis)
+    await_sync(redis, ours)
+    assert full_syncs(redis) >= 2
+
+
+@pytest.mark.slow
+def test_ping_fails_while_a_shard_is_stuck(ours: Shardis, redis: Server) -> None:
+    follow(redis, ours)
+    with processes.stopped(pid_of(ours, "shard1")):
+        until(lambda: call(ours, "PING") == b"-STUCK Shard 1 is not responding\r\n")
+        assert info(ours)["connected_slaves"] == "1"
+    until(ours.answers)
+
+
+@pytest.mark.parametrize("files", [AOF, pytest.param(SNAPSHOTS, marks=pytest.mark.slow)])
+def test_a_primary_resumes_after_a_clean_restart(redis: Server, files: tuple[str, ...]) -> None:
+    with running(*files) as primary:
+        follow(redis, primary)
+        write(primary)
+        call(primary, "DEBUG", "SET-ACTIVE-EXPIRE", 0)
+        call(primary, "SET", "expires while it is down", "1", "PX", 50)
+        restart(primary)
+        write(primary)
+        until(lambda: call(redis, "DBSIZE") == b":0\r\n")
+        await_sync(primary, redis)
+        assert full_syncs(primary) == 0
+
+
+@pytest.mark.parametrize("files", [pytest.param(AOF, marks=pytest.mark.slow), SNAPSHOTS])
+def test_a_replica_resumes_after_a_clean_restart(redis: Server, files: tuple[str, ...]) -> None:
+    with running(*files, "--replicaof", "127.0.0.1", str(redis.port)) as replica:
+        await_sync(redis, replica)
+        write(redis)
+        await_sync(redis, replica)
+        await_info(replica, "persistence", aof_rewrite_in_progress=0, aof_rewrite_scheduled=0)
+        restart(replica)
+        write(redis)
+        await_sync(redis, replica)
+        assert full_syncs(redis) == 1
+
+
+def test_an_old_id_holds_only_up_to_the_saved_offset() -> None:
+    with running() as primary:
+        with ManualReplica(primary) as replica:
+            saved = replica.sync().offset
+            until(lambda: call(primary, "SAVE") == OK)
+            write(primary)
+            replica.read_through(b"EXEC")
+        restart(primary, "NOSAVE", "NOW")
+        write(primary)
+        write(primary)
+        for offset, answer in ((saved, "+CONTINUE"), (replica.offset, "+FULLRESYNC")):
+            with ManualReplica(primary) as again:
+                assert again.psync(replica.replid, offset) == answer
+
+
+def test_a_shard_that_returns_empty_does_not_wipe_the_replica(redis: Server) -> None:
+    with running(*SNAPSHOTS) as primary:
+        write(primary)
+        follow(redis, primary)
+        digest = call(redis, "DEBUG", "DIGEST")
+        crash(primary, "shard0")
+        for command in (["PING"], ["GET", "a"], ["SET", "a", "1"], ["PSYNC", "?", "-1"], ["SAVE"]):
+            assert call(primary, *command).startswith(b"-DAMAGED")
+        restart(primary, wait=False)
+        await_info(primary, "default", damaged=1, loading=0)
+        assert not list(primary.directory.rglob("*.rdb"))
+        assert call(primary, "PSYNC", "?", -1).startswith(b"-DAMAGED")
+
+        # Redis has no link of its own, so it refuses the sync for now.
+        until(lambda: call(primary, "REPLICAOF", "127.0.0.1", redis.port) == OK)
+        assert info(primary)["slave_priority"] == "0"
+        assert call(primary, "REPLICAOF", "NO", "ONE").startswith(b"-DAMAGED")
+        call(redis, "REPLICAOF", "NO", "ONE")
+        await_sync(redis, primary)
+        assert call(primary, "DEBUG", "DIGEST") == digest
+        until(primary.answers)
+        assert not (primary.directory / "shardis-damaged").exists()
+
+
+def test_a_loss_can_be_accepted_afterwards_or_in_advance() -> None:
+    with running(shards=3) as primary:
+        crash(primary, "shard0")
+        assert "damaged" not in info(primary)  # it has never had a replica
+        with ManualReplica(primary) as replica:
+            replica.sync()
+        crash(primary, "shard1")
+        assert info(primary)["damaged_reason"] == "shard 1 crashed without a complete AOF"
+        assert as_json(primary, "accept-loss", "--yes") == {"damaged": False}
+        write(primary)
+        call(primary, "CONFIG", "SET", "shard-loss-policy", "continue")
+        crash(primary, "shard2")
+        assert call(primary, "SHARDIS", "ACCEPT-LOSS") == b"-ERR The dataset is not damaged\r\n"
+
+
+@pytest.mark.slow
+def test_config_rewrite_keeps_the_role(redis: Server, tmp_path: Path) -> None:
+    file = tmp_path / "shardis.conf"
+    file.touch()
+
+    class Configured(Shardis):
+        def command(self) -> list[str]:
+            words = super().command()
+            words.insert(words.index("--port"), str(file))
+            return words
+
+    server = Configured().start()
+    try:
+        follow(server, redis)
+        assert call(server, "CONFIG", "REWRITE") == OK
+        restart(server)
+        await_sync(redis, server)
+        call(server, "REPLICAOF", "NO", "ONE")
+        assert call(server, "CONFIG", "REWRITE") == OK
+        assert "replicaof" not in file.read_text()
+    finally:
+        server.kill()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("files", [AOF, ()])
+@pytest.mark.parametrize("role", ["primary", "replica"])
+def test_planned_restarts_and_upgrades_need_no_full_sync(
+    redis: Server, role: str, files: tuple[str, ...]
+) -> None:
+    with running(*files) as ours:
+        primary, replica = (ours, redis) if role == "primary" else (redis, ours)
+        follow(replica, primary)
+        write(primary)
+        await_info(ours, "persistence", aof_rewrite_in_progress=0, aof_rewrite_scheduled=0)
+        call(ours, "SHARDIS", "RESTART", 1, "worker 0", "worker 1", "shard 0", "shard 1")
+        until(
+            lambda: (
+                json.loads(call(ours, "SHARDIS", "RESTARTS").splitlines()[1])[0]["state"] == "done"
+            )
+        )
+        await_sync(primary, replica)
+        assert full_syncs(primary) == 1
+        call(primary, "CONFIG", "RESETSTAT")
+        write(primary)
+        successor = as_json(ours, "upgrade")["pid"]
+        try:
+            write(primary)
+            await_sync(primary, replica)
+            assert full_syncs(primary) == 0
+        finally:
+            os.kill(successor, signal.SIGKILL)

@@ -1,0 +1,155 @@
+"""Helpers for replication tests, including a replica whose every step the test controls."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import re
+import signal
+from collections.abc import Callable, Iterator
+from typing import Any, Final
+
+from tests.support.fake_server import eventually
+from tests.support.resp_client import encode
+from tests.support.servers import Configuration, Server, Shardis
+
+PATIENCE_SECONDS: Final = 60.0
+OK: Final = b"+OK\r\n"
+PROMPT: Final = ("--repl-diskless-sync-delay", "0", "--repl-ping-replica-period", "3600")
+"""Syncs start at once, and only writes move the offset."""
+
+
+@contextlib.contextmanager
+def running(*options: str, shards: int = 2, transport: str = "tcp") -> Iterator[Shardis]:
+    server = Shardis(Configuration(shards, extra=(*PROMPT, *options), transport=transport))
+    try:
+        server.start()
+        yield server
+        _, found, rest = server.log(10_000).partition("Traceback")
+        assert not found, rest[:3000]
+    finally:
+        print(server.log(60))
+        server.kill()
+
+
+def call(server: Server, *args: bytes | str | int) -> bytes:
+    with server.client(PATIENCE_SECONDS) as client:
+        return client.call(*args)
+
+
+def info(server: Server, section: str = "replication") -> dict[str, str]:
+    return dict(re.findall(r"^(\w+):(.*)\r$", call(server, "INFO", section).decode(), re.MULTILINE))
+
+
+def until(condition: Callable[[], Any]) -> Any:
+    """Poll, allowing for connections that a restarting process closes or refuses."""
+    return eventually(condition, PATIENCE_SECONDS)
+
+
+def await_info(server: Server, section: str = "replication", **fields: object) -> None:
+    wanted = {name: str(value) for name, value in fields.items()}
+    until(lambda: wanted.items() <= info(server, section).items())
+
+
+def await_sync(primary: Server, replica: Server) -> None:
+    """Wait until the replica has caught up, and check that the data is equal."""
+
+    def has_caught_up() -> bool:
+        ours, theirs = info(primary), info(replica)
+        names = "master_replid", "master_repl_offset"
+        is_up = theirs["master_link_status"] == "up"
+        is_listed = any(f"port={replica.port},state=online" in line for line in ours.values())
+        return is_up and is_listed and all(ours[name] == theirs[name] for name in names)
+
+    until(has_caught_up)
+    assert call(replica, "DEBUG", "DIGEST") == call(primary, "DEBUG", "DIGEST")
+
+
+def follow(replica: Server, primary: Server) -> None:
+    assert call(replica, "REPLICAOF", "127.0.0.1", primary.port) == OK
+    await_sync(primary, replica)
+
+
+def full_syncs(server: Server) -> int:
+    return int(info(server, "stats")["sync_full"])
+
+
+def pid_of(server: Server, name: str) -> int:
+    """Of "shard0", "worker1" or "replicator"."""
+    pid = int(re.findall(r"pid=(\d+)", info(server, "everything")[name])[0])
+    assert pid in server.pids()
+    return pid
+
+
+def crash(server: Server, name: str) -> None:
+    """Kill one process, and wait until its successor is up."""
+    pid = pid_of(server, name)
+    os.kill(pid, signal.SIGKILL)
+    until(lambda: re.match(rf"state=up,pid=(?!{pid},)", info(server, "everything")[name]))
+
+
+def restart(server: Server, *flags: str, wait: bool = True) -> None:
+    with server.client(PATIENCE_SECONDS) as client:
+        client.send(encode("SHUTDOWN", *flags))
+        assert client.read_to_end() == b""
+    assert server.process is not None
+    assert server.process.wait(PATIENCE_SECONDS) == 0
+    server.start(wait=wait)
+
+
+class ManualReplica:
+    """Reads and acknowledges only when told to. `offset` counts what it has read."""
+
+    def __init__(self, server: Server, *options: str | int) -> None:
+        self._client = server.client(PATIENCE_SECONDS)
+        assert self._client.call("REPLCONF", "capa", "psync2", *options) == OK
+        self._input = self._client.socket.makefile("rb")
+        self.replid, self.offset = "?", -2
+
+    def __enter__(self) -> ManualReplica:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._input.close()
+        self._client.close()
+
+    def send(self, data: bytes) -> None:
+        self._client.socket.sendall(data)
+
+    def psync(self, replid: str = "?", offset: int = -2) -> str:
+        """The first word of the answer."""
+        self.send(encode("PSYNC", replid, offset + 1))
+        word, *rest = self._line().decode().split()
+        self.replid = rest[0]
+        self.offset = int(rest[1]) if word == "+FULLRESYNC" else offset
+        return word
+
+    def sync(self) -> ManualReplica:
+        assert self.psync() == "+FULLRESYNC"
+        assert self._input.read(int(self._line()[1:])).startswith(b"REDIS00")
+        return self
+
+    def read_through(self, name: bytes) -> list[list[bytes]]:
+        """The commands up to the next one of this name."""
+        commands: list[list[bytes]] = []
+        while not commands or commands[-1][0].upper() != name:
+            count = int(self._line()[1:])
+            commands.append(
+                [self._input.read(int(self._line()[1:]) + 2)[:-2] for _ in range(count)]
+            )
+            self.offset += len(encode(*commands[-1]))
+        return commands
+
+    def ack(self, offset: int | None = None, fsynced: int = -1) -> None:
+        applied = self.offset if offset is None else offset
+        self.send(encode("REPLCONF", "ACK", applied, "FACK", fsynced))
+
+    def await_close(self) -> None:
+        with contextlib.suppress(ConnectionError):
+            self._input.read()
+
+    def _line(self) -> bytes:
+        while (line := self._input.readline()) == b"\n":
+            pass
+        assert line, "the server closed the connection"
+        return line
