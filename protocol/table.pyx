@@ -181,7 +181,8 @@ cdef class NativeTable:
         spec.key_access = ACCESS_VARIES
         if spec.key_spec_count == 1:
             spec.key_access = self.key_specs[first_spec].access
-        if any("variable_flags" in key.flags.lower().split() for key in keys):
+        if declared.name in ("SET", "BITFIELD") and any(
+                "variable_flags" in key.flags.lower().split() for key in keys):
             spec.key_access = ACCESS_OF_SET if declared.name == "SET" else ACCESS_OF_BITFIELD
         (first, last, step), movable = legacy_range(tuple(keys))
         spec.key_first, spec.key_last, spec.key_step = first, last, step

@@ -83,7 +83,11 @@ def made_by(context: Context, key: bytes) -> Iterator[Sequence[bytes]]:
             members = scanned(SetView.open(context, key).scan)
             yield from with_items(b"SADD", key, ((member,) for member in members))
         case b"hash":
-            yield from with_items(b"HMSET", key, scanned(HashView.open(context, key).scan))
+            view = HashView.open(context, key)
+            yield from with_items(b"HMSET", key, scanned(view.scan))
+            for field, _ in scanned(view.scan) if view.has_deadlines else ():
+                if deadline := view.deadline(field):
+                    yield b"HPEXPIREAT", key, b"%d" % deadline, b"FIELDS", b"1", field
         case b"zset":
             zset = ZsetView.open(context, key)
             pairs = in_order(zset.slice, len(zset))

@@ -10,6 +10,7 @@ from persistence.rdb.encode cimport (
     NODE_PLAIN, RDB_HASH, RDB_LIST_QUICKLIST_2, RDB_STREAM_LISTPACKS_3, RDB_VERSION, RDB_ZSET_2,
     encode_length,
 )
+from persistence.rdb.hash_ttls cimport RDB_HASH_METADATA
 from persistence.rdb.reader cimport Reader, Text, read_length, read_string, text_free
 from protocol.buffer cimport Buffer, buffer_append, buffer_free
 from protocol.numbers cimport format_double
@@ -92,6 +93,30 @@ cdef void add_scored(Words *words, Reader *reader) noexcept nogil:
     text_free(&member)
 
 
+cdef void log_timed_fields(PieceLog log, Reader *reader) noexcept:
+    """One HSET or HSETEX for each field of a hash with TTLs."""
+    cdef Store *store = log.keyspace.store
+    cdef uint64_t deadline
+    cdef Words pair
+    memset(&pair, 0, sizeof(pair))
+    while reader.p < reader.end:
+        deadline = read_length(reader)
+        pair.text.used = 0
+        if not add_text(&pair, reader) or not add_text(&pair, reader):
+            break
+        if deadline:
+            log._begin(8, b"HSETEX")
+            log_argument(store, b"PXAT", 4)
+            log_number(store, <int64_t>deadline)
+            log_argument(store, b"FIELDS", 6)
+            log_number(store, 1)
+        else:
+            log._begin(4, b"HSET")
+        log_words(store, &pair)
+        log_done(store)
+    buffer_free(&pair.text)
+
+
 @cython.final
 cdef class PieceLog:
     """What a key is logged as that comes in pieces. See the .pxd."""
@@ -112,6 +137,9 @@ cdef class PieceLog:
     cdef void add(self, int type, Reader *reader) noexcept:
         cdef const char *name = b"SADD"
         cdef Words words
+        if type == RDB_HASH_METADATA:
+            log_timed_fields(self, reader)
+            return
         memset(&words, 0, sizeof(words))
         while reader.p < reader.end and not reader.failed:
             if type == RDB_LIST_QUICKLIST_2:

@@ -16,6 +16,7 @@ from persistence.rdb.encode cimport RDB_VERSION
 from persistence.migration.parcel cimport (
     Contents, parcel_contents, parcel_is_large, parcel_put, parcel_write,
 )
+from persistence.rdb.hash_ttls cimport version_for
 from protocol.buffer cimport Buffer, buffer_append, buffer_free
 from protocol.native cimport prefetch
 from protocol.slots cimport key_slot
@@ -128,7 +129,7 @@ cdef void log_restore(Store *store, Buffer *scratch, const Head *head, const cha
                       const uint8_t *parcel) noexcept nogil:
     """What gives the key its value anywhere. It is not compressed: that would take too long."""
     cdef Contents contents
-    cdef uint16_t version = RDB_VERSION
+    cdef uint16_t version
     cdef uint64_t checksum
     if head.length == 0:
         log_command(store, head.database, 2)
@@ -137,6 +138,7 @@ cdef void log_restore(Store *store, Buffer *scratch, const Head *head, const cha
         log_done(store)
         return
     contents = parcel_contents(parcel, head.length)
+    version = version_for(contents.type, RDB_VERSION)
     scratch.used = 0
     buffer_append(scratch, &contents.type, 1)
     buffer_append(scratch, contents.value, contents.length)

@@ -5,6 +5,7 @@ from libc.stdint cimport INT32_MAX, INT64_MAX, UINT64_MAX, int64_t, uint8_t, uin
 from libc.stdlib cimport strtod
 from libc.string cimport memcpy, memset
 
+from persistence.rdb.decode_hash_ttls cimport add_timed_fields, decode_hash_ttls
 from persistence.rdb.decode_stream cimport decode_stream, decode_stream_piece
 from persistence.rdb.decoded cimport Decoded, Growing, type_of
 from persistence.rdb.encode cimport (
@@ -13,6 +14,7 @@ from persistence.rdb.encode cimport (
     RDB_SET_LISTPACK, RDB_STREAM_LISTPACKS_3, RDB_ZSET, RDB_ZSET_2, RDB_ZSET_LISTPACK,
     RDB_ZSET_ZIPLIST,
 )
+from persistence.rdb.hash_ttls cimport RDB_HASH_METADATA, WRITTEN_BASE, has_field_ttls
 from persistence.rdb.packs cimport (
     ZIP_END, ZIP_LONG, Zip, read_pack, zip_next, zip_open, zipmap_string,
 )
@@ -228,6 +230,8 @@ cdef void begin_hash(Store *store, uint32_t database, Hash *hash) noexcept nogil
     hash.pool = store_pool(store, database)
     hash.limits = &store.limits
     hash.rules = &store.dict_rules
+    hash.deadline_rules = &store.zset_rules
+    hash.now_ms = 0
 
 
 cdef bint add_pair(Hash *hash, const Text *field, const Text *value) noexcept nogil:
@@ -249,6 +253,17 @@ cdef bint decode_hash(Store *store, uint32_t database, Reader *reader,
     decoded.encoding = hash.encoding
     decoded.value = hash.value
     return is_whole(reader, count)
+
+
+cdef bint decode_timed_hash(Store *store, uint32_t database, uint8_t type, Reader *reader,
+                            Decoded *decoded) noexcept nogil:
+    cdef Hash hash
+    begin_hash(store, database, &hash)
+    hash_make(&hash)
+    cdef bint valid = decode_hash_ttls(&hash, type, reader)
+    decoded.encoding = hash.encoding
+    decoded.value = hash.value
+    return valid
 
 
 cdef bint decode_hash_zipmap(Store *store, uint32_t database, Reader *reader,
@@ -495,6 +510,8 @@ cdef bint decode_collection(Store *store, uint32_t database, uint8_t type, Reade
         return decode_set_listpack(store, database, reader, decoded)
     if type == RDB_HASH:
         return decode_hash(store, database, reader, decoded)
+    if has_field_ttls(type):
+        return decode_timed_hash(store, database, type, reader, decoded)
     if type == RDB_HASH_ZIPMAP:
         return decode_hash_zipmap(store, database, reader, decoded)
     if type == RDB_HASH_ZIPLIST or type == RDB_HASH_LISTPACK:
@@ -551,14 +568,17 @@ cdef bint decode_piece(Store *store, uint32_t database, uint8_t type, Reader *re
             set_make_as(&set, ENCODING_HT)
         add_members(&set, reader, &growing.left)
         keep_set(decoded, &set)
-    elif type == RDB_HASH:
+    elif type == RDB_HASH or type == RDB_HASH_METADATA:
         begin_hash(store, database, &hash)
         hash.encoding = decoded.encoding
         hash.value = decoded.value
         if begins:
             hash_make(&hash)
             hash_will_grow(&hash, UINT64_MAX, 0, 0)
-        add_pairs(&hash, reader, &growing.left)
+        if type == RDB_HASH:
+            add_pairs(&hash, reader, &growing.left)
+        else:
+            add_timed_fields(&hash, type, WRITTEN_BASE, reader, &growing.left)
         decoded.encoding = hash.encoding
         decoded.value = hash.value
     elif type == RDB_ZSET_2:

@@ -9,6 +9,7 @@ from persistence.rdb.encode cimport (
     RDB_STREAM_LISTPACKS, RDB_STREAM_LISTPACKS_2, RDB_STREAM_LISTPACKS_3, RDB_STRING, RDB_ZSET,
     RDB_ZSET_2, RDB_ZSET_LISTPACK, RDB_ZSET_ZIPLIST,
 )
+from persistence.rdb.hash_ttls cimport has_field_ttls
 from persistence.rdb.reader cimport Text
 from shards.types.kinds cimport (
     TYPE_HASH, TYPE_LIST, TYPE_SET, TYPE_STREAM, TYPE_STRING, TYPE_ZSET, EntryEncoding, EntryType,
@@ -39,7 +40,7 @@ cdef inline bint type_of(uint8_t type, EntryType *found) noexcept nogil:
             type == RDB_ZSET_LISTPACK):
         found[0] = TYPE_ZSET
     elif type == RDB_HASH or type == RDB_HASH_ZIPMAP or type == RDB_HASH_ZIPLIST or (
-            type == RDB_HASH_LISTPACK):
+            type == RDB_HASH_LISTPACK or has_field_ttls(type)):
         found[0] = TYPE_HASH
     elif type == RDB_STREAM_LISTPACKS or type == RDB_STREAM_LISTPACKS_2 or (
             type == RDB_STREAM_LISTPACKS_3 or type == RDB_STREAM_LISTPACKS_4) or (

@@ -13,6 +13,7 @@ from persistence.rdb.encode cimport (
     COMPRESS_NOT, COMPRESS_NOW, RDB_VERSION, RDB_VERSION_70, Compression, encode_for_70,
     encode_value, rdb_type,
 )
+from persistence.rdb.hash_ttls cimport version_for
 from persistence.rdb.reader cimport Reader
 from protocol.buffer cimport Buffer, buffer_append, buffer_free
 from protocol.native cimport load16, load64
@@ -70,7 +71,7 @@ cdef bytes payload(const Entry *entry, bint compressed, bint older=False, bytes 
     """A value as DUMP gives it, after `head`."""
     cdef Buffer out
     cdef uint8_t type = rdb_type(entry)
-    cdef uint16_t version = RDB_VERSION_70 if older else RDB_VERSION
+    cdef uint16_t version = version_for(type, RDB_VERSION_70 if older else RDB_VERSION)
     cdef size_t start = PyBytes_GET_SIZE(head)
     cdef Compression compression = COMPRESS_NOW if compressed else COMPRESS_NOT
     cdef uint64_t checksum

@@ -4,6 +4,7 @@ from libc.stdint cimport INT8_MAX, INT8_MIN, INT16_MAX, INT16_MIN, INT32_MAX, IN
 from libc.stdint cimport uint8_t, uint32_t, uint64_t
 from libc.string cimport memcpy, memmove, memset
 
+from persistence.rdb.hash_ttls cimport RDB_HASH_LISTPACK_EX, RDB_HASH_METADATA, WRITTEN_BASE
 from protocol.buffer cimport Buffer, buffer_append, buffer_reserve
 from protocol.numbers cimport format_int64
 from shards.keyspace.entry cimport (
@@ -11,13 +12,15 @@ from shards.keyspace.entry cimport (
     TYPE_ZSET, Entry, EntryEncoding, EntryType, entry_encoding, entry_pointer, entry_string,
     entry_type,
 )
+from shards.memory.allocation cimport Pool
 from shards.types.dict cimport Dict, DictItem, DictIterator, dict_count, dict_next
+from shards.types.field_ttls cimport ENCODING_LISTPACK_EX, dict_deadline, earliest_deadline, repack
 from shards.types.idtree cimport (
     Id, IdCursor, IdEntry, IdTree, idcursor_entry, idcursor_next, idtree_count, idtree_seek_first,
 )
 from shards.types.intset cimport Intset, intset_bytes
 from shards.types.listpack cimport (
-    Element, Listpack, listpack_first, listpack_get, listpack_length, listpack_next,
+    Element, Listpack, listpack_first, listpack_free, listpack_get, listpack_length, listpack_next,
     string_is_integer,
 )
 from shards.types.lzf cimport lzf_compress
@@ -181,7 +184,9 @@ cdef uint8_t rdb_type(const Entry *entry) noexcept nogil:
     if type == TYPE_ZSET:
         return RDB_ZSET_LISTPACK if encoding == ENCODING_LISTPACK else RDB_ZSET_2
     if type == TYPE_HASH:
-        return RDB_HASH_LISTPACK if encoding == ENCODING_LISTPACK else RDB_HASH
+        if earliest_deadline(encoding, entry_pointer(entry)):
+            return RDB_HASH_METADATA if encoding == ENCODING_HT else RDB_HASH_LISTPACK_EX
+        return RDB_HASH if encoding == ENCODING_HT else RDB_HASH_LISTPACK
     return RDB_STREAM_LISTPACKS_3
 
 
@@ -203,6 +208,8 @@ cdef void encode_value(Buffer *out, const Entry *entry, Compression compress) no
         encode_string(out, value, intset_bytes(<const Intset *>value), compress)
     elif encoding == ENCODING_LISTPACK:
         encode_pack(out, value, compress)
+    elif encoding == ENCODING_LISTPACK_EX:
+        encode_triples(out, <Listpack *>value, compress)
     elif type == TYPE_SET or type == TYPE_HASH:
         encode_dict(out, <const Dict *>value, type == TYPE_HASH, compress)
     elif type == TYPE_ZSET:
@@ -265,13 +272,33 @@ cdef void encode_list_node(Buffer *out, const QuicklistNode *node,
         encode_string(out, node.data, node.bytes, compress)
 
 
+cdef void encode_triples(Buffer *out, Listpack *pack, Compression compress) noexcept nogil:
+    """A small hash whose TTLs are all gone is written as a plain one, which Redis 7.2 reads."""
+    cdef int64_t earliest = earliest_deadline(ENCODING_LISTPACK_EX, pack)
+    cdef uint64_t total = 0
+    cdef Pool pool = Pool(0, &total, NULL)
+    if earliest:
+        buffer_append(out, &earliest, 8)
+        encode_pack(out, pack, compress)
+        return
+    pack = repack(&pool, pack, False)
+    encode_pack(out, pack, compress)
+    listpack_free(&pool, pack)
+
+
 cdef void encode_dict(Buffer *out, const Dict *dict, bint values,
                       Compression compress) noexcept nogil:
     cdef DictIterator iterator
     cdef DictItem item
+    cdef int64_t base = WRITTEN_BASE
+    cdef bint timed = earliest_deadline(ENCODING_HT, dict) != 0
+    if timed:
+        buffer_append(out, &base, 8)
     encode_length(out, dict_count(dict))
     memset(&iterator, 0, sizeof(iterator))
     while dict_next(dict, &iterator, &item):
+        if timed:
+            encode_length(out, <uint64_t>dict_deadline(dict, item.data, item.length))
         encode_string(out, item.data, item.length, compress)
         if values:
             encode_string(out, item.value, item.value_length, compress)

@@ -39,6 +39,10 @@ def merge(sources: Iterable[BinaryIO], target: Path) -> int:
     try:
         with temporary.open("wb") as output:
             copied = _Output(output)
+            sources = list(sources)
+            # Only the shards that hold field TTLs write the newer version.
+            signatures = [os.pread(source.fileno(), SIGNATURE_BYTES, 0) for source in sources]
+            copied.write(max(signatures, default=b""))
             for number, source in enumerate(sources):
                 _copy(source, copied, with_head=number == 0)
             copied.write(END)
@@ -105,7 +109,7 @@ def _copy(file: BinaryIO, output: _Output, *, with_head: bool) -> None:
         if not piece:
             raise MergeError(f"{path} is truncated")
         sum_of_file = checksum(piece, sum_of_file)
-        wanted = piece if with_head else piece[max(0, start - seen) :]
+        wanted = piece[max(0, (SIGNATURE_BYTES if with_head else start) - seen) :]
         if wanted:
             output.write(wanted)
         seen += len(piece)

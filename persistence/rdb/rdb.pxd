@@ -40,7 +40,8 @@ cdef struct RdbWriter:
     bint idle                   # how long a key was not used is written: the policy is an LRU one
     int64_t database            # the one selected last, logical; -1: none
 
-cdef void write_signature(RdbWriter *writer) noexcept nogil
+# Version 11, or 12 if the store has hashes with field TTLs.
+cdef void write_signature(RdbWriter *writer, const Store *store) noexcept nogil
 cdef void write_aux(RdbWriter *writer, const char *name, size_t name_n, const char *value,
                     size_t value_n) noexcept nogil
 cdef void write_library(RdbWriter *writer, const char *text, size_t n) noexcept nogil

@@ -1,26 +1,31 @@
 """Writing RDB files; see rdb.pxd."""
 
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
+from libc.stdio cimport snprintf
 
 from persistence.rdb.encode cimport (
     RDB_VERSION, encode_length, encode_string, encode_value, rdb_type,
 )
+from persistence.rdb.hash_ttls cimport RDB_VERSION_FIELD_TTLS
 from protocol.buffer cimport buffer_append, buffer_reserve
 from protocol.native cimport store64
 from shards.keyspace.entry cimport EXPIRE_NONE, Entry, entry_expire_ms, entry_key
+from shards.keyspace.field_index cimport indexed_hashes
 from shards.keyspace.store cimport Store, store_frequency, store_idle_seconds
-
-cdef bytes SIGNATURE = b"REDIS%04d" % <int>RDB_VERSION
-cdef char signature[9]
-for _at in range(9):
-    signature[_at] = SIGNATURE[_at]
 
 
 cdef inline void append_byte(RdbWriter *writer, uint8_t byte) noexcept nogil:
     buffer_append(&writer.text.out, &byte, 1)
 
 
-cdef void write_signature(RdbWriter *writer) noexcept nogil:
+cdef void write_signature(RdbWriter *writer, const Store *store) noexcept nogil:
+    cdef char signature[24]
+    cdef int version = RDB_VERSION
+    cdef uint32_t i
+    for i in range(store.database_count):
+        if indexed_hashes(store.databases[i]):
+            version = RDB_VERSION_FIELD_TTLS
+    snprintf(signature, sizeof(signature), "REDIS%04d", version)
     buffer_append(&writer.text.out, signature, SIGNATURE_BYTES)
 
 

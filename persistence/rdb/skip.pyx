@@ -8,6 +8,7 @@ from persistence.rdb.encode cimport (
     RDB_HASH, RDB_LIST, RDB_LIST_QUICKLIST, RDB_LIST_QUICKLIST_2, RDB_SET, RDB_STREAM_LISTPACKS,
     RDB_STREAM_LISTPACKS_3, RDB_ZSET, RDB_ZSET_2, STRING_INT8, STRING_INT32, STRING_LZF,
 )
+from persistence.rdb.hash_ttls cimport RDB_HASH_VALKEY, has_base, has_field_ttls, is_listpack_ex
 from persistence.rdb.reader cimport Reader, length_or_form, read_double_text, read_length, take
 from shards.types.idtree cimport Id
 from shards.types.kinds cimport TYPE_STREAM, EntryType
@@ -91,6 +92,22 @@ cdef void skip_stream(uint8_t type, Reader *reader) noexcept nogil:
         skip_producers(reader)
 
 
+cdef void skip_timed_hash(uint8_t type, Reader *reader) noexcept nogil:
+    if has_base(type):
+        take(reader, 8)
+    if is_listpack_ex(type):
+        skip_string(reader)
+        return
+    cdef uint64_t count = read_length(reader)
+    while count and not reader.failed:
+        count -= 1
+        if type != RDB_HASH_VALKEY:
+            read_length(reader)
+        skip_strings(reader, 1, 2)
+        if type == RDB_HASH_VALKEY:
+            take(reader, 8)
+
+
 cdef bint skip_value(uint8_t type, Reader *reader) noexcept nogil:
     cdef EntryType found
     cdef uint64_t count
@@ -100,6 +117,8 @@ cdef bint skip_value(uint8_t type, Reader *reader) noexcept nogil:
         skip_stream(type, reader)
     elif type == RDB_LIST or type == RDB_SET or type == RDB_LIST_QUICKLIST:
         skip_strings(reader, read_length(reader), 1)
+    elif has_field_ttls(type):
+        skip_timed_hash(type, reader)
     elif type == RDB_HASH:
         skip_strings(reader, read_length(reader), 2)
     elif type == RDB_ZSET or type == RDB_ZSET_2 or type == RDB_LIST_QUICKLIST_2:

@@ -50,6 +50,7 @@ cdef struct Frozen:
     size_t copied_bytes         # of parts that are not written yet
     size_t length               # of a string
     Compression compress
+    bint timed                  # a hash that had field TTLs at that moment
     bint kept                   # by its owner: the structure is ours, nobody else has it
 
 # Whether a value is better written so: it is neither small nor of a kind that goes in one step.

@@ -8,13 +8,16 @@ from persistence.rdb.encode cimport (
     COMPRESS_NOT, Compression, encode_length, encode_list_node, encode_member, encode_stream_node,
     encode_string,
 )
+from persistence.rdb.hash_ttls cimport WRITTEN_BASE
 from persistence.rdb.rdb cimport RdbWriter, write_label
 from protocol.buffer cimport buffer_append, buffer_free
 from protocol.native cimport out_of_memory, prefetch
 from shards.keyspace.entry cimport entry_blob, entry_encoding, entry_pointer, entry_type
+from shards.keyspace.field_index cimport entry_field_deadline
 from shards.memory.allocation cimport Pool
 from shards.memory.blob cimport BLOB_PART_BYTES, Blob, blob_references, blob_release, blob_retain
 from shards.types.dict cimport DICT_HASH, Block, Dict, DictItem, dict_count, dict_place, dict_visit
+from shards.types.field_ttls cimport dict_deadline
 from shards.types.idtree cimport (
     Id, IdCursor, idcursor_entry, idcursor_next, idtree_count, idtree_seek_first,
 )
@@ -38,6 +41,7 @@ cdef struct PartCopy:           # a node of a list, encoded, or bytes of a strin
 cdef struct Target:             # where dict_visit writes to
     Buffer *out
     bint values
+    const Dict *timed           # whose deadlines are written, or NULL
     Compression compress
 
 
@@ -158,6 +162,8 @@ cdef inline bint is_done(const Frozen *frozen, uint32_t bucket) noexcept nogil:
 
 cdef void write_item(void *context, const DictItem *item) noexcept nogil:
     cdef Target *target = <Target *>context
+    if target.timed != NULL:
+        encode_length(target.out, <uint64_t>dict_deadline(target.timed, item.data, item.length))
     encode_string(target.out, item.data, item.length, target.compress)
     if target.values:
         encode_string(target.out, item.value, item.value_length, target.compress)
@@ -172,6 +178,7 @@ cdef void write_bucket(const Frozen *frozen, Buffer *out, uint32_t bucket,
         return
     target.out = out
     target.values = dict.kind == DICT_HASH
+    target.timed = dict if frozen.timed else NULL
     target.compress = compress
     dict_visit(dict, block, write_item, &target)
 
@@ -267,6 +274,7 @@ cdef Frozen *frozen_new(const Store *store, uint32_t database, const Entry *entr
                         Compression compress) noexcept nogil:
     cdef Frozen *frozen = <Frozen *>calloc(1, sizeof(Frozen))
     cdef RdbWriter writer
+    cdef uint64_t base = WRITTEN_BASE
     if frozen == NULL:
         out_of_memory(sizeof(Frozen))
     frozen.structure = entry_pointer(entry)
@@ -279,6 +287,9 @@ cdef Frozen *frozen_new(const Store *store, uint32_t database, const Entry *entr
     writer.idle = idle
     writer.database = database
     write_label(&writer, store, database, entry)
+    frozen.timed = entry_field_deadline(entry) != 0
+    if frozen.timed:
+        buffer_append(&writer.text.out, &base, 8)
     encode_length(&writer.text.out, frozen_length(frozen))
     frozen.label = writer.text.out
     note_parts(frozen)

@@ -589,7 +589,7 @@ cdef class Snapshot:
             part.expiring = database.expiring_size
             walk.order[part.rank] = physical
             self.keys += database.size
-        write_signature(&walk.writer)
+        write_signature(&walk.writer, walk.store)
         for name, value in aux:
             write_aux(&walk.writer, name, len(name), value, len(value))
         for text in libraries:

@@ -26,6 +26,7 @@ BAD_TYPE = (
     b" Note that u64 is not supported but i64 is."
 )
 OPERATIONS = {b"AND": bits.AND, b"OR": bits.OR, b"XOR": bits.XOR, b"NOT": bits.NOT}
+AGAINST_THE_REST = (b"DIFF", b"DIFF1", b"ANDOR")  # the first source against the OR of the others
 
 
 def bit_offset(ctx: Context, argument: bytes, width: int = 0) -> int:
@@ -159,6 +160,26 @@ def bitpos(ctx: Context, args: list[bytes], reply: Reply) -> None:
     reply.integer(position)
 
 
+def without(string: bytes, mask: bytes) -> bytes:
+    return bits.combine(bits.XOR, [string, bits.combine(bits.AND, [string, mask])])
+
+
+def combined(name: bytes, strings: list[bytes]) -> bytes:
+    """The result of a BITOP operator, as long as the longest source."""
+    if name in OPERATIONS:
+        return bits.combine(OPERATIONS[name], strings)
+    if name == b"ONE":
+        seen = twice = b""
+        for string in strings:
+            twice = bits.combine(bits.OR, [twice, bits.combine(bits.AND, [seen, string])])
+            seen = bits.combine(bits.OR, [seen, string])
+        return bits.combine(bits.XOR, [seen, twice])
+    first, rest = strings[0], bits.combine(bits.OR, strings[1:])
+    if name == b"ANDOR":
+        return bits.combine(bits.AND, [first, rest])
+    return without(first, rest) if name == b"DIFF" else without(rest, first)
+
+
 @command(
     "BITOP",
     arity=-4,
@@ -168,13 +189,15 @@ def bitpos(ctx: Context, args: list[bytes], reply: Reply) -> None:
 )
 def bitop(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Combine strings bit by bit and store the result. O(N) for N bytes."""
-    operation = OPERATIONS.get(word(args[1]))
-    if operation is None:
+    name = word(args[1])
+    if name not in (*OPERATIONS, *AGAINST_THE_REST, b"ONE"):
         raise CommandError(SYNTAX)
-    if operation == bits.NOT and len(args) != 4:
+    if name == b"NOT" and len(args) != 4:
         raise CommandError(b"ERR BITOP NOT must be called with a single source key.")
+    if name in AGAINST_THE_REST and len(args) < 5:
+        raise CommandError(b"ERR BITOP %s must be called with at least two source keys." % name)
     target = args[2]
-    result = bits.combine(operation, [ctx.read_string(key) or b"" for key in args[3:]])
+    result = combined(name, [ctx.read_string(key) or b"" for key in args[3:]])
 
     if result:
         ctx.set_string(target, result, raw=True)

@@ -32,7 +32,9 @@ LOOK = Keys(1, flags="RO")
 UPDATE = Keys(1, flags="RW update")
 CHANGE = Keys(1, flags="RW access update")
 
-HSCAN_OPTIONS = Options(Option(b"COUNT", count_of_keys), Option(b"MATCH", as_is))
+HSCAN_OPTIONS = Options(
+    Option(b"COUNT", count_of_keys), Option(b"MATCH", as_is), Option(b"NOVALUES")
+)
 
 SPARSE_SHARE = 3  # so many times fewer fields than there are: they are drawn one by one
 
@@ -201,7 +203,7 @@ def hdel(ctx: Context, args: list[bytes], reply: Reply) -> None:
     deleted = view.delete(args[2:])
     if deleted:
         ctx.changed(args[1], b"hdel", deleted)
-        if not len(view):
+        if not view.exists:
             ctx.notify(args[1], b"del")
     reply.integer(deleted)
 
@@ -256,7 +258,10 @@ def hincrbyfloat(ctx: Context, args: list[bytes], reply: Reply) -> None:
         raise
 
     view.set(field, result)
-    ctx.propagate([b"HSET", key, field, result])
+    if view.deadline(field):
+        ctx.propagate([b"HSETEX", key, b"KEEPTTL", b"FIELDS", b"1", field, result])
+    else:
+        ctx.propagate([b"HSET", key, field, result])
     ctx.changed(key, b"hincrbyfloat")
     reply.bulk(result)
 
@@ -351,6 +356,7 @@ def hscan(ctx: Context, args: list[bytes], reply: Reply) -> None:
     cursor = scan_cursor(args[2])
     view = HashView.open(ctx, args[1])
     pairs: list[Pair] = []
+    options = {}
     if len(view):
         options = HSCAN_OPTIONS.parse(args, 3)
         cursor, pairs = view.scan(cursor, options.get(b"COUNT", SCAN_COUNT))
@@ -361,4 +367,7 @@ def hscan(ctx: Context, args: list[bytes], reply: Reply) -> None:
         cursor = 0
     reply.array(2)
     reply.bulk(b"%d" % cursor)
-    reply.bulks([text for pair in pairs for text in pair])
+    if b"NOVALUES" in options:
+        reply.bulks([field for field, _ in pairs])
+    else:
+        reply.bulks([text for pair in pairs for text in pair])

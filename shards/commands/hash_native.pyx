@@ -14,7 +14,7 @@ from shards.lane.handler cimport (
     NATIVE_DECLINED, NATIVE_DONE, Arg, Argv, NativeLane, Shard, shard_changed, shard_notify,
 )
 from shards.keyspace.keyspace cimport (
-    EXPIRE_NONE, ENCODING_LISTPACK, TYPE_HASH, Entry, entry_type, store_drop_if_empty, store_random,
+    EXPIRE_NONE, ENCODING_HT, TYPE_HASH, Entry, entry_type, store_drop_if_empty, store_random,
     store_changing, store_find, store_is_expired, store_read, store_set_value, store_touch,
     store_write,
 )
@@ -22,7 +22,10 @@ from shards.types.hash cimport (
     HASH_INCREMENTED, Hash, HashItem, HashIterator, hash_delete, hash_get, hash_has, hash_increment,
     hash_length, hash_make, hash_next, hash_random, hash_set, hash_will_grow,
 )
-from shards.views.hash cimport hash_load, hash_store
+from shards.views.field_expiry cimport (
+    expire_for_read, expire_for_write, expire_named, has_due_fields,
+)
+from shards.views.hash_entry cimport hash_load, hash_store
 
 
 cdef enum:
@@ -46,6 +49,8 @@ cdef inline Opened refuse(Buffer *out) noexcept nogil:
 
 cdef inline Opened open_to_read(Shard *shard, const Argv *argv, Buffer *out, Hash *hash) noexcept:
     cdef Entry *entry = store_read(shard.store, &argv.key, True)
+    if has_due_fields(shard.store, entry):
+        entry = expire_for_read(shard.store, &argv.key, entry)
     if entry == NULL:
         return MISSING
     if unlikely(entry_type(entry) != TYPE_HASH):
@@ -54,9 +59,22 @@ cdef inline Opened open_to_read(Shard *shard, const Argv *argv, Buffer *out, Has
     return OPENED
 
 
+cdef inline Entry *entry_to_write(Shard *shard, const Argv *argv) noexcept:
+    """The key's entry, in which no argument names an expired field any more."""
+    cdef Entry *entry = store_write(shard.store, &argv.key)
+    cdef uint32_t i = 2
+    if has_due_fields(shard.store, entry):
+        entry = expire_for_write(shard.store, &argv.key, entry)
+        while i < argv.argc and has_due_fields(shard.store, entry):
+            entry = expire_named(
+                shard.store, &argv.key, entry, argv.args[i].data, argv.args[i].length)
+            i += 1
+    return entry
+
+
 cdef inline Opened open_to_write(Shard *shard, const Argv *argv, Buffer *out, Entry **entry,
                                  Hash *hash) noexcept:
-    entry[0] = store_write(shard.store, &argv.key)
+    entry[0] = entry_to_write(shard, argv)
     if entry[0] != NULL and unlikely(entry_type(entry[0]) != TYPE_HASH):
         return refuse(out)
     hash_load(shard.store, &argv.key, entry[0], hash)
@@ -66,7 +84,7 @@ cdef inline Opened open_to_write(Shard *shard, const Argv *argv, Buffer *out, En
 cdef inline void save(Shard *shard, const Argv *argv, Entry *entry, const Hash *hash) noexcept:
     """Put a hash that is not empty back, or as a new key's value."""
     if likely(entry != NULL):
-        hash_store(entry, hash)
+        hash_store(shard.store, &argv.key, entry, hash)
     else:
         store_set_value(shard.store, &argv.key, TYPE_HASH, hash.encoding, hash.value, EXPIRE_NONE)
 
@@ -115,7 +133,7 @@ cdef int hmset(Shard *shard, const Argv *argv, Buffer *out) noexcept:
 
 
 cdef int hsetnx(Shard *shard, const Argv *argv, Buffer *out) noexcept:
-    cdef Entry *entry = store_write(shard.store, &argv.key)
+    cdef Entry *entry = entry_to_write(shard, argv)
     cdef Hash hash
     if entry != NULL:
         if unlikely(entry_type(entry) != TYPE_HASH):
@@ -257,7 +275,7 @@ cdef int hdel(Shard *shard, const Argv *argv, Buffer *out) noexcept:
                 if hash_length(&hash) == 0:
                     break
         if deleted:
-            hash_store(entry, &hash)
+            hash_store(shard.store, &argv.key, entry, &hash)
             emptied = store_drop_if_empty(shard.store, &argv.key, entry)
             shard_changed(shard, &argv.key, EVENT_HDEL, <uint64_t>deleted)
             if emptied:
@@ -280,6 +298,8 @@ cdef int hincrby(Shard *shard, const Argv *argv, Buffer *out) noexcept:
         store_touch(shard.store, entry)
         refuse(out)
         return NATIVE_DONE
+    if has_due_fields(shard.store, entry):
+        return NATIVE_DECLINED
     store_changing(shard.store, &argv.key)
     hash_load(shard.store, &argv.key, entry, &hash)
     if entry == NULL:
@@ -361,7 +381,7 @@ cdef int hrandfield(Shard *shard, const Argv *argv, Buffer *out) noexcept:
     if unlikely(opened == WRONG):
         return NATIVE_DONE
     if argv.argc == 2:
-        if opened == MISSING:
+        if opened == MISSING or hash_length(&hash) == 0:
             reply_null(out, shard.resp)
         else:
             hash_random(&hash, store_random(shard.store), &item)
@@ -379,7 +399,7 @@ cdef int hrandfield(Shard *shard, const Argv *argv, Buffer *out) noexcept:
         reply_drawn(shard, &item, with_values, out)
         count += 1
     if count > 0:
-        if hash.encoding == ENCODING_LISTPACK or <uint64_t>count * SPARSE_SHARE > length:
+        if hash.encoding != ENCODING_HT or <uint64_t>count * SPARSE_SHARE > length:
             reply_sample(shard, &hash, <uint64_t>count, with_values, out)
         else:
             reply_few(shard, &hash, <uint64_t>count, with_values, out)

@@ -20,6 +20,7 @@ from protocol.help import help_reply
 from protocol.numbers import parse_int64
 from protocol.reply import Reply
 from shards.arguments.options import INT64_MAX, INT64_MIN, int64, word
+from shards.commands.stream_references import POLICIES, References
 from shards.lane.effects import GROUP_STATE
 from shards.views.stream import HIGHEST, LOWEST, StreamView, fits, node_entries_max
 
@@ -166,6 +167,14 @@ class Trimming:
     create: bool = True  # XADD without NOMKSTREAM
     threshold_at: int = 0  # the index of how many or which id are to stay
     id_at: int = 0  # XADD: the index of the id
+    strategy_at: int = 0  # the index of MAXLEN or MINID
+    policy: bytes = b""  # KEEPREF, DELREF or ACKED
+    last_trimmed: StreamId | None = None  # set by a trim with DELREF or ACKED
+
+    @property
+    def is_rewritten(self) -> bool:
+        """Whether the result depends on the node layout, so that `logged` must be used."""
+        return self.whole_nodes or self.last_trimmed is not None
 
     @property
     def given(self) -> bool:
@@ -173,6 +182,10 @@ class Trimming:
 
     def apply(self, view: StreamView) -> int:
         """How many entries went."""
+        if self.policy in (b"DELREF", b"ACKED") and self.given:
+            references = References(view, self.policy)
+            count, self.last_trimmed = references.trim(self.length or 0, self.id, self.limit)
+            return count
         if self.length is not None:
             return view.trim_length(self.length, whole_nodes=self.whole_nodes, limit=self.limit)
         if self.id is not None:
@@ -188,6 +201,10 @@ class Trimming:
                 words[self.threshold_at] = b"%d" % view.length
             else:
                 words[self.threshold_at] = shown(view.edge_id)
+        if self.last_trimmed is not None:
+            to_the_end = self.last_trimmed == HIGHEST
+            words[self.strategy_at] = b"MAXLEN" if to_the_end else b"MINID"
+            words[self.threshold_at] = b"0" if to_the_end else shown(following(self.last_trimmed))
         return words
 
 
@@ -204,6 +221,7 @@ def parse_trimming(ctx: Context, args: list[bytes], adding: bool) -> Trimming:
             if found.given:
                 raise CommandError(TWO_STRATEGIES)
             found.whole_nodes = False
+            found.strategy_at = index
             if more >= 2 and text(args[index + 1]) in (b"~", b"="):
                 found.whole_nodes = text(args[index + 1]) == b"~"
                 index += 1
@@ -221,6 +239,8 @@ def parse_trimming(ctx: Context, args: list[bytes], adding: bool) -> Trimming:
             if found.limit < 0:
                 raise CommandError(b"ERR The LIMIT argument must be >= 0.")
             limit_given = True
+        elif option in POLICIES and not found.policy:
+            found.policy = option
         elif adding and option == b"NOMKSTREAM":
             found.create = False
         elif adding and ctx.replaying and option in (b"IDMP", b"IDMPAUTO") and more > 2:
@@ -310,7 +330,7 @@ def xadd(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
     view.append(id, items)
     trimmed = trimming.apply(view)
-    if trimming.whole_nodes or None in given:
+    if trimming.is_rewritten or None in given:
         logged = trimming.logged(view, args)
         if None in given:
             logged[trimming.id_at] = shown(id)
@@ -337,7 +357,7 @@ def xtrim(ctx: Context, args: list[bytes], reply: Reply) -> None:
     trimmed = 0 if view is None else trimming.apply(view)
     if trimmed:
         assert view is not None
-        if trimming.whole_nodes:
+        if trimming.is_rewritten:
             ctx.propagate(trimming.logged(view, args))
         else:
             ctx.propagate_raw()
@@ -599,6 +619,10 @@ def xread(ctx: Context, args: list[bytes], reply: Reply) -> None:
             continue  # nothing is after it
         if text(argument) == b">":
             raise CommandError(NEW_WITHOUT_GROUP)
+        if text(argument) == b"+":
+            if view is not None and (top := view.top()) is not None:
+                found.append((key, view, top))
+            continue
         id = strict_id(argument)
         if view is not None:
             top = view.top()

@@ -8,7 +8,9 @@ from typing import TYPE_CHECKING, Any
 from protocol.commands import F, Keys, Request, Response, command
 from protocol.errors import WRONG_TYPE, CommandError, wrong_count
 from protocol.numbers import add_long_doubles
-from shards.arguments.options import INT64_MAX, INT64_MIN, Option, Options, as_is, int64
+from shards.arguments.fields import EXPIRIES, positive
+from shards.arguments.options import INT32_MAX, INT64_MAX, INT64_MIN, Option, Options, as_is, int64
+from shards.commands.string_compare import COMPARISONS, holds
 from shards.kernels.lcs import align
 
 if TYPE_CHECKING:
@@ -27,9 +29,6 @@ READ = Keys(1, flags="RO access")
 UPDATE = Keys(1, flags="RW access update")
 OVERWRITE = Keys(1, flags="OW update")
 
-# Every way to give an expiry shuts out the others, but not itself: the last one counts.
-EXPIRIES = (b"EX", b"PX", b"EXAT", b"PXAT")
-
 
 def expiry_options(*others: bytes) -> list[Option]:
     """EX, PX, EXAT and PXAT: each is refused after another of them, or after `others`."""
@@ -45,6 +44,10 @@ SET_OPTIONS = Options(
     Option(b"GET"),
     Option(b"KEEPTTL", excludes=EXPIRIES),
     *expiry_options(b"KEEPTTL"),
+    *(Option(name, as_is, (b"NX", b"XX", *{*COMPARISONS} - {name})) for name in COMPARISONS),
+)
+MSETEX_OPTIONS = Options(
+    *(SET_OPTIONS.by_name[name] for name in (b"NX", b"XX", b"KEEPTTL", *EXPIRIES))
 )
 GETEX_OPTIONS = Options(Option(b"PERSIST", excludes=EXPIRIES), *expiry_options(b"PERSIST"))
 LCS_OPTIONS = Options(
@@ -52,7 +55,7 @@ LCS_OPTIONS = Options(
 )
 
 
-def expire_time(ctx: Context, name: bytes, kind: bytes, argument: bytes) -> int:
+def expire_time(now_ms: int, name: bytes, kind: bytes, argument: bytes) -> int:
     """The Unix time in ms that an EX, PX, EXAT or PXAT argument means for the command `name`."""
     value = int64(argument)
     limit = INT64_MAX // 1000 if kind in (b"EX", b"EXAT") else INT64_MAX
@@ -60,17 +63,17 @@ def expire_time(ctx: Context, name: bytes, kind: bytes, argument: bytes) -> int:
         if kind in (b"EX", b"EXAT"):
             value *= 1000
         if kind in (b"EX", b"PX"):
-            value += ctx.now_ms
+            value += now_ms
         if value <= INT64_MAX:
             return value
     raise CommandError(b"ERR invalid expire time in '%s' command" % name)
 
 
-def given_expiry(ctx: Context, name: bytes, options: dict[bytes, Any]) -> tuple[bytes, int] | None:
+def given_expiry(now_ms: int, name: bytes, options: dict[bytes, Any]) -> tuple[bytes, int] | None:
     """Which expiry option was given and the time it means; None without one."""
     for kind in EXPIRIES:
         if kind in options:
-            return kind, expire_time(ctx, name, kind, options[kind])
+            return kind, expire_time(now_ms, name, kind, options[kind])
     return None
 
 
@@ -89,6 +92,20 @@ def store(ctx: Context, key: bytes, value: bytes, expire_ms: int | None, verbati
     ctx.notify(key, b"expire")
 
 
+def expiry_of(expiry: tuple[bytes, int] | None, options: dict[bytes, Any]) -> int:
+    """A time, EXPIRE_KEEP or EXPIRE_NONE."""
+    return expiry[1] if expiry else EXPIRE_KEEP if b"KEEPTTL" in options else EXPIRE_NONE
+
+
+def store_as_set(ctx: Context, key: bytes, value: bytes, expire_ms: int) -> None:
+    """Set a key and log it as an unconditional SET, which any Redis or Valkey can replay."""
+    ctx.set_string(key, value, expire_ms)
+    logged = [b"SET", key, value]
+    if expire_ms != EXPIRE_NONE:
+        logged += [b"KEEPTTL"] if expire_ms == EXPIRE_KEEP else [b"PXAT", b"%d" % expire_ms]
+    ctx.propagate(logged)
+
+
 @command(
     "SET",
     arity=-3,
@@ -103,7 +120,7 @@ def set_(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Set a key to a string, whatever it held, and optionally its expiry. O(1)."""
     key, value = args[1], args[2]
     options = SET_OPTIONS.parse(args, 3)
-    expiry = given_expiry(ctx, b"set", options)
+    expiry = given_expiry(ctx.now_ms, b"set", options)
 
     get = b"GET" in options
     old = ctx.read_string(key) if get else None
@@ -114,7 +131,16 @@ def set_(ctx: Context, args: list[bytes], reply: Reply) -> None:
             reply.bulk_or_null(old)
             return
 
-    if expiry is not None:
+    if compared := options.keys() & COMPARISONS:
+        (comparison,) = compared
+        if not holds(comparison, options[comparison], old if get else ctx.write_string(key)):
+            reply.bulk_or_null(old)
+            return
+        store_as_set(ctx, key, value, expiry_of(expiry, options))
+        ctx.changed(key, b"set")
+        if expiry is not None:
+            ctx.notify(key, b"expire")
+    elif expiry is not None:
         store(ctx, key, value, expiry[1], verbatim=expiry[0] == b"PXAT")
     else:
         ctx.set_string(key, value, EXPIRE_KEEP if b"KEEPTTL" in options else EXPIRE_NONE)
@@ -155,7 +181,7 @@ def setnx(ctx: Context, args: list[bytes], reply: Reply) -> None:
 )
 def setex(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Set a key to a string that expires after some seconds. O(1)."""
-    expire_ms = expire_time(ctx, b"setex", b"EX", args[2])
+    expire_ms = expire_time(ctx.now_ms, b"setex", b"EX", args[2])
     store(ctx, args[1], args[3], expire_ms, verbatim=False)
     reply.ok()
 
@@ -168,7 +194,7 @@ def setex(ctx: Context, args: list[bytes], reply: Reply) -> None:
 )
 def psetex(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Set a key to a string that expires after some milliseconds. O(1)."""
-    expire_ms = expire_time(ctx, b"psetex", b"PX", args[2])
+    expire_ms = expire_time(ctx.now_ms, b"psetex", b"PX", args[2])
     store(ctx, args[1], args[3], expire_ms, verbatim=False)
     reply.ok()
 
@@ -232,7 +258,7 @@ def getex(ctx: Context, args: list[bytes], reply: Reply) -> None:
     if value is None:
         reply.null()
         return
-    expiry = given_expiry(ctx, b"getex", options)
+    expiry = given_expiry(ctx.now_ms, b"getex", options)
 
     if expiry is not None:
         kind, expire_ms = expiry
@@ -465,6 +491,39 @@ def msetnx(ctx: Context, args: list[bytes], reply: Reply) -> None:
         return
     for key, value in wanted:
         store(ctx, key, value, None, verbatim=True)
+    reply.integer(1)
+
+
+def parse_msetex(args: list[bytes], now_ms: int) -> tuple[int, bool | None, int]:
+    """Where the pairs end, whether the keys must exist (None: either), and their expiry."""
+    end = 2 + 2 * positive(args[1], b"ERR invalid numkeys value", INT32_MAX)
+    if end > len(args):
+        raise CommandError(b"ERR wrong number of key-value pairs")
+    options = MSETEX_OPTIONS.parse(args, end)
+    must_exist = True if b"XX" in options else False if b"NX" in options else None
+    return end, must_exist, expiry_of(given_expiry(now_ms, b"msetex", options), options)
+
+
+@command(
+    "MSETEX",
+    arity=-4,
+    flags=F.WRITE | F.DENYOOM,
+    keys=Keys(2, step=2, count_at=1, flags="OW update"),
+    # For clients only: the server must not split a conditional write as it does MSET.
+    tips=("request_policy:multi_shard", "response_policy:all_succeeded"),
+)
+def msetex(ctx: Context, args: list[bytes], reply: Reply) -> None:
+    """Set several keys with one expiry, optionally if all or none exist. O(N) for N keys."""
+    end, must_exist, expire_ms = parse_msetex(args, ctx.now_ms)
+    keys = args[2:end:2]
+    if must_exist is not None and any(ctx.exists(key, write=True) != must_exist for key in keys):
+        reply.integer(0)
+        return
+    for key, value in zip(keys, args[3:end:2], strict=True):
+        store_as_set(ctx, key, value, expire_ms)
+        if expire_ms >= 0:
+            ctx.notify(key, b"expire")
+        ctx.changed(key, b"set")
     reply.integer(1)
 
 

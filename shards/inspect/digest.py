@@ -95,8 +95,13 @@ def of_value(ctx: Context, key: bytes, digest: bytes = EMPTY) -> bytes:
             for member, score in ZsetView.open(ctx, key).items():
                 digest = add(digest, mix(mix(EMPTY, member), score_text(score)))
         case b"hash":
-            for field, value in HashView.open(ctx, key).items():
-                digest = add(digest, mix(mix(EMPTY, field), value))
+            view = HashView.open(ctx, key)
+            timed = view.has_deadlines
+            for field, value in view.items():
+                pair = mix(mix(EMPTY, field), value)
+                if timed and view.deadline(field):
+                    pair = add(pair, b"!!hexpire!!")
+                digest = add(digest, pair)
         case b"stream":
             for part in stream_parts(ctx, key):
                 digest = mix(digest, part)

@@ -13,6 +13,7 @@ from shards.keyspace.entry cimport (
     entry_has_pointer,
     entry_key,
 )
+from shards.keyspace.field_index cimport entry_field_deadline, field_index
 from shards.keyspace.hidden cimport is_hidden
 from shards.memory.allocation cimport malloc_usable_size, mapped_bytes
 from shards.keyspace.store cimport Database, Store, store_entry_footprint, store_hash
@@ -27,6 +28,11 @@ from shards.keyspace.table cimport (
     table_find,
     table_find_bits,
     table_size,
+)
+from shards.types.dict cimport dict_hash
+from shards.types.scoretree cimport (
+    Zset, ZsetCursor, node_member, zcursor_next, zcursor_node, zset_check, zset_find,
+    zset_footprint, zset_seek_first,
 )
 
 
@@ -82,6 +88,8 @@ cdef int check_table(Store *store, Database *database, Table *head, Table *table
         else:
             flagged[0] += entry.key_flags & FLAG_EXPIRES != 0
             bytes[0] += store_entry_footprint(store, entry)
+            if entry_field_deadline(entry):
+                require(is_indexed(field_index(database)[0], key, n), "field TTLs are not indexed")
     require(count == table.count, "a table's count is wrong")
     require(count < size, "a table is full")
     return 0
@@ -119,6 +127,33 @@ cdef int check_index(Store *store, Database *database, Table **tables, uint32_t 
     return 0
 
 
+cdef bint is_indexed(const Zset *index, const char *key, size_t n) noexcept:
+    return index != NULL and zset_find(index, dict_hash(index.members, key, n), key, n) != NULL
+
+
+cdef int check_field_index(Store *store, Database *database, uint64_t *bytes) except -1:
+    cdef const Zset *index = field_index(database)[0]
+    cdef ZsetCursor cursor
+    cdef Table *table
+    cdef uint64_t *bucket
+    cdef const char *key
+    cdef size_t n = 0
+    if index == NULL:
+        return 0
+    zset_check(index)
+    bytes[0] += zset_footprint(index)
+    require(zset_seek_first(index, &cursor), "an empty index of field TTLs is kept")
+    while cursor.leaf != NULL:
+        key = node_member(zcursor_node(&cursor), &n)
+        table = database.keys[key_slot(key, n)]
+        bucket = table_find(table, store_hash(store, key, n), key, n) if table != NULL else NULL
+        require(bucket != NULL, "the index of field TTLs has a deleted key")
+        require(0 < entry_field_deadline(bucket_entry(bucket[0])) <= zcursor_node(&cursor).score,
+                "a hash is scheduled before its earliest deadline")
+        zcursor_next(&cursor)
+    return 0
+
+
 cdef int store_check(Store *store) except -1:
     cdef uint64_t total, bytes, flagged
     cdef uint32_t i
@@ -141,6 +176,7 @@ cdef int store_check(Store *store) except -1:
         if database.expiring != NULL:
             check_index(store, database, database.expiring, database.expiring_tree,
                         database.expiring_size, True, &flagged, &bytes)
+        check_field_index(store, database, &bytes)
         require(bytes == database.pool.bytes, "a database's memory is counted wrongly")
         total += bytes
     require(total == store.used_memory, "used_memory is wrong")

@@ -16,6 +16,7 @@ from shards.keyspace.reaper cimport (
 )
 from shards.keyspace.store cimport FORM_RAW, FORM_SHORTEST, FORM_TEXT
 from shards.keyspace.table cimport table_footprint
+from shards.types.field_ttls cimport ENCODING_LISTPACK_EX
 from shards.types.kinds cimport TypeHooks
 from shards.types.limits cimport EncodingLimits
 
@@ -35,6 +36,7 @@ cdef dict ENCODING_NAMES = {
     ENCODING_RAW: b"raw", ENCODING_INT: b"int", ENCODING_EMBSTR: b"embstr", ENCODING_BLOB: b"raw",
     ENCODING_HT: b"hashtable", ENCODING_INTSET: b"intset", ENCODING_SKIPLIST: b"skiplist",
     ENCODING_QUICKLIST: b"quicklist", ENCODING_STREAM: b"stream", ENCODING_LISTPACK: b"listpack",
+    ENCODING_LISTPACK_EX: b"listpackex",
 }
 
 

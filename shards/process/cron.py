@@ -16,6 +16,7 @@ from shards.process.memory_figures import used_memory
 from shards.process.reclaimer import Reclaimer
 from shards.process.scheduler import Scheduler
 from shards.process.surveying import Surveying
+from shards.views.field_expiry import expire_fields
 
 EXPIRE_STEP_SECONDS = 0.001
 EXPIRE_SHARE = 1 / 3
@@ -127,12 +128,13 @@ class Cron:
             started = time.monotonic()
             self.runner.refresh_time()
             self.keyspace.active_expire(int(budget * 1e6), self.settings.active_expire_effort)
+            more_fields = expire_fields(self.keyspace, int(budget * 1e6))
             self.executor.serve_waiters()
             self.scheduler.serve_more()
             elapsed = time.monotonic() - started
             self._note_expiry(elapsed)
             self.cron_us += int(elapsed * 1e6)
-            if self.keyspace.expired_time_cap_reached != unfinished:
+            if more_fields or self.keyspace.expired_time_cap_reached != unfinished:
                 pause = min(pause, elapsed * (1 / EXPIRE_SHARE - 1))
         self.loop.call_later(pause, self._expire)
 

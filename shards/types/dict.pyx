@@ -415,7 +415,8 @@ cdef void *dict_find_node(const Dict *dict, uint64_t hash, const char *data,
 
 cdef Dict *dict_new(Pool *pool, const DictRules *rules, DictKind kind) noexcept nogil:
     cdef uint64_t before = pool.bytes
-    cdef Dict *dict = <Dict *>pool_zeroed(pool, sizeof(Dict))
+    # The extra pointer (shards/types/field_ttls) fits into malloc's padding.
+    cdef Dict *dict = <Dict *>pool_zeroed(pool, sizeof(Dict) + sizeof(void *))
     dict.rules = rules
     dict.kind = <uint8_t>kind
     dict.buckets = 1

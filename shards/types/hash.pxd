@@ -10,6 +10,8 @@ Contract
    not lie in the hash.
 4. Fields of a listpack keep their order; those of a dict have none.
 5. O(1) for one field of a dict, O(bytes) of a listpack, unless said otherwise.
+6. Lookups, counts and iteration hide fields whose deadline (field_ttls.pxd) is below `now_ms`.
+   Mutators treat them as present, so the caller deletes them first (shards/views/field_expiry).
 """
 
 from libc.stdint cimport int64_t, uint8_t, uint64_t
@@ -23,7 +25,9 @@ cdef struct Hash:
     Pool *pool
     const EncodingLimits *limits
     const DictRules *rules
-    EntryEncoding encoding          # ENCODING_LISTPACK or ENCODING_HT
+    const DictRules *deadline_rules
+    int64_t now_ms                  # 0: no field is hidden
+    EntryEncoding encoding          # ENCODING_LISTPACK, ENCODING_LISTPACK_EX or ENCODING_HT
     void *value                     # Listpack or Dict; owned by the key's entry
 
 cdef struct HashItem:               # a field and its value
@@ -47,13 +51,16 @@ cdef enum HashIncrement:
 ctypedef void (*HashVisit)(void *context, const HashItem *item) noexcept nogil
 
 cdef TypeHooks hash_hooks() noexcept
+cdef void free_hash(Pool *pool, EntryEncoding encoding, void *value) noexcept nogil
 
 # An empty one, in a listpack; `value` and `encoding` are set.
 cdef void hash_make(Hash *hash) noexcept nogil
 # Before a command puts in so many pairs, the longest string of which has `longest` bytes, and all
 # together `bytes`: a listpack that may not hold them becomes a dict.
 cdef void hash_will_grow(Hash *hash, uint64_t pairs, size_t longest, size_t bytes) noexcept nogil
-# True: the field is new.
+# True: the field is new. hash_set removes its TTL, hash_update and hash_increment keep it.
+cdef bint hash_update(Hash *hash, const char *field, size_t n, const char *value,
+                      size_t value_n) noexcept nogil
 cdef bint hash_set(Hash *hash, const char *field, size_t n, const char *value,
                    size_t value_n) noexcept nogil
 # Add to the integer in a field; a missing one is 0. Nothing is changed unless it succeeds.
@@ -61,6 +68,11 @@ cdef HashIncrement hash_increment(Hash *hash, const char *field, size_t n, int64
                                   int64_t *result) noexcept nogil
 # True: it was there. The hash may be empty then.
 cdef bint hash_delete(Hash *hash, const char *field, size_t n) noexcept nogil
+# The field must exist. A deadline of 0 removes its TTL.
+cdef void hash_set_deadline(Hash *hash, const char *field, size_t n,
+                            int64_t deadline) noexcept nogil
+# Also of a hidden field; 0 if the field is missing or has no TTL.
+cdef int64_t hash_deadline(const Hash *hash, const char *field, size_t n) noexcept nogil
 
 # True: it is there, and its value is in `item`; the field is not.
 cdef bint hash_get(const Hash *hash, const char *field, size_t n, HashItem *item) noexcept nogil

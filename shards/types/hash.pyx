@@ -1,6 +1,6 @@
-"""The two encodings of a hash; the contract is in hash.pxd."""
+"""The encodings of a hash; the contract is in hash.pxd."""
 
-from libc.stdint cimport INT64_MAX, INT64_MIN, int64_t, uint8_t, uint64_t
+from libc.stdint cimport INT64_MAX, INT64_MIN, int64_t, uint8_t, uint32_t, uint64_t
 from libc.string cimport memset
 
 from protocol.native cimport likely, unlikely
@@ -23,6 +23,11 @@ from shards.types.dict cimport (
     dict_remove,
     dict_scan,
     dict_set,
+)
+from shards.types.field_ttls cimport (
+    ENCODING_LISTPACK_EX, check_deadlines, count_due, dict_copy_deadlines, dict_deadline,
+    dict_deadlines, dict_set_deadline, earliest_deadline, has_ttl_storage, pack_deadline,
+    pack_set_deadline, repack,
 )
 from shards.types.kinds cimport (
     ENCODING_HT,
@@ -54,6 +59,7 @@ from shards.types.listpack cimport (
     listpack_text,
     listpack_validate,
 )
+from shards.types.scoretree cimport Zset, zset_count, zset_footprint, zset_free
 
 
 cdef enum:
@@ -61,38 +67,51 @@ cdef enum:
     EFFORT_MEMBERS = 8              # members of a dict to an allocation
 
 
+cdef inline uint32_t stride(EntryEncoding encoding) noexcept nogil:
+    """Listpack elements per field."""
+    return 2 if likely(encoding == ENCODING_LISTPACK) else 3
+
+
 # What the keyspace knows
 
 cdef void free_hash(Pool *pool, EntryEncoding encoding, void *value) noexcept nogil:
-    if encoding == ENCODING_LISTPACK:
+    if encoding != ENCODING_HT:
         listpack_free(pool, <Listpack *>value)
     else:
+        if dict_deadlines(<Dict *>value) != NULL:
+            zset_free(pool, dict_deadlines(<Dict *>value))
         dict_free(pool, <Dict *>value)
 
 
 cdef void *copy_hash(Pool *pool, EntryEncoding encoding, const void *value) noexcept nogil:
-    if encoding == ENCODING_LISTPACK:
+    if encoding != ENCODING_HT:
         return listpack_copy(pool, <const Listpack *>value)
-    return dict_copy(pool, <const Dict *>value)
+    cdef Dict *copy = dict_copy(pool, <const Dict *>value)
+    dict_copy_deadlines(pool, <const Dict *>value, copy)
+    return copy
 
 
 cdef uint64_t footprint(EntryEncoding encoding, const void *value) noexcept nogil:
-    if encoding == ENCODING_LISTPACK:
+    if encoding != ENCODING_HT:
         return listpack_footprint(<const Listpack *>value)
-    return dict_footprint(<const Dict *>value)
+    cdef const Zset *tree = dict_deadlines(<const Dict *>value)
+    return dict_footprint(<const Dict *>value) + (zset_footprint(tree) if tree != NULL else 0)
 
 
 cdef uint64_t length(EntryEncoding encoding, const void *value) noexcept nogil:
     if encoding == ENCODING_LISTPACK:
         return listpack_length(<Listpack *>value) // 2
+    if encoding == ENCODING_LISTPACK_EX:
+        return listpack_length(<Listpack *>value) // 3
     return (<const Dict *>value).count
 
 
 cdef uint64_t effort(EntryEncoding encoding, const void *value) noexcept nogil:
-    if encoding == ENCODING_LISTPACK:
+    if encoding != ENCODING_HT:
         return 1 + (<const Listpack *>value).bytes // EFFORT_BYTES
     cdef const Dict *dict = <const Dict *>value
-    return dict.count // EFFORT_MEMBERS + dict.bytes // EFFORT_BYTES
+    cdef uint64_t timed = zset_count(dict_deadlines(dict)) if dict_deadlines(dict) != NULL else 0
+    return timed + dict.count // EFFORT_MEMBERS + dict.bytes // EFFORT_BYTES
 
 
 cdef TypeHooks hash_hooks() noexcept:
@@ -115,19 +134,24 @@ cdef void hash_make(Hash *hash) noexcept nogil:
 cdef void convert(Hash *hash) noexcept nogil:
     cdef Listpack *pack = <Listpack *>hash.value
     cdef Dict *dict = dict_new(hash.pool, hash.rules, DICT_HASH)
-    cdef HashIterator iterator
+    cdef uint8_t *p = listpack_first(pack)
+    cdef int64_t deadline
     cdef HashItem item
-    memset(&iterator, 0, sizeof(iterator))
-    while hash_next(hash, &iterator, &item):
+    while p != NULL and p[0] != LISTPACK_END:
+        deadline = packed_deadline(hash, p)
+        p = read_pair(hash, p, &item)
         dict_insert(hash.pool, dict, dict_hash(dict, item.field, item.field_length), item.field,
                     item.field_length, item.value, item.value_length)
+        if deadline:
+            dict_set_deadline(hash.pool, hash.deadline_rules, dict, item.field, item.field_length,
+                              deadline)
     listpack_free(hash.pool, pack)
     hash.value = dict
     hash.encoding = ENCODING_HT
 
 
 cdef void hash_will_grow(Hash *hash, uint64_t pairs, size_t longest, size_t bytes) noexcept nogil:
-    if hash.encoding != ENCODING_LISTPACK:
+    if hash.encoding == ENCODING_HT:
         return
     if unlikely(pairs > <uint64_t>hash.limits.hash_max_listpack_entries
                 or longest > <size_t>hash.limits.hash_max_listpack_value
@@ -140,16 +164,37 @@ cdef void hash_will_grow(Hash *hash, uint64_t pairs, size_t longest, size_t byte
 cdef inline uint8_t *find_field(const Hash *hash, const char *field, size_t n) noexcept nogil:
     """A field in a listpack, or NULL."""
     cdef Listpack *pack = <Listpack *>hash.value
-    return listpack_find(pack, listpack_first(pack), field, n, 1)
+    return listpack_find(pack, listpack_first(pack), field, n, stride(hash.encoding) - 1)
+
+
+cdef inline int64_t packed_deadline(const Hash *hash, const uint8_t *p) noexcept nogil:
+    return pack_deadline(p) if unlikely(hash.encoding == ENCODING_LISTPACK_EX) else 0
+
+
+cdef inline bint hidden_in_pack(const Hash *hash, const uint8_t *p) noexcept nogil:
+    return 0 < packed_deadline(hash, p) < hash.now_ms
+
+
+cdef inline bint hidden_in_dict(const Hash *hash, const char *field, size_t n) noexcept nogil:
+    return (unlikely(dict_deadlines(<Dict *>hash.value) != NULL)
+            and earliest_deadline(ENCODING_HT, hash.value) < hash.now_ms
+            and 0 < dict_deadline(<Dict *>hash.value, field, n) < hash.now_ms)
+
+
+cdef int64_t hash_deadline(const Hash *hash, const char *field, size_t n) noexcept nogil:
+    if hash.encoding == ENCODING_HT:
+        return dict_deadline(<Dict *>hash.value, field, n)
+    cdef uint8_t *p = find_field(hash, field, n) if hash.encoding == ENCODING_LISTPACK_EX else NULL
+    return pack_deadline(p) if p != NULL else 0
 
 
 cdef bint hash_get(const Hash *hash, const char *field, size_t n, HashItem *item) noexcept nogil:
     cdef uint8_t *p
     cdef Dict *dict
     cdef DictItem found
-    if hash.encoding == ENCODING_LISTPACK:
+    if hash.encoding != ENCODING_HT:
         p = find_field(hash, field, n)
-        if p == NULL:
+        if p == NULL or hidden_in_pack(hash, p):
             return False
         item.value = listpack_text(listpack_skip(p), item.value_digits, &item.value_length)
         return True
@@ -158,26 +203,33 @@ cdef bint hash_get(const Hash *hash, const char *field, size_t n, HashItem *item
         return False
     item.value = found.value
     item.value_length = found.value_length
-    return True
+    return not hidden_in_dict(hash, field, n)
 
 
 cdef bint hash_has(const Hash *hash, const char *field, size_t n) noexcept nogil:
     cdef Dict *dict
-    if hash.encoding == ENCODING_LISTPACK:
-        return find_field(hash, field, n) != NULL
+    cdef uint8_t *p
+    if hash.encoding != ENCODING_HT:
+        p = find_field(hash, field, n)
+        return p != NULL and not hidden_in_pack(hash, p)
     dict = <Dict *>hash.value
-    return dict_find(dict, dict_hash(dict, field, n), field, n, NULL)
+    return (dict_find(dict, dict_hash(dict, field, n), field, n, NULL)
+            and not hidden_in_dict(hash, field, n))
 
 
 cdef uint64_t hash_length(const Hash *hash) noexcept nogil:
-    return length(hash.encoding, hash.value)
+    cdef uint64_t count = length(hash.encoding, hash.value)
+    if unlikely(has_ttl_storage(hash.encoding, hash.value)):
+        count -= count_due(hash.encoding, hash.value, hash.now_ms)
+    return count
 
 
 # Changing
 
 cdef inline void convert_if_many(Hash *hash) noexcept nogil:
     """After any change of a listpack: the limit may be lower than it was."""
-    if unlikely(hash_length(hash) > <uint64_t>hash.limits.hash_max_listpack_entries):
+    if unlikely(length(hash.encoding, hash.value)
+                > <uint64_t>hash.limits.hash_max_listpack_entries):
         convert(hash)
 
 
@@ -185,14 +237,16 @@ cdef inline bint set_in_listpack(Hash *hash, uint8_t *p, const char *field, size
                                  const char *value, size_t value_n) noexcept nogil:
     """Set the field at `p`, or a new one if that is NULL, in a listpack that has room for it."""
     cdef Listpack *pack = <Listpack *>hash.value
-    cdef Element pair[2]
+    cdef Element pair[3]
     cdef bint is_new = p == NULL
     if is_new:
         pair[0].data = field
         pair[0].length = n
         pair[1].data = value
         pair[1].length = value_n
-        hash.value = listpack_append_many(hash.pool, pack, pair, 2)
+        pair[2].data = NULL
+        pair[2].number = 0
+        hash.value = listpack_append_many(hash.pool, pack, pair, stride(hash.encoding))
     else:
         p = listpack_skip(p)
         hash.value = listpack_replace(hash.pool, pack, &p, value, value_n)
@@ -211,8 +265,36 @@ cdef inline bint too_long(const Hash *hash, size_t n, size_t value_n) noexcept n
 
 cdef bint hash_set(Hash *hash, const char *field, size_t n, const char *value,
                    size_t value_n) noexcept nogil:
-    cdef Dict *dict
+    if hash_update(hash, field, n, value, value_n):
+        return True
+    if unlikely(has_ttl_storage(hash.encoding, hash.value)):
+        hash_set_deadline(hash, field, n, 0)
+    return False
+
+
+cdef void hash_set_deadline(Hash *hash, const char *field, size_t n,
+                            int64_t deadline) noexcept nogil:
+    cdef Listpack *pack = <Listpack *>hash.value
+    if deadline == 0 and not has_ttl_storage(hash.encoding, hash.value):
+        return
+    # A listpack can at most double, and then gains one long integer.
+    if hash.encoding != ENCODING_HT and not listpack_fits(pack, <size_t>pack.bytes + 16):
+        convert(hash)
+    if hash.encoding == ENCODING_HT:
+        dict_set_deadline(hash.pool, hash.deadline_rules, <Dict *>hash.value, field, n, deadline)
+        return
     if hash.encoding == ENCODING_LISTPACK:
+        hash.value = repack(hash.pool, pack, True)
+        hash.encoding = ENCODING_LISTPACK_EX
+        listpack_free(hash.pool, pack)
+    hash.value = pack_set_deadline(
+        hash.pool, <Listpack *>hash.value, find_field(hash, field, n), deadline)
+
+
+cdef bint hash_update(Hash *hash, const char *field, size_t n, const char *value,
+                      size_t value_n) noexcept nogil:
+    cdef Dict *dict
+    if hash.encoding != ENCODING_HT:
         if likely(not too_long(hash, n, value_n)):
             return set_in_listpack(hash, find_field(hash, field, n), field, n, value, value_n)
         convert(hash)
@@ -239,7 +321,7 @@ cdef HashIncrement hash_increment(Hash *hash, const char *field, size_t n, int64
     cdef uint64_t code
     cdef size_t length
     result[0] = 0
-    if hash.encoding == ENCODING_LISTPACK:
+    if hash.encoding != ENCODING_HT:
         p = find_field(hash, field, n)
         if p != NULL:
             listpack_get(listpack_skip(p), &element)
@@ -276,23 +358,27 @@ cdef HashIncrement hash_increment(Hash *hash, const char *field, size_t n, int64
 cdef bint hash_delete(Hash *hash, const char *field, size_t n) noexcept nogil:
     cdef uint8_t *p
     cdef Dict *dict
-    if hash.encoding == ENCODING_LISTPACK:
+    if hash.encoding != ENCODING_HT:
         p = find_field(hash, field, n)
         if p == NULL:
             return False
-        hash.value = listpack_delete(hash.pool, <Listpack *>hash.value, &p, 2)
+        hash.value = listpack_delete(hash.pool, <Listpack *>hash.value, &p, stride(hash.encoding))
         return True
     dict = <Dict *>hash.value
+    if unlikely(dict_deadlines(dict) != NULL):
+        dict_set_deadline(hash.pool, hash.deadline_rules, dict, field, n, 0)
     return dict_remove(hash.pool, dict, dict_hash(dict, field, n), field, n)
 
 
 # All of them, some, or one at random
 
-cdef inline uint8_t *read_pair(uint8_t *p, HashItem *item) noexcept nogil:
+cdef inline uint8_t *read_pair(const Hash *hash, uint8_t *p, HashItem *item) noexcept nogil:
     """The pair at a field of a listpack; returns what is behind it."""
     item.field = listpack_text(p, item.field_digits, &item.field_length)
     p = listpack_skip(p)
     item.value = listpack_text(p, item.value_digits, &item.value_length)
+    if unlikely(hash.encoding == ENCODING_LISTPACK_EX):
+        p = listpack_skip(p)
     return listpack_skip(p)
 
 
@@ -303,36 +389,49 @@ cdef inline void read_record(const DictItem *found, HashItem *item) noexcept nog
     item.value_length = found.value_length
 
 
+cdef inline uint8_t *seek_visible(const Hash *hash, uint64_t index) noexcept nogil:
+    """A field of a listpack by its index, not counting the hidden ones, which come first."""
+    if unlikely(hash.encoding == ENCODING_LISTPACK_EX):
+        index += count_due(hash.encoding, hash.value, hash.now_ms)
+    return listpack_seek(<Listpack *>hash.value, <int64_t>(index * stride(hash.encoding)))
+
+
 cdef bint hash_next(const Hash *hash, HashIterator *iterator, HashItem *item) noexcept nogil:
     cdef DictItem found
-    if hash.encoding == ENCODING_LISTPACK:
+    if hash.encoding != ENCODING_HT:
         if not iterator.started:
             iterator.started = True
             iterator.next = listpack_first(<Listpack *>hash.value)
+            if unlikely(hash.encoding == ENCODING_LISTPACK_EX):
+                iterator.next = seek_visible(hash, 0) if hash_length(hash) else NULL
         if iterator.next == NULL or iterator.next[0] == LISTPACK_END:
             return False
-        iterator.next = read_pair(iterator.next, item)
+        iterator.next = read_pair(hash, iterator.next, item)
         return True
-    if not dict_next(<Dict *>hash.value, &iterator.iterator, &found):
-        return False
-    read_record(&found, item)
-    return True
+    while dict_next(<Dict *>hash.value, &iterator.iterator, &found):
+        if not hidden_in_dict(hash, found.data, found.length):
+            read_record(&found, item)
+            return True
+    return False
 
 
 cdef void hash_random(const Hash *hash, uint64_t random, HashItem *item) noexcept nogil:
     cdef DictItem found
     cdef uint64_t pairs
-    if hash.encoding == ENCODING_LISTPACK:
+    if hash.encoding != ENCODING_HT:
         # Listpacks have fewer than 2^32 elements, so that 32 random bits are nearly fair.
         pairs = hash_length(hash)
-        read_pair(listpack_seek(<Listpack *>hash.value,
-                                <int64_t>(((random >> 32) * pairs) >> 32) * 2), item)
+        read_pair(hash, seek_visible(hash, ((random >> 32) * pairs) >> 32), item)
         return
     dict_random(<Dict *>hash.value, random, &found)
+    while hidden_in_dict(hash, found.data, found.length):
+        random = dict_hash(<Dict *>hash.value, <const char *>&random, sizeof(random))
+        dict_random(<Dict *>hash.value, random, &found)
     read_record(&found, item)
 
 
 cdef struct Visitor:
+    const Hash *hash
     HashVisit visit
     void *context
 
@@ -340,6 +439,8 @@ cdef struct Visitor:
 cdef void visit_record(void *context, const DictItem *found) noexcept nogil:
     cdef Visitor *visitor = <Visitor *>context
     cdef HashItem item
+    if hidden_in_dict(visitor.hash, found.data, found.length):
+        return
     read_record(found, &item)
     visitor.visit(visitor.context, &item)
 
@@ -349,11 +450,12 @@ cdef uint64_t hash_scan(const Hash *hash, uint64_t cursor, HashVisit visit,
     cdef HashIterator iterator
     cdef HashItem item
     cdef Visitor visitor
-    if hash.encoding == ENCODING_LISTPACK:
+    if hash.encoding != ENCODING_HT:
         memset(&iterator, 0, sizeof(iterator))
         while hash_next(hash, &iterator, &item):
             visit(context, &item)
         return 0
+    visitor.hash = hash
     visitor.visit = visit
     visitor.context = context
     return dict_scan(<Dict *>hash.value, cursor, visit_record, &visitor)
@@ -365,12 +467,13 @@ cdef int hash_check(const Hash *hash) except -1:
     cdef Listpack *pack
     cdef uint64_t count = 0
     if hash.encoding == ENCODING_HT:
-        return dict_check(<Dict *>hash.value)
-    if hash.encoding != ENCODING_LISTPACK:
+        dict_check(<Dict *>hash.value)
+        return check_deadlines(hash.encoding, hash.value)
+    if hash.encoding != ENCODING_LISTPACK and hash.encoding != ENCODING_LISTPACK_EX:
         raise AssertionError("an encoding that no hash has")
     pack = <Listpack *>hash.value
     if not listpack_validate(<uint8_t *>pack, pack.bytes, True, &count):
         raise AssertionError("a hash's listpack is none")
-    if count % 2:
+    if count % stride(hash.encoding):
         raise AssertionError("a field without a value")
-    return 0
+    return check_deadlines(hash.encoding, hash.value)

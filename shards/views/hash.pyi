@@ -3,6 +3,8 @@ from typing import final
 from shards.lane.context import Context
 from shards.views.view import View
 
+LATEST_DEADLINE: int
+
 @final
 class HashView(View):
     """A hash by its key; a missing key is an empty hash. It survives all changes of the key."""
@@ -13,9 +15,15 @@ class HashView(View):
     def open(ctx: Context, key: bytes, write: bool = False) -> HashView: ...  # WRONGTYPE
     def __len__(self) -> int: ...
     def __contains__(self, field: bytes) -> bool: ...
+    @property
+    def exists(self) -> bool: ...  # if only with expired fields
+    @property
+    def has_deadlines(self) -> bool: ...
+    def deadline(self, field: bytes) -> int | None: ...  # Unix ms; 0: no TTL; None: no field
+    def set_deadline(self, field: bytes, deadline: int) -> None: ...  # KeyError
     def get(self, field: bytes) -> bytes | None: ...
     def value_length(self, field: bytes) -> int: ...  # 0 if it is missing
-    def set(self, field: bytes, value: bytes) -> bool: ...  # True: the field is new
+    def set(self, field: bytes, value: bytes) -> bool: ...  # True: it is new. Keeps its TTL
     def set_many(self, words: list[bytes], start: int = 0) -> int: ...  # how many are new
     def delete(self, fields: list[bytes]) -> int: ...  # how many there were
     def items(self) -> list[tuple[bytes, bytes]]: ...

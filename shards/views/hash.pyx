@@ -6,12 +6,14 @@ from libc.stdint cimport int64_t, uint64_t
 from libc.string cimport memset
 
 from shards.keyspace.entry cimport EXPIRE_NONE, TYPE_HASH, Entry
-from shards.keyspace.store cimport store_drop_if_empty, store_set_value
+from shards.keyspace.store cimport Store, store_drop_if_empty, store_set_value, store_value_length
+from shards.types.field_ttls cimport DEADLINE_MAX, earliest_deadline
 from shards.types.hash cimport (
     Hash,
     HashItem,
     HashIterator,
     hash_check,
+    hash_deadline,
     hash_delete,
     hash_get,
     hash_has,
@@ -21,13 +23,21 @@ from shards.types.hash cimport (
     hash_random,
     hash_scan,
     hash_set,
+    hash_set_deadline,
+    hash_update,
     hash_will_grow,
 )
-from shards.types.kinds cimport ENCODING_LISTPACK
+from shards.types.kinds cimport ENCODING_HT
+from shards.views.field_expiry cimport (
+    expire_for_read, expire_for_write, expire_named, has_due_fields,
+)
+from shards.views.hash_entry cimport hash_load, hash_store
 
 
 cdef enum:
     BUCKETS_A_FIELD = 10        # a scan step looks at so many times COUNT buckets at most
+
+LATEST_DEADLINE = DEADLINE_MAX
 
 
 cdef inline bytes field_of(const HashItem *item):
@@ -53,8 +63,23 @@ cdef class HashView:
         The one way by which handlers come to a hash. It counts as a read or as a write.
         """
         cdef HashView view = HashView.__new__(HashView)
-        view.access(ctx, key, write, TYPE_HASH)
+        cdef Entry *entry = view.access(ctx, key, write, TYPE_HASH)
+        cdef Store *store = view.keyspace.store
+        if has_due_fields(store, entry):
+            if write:
+                view.has_due = has_due_fields(store, expire_for_write(store, &view.key, entry))
+            else:
+                expire_for_read(store, &view.key, entry)
         return view
+
+    cdef int expire_among(self, list fields) except -1:
+        """Delete those of these fields that have expired, before they are written."""
+        cdef Entry *entry = self.present()
+        cdef bytes field
+        for field in fields:
+            if entry != NULL:
+                entry = expire_named(self.keyspace.store, &self.key, entry, field, len(field))
+        return 0
 
     cdef bint load(self, Hash *hash) noexcept:
         """The hash as it is now; False if there is none."""
@@ -69,13 +94,40 @@ cdef class HashView:
             store_set_value(self.keyspace.store, &self.key, TYPE_HASH, hash.encoding, hash.value,
                             EXPIRE_NONE)
             return 0
-        hash_store(entry, hash)
+        hash_store(self.keyspace.store, &self.key, entry, hash)
         store_drop_if_empty(self.keyspace.store, &self.key, entry)
         return 0
 
     def __len__(self) -> int:
         cdef Hash hash
         return hash_length(&hash) if self.load(&hash) else 0
+
+    @property
+    def exists(self) -> bool:
+        """Whether the key exists, if only with expired fields."""
+        return self.present() != NULL
+
+    @property
+    def has_deadlines(self) -> bool:
+        cdef Hash hash
+        return self.load(&hash) and earliest_deadline(hash.encoding, hash.value) != 0
+
+    def deadline(self, bytes field not None) -> int | None:
+        """When a field expires, in Unix ms; 0 if it has no TTL, None if it is missing."""
+        cdef Hash hash
+        if not self.load(&hash) or not hash_has(&hash, field, len(field)):
+            return None
+        return hash_deadline(&hash, field, len(field))
+
+    def set_deadline(self, bytes field not None, int64_t deadline) -> None:
+        """Set when a field expires, or with 0 remove its TTL. KeyError if it is missing."""
+        cdef Hash hash
+        if not 0 <= deadline <= DEADLINE_MAX:
+            raise ValueError("the deadline is out of range")
+        if not self.load(&hash) or not hash_has(&hash, field, len(field)):
+            raise KeyError(field)
+        hash_set_deadline(&hash, field, len(field), deadline)
+        self.save(&hash)
 
     def __contains__(self, bytes field not None) -> bool:
         cdef Hash hash
@@ -103,20 +155,22 @@ cdef class HashView:
         return item.value_length
 
     def set(self, bytes field not None, bytes value not None) -> bool:
-        """Set a field; True if it is new."""
+        """Set a field and keep its TTL; True if it is new."""
         cdef Hash hash
         cdef bint is_new
+        if self.has_due:
+            self.expire_among([field])
         if not self.load(&hash):
             hash_make(&hash)
-        is_new = hash_set(&hash, PyBytes_AS_STRING(field), PyBytes_GET_SIZE(field),
-                          PyBytes_AS_STRING(value), PyBytes_GET_SIZE(value))
+        is_new = hash_update(&hash, PyBytes_AS_STRING(field), PyBytes_GET_SIZE(field),
+                             PyBytes_AS_STRING(value), PyBytes_GET_SIZE(value))
         self.save(&hash)
         return is_new
 
     def set_many(self, list words not None, Py_ssize_t start=0) -> int:
         """Set the fields and values in words[start:], by turns; returns how many are new. O(words)
 
-        The encoding is decided by all of them together, as HSET does.
+        The encoding is decided by all of them together, as HSET does. They lose their TTLs.
         """
         cdef Hash hash
         cdef Py_ssize_t i, count = len(words)
@@ -131,6 +185,8 @@ cdef class HashView:
             total += n
             if n > longest:
                 longest = n
+        if self.has_due:
+            self.expire_among(words[start::2])
         if not self.load(&hash):
             hash_make(&hash)
         hash_will_grow(&hash, (count - start) // 2, longest, total)
@@ -147,6 +203,8 @@ cdef class HashView:
         cdef Hash hash
         cdef bytes field
         cdef int64_t deleted = 0
+        if self.has_due:
+            self.expire_among(fields)
         if not self.load(&hash):
             return 0
         for field in fields:
@@ -221,9 +279,9 @@ cdef class HashView:
         cdef Hash hash
         cdef HashItem item
         cdef uint64_t random, count
-        if not self.load(&hash):
+        if not self.load(&hash) or hash_length(&hash) == 0:
             raise ValueError("an empty hash")
-        if hash.encoding == ENCODING_LISTPACK and len(randoms) > 1:
+        if hash.encoding != ENCODING_HT and len(randoms) > 1:
             whole = self.items()
             count = len(whole)
             for random in randoms:
@@ -239,5 +297,5 @@ cdef class HashView:
         cdef Hash hash
         if self.load(&hash):
             hash_check(&hash)
-            if hash_length(&hash) == 0:
+            if store_value_length(self.keyspace.store, self.present()) == 0:
                 raise AssertionError("an empty hash is kept")

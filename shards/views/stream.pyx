@@ -376,6 +376,18 @@ cdef class StreamView:
                       len(items) // 2)
         free(elements)
 
+    def node_ids_after(self, id):
+        cdef StreamCursor cursor
+        cdef Id low = native_id(id)
+        cdef const void *node = NULL
+        cdef list found = []
+        stream_seek(self.stream(), low, Id(UINT64_MAX, UINT64_MAX), False, &cursor)
+        while stream_next(&cursor) and (node == NULL or node == cursor.pack):
+            if cursor.id.ms != low.ms or cursor.id.sequence != low.sequence:
+                node = cursor.pack
+                found.append((cursor.id.ms, cursor.id.sequence))
+        return found
+
     def delete(self, list ids not None):
         cdef Stream *stream = self.changing()
         cdef Id native

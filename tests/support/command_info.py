@@ -17,9 +17,15 @@ from collections.abc import Iterator
 from protocol.admin_aliases import ALIASES
 from tests.support.resp_client import Node, RespClient, parse
 
+NEWER_DATA_COMMANDS = (
+    *("HEXPIRE", "HPEXPIRE", "HEXPIREAT", "HPEXPIREAT", "HPERSIST", "HTTL", "HPTTL"),
+    *("HEXPIRETIME", "HPEXPIRETIME", "HGETEX", "HSETEX", "HGETDEL"),
+    *("DELEX", "DELIFEQ", "DIGEST", "MSETEX", "XDELEX", "XACKDEL"),
+)
 BEYOND_72 = frozenset(
     {
         *("CLIENT|CAPA", "SCRIPT|SHOW", "XCFGSET", "XIDMPRECORD", "XNACK"),
+        *NEWER_DATA_COMMANDS,
         *("CLUSTER|SLOT-STATS", "CLUSTER|MIGRATESLOTS", "CLUSTER|GETSLOTMIGRATIONS"),
         *("CLUSTER|CANCELSLOTMIGRATIONS", "MEMORY|BIGKEYS", "OBJECT|HOTKEYS"),
         *("SHARDIS", "SHARDIS|HELP", *(f"SHARDIS|{name}" for name in ALIASES)),

@@ -9,7 +9,7 @@ command needs decides how it is run:
 - On whole shards (FLUSHALL, DBSIZE, ...): the same command in all.
 - A part runs in each key's shard for those that move elements or values (RENAME, LMOVE, SMOVE),
   take from the first of several keys (LMPOP, BLPOP, ...), work key by key (XREAD, XREADGROUP) or
-  write many (MSETNX).
+  write many (MSETNX, MSETEX).
 - What is left computes one result from many keys (SINTERSTORE, ZUNION, COPY, SORT, ...): it runs at
   *home*, the shard of the key that it writes, which is lent the others.
 """
@@ -17,6 +17,7 @@ command needs decides how it is run:
 from __future__ import annotations
 
 import re
+import time
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import nullcontext
@@ -52,6 +53,7 @@ from router.worker.transactions.waiting import Wait, null
 from sessions.host.barriers import Rejected
 from shards.arguments.timeouts import timeout_ms
 from shards.commands.stream import BAD_ID, NEW_WITHOUT_GROUP, read_id
+from shards.commands.string import parse_msetex
 from shards.fanout.debug import debug
 
 ROUNDS_MAX: Final = 16  # of a command that asks for more keys
@@ -605,8 +607,21 @@ def group_of(args: list[bytes]) -> bytes:
 
 
 async def set_all_or_none(shards: Shards, command: Command, args: list[bytes]) -> bytes:
-    """MSETNX: each shard sets its keys if none of all exists."""
+    """MSETNX and MSETEX: each shard sets its keys if all keys meet the condition."""
+    must_exist: bool | None = False
+    options = None
+    if command.name == "MSETEX":
+        end, must_exist, _ = parse_msetex(args, time.time_ns() // 1_000_000)
+        options = [arg for arg in args[end:] if arg.upper() not in (b"NX", b"XX")]
+        args = [args[0], *args[2:end]]
     step = require_whole_steps(command, args)
+
+    def part(positions: list[int]) -> list[bytes]:
+        pairs = [arg for at in positions for arg in args[at : at + step]]
+        if options is None:
+            return [b"MSET", *pairs]
+        return [b"MSETEX", b"%d" % len(positions), *pairs, *options]
+
     groups = groups_by_shard(shards, args, step)
     keys = args[1::step]
     transaction = shards.transaction(dict.fromkeys(keys, True))
@@ -616,10 +631,7 @@ async def set_all_or_none(shards: Shards, command: Command, args: list[bytes]) -
                 shard: [[b"EXISTS", args[at]] for at in positions]
                 for shard, positions in groups.items()
             },
-            parts={
-                shard: [[b"MSET", *(arg for at in positions for arg in args[at : at + step])]]
-                for shard, positions in groups.items()
-            },
+            parts={shard: [part(positions)] for shard, positions in groups.items()},
         )
         exists = {
             at: integer(answer) != 0
@@ -627,7 +639,7 @@ async def set_all_or_none(shards: Shards, command: Command, args: list[bytes]) -
             for at, answer in zip(positions, answers[shard], strict=True)
         }
         for at in range(1, len(args), step):
-            if exists[at]:
+            if must_exist is not None and exists[at] != must_exist:
                 meet(transaction, shards, args[1:at:step])
                 return b":0\r\n"
         await transaction.commit()
@@ -645,6 +657,7 @@ TRANSACTIONS: Final[dict[str, Callable[[Shards, Command, list[bytes]], Awaitable
     "BRPOPLPUSH": move_element,
     "SMOVE": move_member,
     "MSETNX": set_all_or_none,
+    "MSETEX": set_all_or_none,
     "XREAD": read_streams,
     "XREADGROUP": read_group,
     **dict.fromkeys(

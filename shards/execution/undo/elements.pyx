@@ -13,6 +13,7 @@ from shards.types.edits cimport (
     EDIT_BYTES, EDIT_CONSUMER, EDIT_GROUP, EDIT_INSERT, EDIT_MEMBER, EDIT_NODE, EDIT_PENDING,
     EDIT_REMOVE,
 )
+from shards.types.field_ttls cimport dict_deadline, dict_set_deadline
 from shards.types.idtree cimport Id, IdEntry, id_compare, idtree_find
 from shards.types.kinds cimport TYPE_LIST, TYPE_STREAM, TYPE_STRING, TYPE_ZSET
 from shards.types.list cimport (
@@ -72,7 +73,7 @@ cdef void revert_record(Store *store, const Key *key, const UndoRecord *record) 
     elif type == TYPE_ZSET:
         revert_zset(pool, <Zset *>value, record)
     elif type != TYPE_STREAM:
-        revert_dict(pool, <Dict *>value, record)
+        revert_dict(store, pool, <Dict *>value, record)
     elif record.kind == EDIT_NODE:
         stream_replace_node(pool, <Stream *>value, record.id,
                             <const Listpack *>record_data(record) if record.existed else NULL)
@@ -107,10 +108,13 @@ cdef void record_dict(Records *records, const Dict *dict, const char *name,
     cdef DictItem item
     memset(&item, 0, sizeof(item))
     cdef bint existed = dict_find(dict, dict_hash(dict, name, n), name, n, &item)
-    add_record(records, EDIT_MEMBER, existed, name, n, item.value, item.value_length)
+    cdef UndoRecord *record = add_record(
+        records, EDIT_MEMBER, existed, name, n, item.value, item.value_length)
+    record.numbers[0] = <uint64_t>dict_deadline(dict, name, n)
 
 
-cdef void revert_dict(Pool *pool, Dict *dict, const UndoRecord *record) noexcept nogil:
+cdef void revert_dict(Store *store, Pool *pool, Dict *dict,
+                      const UndoRecord *record) noexcept nogil:
     cdef const char *name = record_name(record)
     cdef size_t n = record.name_length
     cdef uint64_t hash = dict_hash(dict, name, n)
@@ -118,6 +122,7 @@ cdef void revert_dict(Pool *pool, Dict *dict, const UndoRecord *record) noexcept
         dict_set(pool, dict, hash, name, n, record_data(record), record.data_length)
     else:
         dict_remove(pool, dict, hash, name, n)
+    dict_set_deadline(pool, &store.zset_rules, dict, name, n, <int64_t>record.numbers[0])
 
 
 # Sorted sets

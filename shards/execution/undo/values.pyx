@@ -9,6 +9,7 @@ from shards.keyspace.entry cimport (
     entry_blob, entry_bytes, entry_encoding, entry_expire_ms, entry_has_pointer, entry_integer,
     entry_lru, entry_pointer, entry_set_lru, entry_set_pointer, entry_type, entry_value,
 )
+from shards.keyspace.field_index cimport reindex_fields
 from shards.keyspace.store cimport (
     FORM_RAW, FORM_TEXT, FREE_LATER_BYTES, FREE_LATER_EFFORT, LISTEN_BEFORE, store_find, store_pool,
     store_set_blob, store_set_expire, store_set_integer, store_set_string, store_set_value,
@@ -19,6 +20,7 @@ from shards.memory.blob cimport (
     Blob, blob_footprint, blob_is_private, blob_references, blob_release, blob_retain,
 )
 from shards.types.edits cimport EDIT_RANKS, EDIT_REMOVE, EDIT_RENAME
+from shards.types.field_ttls cimport ENCODING_LISTPACK_EX
 from shards.types.idtree cimport Id, IdEntry, idtree_find, idtree_insert, idtree_remove
 from shards.types.kinds cimport (
     ENCODING_BLOB, ENCODING_EMBSTR, ENCODING_INT, ENCODING_INTSET, ENCODING_LISTPACK, TYPE_STREAM,
@@ -92,7 +94,8 @@ cdef Saved *save_entry(SavedValues *values, const Entry *entry) noexcept nogil:
         blob_retain(blob)
         blob.observers += saved.tracked
     else:
-        saved.tracked = entry_encoding(entry) not in (ENCODING_LISTPACK, ENCODING_INTSET)
+        saved.tracked = entry_encoding(entry) not in (
+            ENCODING_LISTPACK, ENCODING_LISTPACK_EX, ENCODING_INTSET)
     if saved.tracked:
         idtree_insert(&store.kept, &values.tracked, address_id(entry_pointer(entry)), saved)
     else:
@@ -194,6 +197,7 @@ cdef void restore_saved(SavedValues *values, const Key *key, Saved *saved) noexc
     entry = store_find(store, key)
     if entry_type(entry) == TYPE_STREAM:
         restore_header(<Stream *>entry_pointer(entry), <const Stream *>(saved + 1))
+    reindex_fields(store, store.databases[key.database], entry)
     entry_set_lru(entry, entry_lru(saved.entry))
     free_saved(store, saved)
 

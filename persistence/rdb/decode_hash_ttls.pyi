@@ -1,0 +1,1 @@
+"""Native only: decoding hashes with field TTLs (decode_hash_ttls.pxd)."""
