@@ -13,6 +13,7 @@ from dataclasses import replace
 
 from protocol.commands import Command, Keys
 
+COMPARISONS = (b"IFEQ", b"IFNE", b"IFDEQ", b"IFDNE")
 LEADING_NUMBER = re.compile(rb"[ \t-\r]*\+?0*(\d{1,9})(?!\d)")
 
 Positions = list[tuple[int, Keys]]
@@ -88,11 +89,20 @@ def _bounds(spec: Keys, begin: int, args: Sequence[bytes]) -> tuple[int, int] | 
     return begin, count + last
 
 
+def _compares(options: Sequence[bytes]) -> bool:
+    return any(word.upper() in COMPARISONS for word in options)
+
+
+def _delex(command: Command, args: Sequence[bytes]) -> Positions | None:
+    """DELEX looks at the value only with a condition."""
+    return [(1, Keys(1, flags="RW delete" if _compares(args[2:]) else "RM delete"))]
+
+
 def _set(command: Command, args: Sequence[bytes]) -> Positions | None:
     """SET reads its key only with GET."""
     spec = command.keys[0]
     if not any(word.upper() == b"GET" for word in args[3:]):
-        spec = replace(spec, flags="OW update")
+        spec = replace(spec, flags="RW update" if _compares(args[3:]) else "OW update")
     else:
         spec = replace(spec, flags="RW access update")
     return [(spec.first, spec)]
@@ -145,6 +155,7 @@ def _migrate(command: Command, args: Sequence[bytes]) -> Positions | None:
 
 LOOKED_AT: dict[str, Callable[[Command, Sequence[bytes]], Positions | None]] = {
     "BITFIELD": _bitfield,
+    "DELEX": _delex,
     "MIGRATE": _migrate,
     "SET": _set,
     "SORT": _sort,

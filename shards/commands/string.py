@@ -7,10 +7,11 @@ from typing import TYPE_CHECKING, Any
 
 from protocol.commands import F, Keys, Request, Response, command
 from protocol.errors import WRONG_TYPE, CommandError, wrong_count
+from protocol.key_specs import COMPARISONS
 from protocol.numbers import add_long_doubles
 from shards.arguments.fields import EXPIRIES, positive
 from shards.arguments.options import INT32_MAX, INT64_MAX, INT64_MIN, Option, Options, as_is, int64
-from shards.commands.string_compare import COMPARISONS, holds
+from shards.commands.string_compare import holds
 from shards.kernels.lcs import align
 
 if TYPE_CHECKING:

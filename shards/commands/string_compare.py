@@ -8,13 +8,13 @@ from xxhash import xxh3_64_intdigest
 
 from protocol.commands import F, Keys, command
 from protocol.errors import CommandError, wrong_count
+from protocol.key_specs import COMPARISONS
 from shards.arguments.options import word
 
 if TYPE_CHECKING:
     from protocol.reply import Reply
     from shards.lane.context import Context
 
-COMPARISONS = (b"IFEQ", b"IFNE", b"IFDEQ", b"IFDNE")
 DIGEST_LENGTH = 16
 
 

@@ -8,13 +8,15 @@ from collections import Counter
 from bench.macro.every_command import COMMANDS, GROUPS, LEFT_OUT, command_of
 from bench.macro.type_cases import BIG_ZSET, TYPES
 from protocol.commands import CommandTable, F
+from tests.support.command_info import NEWER_DATA_COMMANDS
 
 
 def declared() -> set[str]:
-    """The commands of the data types that a client can send."""
+    """The commands of the data types that a client can also send to the baseline, Redis 7.2."""
     importlib.import_module("shards.commands")
     table: CommandTable = importlib.import_module("router.table").full_table()
-    return {c.name for c in table if c.group in GROUPS and F.INTERNAL not in c.flags}
+    names = {c.name for c in table if c.group in GROUPS and F.INTERNAL not in c.flags}
+    return names - {*NEWER_DATA_COMMANDS}
 
 
 def test_every_command_of_the_data_types_is_measured() -> None:
