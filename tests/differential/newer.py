@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from random import Random
 
-from tests.support.shard import Word
+from tests.support.shard import TABLE, Word
 
 Call = list[Word]
 FUTURE = 40_000_000_000  # in Unix seconds
@@ -25,11 +25,11 @@ def maybe(rng: Random, *words: Word) -> Call:
 
 
 def damaged(rng: Random, call: Call) -> Call:
-    """Sometimes with an argument added, replaced or missing."""
-    if rng.random() < 0.2:
-        at = rng.randrange(2, len(call) + 1)
-        call[at : at + rng.randrange(2)] = maybe(rng, *JUNK)
-    return call
+    """Sometimes with an argument added, replaced or missing, but within the command's arity."""
+    arity = TABLE.table[str(call[0])].arity
+    at = rng.randrange(2, len(call) + 1)
+    changed = [*call[:at], *maybe(rng, *JUNK), *call[at + rng.randrange(2) :]]
+    return changed if rng.random() < 0.2 and 0 < -arity <= len(changed) else call
 
 
 def hashes(rng: Random) -> Call:
@@ -42,7 +42,7 @@ def hashes(rng: Random) -> Call:
         ["HSET", key, *pairs],
         ["HSETEX", key, *options, "FIELDS", len(names), *pairs],
         ["HSETEX", key, "FIELDS", len(names), *pairs, *options],
-        ["HEXPIREAT", key, rng.choice((at, at, at, 0, 1 << 46)), *condition, *fields],
+        ["HEXPIREAT", key, rng.choice((at, at, at, 0, 1 << 62)), *condition, *fields],
         ["HPEXPIREAT", key, at * 1000 + rng.randrange(2), *fields, *condition],
         ["HGETEX", key, *expiry(rng, ["PERSIST"], ["EXAT", 1]), *fields],
         [rng.choice(("HPERSIST", "HGETDEL")), key, *fields],

@@ -168,7 +168,10 @@ def test_dumps_keep_field_ttls(
     release: str, extra_fields: int, ours: Server, oracles: dict[str, Oracle]
 ) -> None:
     names = range(4 + extra_fields)
-    reads: list[Call] = [["HMGET", "a", *names], ["HPEXPIRETIME", "a", "FIELDS", len(names), *names]]
+    reads: list[Call] = [
+        ["HMGET", "a", *names],
+        ["HPEXPIRETIME", "a", "FIELDS", len(names), *names],
+    ]
     with oracles[release].client(60) as source, ours.client(60) as client:
         source.pipeline(["HSET", "a", name, f"v{name}"] for name in names)
         source.pipeline(["HEXPIREAT", "a", FUTURE - name, "FIELDS", 1, name] for name in names[::2])

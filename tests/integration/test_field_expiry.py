@@ -63,10 +63,10 @@ def test_redis_8_loads_an_export(tmp_path: Path) -> None:
             files.append(stack.enter_context((tmp_path / name).open("rb")))
         merge(files, tmp_path / "dump.rdb")
     assert (tmp_path / "dump.rdb").read_bytes().startswith(b"REDIS0012")
-    with started(Oracle("--dir", str(tmp_path), release="redis8")) as server:
-        with server.client(60) as client:
-            assert contents(client, "a") == wanted
-            assert client.call("DBSIZE") == integer(2)
+    oracle = Oracle("--dir", str(tmp_path), release="redis8")
+    with started(oracle), oracle.client(60) as client:
+        assert contents(client, "a") == wanted
+        assert client.call("DBSIZE") == integer(2)
 
 
 def test_a_rewrite_without_rdb_preamble_keeps_ttls() -> None:

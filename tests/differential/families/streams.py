@@ -208,6 +208,7 @@ def reading(draw: Draw) -> Args:
 @STREAMS.command(weight=2)
 def read(draw: Draw) -> list[Args]:
     keys, ids = sources(draw, b"0", b"0", b"$", b"5", b"10-1")
+    ids = [b"-" if id == b"+" else id for id in ids]  # valid since Redis 7.4
     options = optional(draw, [b"COUNT", draw.small()])
     return [[b"XREAD", *options, draw.cased(b"STREAMS"), *keys, *ids]]
 
