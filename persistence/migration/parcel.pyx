@@ -21,7 +21,7 @@ from persistence.rdb.decode cimport decode_piece, decode_value, decoded_free
 from persistence.rdb.decoded cimport Decoded, Growing
 from persistence.rdb.encode cimport (
     COMPRESS_NOT, RDB_STREAM_LISTPACKS_3, RDB_STRING, encode_length, encode_stream_rest,
-    encode_value, rdb_type,
+    RDB_HASH_LISTPACK, encode_value, rdb_type,
 )
 from persistence.rdb.reader cimport Reader, read_length
 from persistence.snapshot.frozen cimport (
@@ -45,7 +45,7 @@ from shards.keyspace.store cimport (
 from shards.lane.effects cimport Consumer, effects_attach, effects_detach
 from shards.memory.allocation cimport pool_discharge
 from shards.memory.blob cimport Blob, blob_new, blob_release
-from shards.types.kinds cimport TypeHooks
+from shards.types.kinds cimport ENCODING_LISTPACK, TypeHooks
 from shards.types.quicklist cimport PLAIN_BYTES_MIN, ListRules, Quicklist
 from shards.types.stream cimport Stream
 
@@ -77,6 +77,8 @@ cdef void start(Buffer *out, const Entry *entry, bint grows=False) noexcept nogi
     label.lru = entry_lru(entry)
     label.type = rdb_type(entry)
     label.encoding = <uint8_t>entry_encoding(entry)
+    if label.type == RDB_HASH_LISTPACK:     # also a listpackex whose TTLs are all gone
+        label.encoding = ENCODING_LISTPACK
     label.grows = grows
     if label.encoding == ENCODING_QUICKLIST:
         quicklist = <const Quicklist *>entry_pointer(entry)

@@ -134,7 +134,9 @@ def test_their_aof_replays_here(release: str, family: Family, oracles: dict[str,
         client.call("CONFIG", "SET", "appendfsync", "no")  # so that no write is postponed
         log.read()
         for _ in range(30):
-            client.pipeline([family(rng) for _ in range(20)])
+            # Redis does not log an XDELEX that only removes references.
+            calls = [family(rng) for _ in range(20)]
+            client.pipeline(call for call in calls if not {"XDELEX", "DELREF"} <= {*call})
             wanted = client.pipeline(STATE)
             replay = Replay(shard.executor.runner, log.read())
             assert replay.step(0)
