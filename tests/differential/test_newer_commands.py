@@ -133,10 +133,10 @@ def test_their_aof_replays_here(release: str, family: Family, oracles: dict[str,
     with server.client(60) as client, path.open("rb") as log:
         client.call("CONFIG", "SET", "appendfsync", "no")  # so that no write is postponed
         log.read()
-        for _ in range(30):
-            # Redis does not log an XDELEX that only removes references.
-            calls = [family(rng) for _ in range(20)]
-            client.pipeline(call for call in calls if not {"XDELEX", "DELREF"} <= {*call})
+        for _ in range(15):
+            client.pipeline([family(rng) for _ in range(40)])
+            # Compare with their own replay: Redis logs some DELREF and ACKED calls inexactly.
+            assert client.call("DEBUG", "LOADAOF") == b"+OK\r\n"
             wanted = client.pipeline(STATE)
             replay = Replay(shard.executor.runner, log.read())
             assert replay.step(0)

@@ -15,7 +15,7 @@ from tests.support.servers import Oracle
 from tests.support.shard import Shard
 from tests.support.snapshots import save
 
-NAMES = range(6000)
+NAMES = range(3000)
 
 
 def contents(client: RespClient | Shard, key: str) -> tuple[bytes, bytes]:

@@ -8,7 +8,7 @@ from collections import Counter
 from bench.macro.every_command import COMMANDS, GROUPS, LEFT_OUT, command_of
 from bench.macro.type_cases import BIG_ZSET, TYPES
 from protocol.commands import CommandTable, F
-from tests.support.command_info import NEWER_DATA_COMMANDS
+from tests.support.command_info import BEYOND_72
 
 
 def declared() -> set[str]:
@@ -16,7 +16,7 @@ def declared() -> set[str]:
     importlib.import_module("shards.commands")
     table: CommandTable = importlib.import_module("router.table").full_table()
     names = {c.name for c in table if c.group in GROUPS and F.INTERNAL not in c.flags}
-    return names - {*NEWER_DATA_COMMANDS}
+    return names - BEYOND_72
 
 
 def test_every_command_of_the_data_types_is_measured() -> None:
