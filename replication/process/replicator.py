@@ -86,6 +86,8 @@ class Replicator(Worker):
                 return self._obey(orders.Order.decode(message))
             case "stream-cut":
                 return self.stream.cut(message["path"])
+            case "topology":
+                self.stream.topology_changed()
             case "resetstat":
                 self.replicas.stats = SyncStats(input_bytes=-self._link_status.input_bytes)
         return super()._on_control(message)

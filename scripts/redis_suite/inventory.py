@@ -31,7 +31,7 @@ def definitions(unit: str, source: str) -> list[Definition]:
         (range(match.start(), _command_end(source, match.start())), known.SKIPPED_TAGS[tag])
         for match in TAGS.finditer(source)
         for tag in match[1].replace('"', " ").split()
-        if tag in known.skipped_tags(unit)
+        if tag in known.SKIPPED_TAGS
     ]
     found = []
     for match in TEST.finditer(source):

@@ -5,24 +5,19 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping
 
-REPLICATION = "Needs replication"
+OTHER_ADDRESS = "Uses an address other than the test servers' loopback ports"
 SKIPPED_TAGS = {
-    "repl": REPLICATION,
-    "needs:repl": REPLICATION,
     "slow": "Tagged as slow by the suite",
     "large-memory": "Needs several gigabytes of memory",
 }
 SKIPPED_UNITS = {
-    r"^integration/(block-repl|replication|psync2|failover|shutdown)|^unit/wait": REPLICATION,
     r"^unit/cluster/": "Needs a cluster of separate servers",
     r"^unit/tls": "Needs the suite's TLS mode",
 }
 # Matched against the body of a test.
 SKIPPED_CODE = {
-    r"(?i)\s(replicaof|slaveof) (?!no one)\S|attach_to_replication_stream": REPLICATION,
-    r'(?i)get_nonloopback|set bind "?[*9]|migrate [\d.]+ 6379': (
-        "Uses an address other than the test servers' loopback ports"
-    ),
+    r"(?i)\s(replicaof|slaveof) [\w.]+ \d": OTHER_ADDRESS,
+    r'(?i)get_nonloopback|set bind "?[*9]|migrate [\d.]+ 6379': OTHER_ADDRESS,
 }
 
 NO_FORK = "The test expects a forked child process, but shardis saves without forking."
@@ -46,14 +41,10 @@ DISRUPTIVE = {
 
 # Matched against "unit: test name: first lines of the error".
 FAILURES = {
-    "unknown command '(slaveof|replicaof)'|min-replicas-to-write": "The test needs replication.",
     r'(appendonly|dump\.rdb)\S*": no such file': FILE_LAYOUT,
     "^unit/(querybuf|replybufsize)|evict clients in right order": BUFFERS,
     "eviction due to .* client eviction: false|eviction feedback loop": (
         "Client buffers count towards `maxmemory-clients`, but not towards `maxmemory`."
-    ),
-    "avoid client eviction when client is freed": (
-        "The test pauses the server with SIGSTOP, which stops only the router process."
     ),
     "^integration/corrupt-dump: .*(not found in log|count_message_lines)": (
         "The test expects a specific line in the server log."
@@ -92,11 +83,6 @@ FAILURES = {
         "The test publishes without waiting for the reply to another connection's unsubscribe."
     ),
 }
-
-
-def skipped_tags(unit: str) -> list[str]:
-    """Return the tags to skip. In unit/dump, `repl` only marks the target servers of MIGRATE."""
-    return [tag for tag in SKIPPED_TAGS if (unit, tag) != ("unit/dump", "repl")]
 
 
 def lookup(reasons: Mapping[str, str], text: str) -> str:

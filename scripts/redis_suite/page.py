@@ -48,7 +48,8 @@ A test in a loop counts once per iteration, or once in total if the loop never r
 ## Running the suite
 
 You need Tcl 8.6 and a Redis {suite} source tree, which does not have to be built. The script runs
-an unmodified copy of the tests, with shardis in place of `redis-server`.
+a copy of the tests, with shardis in place of `redis-server`. The only change is that
+`pause_process` stops all of a server's processes.
 
 ```
 make build oracles

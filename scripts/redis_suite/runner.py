@@ -34,6 +34,16 @@ JOBS_MAX = 8
 FIRST_PORT, PORT_STRIDE, PORTS_PER_JOB = 20100, 300, 250
 TESTS_PER_TIMEOUT = 4  # one test may use a quarter of its unit's time
 POLL_SECONDS = 0.2
+PAUSE_WHOLE_SERVER = """
+proc signal_children {name pid} {
+    catch {exec kill -$name {*}[exec pgrep -P $pid]}
+}
+rename pause_process pause_router
+rename resume_process resume_router
+proc pause_process pid {pause_router $pid; signal_children STOP $pid}
+proc resume_process pid {signal_children CONT $pid; resume_router $pid}
+"""
+"""The suite stops a server by its pid, which here is only the router's."""
 
 
 def log_path(logs: Path, unit: str) -> Path:
@@ -124,6 +134,8 @@ def _prepare(checkout: Path, folder: Path, tests: list[Definition]) -> None:
     """Lay out the folder like a built Redis tree whose redis-server is shardis."""
     shutil.copytree(checkout / "tests", folder / "tests", ignore=shutil.ignore_patterns("tmp"))
     (folder / "tests/tmp").mkdir()
+    with (folder / "tests/support/util.tcl").open("a") as helpers:
+        helpers.write(PAUSE_WHOLE_SERVER)
     (folder / "src").mkdir()
     for name in TOOLS:
         (folder / "src" / name).symlink_to(str(oracles.tool(name)))
@@ -139,7 +151,7 @@ def _command(unit: str, port: int, timeout: int) -> list[str]:
         *("tclsh", "tests/test_helper.tcl", "--single", unit, "--durable", "--clients", "1"),
         *("--baseport", str(port), "--portcount", str(PORTS_PER_JOB)),
         *("--timeout", str(timeout // TESTS_PER_TIMEOUT), "--skipfile", "skipfile"),
-        *("--tags", " ".join(f"-{tag}" for tag in known.skipped_tags(unit))),
+        *("--tags", " ".join(f"-{tag}" for tag in known.SKIPPED_TAGS)),
         *("--config", "shards", str(SHARDS), "--config", "io-workers", str(WORKERS)),
         *("--config", "pidfile", "redis.pid"),  # the suite's default is the system-wide file
     ]

@@ -22,12 +22,12 @@ start_server {tags {"sample"}} {
     }
     test {fails} { r ping } {}
     test {replicates} {
-        r replicaof $host $port
+        r replicaof localhost 9999
     }
-    start_server {tags {"repl other"}} {
+    start_server {tags {"slow other"}} {
         test {in a skipped block} { r ping }
     }
-    test {tagged} { r ping } {PONG} {needs:repl}
+    test {tagged} { r ping } {PONG} {slow}
     test {hangs} { r blpop list 0 }
     test {comes last} { r ping }
 }
@@ -39,8 +39,8 @@ LOG = """\
 [err]: fails in tests/unit/sample.tcl
 Expected nothing
 [skip]: replicates
-[ignore]: Tag: repl denied
-[ignore]: tagged: Tag: needs:repl denied
+[ignore]: Tag: slow denied
+[ignore]: tagged: Tag: slow denied
 [TIMEOUT]: clients state report follows.
 sock1 => (IN PROGRESS) hangs
 *** [err]: fails in tests/unit/sample.tcl
@@ -51,7 +51,7 @@ def test_every_test_is_counted_once() -> None:
     result = parse(LOG, TESTS)
     assert (result.passed, sorted(result.failed)) == (2, ["fails", "hangs"])
     assert result.errors == {"fails": "Expected nothing"}
-    assert result.skipped == {known.REPLICATION: 3}
+    assert result.skipped == {known.OTHER_ADDRESS: 1, known.SKIPPED_TAGS["slow"]: 2}
     assert (result.not_reached, result.note) == (1, "Timed out")
 
 
@@ -61,7 +61,7 @@ def test_a_known_failure_that_is_not_run_counts_as_failed() -> None:
 
 
 def test_a_variable_name_does_not_skip_the_whole_unit() -> None:
-    wildcard = definitions("unit/sample", 'test "$name" { r replicaof $host $port }')
+    wildcard = definitions("unit/sample", 'test "$name" { r replicaof localhost 9999 }')
     skipped = re.compile("|".join(skip_patterns(TESTS + wildcard)))
     names = [test.name for test in TESTS if skipped.search(test.name)]
     assert names == ["replicates", "in a skipped block"]

@@ -53,6 +53,10 @@ class Processes:
     def is_deaf(self, process: Monitors) -> bool:
         return False
 
+    @property
+    def everyone(self) -> list[Any]:
+        return [*self.workers, *self.shards]
+
     async def ask(
         self,
         processes: Sequence[Monitors],

@@ -66,7 +66,7 @@ class Shards:
         self.is_back = False
         for shard in self.shards:
             shard.link = Mock(start_request=lambda message, shard=shard: self.ask(shard, message))
-        supervisor = Mock(shards=self.shards, workers=[], ask=AsyncMock())
+        supervisor = Mock(shards=self.shards, workers=[], coordinators=[], ask=AsyncMock())
         supervisor.plan.shards = 2
         config: Any = {
             "appendonly": True,

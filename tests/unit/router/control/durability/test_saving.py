@@ -88,7 +88,9 @@ def test_who_gives_up_a_save_leaves_nothing_held(tmp_path: Path, what: str, at: 
             return {"changes": 0, "slots": []}
 
         link = Mock(start_request=answer, notify=lambda message: told.append(message["op"]))
-        supervisor = Mock(shards=[Child(Role.SHARD, 0, ready=True, link=link)], workers=[])
+        supervisor = Mock(
+            shards=[Child(Role.SHARD, 0, ready=True, link=link)], workers=[], coordinators=[]
+        )
         config: Any = {
             "appendonly": True,
             "dir": str(tmp_path),
@@ -124,7 +126,7 @@ class OneIsDown:
         self.dies_at = dies_at
         for shard in self.shards:
             shard.link = Mock(start_request=partial(self.answer, shard))
-        supervisor = Mock(shards=self.shards, workers=[], ask=AsyncMock())
+        supervisor = Mock(shards=self.shards, workers=[], coordinators=[], ask=AsyncMock())
         supervisor.plan.page.shard.return_value = 1000  # changes
         self.refusals = Refusals()
         config: Any = {

@@ -37,6 +37,10 @@ def server(settle: Callable[[Rewriter], None]) -> tuple[Rewriter, Mock]:
     return rewriter, Mock(config=CONFIG, supervisor=supervisor, saver=saver, rewriter=rewriter)
 
 
+def no_replicas() -> Any:
+    return Mock(wait_for_replicas=AsyncMock(), is_damaged=False)
+
+
 def can_write(rewriter: Rewriter) -> None:
     """Also what expires while no command may write, as the disk is nearly full."""
 
@@ -67,7 +71,7 @@ def test_a_server_ends_when_its_log_has_all(
 
     async def end() -> bool:
         rewriter, admin = server(settle)
-        shutdown = Shutdown(CONFIG, admin.saver, rewriter)
+        shutdown = Shutdown(CONFIG, admin.saver, rewriter, no_replicas())
         try:
             await shutdown.begin(flags)
         except ShutdownRefused:
@@ -101,7 +105,7 @@ def test_a_shard_that_never_returns_does_not_block_nosave(crashes: bool) -> None
 
     async def scenario() -> None:
         config = {**CONFIG, "appendonly": False}
-        shutdown = Shutdown(config, Mock(save_at_the_end=save), Mock())  # type: ignore[arg-type]
+        shutdown = Shutdown(config, Mock(save_at_the_end=save), Mock(), no_replicas())  # type: ignore[arg-type]
         first, second = await asyncio.gather(
             shutdown.begin(["save"]), shutdown.begin(["nosave"]), return_exceptions=True
         )

@@ -37,7 +37,8 @@ class FakeSupervisor:
     def __init__(self) -> None:
         self.loop = asyncio.new_event_loop()
         self.shards = [self.child(Role.SHARD, 0)]
-        self.workers = [self.child(Role.WORKER, 0)]
+        self.workers = self.coordinators = [self.child(Role.WORKER, 0)]
+        self.everyone = [*self.workers, *self.shards]
         self.health_changed = asyncio.Event()
         self.killed: list[str] = []
 

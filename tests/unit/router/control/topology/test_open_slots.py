@@ -58,7 +58,7 @@ def test_a_worker_that_is_stuck_is_not_asked() -> None:
         SimpleNamespace(index=index, ready=ready, is_stuck=is_stuck)
         for index, (ready, is_stuck) in enumerate([(False, False), (True, True), (True, False)])
     ]
-    supervisor: Any = SimpleNamespace(workers=workers, ask=ask)
+    supervisor: Any = SimpleNamespace(workers=workers, coordinators=workers, ask=ask)
     moves: Any = SimpleNamespace(ownership=SimpleNamespace())
     assert asyncio.run(OpenSlots(supervisor, moves).move_keys({})) == "done"
     assert asked == [2]
@@ -91,7 +91,7 @@ def test_shards_know_that_a_slot_closes_before_its_keys_go_back(ending: str) -> 
 
     shards = [SimpleNamespace(index=index, leaving=False) for index in range(2)]
     workers = [SimpleNamespace(ready=True, is_stuck=False)]
-    supervisor: Any = SimpleNamespace(shards=shards, workers=workers, ask=ask)
+    supervisor: Any = SimpleNamespace(shards=shards, workers=workers, coordinators=workers, ask=ask)
     moves: Any = SimpleNamespace(
         owners=owners_of(BEFORE),
         target_of=lambda slot: None,
