@@ -65,9 +65,9 @@ class Worker(Host):
         if boot.topology.nodes:
             self.dispatcher.cluster = Cluster(boot.topology.nodes, self.settings)
         view = self.settings.pop(BOOT_VIEW, None)
-        self.node: node.WorkerNode | None = None
+        self.cluster_node: node.WorkerNode | None = None
         if view is not None and boot.index != REPLICATOR:
-            self.node = node.WorkerNode(self, boot.page, view)
+            self.cluster_node = node.WorkerNode(self, boot.page, view)
         self.zmq = zmq.Context(1)
         page, index = boot.page, boot.index
         self.connections = Connections(
@@ -223,8 +223,8 @@ class Worker(Host):
             case "open-slots":
                 self.set_open_slots(message["slots"])
                 return self.clients.settle()
-            case operation if self.node is not None and operation in node.OPERATIONS:
-                return self.node.answer(cast("Any", message))
+            case operation if self.cluster_node is not None and operation in node.OPERATIONS:
+                return self.cluster_node.answer(cast("Any", message))
             case operation if operation in key_moves.OPERATIONS:
                 return key_moves.answer(self.transactions, message)
             case "pause-cron":
