@@ -22,9 +22,6 @@ Promises
 
 from __future__ import annotations
 
-import contextlib
-import fcntl
-import os
 import re
 import secrets
 from collections.abc import Iterable, Mapping, Sequence
@@ -32,8 +29,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
+from cluster.locked_file import LockedFile, NodesFileError
 from cluster.slot_map import Slots, owners_of, ranges_of
-from persistence.files.durable import sync_directory
 from protocol.slots import SLOTS
 
 ID: Final = re.compile(r"[0-9a-f]{40}")
@@ -41,14 +38,11 @@ SHARD_ID: Final = re.compile(r",shard-id=([0-9a-f]{40})(?:,|$)")
 OPEN_SLOT: Final = re.compile(r"\[(\d{1,5})-([<>])-([0-9a-f]{40})\]")
 DROPPED: Final = re.compile(r"\[(\d{1,5})-(\d{1,5})\]")
 GOES: Final = "[goes]"
-FILE_BYTES_MAX: Final = 1 << 24
+SERVER_MARK: Final = "clusterMember server"
+"""In the `vars` line of the other cluster mode's file. Redis skips unknown variables."""
 
 State = Sequence[int]
 """Of an open slot at a node: see router/control/topology/open_slots.py."""
-
-
-class NodesFileError(Exception):
-    """The nodes file cannot be used; the text says why, for the log."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,6 +59,8 @@ def new_identity() -> Identity:
 
 def parse(text: str) -> list[Identity]:
     """The identities in a nodes file, in their order. Raises NodesFileError."""
+    if SERVER_MARK in text:
+        raise NodesFileError("it was written with 'cluster-member server'; set that, or remove it")
     found: list[Identity] = []
     for line in text.splitlines():
         words = line.split()
@@ -166,7 +162,7 @@ class NodesFile:
         self.going: int | None = None  # who goes when there is one node less; None: the last one
         self.ports: Sequence[tuple[int, int]] = ()
         self.identities: list[Identity] = []
-        self._lock = -1
+        self._file = LockedFile(self.path)
 
     def open(
         self,
@@ -180,9 +176,7 @@ class NodesFile:
         logged: there may be append-only files.
         """
         try:
-            self._lock = self._locked(self.path)
-            with open(self._lock, encoding="utf-8", errors="replace", closefd=False) as file:
-                text = file.read(FILE_BYTES_MAX)
+            text = self._file.open()
             identities = parse(text)
             self.open_slots = parse_open(text, identities)
             self.dropped = parse_dropped(text, identities)
@@ -231,41 +225,9 @@ class NodesFile:
     def save(self, slots: Slots, open_slots: Sequence[State], dropped: dict[int, int]) -> None:
         """Keep whose the slots are, which are open, and who has dropped some. Raises OSError."""
         identities, ports = self.identities, self.ports
-        self._replace(render(identities, ports, slots, open_slots, dropped, self.going))
+        self._file.replace(render(identities, ports, slots, open_slots, dropped, self.going))
         self.open_slots, self.dropped = open_slots, dropped
 
     def close(self) -> None:
         """Let the file go. O(1)."""
-        if self._lock >= 0:
-            os.close(self._lock)
-            self._lock = -1
-
-    def _locked(self, path: Path) -> int:
-        descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o644)
-        try:
-            fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except BlockingIOError:
-            os.close(descriptor)
-            raise NodesFileError("in use by another server") from None
-        return descriptor
-
-    def _replace(self, text: str) -> None:
-        """Give the file this content at once; the lock goes over to the new file."""
-        beside = self.path.with_name(f"{self.path.name}.tmp-{os.getpid()}")
-        descriptor = -1
-        try:
-            # Locked before it has the name, so that no other server can come between.
-            descriptor = self._locked(beside)
-            with open(descriptor, "wb", closefd=False) as file:
-                file.write(text.encode())
-            os.fsync(descriptor)
-            os.rename(beside, self.path)
-        except BaseException:
-            if descriptor >= 0:
-                os.close(descriptor)
-            with contextlib.suppress(OSError):
-                beside.unlink()
-            raise
-        old, self._lock = self._lock, descriptor
-        os.close(old)
-        sync_directory(self.path.parent)
+        self._file.close()

@@ -6,9 +6,10 @@ At the endpoint they speak for the first node, as all of CLUSTER does there.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import TYPE_CHECKING, Any
 
+from cluster.slot_arguments import BAD_ACTION, single_slots, slot_of, slot_ranges
 from protocol.commands import F, Place, Request, command
 from protocol.errors import (
     CLUSTER_DISABLED,
@@ -16,7 +17,6 @@ from protocol.errors import (
     CommandError,
     bad_subcommand,
     quoted,
-    wrong_count,
 )
 from protocol.numbers import parse_int64
 from protocol.slots import SLOTS
@@ -25,8 +25,6 @@ if TYPE_CHECKING:
     from protocol.reply import Reply
     from router.control.admin import Admin, Caller
 
-BAD_SLOT = b"ERR Invalid or out of range slot"
-BAD_ACTION = b"ERR Invalid CLUSTER SETSLOT action or number of arguments. Try CLUSTER HELP"
 BAD_LIMIT = b"ERR Limit has to lie in between 1 and 16384 (maximum number of slots)."
 INSIDE = b"ERR CLUSTER SETSLOT is not allowed in a transaction or a script"
 NOT_FROM_SCRIPT = b"ERR This Redis command is not allowed from script"
@@ -59,28 +57,6 @@ def node_to_change(admin: Admin, caller: Caller) -> int:
     if caller.get("script"):
         raise CommandError(NOT_FROM_SCRIPT)
     return node_of(admin, caller)
-
-
-def slot_of(word: bytes) -> int:
-    """The slot of this number. Raises CommandError."""
-    slot = parse_int64(word)
-    if slot is None or not 0 <= slot < SLOTS:
-        raise CommandError(BAD_SLOT)
-    return slot
-
-
-def single_slots(args: list[bytes]) -> list[tuple[int, int]]:
-    """The slots that ADDSLOTS and DELSLOTS name. Raises CommandError."""
-    slots = [slot_of(word) for word in args[2:]]
-    return [(slot, slot) for slot in slots]
-
-
-def slot_ranges(args: list[bytes]) -> Iterator[tuple[int, int]]:
-    """Those of ADDSLOTSRANGE and DELSLOTSRANGE, one after the other. Raises CommandError."""
-    if len(args) % 2:
-        raise wrong_count(b"|".join(args[:2]))
-    for at in range(2, len(args), 2):
-        yield slot_of(args[at]), slot_of(args[at + 1])
 
 
 @command("CLUSTER|ADDSLOTS", arity=-3, **CHANGES)

@@ -7,12 +7,13 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
+from cluster.slot_arguments import slot_of
 from cluster.slot_map import slots_in
 from protocol.commands import F, Place, command
 from protocol.errors import SYNTAX, CommandError, quoted
 from protocol.numbers import parse_int64
 from protocol.slots import SLOTS
-from router.control.commands.cluster import ids_of, node_of, slot_of
+from router.control.commands.cluster import ids_of, node_of
 
 if TYPE_CHECKING:
     from protocol.reply import Reply
@@ -24,11 +25,17 @@ MIGRATES: dict[str, Any] = {
     "place": Place.ADMIN,
 }
 ID_BYTES = 40
+NOT_BETWEEN_SERVERS = (
+    b"ERR Atomic slot migration is not supported between servers. Use CLUSTER SETSLOT and MIGRATE, "
+    b"or 'shardctl rebalance --cluster'"
+)
 
 
 def nodes_of(admin: Admin, caller: Caller) -> list[int]:
     """The nodes that the caller speaks to. Raises CommandError."""
     node_of(admin, caller)
+    if admin.bus is not None:
+        raise CommandError(NOT_BETWEEN_SERVERS)
     node = caller.get("node")
     return list(range(len(admin.supervisor.plan.nodes))) if node is None else [node]
 

@@ -12,7 +12,8 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
 from actors.ipc.listening import Listener
-from cluster.nodes import Identity, NodesFile, NodesFileError, require_closed
+from cluster.locked_file import NodesFileError
+from cluster.nodes import Identity, NodesFile, require_closed
 from cluster.slot_map import Slots
 from protocol.cluster_mode import is_cluster_node
 from router.common.listeners import ListenError, Listeners, Settings, Staged, of_node

@@ -36,7 +36,8 @@ from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
-from cluster.nodes import NodesFile, NodesFileError
+from cluster.locked_file import NodesFileError
+from cluster.nodes import NodesFile
 from protocol.errors import CommandError
 from router.control.topology.holds import HELD_SECONDS_MAX
 from router.control.topology.moves import Moves

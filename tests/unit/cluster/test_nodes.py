@@ -7,7 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from cluster.nodes import NodesFile, NodesFileError, parse, require_closed
+from cluster.locked_file import NodesFileError
+from cluster.nodes import NodesFile, parse, require_closed
 
 PORTS = [(7001, 17001), (7002, 17002)]
 SLOTS = [(0, 8191, 0), (8192, 16383, 1)]

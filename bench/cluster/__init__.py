@@ -1,0 +1,1 @@
+"""Benchmarks of the cluster bus: `python -m bench.cluster --help`."""

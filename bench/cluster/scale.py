@@ -1,0 +1,36 @@
+"""Convergence time and bus traffic of simulated clusters. Half of the nodes are replicas."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from bench.cluster.world import World
+
+CREATED_NODES_MAX: Final = 200
+"""Larger clusters start out connected, because simulating their creation takes too long."""
+HEADING: Final = (
+    "| Nodes | Creation, s | Idle packets/s per node | Idle kB/s per node | Failover, s |\n"
+    "| ---: | ---: | ---: | ---: | ---: |"
+)
+
+
+def measure(nodes: int, node_timeout_ms: int, seed: int) -> str:
+    """One table row. A failover lasts from the crash until every node knows the winner."""
+    world, pairs = World(seed, node_timeout_ms), nodes // 2
+    began, creation = world.now, "-"
+    if nodes <= CREATED_NODES_MAX:
+        world.create(pairs, pairs)
+        creation = f"{(world.now - began) / 1000:.1f}"
+    else:
+        world.prewire(pairs)
+    world.run(node_timeout_ms // 2)
+    world.sent_bytes = 0
+    for member in world.members:
+        member.state.stats.sent.clear()
+    world.run(node_timeout_ms)
+    node_seconds = len(world.members) * node_timeout_ms / 1000
+    packets = sum(member.state.stats.sent.total() for member in world.members) / node_seconds
+    kilobytes = world.sent_bytes / 1000 / node_seconds
+    world.members[0].crash()
+    failover = world.until(world.has_converged) / 1000
+    return f"| {2 * pairs:,} | {creation} | {packets:.1f} | {kilobytes:.1f} | {failover:.1f} |"

@@ -1,0 +1,1 @@
+"""The Redis Cluster bus, for `cluster-member server`. See docs/internals/cluster-bus.md."""

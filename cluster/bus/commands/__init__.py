@@ -1,0 +1,19 @@
+"""The CLUSTER and DEBUG subcommands that the bus answers. The router has checked their arity."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from cluster.bus.commands import debug, nodes, queries, slots
+from cluster.bus.commands.call import Call
+from cluster.bus.core.state import State
+from protocol.reply import Reply
+
+HANDLERS: Final = queries.HANDLERS | nodes.HANDLERS | slots.HANDLERS | debug.HANDLERS
+
+
+def execute(state: State, call: Call) -> bytes:
+    """The encoded reply. Raises CommandError."""
+    reply = Reply(call.resp)
+    HANDLERS[call.name](state, call, reply)
+    return reply.take()

@@ -1,0 +1,42 @@
+"""A command as the router passes it on, and the parsing that handlers share."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import NamedTuple
+
+from cluster.bus.core.model import Node
+from cluster.bus.core.packets import HANDSHAKE
+from cluster.bus.core.state import State
+from protocol.errors import NOT_INTEGER, CommandError, quoted
+from protocol.numbers import parse_int64
+from protocol.reply import Reply
+
+
+class Call(NamedTuple):
+    args: list[bytes]
+    resp: int = 2
+    tls: bool = False  # of the client's connection
+    has_keys: bool = False  # in the named slot for SETSLOT, otherwise in the server
+
+    @property
+    def name(self) -> bytes:
+        return self.args[1].upper()
+
+
+Handlers = dict[bytes, Callable[[State, Call, Reply], None]]
+
+
+def node_of(state: State, word: bytes, unknown: bytes = b"Unknown node") -> Node:
+    """The member with this ID. A provisional ID must not end up in the nodes file."""
+    node = state.nodes.get(word.decode("latin-1"))
+    if node is None or node.flags & HANDSHAKE:
+        raise CommandError(b"ERR %b %b" % (unknown, quoted(word)))
+    return node
+
+
+def integer_of(word: bytes, error: bytes = NOT_INTEGER) -> int:
+    number = parse_int64(word)
+    if number is None:
+        raise CommandError(error)
+    return number

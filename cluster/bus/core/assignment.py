@@ -1,0 +1,67 @@
+"""What the cluster expects of this node's server, derived from the state."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from cluster.bus.core import bitmap
+from cluster.bus.core.packets import HANDSHAKE
+from cluster.bus.core.state import State
+from sessions.cluster.view import ClusterView, NodeView
+
+
+class Assignment(NamedTuple):
+    view: ClusterView
+    is_replica: bool
+    primary_ip: str  # empty if there is no primary, or its address is unknown
+    primary_port: int
+    pause_until: int  # 0 unless a manual failover needs writes paused
+    lost_slots: list[int]  # delete their keys
+    flush: bool  # delete all keys
+
+
+def take(state: State) -> Assignment:
+    """Deletions are handed out once; everything else describes the desired state."""
+    primary, settings = state.myself.primary, state.settings
+    assignment = Assignment(
+        _view(state),
+        state.myself.is_replica,
+        primary.address.ip if primary else "",
+        settings.client_port(primary.address, tls=settings.tls_replication) if primary else 0,
+        state.handover.pause_until if state.handover else 0,
+        list(bitmap.members(state.lost_slots)),
+        state.must_flush,
+    )
+    state.lost_slots, state.must_flush = 0, False
+    return assignment
+
+
+def give_back(state: State, failed: Assignment) -> None:
+    """Have the next assignment repeat the deletions of one that could not be applied."""
+    if state.myself.is_primary:
+        state.lost_slots |= bitmap.of(failed.lost_slots) & ~state.myself.slots
+        state.must_flush |= failed.flush
+
+
+def _view(state: State) -> ClusterView:
+    members = [node for node in state.nodes.values() if not node.flags & HANDSHAKE]
+    index = {node: at for at, node in enumerate(members)}
+    port = state.settings.client_port
+    return ClusterView(
+        index[state.myself],
+        [
+            NodeView(
+                node.id,
+                node.address.ip,
+                node.hostname,
+                port(node.address, tls=False),
+                port(node.address, tls=True),
+            )
+            for node in members
+        ],
+        sorted((*pair, index[node]) for node in members for pair in bitmap.ranges(node.slots)),
+        index[state.myself.primary] if state.myself.primary else -1,
+        [(slot, index[node]) for slot, node in state.table.migrating.items()],
+        [(slot, index[node]) for slot, node in state.table.importing.items()],
+        state.ok,
+    )

@@ -1,0 +1,53 @@
+"""Sets of slots as integers: bit n stands for slot n, so set operations run in C."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Iterator
+from functools import lru_cache
+from typing import Final
+
+from protocol.slots import SLOTS
+
+ALL: Final = (1 << SLOTS) - 1
+BYTES: Final = SLOTS // 8
+_RUN: Final = re.compile("1+")
+
+
+def span(first: int, last: int) -> int:
+    return (2 << last) - (1 << first)
+
+
+def of(slots: Iterable[int]) -> int:
+    data = bytearray(BYTES)
+    for slot in slots:
+        data[slot >> 3] |= 1 << (slot & 7)
+    return int.from_bytes(data, "little")
+
+
+def lowest(slots: int) -> int:
+    return (slots & -slots).bit_length() - 1
+
+
+@lru_cache(maxsize=32)
+def ranges(slots: int) -> tuple[tuple[int, int], ...]:
+    """The (first, last) pairs of a set, ascending."""
+    base = max(lowest(slots), 0)
+    runs = _RUN.finditer(f"{slots >> base:b}"[::-1])
+    return tuple((base + run.start(), base + run.end() - 1) for run in runs)
+
+
+def members(slots: int) -> Iterator[int]:
+    for first, last in ranges(slots):
+        yield from range(first, last + 1)
+
+
+@lru_cache(maxsize=4)
+def encode(slots: int) -> bytes:
+    return slots.to_bytes(BYTES, "little")
+
+
+@lru_cache(maxsize=1024)
+def decode(data: bytes) -> int:
+    """Cached, because every packet repeats its sender's slots."""
+    return int.from_bytes(data, "little")

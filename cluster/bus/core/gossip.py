@@ -1,0 +1,123 @@
+"""What PING, PONG and MEET teach us about their sender and about third nodes."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from actors.system.diagnosis import VERBOSE
+from cluster.bus.core import health, links, membership, ownership
+from cluster.bus.core.model import Link, Node
+from cluster.bus.core.packets import (
+    FAILING,
+    HANDSHAKE,
+    NO_ADDRESS,
+    NO_FAILOVER,
+    PRIMARY,
+    REPLICA,
+    WANTS_REPLICA,
+    Address,
+    Gossip,
+    Heartbeat,
+    Kind,
+    Packet,
+)
+from cluster.bus.core.state import State
+
+CLOCK_SKEW_MS_MAX: Final = 500
+INHERITED_FLAGS: Final = PRIMARY | REPLICA | FAILING | WANTS_REPLICA | NO_FAILOVER
+
+
+def identify(state: State, link: Link, packet: Packet) -> Node | None:
+    """The member that sent a packet, or None. Closes a link that leads to the wrong node."""
+    sender, expected = state.nodes.get(packet.sender), link.node
+    if sender and sender.flags & HANDSHAKE:
+        return None
+    if expected is None:
+        if sender and sender is not state.myself:
+            links.close(state, sender.inbound_link)
+            sender.inbound_link, link.node = link, sender
+        return link.node
+    if expected is sender:
+        return sender
+    if link.inbound:
+        links.close(state, link)
+    elif not expected.flags & HANDSHAKE:
+        membership.lose_address(state, expected)
+    elif sender:
+        if sender is not state.myself:
+            membership.relocate(state, sender, _origin(link, packet))
+        membership.remove(state, expected)
+    elif packet.kind == Kind.PONG:
+        membership.finish_handshake(state, expected, packet.sender)
+        return expected
+    return None
+
+
+def _origin(link: Link, packet: Packet) -> Address:
+    return packet.address._replace(ip=packet.address.ip or link.connection.peer_ip)
+
+
+def answer(state: State, link: Link, sender: Node | None, packet: Packet) -> None:
+    """Reply to PING or MEET. Anyone gets a PONG, but only MEET makes a stranger a member."""
+    myself = state.myself
+    if packet.kind == Kind.MEET or not myself.address.ip:
+        ip = state.settings.address.ip or link.connection.local_ip
+        if ip != myself.address.ip:
+            myself.address = myself.address._replace(ip=ip)
+            state.log(f"IP address for this node updated to {ip}")
+            state.changed()
+    if packet.kind == Kind.MEET and sender is None:
+        membership.start_handshake(state, _origin(link, packet))
+    links.pong(state, [link])
+
+
+def on_heartbeat(state: State, link: Link, sender: Node, packet: Packet, body: Heartbeat) -> None:
+    if link.inbound and packet.kind == Kind.PING:
+        membership.relocate(state, sender, _origin(link, packet))
+    ownership.on_heartbeat(state, sender, packet)
+    if not link.inbound and packet.kind == Kind.PONG:
+        health.on_pong(state, sender)
+    _update_identity(state, sender, packet, body)
+    for entry in body.gossip:
+        if node := state.nodes.get(entry.id):
+            _compare(state, sender, node, entry)
+        elif not entry.flags & NO_ADDRESS and entry.id not in state.blacklist:
+            membership.add(state, entry.id, entry.address, entry.flags & INHERITED_FLAGS)
+    for node_id, seconds in body.forgotten.items():
+        node = state.nodes.get(node_id)
+        if node and node not in (state.myself, state.myself.primary, sender):
+            membership.forget(state, node, seconds * 1000)
+
+
+def _update_identity(state: State, sender: Node, packet: Packet, body: Heartbeat) -> None:
+    # Redis refuses a nodes file in which a replica's shard ID differs from its primary's.
+    shard_id = sender.primary.shard_id if sender.primary else body.shard_id or sender.shard_id
+    flags = sender.flags & ~NO_FAILOVER | packet.flags & NO_FAILOVER
+    identity = body.hostname, body.name, shard_id, flags
+    if identity != (sender.hostname, sender.name, sender.shard_id, sender.flags):
+        sender.hostname, sender.name, sender.shard_id, sender.flags = identity
+        for replica in sender.replicas:
+            replica.shard_id = shard_id
+        state.changed()
+
+
+def _compare(state: State, sender: Node, node: Node, entry: Gossip) -> None:
+    if node is state.myself:
+        return
+    if entry.flags & FAILING:
+        if sender.is_primary:
+            if sender not in node.reports:
+                state.env.log(VERBOSE, f"Node {sender} reported node {node} as not reachable.")
+            node.reports[sender] = state.now
+            health.confirm_failure(state, node)
+        return
+    if node.reports.pop(sender, None) is not None:
+        state.env.log(VERBOSE, f"Node {sender} reported node {node} is back online.")
+    if node.flags & FAILING:
+        if not entry.flags & NO_ADDRESS:
+            membership.relocate(state, node, entry.address)
+    elif node.ping_sent is None and not (node.reports and health.reporters(state, node)):
+        # A pong that another node received saves us a ping.
+        seen_at = entry.pong_received * 1000 - state.unix_offset_ms
+        if node.pong_received < seen_at <= state.now + CLOCK_SKEW_MS_MAX:
+            node.pong_received = seen_at

@@ -1,0 +1,137 @@
+"""Opens and closes links, and queues packets for them."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Final
+
+from cluster.bus.core import codec
+from cluster.bus.core.model import Link, Node
+from cluster.bus.core.packets import (
+    HANDSHAKE,
+    MYSELF,
+    NO_ADDRESS,
+    PFAIL,
+    Body,
+    Gossip,
+    Heartbeat,
+    Kind,
+    Packet,
+)
+from cluster.bus.core.state import State
+
+GOSSIP_ENTRIES_MIN: Final = 3
+SEND_BUFFER_BYTES_MAX: Final = 1 << 30
+"""Applies while cluster-link-sendbuf-limit is 0."""
+
+
+def connect(state: State, node: Node) -> None:
+    link = node.link = Link(state.now, inbound=False, node=node)
+    link.connection = state.env.connect(node.address.ip, node.address.bus_port, link)
+    if node.ping_sent is None:  # a node that cannot be connected to must time out too
+        node.ping_sent = state.now
+
+
+def close(state: State, link: Link | None) -> None:
+    if link is None or link.closed:
+        return
+    link.closed = True
+    link.connection.close()
+    state.owed_pongs.pop(link, None)
+    if link.node and link.inbound:
+        link.node.inbound_link = None
+    elif link.node:
+        link.node.link = None
+
+
+def send(state: State, links: Iterable[Link | None], kind: Kind, body: Body = None) -> None:
+    """Queue one packet for those of the links that exist."""
+    targets = [link for link in links if link]
+    if not targets or not state.is_healthy:
+        return
+    myself, handover = state.myself, state.handover
+    packet = Packet(
+        kind,
+        myself.id,
+        state.settings.address,
+        myself.flags,
+        myself.primary.id if myself.primary else "",
+        state.table.current_epoch,
+        myself.leader.config_epoch,
+        state.server.offset,
+        myself.leader.slots,
+        cluster_down=not state.ok,
+        paused=handover is not None and handover.pause_until == state.server.paused_until,
+        forced=kind is Kind.AUTH_REQ and state.manual is not None,
+        body=body,
+    )
+    data = codec.encode(packet)
+    state.outbox += [(link, data) for link in targets]
+    state.stats.sent[kind] += len(targets)
+
+
+def everyone(state: State) -> list[Link | None]:
+    return [node.link for node in state.nodes.values() if not node.flags & HANDSHAKE]
+
+
+def ping(state: State, node: Node, kind: Kind = Kind.PING) -> None:
+    if node.link and node.link.established and not state.is_silent:
+        send(state, [node.link], kind, _heartbeat(state))
+        if node.ping_sent is None:
+            node.ping_sent = state.now
+
+
+def pong(state: State, links: Iterable[Link | None]) -> None:
+    """Send a PONG, or postpone it while this node is silent."""
+    if state.is_silent:
+        state.owed_pongs.update((link, None) for link in links if link)
+    else:
+        send(state, links, Kind.PONG, _heartbeat(state))
+
+
+def _heartbeat(state: State) -> Heartbeat:
+    """Gossip about a random tenth of the nodes, and about all that we suspect."""
+    nodes = list(state.nodes.values())
+    wanted = max(GOSSIP_ENTRIES_MIN, len(nodes) // 10)
+    chosen = [
+        node
+        for node in state.rng.sample(nodes, min(len(nodes), wanted + GOSSIP_ENTRIES_MIN))
+        if not node.flags & (MYSELF | PFAIL | HANDSHAKE | NO_ADDRESS) and (node.link or node.slots)
+    ]
+    unix_ms, myself = state.unix_ms, state.myself
+    gossip = [
+        Gossip(
+            node.id,
+            node.address,
+            node.flags,
+            unix_ms(node.ping_sent) // 1000 % 2**32,
+            unix_ms(node.pong_received) // 1000 % 2**32,
+        )
+        for node in chosen[:wanted] + state.suspects
+    ]
+    forgotten = {
+        node_id: (until - state.now) // 1000
+        for node_id, until in state.blacklist.items()
+        if until > state.now
+    }
+    return Heartbeat(gossip, myself.hostname, myself.name, myself.shard_id, forgotten)
+
+
+def flush(state: State) -> None:
+    """Write the queued packets, and close the links that exceed their buffer limit."""
+    batches: dict[Link, list[bytes]] = {}
+    for link, data in state.outbox:
+        batches.setdefault(link, []).append(data)
+    state.outbox.clear()
+    limit = state.settings.send_buffer_bytes_max or SEND_BUFFER_BYTES_MAX
+    for link, batch in batches.items():
+        if link.closed:
+            continue
+        link.connection.send(b"".join(batch))
+        if (used := link.connection.buffered_bytes) > limit:
+            state.warn(
+                f"Closing the cluster link {'from' if link.inbound else 'to'} node {link.node}: "
+                f"its send buffer of {used} bytes exceeds cluster-link-sendbuf-limit"
+            )
+            state.stats.overflows += 1
+            close(state, link)

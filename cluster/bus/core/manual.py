@@ -1,0 +1,51 @@
+"""CLUSTER FAILOVER: the primary pauses writes, the replica catches up and calls an election."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from cluster.bus.core import links
+from cluster.bus.core.model import Node
+from cluster.bus.core.packets import Kind
+from cluster.bus.core.state import Handover, ManualFailover, State
+
+TIMEOUT_MS: Final = 5000
+PAUSE_MS: Final = TIMEOUT_MS + 1000
+"""The primary stays paused for longer, to hear of an election won at the last moment."""
+
+
+def start(state: State, primary: Node, *, force: bool) -> None:
+    state.manual = ManualFailover(state.now + TIMEOUT_MS, caught_up=force)
+    state.election = None
+    state.log(f"{'Forced' if force else 'Manual'} failover user request accepted.")
+    if not force:
+        links.send(state, [primary.link], Kind.MFSTART)
+
+
+def on_request(state: State, replica: Node) -> None:
+    if replica.primary is state.myself and state.myself.is_primary and not state.is_silent:
+        state.log(f"Manual failover requested by replica {replica}.")
+        state.handover = Handover(replica, state.now + PAUSE_MS)
+        state.version += 1
+
+
+def on_paused(state: State, sender: Node) -> None:
+    if state.manual and sender is state.myself.primary:
+        state.manual.target_offset = sender.offset
+
+
+def report_offset(state: State) -> None:
+    """Send the replica our final offset, once the server has paused."""
+    if state.handover and state.handover.pause_until == state.server.paused_until:
+        links.ping(state, state.handover.replica)
+
+
+def advance(state: State) -> None:
+    manual, handover = state.manual, state.handover
+    if (manual and state.now > manual.deadline) or (handover and state.now > handover.pause_until):
+        state.warn("Manual failover timed out.")
+        state.manual = state.handover = None
+        state.version += 1
+    elif manual and not manual.caught_up and manual.target_offset == state.server.offset:
+        # Before the first sync, equal offsets say nothing about the data.
+        manual.caught_up = state.server.data_age_ms is not None

@@ -1,0 +1,104 @@
+"""The messages of the bus. `codec` has their wire format."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from enum import IntEnum
+from typing import Final, NamedTuple
+
+
+class Kind(IntEnum):
+    """Packet types, named as in CLUSTER INFO."""
+
+    PING = 0
+    PONG = 1
+    MEET = 2
+    FAIL = 3
+    PUBLISH = 4
+    AUTH_REQ = 5
+    AUTH_ACK = 6
+    UPDATE = 7
+    MFSTART = 8
+    MODULE = 9
+    PUBLISHSHARD = 10
+
+
+# Node flags, with their values on the wire.
+PRIMARY: Final = 1
+REPLICA: Final = 2
+PFAIL: Final = 4
+FAIL: Final = 8
+MYSELF: Final = 16
+HANDSHAKE: Final = 32
+NO_ADDRESS: Final = 64
+MEET: Final = 128
+WANTS_REPLICA: Final = 256
+NO_FAILOVER: Final = 512
+FAILING: Final = PFAIL | FAIL
+
+
+class Address(NamedTuple):
+    """`port` is the client port with the bus's own transport, so the TLS one under tls-cluster."""
+
+    ip: str = ""
+    port: int = 0
+    other_port: int = 0
+    bus_port: int = 0
+
+
+class Gossip(NamedTuple):
+    """The sender's opinion of a third node. Times are Unix seconds."""
+
+    id: str
+    address: Address
+    flags: int
+    ping_sent: int
+    pong_received: int
+
+
+@dataclass(slots=True)
+class Heartbeat:
+    """The body of PING, PONG and MEET."""
+
+    gossip: list[Gossip] = field(default_factory=list)
+    hostname: str = ""
+    name: str = ""
+    shard_id: str = ""
+    forgotten: dict[str, int] = field(default_factory=dict)  # node ID -> seconds left
+
+
+class Failure(NamedTuple):
+    id: str
+
+
+class Update(NamedTuple):
+    id: str
+    config_epoch: int
+    slots: int
+
+
+class Publication(NamedTuple):
+    channel: bytes
+    message: bytes
+
+
+Body = Heartbeat | Failure | Update | Publication | None
+
+
+@dataclass(slots=True)
+class Packet:
+    """A replica sends its primary's `slots` and `config_epoch`."""
+
+    kind: int
+    sender: str
+    address: Address  # without an IP unless the sender has cluster-announce-ip
+    flags: int = PRIMARY
+    primary: str = ""
+    current_epoch: int = 0
+    config_epoch: int = 0
+    offset: int = 0
+    slots: int = 0
+    cluster_down: bool = False
+    paused: bool = False  # for a manual failover: `offset` is final
+    forced: bool = False  # asks for a vote although the primary is up
+    body: Body = None

@@ -1,0 +1,136 @@
+"""Everything that one node knows, and its interface to the outside world."""
+
+from __future__ import annotations
+
+import logging
+from collections import Counter
+from dataclasses import dataclass, field
+from random import Random
+from typing import NamedTuple, Protocol
+
+from cluster.bus.core.model import NEVER, Connection, Link, Node, Table
+from cluster.bus.core.settings import Settings
+
+
+class Environment(Protocol):
+    """Implemented by the bus process and the simulation. No method calls back into the core."""
+
+    def connect(self, ip: str, port: int, link: Link) -> Connection: ...
+
+    def save(self) -> None:
+        """Write and fsync the nodes file. Raises OSError."""
+
+    def deliver(self, channel: bytes, message: bytes, sharded: bool) -> None: ...
+
+    def log(self, level: int, text: str) -> None: ...
+
+
+class ServerStatus(NamedTuple):
+    """The router's report on the server that this node stands for."""
+
+    healthy: bool = False
+    is_replica: bool = False
+    offset: int = 0
+    data_age_ms: int | None = None  # since the last contact with the primary; None: never synced
+    paused_until: int = 0  # echoes `Handover.pause_until` once `offset` is final
+
+
+@dataclass(slots=True)
+class Election:
+    starts_at: int
+    rank: int
+    epoch: int = 0  # 0 until votes have been requested
+    votes: set[Node] = field(default_factory=set)
+
+
+@dataclass(slots=True)
+class ManualFailover:
+    """CLUSTER FAILOVER, on the replica."""
+
+    deadline: int
+    caught_up: bool
+    target_offset: int | None = None
+
+
+@dataclass(slots=True)
+class Handover:
+    """CLUSTER FAILOVER, on the primary."""
+
+    replica: Node
+    pause_until: int
+
+
+@dataclass(slots=True)
+class Stats:
+    sent: Counter[int] = field(default_factory=Counter)
+    received: Counter[int] = field(default_factory=Counter)
+    overflows: int = 0
+
+
+class State:
+    def __init__(self, table: Table, settings: Settings, env: Environment, rng: Random) -> None:
+        self.table = table
+        self.myself = table.myself
+        self.nodes = table.nodes
+        self.settings = settings
+        self.env = env
+        self.rng = rng
+        self.now = 0
+        self.unix_offset_ms = 0
+        self.server = ServerStatus()
+        self.stats = Stats()
+
+        self.blacklist: dict[str, int] = {}  # forgotten node IDs, and until when
+        self.disowned = 0  # slots that their owner no longer advertises
+        self.suspects: list[Node] = []  # the nodes with PFAIL at the last tick
+        self.orphans: dict[Node, int] = {}  # primaries without a working replica, and since when
+        self.probed_at = NEVER
+        self.election: Election | None = None
+        self.manual: ManualFailover | None = None
+        self.handover: Handover | None = None
+        self.complained_at = NEVER
+
+        self.ok = False
+        self.has_majority = True
+        self.is_covered = False
+        self.active_at = NEVER  # when we were last able to answer pings
+        self.writable_at = NEVER
+
+        self.outbox: list[tuple[Link, bytes]] = []
+        self.owed_pongs: dict[Link, None] = {}
+        self.must_announce = False
+        self.dirty = False  # the nodes file is out of date
+        self.save_error = ""
+        self.save_failed_at = NEVER
+        self.version = 1  # counts the changes that the server may have to act on
+        self.assessed_version = 0
+        self.lost_slots = 0  # whose keys the server has yet to delete
+        self.must_flush = False
+        self.dropped_kind = -1  # DEBUG DROP-CLUSTER-PACKET-FILTER
+
+    @property
+    def is_healthy(self) -> bool:
+        return self.server.healthy and not self.save_error
+
+    @property
+    def is_silent(self) -> bool:
+        """Also true during a promotion, which is announced only once the server accepts writes."""
+        return not self.is_healthy or (self.server.is_replica and self.myself.is_primary)
+
+    def changed(self) -> None:
+        self.dirty = True
+        self.version += 1
+
+    def next_epoch(self) -> int:
+        self.table.current_epoch += 1
+        self.dirty = True
+        return self.table.current_epoch
+
+    def unix_ms(self, moment: int | None) -> int:
+        return 0 if moment is None or moment == NEVER else moment + self.unix_offset_ms
+
+    def log(self, text: str) -> None:
+        self.env.log(logging.INFO, text)
+
+    def warn(self, text: str) -> None:
+        self.env.log(logging.WARNING, text)

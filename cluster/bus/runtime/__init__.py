@@ -1,0 +1,1 @@
+"""The bus process: sockets, timers, the nodes file and the link to the router."""

@@ -1,0 +1,64 @@
+"""Control messages between the router and the bus process."""
+
+from __future__ import annotations
+
+import time
+from typing import Any, Literal, NamedTuple, TypedDict
+
+from sessions.cluster.messages import Deliver, Published
+
+
+def now_ms() -> int:
+    return time.monotonic_ns() // 1_000_000
+
+
+class Report(TypedDict):
+    """The router's heartbeat. The answer is a BusStatus."""
+
+    op: Literal["report"]
+    status: list[Any]  # ServerStatus
+
+
+class BusStatus(NamedTuple):
+    served_at: int = 0  # when the lease was last renewed; 0 if a successor must not rely on it
+    connections: int = 0
+    buffered_bytes: int = 0
+
+
+class Configure(TypedDict):
+    op: Literal["configure"]
+    values: dict[str, Any]
+    reload_tls: bool
+
+
+class Execute(TypedDict):
+    """The answer is a pair: the encoded reply, and an error message or b""."""
+
+    op: Literal["execute"]
+    call: list[Any]  # Call
+    wait_seconds: float  # how long to wait for the server to apply the outcome
+
+
+class Adopt(TypedDict):
+    op: Literal["adopt"]
+    populated_slots: list[int]
+
+
+class ResetStats(TypedDict):
+    op: Literal["reset-stats"]
+
+
+class Publish(TypedDict):
+    op: Literal["publish"]
+    messages: list[Published]
+
+
+class Assign(TypedDict):
+    """The router answers with a ServerStatus once it has applied the assignment."""
+
+    op: Literal["assign"]
+    assignment: list[Any]  # Assignment
+
+
+ToBus = Report | Configure | Execute | Adopt | ResetStats | Publish
+ToRouter = Assign | Deliver

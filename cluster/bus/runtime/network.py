@@ -1,0 +1,155 @@
+"""The TCP and TLS connections of the bus."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import socket
+import ssl
+from collections.abc import Callable, Coroutine, Mapping
+from typing import Any, Final, NamedTuple, cast
+
+from actors.system.diagnosis import VERBOSE
+from cluster.bus.core import links, machine
+from cluster.bus.core.codec import PacketError, Parser
+from cluster.bus.core.model import Link
+from cluster.bus.core.state import State
+from sessions.net import tls_context
+
+STRANGERS_MAX: Final = 1024
+"""Inbound connections that no member has used. The oldest makes room for a new one."""
+STRANGER_BYTES_MAX: Final = 64 << 20
+"""Buffered for all of those together, checked at each tick."""
+ACCEPT_RETRY_SECONDS: Final = 0.1
+
+logger = logging.getLogger("shardis")
+
+
+class TlsContexts(NamedTuple):
+    server: ssl.SSLContext | None = None
+    client: ssl.SSLContext | None = None
+
+    @classmethod
+    def load(cls, values: Mapping[str, Any]) -> TlsContexts:
+        """Peers always need a certificate: the bus has no passwords. Raises TlsError."""
+        if not values["tls-cluster"]:
+            return cls()
+        server = tls_context.server_context({**values, "tls-auth-clients": "yes"})
+        return cls(server, tls_context.client_context(values))
+
+
+class Wire(asyncio.Protocol):
+    """The connection behind one link."""
+
+    def __init__(self, network: Network, link: Link) -> None:
+        self.link = link
+        self.local_ip = self.peer_ip = ""
+        self._network = network
+        self._parser = Parser()
+        self._transport: asyncio.Transport | None = None
+        self._early = bytearray()
+        self._opening: asyncio.Task[object] | None = None
+        network.wires[self] = None
+
+    @property
+    def buffered_bytes(self) -> int:
+        return self._transport.get_write_buffer_size() if self._transport else len(self._early)
+
+    @property
+    def memory_bytes(self) -> int:
+        return self.buffered_bytes + len(self._parser.buffer)
+
+    def open(self, opening: Coroutine[Any, Any, object]) -> None:
+        self._opening = asyncio.create_task(opening)
+        self._opening.add_done_callback(self._opened)
+
+    def _opened(self, opening: asyncio.Task[object]) -> None:
+        self._opening = None
+        if not opening.cancelled() and (error := opening.exception()):
+            level = VERBOSE if isinstance(error, ssl.SSLError) else logging.DEBUG
+            logger.log(level, "Cluster bus connection failed: %s", error)
+            self.connection_lost(None)
+
+    def send(self, data: bytes) -> None:
+        if self._transport is None:
+            self._early += data
+        elif not self._transport.is_closing():
+            self._transport.write(data)
+
+    def close(self) -> None:
+        del self._network.wires[self]
+        if self._transport:
+            self._transport.abort()
+        elif self._opening:
+            self._opening.cancel()
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self._transport = cast(asyncio.Transport, transport)
+        local, peer = map(transport.get_extra_info, ("sockname", "peername"))
+        # Connecting to a free local port can connect a socket to itself, and so occupy the port.
+        if self.link.closed or not local or not peer or local == peer:
+            self._transport.abort()
+            return
+        self.local_ip, self.peer_ip = local[0], peer[0]
+        self.send(bytes(self._early))
+        self._early.clear()
+        if not self.link.inbound:
+            machine.connected(self._network.enter(), self.link)
+
+    def data_received(self, data: bytes) -> None:
+        state = self._network.enter()
+        try:
+            for packet in self._parser.feed(data):
+                machine.receive(state, self.link, packet)
+        except PacketError as error:
+            logger.warning("Closing the cluster bus link with %s: %s", self.peer_ip, error)
+            links.close(state, self.link)
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        links.close(self._network.enter(), self.link)
+
+
+class Network:
+    """`enter` returns the state with its clock set, and schedules a commit."""
+
+    def __init__(self, enter: Callable[[], State], tls: TlsContexts) -> None:
+        self.enter = enter
+        self.tls = tls
+        self.source_ip = ""
+        self.wires: dict[Wire, None] = {}  # oldest first
+        self._loop = asyncio.get_running_loop()
+
+    def connect(self, ip: str, port: int, link: Link) -> Wire:
+        wire = Wire(self, link)
+        source = (self.source_ip, 0) if self.source_ip else None
+        connect = self._loop.create_connection
+        wire.open(connect(lambda: wire, ip, port, ssl=self.tls.client, local_addr=source))
+        return wire
+
+    def listen(self, listener: socket.socket) -> None:
+        listener.setblocking(False)
+        self._loop.add_reader(listener, self._accept, listener)
+
+    def _accept(self, listener: socket.socket) -> None:
+        try:
+            peer, _ = listener.accept()
+            peer.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            peer.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+        except OSError as error:
+            logger.log(VERBOSE, "Error accepting a cluster bus connection: %s", error)
+            self._loop.remove_reader(listener)
+            self._loop.call_later(ACCEPT_RETRY_SECONDS, self.listen, listener)
+            return
+        link = Link(self.enter().now, inbound=True, established=True)
+        wire = link.connection = Wire(self, link)
+        wire.open(self._loop.connect_accepted_socket(lambda: wire, peer, ssl=self.tls.server))
+
+    def limit_strangers(self, state: State) -> None:
+        strangers = [wire for wire in self.wires if wire.link.node is None]
+        for wire in strangers[:-STRANGERS_MAX]:
+            links.close(state, wire.link)
+        used = 0
+        for wire in sorted(strangers[-STRANGERS_MAX:], key=lambda wire: wire.memory_bytes):
+            used += wire.memory_bytes
+            if used > STRANGER_BYTES_MAX:
+                links.close(state, wire.link)

@@ -1,0 +1,206 @@
+"""The main loop of the bus process."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import os
+import socket
+import sys
+import time
+from collections.abc import Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from random import Random
+from typing import Any, Final, cast
+
+from actors.ipc.control import ControlLink, Message
+from actors.ipc.page import SharedPage
+from actors.system.diagnosis import apply_diagnosis
+from cluster.bus import commands
+from cluster.bus.commands import queries
+from cluster.bus.commands.call import Call
+from cluster.bus.commands.nodes import require_saved
+from cluster.bus.core import machine, node_lines, ownership
+from cluster.bus.core.assignment import Assignment
+from cluster.bus.core.model import NEVER, Connection, Link
+from cluster.bus.core.settings import Settings
+from cluster.bus.core.state import ServerStatus, State
+from cluster.bus.runtime.assigner import Assigner
+from cluster.bus.runtime.messages import Assign, BusStatus, ToBus, now_ms
+from cluster.bus.runtime.network import Network, TlsContexts
+from cluster.bus.runtime.relay import Relay
+from cluster.locked_file import LockedFile, NodesFileError
+from protocol.errors import CommandError
+from sessions.cluster.messages import Deliver, Published
+from sessions.net.tls_context import TlsError
+
+REPORT_AGE_MS_MAX: Final = 1000
+"""Without a report for this long, the router counts as stuck."""
+
+logger = logging.getLogger("shardis")
+
+
+@dataclass(frozen=True, slots=True)
+class BusBoot:
+    control: socket.socket
+    listeners: Sequence[socket.socket]
+    page: SharedPage
+    values: dict[str, Any]
+    tls: TlsContexts
+    node_id: str  # empty for the server's first bus process
+    served_at: int  # the last BusStatus.served_at of the previous process
+
+
+def bus_main(boot: BusBoot) -> None:
+    async def serve() -> None:
+        try:
+            service = Service(boot)
+        except (OSError, NodesFileError) as error:
+            path = boot.values["cluster-config-file"]
+            logger.warning("Can't use the cluster config file %s: %s", path, error)
+            return
+        await service.run()
+
+    asyncio.run(serve())
+    sys.exit(1)
+
+
+class Service:
+    """The core's Environment. It keeps nothing that a SIGKILL must not lose."""
+
+    _router: ControlLink
+
+    def __init__(self, boot: BusBoot) -> None:
+        """Raises OSError, NodesFileError."""
+        self._boot = boot
+        self._loop = asyncio.get_running_loop()
+        self._file = LockedFile(Path(boot.values["cluster-config-file"]))
+        self._network = Network(self._enter, boot.tls)
+        self._inbox = Relay("local subscribers", self._send_publications)
+        self._commit_due = False
+        self._reported_at = NEVER
+        self._served_at = boot.served_at
+        self._state = state = self._load()
+        self._initial_slots = state.myself.slots
+        self._assigner = Assigner(state, self._assign)
+        self._assigner.current_at = boot.served_at
+        self._configure(state, boot.values)
+        self.save()
+        state.dirty = False
+
+    def _load(self) -> State:
+        boot, rng, text = self._boot, Random(), self._file.open()
+        settings = Settings.from_directives(boot.values)
+        table = node_lines.parse(text, rng, now_ms(), tls=settings.tls)
+        if boot.node_id and not text:
+            raise NodesFileError(f"it is missing or empty, but this server is node {boot.node_id}")
+        found = "Node configuration loaded" if text else "No cluster configuration found"
+        logger.info("%s, I'm %s", found, table.myself.id)
+        state = State(table, settings, self, rng)
+        state.active_at = boot.served_at or NEVER
+        return state
+
+    async def run(self) -> None:
+        self._router = await ControlLink.connect(
+            self._boot.control, self._requested, lambda: os._exit(0)
+        )
+        for listener in self._boot.listeners:
+            self._network.listen(listener)
+        await asyncio.gather(self._tick(), self._assigner.run())
+
+    async def _tick(self) -> None:
+        while True:
+            state = self._enter()
+            state.unix_offset_ms = (time.time_ns() - time.monotonic_ns()) // 1_000_000
+            if state.now - self._reported_at > REPORT_AGE_MS_MAX:
+                state.server = state.server._replace(healthy=False)
+            self._network.limit_strangers(state)
+            machine.tick(state)
+            await asyncio.sleep(machine.TICK_MS / 1000)
+
+    def _enter(self) -> State:
+        """Begin an event. All events of one loop iteration share a commit, and so an fsync."""
+        self._state.now = now_ms()
+        if not self._commit_due:
+            self._commit_due = True
+            self._loop.call_soon(self._commit)
+        return self._state
+
+    def _commit(self) -> None:
+        state, self._commit_due = self._state, False
+        machine.commit(state)
+        self._assigner.committed()
+        # A server that lags behind the bus might be serving slots that it has lost.
+        self._served_at = min(state.active_at, self._assigner.current_at) if state.ok else 0
+        self._boot.page.set_cluster_lease(
+            self._served_at and self._served_at + state.settings.lease_ms
+        )
+
+    def _requested(self, message: Message) -> object:
+        request, state = cast(ToBus, message), self._enter()
+        if request["op"] == "report":
+            self._report(request["status"])
+            wires = self._network.wires
+            return BusStatus(self._served_at, len(wires), sum(wire.memory_bytes for wire in wires))
+        if request["op"] == "execute":
+            return self._execute(Call(*request["call"]), request["wait_seconds"])
+        if request["op"] == "publish":
+            for published in request["messages"]:
+                machine.publish(state, *published)
+        elif request["op"] == "configure":
+            self._configure(state, request["values"])
+            if request["reload_tls"]:
+                with contextlib.suppress(TlsError):  # logged; the router has just loaded the same
+                    self._network.tls = TlsContexts.load(request["values"])
+        elif request["op"] == "adopt":
+            slots = request["populated_slots"]
+            ownership.adopt_keys(state, (n for n in slots if not self._initial_slots >> n & 1))
+        else:
+            state.stats.overflows = 0
+        return None
+
+    def _report(self, status: list[Any]) -> None:
+        state = self._enter()
+        self._reported_at = state.now
+        machine.report(state, ServerStatus(*status))
+
+    def _configure(self, state: State, values: dict[str, Any]) -> None:
+        os.chdir(values["dir"])
+        apply_diagnosis({"loglevel": values["loglevel"]})
+        self._network.source_ip = values["bind-source-addr"] or ""
+        machine.configure(state, Settings.from_directives(values))
+
+    async def _execute(self, call: Call, wait_seconds: float) -> tuple[bytes, bytes]:
+        state = self._enter()
+        try:
+            reply = commands.execute(state, call)
+            self._commit()
+            if call.name not in queries.HANDLERS:
+                require_saved(state)
+        except CommandError as error:
+            return b"", error.message
+        await self._assigner.settled(wait_seconds)
+        return reply, b""
+
+    async def _assign(self, assignment: Assignment) -> None:
+        request = Assign(op="assign", assignment=list(assignment))
+        self._report(await self._router.request({**request}))
+
+    async def _send_publications(self, messages: list[Published]) -> None:
+        await self._router.request({**Deliver(op="cluster-deliver", messages=messages)})
+
+    # Environment
+
+    def connect(self, ip: str, port: int, link: Link) -> Connection:
+        return self._network.connect(ip, port, link)
+
+    def save(self) -> None:
+        self._file.replace(node_lines.render(self._state))
+
+    def deliver(self, channel: bytes, message: bytes, sharded: bool) -> None:
+        self._inbox.put((channel, message, sharded))
+
+    def log(self, level: int, text: str) -> None:
+        logger.log(level, "%s", text)

@@ -1,0 +1,66 @@
+"""The nodes file on disk: locked against other servers, and replaced atomically."""
+
+from __future__ import annotations
+
+import contextlib
+import fcntl
+import os
+from pathlib import Path
+from typing import Final
+
+from persistence.files.durable import sync_directory
+
+FILE_BYTES_MAX: Final = 1 << 24
+
+
+class NodesFileError(Exception):
+    """The nodes file cannot be used; the text says why, for the log."""
+
+
+class LockedFile:
+    def __init__(self, path: Path) -> None:
+        self.path = path
+        self._lock = -1
+
+    def open(self) -> str:
+        """Lock and read the file, creating it if necessary. Raises OSError, NodesFileError."""
+        self._lock = _locked(self.path)
+        with open(self._lock, encoding="utf-8", errors="replace", closefd=False) as file:
+            return file.read(FILE_BYTES_MAX)
+
+    def close(self) -> None:
+        if self._lock >= 0:
+            os.close(self._lock)
+            self._lock = -1
+
+    def replace(self, text: str) -> None:
+        """Write and fsync a new file, which takes over the name and the lock. Raises OSError."""
+        beside = self.path.with_name(f"{self.path.name}.tmp-{os.getpid()}")
+        descriptor = -1
+        try:
+            # Locked before it has the name, so that no other server can come between.
+            descriptor = _locked(beside)
+            os.ftruncate(descriptor, 0)
+            with open(descriptor, "wb", closefd=False) as file:
+                file.write(text.encode())
+            os.fsync(descriptor)
+            os.rename(beside, self.path)
+        except BaseException:
+            if descriptor >= 0:
+                os.close(descriptor)
+            with contextlib.suppress(OSError):
+                beside.unlink()
+            raise
+        old, self._lock = self._lock, descriptor
+        os.close(old)
+        sync_directory(self.path.parent)
+
+
+def _locked(path: Path) -> int:
+    descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o644)
+    try:
+        fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+    except BlockingIOError:
+        os.close(descriptor)
+        raise NodesFileError("in use by another server") from None
+    return descriptor

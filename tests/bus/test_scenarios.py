@@ -1,0 +1,180 @@
+"""Single rules of the protocol, on the simulated network. Member 3 + n replicates member n % 3."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+
+from cluster.bus.core import assignment, machine, manual, ownership
+from cluster.bus.core.packets import Kind
+from tests.bus.checked import TIMEOUT_MS, CheckedMember, CheckedWorld
+
+
+@pytest.fixture
+def world() -> CheckedWorld:
+    return CheckedWorld()
+
+
+def configure(member: CheckedMember, **changes: object) -> None:
+    member.handle(machine.configure, replace(member.state.settings, **changes))
+
+
+def follows(replica: CheckedMember, primary: CheckedMember) -> bool:
+    return replica.state.myself.leader.id == primary.id
+
+
+def test_the_replica_with_the_most_data_wins() -> None:
+    world = CheckedWorld(3, 4)
+    old, behind, ahead = world.members[::3]
+    ahead.offset = 100
+    old.crash()
+    world.until(lambda: ahead.accepts_writes and follows(behind, ahead))
+    old.restart()
+    world.until(lambda: follows(old, ahead) or old.accepts_writes)
+    assert follows(old, ahead)
+
+
+@pytest.mark.parametrize(("age_ms", "no_failover"), [(None, False), (60_000, False), (0, True)])
+def test_an_ineligible_replica_needs_force(
+    world: CheckedWorld, age_ms: int | None, no_failover: bool
+) -> None:
+    primary, replica = world.members[::3]
+    replica.data_age_ms = age_ms
+    configure(replica, no_failover=no_failover)
+    primary.crash()
+    world.run(4 * TIMEOUT_MS)
+    assert not any(member.accepts_writes for member in world.members)
+    replica.command("FAILOVER", "FORCE")
+    world.until(lambda: replica.accepts_writes)
+
+
+def test_a_manual_failover_waits_for_the_final_offset(world: CheckedWorld) -> None:
+    primary, replica = world.members[::3]
+    primary.offset = 50
+    replica.command("FAILOVER")
+    world.run(manual.TIMEOUT_MS)
+    assert assignment.take(primary.state).pause_until
+    world.run(manual.PAUSE_MS)
+    assert not assignment.take(primary.state).pause_until
+    assert follows(replica, primary)
+    replica.command("FAILOVER")
+    replica.offset = 50
+    world.until(lambda: follows(primary, replica))
+    assert assignment.take(primary.state)[1:5] == (True, replica.ip, 6379, 0)
+
+
+def test_a_replica_that_missed_its_primarys_last_epoch_is_elected(world: CheckedWorld) -> None:
+    primary, replica = world.members[::3]
+    world.isolated = {replica.ip}
+    assert primary.command("BUMPEPOCH").startswith(b"+BUMPED")
+    world.run(TIMEOUT_MS)
+    primary.crash()
+    world.run(TIMEOUT_MS)
+    world.isolated = set()
+    world.until(lambda: replica.accepts_writes)
+
+
+def test_takeover_needs_no_majority(world: CheckedWorld) -> None:
+    for primary, replica in zip(world.members[:3], world.members[3:], strict=True):
+        primary.crash()
+        replica.command("FAILOVER", "TAKEOVER")
+    world.until(world.has_converged)
+    world.until(lambda: len({one.state.myself.config_epoch for one in world.members[3:]}) == 3)
+
+
+def test_a_sick_primary_goes_silent_but_hears_of_its_successor(world: CheckedWorld) -> None:
+    primary, replica = world.members[::3]
+    primary.is_healthy = False
+    assert world.until(lambda: not primary.accepts_writes) < TIMEOUT_MS
+    world.until(lambda: follows(primary, replica))
+    primary.is_healthy = True
+    world.until(world.has_converged)
+
+
+def test_a_vote_that_cannot_be_saved_is_not_sent(world: CheckedWorld) -> None:
+    world.members[0].disk_is_full = world.members[1].disk_is_full = True
+    world.members[5].command("FAILOVER", "FORCE")
+    world.run(TIMEOUT_MS)
+    assert [len(member.votes) for member in world.members[:3]] == [0, 0, 1]
+    assert not world.winners
+
+
+def test_update_corrects_a_primary_whose_successor_is_down(world: CheckedWorld) -> None:
+    primary, replica = world.members[::3]
+    primary.crash()
+    world.until(world.has_converged)
+    replica.crash()
+    primary.restart()
+    world.until(lambda: follows(primary, replica))
+    assert primary.state.stats.received[Kind.UPDATE]
+
+
+@pytest.mark.parametrize(("barrier", "movers"), [(1, 1), (2, 0)])
+def test_a_spare_replica_migrates_to_an_orphan(barrier: int, movers: int) -> None:
+    world = CheckedWorld(3, 5)
+    for member in world.members:
+        configure(member, migration_barrier=barrier)
+    world.members[5].crash()
+    world.run(12_000)
+    assert sum(one.is_up and follows(one, world.members[2]) for one in world.members[3:]) == movers
+
+
+def test_forget_spreads_to_every_node(world: CheckedWorld) -> None:
+    *rest, gone = world.members
+    rest[0].command("FORGET", gone.id)
+    world.run(3 * TIMEOUT_MS)
+    assert not any(gone.id in member.file for member in rest)
+
+
+def test_a_primary_that_lost_its_identity_is_replaced(world: CheckedWorld) -> None:
+    primary, replica = world.members[::3]
+    primary.file = ""
+    primary.restart()
+    world.until(lambda: replica.accepts_writes)
+    assert b"master,fail,noaddr" in replica.command("NODES")
+
+
+def test_a_node_is_found_at_its_new_address(world: CheckedWorld) -> None:
+    primary, replica = world.members[::3]
+    world.by_ip["10.9.9.9"] = world.by_ip.pop(primary.ip)
+    primary.ip = "10.9.9.9"
+    primary.restart()
+    world.until(world.has_converged)
+    assert assignment.take(replica.state).primary_ip == "10.9.9.9"
+
+
+def test_the_keys_of_a_lost_slot_are_deleted_once(world: CheckedWorld) -> None:
+    source, target = world.members[:2]
+    target.command("SETSLOT", 7, "IMPORTING", source.id)
+    target.command("SETSLOT", 7, "NODE", target.id)
+    world.until(world.has_converged)
+    assert [assignment.take(source.state).lost_slots for _ in range(2)] == [[7], []]
+
+
+def test_stray_keys_are_claimed_or_marked_as_importing(world: CheckedWorld) -> None:
+    member, other = world.members[0], world.members[2]
+    member.command("DELSLOTS", 0)
+    member.handle(ownership.adopt_keys, [0, 1, 16383])
+    assert f" 0-5460 [16383-<-{other.id}]\n" in member.file
+
+
+def test_shard_messages_stay_within_the_shard(world: CheckedWorld) -> None:
+    world.run(TIMEOUT_MS)
+    world.members[0].handle(machine.publish, b"all", b"1", False)
+    world.members[0].handle(machine.publish, b"shard", b"2", True)
+    world.run(100)
+    assert [len(member.messages) for member in world.members] == [0, 1, 1, 2, 1, 1]
+    assert world.members[3].messages == [(b"all", b"1", False), (b"shard", b"2", True)]
+
+
+def test_only_the_link_that_overflows_is_closed(world: CheckedWorld) -> None:
+    world.run(TIMEOUT_MS)
+    sender = world.members[0]
+    configure(sender, send_buffer_bytes_max=100_000)
+    world.isolated = {world.members[5].ip}
+    for _ in range(2):
+        sender.handle(machine.publish, b"channel", bytes(60_000), False)
+        world.run(10)
+    assert b"links_buffer_limit_exceeded:1\r\n" in sender.command("INFO")
+    assert [len(member.messages) for member in world.members] == [0, 2, 2, 2, 2, 0]
