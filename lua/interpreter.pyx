@@ -5,7 +5,7 @@ import logging
 
 from lua.flags import ScriptFlags
 from protocol.commands import F
-from protocol.errors import OUT_OF_MEMORY, REFUSED_SUBCOMMANDS, CommandError
+from protocol.errors import OUT_OF_MEMORY, CommandError
 from sessions.acl.accounts import sort_denial
 
 cimport cython
@@ -61,7 +61,7 @@ from protocol.buffer cimport Buffer, buffer_append, buffer_free, buffer_reserve
 from protocol.native cimport CLOCK_MONOTONIC, clock_ns, fatal, likely, out_of_memory, unlikely
 from protocol.numbers cimport format_double, format_int64, parse_int64
 from protocol.resp cimport Span
-from protocol.table cimport UNKNOWN_SUBCOMMAND, CommandSpec, NativeTable, takes
+from protocol.table cimport CommandSpec, NativeTable, takes
 from sessions.acl.permissions cimport PERMITTED
 from sessions.core.session cimport Session
 from shards.lane.handler cimport Arg
@@ -327,15 +327,6 @@ cdef bint wants_to_block(Machine *m) noexcept:
     return True
 
 
-cdef bint is_refused(Machine *m) noexcept:
-    """Whether a subcommand that is not here is one that Redis has."""
-    words = [
-        PyBytes_FromStringAndSize(m.raw.data + m.spans[i].offset, m.spans[i].length)
-        for i in range(2)
-    ]
-    return b"|".join(words).upper() in REFUSED_SUBCOMMANDS
-
-
 cdef int refuse_write(Machine *m) noexcept:
     """Nothing can be saved: no script may begin to write."""
     cdef Caller caller = (<Interpreter>m.owner).caller
@@ -353,8 +344,6 @@ cdef int run_command(Machine *m) noexcept:
     m.reply.used = 0
     if unlikely(id < 0):
         m.refusal = b"Unknown Redis command called from script"
-        if id == UNKNOWN_SUBCOMMAND and is_refused(m):
-            m.refusal = b"This Redis command is not allowed from script"
         return CALL_REFUSED
     spec = &interpreter.table.specs[id]
     if unlikely(spec.flags & (FLAG_NOSCRIPT | FLAG_INTERNAL) or spec.renamed):

@@ -83,13 +83,3 @@ def bad_subcommand(args: Sequence[bytes]) -> CommandError:
 def wrong_count(name: bytes) -> CommandError:
     """The error of a command with too few or too many arguments, by its full name."""
     return CommandError(b"ERR wrong number of arguments for '%b' command" % name.lower())
-
-
-_MEMBERS_ARE_OURS = (
-    b"ERR CLUSTER %s is not supported: the nodes of this cluster are the shards of one server"
-)
-REFUSED_SUBCOMMANDS = {
-    b"CLUSTER|" + name: _MEMBERS_ARE_OURS % name
-    for name in b"FAILOVER FORGET MEET REPLICATE RESET SAVECONFIG SET-CONFIG-EPOCH".split()
-}
-"""What Redis has and this server refuses, with the reason: subcommands that are not declared."""

@@ -22,6 +22,7 @@ from actors.system.descriptors import TooFewDescriptors, clients_at_start
 from actors.system.diagnosis import apply_diagnosis, keep_crash_reports
 from cluster.slot_map import first_slots
 from persistence.files.layout import LayoutError
+from protocol.cluster_mode import is_cluster_node
 from router.acl.users import Acl, UsersError
 from router.command_line import Finished, read_command_line
 from router.common import log
@@ -46,15 +47,18 @@ DEFAULT_PIDFILE: Final = "/var/run/redis.pid"
 """Of a daemon that is not told another, as redis-server's: who replaces it looks there."""
 
 
-def load_program() -> Program:
+def load_program(config: Config) -> Program:
     """The server itself. Imports everything that workers and shards will need."""
     from protocol.table import NativeTable
     from replication.process.replicator import replicator_main
+    from router.control.commands.membership import routed_to_bus
     from router.table import full_table
     from router.worker.worker import worker_main
     from shards.process.main import shard_main
 
     table = full_table()
+    if is_cluster_node(config.values):
+        table = routed_to_bus(table)
     native = NativeTable(table)
     return Program(
         partial(worker_main, table=native),
@@ -64,7 +68,9 @@ def load_program() -> Program:
     )
 
 
-def main(arguments: Sequence[str] | None = None, load: Callable[[], Program] = load_program) -> int:
+def main(
+    arguments: Sequence[str] | None = None, load: Callable[[Config], Program] = load_program
+) -> int:
     """Run the server until it is told to stop; the exit code."""
     try:
         config = read_command_line(sys.argv[1:] if arguments is None else arguments)
@@ -73,7 +79,7 @@ def main(arguments: Sequence[str] | None = None, load: Callable[[], Program] = l
     return run(config, load)
 
 
-def run(config: Config, load: Callable[[], Program]) -> int:
+def run(config: Config, load: Callable[[Config], Program]) -> int:
     """Everything after the configuration is known; the exit code."""
     try:
         handler = log.set_up(config["logfile"])
@@ -173,14 +179,14 @@ def run(config: Config, load: Callable[[], Program]) -> int:
     return code
 
 
-def _load(config: Config, load: Callable[[], Program]) -> tuple[Program, Acl]:
+def _load(config: Config, load: Callable[[Config], Program]) -> tuple[Program, Acl]:
     """Import the server and load the configured users. Raises UsersError."""
-    program = load()
+    program = load(config)
     return program, Acl(config, program.table)
 
 
 def _inherit(
-    config: Config, load: Callable[[], Program], predecessor: Predecessor
+    config: Config, load: Callable[[Config], Program], predecessor: Predecessor
 ) -> tuple[Program, Acl]:
     """`_load`, plus the old server's runtime changes. Raises UpgradeError, UsersError."""
     from router.control.lifecycle.legacy_state import probe

@@ -31,7 +31,6 @@ def harmless(reason: str) -> Pending:
     return Pending(reason)
 
 
-TLS: Final = "TLS between servers is not supported yet"
 MODULES: Final = "modules are not supported"
 DEFRAGMENTATION: Final = (
     "Active defragmentation cannot be enabled: it requires a Redis server compiled with a modified "
@@ -40,7 +39,6 @@ DEFRAGMENTATION: Final = (
 
 SO_FAR: Final = "not implemented yet"
 TLS_CACHE: Final = "not configurable in Python's ssl module"
-WITH_CLUSTER: Final = "other servers cannot join the cluster yet"
 NOT_NEEDED: Final = "it does not apply to this server"
 FREED_LATER: Final = "large values are always freed in the background"
 CHECKED: Final = "payloads are always fully validated"
@@ -50,7 +48,6 @@ NOT_ACTED_ON: Final[dict[str, Pending]] = {
     "activedefrag": refuses(DEFRAGMENTATION),
     "loadmodule": refuses(MODULES),
     "sentinel": refuses("only valid with shardis-sentinel or --sentinel"),
-    "tls-cluster": refuses(TLS),
     # Without effect
     "active-defrag-cycle-max": harmless(NOT_NEEDED),
     "active-defrag-cycle-min": harmless(NOT_NEEDED),
@@ -62,14 +59,6 @@ NOT_ACTED_ON: Final[dict[str, Pending]] = {
     "aof_rewrite_cpulist": harmless(NOT_NEEDED),
     "bgsave_cpulist": harmless(NOT_NEEDED),
     "bio_cpulist": harmless(NOT_NEEDED),
-    "cluster-allow-pubsubshard-when-down": harmless(WITH_CLUSTER),
-    "cluster-allow-replica-migration": harmless(WITH_CLUSTER),
-    "cluster-announce-human-nodename": harmless(WITH_CLUSTER),
-    "cluster-link-sendbuf-limit": harmless(WITH_CLUSTER),
-    "cluster-migration-barrier": harmless(WITH_CLUSTER),
-    "cluster-ping-interval": harmless(WITH_CLUSTER),
-    "cluster-replica-no-failover": harmless(WITH_CLUSTER),
-    "cluster-replica-validity-factor": harmless(WITH_CLUSTER),
     "crash-memcheck-enabled": harmless(NOT_NEEDED),
     "disable-thp": harmless(SO_FAR),
     "dynamic-hz": harmless(NOT_NEEDED),

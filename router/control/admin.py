@@ -15,7 +15,7 @@ from collections.abc import Callable, Sequence
 from contextvars import ContextVar
 from functools import partial
 from pathlib import Path
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from actors.ipc.boot import REPLICATOR
 from actors.ipc.control import Message
@@ -52,6 +52,9 @@ from router.control.topology.retry import MoveError
 from sessions.acl.denials import MULTI, TOPLEVEL, Denials
 from sessions.acl.permissions import DENIED_COMMAND
 from sessions.stats.slowlog import DIRECTIVES, REDACTED, Monitor
+
+if TYPE_CHECKING:
+    from router.control.bus.bus import Bus
 
 ASK_SECONDS_MAX: Final = 5.0
 """How long INFO waits for a busy process before it goes on without its figures."""
@@ -125,6 +128,7 @@ class Admin:
     upgrade: Upgrade  # set once the server is complete
     replication: Replication
     failover: Failover
+    bus: Bus | None = None  # with cluster-member server
 
     def __init__(
         self,
@@ -260,6 +264,8 @@ class Admin:
         changes = self.config.prepare(pairs, local, self.supervisor.is_loading)
         self.workers.check(changes, in_exec)
         self.growth.check(changes, in_exec)
+        if self.bus is not None:
+            self.bus.check(changes)
         return changes
 
     async def _change(self, changes: dict[str, Any], in_exec: bool) -> None:
@@ -278,6 +284,8 @@ class Admin:
             self.rewriter.place.stay(Path(changes["dir"]))
         self.config.commit(changes)
         self.endpoint.commit(staged)
+        if self.bus is not None:
+            self.bus.configure(changes)
         self.monitor.apply({name: self.config[name] for name in DIRECTIVES})
         if "requirepass" in changes:
             await self.tell_users(self.acl.set_password(changes["requirepass"]))
@@ -419,6 +427,8 @@ class Admin:
         self.shard_ledgers.reset()
         self.replicator_ledgers.reset()
         self.replication.replicator.status.stats = SyncStats()
+        if self.bus is not None:
+            self.bus.reset_stats()
         self._begin_rates()
 
     def _begin_rates(self) -> None:

@@ -175,7 +175,11 @@ async def serve(config: Config, program: Program, acl: Acl, startup: Startup) ->
     )
     node_data: NodeData | None = None
     if is_cluster_node(config.values):
+        from router.control.bus.bus import Bus
+        from router.control.bus.role import NodeRole
+
         node_data = NodeData(supervisor, moves)
+        admin.bus = Bus(config, supervisor, NodeRole(node_data, replication))
     requests: Requests = Requests(admin, recovery, refusals, uniting, node_data)
     admin.replication, admin.failover = replication, Failover(replication)
     if members.file is not None:
@@ -220,6 +224,8 @@ async def serve(config: Config, program: Program, acl: Acl, startup: Startup) ->
         return code
     finally:
         supervisor.kill()  # children ignore SIGTERM: none may be left to be waited for at exit
+        if admin.bus is not None:
+            await admin.bus.stop()
 
 
 async def _run_until(
@@ -233,6 +239,12 @@ async def _run_until(
 ) -> int:
 
     logger.info("Server initialized")
+    try:
+        if admin.bus is not None:
+            await admin.bus.start(admin.upgrade.predecessor.since)
+    except StartError as error:
+        logger.critical("The server cannot start: %s", error)
+        return 1
     try:
         logged = admin.rewriter.settle()
         admin.saver.settle(admin.rewriter.place.path, logged=logged)
@@ -284,6 +296,8 @@ async def _run_until(
         starting.cancel()
         with contextlib.suppress(asyncio.CancelledError):
             await starting
+    if admin.bus is not None:
+        await admin.bus.stop()
     if admin.upgrade.is_due:
         return await admin.upgrade.hand_over()
     supervision.tell(STOPPING)
@@ -297,6 +311,8 @@ async def _run_until(
 
 async def _begin_serving(admin: Admin) -> None:
     await admin.replication.begin_serving()
+    if admin.bus is not None:
+        await admin.bus.loaded()
     await admin.saver.begin()
 
 

@@ -8,7 +8,7 @@ from operator import itemgetter
 
 from protocol.commands import F, Place
 from protocol.errors import (
-    BUSY, INTERNAL_ERROR, LOADING, OUT_OF_MEMORY, REFUSED_SUBCOMMANDS, CommandError, quoted, unknown_command,
+    BUSY, INTERNAL_ERROR, LOADING, OUT_OF_MEMORY, CommandError, quoted, unknown_command,
     unknown_subcommand, wrong_count,
 )
 from sessions.acl.accounts import Accounts, sort_denial
@@ -1630,8 +1630,7 @@ cdef class Session:
             return 0
         if id != UNKNOWN_SUBCOMMAND:
             return self._refuse(-1, unknown_command(arguments).message)
-        refused = REFUSED_SUBCOMMANDS.get(b"|".join(arguments[:2]).upper())
-        return self._refuse(-1, refused or unknown_subcommand(arguments).message)
+        return self._refuse(-1, unknown_subcommand(arguments).message)
 
     def _protocol_error(self):
         message = PyBytes_FromStringAndSize(

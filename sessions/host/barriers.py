@@ -80,6 +80,7 @@ class Barriers:
             "user": session.user,
             "monitors": session.viewer is not None,
             "exec": in_exec,
+            "tls": session.transport == "tls",
         }
         if self.node is not None:
             caller["node"] = self.node

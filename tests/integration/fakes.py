@@ -121,7 +121,7 @@ async def hold(boot: Boot) -> None:
     await stopping.wait()
 
 
-def load() -> Program:
+def load(config: object) -> Program:
     return Program(worker_main, shard_main, full_table())
 
 

@@ -262,11 +262,11 @@ def test_without_cluster_mode_everything_of_it_is_refused(shardis: Shardis) -> N
             assert client.call(*call) == refused
 
 
-def test_what_belongs_to_later_is_refused_with_a_reason(nodes: list[RespClient]) -> None:
+def test_membership_changes_name_the_directive_they_need(nodes: list[RespClient]) -> None:
     for name in ("MEET", "FAILOVER", "RESET"):
         reply = nodes[0].call("CLUSTER", name, "1", "2", "3")
         assert reply.startswith(b"-ERR CLUSTER %s is not supported: " % name.encode()), reply
-        assert nodes[0].call("COMMAND", "INFO", f"cluster|{name}") == b"*1\r\n$-1\r\n"
+        assert b"cluster-member server" in reply
     assert nodes[0].call("CLUSTER", "NOSUCH").startswith(b"-ERR unknown subcommand 'NOSUCH'")
 
 

@@ -31,8 +31,6 @@ COMPUTED_FLAGS = {"MOVABLEKEYS", "INTERNAL"}
 # What is not there, by what it needs.
 BROUGHT_BY = {
     "replication": "FAILOVER PSYNC REPLCONF REPLICAOF SLAVEOF SYNC",
-    "nothing, as the members of the cluster are this server's": "CLUSTER|FAILOVER CLUSTER|FORGET "
-    "CLUSTER|MEET CLUSTER|REPLICATE CLUSTER|RESET CLUSTER|SAVECONFIG CLUSTER|SET-CONFIG-EPOCH",
 }
 
 

@@ -67,6 +67,10 @@ async def debug(admin: Admin, caller: Caller, args: list[bytes], reply: Reply) -
         number = LEADING_INTEGER.match(args[2])
         pause_us = max(int(number[1]), 0) if number is not None else 0
         await admin.ask_shards({"op": "log-pause", "microseconds": pause_us})
+    elif subcommand in (b"CLUSTERLINK", b"DROP-CLUSTER-PACKET-FILTER"):
+        if admin.bus is None:
+            raise CommandError(b"ERR DEBUG %b requires 'cluster-member server'" % subcommand)
+        await admin.bus.execute(caller, args)
     elif subcommand == b"LOADAOF":
         try:
             await admin.rewriter.reload()

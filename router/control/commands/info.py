@@ -164,13 +164,14 @@ def server(figures: Figures) -> Fields:
 
 
 def clients(figures: Figures) -> Fields:
+    bus = figures.admin.bus
     connected = total(figures.clients, "connections")
     if figures.node is None:  # as in Redis, the primary counts and replicas do not
         status = figures.replication
         connected += (status.link.state == "connected") - len(status.replicas)
     return [
         ("connected_clients", max(connected, 0)),
-        ("cluster_connections", 0),
+        ("cluster_connections", bus.status.connections if bus else 0),
         ("maxclients", figures.admin.config["maxclients"]),
         ("client_recent_max_input_buffer", largest(figures.clients, "query_buffer_bytes_max")),
         ("client_recent_max_output_buffer", largest(figures.clients, "output_buffer_bytes_max")),
@@ -242,7 +243,7 @@ def memory(figures: Figures) -> Fields:
         ("mem_total_replication_buffers", backlog + of_replicas),
         ("mem_clients_slaves", of_replicas),
         ("mem_clients_normal", total(figures.clients, "client_bytes")),
-        ("mem_cluster_links", 0),
+        ("mem_cluster_links", admin.bus.status.buffered_bytes if admin.bus else 0),
         ("mem_aof_buffer", 0),
         ("mem_allocator", "libc"),
         ("active_defrag_running", 0),

@@ -52,7 +52,7 @@ async def figures(admin: Admin) -> tuple[dict[str, int | float], dict[int, Datab
         "replication.backlog": backlog,
         "clients.slaves": of_replicas,
         "clients.normal": clients,
-        "cluster.links": 0,
+        "cluster.links": admin.bus.status.buffered_bytes if admin.bus else 0,
         "aof.buffer": 0,
         "lua.caches": total(shards, "script_bytes"),
         "functions.caches": total(shards, "library_bytes"),

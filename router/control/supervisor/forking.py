@@ -11,6 +11,7 @@ import signal
 import socket
 import sys
 from collections.abc import Callable, Sequence
+from functools import partial
 from multiprocessing.context import ForkProcess
 
 from actors.ipc.boot import Boot
@@ -23,21 +24,28 @@ _log = logging.getLogger("shardis")
 
 def fork_child(plan: Plan, role: Role, boot: Boot, ends: Sequence[socket.socket]) -> ForkProcess:
     """Start a process. `ends` are its sockets to the router. Raises OSError."""
-    kept = {0, 1, 2, *(end.fileno() for end in ends), *plan.keep_descriptors}
-    kept.update(listener.fileno() for listener in boot.listeners)
+    kept = [end.fileno() for end in (*ends, *boot.listeners)]
     if boot.debts is not None:
-        kept.add(boot.debts.fileno())
-    # What multiprocessing opens from here on (its sentinel's other end) is not in the list.
-    unwanted = [fd for fd in map(int, os.listdir("/proc/self/fd")) if fd not in kept]
+        kept.append(boot.debts.fileno())
     main = {
         Role.WORKER: plan.worker_main,
         Role.SHARD: plan.shard_main,
         Role.REPLICATOR: plan.replicator_main,
     }[role]
-    title = plan.title(role.value, boot.index)
+    return fork_process(plan, role.value, boot.index, partial(main, boot), kept)
+
+
+def fork_process(
+    plan: Plan, role: str, index: int, main: Callable[[], None], descriptors: Sequence[int]
+) -> ForkProcess:
+    """Run `main` in a child that inherits only these descriptors. Raises OSError."""
+    kept = {0, 1, 2, *descriptors, *plan.keep_descriptors}
+    # What multiprocessing opens from here on (its sentinel's other end) is not in the list.
+    unwanted = [fd for fd in map(int, os.listdir("/proc/self/fd")) if fd not in kept]
+    title = plan.title(role, index)
     process = ForkProcess(
         target=_child_main,
-        args=(main, boot, role, title, os.getpid(), unwanted),
+        args=(main, role, index, title, os.getpid(), unwanted),
         daemon=True,
     )
     blocked = {signal.SIGTERM, signal.SIGINT}
@@ -50,9 +58,9 @@ def fork_child(plan: Plan, role: Role, boot: Boot, ends: Sequence[socket.socket]
 
 
 def _child_main(
-    main: Callable[[Boot], None],
-    boot: Boot,
-    role: Role,
+    main: Callable[[], None],
+    role: str,
+    index: int,
     title: bytes,
     parent: int,
     unwanted: list[int],
@@ -73,18 +81,16 @@ def _child_main(
         die_with_parent(signal.SIGKILL, parent)
     except ProcessLookupError:
         os._exit(1)
-    name = "repl" if role is Role.REPLICATOR else f"{role.value[0]}{boot.index}"
+    name = f"{role[0]}{index}" if role in ("worker", "shard") else role[:4]
     set_name(f"shardis-{name}".encode())
     if title:
         set_title(title)
     gc.freeze()
     try:
-        main(boot)
+        main()
     except SystemExit:
         raise
     except BaseException:
-        _log.critical(
-            "%s %d crashed with an unhandled exception", role.value, boot.index, exc_info=True
-        )
+        _log.critical("%s %d crashed with an unhandled exception", role, index, exc_info=True)
         logging.shutdown()
         sys.exit(1)

@@ -1,0 +1,229 @@
+"""The router's interface to the cluster bus: its lifecycle, its configuration and its commands."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import socket
+from collections.abc import Iterable, Mapping
+from typing import Any, Final, cast
+
+from actors.ipc.control import ControlClosed, ControlFailure, Message
+from actors.ipc.listening import Listener
+from cluster.bus.commands import queries
+from cluster.bus.commands.call import Call
+from cluster.bus.core.assignment import Assignment
+from cluster.bus.core.settings import listening_port
+from cluster.bus.core.state import ServerStatus
+from cluster.bus.runtime.messages import (
+    Adopt,
+    BusStatus,
+    Configure,
+    Execute,
+    Publish,
+    Report,
+    ResetStats,
+    ToBus,
+    ToRouter,
+)
+from cluster.bus.runtime.network import TlsContexts
+from cluster.bus.runtime.relay import Relay
+from cluster.bus.runtime.service import BusBoot
+from cluster.slot_arguments import slot_of
+from protocol.errors import CommandError
+from router.common.listeners import ListenError, open_group
+from router.common.log import logger
+from router.config import Config, set_failed
+from router.control.bus.process import BusProcess
+from router.control.bus.role import NodeRole
+from router.control.lifecycle.endpoint import NOT_TLS
+from router.control.supervisor.supervisor import StartError, Supervisor
+from sessions.cluster.cluster import PORT_MAX
+from sessions.cluster.messages import Published
+from sessions.cluster.view import ClusterView
+from sessions.net.tls_context import TlsError
+
+REPORT_SECONDS: Final = 0.1
+RESTART_SECONDS_MAX: Final = 10.0
+"""How long a command waits for a bus process that is down."""
+CHANGE_SECONDS_MAX: Final = 60.0
+"""How long a reply waits for the workers and shards to apply the command's outcome."""
+QUERY_SECONDS_MAX: Final = 2.0
+"""The same for queries, and inside EXEC, whose locks may be what holds up a role change."""
+UNAVAILABLE: Final = b"CLUSTERDOWN The cluster bus is not running"
+NOT_FROM_SCRIPT: Final = b"ERR This Redis command is not allowed from script"
+
+
+class Bus:
+    def __init__(self, config: Config, supervisor: Supervisor, role: NodeRole) -> None:
+        self.process = BusProcess(supervisor.plan, self._boot, self._requested)
+        self.status = BusStatus()
+        self._config = config
+        self._supervisor = supervisor
+        self._role = role
+        self._outbox = Relay("other cluster nodes", self._send_publications)
+        self._listeners: list[Listener] = []
+        self._port = 0
+        self._tls = TlsContexts()
+        self._node_id = ""
+        self._tasks: list[asyncio.Task[None]] = []
+        role.data.to_bus = self.publish
+
+    async def start(self, served_until: float) -> None:
+        """Return once the node's view and role are known. Raises StartError.
+
+        served_until: after an upgrade, the monotonic time at which the old server stopped serving.
+        """
+        self._listen()
+        self.status = BusStatus(served_at=int(served_until * 1000))
+        self._role.is_loaded = False
+        supervising = asyncio.create_task(self.process.supervise())
+        ready = asyncio.create_task(self.process.ready.wait())
+        self._tasks = [supervising, *map(asyncio.create_task, (self._report(), self._role.poll()))]
+        await asyncio.wait([supervising, ready], return_when=asyncio.FIRST_COMPLETED)
+        if ready.cancel():
+            raise StartError("the cluster bus exited during startup")
+
+    def _listen(self) -> None:
+        values = self._config.values
+        self._port, addresses = listening_port(values), values["bind"].split()
+        if not addresses or not values["tls-port" if values["tls-cluster"] else "port"]:
+            raise StartError("a cluster node needs bind and port, or tls-port with tls-cluster")
+        if self._port > PORT_MAX:
+            raise StartError(f"the cluster bus port {self._port} is too high; set cluster-port")
+        try:
+            self._tls = TlsContexts.load(values)
+            self._listeners = open_group("tcp", addresses, self._port, values)
+        except (ListenError, TlsError):
+            raise StartError(f"the cluster bus cannot listen on port {self._port}") from None
+
+    async def loaded(self) -> None:
+        """The shards have their data, so the node may speak up."""
+        slots = [slot for slot, count in enumerate(await self._role.data.key_counts()) if count]
+        self._notify(Adopt(op="adopt", populated_slots=slots))
+        self._role.is_loaded = True
+        self._notify(self._report_message())
+
+    async def stop(self) -> None:
+        """Release the port and the nodes file. `start` may follow."""
+        for task in self._tasks:
+            task.cancel()
+        await asyncio.gather(*self._tasks, return_exceptions=True)
+        for listener in self._listeners:
+            listener.close()
+
+    def _boot(self, control: socket.socket) -> BusBoot:
+        # A new process knows nothing of a manual failover or of overdue pings. It inherits the
+        # lease only if that cannot matter, and otherwise rejoins like a restarted node.
+        inherits = self.process.failures <= 1 and not self._role.is_pausing
+        served_at = self.status.served_at if inherits else 0
+        page = self._supervisor.plan.page
+        return BusBoot(
+            control, self._listeners, page, self._values(), self._tls, self._node_id, served_at
+        )
+
+    def _values(self) -> dict[str, Any]:
+        return {**self._config.snapshot(), "cluster-port": self._port}
+
+    def check(self, changes: Mapping[str, Any]) -> None:
+        """Raises SetError if the bus could not work with these changes."""
+        if name := _tls_directive(changes):
+            try:
+                TlsContexts.load({**self._config.values, **changes})
+            except TlsError:
+                raise set_failed(name, NOT_TLS) from None
+
+    def configure(self, changes: Mapping[str, Any]) -> None:
+        """Pass on a committed CONFIG SET."""
+        if reload_tls := bool(_tls_directive(changes)):
+            with contextlib.suppress(TlsError):
+                self._tls = TlsContexts.load(self._config.values)
+        self._notify(Configure(op="configure", values=self._values(), reload_tls=reload_tls))
+
+    def reset_stats(self) -> None:
+        self._notify(ResetStats(op="reset-stats"))
+
+    def publish(self, messages: Iterable[Published]) -> None:
+        for message in messages:
+            self._outbox.put(message)
+
+    async def _send_publications(self, messages: list[Published]) -> None:
+        await self._request(Publish(op="publish", messages=messages))
+
+    async def execute(self, caller: Mapping[str, Any], args: list[bytes]) -> bytes:
+        """Run a CLUSTER or DEBUG subcommand in the bus; its encoded reply. Raises CommandError."""
+        call = Call(args, caller.get("resp", 2), caller.get("tls", self._config["tls-cluster"]))
+        is_query = call.name in queries.HANDLERS
+        wait = QUERY_SECONDS_MAX if is_query or caller.get("exec") else CHANGE_SECONDS_MAX
+        if caller.get("script"):  # its shard can apply nothing until it has the reply
+            if not is_query:
+                raise CommandError(NOT_FROM_SCRIPT)
+            wait = 0
+        call = call._replace(has_keys=await self._has_keys(call))
+        try:
+            async with asyncio.timeout(RESTART_SECONDS_MAX):
+                await self.process.ready.wait()
+            self._notify(self._report_message())
+            request = Execute(op="execute", call=list(call), wait_seconds=wait)
+            reply, error = await self._request(request)
+        except (ControlClosed, TimeoutError):
+            raise CommandError(UNAVAILABLE) from None
+        if error:
+            raise CommandError(error)
+        return bytes(reply)
+
+    async def _has_keys(self, call: Call) -> bool:
+        moves_slot = call.name == b"SETSLOT" and call.args[3].upper() == b"NODE"
+        if not moves_slot and call.name not in (b"FLUSHSLOTS", b"REPLICATE", b"RESET"):
+            return False
+        counts = await self._role.data.key_counts()
+        if any(shard.state in ("down", "busy", "stuck") for shard in self._supervisor.shards):
+            return True  # its keys were not counted
+        return bool(counts[slot_of(call.args[2])]) if moves_slot else any(counts)
+
+    def _server_status(self) -> ServerStatus:
+        shards = (shard for shard in self._supervisor.shards if shard.joined)
+        serves = all(shard.ready and not shard.is_stuck for shard in shards)
+        return self._role.status(shards_are_up=serves)
+
+    def _report_message(self) -> Report:
+        return Report(op="report", status=list(self._server_status()))
+
+    async def _report(self) -> None:
+        """Send heartbeats. A bus that does not answer is killed, like a stuck worker."""
+        while await self.process.ready.wait():
+            answer = asyncio.create_task(self._request(self._report_message()))
+            waited = 0  # counted, so that a suspended machine does not look like a stuck bus
+            while not (await asyncio.wait([answer], timeout=1))[0]:
+                waited += 1
+                if waited == self._config["worker-stuck-timeout"]:
+                    logger.warning("Killing the cluster bus because it is stuck")
+                    self.process.kill()
+            with contextlib.suppress(ControlClosed, ControlFailure):
+                self.status = BusStatus(*answer.result())
+            await asyncio.sleep(REPORT_SECONDS)
+
+    def _notify(self, message: ToBus) -> None:
+        if self.process.link is not None:
+            self.process.link.notify({**message})
+
+    async def _request(self, message: ToBus) -> Any:
+        if self.process.link is None:
+            raise ControlClosed("the cluster bus is not running")
+        return await self.process.link.request({**message})
+
+    async def _requested(self, message: Message) -> ServerStatus | None:
+        request = cast(ToRouter, message)
+        if request["op"] == "cluster-deliver":
+            await self._role.data.deliver(request["messages"])
+            return None
+        encoded, *fields = request["assignment"]
+        view = ClusterView.decode(encoded)
+        self._node_id = view.nodes[view.myself].id
+        await self._supervisor.to_its_end(self._role.apply(Assignment(view, *fields)))
+        self.process.ready.set()
+        return self._server_status()
+
+
+def _tls_directive(changes: Mapping[str, Any]) -> str:
+    return next((name for name in changes if name.startswith("tls-")), "")

@@ -1,0 +1,108 @@
+"""Applies the bus's assignments to the server, and reports the replication state back."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from typing import Final
+
+from cluster.bus.core.assignment import Assignment
+from cluster.bus.core.state import ServerStatus
+from cluster.bus.runtime.messages import now_ms
+from router.control.replication.role import Replication
+from router.control.topology.node_data import NodeData
+from sessions.cluster.view import ClusterView
+
+POLL_SECONDS: Final = 0.1
+
+
+class NodeRole:
+    def __init__(self, data: NodeData, replication: Replication) -> None:
+        self.data = data
+        self.is_loaded = False
+        self._replication = replication
+        self._applying = asyncio.Lock()  # a dead bus's last assignment may still be in progress
+        self._is_replica = False
+        self._offset = 0
+        self._contact_at: float | None = None  # with the primary whose data we hold
+        self._pause_until = 0
+        self._draining: asyncio.Task[int] | None = None
+
+    @property
+    def is_pausing(self) -> bool:
+        return self._draining is not None
+
+    def status(self, *, shards_are_up: bool) -> ServerStatus:
+        healthy = shards_are_up and self.is_loaded and not self._replication.damaged
+        if self._draining is not None and self._draining.done():
+            final = self._draining.result()
+            return ServerStatus(healthy, offset=final, paused_until=self._pause_until)
+        if not self._is_replica:
+            return ServerStatus(healthy, offset=self._offset)
+        if self._contact_at is None:
+            return ServerStatus(healthy, is_replica=True)
+        age_ms = int((time.monotonic() - self._contact_at) * 1000)
+        return ServerStatus(healthy, is_replica=True, offset=self._offset, data_age_ms=age_ms)
+
+    async def poll(self) -> None:
+        """Runs apart from the heartbeat, so that a busy replicator cannot silence the node."""
+        while True:
+            status = await self._replication.status(drain=False)
+            self._offset = status.offset
+            if not status.has_backlog:
+                self._contact_at = None
+            elif status.link.state == "connected":
+                self._contact_at = status.link.last_io
+            elif status.link.down_since is not None:
+                self._contact_at = status.link.down_since
+            await asyncio.sleep(POLL_SECONDS)
+
+    async def apply(self, assignment: Assignment) -> None:
+        """Clients are redirected before a demotion, and admitted after a promotion."""
+        async with self._applying:
+            if assignment.is_replica:
+                await self._be_replica(assignment)
+            else:
+                await self._be_primary(assignment)
+            await self._pause(assignment.pause_until)
+
+    async def _be_replica(self, assignment: Assignment) -> None:
+        before, address = self.data.view, (assignment.primary_ip, assignment.primary_port)
+        await self.data.publish_view(assignment.view)
+        self._is_replica = True
+        if all(address) and address != self._replication.primary:
+            if _replicated_slots(before) != _replicated_slots(assignment.view):
+                self._contact_at = None
+            self._replication.follow(*address)
+            await self._role_in_force()
+
+    async def _be_primary(self, assignment: Assignment) -> None:
+        if self._is_replica:
+            self._replication.promote()
+            await self._role_in_force()
+        await self.data.publish_view(assignment.view)
+        self._is_replica, self._contact_at = False, None
+        if assignment.flush:
+            await self.data.flush()
+        elif assignment.lost_slots:
+            await self.data.delete_slots(assignment.lost_slots)
+
+    async def _role_in_force(self) -> None:
+        if self.is_loaded:  # otherwise the startup sequence waits for it
+            await self._replication.settled()
+
+    async def _pause(self, until_ms: int) -> None:
+        if until_ms == self._pause_until:
+            return
+        if self._draining is not None:
+            self._draining.cancel()
+        self._pause_until, self._draining = until_ms, None
+        if until_ms:
+            seconds = (until_ms - now_ms()) / 1000
+            self._draining = asyncio.create_task(self._replication.pause_writes(seconds))
+        else:
+            await self._replication.resume_writes()
+
+
+def _replicated_slots(view: ClusterView) -> list[tuple[int, int]]:
+    return [(first, last) for first, last, owner in view.ranges if owner == view.primary]
