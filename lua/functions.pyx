@@ -236,7 +236,8 @@ cdef class Functions(Registrar):
         if keys < 0:
             raise CommandError(NEGATIVE_KEYS)
         flags = flags_of_run(
-            function.flags, read_only, self.cluster, self.is_full, self.caller.refused_writes)
+            function.flags, read_only, self.cluster, self.is_full, self.caller.refused_writes,
+            self.caller.refused_data)
         if unlikely(function.elsewhere) and self.may_move:
             function.elsewhere -= 1
             return RUN_ENDED

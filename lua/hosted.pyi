@@ -13,6 +13,7 @@ class HostedScripts:
 
     busy_ms: int  # busy-reply-threshold
     calls_all: bool  # commands that scripts may not call, too
+    refused_data: bytes | None  # the error for scripts without allow-stale
     refused_writes: bytes | None  # the error that writes get, as nothing can be saved
     is_full: bool  # commands that need memory are refused
     debugger: Debugger | None  # of the scripts of EVAL

@@ -85,6 +85,7 @@ cdef enum:
 
 cdef uint32_t FLAG_NOSCRIPT = F.NOSCRIPT
 cdef uint32_t FLAG_INTERNAL = F.INTERNAL
+cdef uint32_t FLAG_STALE = F.STALE
 cdef uint32_t FLAG_WRITE = F.WRITE
 cdef uint32_t FLAG_DENYOOM = F.DENYOOM
 cdef uint32_t FLAG_BLOCKING = F.BLOCKING
@@ -355,6 +356,9 @@ cdef int run_command(Machine *m) noexcept:
         return CALL_REFUSED
     if unlikely(spec.flags & FLAG_NOSCRIPT and not interpreter.caller.calls_all):
         m.refusal = b"This Redis command is not allowed from script"
+        return CALL_REFUSED
+    if unlikely(interpreter.caller.refused_data is not None) and not spec.flags & FLAG_STALE:
+        m.refusal = b"Can not execute the command on a stale replica"
         return CALL_REFUSED
     if unlikely(interpreter.caller.limited) and interpreter.caller.denies(m, id):
         return CALL_REFUSED

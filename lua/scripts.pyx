@@ -150,11 +150,13 @@ cdef class Scripts:
         if how & EVALUATE_READ_ONLY:
             flags |= SCRIPT_READ_ONLY
         if likely(script.flags & COMPATIBLE):
+            if unlikely(self.caller.refused_data is not None):
+                raise CommandError(self.caller.refused_data)
             flags |= SCRIPT_CROSS_SLOT
         else:
             flags |= flags_of_run(
                 script.flags, how & EVALUATE_READ_ONLY != 0, self.cluster, self.is_full,
-                self.caller.refused_writes)
+                self.caller.refused_writes, self.caller.refused_data)
         if unlikely(script.elsewhere) and self.may_move:
             script.elsewhere -= 1
             return RUN_ENDED

@@ -29,6 +29,7 @@ class LinkStatus:
     input_bytes: int = 0
     rounds: int = 0
     dependent_rounds: int = 0
+    error_replies: int = 0
 
 
 @dataclass(slots=True)

@@ -1,12 +1,13 @@
 from mmap import mmap
-from typing import final
+
+from typing_extensions import disjoint_base
 
 from shards.keyspace.keyspace import Keyspace
 
 class RdbError(Exception):
     """The file can't be loaded; the text says why, as redis-server's log does."""
 
-@final
+@disjoint_base
 class RdbLoader:
     """One file on its way into a keyspace.
 

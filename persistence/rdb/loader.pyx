@@ -11,7 +11,6 @@ are no changes, and are neither logged nor announced.
 from persistence.files.rdb_header import REDIS, VALKEY
 from persistence.rdb.unsupported import refusal
 
-cimport cython
 from cpython.buffer cimport PyBUF_SIMPLE, PyBuffer_Release, PyObject_GetBuffer
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
@@ -49,7 +48,6 @@ class RdbError(Exception):
     """The file can't be loaded; the text says why, as redis-server's log does."""
 
 
-@cython.final
 cdef class RdbLoader:
     """One file on its way into a keyspace.
 
@@ -57,29 +55,6 @@ cdef class RdbLoader:
     preamble: it is the base of a log, whose keys are as they were: expired ones come in, too.
     replace: keys that are there already are replaced, instead of being a mistake of the file.
     """
-
-    cdef Keyspace keyspace
-    cdef Py_buffer view
-    cdef Reader reader
-    cdef const uint8_t *start
-    cdef const uint8_t *summed          # up to here `checksum` covers the file
-    cdef uint64_t checksum
-    cdef bytes slots
-    cdef bint preamble
-    cdef bint replace
-    cdef bint checked
-    cdef uint32_t database              # physical
-    cdef int64_t expire_ms              # of the next key
-    cdef int64_t idle_seconds
-    cdef int frequency
-    cdef readonly int version           # of the file; 0: not known yet
-    cdef readonly bint done
-    cdef readonly uint64_t loaded       # keys
-    cdef readonly uint64_t expired      # keys that had, and were left out
-    cdef readonly list empty            # keys without elements, which are left out
-    cdef readonly list aux              # (name, value)
-    cdef readonly list libraries        # of functions: their texts
-    cdef readonly list remarks          # for the log
 
     def __init__(self, Keyspace keyspace not None, data, *, bytes slots=None, bint preamble=False,
                  bint replace=False, bint checked=True):
@@ -271,7 +246,7 @@ cdef class RdbLoader:
                 if not skip_value(value_type(self.version, type), &self.reader):
                     self.refuse(type, &key)
             elif (self.expire_ms != EXPIRE_NONE and self.expire_ms < store.now_ms
-                    and not self.preamble):
+                    and not self.preamble and not store.replica):
                 if not skip_value(value_type(self.version, type), &self.reader):
                     self.refuse(type, &key)
                 self.expired += 1

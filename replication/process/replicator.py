@@ -13,7 +13,7 @@ import os
 import time
 from collections.abc import Callable
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from actors.ipc.boot import Boot
 from actors.ipc.control import Message
@@ -27,13 +27,11 @@ from replication.primary.replicas import Replicas
 from replication.primary.request import sync_path, waits_path
 from replication.primary.waits import Waits
 from replication.process.primary_client import PrimaryClient
+from replication.replica.link import PrimaryLink
 from replication.status import LinkStatus, Status, SyncStats
 from replication.stream.source import Stream
 from router.worker.worker import NO_REFUSALS, Worker
 from sessions.core.session import Session
-
-if TYPE_CHECKING:
-    from replication.replica.link import PrimaryLink
 
 TICK_SECONDS: Final = 0.1
 TICKS_PER_SECOND: Final = 10
@@ -187,7 +185,6 @@ class Replicator(Worker):
                 self._start_link(replace(primary, failover=False))
 
     def _start_link(self, primary: orders.Follow) -> None:
-        from replication.replica.link import PrimaryLink
 
         self._primary = primary
         self.link = PrimaryLink(

@@ -73,7 +73,6 @@ NOT_ACTED_ON: Final[dict[str, Pending]] = {
     "loading-process-events-interval-bytes": harmless(NOT_NEEDED),
     "locale-collate": harmless(SO_FAR),
     "rdb-del-sync-files": harmless("the files of a full sync are always deleted"),
-    "replica-lazy-flush": harmless(FREED_LATER),
     "sanitize-dump-payload": harmless(CHECKED),
     "server_cpulist": harmless(NOT_NEEDED),
     "tls-session-cache-size": harmless(TLS_CACHE),

@@ -38,6 +38,7 @@ from router.control.lifecycle.shutdown import Shutdown
 from router.control.lifecycle.upgrading import Upgrade
 from router.control.lifecycle.workers import Workers
 from router.control.replication.failover import Failover
+from router.control.replication.resync import Resync
 from router.control.replication.role import Replication
 from router.control.stats.ledger import Ledgers
 from router.control.stats.resident import ResidentMemory
@@ -127,6 +128,7 @@ class Admin:
 
     upgrade: Upgrade  # set once the server is complete
     replication: Replication
+    resync: Resync
     failover: Failover
     bus: Bus | None = None  # with cluster-member server
 

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, cast
 
 from actors.ipc.control import Message
 from replication.orders import REPORT
 from replication.primary.request import waits_path
+from replication.replica.messages import ResyncRequest
 from router.control.admin import Admin
 from router.control.clients.refusals import Refusals, log_failure
 from router.control.durability import exporting
@@ -35,6 +36,8 @@ class Requests:
         if message.get("op") == "admin":
             message["caller"]["process"] = child
             return supervisor.to_its_end(admin.dispatch(message))
+        if message.get("op") == "resync":
+            return supervisor.to_its_end(admin.resync.answer(child, cast("ResyncRequest", message)))
         if message.get("op") == REPORT:
             admin.replication.replicator.receive(message["status"])
             return None

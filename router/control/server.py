@@ -39,6 +39,7 @@ from router.control.process.titles import child_title
 from router.control.program import Program
 from router.control.replication.continuity import Continuity
 from router.control.replication.failover import Failover
+from router.control.replication.resync import Resync
 from router.control.replication.role import Replication
 from router.control.requests import Requests
 from router.control.settings import RouterSettings
@@ -181,6 +182,7 @@ async def serve(config: Config, program: Program, acl: Acl, startup: Startup) ->
         node_data = NodeData(supervisor, moves)
         admin.bus = Bus(config, supervisor, NodeRole(node_data, replication))
     requests: Requests = Requests(admin, recovery, refusals, uniting, node_data)
+    admin.resync = Resync(config, supervisor, saver, rewriter, refusals, replication.data_lost)
     admin.replication, admin.failover = replication, Failover(replication)
     if members.file is not None:
         admin.claims.keep_in(members.file)

@@ -21,6 +21,7 @@ from actors.system.failure import run_process
 from actors.system.figures import process_figures
 from actors.system.scheduling import apply_scheduling
 from lua.hosted import HostedScripts
+from protocol.replica_mode import enforced_maxmemory
 from protocol.table import NativeTable
 from replication.primary.relay import relay_replica
 from router.worker import node
@@ -101,6 +102,7 @@ class Worker(Host):
         self.clients.set_pause(*self.settings.pop("client-pause", ("", 0.0)))
         self.clients.hold(self.settings.pop("held-slots", None))
         refusals = self.settings.pop("refusals", NO_REFUSALS)
+        self.scripts.refused_data = refusals.get("data") or None
         self.scripts.refused_writes = refusals["writes"] or None
         self.dispatcher.set_refusals(**refusals)
         self.monitors.set_on(bool(self.settings.pop("monitored", False)))
@@ -218,6 +220,7 @@ class Worker(Host):
             case "end-commits":
                 return self.transactions.end_commits()
             case "refuse":
+                self.scripts.refused_data = message.get("data") or None
                 self.scripts.refused_writes = message["writes"] or None
                 clients.apply_refusals(self.dispatcher, message)
             case "open-slots":
@@ -252,7 +255,7 @@ class Worker(Host):
         self.connections.apply(changes)
         self.coordinator.logged = bool(self.settings["appendonly"])
         self.dispatcher.strict_order = self.settings["pipeline-order"] == "strict"
-        self.dispatcher.set_memory_limit(self.boot.page, int(self.settings["maxmemory"]))
+        self.dispatcher.set_memory_limit(self.boot.page, enforced_maxmemory(self.settings))
         limit = self.connections.client_limit()
         self.dispatcher.set_client_limit(self.boot.page, False, self.boot.index, limit)
         self.monitor.apply(self.settings)

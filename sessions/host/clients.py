@@ -155,6 +155,7 @@ class ClientControl:
         self.readers: dict[tuple[bytes, bytes], bool] = {}
         # While slots change their shard: commands that begin beyond this process wait for this.
         self.released: asyncio.Event | None = None
+        self.held: bytes | None = None
         self.begun: frozenset[Any] = frozenset()  # but for the tasks of those that had begun
         self.waiting: set[Any] = set()  # the tasks of those that do
         self.heard: asyncio.Event | None = None  # see `_hear_shards`
@@ -246,6 +247,7 @@ class ClientControl:
     def hold(self, slots: bytes | None) -> None:
         """Postpone what may need keys of these slots, a byte for each; None: no longer."""
         released, self.released = self.released, None
+        self.held = slots
         only_writes = holds_only_writes(slots)
         if slots is not None and not only_writes:
             self.released = asyncio.Event()

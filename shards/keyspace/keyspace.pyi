@@ -5,6 +5,7 @@ class Keyspace:
     """The keyspace of one shard. `database` is a logical number everywhere."""
 
     now_ms: int
+    replica: bool
     lfu: bool
     lfu_log_factor: int
     lfu_decay_minutes: int

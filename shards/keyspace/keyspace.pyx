@@ -26,6 +26,7 @@ DEFAULT_SEED = bytes(range(16))
 
 cdef enum:
     KEPT_DATABASES = 16         # whose slot indexes outlive a flush; see keep_indexes
+    RANDOM_TRIES_MAX = 100      # then a replica returns an expired key, as Redis does
     SCRATCH_KEYS_MAX = 4096     # a longer list of entries is given back
 
 cdef dict TYPE_NAMES = {
@@ -222,6 +223,15 @@ cdef class Keyspace:
     @now_ms.setter
     def now_ms(self, int64_t value):
         self.store.now_ms = value
+
+    @property
+    def replica(self) -> bool:
+        """Whether reads leave expired keys for the primary to delete."""
+        return self.store.replica
+
+    @replica.setter
+    def replica(self, bint value):
+        self.store.replica = value
 
     @property
     def lfu(self) -> bool:
@@ -617,11 +627,13 @@ cdef class Keyspace:
         cdef uint32_t number = self.number(database)
         cdef Entry *entry
         cdef Key native
+        cdef int tries = 0
         while True:
             entry = store_random_entry(self.store, number, False)
             if entry == NULL:
                 return None
-            if not store_is_expired(self.store, entry):
+            tries += self.store.replica
+            if not store_is_expired(self.store, entry) or tries == RANDOM_TRIES_MAX:
                 return entry_key_bytes(entry)
             store_key_of(self.store, entry, number, &native)
             store_remove(self.store, &native, entry, REMOVED_EXPIRED)

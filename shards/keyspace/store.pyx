@@ -561,8 +561,16 @@ cdef inline uint64_t *live_bucket(Store *store, const Key *key) noexcept:
     cdef uint64_t *bucket = find_bucket(store, key)
     if bucket != NULL and unlikely(store_is_expired(store, bucket_entry(bucket[0]))):
         if not store.quiet:
-            store_remove(store, key, bucket_entry(bucket[0]), REMOVED_EXPIRED)
+            remove_entry(store, key, bucket_entry(bucket[0]), REMOVED_EXPIRED)
         return NULL
+    return bucket
+
+
+cdef inline uint64_t *visible_bucket(Store *store, const Key *key) noexcept:
+    """live_bucket for a read, which on a replica leaves an expired key in place."""
+    cdef uint64_t *bucket = find_bucket(store, key)
+    if bucket != NULL and unlikely(store_is_expired(store, bucket_entry(bucket[0]))):
+        return NULL if store.replica else live_bucket(store, key)
     return bucket
 
 
@@ -595,7 +603,7 @@ cdef inline uint64_t *replaced_bucket(Store *store, const Key *key) noexcept:
 
 
 cdef Entry *store_read(Store *store, const Key *key, bint touch) noexcept:
-    cdef uint64_t *bucket = live_bucket(store, key)
+    cdef uint64_t *bucket = visible_bucket(store, key)
     if DEBUG:
         store.touches += 1
     if bucket == NULL:
@@ -610,7 +618,7 @@ cdef Entry *store_read(Store *store, const Key *key, bint touch) noexcept:
 
 
 cdef Entry *store_look(Store *store, const Key *key) noexcept:
-    cdef uint64_t *bucket = live_bucket(store, key)
+    cdef uint64_t *bucket = visible_bucket(store, key)
     if DEBUG:
         store.touches += 1
     if bucket == NULL:
@@ -678,6 +686,11 @@ cdef void discard(Store *store, const Key *key, Entry *entry, uint64_t *bucket) 
 
 
 cdef void store_remove(Store *store, const Key *key, Entry *entry, RemoveReason reason) noexcept:
+    if reason != REMOVED_EXPIRED or not store.replica:
+        remove_entry(store, key, entry, reason)
+
+
+cdef void remove_entry(Store *store, const Key *key, Entry *entry, RemoveReason reason) noexcept:
     cdef int64_t begun = 0
     if unlikely(store.slow_ns) and reason == REMOVED_EXPIRED:
         begun = clock_ns(CLOCK_MONOTONIC)

@@ -55,6 +55,7 @@ class Context:
     scripts: Any  # shards.execution.scripts.ShardScripts
     watches: Any  # shards.execution.watches.Watches
     tracking: Any  # shards.execution.tracking.Tracking, or None
+    replica: Any  # shards.replica.replica.ShardReplica
     on_flushall: Callable[[], object] | None
     feed: Any  # sessions.feed.Feed: what MONITOR shows of scripts
     cluster: bool  # the caller is at the shard's own port: only database 0 exists for it

@@ -127,7 +127,10 @@ class Cron:
             unfinished = self.keyspace.expired_time_cap_reached
             started = time.monotonic()
             self.runner.refresh_time()
-            self.keyspace.active_expire(int(budget * 1e6), self.settings.active_expire_effort)
+            if self.keyspace.replica:
+                self.runner.context.replica.local_expiry.step()
+            else:
+                self.keyspace.active_expire(int(budget * 1e6), self.settings.active_expire_effort)
             more_fields = expire_fields(self.keyspace, int(budget * 1e6))
             self.executor.serve_waiters()
             self.scheduler.serve_more()

@@ -6,6 +6,7 @@ from typing import Any
 
 from actors.ipc.boot import Boot
 from actors.system.diagnosis import apply_diagnosis
+from protocol.replica_mode import enforced_maxmemory
 from sessions.stats.slowlog import Monitor
 from shards.durability.appendonly import AppendOnly
 from shards.execution.batch.executor import Executor
@@ -50,6 +51,7 @@ class LiveConfig:
         apply_diagnosis(changes)
         self.values.update(changes)
         self.appendonly.apply(changes)
+        self.runner.context.replica.configure(self.values)
         slow_ms = min(int(self.values["latency-monitor-threshold"]), NEVER_MS)
         self.appendonly.log.slow_ns = slow_ms * 1_000_000
         if self.port is not None:
@@ -67,7 +69,7 @@ class LiveConfig:
         tracking = bool(self.values["latency-tracking"])
         self.runner.set_monitor(self.monitor, tracking)
         if self.port is not None:
-            self.port.dispatcher.set_memory_limit(self.boot.page, int(self.values["maxmemory"]))
+            self.port.dispatcher.set_memory_limit(self.boot.page, enforced_maxmemory(self.values))
             limit = self.port.connections.client_limit()
             self.port.dispatcher.set_client_limit(self.boot.page, True, self.boot.index, limit)
             self.port.dispatcher.set_monitor(self.monitor, tracking)
@@ -88,7 +90,7 @@ class LiveConfig:
     def share_memory(self) -> None:
         """Keep maxmemory, of which this shard has the share of its slots."""
         self.runner.set_memory_limit(
-            int(self.values["maxmemory"]),
+            enforced_maxmemory(self.values),
             sum(
                 last + 1 - first
                 for first, last, owner in self.boot.topology.slots

@@ -57,6 +57,7 @@ from shards.process.router_client import RouterClient
 from shards.process.scheduler import Scheduler
 from shards.process.stats import StatsReporter
 from shards.process.surveying import Surveying
+from shards.replica.replica import ShardReplica, SyncStep
 
 HARMLESS = (
     frozenset({"heartbeat", "histogram", "histograms", "stats"})
@@ -89,6 +90,7 @@ class ShardProcess:
         self.scripts = scripts.ShardScripts(self.runner, SCRIPT_BYTES_MAX)
         self.runner.native_lane = bool(config["native-lane"])
         self.runner.memory_limit.join(boot.page, boot.index)
+        self.replica = ShardReplica(self.runner)
         self.surveying = Surveying(self.runner)
         self.executor = Executor(self.runner, boot.epoch)
         self.executor.join(boot.rounds, boot.index)
@@ -173,6 +175,7 @@ class ShardProcess:
             self.port.dispatcher.renames = renames
             if refusals:
                 self.port.dispatcher.set_refusals(**refusals)
+        self.scripts.refused_data = refusals.get("data") or None
         self.scripts.refused_writes = refusals.get("writes") or None
         self._set_open_slots(self.values.pop("open-slots", ()), self.values.pop("closing-slot", -1))
         self.accounts = Accounts(table) if self.port is None else self.port.dispatcher.accounts
@@ -343,6 +346,7 @@ class ShardProcess:
                 self.executor.serving.leave_slots(ALL_SLOTS, self._moved)
                 self.scheduler.serve_more()
             case "refuse":
+                self.scripts.refused_data = message.get("data") or None
                 self.scripts.refused_writes = message["writes"] or None
                 if self.port is not None:
                     clients.apply_refusals(self.port.dispatcher, message)
@@ -350,6 +354,8 @@ class ShardProcess:
                 return self.moving.answer(message)
             case operation if operation in SAVING:
                 return self.saving.answer(message)
+            case "resync":
+                return self._resync(cast("SyncStep", message))
             case "pause-cron":
                 self.cron.paused = bool(message["paused"])
             case "shutdown":
@@ -362,6 +368,16 @@ class ShardProcess:
             case operation:
                 raise ValueError(f"unknown control operation {operation!r}")
         return None
+
+    def _resync(self, message: SyncStep) -> int:
+        if message["step"] == "stop-log":
+            self.appendonly.stop()  # the router starts a new one
+        keys = self.replica.answer(message)
+        if message["step"] == "commit":
+            self.saving.loaded, self.saving.expired = self.replica.loaded, 0
+        self.executor.serve_waiters()
+        self.scheduler.serve_more()
+        return keys
 
     def _install(self, topology: Topology) -> None:
         """Speak to those that are there now, and serve the slots that are ours by now."""

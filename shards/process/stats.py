@@ -103,6 +103,7 @@ class StatsReporter:
             },
             "hits": keyspace.hits,
             "misses": keyspace.misses,
+            "local_expires": len(self.runner.context.replica.local_expiry),
             "expired": keyspace.expired,
             "expired_time_cap_reached": keyspace.expired_time_cap_reached,
             "evicted": self.runner.memory_limit.evictor.evicted,

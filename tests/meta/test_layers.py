@@ -34,6 +34,7 @@ ROOMS = (
     ("lua",),
     ("shards.execution",),
     ("shards.migration", "shards.durability", "shards.port", "shards.fanout", "replication.stream"),
+    ("shards.replica",),
     ("shards.process",),
     ("cluster",),
     ("router", "replication"),

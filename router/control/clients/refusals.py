@@ -61,6 +61,10 @@ class Refusals:
             "loads_async": self._loads_async,
         }
 
+    @property
+    def has_aof_error(self) -> bool:
+        return any(reason.startswith("aof") for reason in self._writes)
+
     def restrict(self, restrictions: Restrictions) -> None:
         """Send these ahead of any later control message, without waiting for the processes."""
         if restrictions != self.restrictions:

@@ -255,7 +255,9 @@ def memory(figures: Figures) -> Fields:
 def persistence(figures: Figures) -> Fields:
     saver, shards = figures.admin.saver, figures.admin.supervisor.shards
     unloaded = figures.admin.rewriter.place.unloaded
-    loading = any(not shard.ready for shard in shards)
+    resync = figures.admin.resync
+    loading = resync.is_active or any(not shard.ready for shard in shards)
+    loads_async = resync.is_active and resync.serves_reads
     logs = [shard["log"] for shard in figures.shards if shard and "log" in shard]
     parts = [shard["persistence"] for shard in figures.shards if shard and "persistence" in shard]
     written, keys, copied, pending = (
@@ -263,8 +265,8 @@ def persistence(figures: Figures) -> Fields:
     )
     now = time.monotonic()
     return [
-        ("loading", int(loading)),
-        ("async_loading", 0),
+        ("loading", int(loading and not loads_async)),
+        ("async_loading", int(loads_async)),
         # Snapshots do not fork: this is what was copied because it was about to change.
         ("current_cow_peak", pending),
         ("current_cow_size", copied),
@@ -358,6 +360,8 @@ def append_only_sizes(rewriter: Rewriter, logs: list[dict[str, Any]]) -> Fields:
 def loading_progress(figures: Figures) -> Fields:
     """How far the shards are that load their data."""
     parts = [shard["loading"] for shard in figures.shards if shard and shard.get("loading")]
+    if figures.admin.resync.is_active:
+        parts = [figures.admin.resync.progress]
     started = min((part["started"] for part in parts), default=time.time())
     whole = sum(part["total_bytes"] for part in parts)
     loaded = sum(part["loaded_bytes"] for part in parts)
@@ -368,7 +372,10 @@ def loading_progress(figures: Figures) -> Fields:
         ("loading_rdb_used_mem", sum(part["used_memory"] for part in parts)),
         ("loading_loaded_bytes", loaded),
         ("loading_loaded_perc", f"{100 * loaded / whole if whole else 0:.2f}"),
-        ("loading_eta_seconds", int(elapsed * (whole - loaded) / loaded) if loaded else 1),
+        (
+            "loading_eta_seconds",
+            int(elapsed * (whole - loaded) / loaded) if loaded and whole else 1,
+        ),
     ]
 
 
@@ -423,7 +430,7 @@ def stats(figures: Figures) -> Fields:
         # Nothing forks, but redis-server would have.
         ("total_forks", figures.admin.saver.saves + figures.admin.rewriter.rewrites),
         ("migrate_cached_sockets", total(figures.clients, "migrate_sockets")),
-        ("slave_expires_tracked_keys", 0),
+        ("slave_expires_tracked_keys", total(figures.shards, "local_expires")),
         ("active_defrag_hits", 0),
         ("active_defrag_misses", 0),
         ("active_defrag_key_hits", 0),
@@ -433,7 +440,7 @@ def stats(figures: Figures) -> Fields:
         ("tracking_total_keys", sum(keys for keys, *_ in tracking)),
         ("tracking_total_items", sum(items for _, items, *_ in tracking)),
         ("tracking_total_prefixes", max((prefixes for *_, prefixes, _ in tracking), default=0)),
-        ("unexpected_error_replies", 0),
+        ("unexpected_error_replies", figures.replication.link.error_replies),
         ("total_error_replies", sum(merged_errors(figures.processes).values())),
         ("dump_payload_sanitizations", 0),
         ("total_reads_processed", total(figures.clients, "reads")),

@@ -128,13 +128,15 @@ class Barrier:
 
     async def pause(self, paused: bool) -> None:
         """Pause writes, or go back to what clients have asked for (CLIENT PAUSE)."""
+        everyone = [*self._supervisor.coordinators, *self._supervisor.shards]
         if len(self._supervisor.shards) == 1:
-            return
+            if self._supervisor.replicator is None:
+                return
+            everyone = [self._supervisor.replicator]  # a replica's offset must match its data
         mode, until = self.client_pause.state
         if paused:
             mode = mode or "write"
             until = max(until, time.monotonic() + HOLD_SECONDS_MAX + HOLD_ATTEMPT_SECONDS)
-        everyone = [*self._supervisor.coordinators, *self._supervisor.shards]
         message = {"op": "pause", "mode": mode, "until": until}
         await self._supervisor.ask(everyone, message, HOLD_SECONDS_MAX, patient=paused)
 

@@ -75,6 +75,7 @@ class Saver:
         self.copied_bytes = 0  # by the last one, of what was about to change
         self.before_end: Callable[[], Awaitable[None]] = _nothing  # what keeps `busy` for long ends
         self.is_ending = False  # the last save is due: nothing else begins
+        self.is_flushed_for_sync = False
         self._given_up = False  # the one in the background
         self._saves_flushed = False  # whoever is `busy` writes the file after FLUSHALL
         self._unfinished: list[Path] = []  # files of the last one, until they count,
@@ -151,7 +152,8 @@ class Saver:
         try:
             self.abandon()
             await self.before_end()
-            if not self._supervisor.is_loading:  # else there is nothing that is not on disk
+            # A half-loaded dataset must not replace the files.
+            if not self._supervisor.is_loading and not self.is_flushed_for_sync:
                 await self.save(keep=True)
         except BaseException:
             self.is_ending = False

@@ -327,8 +327,11 @@ class Replication:
             return
         if self._has_complete_aof() or shard.index in supervisor.plan.snapshots:
             return
+        self.data_lost(f"{shard.name} crashed without a complete AOF")
+
+    def data_lost(self, reason: str) -> None:
         if self.is_replicated and self._config["shard-loss-policy"] == "stop":
-            self.damage.set(f"{shard.name} crashed without a complete AOF")
+            self.damage.set(reason)
             self.log_damage()
             self.update_refusals()
 

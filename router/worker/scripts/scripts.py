@@ -69,6 +69,7 @@ class ScriptHost:
         self.needs: OrderedDict[bytes, None] = OrderedDict()
         self.interpreters: list[HostedScripts] = []  # idle or not
         self.refused_writes: bytes | None = None  # the error that writes get, if they do
+        self.refused_data: bytes | None = None
 
     @property
     def lua_bytes(self) -> int:
@@ -101,6 +102,7 @@ class ScriptHost:
             scripts.busy_ms = int(settings.get("busy-reply-threshold", 0))
             scripts.calls_all = bool(settings.get("disable-deny-scripts", False))
             scripts.refused_writes = self.refused_writes
+            scripts.refused_data = self.refused_data
             scripts.is_full = shards.dispatcher.is_full
             try:
                 if library:

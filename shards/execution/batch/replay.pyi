@@ -21,6 +21,9 @@ def run_followed(runner: Runner, raw: bytes, database: int, key: bytes) -> bool:
     the key is not here any more, and would have come back as a part of itself.
     """
 
+def run_replicated(runner: Runner, raw: bytes) -> list[bytes]:
+    """Run commands from the primary; the exported replies, then (name, error) of each failure."""
+
 @final
 class Replay:
     """The commands of `data` (from `start` on), on their way into a runner's keyspace."""

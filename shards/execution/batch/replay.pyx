@@ -16,7 +16,7 @@ from libc.stdint cimport INT64_MAX, int32_t, int64_t, uint8_t, uint16_t, uint32_
 from libc.stdlib cimport free, malloc, realloc
 from libc.string cimport memchr, memcmp, memset
 
-from protocol.buffer cimport Buffer, buffer_free
+from protocol.buffer cimport Buffer, buffer_append, buffer_free
 from protocol.envelope cimport RUN_INTERNAL
 from protocol.native cimport CLOCK_MONOTONIC, clock_ns, likely, out_of_memory, unlikely
 from protocol.numbers cimport parse_int64
@@ -25,14 +25,14 @@ from protocol.resp cimport (
 )
 from protocol.slots cimport key_slot
 from protocol.table cimport KEYS_DECLARED, KEYS_RANGE, CommandSpec, NativeTable, takes
-from shards.execution.call.runner cimport RAN_BLOB, Call, Runner
+from shards.execution.call.runner cimport GUARD_SLOTS, RAN_BLOB, Call, Runner
 from shards.execution.batch.waiting cimport Transaction
 from shards.keyspace.keyspace cimport Key, Store, blob_release, store_hash
 from shards.keyspace.keyspace cimport (
     store_find, store_prefetch_bucket, store_prefetch_entry, store_prefetch_table,
 )
 from shards.lane.effects cimport effects_begin, effects_end
-from shards.lane.handler cimport Arg
+from shards.lane.handler cimport Arg, Shard
 
 cdef enum:
     WINDOW = 16                 # commands whose keys are prefetched together
@@ -41,6 +41,7 @@ cdef enum:
     LINE_BYTES_MAX = 65536      # of a length
     ROUND = 64                  # windows between two looks at the clock
     OUT_KEEP_BYTES = 1 << 20
+    FAILURES_MAX = 1024         # distinct ones that a replicated part reports
 
 
 cdef uint8_t PLACE_SHARD = Place.SHARD.value
@@ -99,8 +100,32 @@ def run_followed(Runner runner not None, bytes raw not None, uint32_t database, 
     return commands.errors == 0
 
 
+def run_replicated(Runner runner not None, bytes raw not None):
+    """Run commands from the primary inside the current command. O(these)
+
+    Unlike those of an AOF they count in the stats, unless the annotation `#-` precedes them.
+    Returns the joined replies of those annotated `#>`, then the name and error of each failure.
+    """
+    cdef Replay part = Replay(runner, raw)
+    cdef Shard outer = runner.shard
+    functions = runner.context.scripts.functions
+    limited, functions.limited = functions.limited, False
+    part.replicated = part.counts_next = True
+    part.failures = {}
+    runner.depth += 1
+    try:
+        part.step(0)
+    finally:
+        runner.depth -= 1
+        runner.shard = outer
+        functions.limited = limited
+    exported = PyBytes_FromStringAndSize(part.exported.data, part.exported.used)
+    return [exported, *[word for failure in part.failures for word in failure]]
+
+
 cdef struct Step:
     Call call
+    bint exports
     uint32_t args_at            # in the pool
 
 
@@ -132,6 +157,11 @@ cdef class Replay:
     cdef readonly uint64_t commands
     cdef readonly uint64_t errors       # commands that were answered with one
     cdef readonly bytes first_error
+    cdef bint replicated                # see run_replicated for this and the next four
+    cdef bint counts_next
+    cdef bint exports_next
+    cdef Buffer exported
+    cdef dict failures                  # an ordered set of (command name, error)
     cdef int32_t select_id
     cdef int32_t multi_id
     cdef int32_t exec_id
@@ -159,6 +189,7 @@ cdef class Replay:
     def __dealloc__(self):
         free(self.args)
         buffer_free(&self.out)
+        buffer_free(&self.exported)
         scan_free(&self.scanned)
         if self.view.obj is not None:
             PyBuffer_Release(&self.view)
@@ -181,7 +212,7 @@ cdef class Replay:
         settings = self.runner.context.settings
         settings_bytes_max = settings.proto_max_bulk_len
         self._set_clock()
-        self.runner.guards = 0
+        self.runner.guards = guards & GUARD_SLOTS if self.replicated else 0
         self.runner.native_lane = True
         self.store.replaying = self.time_ms == 0    # else it has never run, and says when a key has gone
         if self.store.replaying:                    # the limit may have been higher then
@@ -284,7 +315,7 @@ cdef class Replay:
         """Whether a command is a log's; others expect a client, a worker or the router."""
         cdef const CommandSpec *spec = &self.table.specs[id]
         if spec.flags & FLAG_INTERNAL:
-            return self.time_ms != 0        # a part of a transaction as the worker has sent it
+            return self.time_ms != 0 or self.replicated     # sent by one of our processes
         return (spec.place == PLACE_SHARD or spec.place == PLACE_FANOUT) \
             and not spec.flags & FLAG_PROTECTED
 
@@ -338,7 +369,10 @@ cdef class Replay:
         if end == 0:
             self.truncated = True
             return False
-        if end - self.offset > 5 and memcmp(self.data + self.offset, b"#TXN ", 5) == 0:
+        if self.replicated:
+            self.counts_next = False
+            self.exports_next |= self.data[self.offset + 1] == c">"
+        elif end - self.offset > 5 and memcmp(self.data + self.offset, b"#TXN ", 5) == 0:
             words = PyBytes_FromStringAndSize(self.data + self.offset, end - self.offset).split()
             if len(words) == 4 and words[3].isdigit() and int(words[3]) > self.size - end:
                 self.truncated = True       # the part is closed, or it isn't there
@@ -384,7 +418,9 @@ cdef class Replay:
             found = self.table.key_indexes(id, raw, self.scanned.spans, argc, index, 64)
             first = index[0] if found > 0 else 0
         call.id = <uint16_t>id
-        call.flags = RUN_INTERNAL
+        call.flags = 0 if self.counts_next else RUN_INTERNAL
+        step.exports = self.exports_next
+        self.counts_next, self.exports_next = self.replicated, False
         call.resp = 2
         call.database = self.database
         call.argv.argc = argc
@@ -422,8 +458,21 @@ cdef class Replay:
                 blob_release(runner.shard.blob)
                 runner.shard.blob = NULL
             if unlikely(self.out.used and self.out.data[0] == c"-"):
-                self._refuse_unsupported(call.argv.raw - self.data)
-                self._note_error(PyBytes_FromStringAndSize(self.out.data + 1, self.out.used - 3))
+                self._note_failure(call)
+            if unlikely(self.steps[i].exports):
+                buffer_append(&self.exported, self.out.data, self.out.used)
         self.commands += self.count
         self.count = 0
         return 0
+
+    cdef int _note_failure(self, const Call *call) except -1:
+        error = PyBytes_FromStringAndSize(self.out.data + 1, self.out.used - 3)
+        try:
+            self._refuse_unsupported(call.argv.raw - self.data)
+        except UnsupportedData as reason:
+            if not self.replicated:
+                raise
+            error = str(reason).encode()
+        if self.replicated and len(self.failures) < FAILURES_MAX:
+            self.failures[self.table.table.by_id[call.id].name.encode(), error] = None
+        return self._note_error(error)

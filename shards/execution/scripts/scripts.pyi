@@ -23,6 +23,7 @@ class ShardScripts:
     # The raw reply of a command for the router, by arguments, database, RESP version, client's id.
     ask_router: Callable[[list[bytes], int, int, int], bytes] | None
     calls_all: bool  # commands that scripts may not call, too
+    refused_data: bytes | None  # the error for scripts without allow-stale
     refused_writes: bytes | None  # the error that writes get, as nothing can be saved
     def flags_of(self, how: bytes, name: bytes) -> int | None: ...
     def join_cluster(self, cluster: object) -> None: ...

@@ -1,0 +1,43 @@
+"""The RDB loader, declared here so that a replica can reuse its parser; see loader.pyx."""
+
+from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
+
+from persistence.rdb.reader cimport Reader
+from shards.keyspace.keyspace cimport Key, Keyspace
+
+cdef class RdbLoader:
+    cdef Keyspace keyspace
+    cdef Py_buffer view
+    cdef Reader reader
+    cdef const uint8_t *start
+    cdef const uint8_t *summed          # up to here `checksum` covers the file
+    cdef uint64_t checksum
+    cdef bytes slots
+    cdef bint preamble
+    cdef bint replace
+    cdef bint checked
+    cdef uint32_t database              # physical
+    cdef int64_t expire_ms              # of the next key
+    cdef int64_t idle_seconds
+    cdef int frequency
+    cdef readonly int version           # of the file; 0: not known yet
+    cdef readonly bint done
+    cdef readonly uint64_t loaded       # keys
+    cdef readonly uint64_t expired      # keys that had, and were left out
+    cdef readonly list empty            # keys without elements, which are left out
+    cdef readonly list aux              # (name, value)
+    cdef readonly list libraries        # of functions: their texts
+    cdef readonly list remarks          # for the log
+
+    cdef void sum_up(self) noexcept
+    cdef void forget_label(self) noexcept
+    cdef const uint8_t *take(self, size_t n) except NULL
+    cdef uint64_t length(self) except? 0x5348
+    cdef bytes string(self)
+    cdef int read_signature(self) except -1
+    cdef int read_next(self) except -1
+    cdef int read_end(self) except -1
+    cdef int read_key(self, uint8_t type) except -1
+    cdef int read_value(self, uint8_t type, const Key *key) except -1
+    cdef int refuse_key_metadata(self) except -1
+    cdef int refuse(self, uint8_t type, const Key *key) except -1

@@ -1,0 +1,13 @@
+"""Settings whose effect depends on whether the server is a replica."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+
+def enforced_maxmemory(values: Mapping[str, Any]) -> int:
+    """The limit for eviction and OOM errors. By default a replica leaves both to its primary."""
+    if values["replicaof"] and values["replica-ignore-maxmemory"]:
+        return 0
+    return int(values["maxmemory"])

@@ -1,0 +1,1 @@
+"""Being a replica: the link to the primary, the full sync and applying the stream."""

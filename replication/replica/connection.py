@@ -1,0 +1,138 @@
+"""The socket to the primary, with backpressure and `repl-timeout`."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import ssl
+import time
+from collections import deque
+from collections.abc import Mapping
+from typing import Any, Final, cast
+
+from replication.replica.errors import LinkError
+from replication.status import LinkStatus
+from sessions.net.tls_context import TlsError, client_context
+
+UNREAD_BYTES_MAX: Final = 4 << 20
+UNSENT_BYTES_MAX: Final = 1 << 20
+"""Beyond this the primary is not reading, and further acknowledgements are dropped."""
+LINE_BYTES_MAX: Final = 4096
+LOST: Final = "Connection with master lost."
+TIMEOUTS: Final = {
+    "handshake": "Timeout connecting to the MASTER...",
+    "sync": "Timeout receiving bulk data from MASTER... If the problem persists try to set the "
+    "'repl-timeout' parameter in redis.conf to a larger value.",
+    "connected": "MASTER timeout: no data nor PING received...",
+}
+
+
+class Connection(asyncio.Protocol):
+    """Has one reader. Input that arrived before the connection was lost can still be read."""
+
+    def __init__(self, status: LinkStatus) -> None:
+        self._status = status
+        self._transport: asyncio.Transport | None = None
+        self._chunks: deque[bytes] = deque()
+        self._arrived = asyncio.Event()
+        self._paused = False
+        self._waiting_since: float | None = None
+        self.unread_bytes = 0
+        self.failure = ""
+
+    async def open(self, address: tuple[str, int], settings: Mapping[str, Any]) -> None:
+        """Raises LinkError."""
+        source = settings["bind-source-addr"]
+        try:
+            context = client_context(settings) if settings["tls-replication"] else None
+            async with asyncio.timeout(settings["repl-timeout"]):
+                await asyncio.get_running_loop().create_connection(
+                    lambda: self, *address, ssl=context, local_addr=(source, 0) if source else None
+                )
+        except TimeoutError:
+            raise LinkError(TIMEOUTS["handshake"]) from None
+        except (OSError, ValueError, TlsError) as error:
+            raise LinkError(f"Error condition on socket for SYNC: {_reason(error)}") from None
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self._transport = cast("asyncio.Transport", transport)
+        self._status.address = _address(transport.get_extra_info("peername"))
+        self._status.local_address = _address(transport.get_extra_info("sockname"))
+        self._status.last_io = time.monotonic()
+
+    def data_received(self, data: bytes) -> None:
+        self._chunks.append(data)
+        self.unread_bytes += len(data)
+        self._status.input_bytes += len(data)
+        self._status.last_io = time.monotonic()
+        if self._status.state == "connected":
+            self._status.read_offset += len(data)
+        if self.unread_bytes > UNREAD_BYTES_MAX and self._transport and not self._paused:
+            self._paused = True
+            self._transport.pause_reading()
+        self._waiting_since = None
+        self._arrived.set()
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        self.close(f"{LOST} {exc}" if isinstance(exc, ssl.SSLError) else LOST)
+
+    def close(self, reason: str = LOST) -> None:
+        self.failure = self.failure or reason
+        transport, self._transport = self._transport, None
+        if transport is not None:
+            transport.abort()
+        self._arrived.set()
+
+    def check_timeout(self, seconds: float) -> None:
+        """Only time spent waiting for input counts, not time spent on applying it."""
+        if self._waiting_since is not None and time.monotonic() - self._waiting_since > seconds:
+            self.close(TIMEOUTS[self._status.state])
+
+    def send(self, data: bytes) -> None:
+        transport = self._transport
+        if transport is None or transport.is_closing():
+            return
+        if transport.get_write_buffer_size() < UNSENT_BYTES_MAX:
+            transport.write(data)
+
+    async def read(self) -> bytes:
+        """The next chunk of input. Raises LinkError."""
+        while not self._chunks:
+            if self.failure:
+                raise LinkError(self.failure)
+            self._waiting_since = time.monotonic()
+            self._arrived.clear()
+            await self._arrived.wait()
+        data = self._chunks.popleft()
+        self.unread_bytes -= len(data)
+        if self._paused and self._transport and self.unread_bytes < UNREAD_BYTES_MAX // 2:
+            self._paused = False
+            self._transport.resume_reading()
+        return data
+
+    def unread(self, data: bytes) -> None:
+        if data:
+            self._chunks.appendleft(data)
+            self.unread_bytes += len(data)
+
+    async def read_line(self) -> bytes:
+        """The next line, skipping the newlines that a busy primary sends. Raises LinkError."""
+        data = b""
+        while b"\n" not in data:
+            if len(data) > LINE_BYTES_MAX:
+                raise LinkError("Bad protocol from MASTER: a reply is too long")
+            data = (data + await self.read()).lstrip(b"\r\n")
+        line, _, rest = data.partition(b"\n")
+        self.unread(rest)
+        return line.removesuffix(b"\r")
+
+
+def _address(name: tuple[Any, ...] | None) -> str:
+    host, port = name[:2] if name else ("?", 0)
+    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+
+
+def _reason(error: Exception) -> str:
+    if isinstance(error, ConnectionError) and error.errno:
+        return os.strerror(error.errno)
+    return str(error) or type(error).__name__

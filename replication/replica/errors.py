@@ -1,0 +1,20 @@
+"""The two ways in which the link to the primary fails. The text goes to the log and to INFO."""
+
+from __future__ import annotations
+
+from typing import Final
+
+QUOTED_BYTES_MAX: Final = 512
+
+
+class LinkError(Exception):
+    """A failure that may go away, so the replica reconnects."""
+
+
+class BadData(LinkError):
+    """The primary sent something corrupt or unsupported. Reconnecting would only repeat it."""
+
+
+def printable(text: bytes) -> str:
+    """Text from the primary as one bounded line of ASCII."""
+    return text[:QUOTED_BYTES_MAX].decode("latin-1").encode("unicode_escape").decode()

@@ -1,0 +1,158 @@
+"""Receives the primary's RDB file and replaces the dataset with it, as `repl-diskless-load` says.
+
+No mode gives up any data before the whole file is known to be good:
+
+    disabled      spool and validate the file, then flush, then load
+    swapdb        load from the socket beside the old data, which serves reads if its id matches
+    on-empty-db   load from the socket if there are no keys, otherwise as `disabled`
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import tempfile
+from collections.abc import AsyncIterator
+from typing import IO, TYPE_CHECKING, Final
+
+from persistence.rdb.loader import RdbError
+from replication.replica.errors import BadData, LinkError, printable
+from replication.replica.loading import Loading, ask_router, check_metadata
+from replication.replica.payload import Payload
+from replication.replica.rdb_splitter import RdbSplitter
+from replication.replica.tasks import uninterrupted
+
+if TYPE_CHECKING:
+    from replication.history import History
+    from replication.replica.connection import Connection
+    from replication.replica.handshake import Resync
+    from replication.replica.messages import Step
+    from replication.status import LinkStatus
+    from router.worker.host import Host
+
+FILE_CHUNK_BYTES: Final = 1 << 20
+PREFIX: Final = "MASTER <-> REPLICA sync:"
+
+logger = logging.getLogger("shardis")
+
+
+class FullSync:
+    """One attempt. Cancelling it leaves either the old dataset or the new one."""
+
+    def __init__(
+        self,
+        host: Host,
+        history: History,
+        connection: Connection,
+        status: LinkStatus,
+        resync: Resync,
+    ) -> None:
+        self._host = host
+        self._history = history
+        self._connection = connection
+        self._status = status
+        self._resync = resync
+        self._checked = bool(host.settings["rdbchecksum"])
+
+    async def run(self) -> None:
+        """Raises LinkError."""
+        payload = Payload(await self._connection.read_line())
+        self._status.sync_total_bytes = payload.size
+        mode = self._host.settings["repl-diskless-load"]
+        diskless = mode == "swapdb" or (mode == "on-empty-db" and await self._ask("is-empty"))
+        what = "streamed RDB from master with EOF"
+        if not payload.mark:
+            what = f"{payload.size} bytes from master"
+        logger.info("%s receiving %s to %s", PREFIX, what, "parser" if diskless else "disk")
+        try:
+            if diskless:
+                await self._load_from_socket(payload, swap=mode == "swapdb")
+            else:
+                with tempfile.TemporaryFile(dir=self._host.settings["dir"]) as file:
+                    await self._spool(payload, file)
+                    await self._load_from_file(file)
+        except RdbError as error:
+            raise BadData(printable(" ".join(str(error).split()).encode())) from None
+        except OSError as error:
+            raise LinkError(
+                f"I/O error on the temp file needed for MASTER <-> REPLICA sync: {error.strerror}"
+            ) from None
+        self._connection.unread(payload.rest)
+        logger.info("%s Finished with success", PREFIX)
+
+    async def _ask(self, step: Step) -> bool:
+        return await ask_router(self._host, {"op": "resync", "step": step})
+
+    async def _read(self, payload: Payload) -> bytes:
+        """The next bytes of the file; b"" at its end."""
+        data = b""
+        while not data and not payload.done:
+            try:
+                data = payload.feed(await self._connection.read())
+            except LinkError as error:
+                raise LinkError(f"I/O error trying to sync with MASTER: {error}") from None
+        self._status.sync_read_bytes += len(data)
+        return data
+
+    async def _spool(self, payload: Payload, file: IO[bytes]) -> None:
+        rdb = RdbSplitter(self._host.databases, checked=self._checked)
+        while data := await self._read(payload):
+            file.write(data)
+            rdb.feed(data)
+            await asyncio.sleep(0)
+        rdb.feed(b"")
+        check_metadata(self._host, rdb)
+        file.seek(0)
+
+    @contextlib.asynccontextmanager
+    async def _staging(self, *, serves_reads: bool = False) -> AsyncIterator[None]:
+        try:
+            await ask_router(
+                self._host, {"op": "resync", "step": "begin", "serves_reads": serves_reads}
+            )
+            yield
+        except BaseException:
+            await uninterrupted(self._ask("abort"))
+            raise
+
+    async def _load_from_file(self, file: IO[bytes]) -> None:
+        async def replace() -> None:
+            await self._flush()
+            logger.info("%s Loading DB in memory", PREFIX)
+            loading = Loading(self._host, self._status.sync_read_bytes, checked=False)
+            while data := file.read(FILE_CHUNK_BYTES):
+                await loading.feed(data)
+            await self._commit(loading)
+
+        async with self._staging():
+            await uninterrupted(replace())
+
+    async def _load_from_socket(self, payload: Payload, *, swap: bool) -> None:
+        async with self._staging(serves_reads=swap and self._history.replid == self._resync.replid):
+            logger.info("%s Loading DB in memory", PREFIX)
+            loading = Loading(self._host, payload.size, checked=self._checked)
+            try:
+                while data := await self._read(payload):
+                    await loading.feed(data)
+                await uninterrupted(self._commit(loading))
+            except (LinkError, RdbError):
+                logger.warning("Failed trying to load the MASTER synchronization DB from socket")
+                logger.info("%s Discarding temporary DB in background", PREFIX)
+                raise
+
+    async def _flush(self) -> None:
+        logger.info("%s Flushing old data", PREFIX)
+        self._history.invalidate()
+        await self._ask("flush")
+
+    async def _commit(self, loading: Loading) -> None:
+        await loading.feed(b"")
+        database = check_metadata(self._host, loading.rdb)
+        self._history.invalidate()
+        placeholder = self._history.replid
+        libraries = loading.rdb.libraries
+        await ask_router(self._host, {"op": "resync", "step": "commit", "libraries": libraries})
+        if self._history.replid != placeholder:
+            raise LinkError("The full sync was interrupted: a shard restarted")
+        self._history.adopt(self._resync.replid, self._resync.offset, database)

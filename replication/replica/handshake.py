@@ -1,0 +1,91 @@
+"""The replica's side of the handshake, without I/O."""
+
+from __future__ import annotations
+
+import logging
+import re
+from collections.abc import Generator, Mapping
+from typing import Any, Final, NamedTuple
+
+from protocol.requests import encode
+from replication.history import Position
+from replication.replica.errors import LinkError, printable
+
+PING_REPLIES: Final = (b"+", b"-NOAUTH", b"-NOPERM", b"-ERR operation not permitted")
+TRY_LATER: Final = (b"-NOMASTERLINK", b"-LOADING")
+FULL_RESYNC: Final = re.compile(rb"\+FULLRESYNC (\w{40}) (\d{1,18})")
+CONTINUE: Final = re.compile(rb"\+CONTINUE(?: (\w{40}))?")
+VALKEY_VERSION: Final = b"9.0.0"
+"""Valkey sends hash field TTLs only to replicas that announce this. Redis rejects the option."""
+
+logger = logging.getLogger("shardis")
+
+
+class Resync(NamedTuple):
+    """The primary's answer to PSYNC."""
+
+    is_full: bool
+    replid: str
+    offset: int
+
+
+def greet(settings: Mapping[str, Any]) -> Generator[bytes, bytes, None]:
+    """All that precedes PSYNC. Yields requests and is sent their replies. Raises LinkError."""
+    reply = yield encode([b"PING"])
+    if not reply.startswith(PING_REPLIES):
+        raise LinkError(f"Error reply to PING from master: '{printable(reply)}'")
+    logger.info("Master replied to PING, replication can continue...")
+    if settings["masterauth"]:
+        user = [_raw(settings["masteruser"])] if settings["masteruser"] else []
+        reply = yield encode([b"AUTH", *user, _raw(settings["masterauth"])])
+        if reply.startswith(b"-"):
+            raise LinkError(f"Unable to AUTH to MASTER: {printable(reply)}")
+    options = [[b"listening-port", b"%d" % _announced_port(settings)]]
+    if settings["replica-announce-ip"]:
+        options.append([b"ip-address", _raw(settings["replica-announce-ip"])])
+    options.append([b"capa", b"eof", b"capa", b"psync2"])
+    for option in options:
+        reply = yield encode([b"REPLCONF", *option])
+        if reply.startswith(b"-"):
+            logger.info(
+                "(Non critical) Master does not understand REPLCONF %s: %s",
+                option[0].decode(),
+                printable(reply),
+            )
+    yield encode([b"REPLCONF", b"version", VALKEY_VERSION])
+
+
+def psync(position: Position | None, *, failover: bool) -> Generator[bytes, bytes, Resync]:
+    """Ask to continue after `position`, in the same way as `greet`. Raises LinkError."""
+    if position is None:
+        logger.info("Partial resynchronization not possible (no cached master)")
+        replid, offset = "?", -1
+    else:
+        replid, offset = position.replid, position.offset + 1
+        logger.info("Trying a partial resynchronization (request %s:%d).", replid, offset)
+    request = [b"PSYNC", replid.encode(), b"%d" % offset]
+    reply = yield encode([*request, b"FAILOVER"] if failover else request)
+    if found := FULL_RESYNC.fullmatch(reply):
+        resync = Resync(True, found[1].decode(), int(found[2]))
+        logger.info("Full resync from master: %s:%d", resync.replid, resync.offset)
+        return resync
+    if position is not None and (found := CONTINUE.fullmatch(reply)):
+        logger.info("Successful partial resynchronization with master.")
+        resync = Resync(False, found[1].decode() if found[1] else replid, position.offset)
+        if resync.replid != replid:
+            logger.info("Master replication ID changed to %s", resync.replid)
+        return resync
+    if reply.startswith(TRY_LATER):
+        raise LinkError(
+            f"Master is currently unable to PSYNC but should be in the future: {printable(reply)}"
+        )
+    raise LinkError(f"Unexpected reply to PSYNC from master: {printable(reply)}")
+
+
+def _announced_port(settings: Mapping[str, Any]) -> int:
+    tls_port = settings["tls-port"] if settings["tls-replication"] else 0
+    return int(settings["replica-announce-port"] or tls_port or settings["port"])
+
+
+def _raw(value: str | bytes) -> bytes:
+    return value if isinstance(value, bytes) else value.encode(errors="surrogateescape")

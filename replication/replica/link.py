@@ -1,0 +1,189 @@
+"""A replica's link to its primary: connect, handshake, sync, apply the stream, and reconnect."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import time
+from collections.abc import Callable, Generator
+from typing import TYPE_CHECKING, Final, TypeVar
+
+from replication.replica import handshake
+from replication.replica.acks import Acks
+from replication.replica.applier import Applier
+from replication.replica.connection import Connection
+from replication.replica.errors import BadData, LinkError
+from replication.replica.full_sync import PREFIX, FullSync
+from replication.status import LinkState, LinkStatus
+
+if TYPE_CHECKING:
+    from replication.history import History
+    from router.worker.host import Host
+
+TICK_SECONDS: Final = 1.0
+RETRY_SECONDS: Final = 1.0
+RECONNECT_SECONDS: Final = 0.1
+"""The least time between two attempts of which the first succeeded."""
+FIRST_ACKS_SECONDS: Final = 0.01
+"""After a diskless sync Redis waits for an ACK, but ignores those that precede its child's exit."""
+READ_AHEAD_BYTES: Final = 256 << 10
+
+T = TypeVar("T")
+logger = logging.getLogger("shardis")
+
+
+class PrimaryLink:
+    """Follows one address. `on_change` is called when the state or the failover answer changes."""
+
+    def __init__(
+        self,
+        host: Host,
+        history: History,
+        address: tuple[str, int],
+        *,
+        failover: bool,
+        on_change: Callable[[], None],
+    ) -> None:
+        self._host = host
+        self._history = history
+        self._address = address
+        self._failover = failover
+        self._on_change = on_change
+        self.status = LinkStatus(read_offset=history.offset)
+        self._connection = Connection(self.status)
+        self._task: asyncio.Task[None] | None = None
+        self._timer: asyncio.TimerHandle | None = None
+        self._applier: Applier | None = None
+        self._acks: Acks | None = None
+
+    def start(self) -> None:
+        self._task = self._host.spawn(self._run())
+
+    async def stop(self) -> None:
+        """Finish the current round or load, and drop the input that has not been applied."""
+        self._connection.close()
+        if self._task is not None:
+            if not self._task.cancelling():
+                self._task.cancel()
+            await asyncio.wait([self._task])
+
+    def disconnect(self) -> bool:
+        """Close the connection, which is then opened again. Returns whether the link was up."""
+        was_up = self.status.state == "connected" and not self._connection.failure
+        if was_up:
+            self._connection.close()
+        return was_up
+
+    async def between_rounds(self) -> None:
+        """Return when the offset covers all that the shards have applied. Writes must be paused."""
+        if self._applier is not None and self._applier.running is not None:
+            await asyncio.wait([self._applier.running])
+
+    async def _run(self) -> None:
+        status = self.status
+        while not status.stopped:
+            started = time.monotonic()
+            try:
+                await self._attempt()
+            except BadData as error:
+                source = "RDB file" if status.state == "sync" else "stream"
+                status.error = f"Bad {source} from MASTER: {error}"
+                status.stopped = True
+                logger.warning("%s. Replication stopped; run REPLICAOF to retry.", status.error)
+            except LinkError as error:
+                status.error = str(error)
+                logger.warning("%s", error)
+            except Exception:
+                status.error = "Internal error, check the server log"
+                logger.exception("The link to the master failed")
+            was_up = status.state == "connected"
+            if was_up:
+                status.down_since = time.monotonic()
+            self._set_state("connect")
+            delay = RECONNECT_SECONDS if was_up else RETRY_SECONDS
+            await asyncio.sleep(max(0, started + delay - time.monotonic()))
+
+    async def _attempt(self) -> None:
+        connection = self._connection = Connection(self.status)
+        try:
+            logger.info("Connecting to MASTER %s:%d", *self._address)
+            logger.info("MASTER <-> REPLICA sync started")
+            self._set_state("connecting")
+            await connection.open(self._address, self._host.settings)
+            logger.info("Non blocking connect for SYNC fired the event.")
+            self._set_state("handshake")
+            self._tick(TICK_SECONDS)
+            await self._converse(handshake.greet(self._host.settings))
+            resync = await self._psync()
+            if resync.is_full:
+                self.status.sync_total_bytes, self.status.sync_read_bytes = -1, 0
+                self._set_state("sync")
+                await FullSync(self._host, self._history, connection, self.status, resync).run()
+            else:
+                self._history.continue_as(resync.replid)
+                logger.info("%s Master accepted a Partial Resynchronization.", PREFIX)
+            await self._follow()
+        finally:
+            connection.close()
+            self._applier = self._acks = None
+            if self._timer is not None:
+                self._timer.cancel()
+
+    async def _converse(self, dialog: Generator[bytes, bytes, T]) -> T:
+        request = next(dialog)
+        while True:
+            self._connection.send(request)
+            reply = await self._connection.read_line()
+            try:
+                request = dialog.send(reply)
+            except StopIteration as end:
+                result: T = end.value
+                return result
+
+    async def _psync(self) -> handshake.Resync:
+        position = self._history.position if self._history.resumable else None
+        failover, self._failover = self._failover, False
+        try:
+            resync = await self._converse(handshake.psync(position, failover=failover))
+        except LinkError:
+            if failover:
+                self.status.failover = "rejected"
+            raise
+        if failover:
+            self.status.failover = "accepted"
+        if not resync.is_full and not self._history.resumable:
+            raise LinkError("A shard restarted during the handshake, a full sync is needed")
+        return resync
+
+    async def _follow(self) -> None:
+        connection, status = self._connection, self.status
+        applier = self._applier = Applier(self._host, self._history, status)
+        acks = self._acks = Acks(self._host, self._history, connection)
+        status.read_offset = self._history.offset + connection.unread_bytes
+        status.error, status.down_since = "", None
+        self._set_state("connected")
+        self._tick(FIRST_ACKS_SECONDS)
+        while True:
+            while connection.unread_bytes and applier.splitter.pending < READ_AHEAD_BYTES:
+                applier.splitter.feed(await connection.read())
+            round = await applier.apply_next()
+            if round is None:
+                applier.splitter.feed(await connection.read())
+            elif round.wants_ack:
+                acks.send()
+
+    def _tick(self, delay: float) -> None:
+        """Check for a timeout, and keep the primary from having one."""
+        if self._timer is not None:
+            self._timer.cancel()
+        self._timer = self._host.loop.call_later(delay, self._tick, min(2 * delay, TICK_SECONDS))
+        self._connection.check_timeout(self._host.settings["repl-timeout"])
+        if self._acks is not None and self._applier is not None:
+            self._host.spawn(self._applier.check_disk())
+            self._acks.send(periodic=True)
+        elif self.status.state == "sync":
+            self._connection.send(b"\n")
+
+    def _set_state(self, state: LinkState) -> None:
+        self.status.state = state
+        self._on_change()

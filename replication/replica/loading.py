@@ -1,0 +1,110 @@
+"""Loads the primary's RDB file into the shards' staging areas, then makes it the dataset."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import time
+from typing import TYPE_CHECKING, Final
+
+from actors.ipc.control import ControlFailure
+from persistence.rdb.loader import RdbLoader
+from protocol.errors import CommandError
+from replication.replica.errors import BadData, LinkError, printable
+from replication.replica.messages import ResyncAnswer, ResyncRequest
+from replication.replica.rdb_splitter import RdbSplitter
+from router.worker.transactions.shard_client import ShardLost
+
+if TYPE_CHECKING:
+    from router.worker.host import Host
+
+PIECE_BYTES_MAX: Final = 4 << 20
+PROGRESS_SECONDS: Final = 0.1
+INTERRUPTED: Final = "The full sync was interrupted: a shard is unavailable"
+
+logger = logging.getLogger("shardis")
+
+
+async def ask_router(host: Host, request: ResyncRequest) -> bool:
+    """Raises LinkError."""
+    assert host.control is not None
+    try:
+        answer: ResyncAnswer = await host.control.request(dict(request))
+    except ControlFailure as error:
+        answer = {"error": str(error), "result": False}
+    if answer["error"]:
+        raise LinkError(f"The full sync was interrupted: {answer['error']}")
+    return answer["result"]
+
+
+def check_metadata(host: Host, rdb: RdbLoader) -> int:
+    """Check all but the keys of a parsed file; the stream's selected database. Raises BadData."""
+    if rdb.libraries:
+        functions = host.new_interpreter().functions
+        functions.limited = False
+        try:
+            functions.restore(rdb.libraries, b"FLUSH")
+        except CommandError as error:
+            raise BadData(f"Failed loading library, {printable(error.message)}") from None
+    text = dict(rdb.aux).get(b"repl-stream-db", b"0")
+    if text not in (b"%d" % number for number in range(-1, host.databases)):
+        raise BadData(f"repl-stream-db is {printable(text)}, but 'databases' is {host.databases}")
+    return max(int(text), 0)
+
+
+class Loading:
+    """Create it after the "begin" step, which freezes the slot map. Methods raise LinkError."""
+
+    def __init__(self, host: Host, total_bytes: int, *, checked: bool) -> None:
+        self._host = host
+        self._total_bytes = total_bytes
+        self._in_flight: list[asyncio.Future[bytes]] = []
+        self._reported_at = 0.0
+        self.rdb = RdbSplitter(host.databases, host.shard_client.ranges, checked=checked)
+
+    async def feed(self, data: bytes) -> None:
+        """Load more of the file; b"" is its end. Also raises RdbError."""
+        before = self.rdb.loaded
+        files = self.rdb.feed(data)  # while the shards load the previous chunk
+        for start in range(0, max(map(len, files.values()), default=0), PIECE_BYTES_MAX):
+            await self._wait_for_shards()
+            end = start + PIECE_BYTES_MAX
+            for shard, file in files.items():
+                if start < len(file):
+                    stage = [b"SHARDIS.STAGE", file[start:end], b"%d" % (end >= len(file))]
+                    self._in_flight.append(self._host.shard_client.call(shard, [stage], 0, 2))
+        await asyncio.sleep(0)
+        await self._report()
+        await self._delay(self.rdb.loaded - before)
+        if not data:
+            await self._wait_for_shards()
+            logger.info("Done loading RDB, keys loaded: %d, keys expired: 0.", self.rdb.loaded)
+
+    async def _wait_for_shards(self) -> None:
+        while self._in_flight:
+            try:
+                reply = await self._in_flight.pop()
+            except ShardLost:
+                raise LinkError(INTERRUPTED) from None
+            if reply.startswith(b"-ERR "):
+                raise BadData(printable(reply[5:-2]))
+            if reply.startswith(b"-"):
+                raise LinkError(INTERRUPTED)
+
+    async def _report(self) -> None:
+        if time.monotonic() - self._reported_at > PROGRESS_SECONDS:
+            self._reported_at = time.monotonic()
+            request: ResyncRequest = {
+                "op": "resync",
+                "step": "progress",
+                "loaded_bytes": self.rdb.position,
+                "total_bytes": self._total_bytes,
+            }
+            await ask_router(self._host, request)
+
+    async def _delay(self, keys: int) -> None:
+        """Honor key-load-delay, which tests may change in the middle of a load."""
+        while keys > 0 and (seconds := self._host.settings["key-load-delay"] / 1e6) > 0:
+            batch = min(keys, int(PROGRESS_SECONDS / seconds) + 1)
+            await asyncio.sleep(batch * seconds)
+            keys -= batch

@@ -1,0 +1,23 @@
+"""What a replica's replicator asks of the router (router/control/replication/resync.py)."""
+
+from __future__ import annotations
+
+from typing import Literal, NotRequired, TypedDict
+
+Step = Literal[
+    "is-empty", "begin", "flush", "progress", "commit", "abort", "fsync", "has-aof-error"
+]
+
+
+class ResyncRequest(TypedDict):
+    op: Literal["resync"]
+    step: Step
+    serves_reads: NotRequired[bool]  # begin
+    libraries: NotRequired[list[bytes]]  # commit
+    loaded_bytes: NotRequired[int]  # progress
+    total_bytes: NotRequired[int]  # progress; 0: unknown
+
+
+class ResyncAnswer(TypedDict):
+    error: str
+    result: bool  # is-empty, fsync, has-aof-error

@@ -1,0 +1,39 @@
+"""The framing of the RDB file in a full sync, without I/O."""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+
+from replication.replica.errors import BadData, LinkError, printable
+
+HEADER: Final = re.compile(rb"\$(?:(\d{1,18})|EOF:(.{40}))")
+
+
+class Payload:
+    """Either `$length`, or `$EOF:mark` with the same mark after the file."""
+
+    def __init__(self, header: bytes) -> None:
+        """Raises LinkError."""
+        if header.startswith(b"-"):
+            raise LinkError(f"MASTER aborted replication with an error: {printable(header[1:])}")
+        found = HEADER.fullmatch(header)
+        if found is None:
+            raise BadData(f"expected the length of an RDB file, got '{printable(header)}'")
+        self.mark = found[2] or b""
+        self.size = self._left = int(found[1] or 0)
+        self.done = not self.mark and not self.size
+        self.rest = b""  # once done: what followed the file
+
+    def feed(self, data: bytes) -> bytes:
+        """The bytes that are now known to belong to the file."""
+        if not self.mark:
+            data, self.rest = data[: self._left], data[self._left :]
+            self._left -= len(data)
+            self.done = not self._left
+            return data
+        data, found, self.rest = (self.rest + data).partition(self.mark)
+        self.done = bool(found)
+        if not found:
+            data, self.rest = data[: -len(self.mark)], data[-len(self.mark) :]
+        return data

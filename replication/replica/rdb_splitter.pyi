@@ -1,0 +1,18 @@
+from collections.abc import Iterable
+from typing import final
+
+from persistence.rdb.loader import RdbLoader
+
+VALUE_BYTES_MAX: int
+
+@final
+class Output: ...
+
+@final
+class RdbSplitter(RdbLoader):
+    """Validates an RDB file as it arrives or, given slot ranges, divides it among the shards."""
+
+    def __init__(
+        self, databases: int, ranges: Iterable[tuple[int, int, int]] = (), *, checked: bool = True
+    ) -> None: ...
+    def feed(self, data: bytes) -> dict[int, bytes]: ...

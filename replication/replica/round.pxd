@@ -1,0 +1,48 @@
+"""A round: consecutive commands of the primary's stream, divided among the local shards.
+
+Most rounds have one *wave*, in which all shards run their parts in parallel. A command that spans
+shards becomes an *export*, whose reply is kept, and an *import* in a later wave, which gets that
+reply as its last argument.
+
+Contract
+1. Commands on the same slot run in stream order. Others may be reordered, which no reader can see
+   because a round is one transaction.
+2. So the number of waves is the longest chain of dependencies, not the number of commands.
+"""
+
+from libc.stdint cimport int32_t, uint32_t
+
+from protocol.buffer cimport Buffer
+
+cdef class Part:
+    cdef Buffer text
+    cdef int32_t database       # selected at the end of `text`
+    cdef list exports           # their indexes in Round.values
+    cdef list imports           # (start, end) in `text`, and (first, count) in Round.values
+
+cdef class Round:
+    cdef readonly bytes raw             # the commands as the primary sent them
+    cdef readonly int32_t database      # selected after them
+    cdef readonly bint wants_ack
+    cdef readonly uint32_t waves
+    cdef readonly set shards            # those that have a part
+    cdef readonly dict sorts            # wave -> (shard, database, arguments): a SORT after it
+    cdef uint32_t shard_count
+    cdef list table                     # Part or None, at wave * shard_count + shard
+    cdef list values                    # raw replies of exports
+    cdef uint32_t floor                 # no further command may run in an earlier wave
+    cdef uint32_t *slot_waves           # owned, [SLOTS]: the same per slot; NULL: all are 0
+    cdef Buffer uncounted               # uint16 ids of the commands that no shard counts
+
+    # The part to append a command to, with `database` selected.
+    cdef Part part(self, uint32_t wave, uint32_t shard)
+    cdef int delay(self, uint32_t slot, uint32_t wave) except -1
+    # Order everything that follows after everything so far; returns the wave between them.
+    cdef uint32_t fence(self) noexcept
+    # The next command of the part is an export; returns the index of its value.
+    cdef Py_ssize_t export(self, Part part) except -1
+
+
+cdef inline uint32_t wave_of(Round round, uint32_t slot) noexcept:
+    """The earliest wave for the next command on a slot."""
+    return round.floor if round.slot_waves == NULL else max(round.floor, round.slot_waves[slot])

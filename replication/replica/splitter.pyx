@@ -1,0 +1,216 @@
+"""Cuts the primary's stream into rounds.
+
+    splitter.feed(data)
+    round = splitter.split()        again if the round could not start: the slot map may change
+    splitter.consume(round)         once it has committed
+
+A *unit* is one command, or a whole MULTI/EXEC block. Rounds consist of whole units. All units
+before a bad one are handed out before `split` raises.
+
+An option that we do not know only shows when a shard runs the command. So a round also ends at the
+first use of each command with a given number of arguments, and nothing after it has run by then.
+"""
+
+from replication.replica.errors import BadData, printable
+
+cimport cython
+from libc.stdint cimport int32_t, int64_t, uint16_t, uint32_t
+from libc.string cimport memset
+
+from protocol.buffer cimport Buffer, buffer_append, buffer_consume, buffer_free
+from protocol.native cimport likely, unlikely
+from protocol.numbers cimport parse_int64
+from protocol.resp cimport (
+    SCAN_ERROR, SCAN_MORE, Limits, Progress, Scan, Span, scan, scan_free, scan_init,
+)
+from protocol.table cimport NativeTable
+from replication.replica.round cimport Round
+from replication.replica.routing cimport Routing
+from sessions.stats.counts cimport CommandCounts
+from sessions.stats.feed cimport Feed
+
+cdef enum:
+    ROUND_BYTES = 256 << 10     # readers wait for one round at most
+    ROUND_WAVES = 16            # each takes a round trip to the shards
+    UNIT_BYTES_MAX = 1 << 30
+    LINE_BYTES_MAX = 64 << 10
+    SHAPES = 32                 # per command
+    INPUT_KEEP_BYTES = 4 << 20
+
+
+@cython.final
+cdef class Splitter:
+    """The received part of the stream that has not been applied yet."""
+
+    cdef Routing routing
+    cdef NativeTable table
+    cdef size_t round_bytes
+    cdef int32_t database
+    cdef Buffer input
+    cdef size_t consumed
+    cdef Scan scanned
+    cdef Limits limits
+    cdef int32_t id             # of the scanned command
+    cdef int32_t multi_id, exec_id, select_id
+    cdef bytearray shapes       # whether seen before, by command id and number of arguments
+    cdef bint has_new_shape
+    # How far an incomplete first unit has been scanned, so that a large one takes linear time.
+    cdef size_t resume_at
+    cdef Progress resume
+
+    def __cinit__(self, Routing routing not None, int database, size_t round_bytes=ROUND_BYTES):
+        self.routing = routing
+        self.table = routing.table
+        self.database = database
+        self.round_bytes = round_bytes
+        self.shapes = bytearray(self.table.count * SHAPES)
+        scan_init(&self.scanned)
+        self.limits.bulk_bytes_max = UNIT_BYTES_MAX
+        self.limits.inline_bytes_max = LINE_BYTES_MAX
+        self.multi_id = self.table.table["MULTI"].id
+        self.exec_id = self.table.table["EXEC"].id
+        self.select_id = self.table.table["SELECT"].id
+
+    def __dealloc__(self):
+        buffer_free(&self.input)
+        scan_free(&self.scanned)
+
+    @property
+    def pending(self):
+        """Bytes that were fed and not consumed."""
+        return self.input.used - self.consumed
+
+    def feed(self, bytes data not None):
+        buffer_consume(&self.input, self.consumed)
+        self.consumed = 0
+        if self.input.used == 0 and self.input.size > INPUT_KEEP_BYTES:
+            buffer_free(&self.input)
+        buffer_append(&self.input, <const char *>data, len(data))
+
+    def split(self):
+        """The next round; None until a unit is complete. Raises BadData. O(its bytes)"""
+        cdef size_t length = 0
+        cdef Round round
+        try:
+            round = self._build(self.round_bytes, &length)
+        except BadData:
+            if length == 0:
+                raise
+            round = self._build(length, &length)
+        if length == 0:
+            if self.pending > UNIT_BYTES_MAX:
+                raise BadData(f"a command or transaction exceeds {UNIT_BYTES_MAX} bytes")
+            return None
+        round.raw = self.input.data[self.consumed:self.consumed + length]
+        return round
+
+    def consume(self, Round round not None):
+        """Move past the round that `split` returned last."""
+        self.consumed += len(round.raw)
+        self.database = round.database
+
+    def report(self, Round round not None, CommandCounts counts not None, Feed feed not None,
+               bytes source not None):
+        """Add a round to the command stats and to MONITOR. Call it before `consume`."""
+        cdef size_t at
+        cdef int64_t database = self.database
+        cdef const char *raw
+        cdef const Span *spans
+        for at in range(round.uncounted.used // sizeof(uint16_t)):
+            counts.count_call((<const uint16_t *>round.uncounted.data)[at], 0)
+        at = 0
+        while feed.on and at < <size_t>len(round.raw):
+            raw = self._rescan(at)
+            spans = self.scanned.spans
+            at += self.scanned.length
+            if self.scanned.argc:
+                if self.id == self.select_id:
+                    parse_int64(raw + spans[1].offset, spans[1].length, &database)
+                feed.note(self.id, source, <uint32_t>database, raw, spans, self.scanned.argc)
+                feed.settle()
+
+    cdef Round _build(self, size_t limit, size_t *length):
+        """`length` covers the units that were added, also if the next one raises."""
+        cdef Round round = Round(self.routing.shard_count, self.database)
+        cdef size_t at = 0, end
+        length[0] = 0
+        self.has_new_shape = False
+        while at < limit and round.waves < ROUND_WAVES and not self.has_new_shape:
+            end = self._unit_end(at)
+            if end == 0:
+                break
+            if likely(end - at == self.scanned.length):
+                self._add(round, self.input.data + self.consumed + at)
+                at = end
+            while at < end:
+                self._add(round, self._rescan(at))
+                at += self.scanned.length
+            length[0] = at
+        return round
+
+    cdef inline int _add(self, Round round, const char *raw) except -1:
+        cdef char *seen = self.shapes
+        if likely(self.scanned.argc):
+            self.routing.add(round, self.id, raw, &self.scanned)
+            seen += self.id * SHAPES + self.scanned.argc % SHAPES
+            self.has_new_shape |= not seen[0]
+            seen[0] = 1
+        return 0
+
+    cdef size_t _unit_end(self, size_t start) except? 0:
+        """Where the unit ends; 0: it is incomplete."""
+        cdef size_t at = start + self.resume_at
+        cdef Progress progress = self.resume
+        self.resume_at = 0
+        memset(&self.resume, 0, sizeof(Progress))
+        while self._scan(at, &progress):
+            if at == start:
+                if unlikely(self.id == self.exec_id):
+                    raise BadData("EXEC without MULTI")
+                if likely(self.id != self.multi_id):
+                    return at + self.scanned.length
+            elif self.id == self.exec_id:
+                return at + self.scanned.length
+            elif self.id == self.multi_id:
+                raise BadData("nested MULTI")
+            at += self.scanned.length
+            memset(&progress, 0, sizeof(Progress))
+        if start == 0:
+            self.resume_at, self.resume = at, progress
+        return 0
+
+    cdef const char *_rescan(self, size_t at) except NULL:
+        cdef Progress progress
+        memset(&progress, 0, sizeof(Progress))
+        self._scan(at, &progress)
+        return self.input.data + self.consumed + at
+
+    cdef bint _scan(self, size_t at, Progress *progress) except -1:
+        """Whether there is a whole command. A keepalive newline is one without arguments."""
+        cdef size_t n = self.input.used - self.consumed - at
+        cdef const char *raw
+        cdef const char *end
+        cdef uint32_t i
+        cdef int found
+        if n == 0:
+            return False
+        raw = self.input.data + self.consumed + at
+        if unlikely(raw[0] != c"*"):
+            if raw[0] != c"\n":
+                raise BadData(f"Protocol error: expected '*', got '{printable(raw[:1])}'")
+            self.id, self.scanned.argc, self.scanned.length = -1, 0, 1
+            return True
+        found = scan(&self.scanned, progress, &self.limits, raw, n)
+        if found == SCAN_MORE:
+            return False
+        if unlikely(found == SCAN_ERROR):
+            text = printable(self.scanned.error[:self.scanned.error_length])
+            raise BadData(text.removeprefix("ERR "))
+        if unlikely(self.scanned.argc == 0):
+            raise BadData("Protocol error: empty command")
+        for i in range(self.scanned.argc):      # the scanner skips these bytes, as Redis does
+            end = raw + self.scanned.spans[i].offset + self.scanned.spans[i].length
+            if unlikely(end[0] != c"\r" or end[1] != c"\n"):
+                raise BadData("Protocol error: an argument does not end with CRLF")
+        self.id = self.table.lookup(raw, self.scanned.spans, self.scanned.argc)
+        return True

@@ -1,0 +1,1 @@
+"""The side of a replica that lives in its shards."""

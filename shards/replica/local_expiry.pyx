@@ -1,0 +1,82 @@
+"""Expires the keys that a writable replica's own clients gave a TTL. The primary never will."""
+
+from collections import OrderedDict
+
+cimport cython
+from libc.stdint cimport int64_t
+
+from shards.keyspace.entry cimport EXPIRE_NONE, Entry, entry_expire_ms
+from shards.keyspace.keyspace cimport Keyspace
+from shards.keyspace.store cimport (
+    LISTEN_CHANGED, Key, Store, store_delete, store_find, store_is_expired,
+)
+from shards.lane.effects cimport Consumer, effects_attach, effects_detach, logical_database
+from shards.lane.events cimport Event
+
+cdef enum:
+    SAMPLE_KEYS = 100           # a step ends after so many that are still alive
+    STEP_KEYS_MAX = 5000
+
+
+cdef void on_changed(void *owner, Store *store, const Key *key, Event event,
+                     int64_t count) noexcept nogil:
+    cdef Entry *entry = NULL if store.replaying else store_find(store, key)
+    if entry == NULL or entry_expire_ms(entry) == EXPIRE_NONE or store_is_expired(store, entry):
+        return
+    with gil:
+        (<LocalExpiry>owner).keys[key.database, key.data[:key.length]] = entry_expire_ms(entry)
+
+
+@cython.final
+@cython.no_gc_clear
+cdef class LocalExpiry:
+    cdef Keyspace keyspace
+    cdef Consumer consumer
+    cdef bint attached
+    cdef object keys            # (physical database, key) -> its expiry after the local write
+
+    def __cinit__(self, Keyspace keyspace not None):
+        self.keyspace = keyspace
+        self.keys = OrderedDict()
+        self.consumer.owner = <void *>self
+        self.consumer.wants = LISTEN_CHANGED
+        self.consumer.changed = on_changed
+
+    def __dealloc__(self):
+        if self.attached and self.keyspace.store.hooks.effects != NULL:
+            effects_detach(self.keyspace.store, &self.consumer)
+
+    def __len__(self):
+        return len(self.keys)
+
+    def track(self, bint on):
+        """Start or stop tracking local writes. Keys that are tracked already stay so."""
+        if on and not self.attached:
+            effects_attach(self.keyspace.store, &self.consumer)
+        elif self.attached and not on:
+            effects_detach(self.keyspace.store, &self.consumer)
+        self.attached = on
+
+    def clear(self):
+        self.keys.clear()
+
+    def step(self):
+        """Check the next few keys in turn."""
+        cdef Store *store = self.keyspace.store
+        cdef Entry *entry
+        cdef Key key
+        cdef int alive = 0
+        for _ in range(min(len(self.keys), STEP_KEYS_MAX)):
+            (database, name), expire_ms = self.keys.popitem(last=False)
+            key = self.keyspace.key(name, logical_database(store, database))
+            entry = store_find(store, &key)
+            if entry == NULL or entry_expire_ms(entry) != expire_ms:
+                continue
+            if store_is_expired(store, entry) and not (
+                    store.locked != NULL and store.locked(store.locks, key.hash, key.slot)):
+                store_delete(store, &key)
+                continue
+            self.keys[database, name] = expire_ms
+            alive += 1
+            if alive == SAMPLE_KEYS:
+                break

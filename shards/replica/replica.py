@@ -1,0 +1,103 @@
+"""Applies the primary's data in one shard: the parts of rounds, and a full sync.
+
+The router frames a full sync (router/control/replication/resync.py), and the replicator sends the
+keys. They stay invisible until all shards commit together.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any, Literal, TypedDict
+
+from persistence.rdb.loader import RdbError, RdbLoader
+from protocol.errors import LOADING, CommandError
+from shards.execution.batch.replay import run_replicated
+from shards.execution.call.runner import Runner
+from shards.keyspace.staging import Staging
+from shards.replica.local_expiry import LocalExpiry
+
+LOAD_STEP_US = 1_000_000
+
+
+class SyncStep(TypedDict):
+    op: Literal["resync"]
+    step: Literal["count", "begin", "flush", "stop-log", "commit", "abort"]
+    libraries: list[bytes]
+
+
+class ShardReplica:
+    """Handlers reach it as `ctx.replica`."""
+
+    def __init__(self, runner: Runner) -> None:
+        self._runner = runner
+        self._keyspace = runner.keyspace
+        self._staging: Staging | None = None
+        self._pieces = bytearray()
+        self._lazy_flush = False
+        self.loaded = 0  # keys, by the last full sync
+        self.local_expiry = LocalExpiry(self._keyspace)
+        runner.context.replica = self
+
+    def configure(self, values: Mapping[str, Any]) -> None:
+        is_replica = self._keyspace.replica = bool(values["replicaof"])
+        self._lazy_flush = bool(values["replica-lazy-flush"])
+        self.local_expiry.track(is_replica and not values["replica-read-only"])
+        if not is_replica:
+            self.local_expiry.clear()
+
+    def apply(self, part: bytes) -> list[bytes]:
+        return run_replicated(self._runner, part)
+
+    def stage(self, piece: bytes, *, is_last: bool) -> None:
+        """Raises CommandError: LOADING if the sync was aborted, or what is wrong with the data."""
+        if self._staging is None:
+            raise CommandError(LOADING)
+        self._pieces += piece
+        if not is_last:
+            return
+        data, self._pieces = self._pieces, bytearray()
+        with self._staging:
+            loader = RdbLoader(self._keyspace, data, preamble=True, checked=False)
+            try:
+                while not loader.step(LOAD_STEP_US):
+                    pass
+            except RdbError as error:
+                raise CommandError(b"ERR " + " ".join(str(error).split()).encode()) from None
+        self.loaded += loader.loaded
+
+    def answer(self, message: SyncStep) -> int:
+        """Take one step of a full sync. Returns the number of keys in the dataset."""
+        match message["step"]:
+            case "begin":
+                self._abort()
+                self._staging = Staging(self._keyspace)
+                self.loaded = 0
+            case "flush":
+                self._flush([], lazily=self._lazy_flush)
+            case "commit":
+                assert self._staging is not None, "the router checks the shard's epoch"
+                self._flush(message["libraries"], lazily=True)
+                self._staging.commit()
+                self._staging = None
+            case "abort":
+                self._abort()
+        return self._keyspace.total_size
+
+    def _flush(self, libraries: list[bytes], *, lazily: bool) -> None:
+        context = self._runner.context
+        functions = context.scripts.functions
+        limited, functions.limited = functions.limited, False
+        try:
+            functions.restore(libraries, b"FLUSH")
+        finally:
+            functions.limited = limited
+        for database in range(context.databases):
+            self._keyspace.flush(database, lazily)
+        context.flushed()
+        self.local_expiry.clear()
+
+    def _abort(self) -> None:
+        self._pieces = bytearray()
+        if self._staging is not None:
+            self._staging.discard()
+            self._staging = None
