@@ -25,11 +25,12 @@ logger = logging.getLogger("shardis")
 
 
 class LineFormatter(logging.Formatter):
-    """One line as redis-server writes it; the role is M in the router, C in what it started."""
+    """One line as redis-server writes it; the role is M or S in the router, C in its children."""
 
     def __init__(self, router: int = 0) -> None:
         super().__init__()
         self._router = router or os.getpid()
+        self.role = "M"
 
     def format(self, record: logging.LogRecord) -> str:
         sign = "#" if record.levelno >= logging.WARNING else "*"
@@ -37,7 +38,7 @@ class LineFormatter(logging.Formatter):
             sign = "-" if record.levelno >= VERBOSE else "."
         moment = time.strftime("%d %b %Y %H:%M:%S", time.localtime(record.created))
         pid = os.getpid()
-        role = "M" if pid == self._router else "C"
+        role = self.role if pid == self._router else "C"
         return f"{pid}:{role} {moment}.{int(record.msecs):03d} {sign} {message_of(record)}"
 
 
@@ -114,6 +115,13 @@ def set_up(path: str, router: int = 0) -> LineHandler:
     logger.handlers[:] = [handler]
     logger.propagate = False
     return handler
+
+
+def set_role(letter: str) -> None:
+    """Mark the router's lines as a primary's or a replica's."""
+    for handler in logger.handlers:
+        if isinstance(handler.formatter, LineFormatter):
+            handler.formatter.role = letter
 
 
 def file_path() -> str:

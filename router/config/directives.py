@@ -39,6 +39,8 @@ from router.config.newer import ALIASES
 from router.config.words import text_of
 
 PROCESSES_MAX: Final = 1024
+WORKERS_MAX: Final = PROCESSES_MAX - 1
+"""The last worker index is the replicator's."""
 STUCK_SECONDS_MAX: Final = 86400
 DATABASES_MAX: Final = 65536
 """Their numbers have 16 bits on the way to a shard."""
@@ -83,7 +85,7 @@ COUNT: Final = Integer(0, LONG_MAX)  # a size_t in redis-server, with the bounds
 SIZE: Final = Integer(0, LONG_MAX, memory=True, unsigned=True)
 OWN: Final = (
     # Only this server has these; configs/shardis.conf explains each.
-    Directive("io-workers", Integer(0, PROCESSES_MAX), "0"),
+    Directive("io-workers", Integer(0, PROCESSES_MAX), "0", clamp=(0, WORKERS_MAX)),
     Directive("shards", Integer(0, PROCESSES_MAX), "0"),
     Directive("native-lane", Bool(), "yes"),
     Directive("pipeline-order", Choice(("concurrent", "strict")), "concurrent"),

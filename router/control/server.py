@@ -160,6 +160,7 @@ async def serve(config: Config, program: Program, acl: Acl, startup: Startup) ->
     dashboard = Dashboard(config)
     dashboard.open()
     router = RouterSettings(config, supervisor, dashboard)
+    replication.on_role = router.set_role
     endpoint = Endpoint(listeners, members, supervisor, config)
     admin = Admin(
         config,

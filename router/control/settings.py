@@ -9,6 +9,7 @@ from typing import Any
 from actors.system.descriptors import DIRECTIVES as DESCRIPTORS
 from actors.system.descriptors import allow_clients
 from actors.system.diagnosis import apply_diagnosis
+from router.common import log
 from router.config import Config, set_failed
 from router.config.directives import BY_NAME
 from router.control.process.dashboard import Dashboard
@@ -27,6 +28,14 @@ class RouterSettings:
         self._supervisor = supervisor
         self._dashboard = dashboard
         self._oom_score = OomScore()
+        self._is_replica = False
+
+    def set_role(self, is_replica: bool) -> None:
+        if is_replica != self._is_replica:
+            self._is_replica = is_replica
+            log.set_role("S" if is_replica else "M")
+            with contextlib.suppress(OSError):  # logged
+                self.adjust_oom_score(self._config.values)
 
     def apply(self, changes: dict[str, Any]) -> None:
         """Act on changed directives, all or none of them. Raises SetError."""
@@ -70,4 +79,6 @@ class RouterSettings:
             BY_NAME[name].kind.show(values[name])
             for name in ("oom-score-adj", "oom-score-adj-values")
         )
-        self._oom_score.apply(mode, numbers, [os.getpid(), *self._supervisor.pids()])
+        self._oom_score.apply(
+            mode, numbers, [os.getpid(), *self._supervisor.pids()], replica=self._is_replica
+        )

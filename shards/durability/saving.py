@@ -172,10 +172,15 @@ class Saving:
     def export(
         self, path: Path, position: Position | None, only_functions: bool
     ) -> list[tuple[int, int, int]]:
-        """Like `save`, to the replicator's socket. Return the databases' sizes. Raises OSError."""
+        """Like `save`, to the replicator's socket. Return the databases' sizes."""
         keyspace = self.keyspace
         backlog_max = max(EXPORT_BACKLOG_BYTES, keyspace.used_memory // 2)
-        file = SnapshotFile(path, False, False, backlog_max)
+        try:
+            file = SnapshotFile(path, False, False, backlog_max)
+        except OSError as error:  # the last replica has left since the cut
+            self.task = asyncio.ensure_future(_failed(str(error)))
+            self.release()
+            return []
         slots = bytes(SLOTS) if only_functions else None
         self.snapshot = self.cut(file, slots=slots, position=position, only_keys=position is None)
         if only_functions:

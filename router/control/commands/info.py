@@ -159,8 +159,15 @@ def server(figures: Figures) -> Fields:
         ("executable", os.path.abspath(sys.argv[0])),
         ("config_file", config.file),
         ("io_threads_active", 0),
+        *shutdown_progress(admin.shutdown.continuity.deadline),
         *((f"listener{index}", text) for index, text in enumerate(listeners.fields(own))),
     ]
+
+
+def shutdown_progress(deadline: float | None) -> Fields:
+    if deadline is None:
+        return []
+    return [("shutdown_in_milliseconds", max(int((deadline - time.monotonic()) * 1000), 0))]
 
 
 def clients(figures: Figures) -> Fields:
@@ -179,7 +186,8 @@ def clients(figures: Figures) -> Fields:
             "blocked_clients",
             total(figures.shards, "blocked_clients")
             + total(figures.workers, "blocked_clients")
-            + total(figures.clients, "paused_clients"),
+            + total(figures.clients, "paused_clients")
+            + figures.admin.shutdown.blocked_clients,
         ),
         ("tracking_clients", total(figures.clients, "tracking_clients")),
         ("clients_in_timeout_table", 0),

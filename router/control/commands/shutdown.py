@@ -44,8 +44,11 @@ async def shutdown(admin: Admin, caller: Caller, args: list[bytes], reply: Reply
             raise CommandError(TOO_LATE if admin.shutdown.begun.is_set() else NOT_IN_PROGRESS)
         reply.ok()
         return
+    admin.shutdown.blocked_clients += 1
     try:
         await admin.shutdown.begin({word.decode().lower() for word in words})
     except ShutdownRefused:
         raise CommandError(NOT_SAVED) from None
+    finally:
+        admin.shutdown.blocked_clients -= 1
     await asyncio.Event().wait()  # until the process ends

@@ -75,6 +75,7 @@ class Exporter:
         try:
             # Even a read-only transaction has parts, which must all be recorded or none.
             await barrier.hold(alone=request["starts_stream"])
+            self._saver.require_intact()
             epochs = barrier.epochs
             cut = Cut(op="stream-cut", path=request["path"])
             (position,) = await self._supervisor.ask([self._replicator], {**cut}, HOLD_SECONDS_MAX)

@@ -122,6 +122,11 @@ class Saver:
     def in_background(self) -> bool:
         return self.started is not None
 
+    def require_intact(self) -> None:
+        """A damaged dataset must reach neither the files nor a replica. Raises SaveError."""
+        if self._refusals.restrictions.saving:
+            raise NotNow("the dataset is damaged")
+
     async def save(self, *, keep: bool = False) -> None:
         """Save all data, and return when they are on disk. Raises SaveError.
 
@@ -295,8 +300,6 @@ class Saver:
         alone: nothing is read meanwhile, either. pid: who is said to write the file of a single
         shard, instead of that. Raises SaveError.
         """
-        if self._refusals.restrictions.saving:
-            raise NotNow("the dataset is damaged")
         shards = self._supervisor.shards
         self._flushes_cut = self._flushes
         self._target = directory, _ = self.place()
@@ -308,6 +311,7 @@ class Saver:
         self._unfinished = [self._path(shard, number, pid) for shard in shards]
         try:
             await self.barrier.hold(alone)
+            self.require_intact()
             epochs = self.barrier.epochs
             save = {"op": "save", "keep": keep, "position": await self.position()}
             if self.barrier.epochs != epochs:

@@ -65,6 +65,7 @@ class Shutdown:
         self._resting = False
         self._catching_up: asyncio.Task[None] | None = None  # waits for the replicas
         self._hurry = asyncio.Event()
+        self.blocked_clients = 0
         self.begun = asyncio.Event()
 
     def signalled(self, number: signal.Signals) -> None:

@@ -1,7 +1,7 @@
 """`oom-score-adj`: which processes the kernel kills first when memory runs out.
 
 Redis has one value for a master, one for a replica and one for a child that saves. The router, its
-workers and its shards are the master together, and have the first value: none of them is of use
+workers and its shards all have the value of the server's role: none of them is of use
 without the others.
 """
 
@@ -23,7 +23,7 @@ class OomScore:
     def __init__(self) -> None:
         self._base: int | None = None  # before the first adjustment; None: none is in force
 
-    def apply(self, mode: str, values: str, pids: Iterable[int]) -> None:
+    def apply(self, mode: str, values: str, pids: Iterable[int], *, replica: bool = False) -> None:
         """Adjust these processes. `mode` and `values` are as CONFIG GET shows them.
 
         Raises OSError, with the processes before the failed one adjusted.
@@ -35,7 +35,7 @@ class OomScore:
         else:
             if self._base is None:
                 self._base = int(Path("/proc/self/oom_score_adj").read_text())
-            adjustment = int(values.split()[0])
+            adjustment = int(values.split()[1 if replica else 0])
             if mode in ("yes", "relative"):
                 adjustment += self._base
         adjustment = min(max(adjustment, LOWEST), HIGHEST)

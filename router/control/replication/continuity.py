@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import time
 from typing import Final
 
 from replication import orders
@@ -43,6 +44,7 @@ class Continuity:
         self._saver = saver
         self._rewriter = rewriter
         self._final: Status | None = None
+        self.deadline: float | None = None  # while it waits for replicas; monotonic
 
     @property
     def is_damaged(self) -> bool:
@@ -69,8 +71,7 @@ class Continuity:
         replication = self._replication
         if not replication.replicator.ready.is_set() or self._supervisor.is_loading:
             return
-        loop = asyncio.get_running_loop()
-        deadline = loop.time() + seconds
+        deadline = time.monotonic() + seconds
         replication.hold_writes(SHUTDOWN)
         self._final = None
         is_busy = any(map(self._supervisor.is_deaf, self._supervisor.shards))
@@ -83,17 +84,18 @@ class Continuity:
         status, offset = self._final, self._final.offset
         if seconds and _lagging(status, offset):
             logger.info("Waiting for replicas before shutting down.")
+            self.deadline = deadline
             replication.replicator.tell(orders.RequestAcks())
             status = await replication.status(drain=False)
-        while _lagging(status, offset) and loop.time() < deadline and not interrupt.is_set():
+        while _lagging(status, offset) and time.monotonic() < deadline and not interrupt.is_set():
             await asyncio.sleep(POLL_SECONDS)
             status = await replication.status(drain=False)
-        self._final = status
+        self._final, self.deadline = status, None
         _log_replicas(status, offset)
 
     def cancel(self) -> None:
         """The server goes on."""
-        self._final = None
+        self._final = self.deadline = None
         self._replication.release_writes(SHUTDOWN)
 
     async def stop_processes(self, timeout_seconds: float, *, at_once: bool = False) -> None:
@@ -104,7 +106,9 @@ class Continuity:
         )
         last = self._replication.replicator.status
         is_clean = await self._supervisor.stop(timeout_seconds, at_once=at_once)
-        position = final and self._replication.position_of(final)
+        if final is None or last.link.state == "sync":  # the dataset may have been replaced since
+            return
+        position = self._replication.position_of(final)
         if position and is_synced and is_clean and position == self._replication.position_of(last):
             try:
                 write_position(rewriter.place.path, self._config, position)

@@ -69,6 +69,7 @@ class Replication:
         self.damage = Damage(config)
         host, _, port = config["replicaof"].rpartition(" ")
         self.primary: Address | None = (host, int(port)) if port else None
+        self.on_role: Callable[[bool], None] = lambda is_replica: None
         self.crashes = 0  # of shards
         self._in_force = self.primary  # as the workers and shards know it
         self._is_failover = False
@@ -159,6 +160,7 @@ class Replication:
         self.update_refusals()
 
     def _change_role(self) -> None:
+        self.on_role(self.primary is not None)
         self._is_stale = True
         self._settled.clear()
         if self._is_serving and self._changing is None:
