@@ -1,4 +1,4 @@
-"""What a worker and a shard agree on about batched commands (router/worker/batching)."""
+"""What a worker and a shard agree on about speculative execution (router/worker/batching)."""
 
 from __future__ import annotations
 
@@ -7,36 +7,31 @@ from typing import Final
 # SHARDIS.PROBE answers a byte of these flags per key.
 LARGE: Final = 1
 """Too large to be copied to another shard."""
-EXPIRED: Final = 2
-"""Expired, but not yet deleted."""
-AWAITED: Final = 4
+AWAITED: Final = 2
 """Clients are blocked on it."""
 
-UNBATCHED: Final = b"+UNBATCHED\r\n"
-"""Stands for the reply of a command that had no effect and must run on its own."""
+# SHARDIS.REHEARSE takes one of these per command. A batch is never cut inside an EXEC.
+STANDALONE: Final = 0
+IN_EXEC: Final = 1
+ENDS_EXEC: Final = 2
 
-# The commands that can be batched, by how their writes reach the owners of the keys.
-READS: Final = frozenset(
+# The first element of its reply.
+DONE: Final = 0
+"""Then: the replies, the headers and RESP of the writes, an argument of SHARDIS.USED per lender,
+and the indexes of commands that would block. Those have no reply, nor have the ones after a cut."""
+LACKS_KEYS: Final = 1
+"""Then: the undeclared keys that must be locked before the next attempt."""
+NEEDS_LARGE: Final = 2
+"""Then: a large key of another shard that the first request uses."""
+UNFIT: Final = 3
+"""The first request cannot run speculatively."""
+UNKNOWN_SCRIPT: Final = 4
+"""The first request calls a script that this shard has not cached."""
+
+FILTERS: Final = frozenset(
     {
-        *("SINTER", "SINTERCARD", "SUNION", "SDIFF", "ZINTER", "ZINTERCARD", "ZUNION", "ZDIFF"),
-        *("PFCOUNT", "LCS"),
+        *("SINTERSTORE", "SDIFFSTORE", "ZINTERSTORE", "ZDIFFSTORE", "ZRANGESTORE"),
+        *("GEOSEARCHSTORE", "GEORADIUS", "GEORADIUSBYMEMBER"),
     }
 )
-POPS: Final = frozenset(
-    {"BLPOP", "BRPOP", "BZPOPMIN", "BZPOPMAX", "LMPOP", "BLMPOP", "ZMPOP", "BZMPOP"}
-)
-"""Repeated on the one key that their reply names."""
-MOVES: Final = frozenset({"LMOVE", "BLMOVE", "RPOPLPUSH", "BRPOPLPUSH", "SMOVE"})
-"""Split into a push and a pop."""
-FILTERS: Final = frozenset(
-    {"SINTERSTORE", "SDIFFSTORE", "ZINTERSTORE", "ZDIFFSTORE", "ZRANGESTORE", "GEOSEARCHSTORE"}
-)
-"""The STORES whose result may be small although an operand is large."""
-STORES: Final = {
-    **dict.fromkeys((*FILTERS, "SUNIONSTORE", "ZUNIONSTORE", "PFMERGE"), slice(1, 2)),
-    **dict.fromkeys(("COPY", "BITOP"), slice(2, 3)),
-    **dict.fromkeys(("RENAME", "RENAMENX"), slice(1, 3)),
-    "MSETNX": slice(1, None, 2),
-}
-"""The new values of these arguments are sent."""
-BATCHED: Final = frozenset({*READS, *POPS, *MOVES, *STORES})
+"""Commands that may store a small result although an operand is large."""

@@ -10,6 +10,7 @@ import asyncio
 import contextlib
 import time
 from collections.abc import Iterator, Sequence
+from itertools import islice
 from typing import Any, cast
 
 from actors.ipc.boot import Topology, coordinator
@@ -18,20 +19,19 @@ from lua.flags import only_reads
 from lua.hosted import HostedScripts
 from protocol.commands import Command, F, Place
 from protocol.errors import CommandError
-from protocol.probes import BATCHED
 from protocol.requests import encode
 from protocol.run_flags import REPLY_OFF
 from protocol.table import NativeTable
-from router.worker.batching.batcher import Batcher, Runner
-from router.worker.batching.commands import CommandRunner
+from router.worker.batching.batcher import Batcher
 from router.worker.batching.execs import ExecRunner
-from router.worker.batching.uniting import SAMPLED, Uniting
+from router.worker.batching.frequent_keys import FrequentKeys
+from router.worker.batching.rehearsals import Rehearsals
+from router.worker.batching.uniting import KEYS_MAX, SAMPLED, Uniting
 from router.worker.commands.exec import execute
 from router.worker.commands.multi_shard import run_multi_shard
 from router.worker.commands.open_slots import names_keys, run_where_keys_are
 from router.worker.dispatch.dispatch import LOST_WATCH, WorkerDispatcher
 from router.worker.scripts.debugging import debug, is_debugged
-from router.worker.scripts.rehearsals import Rehearsals
 from router.worker.scripts.scripts import ScriptHost
 from router.worker.transactions.context import TransactionContext
 from router.worker.transactions.scope import Services, Shards
@@ -108,14 +108,11 @@ class Host(Barriers):
         self.scripts = ScriptHost(self.shard_client, self.new_interpreter)
         self.uniting = Uniting(self.dispatcher.shard_of, loop.time, self.unite)
         self.rehearsals = Rehearsals(self.transactions, self.table, self.uniting)
-        self.batcher = Batcher(self.transactions, self.clients, self.run_alone)
-        self.command_runner = CommandRunner(self.table, self.settings)
-        self.runners: dict[str, Runner] = {
-            **{one.name: self.rehearsals for one in self.table if F.NO_MANDATORY_KEYS in one.flags},
-            **dict.fromkeys(BATCHED, self.command_runner),
-            "EXEC": ExecRunner(self.table),
-        }
+        self.batcher = Batcher(
+            self.transactions, self.clients, self.rehearsals, ExecRunner(self.table), self.run_alone
+        )
         self.dependent_commands = 0
+        self.frequent_keys = FrequentKeys(SAMPLED)
         self.services = Services(
             host=self,
             native_table=table,
@@ -244,13 +241,11 @@ class Host(Barriers):
 
     def run_barrier(self, session: Session, command: Command, args: list[bytes]) -> None:
         """Start a command that needs more than this process and one shard."""
-        runner = self.runners.get(command.name)
-        if runner is not None or (command.place is Place.SHARD and command.name != "MIGRATE"):
-            self.dependent_commands += 1
-            if self.dependent_commands % SAMPLED == 0:
-                self.uniting.note(self._keys_of(session, command, args))
-        if runner is not None:
-            self.batcher.add(runner, session, command, args)
+        may_batch = command.id in self.rehearsals.commands
+        if may_batch or (command.place is Place.SHARD and command.name != "MIGRATE"):
+            self._count_dependent(session, command, args)
+        if may_batch:
+            self.batcher.add(session, command, args)
             return
         tells_all = F.PUBSUB in command.flags or command.name == "CLIENT|TRACKING"
         busy = self.dispatcher.some_busy() if tells_all else None
@@ -269,6 +264,16 @@ class Host(Barriers):
             session.skip_next_reply()
         session.complete_barrier(b"")
         self.schedule_flush()
+
+    def _count_dependent(self, session: Session, command: Command, args: list[bytes]) -> None:
+        if self.dispatcher.shard_count == 1:
+            return
+        self.dependent_commands += 1
+        self.coordinator.commands += session.queued + 2  # with MULTI and EXEC; else 1
+        if self.dependent_commands % SAMPLED == 0:
+            keys = list(islice(self._keys_of(session, command, args), KEYS_MAX))
+            self.uniting.note(keys)
+            self.frequent_keys.note(keys)
 
     def _keys_of(self, session: Session, command: Command, args: list[bytes]) -> Iterator[bytes]:
         commands = session.waiting if command.name == "EXEC" else [args]
@@ -329,7 +334,7 @@ class Host(Barriers):
             return await run_where_keys_are(shards, command, args)
         reply = await run_multi_shard(shards, command, args)
         if shards.wait is not None and session not in self.blocked_ns:
-            self.command_runner.found_data(next(self._keys_of(session, command, args)))
+            self.rehearsals.found_data(next(self._keys_of(session, command, args)))
         return reply
 
     # Clients that wait for keys of several shards

@@ -25,6 +25,7 @@ from protocol.replica_mode import enforced_maxmemory
 from protocol.table import NativeTable
 from replication.primary.relay import relay_replica
 from router.worker import node
+from router.worker.batching.rehearsals import orders_events
 from router.worker.commands import key_moves
 from router.worker.host import Host
 from sessions.acl import accounts, denials
@@ -203,7 +204,8 @@ class Worker(Host):
                 return self.statistics()
             case "resetstat":
                 self.connections.reset_statistics()
-                self.cron_us = self.dependent_commands = 0
+                self.cron_us = self.dependent_commands = self.coordinator.commands = 0
+                self.frequent_keys.clear()
                 self.batcher.stats.clear()
             case "histograms":
                 return self.histograms()
@@ -253,6 +255,7 @@ class Worker(Host):
         self.settings.update(changes)
         apply_diagnosis(changes)
         self.connections.apply(changes)
+        self.coordinator.orders_events = orders_events(self.settings)
         self.coordinator.logged = bool(self.settings["appendonly"])
         self.dispatcher.strict_order = self.settings["pipeline-order"] == "strict"
         self.dispatcher.set_memory_limit(self.boot.page, enforced_maxmemory(self.settings))
@@ -312,6 +315,8 @@ class Worker(Host):
             "blocked_clients": len(self.blocked.tasks),
             "migrate_sockets": len(self.targets.idle),
             **self.batcher.stats,
+            "cross_shard": self.coordinator.commands,
+            "cross_keys": self.frequent_keys.top(),
             "dependent": self.dependent_commands,
             "cron_us": self.cron_us,
             "lua_bytes": self.scripts.lua_bytes,

@@ -3,7 +3,7 @@
 A client that names one gets "unknown command". A worker uses them in the runs of a transaction
 (router/worker/transactions/transactions.py, protocol/envelope.pxd): LOCK asks for keys, LEND reads
 one for another shard (a large one by one PIECE after the other), which is given it by BORROW and
-uses it in WITH or STORE; REHEARSE finds out what scripts do, on keys that NAME and GIVE have
+uses it in WITH or STORE; REHEARSE runs a batch speculatively, on keys that COPIES has
 locked; DROP and POP are what a source owes a target; COMMIT executes the part that a shard holds,
 RELEASE ends it all. What locks and parts mean is the executor's to know (shards/execution). SWAP is
 SWAPDB's; DIGEST, HTSTATS and POPULATE are DEBUG's.
@@ -11,7 +11,7 @@ SWAPDB's; DIGEST, HTSTATS and POPULATE are DEBUG's.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import TYPE_CHECKING
 
@@ -78,12 +78,7 @@ def lend(ctx: Context, args: list[bytes], reply: Reply) -> None:
         reply.integer(0)
 
 
-@command(
-    "SHARDIS.PIECE",
-    arity=2,
-    flags=F.READONLY | F.INTERNAL,
-    keys=Keys(1, flags="RO ACCESS"),
-)
+@command("SHARDIS.PIECE", arity=2, flags=F.READONLY | F.INTERNAL)
 def piece(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Give the next piece of a lent key's parcel; an empty one ends it. O(1): 256 KiB or so"""
     found = ctx.transaction.lent[args[1]].next_piece()
@@ -150,7 +145,26 @@ def with_many_keys(ctx: Context, args: list[bytes], reply: Reply) -> None:
     run_lent(ctx, args[2:at], args[at:], reply)
 
 
-def run_lent(ctx: Context, given: list[bytes], command: list[bytes], reply: Reply) -> None:
+@command("SHARDIS.INTO", arity=-3, flags=F.READONLY | F.INTERNAL)
+def into(ctx: Context, args: list[bytes], reply: Reply) -> None:
+    """Like WITH, for a command that writes one borrowed key: that key, then the command.
+
+    Nothing changes here. The reply is [what LEND says of the result, WITH's reply].
+    """
+    changes = ctx.keyspace.changes
+    reply.array(2)
+    run_lent(ctx, [], args[2:], reply, lambda: lend(ctx, args[:2], reply))
+    ctx.keyspace.changes = changes
+    ctx.transaction.borrowed.clear()
+
+
+def run_lent(
+    ctx: Context,
+    given: list[bytes],
+    command: list[bytes],
+    reply: Reply,
+    before_cleanup: Callable[[], None] = lambda: None,
+) -> None:
     """Run a command with what was borrowed, and with the keys of these answers of GIVE. O(keys)"""
     lent = ctx.transaction.borrowed
     inner = Reply(reply.resp)
@@ -166,6 +180,7 @@ def run_lent(ctx: Context, given: list[bytes], command: list[bytes], reply: Repl
         before = {key: usage(ctx, key) for key in lent}
         with logged_as_values(ctx):
             ctx.runner.run_arguments(command, inner)
+        before_cleanup()
         for key in lent:
             after = usage(ctx, key)
             if after not in (before[key], -1):
@@ -191,14 +206,14 @@ def run_lent(ctx: Context, given: list[bytes], command: list[bytes], reply: Repl
 
 
 @command(
-    "SHARDIS.NAME",
+    "SHARDIS.COPIES",
     arity=-2,
     flags=F.WRITE | F.INTERNAL,
     keys=Keys(1, -1, flags="RW ACCESS"),
 )
-def name(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Do nothing: it names keys that its run has locked, alone. O(keys)"""
-    reply.ok()
+def copies(ctx: Context, args: list[bytes], reply: Reply) -> None:
+    """Return PROBE's flags, followed by copies of the small keys for REHEARSE. O(N)"""
+    reply.bulk(ctx.scripts.probe(args[1:], True))
 
 
 @command(
@@ -208,7 +223,7 @@ def name(ctx: Context, args: list[bytes], reply: Reply) -> None:
     keys=Keys(1, -1, flags="RW ACCESS"),
 )
 def give(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """The same, and give the parcels of all these keys but large ones. O(N)"""
+    """Give the parcels of all these keys but large ones. O(N)"""
     reply.bulk(pack_small(ctx, args[1:]))
 
 
@@ -219,8 +234,8 @@ def give(ctx: Context, args: list[bytes], reply: Reply) -> None:
     keys=Keys(1, -1, flags="RW ACCESS"),
 )
 def probe(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Like NAME, and return a byte of flags for each key (protocol/probes). O(keys)"""
-    reply.bulk(ctx.scripts.probe(args[1:]))
+    """Return a byte of flags for each key (protocol/probes). O(keys)"""
+    reply.bulk(ctx.scripts.probe(args[1:], False))
 
 
 @command(
@@ -243,20 +258,30 @@ def put(ctx: Context, args: list[bytes], reply: Reply) -> None:
     reply.ok()
 
 
-@command("SHARDIS.REHEARSE", arity=-4, flags=F.READONLY | F.INTERNAL)
+@command("SHARDIS.REHEARSE", arity=-6, flags=F.READONLY | F.INTERNAL)
 def rehearse(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Run scripts on our keys and lent ones, and put all of it back: what would they answer and do?
+    """Execute a batch speculatively and roll it back. protocol/probes describes the reply.
 
-    The arguments are the headers and bytes of the scripts, how many of our keys they have not
-    declared, these, and what GIVE has answered elsewhere.
-    The answer is [replies one after another, headers and bytes of the commands that are to be
-    repeated, what USED is to be told for each GIVE]; there may be fewer replies than scripts, and
-    the last ones have not run. Or [why] the first one can't be rehearsed: 0, it does what can't be,
-    1, it is not known here, or 2, it needs a key that GIVE has left out. Or [0, keys] that they
-    need besides. Or []: none can for now.
+    Arguments: the commands' headers, RESP and roles; 1 if undeclared keys can still be locked;
+    PROBE's nonzero flags; a key for each flag; the copies from other shards.
     """
-    at = 4 + int(args[3])
-    ctx.scripts.rehearse(args[1], args[2], args[4:at], args[at:], reply)
+    headers, raw, roles, explores, flags = args[1:6]
+    flagged = dict(zip(args[6:], flags, strict=False))
+    parcels = args[6 + len(flags) :]
+    ctx.scripts.rehearse(headers, raw, roles, flagged, explores == b"1", parcels, reply)
+
+
+@command("SHARDIS.SILENT", arity=-2, flags=F.WRITE | F.INTERNAL)
+def silent(ctx: Context, args: list[bytes], reply: Reply) -> None:
+    """Run a command without its keyspace events, which ANNOUNCE publishes in order."""
+    ctx.keyspace_events.silently(ctx.runner.run_arguments, args[1:], reply)
+
+
+@command("SHARDIS.ANNOUNCE", arity=3, flags=F.WRITE | F.INTERNAL)
+def announce(ctx: Context, args: list[bytes], reply: Reply) -> None:
+    """Publish a keyspace event for a key of any shard: key, event. O(1)"""
+    ctx.keyspace_events.announce(ctx.database, args[1], args[2])
+    reply.ok()
 
 
 @command("SHARDIS.USED", arity=2, flags=F.READONLY | F.INTERNAL)
@@ -268,24 +293,28 @@ def used(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command(
     "SHARDIS.STORE",
-    arity=3,
+    arity=-3,
     flags=F.WRITE | F.INTERNAL,
     keys=Keys(1, flags="OW UPDATE"),
 )
 def store(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Make a key what a borrowed parcel says, as RENAME's target: key, event. O(N)
 
-    It is the parcel of this name, or else the only one.
+    It is the parcel of this name, or else the only one. A third argument is RENAME's source, whose
+    event has to come between those of the target.
     """
     borrowed = ctx.transaction.borrowed
     if args[1] in borrowed:
         parcel = borrowed[args[1]]
     else:
         (parcel,) = borrowed.values()
-    ctx.clear(args[1])  # so that the key counts as a new one: somebody may wait for it
+    if args[2] in (b"rename_to", b"restore"):
+        ctx.clear(args[1])  # so that the key counts as a new one: somebody may wait for it
     parcel.put(ctx, args[1])
     if ctx.logs:  # it costs as much as the value is long
         ctx.propagate(as_restore(ctx, args[1]))
+    for source in args[3:]:
+        ctx.keyspace_events.announce(ctx.database, source, b"rename_from")
     ctx.changed(args[1], args[2])
     reply.ok()
 

@@ -13,7 +13,7 @@ from protocol.table cimport LOG_APART, LOG_VERBATIM
 from shards.keyspace.entry cimport Entry
 from shards.keyspace.keyspace cimport Keyspace
 from shards.keyspace.store cimport (
-    LISTEN_BEFORE, LISTEN_CHANGED, LISTEN_COMMANDS, LISTEN_RECORDS, LISTEN_REMOVED,
+    LISTEN_BEFORE, LISTEN_CHANGED, LISTEN_COMMANDS, LISTEN_LENT, LISTEN_RECORDS, LISTEN_REMOVED,
     REMOVED_EVICTED, REMOVED_EXPIRED, Key, RemoveReason, Store, store_hook_nodes,
 )
 from shards.lane.channels cimport Channels
@@ -142,10 +142,9 @@ cdef bint on_keep_value(void *effects, const TypeHooks *hooks, EntryEncoding enc
 cdef void tell_changed(Store *store, const Key *key, Event event, int64_t count) noexcept nogil:
     cdef EffectsState *state = <EffectsState *>store.hooks.effects
     cdef Consumer *consumer = state.consumers
-    if is_foreign(state, key):
-        return
+    cdef uint32_t wanted = LISTEN_LENT if is_foreign(state, key) else LISTEN_CHANGED
     while consumer != NULL:
-        if consumer.wants & LISTEN_CHANGED:
+        if consumer.wants & wanted:
             consumer.changed(consumer.owner, store, key, event, count)
         consumer = consumer.next
 
@@ -163,6 +162,8 @@ cdef void on_removed(void *effects, Store *store, const Key *key, Entry *entry,
     cdef EffectsState *state = <EffectsState *>effects
     cdef Consumer *consumer = state.consumers
     if is_foreign(state, key):
+        if reason == REMOVED_EXPIRED:
+            tell_changed(store, key, EVENT_EXPIRED, 0)
         return
     while consumer != NULL:
         if consumer.wants & LISTEN_REMOVED:

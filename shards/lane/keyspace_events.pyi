@@ -1,3 +1,4 @@
+from collections.abc import Callable
 from typing import final
 
 from shards.keyspace.keyspace import Keyspace
@@ -10,3 +11,5 @@ class KeyspaceEvents:
     def __init__(self, keyspace: Keyspace, channels: Channels) -> None: ...
     def set_classes(self, letters: str) -> None:
         """Publish these from now on: the letters of notify-keyspace-events."""
+    def announce(self, database: int, key: bytes, event: bytes) -> None: ...
+    def silently(self, function: Callable[..., object], *args: object) -> None: ...

@@ -11,7 +11,7 @@ from protocol.numbers cimport format_int64
 from shards.keyspace.store cimport LISTEN_CHANGED
 from shards.lane.channels cimport Channels, Member
 from shards.lane.effects cimport (
-    effects_attach, effects_detach, event_class, event_name, logical_database,
+    effects_attach, effects_detach, event_class, event_name, event_named, logical_database,
 )
 from shards.lane.events cimport (
     CLASS_EVICTED, CLASS_EXPIRED, CLASS_GENERIC, CLASS_HASH, CLASS_KEY_MISS, CLASS_LIST, CLASS_NEW,
@@ -75,6 +75,20 @@ cdef class KeyspaceEvents:
         else:
             effects_detach(self.keyspace.store, &self.consumer)
         self.attached = wanted
+
+    def announce(self, uint32_t database, bytes key not None, bytes event not None):
+        """Publish an event for a key of any shard, with no other effect."""
+        cdef Key native = self.keyspace.key(key, database)
+        on_changed(&self.hook, self.keyspace.store, &native, event_named(event), 0)
+
+    def silently(self, function, *args):
+        """Call a function without publishing the events that it raises."""
+        cdef uint32_t classes = self.hook.classes
+        self.hook.classes = 0
+        try:
+            function(*args)
+        finally:
+            self.hook.classes = classes
 
     cdef int tell(self, Store *store, const Key *key, Event event) except -1:
         cdef uint32_t database = logical_database(store, key.database), i

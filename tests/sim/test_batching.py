@@ -58,7 +58,7 @@ def rest(world):
 def test_members_of_a_batch_see_the_writes_of_earlier_members():
     world = calm_world(1, CALM)
     direct(world, "RPUSH", A, "x", "y")
-    world.workers[0].host.command_runner.found_data(E)
+    world.workers[0].host.rehearsals.found_data(E)
     found = together(
         world,
         ("LMOVE", A, B, "LEFT", "LEFT"),
@@ -93,7 +93,7 @@ def test_nothing_is_popped_for_a_client_that_left_while_its_batch_waited():
     world = calm_world(1, CALM)
     executor = world.shards[0].executor
     ticket = executor.lock_keys({A: True}, None)
-    world.workers[0].host.command_runner.found_data(A)
+    world.workers[0].host.rehearsals.found_data(A)
     (gone,) = together(world, ("BLPOP", A, B, 0))
     gone.session.closed_by_driver()
     direct(world, "RPUSH", A, "x")
@@ -113,6 +113,19 @@ def test_a_locked_key_delays_only_the_members_that_need_it(workers):
     executor.unlock(ticket)
     live(world, [])
     assert held.replies == b"*0\r\n"
+
+
+@pytest.mark.parametrize("call", [("RENAMENX", A, B), ("SMOVE", A, B, "x")])
+def test_an_unbatched_command_whose_keys_have_come_together_still_runs(call):
+    world = calm_world(1, CALM)
+    direct(world, "SADD", A, "x")
+    client = Connection(world, 1).send(("CLIENT", "NO-TOUCH", "ON"), call)
+    world.owners[key_slot(B)] = 0  # after the command was routed
+    world.shards[0].executor.runner.set_slots(bytes(owner == 0 for owner in world.owners))
+    world.workers[0].host.install(world.topology())
+    live(world, [])
+    assert client.replies == b"+OK\r\n:1\r\n"
+    assert [direct(world, "SCARD", key) for key in (A, B)] == [b"0", b"1"]
 
 
 def test_large_values_are_not_copied():

@@ -1,8 +1,8 @@
 """Scripts over several shards, while workers and shards die: each is whole or absent afterwards.
 
 They move elements between lists of all shards, which some have not declared, look at their own work
-in between, and fail now and then. Most are rehearsed (router/worker/scripts/rehearsals); some can't
-be, and run in the worker.
+in between, and fail now and then. Most are rehearsed (router/worker/batching); some can't be,
+and run in the worker.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ import pytest
 
 from protocol.replies import replies as cut_up
 from router.worker.batching.members import Member
-from router.worker.scripts.rehearsals import Rehearsals
+from router.worker.batching.rehearsals import Rehearsals
 from tests.sim.sharers import Call, Sharer, calm_world, each_seed, keys_of_all_shards, live, trouble
 from tests.sim.world import Options, World, seeds
 from tests.support.resp_client import parse
@@ -44,11 +44,12 @@ local moved = redis.call('LPOP', KEYS[1])
 if moved then redis.call('RPUSH', KEYS[2], moved) end
 error('after all')
 """
-BY_CHANCE = """
+UNFIT = """
 local moved = redis.call('LPOP', KEYS[1])
 if moved then redis.call('RPUSH', KEYS[2], moved) end
 redis.call('SADD', KEYS[3], 1, 2)
-return redis.call('SPOP', KEYS[3])
+redis.call('SPOP', KEYS[3])
+return redis.call('MOVE', KEYS[3], 1)
 """
 MOVE_ANYWHERE = """
 local found = {KEYS[1], ARGV[1], ARGV[2]}
@@ -87,7 +88,7 @@ class Scripts:
             ("EVAL", MOVE, 3, *some[:2], b"count of " + some[0]),
             ("EVAL", ROTATE, 3, *some),
             ("EVAL", FAIL, 2, *some[:2]),
-            ("EVAL", BY_CHANCE, 3, *some[:2], b"set of " + some[2]),
+            ("EVAL", UNFIT, 3, *some[:2], b"set of " + some[2]),
             ("EVAL", COUNT, 4, *self.lists),
             ("EVAL", MOVE_ANYWHERE, 1, *some[:2], b"count of " + some[0]),
             ("EVAL", COUNT_ANYWHERE, 1, some[0], *self.lists),
@@ -183,7 +184,7 @@ def test_scripts_beyond_the_limits_run_all_the_same(
     limits: dict[str, int], monkeypatch: Any
 ) -> None:
     for name, value in limits.items():
-        module = "batching.batcher" if name == "COMMANDS_MAX" else "scripts.rehearsals"
+        module = "batching.batcher" if name == "COMMANDS_MAX" else "batching.rehearsals"
         monkeypatch.setattr(f"router.worker.{module}.{name}", value)
     each_seed(1, lambda seed: world_of(seed, CALM))
 
@@ -269,9 +270,9 @@ class Alternating(Ordered):
         chance = self.random
         first, second = chance.sample(self.keys, 2)
         both = "redis.call('INCR', KEYS[2]) return redis.call('INCR', KEYS[1])"
-        by_chance = "redis.call('SPOP', 'none' .. KEYS[1]) return redis.call('INCR', KEYS[1])"
+        unfit = "redis.call('MOVE', 'none' .. KEYS[1], 1) return redis.call('INCR', KEYS[1])"
         undeclared = "return redis.call('INCR', ARGV[1]) -- " + str(chance.randrange(9))
-        kind = chance.choices(("one", "both", "by chance", "undeclared"), weights=(20, 3, 1, 1))[0]
+        kind = chance.choices(("one", "both", "unfit", "undeclared"), weights=(20, 3, 1, 1))[0]
         self.values[first] += 1
         self.expected.append(b":%d\r\n" % self.values[first])
         if kind == "one":
@@ -279,8 +280,8 @@ class Alternating(Ordered):
         if kind == "both":
             self.values[second] += 1
             return "EVAL", both, 2, first, second
-        if kind == "by chance":
-            return "EVAL", by_chance, 1, first
+        if kind == "unfit":
+            return "EVAL", unfit, 1, first
         return "EVAL", undeclared, 1, second, first
 
 

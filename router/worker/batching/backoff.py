@@ -20,30 +20,23 @@ def remember(notes: OrderedDict[K, V], name: K, value: V) -> None:
 
 
 class Backoff:
-    """Skips the next `runs` attempts for a name (a script or a key), or for all names."""
+    """Skips the next `runs` attempts for a name (a script or a key)."""
 
     def __init__(self, runs: int) -> None:
         self._runs = runs
         self._left: OrderedDict[int, int] = OrderedDict()  # by hash: a script may be large
-        self._all_left = 0
 
     def __bool__(self) -> bool:
-        return bool(self._left or self._all_left)
+        return bool(self._left)
 
     def start(self, name: bytes) -> None:
         remember(self._left, hash(name), self._runs)
-
-    def start_all(self) -> None:
-        self._all_left = self._runs
 
     def clear(self) -> None:
         self._left.clear()
 
     def skips(self, name: bytes) -> bool:
         """Whether to skip this attempt, which counts it."""
-        if self._all_left:
-            self._all_left -= 1
-            return True
         left = self._left.pop(hash(name), 0)
         if left > 1:
             self._left[hash(name)] = left - 1

@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping
 from typing import NamedTuple
 
 from protocol.errors import LOADING, CommandError
-from protocol.replies import elements
-from protocol.replies import replies as cut_up
 from protocol.run_flags import MULTI
-from router.worker.batching.members import Member, joined
+from router.worker.batching.members import Member
 from router.worker.transactions.context import TransactionContext
 from router.worker.transactions.transactions import Transaction, bulk
 
@@ -21,7 +19,7 @@ class Caller(NamedTuple):
     resp: int
     user: int
     client: int
-    """0 unless ACL LOG may have to name the client."""
+    """0 unless the client watches keys, or ACL LOG may have to name it."""
 
 
 class Batch:
@@ -75,38 +73,7 @@ def flagged(
     """The keys for which the first answer of their shard, to SHARDIS.PROBE, has any flags."""
     found: dict[bytes, int] = {}
     for shard, some in keys.items():
-        flags = bulk(answers[shard][0])
+        flags = bulk(answers[shard][0])[: len(some)]
         if flags.strip(b"\0"):
             found.update((key, flag) for key, flag in zip(some, flags, strict=True) if flag)
     return found
-
-
-async def rehearse(
-    transaction: Transaction,
-    home: int,
-    members: list[Member],
-    parcels: Iterable[bytes],
-    undeclared: Sequence[bytes] = (),
-) -> list[bytes]:
-    """Execute the members speculatively at `home`; see SHARDIS.REHEARSE. Raises CommandError."""
-    args = [b"SHARDIS.REHEARSE", *joined(members), b"%d" % len(undeclared), *undeclared, *parcels]
-    (answer,) = await transaction.hop(home, (transaction.flags, [args]))
-    if not answer.startswith(b"*"):
-        raise CommandError(LOADING)
-    return elements(answer) or []
-
-
-async def commit(transaction: Transaction, lenders: Iterable[int], outcome: list[bytes]) -> bytes:
-    """Apply a rehearsal's writes in the shards that own the keys; return its replies."""
-    replies, headers, raw, used = outcome
-    cut_up(bulk(replies))  # a malformed reply must fail before anything is committed
-    for shard, keys in zip(lenders, map(bulk, elements(used) or ()), strict=True):
-        if keys:
-            transaction.last_words.setdefault(shard, []).append([b"SHARDIS.USED", keys])
-    parts = transaction.context.dispatcher.parts_of(bulk(headers), bulk(raw))
-    if len(parts) > 1:
-        await transaction.prepare(parts)
-        await transaction.commit()
-    elif parts:
-        await transaction.commit(parts)
-    return bulk(replies)

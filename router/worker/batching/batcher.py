@@ -14,7 +14,7 @@ from collections import Counter, deque
 from collections.abc import Callable, Coroutine, Iterable
 from typing import Any, Final, Protocol
 
-from protocol.commands import Command, F
+from protocol.commands import Command
 from protocol.errors import CommandError
 from protocol.requests import encode
 from router.worker.batching.batch import Batch, Caller
@@ -56,18 +56,22 @@ class Batcher:
         self,
         context: TransactionContext,
         clients: ClientControl,
+        dependent: Runner,
+        independent: Runner,
         run_unbatched: Callable[[Session, Command, list[bytes]], None],
     ) -> None:
         self.stats: Counter[str] = Counter()
         self._context = context
         self._host = context.host
         self._clients = clients
+        self._dependent = dependent
+        self._independent = independent
         self._run_unbatched = run_unbatched
-        self._arrived: list[tuple[Runner, Member]] = []
+        self._arrived: list[Member] = []
         self._queues: dict[Kind, deque[Member]] = {}
         self._in_flight: Counter[Kind] = Counter()
 
-    def add(self, runner: Runner, session: Session, command: Command, args: list[bytes]) -> None:
+    def add(self, session: Session, command: Command, args: list[bytes]) -> None:
         """Run the command that a session waits for, in a batch if possible."""
         has_shard, session.gathers_scripts = session.gathers_scripts, False
         dispatcher = self._context.dispatcher
@@ -77,7 +81,7 @@ class Batcher:
             return
         if not self._arrived:
             self._spawn(self._enqueue())  # later: the session is still using the shared scanner
-        self._arrived.append((runner, member))
+        self._arrived.append(member)
 
     @property
     def _is_draining(self) -> bool:
@@ -93,12 +97,15 @@ class Batcher:
         arrived, self._arrived = self._arrived, []
         dispatcher = self._context.dispatcher
         is_off = dispatcher.feed.on or dispatcher.open_slots is not None or self._is_draining
-        for runner, member in arrived:
+        orders_events = self._context.coordinator.orders_events
+        for member in arrived:
             session = member.session
+            splits = member.is_independent and not orders_events
+            runner = self._independent if splits else self._dependent
             if (
                 is_off
                 or session.debugs
-                or session.tracks
+                or session.tracker is not None
                 or session.no_touch
                 or not runner.admit(member)
             ):
@@ -106,7 +113,7 @@ class Batcher:
                 continue
             user = session.permissions
             # A script's calls are checked in the shard, which has to know whom it denies.
-            is_named = user.limited and F.NO_MANDATORY_KEYS in member.command.flags
+            is_named = (user.limited and member.scripts) or (member.is_exec and session.watched)
             client = session.id if is_named else 0
             kind = (runner, session.database, session.resp, user.number, client)
             if kind not in self._queues:

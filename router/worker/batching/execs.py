@@ -29,7 +29,7 @@ class ExecRunner:
         self._probe = table["SHARDIS.PROBE"]
 
     def admit(self, member: Member) -> bool:
-        return member.session.tracker is None and member.take_exec()
+        return member.is_small_write and not member.session.watched and member.take_exec()
 
     async def run(self, batch: Batch) -> bytes:
         members, transaction = batch.members, batch.begin()

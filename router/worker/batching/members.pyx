@@ -1,5 +1,8 @@
 """One client's share of a batch: a command, an EXEC, or consecutive scripts of a pipeline."""
 
+from protocol.commands import F, Place
+from protocol.probes import ENDS_EXEC, IN_EXEC, STANDALONE
+
 cimport cython
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
 from libc.stdint cimport int32_t, int64_t, uint16_t, uint32_t, uint64_t
@@ -12,11 +15,20 @@ from protocol.replies cimport skip
 from protocol.reply cimport reply_bulk, reply_header
 from protocol.resp cimport SCAN_COMMAND, Progress, scan
 from protocol.slots cimport key_slot
+from protocol.table cimport CommandSpec
 from router.worker.dispatch.batches cimport Batches
 from sessions.buffers.input cimport input_skip
 from sessions.buffers.queue cimport MANY_SHARDS, CommandQueue, split_command
 from sessions.core.session cimport Session
-from shards.execution.scripts.rehearsals cimport REHEARSED_KEYS_MAX
+
+cdef enum:
+    KEYS_MAX = 4096                 # of one command
+    REQUEST_BYTES_MAX = 4 << 20     # of a command or EXEC, which then fills a batch by itself
+
+cdef uint32_t FLAG_SCRIPT = F.NO_MANDATORY_KEYS
+cdef uint32_t FLAG_WRITE = F.WRITE
+cdef uint32_t FLAGS_KEYLESS = F.NO_MANDATORY_KEYS | F.PUBSUB
+cdef int PLACE_SHARD = Place.SHARD.value
 
 
 cdef int append_bulks(Buffer *out, list args) except -1:
@@ -35,12 +47,13 @@ cdef class Member:
     cdef readonly list args
     cdef readonly bint has_shard            # a script that one shard could run
     cdef readonly dict keys                 # key -> shard
+    cdef readonly list scripts              # the text, digest or name of each
     cdef readonly size_t key_bytes
     cdef readonly uint32_t count            # of commands
     cdef Batches dispatcher
     cdef Buffer headers                     # a CommandHeader per command
     cdef Buffer raw                         # the commands in RESP
-    cdef bint is_exec                       # the commands are the session's MULTI queue
+    cdef readonly bint is_exec              # the commands are the session's MULTI queue
     cdef size_t bytes_max
     cdef size_t key_bytes_max
 
@@ -52,6 +65,8 @@ cdef class Member:
         self.command = command
         self.args = args
         self.keys = {}
+        self.scripts = []
+        self.is_exec = command.id == dispatcher.exec_id
         self.bytes_max = bytes_max
         self.key_bytes_max = key_bytes_max
 
@@ -74,7 +89,7 @@ cdef class Member:
         cdef size_t size = 0
         for arg in self.args:
             size += PyBytes_GET_SIZE(arg)
-        if size > self.bytes_max:
+        if size > (self.bytes_max if self.has_shard else <size_t>REQUEST_BYTES_MAX):
             return False
         memset(&raw, 0, sizeof(raw))
         try:
@@ -92,7 +107,8 @@ cdef class Member:
         cdef Batches dispatcher = self.dispatcher
         cdef const char *raw
         cdef int32_t id = -1
-        while self.count < count_max:
+        while (self.count < count_max and self.raw.used < self.bytes_max
+               and self.key_bytes < self.key_bytes_max):
             raw = self.session.next_script(self.bytes_max - self.raw.used, &id)
             if raw == NULL or (unfit is not None and unfit(self._argument(raw, 1))):
                 break
@@ -100,20 +116,34 @@ cdef class Member:
                 break
             input_skip(&self.session.input, dispatcher.scan.length)
 
+    @property
+    def is_independent(self):
+        """Whether it is an EXEC that can be split by shard, as no command spans several."""
+        cdef CommandQueue queue = self.session.waiting
+        return self.is_exec and not queue.mixed
+
+    @property
+    def is_small_write(self):
+        """Whether it is an EXEC that writes, and fits into a lock request with others."""
+        cdef CommandQueue queue = self.session.waiting
+        return (queue.shard == MANY_SHARDS and queue.raw.used <= self.bytes_max
+                and queue.flags & (FLAG_WRITE | FLAGS_KEYLESS) == FLAG_WRITE)
+
     def take_exec(self):
-        """Copy the MULTI queue; False unless each command has its keys in one shard. O(bytes)"""
+        """Copy the MULTI queue; False if a command concerns more than its keys. O(bytes)"""
         cdef CommandQueue queue = self.session.waiting
         cdef const char *raw = queue.raw.data
         cdef const CommandHeader *header
+        cdef const CommandSpec *spec
         cdef uint32_t i
-        self.is_exec = True
-        if queue.mixed or queue.rechecks or queue.shard != MANY_SHARDS or self.session.watched:
+        if queue.rechecks or queue.count == 0:
             return False
         for i in range(queue.count):
             header = queue.header(i)
-            if not (
-                header.key_offset and self._scan(raw, header.length) and self._add(header.id, raw)
-            ):
+            spec = &self.dispatcher.table.specs[header.id]
+            if spec.place != PLACE_SHARD or not (header.key_offset or spec.flags & FLAGS_KEYLESS):
+                return False
+            if not (self._scan(raw, header.length) and self._add(header.id, raw)):
                 return False
             raw += header.length
         return True
@@ -121,7 +151,7 @@ cdef class Member:
     cdef bint _scan(self, const char *raw, size_t n) noexcept:
         cdef Progress progress
         memset(&progress, 0, sizeof(progress))
-        return self.raw.used + n <= self.bytes_max and scan(
+        return self.raw.used + n <= REQUEST_BYTES_MAX and scan(
             &self.dispatcher.scan, &progress, &self.dispatcher.no_limits, raw, n) == SCAN_COMMAND
 
     cdef bytes _argument(self, const char *raw, uint32_t at):
@@ -131,19 +161,14 @@ cdef class Member:
     cdef bint _add(self, int32_t id, const char *raw) except -1:
         """Take the command that was just scanned, unless it has too many keys. O(its bytes)"""
         cdef Batches dispatcher = self.dispatcher
-        cdef uint32_t indexes[REHEARSED_KEYS_MAX]
+        cdef uint32_t indexes[KEYS_MAX]
         cdef CommandHeader header
-        cdef size_t key_bytes = self.key_bytes
         cdef bytes key
         cdef uint16_t slot
         cdef int32_t i
         cdef int32_t count = dispatcher.table.key_indexes(
-            id, raw, dispatcher.scan.spans, dispatcher.scan.argc, indexes, REHEARSED_KEYS_MAX)
-        if count < 0 or count > <int32_t>REHEARSED_KEYS_MAX:
-            return False
-        for i in range(count):
-            key_bytes += dispatcher.scan.spans[indexes[i]].length
-        if key_bytes > self.key_bytes_max:
+            id, raw, dispatcher.scan.spans, dispatcher.scan.argc, indexes, KEYS_MAX)
+        if count < 0 or count > <int32_t>KEYS_MAX:
             return False
         memset(&header, 0, sizeof(header))
         for i in range(count):
@@ -152,11 +177,13 @@ cdef class Member:
             if unlikely(not dispatcher.shards[dispatcher.owner[slot]].up):
                 return False
             self.keys[key] = dispatcher.owner[slot]
+            self.key_bytes += len(key)
             if i == 0:
                 header.slot = slot
                 header.key_offset = <uint32_t>dispatcher.scan.spans[indexes[0]].offset
                 header.key_length = <uint32_t>len(key)
-        self.key_bytes = key_bytes
+        if dispatcher.table.specs[id].flags & FLAG_SCRIPT:
+            self.scripts.append(self._argument(raw, 1))
         header.id = <uint16_t>id
         header.length = <uint32_t>dispatcher.scan.length
         buffer_append(&self.headers, &header, sizeof(header))
@@ -217,7 +244,7 @@ cdef class Member:
         if self.is_exec:
             reply = b"*%d\r\n%b" % (done, reply)
             dispatcher.counts.count_call(dispatcher.exec_id, nanoseconds * done)
-            self.session.end_multi()
+            self.session.discard()
         elif done < self.count:
             self.put_back(done)
         self.session.complete_barrier(reply)
@@ -279,6 +306,18 @@ def joined(list members not None):
     return b"".join(headers), b"".join(raw)
 
 
+def roles_of(list members not None):
+    """A byte for each of their commands that tells where EXECs end; see protocol/probes."""
+    cdef bytearray roles = bytearray()
+    cdef Member one
+    cdef uint32_t i
+    for one in members:
+        for i in range(one.count):
+            roles.append(
+                STANDALONE if not one.is_exec else IN_EXEC if i + 1 < one.count else ENDS_EXEC)
+    return bytes(roles)
+
+
 def keys_by_shard(list members not None):
     """All their keys, each once, by shard."""
     cdef Member one
@@ -295,8 +334,8 @@ def keys_by_shard(list members not None):
     return by_shard
 
 
-def with_keys(list keys not None, *commands):
-    """A run of internal commands that each take these keys as their arguments. O(bytes)"""
+def with_keys(list keys not None, command):
+    """A run of one internal command that takes these keys as its arguments. O(bytes)"""
     cdef CommandQueue queue = CommandQueue.__new__(CommandQueue)
     cdef CommandHeader header
     cdef Buffer raw
@@ -304,14 +343,12 @@ def with_keys(list keys not None, *commands):
     memset(&raw, 0, sizeof(raw))
     header.key_length = <uint32_t>len(key)
     header.slot = <uint16_t>key_slot(key, len(key))
-    for command in commands:
-        raw.used = 0
-        reply_header(&raw, c"*", len(keys) + 1)
-        append_bulks(&raw, [command.name.encode(), key])
-        header.key_offset = <uint32_t>raw.used - header.key_length - 2
-        append_bulks(&raw, keys[1:])
-        header.id = command.id
-        header.length = <uint32_t>raw.used
-        queue.add(&header, raw.data, 0, 0)      # it changes nothing, whatever its flags say
+    reply_header(&raw, c"*", len(keys) + 1)
+    append_bulks(&raw, [command.name.encode(), key])
+    header.key_offset = <uint32_t>raw.used - header.key_length - 2
+    append_bulks(&raw, keys[1:])
+    header.id = command.id
+    header.length = <uint32_t>raw.used
+    queue.add(&header, raw.data, 0, 0)      # it changes nothing, whatever its flags say
     buffer_free(&raw)
     return queue

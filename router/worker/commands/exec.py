@@ -11,7 +11,7 @@ the watched ones among them:
   (`Inside`). The shards can put back what has run, and do so when this process or one of them dies
   in the middle. What CONFIG SET and its like have changed stays.
 
-A command may need keys that nobody has named (SORT BY), and finds out when it runs. Then all is put
+SORT BY or a script may need keys that nobody has named, and finds out when it runs. Then all is put
 back and let go, and run again with these keys locked, too: nobody waits for a lock in the middle.
 After ROUNDS_MAX times, or where a command can't be run twice, everything is locked.
 
@@ -66,6 +66,10 @@ class UnlockedKeys(Exception):
         self.keys = keys
 
 
+class MoreKeys(Exception):
+    """A script needs what is not locked for it."""
+
+
 class Plan:
     """What the queued commands need to have locked, and in which shards they run."""
 
@@ -80,6 +84,7 @@ class Plan:
         self.watching = set(watched.values())
         self.reads_all = False
         self.alone = False
+        self.has_scripts = False
         self.asks = False  # a command may need keys that it does not name
         self.writes = any(
             command.place in (Place.SHARD, Place.FANOUT) and F.READONLY not in command.flags
@@ -111,7 +116,10 @@ class Plan:
             self.reads_all |= command.name == "CLIENT|TRACKING"  # of which all shards are told
             return None
         if F.NO_MANDATORY_KEYS in command.flags:  # a script, which may need any key
-            self.alone = True
+            declared = [args[at] for at in shards.keys(command, args) or ()]
+            self.keys |= dict.fromkeys(declared, True)
+            self.alone |= not declared
+            self.asks = self.has_scripts = True
             return None
         if F.PUBSUB in command.flags:
             return ANYWHERE
@@ -123,7 +131,7 @@ class Plan:
         for key, alone in locked_alone(args, uses).items():
             self.keys[key] = self.keys.get(key, False) or alone
         if len(args) > 2 and any(not keys.first and not keys.keyword for keys in command.keys):
-            self.asks = shards.count > 1
+            self.asks |= shards.count > 1
             return None
         homes = {shards.of(args[at]) for at, _ in uses}
         return homes.pop() if len(homes) == 1 and command.name not in SPECIAL else None
@@ -150,6 +158,8 @@ async def execute(shards: Shards, exec_args: list[bytes]) -> bytes:
             return await attempt(shards, plan, queued, commands, exec_args)
         except UnlockedKeys as more:
             plan.keys |= dict.fromkeys(more.keys, False)
+        except MoreKeys:
+            break
     plan.alone = True
     return await attempt(shards, plan, queued, commands, exec_args)
 
@@ -167,6 +177,8 @@ async def attempt(
     transaction = shards.transaction(plan.keys)
     if plan.alone or plan.reads_all:
         transaction.lock_shards(range(shards.count), alone=plan.alone)
+    for shard in range(shards.count) if plan.has_scripts else ():
+        transaction.groups.setdefault(shard, {})  # any of them may be asked for a script's text
     transaction.flags |= MULTI
     ends = True
     parts: dict[int, list[list[bytes]]] = {}
@@ -211,7 +223,7 @@ async def attempt(
                 note()
             shown.note_exec(session, [], exec_args)
             return head + b"".join(replies)
-    except UnlockedKeys:
+    except (UnlockedKeys, MoreKeys):
         ends = False
         raise
     finally:
@@ -256,7 +268,7 @@ class Inside(Shards):
         self.homes: dict[tuple[int, bytes], int] = {}  # of keys of open slots, by database and key
 
     def transaction(self, keys: dict[bytes, bool]) -> Transaction:
-        if self.locked is not None and not keys.keys() <= {*self.locked}:
+        if self.locked is not None and any(key not in self.locked for key in keys):
             raise UnlockedKeys(keys.keys() - {*self.locked})
         user = self.session.permissions.number
         return Nested(self.outer, keys, self.database, self.resp, user, self.client, self.of)

@@ -33,6 +33,7 @@ from protocol.run_flags import (
     QUIET,
 )
 from protocol.slots import SLOTS
+from router.worker.commands.large_operands import may_skip_elements, run_beside_largest
 from router.worker.commands.migration import migrate_keys
 from router.worker.transactions.merge import (
     agg_logical_or,
@@ -98,8 +99,17 @@ async def run_over_shards(shards: Shards, command: Command, args: list[bytes]) -
         return merge(command.response, [reply for (reply,) in replies])
     if command.request is Request.MULTI_SHARD and command.name not in TRANSACTIONS:
         return await split(shards, command, args)
-    if not shards.keys(command, args):
+    keys = {args[at] for at in shards.keys(command, args) or ()}
+    if not keys:
         return await shards.run(0, args)  # which finds the words for what is wrong
+    home, *others = set(map(shards.of, keys))
+    if not others and shards.wait is None and command.name in TRANSACTIONS:  # a slot has just moved
+        writes = F.WRITE in command.flags
+        return (await shards.execute({home: [args]}, writes=writes, keys=keys))[home][0]
+    if may_skip_elements(command, args):
+        reply = await run_beside_largest(shards, command, args)
+        if reply is not None:
+            return reply
     return await TRANSACTIONS.get(command.name, at_home)(shards, command, args)
 
 
@@ -313,12 +323,19 @@ async def rename(shards: Shards, command: Command, args: list[bytes]) -> bytes:
     """RENAME and RENAMENX: the value goes to the target's shard, and then from the source's."""
     source, target = args[1:]
     only_new = command.name == "RENAMENX"
+    drop, store = (
+        [b"SHARDIS.DROP", source, b"rename_from"],
+        [b"SHARDIS.STORE", target, b"rename_to"],
+    )
+    if shards.context.coordinator.orders_events:  # the target's shard announces both
+        drop[2] = b""
+        store.append(source)
     at, to = shards.of(source), shards.of(target)
     transaction = shards.transaction({source: True, target: True})
     try:
         answers = await transaction.lock(
             quiet={at: [[b"SHARDIS.LEND", source]], to: [[b"EXISTS", target]]},
-            parts={at: [[b"SHARDIS.DROP", source, b"rename_from"]]},
+            parts={at: [drop]},
         )
         value = answers[at][0]
         if value == NOTHING:
@@ -327,9 +344,7 @@ async def rename(shards: Shards, command: Command, args: list[bytes]) -> bytes:
         if only_new and integer(answers[to][0]):
             return b":0\r\n"
         borrowed = await transaction.bring({source: value}, to)
-        await transaction.commit(
-            {to: [[b"SHARDIS.STORE", target, b"rename_to"]]}, borrowed={to: borrowed}
-        )
+        await transaction.commit({to: [store]}, borrowed={to: borrowed})
         return b":1\r\n" if only_new else OK
     finally:
         transaction.release()
@@ -388,7 +403,7 @@ async def move_element(shards: Shards, command: Command, args: list[bytes]) -> b
 
 
 async def move_member(shards: Shards, command: Command, args: list[bytes]) -> bytes:
-    """SMOVE: the member is added to the target, and then removed from the source. O(1)"""
+    """SMOVE: the member is removed from the source, and then added to the target. O(1)"""
     source, target, member = args[1:]
     at, to = shards.of(source), shards.of(target)
     transaction = shards.transaction({source: True, target: True})
@@ -398,7 +413,7 @@ async def move_member(shards: Shards, command: Command, args: list[bytes]) -> by
                 at: [[b"TYPE", source], [b"SISMEMBER", source, member]],
                 to: [[b"TYPE", target]],
             },
-            parts={at: [[b"SREM", source, member]]},
+            parts={to: [[b"SADD", target, member]]},
         )
         kinds = answers[at][0], answers[to][0]
         if kinds[0] == NO_TYPE:
@@ -410,7 +425,7 @@ async def move_member(shards: Shards, command: Command, args: list[bytes]) -> by
         if not integer(answers[at][1]):
             meet(transaction, shards, [target])
             return b":0\r\n"
-        await transaction.commit({to: [[b"SADD", target, member]]})
+        await transaction.commit({at: [[b"SREM", source, member]]})
         return b":1\r\n"
     finally:
         transaction.release()
@@ -440,16 +455,7 @@ async def try_to_take(
     keys = [args[position] for position in positions]
     transaction = shards.transaction(dict.fromkeys(keys, alone))
     try:
-        looks = {
-            shard: [[b"TYPE", key] for key in group] for shard, group in transaction.groups.items()
-        }
-        answers = await transaction.lock(quiet=looks)
-        kinds = {
-            words[1]: answer
-            for shard, commands in looks.items()
-            for words, answer in zip(commands, answers[shard], strict=True)
-        }
-        there = [at for at, key in enumerate(keys) if kinds[key] != NO_TYPE]
+        there = await lock_candidates(shards, transaction, keys)
         if there and not alone:
             return None
         if not there and wait is not None and not command.keys[0].count_at:
@@ -471,6 +477,35 @@ async def try_to_take(
         return reply
     finally:
         transaction.release()
+
+
+async def lock_candidates(shards: Shards, transaction: Transaction, keys: list[bytes]) -> list[int]:
+    """Lock a pop's keys, at least up to the first that exists; the indexes of those that do.
+
+    A woken client that had to wait for a lock would lose its reservation. So it first tries without
+    the shards whose keys all come after those of the shard that woke it.
+    """
+    groups = transaction.groups
+    looks = {shard: [[b"TYPE", key] for key in group] for shard, group in groups.items()}
+
+    def existing(answers: dict[int, list[bytes]], among: list[bytes]) -> list[int]:
+        kinds = {
+            key: kind
+            for shard, found in answers.items()
+            for key, kind in zip(groups[shard], found, strict=False)
+        }
+        return [at for at, key in enumerate(among) if kinds[key] != NO_TYPE]
+
+    if shards.wait is not None and shards.wait.woken_by in groups:
+        first = keys[: keys.index(next(reversed(groups[shards.wait.woken_by]))) + 1]
+        needed = set(map(shards.of, first))
+        if len(needed) < len(groups):
+            answers = await transaction.lock_more(
+                {shard: [*looks[shard], [b"SHARDIS.PROBE", *groups[shard]]] for shard in needed}
+            )
+            if answers is not None and (there := existing(answers, first)):
+                return there
+    return existing(await transaction.lock(quiet=looks), keys)
 
 
 def with_one_key(

@@ -34,6 +34,7 @@ class Looks:
 
     def __init__(self, args: list[bytes]) -> None:
         self.args = args  # with what they stand for while it waits
+        self.woken_by = None
         self.timeout_ms = -1  # it has found something
 
     def joins(self, keys: Iterable[bytes]) -> bool:

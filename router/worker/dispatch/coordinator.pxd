@@ -142,6 +142,8 @@ cdef struct SlotUse:            # contention between EXECs on one hash slot
 cdef class Coordinator:
     cdef SlotUse *slot_uses             # owned, by hash slot
     cdef uint64_t execs                 # that were checked for contention
+    cdef public bint orders_events      # writes go to the host, which keeps keyspace events in order
+    cdef public uint64_t commands       # cross-shard ones, for INFO; the host adds its own
     cdef public uint32_t unbatched      # so many more EXECs stay here even if they are contended
     cdef Batches batches
     cdef uint8_t *policies              # owned, by command id

@@ -20,6 +20,8 @@ class Coordinator:
     clock: Callable[[], int] | None  # the time in ms; None: the machine's
     incarnation: int  # actors.boot.coordinator
     unbatched: int
+    commands: int
+    orders_events: bool
     open_max: int  # transactions; more clients wait in front of their commands
     part_bytes_max: int  # of what one shard gets; the host sees to larger ones
     reply_bytes_max: int  # of what shards may be expected to answer to all of them

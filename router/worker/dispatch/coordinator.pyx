@@ -301,7 +301,7 @@ cdef class Coordinator:
         cdef Batches batches = self.batches
         cdef Transaction *transaction
         cdef int cut
-        if unlikely(batches.open_slots is not None):
+        if unlikely(batches.open_slots is not None or (self.orders_events and spec.flags & FLAG_WRITE)):
             return HOLD
         if self.policies[spec.id] == POLICY_NONE or (batches.scan.argc - 1) % <uint32_t>spec.key_step:
             return HOLD
@@ -324,11 +324,14 @@ cdef class Coordinator:
             transaction.phase = PHASE_READING
         else:
             self._choose_phase(transaction)
+        self.commands += 1
         return self._begin(session, transaction, <uint32_t>batches.scan.length)
 
     cdef int begin_exec(self, Session session, CommandQueue queue, uint16_t id) except -1:
         cdef Transaction *transaction
         cdef int cut
+        if unlikely(self.orders_events) and queue.flags & FLAG_WRITE:
+            return HOLD
         if not self._may_begin_for(session, POLICY_IN_ORDER, queue.flags & FLAG_PUBSUB):
             return WAIT
         transaction = self._new()
@@ -354,6 +357,7 @@ cdef class Coordinator:
             if transaction.phase == PHASE_LOCKING and self._is_contended(transaction, session):
                 self._give_back(transaction)
                 return HOLD
+        self.commands += queue.count + 2
         return self._begin(session, transaction, <uint32_t>queue.raw.used)
 
     cdef bint _is_contended(self, const Transaction *transaction, Session session) noexcept:

@@ -30,7 +30,7 @@ from protocol.reply import Reply
 from protocol.run_flags import (
     MULTI,
 )
-from router.worker.commands.exec import Inside
+from router.worker.commands.exec import Inside, MoreKeys
 from router.worker.commands.multi_shard import SPECIAL
 from router.worker.transactions.merge import is_null
 from router.worker.transactions.routing import LockedRoute
@@ -50,10 +50,6 @@ REPL_ALL: Final = 3
 INTERPRETERS_MAX: Final = 16  # scripts that run here at once; more wait
 NEEDS_MAX: Final = 10_000  # digests of which it is remembered that they need everything
 IDLE_BYTES_MAX: Final = 32 << 20  # an interpreter with more forgets its scripts when it is done
-
-
-class MoreKeys(Exception):
-    """A script needs what is not locked for it."""
 
 
 class ScriptHost:
@@ -107,6 +103,8 @@ class ScriptHost:
             try:
                 if library:
                     scripts.require_library(library, args[1])
+                if isinstance(shards, Inside) and shards.locked is not None:
+                    return await Attempt(shards, keys, scripts).run(args, how)  # EXEC retries
                 if keys and digest not in self.needs and not isinstance(shards, Inside):
                     try:
                         return await Attempt(shards, keys, scripts).run(args, how)

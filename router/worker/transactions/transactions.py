@@ -419,24 +419,26 @@ class Transaction:
             raise CommandError(answer[0][1:-2])
         self.time_ms = max(self.time_ms, integer(answer[0]))
 
-    async def bring(self, lent: Mapping[bytes, bytes], to: int) -> dict[bytes, bytes]:
+    async def bring(
+        self, lent: Mapping[bytes, bytes], to: int, origin: tuple[int, bytes] | None = None
+    ) -> dict[bytes, bytes]:
         """Bring lent keys, given by LEND's answers, to a participant; the small ones, for `commit`.
 
         Large ones go there now, piece by piece, and others have their turns in between. Raises
         CommandError if a shard is not there any more.
+        origin: the shard and name under which a computed value was lent.
         """
         small = {}
         for key, answer in lent.items():
             if answer.startswith(b":"):
-                await self._bring_large(key, to)
+                await self._bring_large(key, to, *(origin or (self.shard_of(key), key)))
             else:
                 small[key] = bulk(answer)
         return small
 
-    async def _bring_large(self, key: bytes, to: int) -> None:
-        source = self.shard_of(key)
+    async def _bring_large(self, key: bytes, to: int, source: int, name: bytes) -> None:
         while True:
-            (answer,) = await self.hop(source, (PLAIN, [[b"SHARDIS.PIECE", key]]))
+            (answer,) = await self.hop(source, (PLAIN, [[b"SHARDIS.PIECE", name]]))
             piece = bulk(answer)
             if not piece:
                 return

@@ -79,6 +79,7 @@ class Wait:
         self.paused = False
         self.since_ns = 0  # when its client was last blocked
         self.has_turn = False  # a shard has told so, and it has not been tried since
+        self.woken_by: int | None = None  # the shard that told so last
         self.is_put_off = False  # it has no places, and is tried again soon
         self.answer: bytes | None = None  # why it waits no longer
         self.lost = False  # one of the shards
@@ -92,6 +93,8 @@ class Wait:
         self.asked: list[tuple[bytes, asyncio.Future[bool]]] = []  # by CLIENT UNBLOCK
         blocked.waits[self.id] = blocked.waits_by_slot[session.slot] = self
         self.context.coordinator.holders += 1
+        if moves:  # already now: a wake-up overtakes reads that queued behind the first attempt
+            self.context.begin_moving()
 
     @property
     def registered(self) -> bool:
@@ -128,8 +131,6 @@ class Wait:
         self.shards = sorted(groups)
         self.queue = (transaction.database, *keys)
         self.blocked.queues[self.queue] += 1
-        if self.moves:
-            self.context.begin_moving()
         readers = [] if group is None else [b"GROUP", group]
         await transaction.together(
             transaction.hop(shard, (0, [[b"SHARDIS.WAIT", wanted, *readers, b"KEYS", *names]]))
@@ -214,13 +215,12 @@ class Wait:
         """Leave the queues, and any turn."""
         for shard in self.shards:
             self.context.dispatcher.send_turn(shard, self.id, True)
-        if self.moves and self.shards:
-            self.context.end_moving()
         if self.shards:
             self.blocked.queues[self.queue] -= 1
             if not self.blocked.queues[self.queue]:
                 del self.blocked.queues[self.queue]
         self.shards = []
+        self.woken_by = None
         self.paused = self.has_turn = False
 
     def put_off(self) -> None:
@@ -261,6 +261,8 @@ class Wait:
         """It waits no more: leave the queues, and any turn."""
         if self.blocked.waits.pop(self.id, None) is not None:
             self.context.coordinator.holders -= 1
+            if self.moves:
+                self.context.end_moving()
         self.blocked.waits_by_slot.pop(self.session.slot, None)
         if self.timer is not None:
             self.timer.cancel()
@@ -325,6 +327,7 @@ class BlockedClients:
         """Wake the command this shard reserved keys for. If it is gone, release the locks."""
         wait = self.waits.get(id)
         if wait is not None:
+            wait.woken_by = shard if wait.registered else None
             wait.claimed()
             return
         line = self.context.shard_client.open_line(shard, 0, 2)

@@ -7,7 +7,7 @@ that it has made is served after it. Its clock stands still.
 With other shards beside this one, a script may come to need a key that is there, or one that is locked for a
 transaction. Then all it has done is put back (shards/execution/undo/undo), and its worker runs it (router/worker/scripts/scripts).
 
-`rehearse` runs scripts to find out what they call, and puts all of it back (router/worker/scripts/rehearsals).
+`rehearse` executes a batch speculatively and rolls it back (router/worker/batching/rehearsals).
 """
 
 from libc.stdint cimport int32_t, uint8_t, uint16_t, uint32_t, uint64_t
@@ -68,8 +68,8 @@ cdef class ShardScripts(Caller):
     cdef bint _run(self, list arguments, int how, uint8_t resp, Buffer *out) except -1
     cdef int _settle_denials(self, bint ended) except -1
     cdef uint32_t _split(self, const char *raw, size_t n) except 0
-    cdef int _meet_keys(self, bytes headers, bytes raw) except -1
-    cdef uint32_t _run_all(self, bytes headers, bytes raw, uint8_t resp, Buffer *out) except? 0xFFFFFFFF
+    cdef uint32_t _run_all(self, bytes headers, bytes raw, bytes roles, uint8_t resp,
+                           Buffer *out) except? 0xFFFFFFFF
     cdef int _call(self, int32_t id) except -1
     cdef int _call_session(self, int32_t id) except -1
     cdef int _call_router(self, int32_t id) except -1

@@ -40,12 +40,14 @@ class ShardScripts:
         notes: Notes | None = None,
         index: int = 0,
     ) -> None: ...
-    def probe(self, keys: list[bytes]) -> bytes: ...
+    def probe(self, keys: list[bytes], copies: bool) -> bytes: ...
     def rehearse(
         self,
         headers: bytes,
         raw: bytes,
-        undeclared: list[bytes],
+        roles: bytes,
+        flags: dict[bytes, int],
+        explores: bool,
         parcels: list[bytes],
         reply: Reply,
     ) -> None: ...

@@ -7,13 +7,14 @@ from lua.session import ScriptSession
 from persistence.migration.parcel import end_small, unpack, unpack_small
 from protocol.commands import F, Place
 from protocol.errors import INTERNAL_ERROR, CommandError
+from protocol.probes import DONE, IN_EXEC, LACKS_KEYS, NEEDS_LARGE, STANDALONE, UNFIT, UNKNOWN_SCRIPT
 from sessions.cluster.routes import script_error
 from shards.lane.context import NeedKeys
 
 cimport cython
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
 from libc.stdint cimport int32_t, int64_t, uint8_t, uint16_t, uint32_t, uint64_t
-from libc.stdlib cimport calloc, free, malloc, realloc
+from libc.stdlib cimport calloc, free, realloc
 from libc.string cimport memset
 
 from lua.interpreter cimport CALL_DONE, CALL_ENDS, CALL_REFUSED, RUN_ENDED, Caller
@@ -30,36 +31,33 @@ from protocol.reply cimport Reply, reply_error
 from protocol.resp cimport SCAN_COMMAND, Limits, Progress, scan, scan_free, scan_init
 from protocol.slots cimport key_slot
 from protocol.table cimport EXTRACT_MIGRATE, KEYS_DECLARED, KEYS_RANGE, CommandSpec
-from shards.execution.scripts.batched cimport probe_keys, rehearse_command
 from shards.execution.batch.executor cimport Executor
 from shards.execution.state.locks cimport Locks, Ticket
 from shards.execution.batch.parked cimport ParkedRuns, is_untouched
-from shards.execution.scripts.rehearsals cimport REHEARSED_KEYS_MAX, Rehearsal, spent_ns
+from shards.execution.scripts.rehearsals cimport Rehearsal, probe_keys, spent_ns
+from shards.execution.scripts.writes cimport Writes
 from shards.execution.call.runner cimport (
-    CALL_PORT, GUARD_MEMORY, GUARD_SLOTS, GUARD_TRACKING, RAN_BLOB, Call, Runner, owns_slot,
+    CALL_PORT, GUARD_MEMORY, GUARD_SLOTS, RAN_BLOB, Call, Runner, owns_slot,
 )
 from shards.execution.undo.undo cimport Undo
 from shards.execution.batch.waiting cimport Transaction
-from shards.keyspace.keyspace cimport (
-    REMOVED_EXPIRED, Entry, Key, Store, blob_release, store_find, store_hash,
-)
-from shards.keyspace.store cimport store_is_expired, store_prefetch_all, store_remove
 from sessions.cluster.gate cimport NO_SLOT, Gate, gate_serves
+from shards.keyspace.keyspace cimport blob_release, store_hash
 from sessions.stats.feed cimport Feed
 from sessions.core.session cimport Session
 from shards.lane.channels cimport Channels
 from shards.lane.context cimport Context
-from shards.lane.effects cimport AUDIENCE_ALL
+from shards.lane.effects cimport AUDIENCE_ALL, effects_attach, effects_detach
 from shards.lane.handler cimport NATIVE_DONE, NATIVE_ELSEWHERE, Arg, Argv, NativeLane, Shard
 
 cdef enum:
     KEY_INDEXES_MAX = 256       # only the first key is looked for here
     ARGS_KEEP = 4096
-    # What scripts that are rehearsed together may call and reply, and how long they may take. A single one may call
-    # so much, and take longer.
-    REHEARSED_BYTES_MAX = 60 << 10
-    REHEARSED_NS_MAX = 2_000_000
-    KEY_WORD_BYTES_MIN = 6      # of an argument in RESP: $0, and two ends of lines
+    # A batch is cut after the request that exceeds one of these.
+    REHEARSED_BYTES_MAX = 60 << 10      # of writes, or of replies
+    REHEARSED_NS_MAX = 4_000_000
+    CLOCK_EVERY = 16                    # requests
+    REPLIES_BYTES_MAX = 32 << 20        # a request with more is unfit
 
 cdef dict HOW = {
     "EVAL": 0, "EVALSHA": EVALUATE_DIGEST, "FCALL": EVALUATE_FUNCTION,
@@ -70,6 +68,7 @@ cdef dict HOW = {
 cdef uint32_t FLAG_WRITE = F.WRITE
 cdef uint32_t FLAG_ARBITRARY_KEYS = F.TOUCHES_ARBITRARY_KEYS
 cdef uint32_t FLAG_SCRIPT = F.NO_MANDATORY_KEYS
+cdef uint32_t FLAG_BLOCKING = F.BLOCKING
 cdef uint32_t FLAG_PUBSUB = F.PUBSUB
 cdef uint32_t NO_WRITES = ScriptFlags.NO_WRITES
 cdef uint8_t PLACE_SHARD = Place.SHARD.value
@@ -178,47 +177,43 @@ cdef class ShardScripts(Caller):
         free(args)
         return ended
 
-    def probe(self, list keys not None):
-        """See SHARDIS.PROBE."""
-        return probe_keys(self.runner, self.parked.serving, keys)
+    def probe(self, list keys not None, bint copies):
+        """See SHARDIS.PROBE and SHARDIS.COPIES."""
+        return probe_keys(self.runner, self.parked.serving, keys, copies)
 
-    def rehearse(self, bytes headers not None, bytes raw not None, list undeclared not None,
-                 list parcels not None, Reply reply not None):
-        """Run scripts one after another, with other shards' keys; put back all that they have done.
-
-        See SHARDIS.REHEARSE. All keys that are ours are locked for the transaction that runs.
-        """
+    def rehearse(self, bytes headers not None, bytes raw not None, bytes roles not None,
+                 dict flags not None, bint explores, list parcels not None, Reply reply not None):
+        """Run a batch with copies of other shards' keys, and roll it back; see SHARDIS.REHEARSE."""
         cdef Runner runner = self.runner
         cdef Context context = runner.context
         cdef int database = context.database
-        cdef Rehearsal rehearsal
+        cdef Rehearsal rehearsal = Rehearsal(
+            runner, self.parked.locks, (<Transaction>context.transaction).ticket, flags, explores)
+        cdef Writes writes = rehearsal.writes
         cdef Buffer replies
         cdef uint32_t ran = 0
-        cdef list lent = []
+        cdef list lent = [], large = []
         cdef dict aside = {}
-        # Who listens would hear of everything twice.
-        if runner.guards & GUARD_TRACKING or (context.feed is not None and (<Feed>context.feed).on):
-            reply.array(0)
-            return
-        self._meet_keys(headers, raw)
-        for key in undeclared:
-            context.meet(key)
         memset(&replies, 0, sizeof(replies))
-        rehearsal = Rehearsal(runner, (<Transaction>context.transaction).ticket, database)
         counts = runner.counts()
+        self.is_unknown = False
         try:
             for some in parcels:
-                lent += unpack_small(context, some, rehearsal.large, aside)
+                lent += unpack_small(context, some, large, aside)
+            rehearsal.large.update(large)
             runner.lend(lent)
             self.published = self.parked.answers.channels.mark()
             self.undo.begin()
+            effects_attach(runner.shard.store, &writes.consumer)
             self.rehearsal = rehearsal
             if self.accounts is not None:
                 self.accounts.denials.hold()
             try:
-                ran = self._run_all(headers, raw, <uint8_t>reply.resp, &replies)
+                if context.feed is None or not (<Feed>context.feed).on:     # MONITOR would see retries
+                    ran = self._run_all(headers, raw, roles, <uint8_t>reply.resp, &replies)
             finally:
                 self.rehearsal = None
+                effects_detach(runner.shard.store, &writes.consumer)
                 self._settle_denials(rehearsal.lacking)
                 self._end_counting(True)    # of one that has not come to its end
                 self.undo.put_back()
@@ -226,27 +221,34 @@ cdef class ShardScripts(Caller):
                 self.parked.serving.take_notes()
         finally:
             context.database = database
+            now_ms, runner.shard.store.now_ms = runner.shard.store.now_ms, 0    # copies do not expire
             used = [end_small(context, some) for some in parcels]
+            for key in rehearsal.guessed:
+                context.clear(key)
+            runner.shard.store.now_ms = now_ms
             for key, parcel in aside.items():
                 unpack(context, key, parcel)
             runner.end_loan()
             answers = PyBytes_FromStringAndSize(replies.data, replies.used)
             buffer_free(&replies)
+        if ran and not rehearsal.lacking:
+            reply.array(6)
+            reply.integer(DONE)
+            reply.bulk(answers)
+            reply.bulk(PyBytes_FromStringAndSize(writes.headers.data, writes.headers.used))
+            reply.bulk(PyBytes_FromStringAndSize(writes.raw.data, writes.raw.used))
+            reply.bulks(used)
+            reply.bulks(rehearsal.blocked)
+            return
+        runner.take_back_counts(counts)
+        reply.array(2)
         if rehearsal.lacking:
-            runner.take_back_counts(counts)
-            reply.array(2)
-            reply.integer(0)
+            reply.integer(LACKS_KEYS)
             reply.bulks(list(rehearsal.lacking))
-            return
-        if ran == 0:
-            reply.array(1)
-            reply.integer(2 if rehearsal.needs_large else self.is_unknown)
-            return
-        reply.array(4)
-        reply.bulk(answers)
-        reply.bulk(PyBytes_FromStringAndSize(rehearsal.headers.data, rehearsal.headers.used))
-        reply.bulk(PyBytes_FromStringAndSize(rehearsal.raw.data, rehearsal.raw.used))
-        reply.bulks(used)
+        else:
+            reply.integer(
+                NEEDS_LARGE if rehearsal.needed is not None else UNKNOWN_SCRIPT if self.is_unknown else UNFIT)
+            reply.bulk_or_null(rehearsal.needed)
 
     cdef int _settle_denials(self, bint ended) except -1:
         """Note whatever users were denied; not if it is tried again: `ended`."""
@@ -276,61 +278,23 @@ cdef class ShardScripts(Caller):
             self.words[i].length = self.scan.spans[i].length
         return self.scan.argc
 
-    cdef int _meet_keys(self, bytes headers, bytes raw) except -1:
-        """Remove those of our keys that have expired: that is not put back. O(keys)"""
-        cdef Runner runner = self.runner
-        cdef const CommandHeader *header = <const CommandHeader *>PyBytes_AS_STRING(headers)
-        cdef const char *data = PyBytes_AS_STRING(raw)
-        cdef uint32_t indexes[REHEARSED_KEYS_MAX]
-        cdef const Arg *arg
-        cdef Entry *entry
-        cdef Key *keys
-        cdef Key *key
-        cdef Store *store = runner.shard.store
-        cdef uint32_t i, argc, count = 0
-        cdef int32_t j
-        keys = <Key *>malloc((PyBytes_GET_SIZE(raw) // KEY_WORD_BYTES_MIN + 1) * sizeof(Key))
-        if keys == NULL:
-            raise MemoryError
-        for i in range(<uint32_t>(PyBytes_GET_SIZE(headers) // sizeof(CommandHeader))):
-            argc = self._split(data, header[i].length)
-            for j in range(runner.table.key_indexes(
-                    header[i].id, data, self.scan.spans, argc, indexes, REHEARSED_KEYS_MAX)):
-                arg = &self.words[indexes[j]]
-                key = &keys[count]
-                key.slot = key_slot(arg.data, arg.length)
-                if not owns_slot(runner, key.slot):
-                    continue
-                key.data = arg.data
-                key.length = arg.length
-                key.hash = store_hash(store, arg.data, arg.length)
-                key.database = store.physical[runner.shard.database]
-                count += 1
-            data += header[i].length
-        store_prefetch_all(store, keys, count)
-        for i in range(count):
-            entry = store_find(store, &keys[i])
-            if entry != NULL and store_is_expired(store, entry):
-                store_remove(store, &keys[i], entry, REMOVED_EXPIRED)
-        free(keys)
-        return 0
-
-    cdef uint32_t _run_all(self, bytes headers, bytes raw, uint8_t resp, Buffer *out) except? 0xFFFFFFFF:
-        """How many have run: the next one can't be rehearsed (if it is the first), or may be another time.
-
-        Unless some lack keys.
-        """
+    cdef uint32_t _run_all(self, bytes headers, bytes raw, bytes roles, uint8_t resp,
+                           Buffer *out) except? 0xFFFFFFFF:
+        """Run requests (a command, script or EXEC each) until the batch is cut; return how many."""
         cdef Rehearsal rehearsal = self.rehearsal
+        cdef Writes writes = rehearsal.writes
         cdef Runner runner = self.runner
         cdef const CommandHeader *header = <const CommandHeader *>PyBytes_AS_STRING(headers)
         cdef const char *data = PyBytes_AS_STRING(raw)
+        cdef const char *role = PyBytes_AS_STRING(roles)
+        cdef char in_exec = IN_EXEC, standalone = STANDALONE
         cdef int64_t first_ns = spent_ns()
-        cdef size_t start, headers_used, raw_used
-        cdef uint64_t hits, misses
-        cdef uint32_t i, count = <uint32_t>(PyBytes_GET_SIZE(headers) // sizeof(CommandHeader))
-        cdef uint32_t ran = count
+        cdef size_t start, out_used = 0, headers_used = 0, raw_used = 0
+        cdef uint64_t hits = runner.shard.store.hits, misses = runner.shard.store.misses, changes
+        cdef uint32_t i, ran = 0
+        cdef list counted = []      # errors of scripts, which their worker counts
         cdef Call call
-        cdef bint ended
+        cdef bint fits
         runner.begun = ticks()
         memset(&call, 0, sizeof(call))
         call.tracker = runner.tracker
@@ -339,45 +303,45 @@ cdef class ShardScripts(Caller):
         call.user = runner.user
         call.client_id = self.parked.answers.run.client_id
         call.resp = resp
-        rehearsal.began_ns = first_ns
         held = [] if self.accounts is None else self.accounts.denials.held
-        for i in range(count):
-            denials = len(held)
+        denials = len(held)
+        for i in range(<uint32_t>PyBytes_GET_SIZE(roles)):
             start = out.used
-            headers_used = rehearsal.headers.used
-            raw_used = rehearsal.raw.used
-            hits = runner.shard.store.hits
-            misses = runner.shard.store.misses
+            changes = runner.shard.store.changes
             call.id = header[i].id
             call.argv.argc = self._split(data, header[i].length)
             call.argv.args = self.words
-            self.is_unknown = False
+            rehearsal.began_ns = rehearsal.progress = 0
             if runner.table.specs[call.id].flags & FLAG_SCRIPT:
-                ended = self.evaluate(&call, self.how[call.id], out) == NATIVE_ELSEWHERE
+                fits = self.evaluate(&call, self.how[call.id], out) != NATIVE_ELSEWHERE
             else:
-                ended = not rehearse_command(rehearsal, &call, &header[i], data, out)
+                fits = rehearsal.run(&call, &header[i], data, out)
             data += header[i].length
-            if ended or rehearsal.raw.used > REHEARSED_BYTES_MAX:
-                self._end_counting(True)
-                rehearsal.headers.used = headers_used
-                rehearsal.raw.used = raw_used
-                out.used = start
-                runner.shard.store.hits = hits
-                runner.shard.store.misses = misses
-                del held[denials:]
-                if not rehearsal.lacking:
-                    return i
-                ran = min(ran, i)       # it will run again; those after it say what they lack
-                continue
-            self._end_counting(False)
-            if runner.shard.counted:            # its worker counts that error, with the script
+            if runner.shard.counted:
                 runner.shard.counted = False
-                line = PyBytes_FromStringAndSize(out.data + start, out.used - start).partition(b"\r")[0]
-                self._take_back_error(line[1:].partition(b" ")[0])
-            rehearsal.began_ns = spent_ns()
-            if (rehearsal.raw.used > REHEARSED_BYTES_MAX // 2 or out.used > REHEARSED_BYTES_MAX
-                    or rehearsal.began_ns - first_ns > REHEARSED_NS_MAX):
-                return min(ran, i + 1)
+                counted.append(out.data[start + 1:out.used].partition(b"\r")[0].partition(b" ")[0])
+            if not rehearsal.lacking and (not fits or out.used > REPLIES_BYTES_MAX):
+                writes.headers.used, writes.raw.used, out.used = headers_used, raw_used, out_used
+                runner.shard.store.hits, runner.shard.store.misses = hits, misses
+                del held[denials:]
+                break
+            if role[i] == in_exec and out.used <= REPLIES_BYTES_MAX:
+                continue
+            if (fits and role[i] == standalone and runner.table.specs[call.id].flags & FLAG_BLOCKING
+                    and runner.shard.store.changes == changes and out.data[start] != c"-"):
+                out.used = start
+                rehearsal.blocked.append(b"%d" % i)
+            ran += 1
+            self._end_counting(False)
+            while counted:
+                self._take_back_error(counted.pop())
+            headers_used, raw_used, out_used = writes.headers.used, writes.raw.used, out.used
+            hits, misses, denials = runner.shard.store.hits, runner.shard.store.misses, len(held)
+            # Blocked clients are served when the locks are released, before the next request.
+            if writes.wakes or max(raw_used, out_used) > REHEARSED_BYTES_MAX:
+                break
+            if (rehearsal.began_ns or ran % CLOCK_EVERY == 0) and spent_ns() - first_ns > REHEARSED_NS_MAX:
+                break
         return ran
 
     cdef int evaluate(self, const Call *outer, int how, Buffer *out) noexcept:
@@ -535,11 +499,9 @@ cdef class ShardScripts(Caller):
             call.argv.key.slot = key_slot(self.args[first].data, self.args[first].length)
             call.argv.key.hash = store_hash(
                 runner.shard.store, self.args[first].data, self.args[first].length)
-            if unlikely(runner.guards) and (
+            if unlikely(runner.guards) and self.rehearsal is None and (
                     runner.is_foreign(call.argv.key.data, call.argv.key.length, call.argv.key.slot)
                     or runner.foreign(call)):
-                if self.rehearsal is not None:
-                    self.rehearsal.note_lacking(call)
                 return self._call_elsewhere()
             if unlikely(call.flags & CALL_PORT) and self._leaves_slot(call):
                 return CALL_REFUSED
@@ -555,7 +517,7 @@ cdef class ShardScripts(Caller):
                 if self._leaves_slot(call):
                     return CALL_REFUSED
         if unlikely(self.rehearsal is not None):
-            if not self.rehearsal.admits(spec, call, m.replication == AUDIENCE_ALL):
+            if m.replication != AUDIENCE_ALL or not self.rehearsal.admits(call):
                 return CALL_ENDS
         elif unlikely(self.may_move):
             if self._is_locked(spec, call):
@@ -580,14 +542,14 @@ cdef class ShardScripts(Caller):
             self._count_call(id)
             if unlikely(m.reply.data[0] == c"-"):
                 self._count_failure(id, &m.reply)
-        if unlikely(self.rehearsal is not None):
-            self.rehearsal.note(spec, call, &m.reply)
+        if unlikely(self.rehearsal is not None) and not self.rehearsal.note(call, m.reply.data, m.reply.used):
+            return CALL_ENDS
         if unlikely(self.feed is not None):
             self._note(id)
         return CALL_DONE
 
     cdef bint interrupt(self, Machine *m) noexcept:
-        return (self.rehearsal is not None and self.rehearsal.is_slow()) or self.is_killed(m)
+        return (self.rehearsal is not None and self.rehearsal.is_slow(self.busy_ms)) or self.is_killed(m)
 
     cdef int _call_elsewhere(self) except -1:
         """A key is another shard's: the worker runs the whole script, or there is an error."""

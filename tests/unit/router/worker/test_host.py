@@ -25,7 +25,7 @@ class PlayedHost(Host):
     def __init__(self) -> None:
         self.virtual = VirtualLoop()  # type: ignore[abstract]
         super().__init__(TABLE, 3, {"databases": 16}, self.virtual)
-        self.runners.clear()  # batches are tested in tests/sim/test_batching.py
+        self.rehearsals.commands.clear()  # batches are tested in tests/sim/test_batching.py
         self.played: dict[int, Shard] = {}
         self.version = 0
         self.topology({0: 1, 1: 1, 2: 1})

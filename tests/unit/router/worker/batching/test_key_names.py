@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from router.worker.scripts.key_names import LESSONS_MAX, TEMPLATES_MAX, Wanted, template_of
+from router.worker.batching.key_names import LESSONS_MAX, TEMPLATES_MAX, Wanted, template_of
 
 HEAD = [b"EVAL", b"script", b"1"]
 
@@ -32,23 +32,16 @@ def test_what_was_needed_twice_is_expected() -> None:
     for number in (1, 2):
         assert not wanted.keys([*HEAD, b"job:30"])
         words = [*HEAD, b"job:%d0" % number]
-        wanted.learn(words, [[b"job:%d0:lock" % number], [b"next:%d:lock" % number]])
+        wanted.learn(words, [b"job:%d0:lock" % number, b"next:%d:lock" % number])
     assert wanted.keys([*HEAD, b"job:30"]) == [b"job:30:lock"]
     assert wanted.keys(HEAD) == []
-
-
-def test_what_follows_from_a_name_that_was_read_is_expected_with_it() -> None:
-    wanted = Wanted()
-    for number in (7, 8):
-        wanted.learn(HEAD, [[b"job:%d:lock" % number, b"x"], [b"job:%d" % number, b"job:1"]])
-    assert wanted.following([b"job:9:lock", b"other"]) == [b"job:9"]
 
 
 def test_a_script_whose_keys_have_no_order_is_not_learnt_for_ever() -> None:
     wanted = Wanted()
     names = [bytes([97 + number]) * 3 for number in range(TEMPLATES_MAX + 1)]
     for _ in range(LESSONS_MAX + 1):
-        wanted.learn(HEAD, [names])
+        wanted.learn(HEAD, names)
     assert wanted.keys(HEAD) == []
     assert wanted.lessons == LESSONS_MAX
 
@@ -56,5 +49,5 @@ def test_a_script_whose_keys_have_no_order_is_not_learnt_for_ever() -> None:
 def test_of_calls_that_ran_together_a_name_counts_by_the_words_of_its_call() -> None:
     wanted = Wanted()
     for _ in range(3):
-        wanted.learn([*HEAD, b"cart:alice"], [[b"cart:alice:lock", b"cart:bob:lock"]], alone=False)
+        wanted.learn([*HEAD, b"cart:alice"], [b"cart:alice:lock", b"cart:bob:lock"], alone=False)
     assert wanted.keys([*HEAD, b"cart:eve"]) == [b"cart:eve:lock"]

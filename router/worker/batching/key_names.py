@@ -1,10 +1,8 @@
 """Which keys a script will need that it has not declared: `Wanted`.
 
 Their names follow from the script's words, as in `KEYS[1] .. ':lock'`, or from what it reads, as
-in `'job:' .. redis.call('LPOP', KEYS[1])`. What scripts have needed before is remembered as
-
-    templates   constant text and the words of the call, by number
-    followers   endings of names: where job:7 was needed, job:7:lock was as well
+in `'job:' .. redis.call('LPOP', KEYS[1])`. Those of the first kind are remembered as templates:
+constant text and the words of the call, by number.
 
 A guess costs a lock that may not be needed, a missing one costs another rehearsal. So a name
 counts once it has been needed twice, and not if its constant parts have digits: those hardly ever
@@ -13,8 +11,7 @@ are constant.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Sequence
-from itertools import pairwise
+from collections.abc import Sequence
 from typing import Final
 
 Template = tuple[int | bytes, ...]
@@ -35,30 +32,22 @@ class Wanted:
 
     def __init__(self) -> None:
         self.templates: dict[Template, int] = {}  # how often each was found
-        self.followers: dict[tuple[bytes, bytes], int] = {}
         self.lessons = 0
 
-    def learn(
-        self, words: Sequence[bytes], rounds: Sequence[Collection[bytes]], *, alone: bool = True
-    ) -> None:
-        """A call with these words has needed these keys, which were found out one after another.
+    def learn(self, words: Sequence[bytes], keys: Sequence[bytes], *, alone: bool = True) -> None:
+        """A call with these words has needed these keys.
 
         Unless it ran alone, some may be of other calls: those without any of its words say nothing.
         """
         if self.lessons == LESSONS_MAX:
             return
         self.lessons += 1
-        for keys in rounds:
-            for key in list(keys)[:KEYS_MAX]:
-                template = template_of(key, words)
-                if template is not None and (alone or has_word(template)):
-                    self.templates[template] = self.templates.get(template, 0) + 1
-        for before, after in pairwise(rounds):
-            for pair in {*endings(list(before)[:KEYS_MAX], list(after)[:KEYS_MAX])}:
-                self.followers[pair] = self.followers.get(pair, 0) + 1
-        if len(self.templates) > TEMPLATES_MAX or len(self.followers) > TEMPLATES_MAX:
+        for key in keys[:KEYS_MAX]:
+            template = template_of(key, words)
+            if template is not None and (alone or has_word(template)):
+                self.templates[template] = self.templates.get(template, 0) + 1
+        if len(self.templates) > TEMPLATES_MAX:
             self.templates.clear()
-            self.followers.clear()
 
     def keys(self, words: Sequence[bytes]) -> list[bytes]:
         """What a call with these words is expected to need."""
@@ -66,15 +55,6 @@ class Wanted:
             b"".join(words[part] if isinstance(part, int) else part for part in template)
             for template, count in self.templates.items()
             if count > 1 and all(part < len(words) for part in template if isinstance(part, int))
-        ]
-
-    def following(self, keys: Iterable[bytes]) -> list[bytes]:
-        """What is expected to be needed where these keys were."""
-        return [
-            key[: len(key) - len(ending)] + other
-            for key in keys
-            for (ending, other), count in self.followers.items()
-            if count > 1 and key.endswith(ending)
         ]
 
 
@@ -106,15 +86,3 @@ def template_of(key: bytes, words: Sequence[bytes]) -> Template | None:
 
 def has_word(template: Template) -> bool:
     return any(isinstance(part, int) for part in template)
-
-
-def endings(before: Iterable[bytes], after: Sequence[bytes]) -> Iterable[tuple[bytes, bytes]]:
-    """Of names that begin alike, how each goes on; without digits, which tell two things apart."""
-    for first in before:
-        for second in after:
-            shorter = min(len(first), len(second))
-            alike = (a == b for a, b in zip(first, second, strict=False))
-            length = next((at for at, same in enumerate(alike) if not same), shorter)
-            pair = first[length:], second[length:]
-            if length and DIGITS.isdisjoint(pair[0] + pair[1]):
-                yield pair

@@ -1,0 +1,34 @@
+"""Turns speculatively executed commands into writes that each touch a single shard.
+
+    all keys in one shard       the command itself
+    DEL, MSET, pops and moves   an equivalent command per key
+    anything else               the new value of each changed key
+    a key found expired         a lookup, which expires it on its shard too
+
+While keyspace events have subscribers, the writes are applied silently. One shard publishes the
+events that the handlers raised instead, so they arrive in Redis's order.
+"""
+
+from libc.stdint cimport uint16_t, uint32_t, uint64_t
+
+from protocol.buffer cimport Buffer
+from shards.execution.call.runner cimport Call, Runner
+from shards.lane.effects cimport Consumer
+
+cdef class Writes:
+    cdef Runner runner
+    cdef Consumer consumer              # attached by the owner; it fills `events`
+    cdef Buffer events                  # of the running command
+    cdef Buffer headers                 # a CommandHeader per write
+    cdef Buffer raw                     # the writes in RESP
+    cdef uint16_t home_slot             # routes messages to this shard
+    cdef uint32_t announced             # EventClass bits to publish; 0: the writes publish their own
+    cdef set awaited                    # keys that clients are blocked on
+    cdef bint wakes                     # one of them has changed
+    cdef uint64_t hits                  # the store's counters before the running command
+    cdef uint64_t misses
+
+    # Before each command. local: its keys are in one shard. False: it cannot be translated.
+    cdef bint begin(self, const Call *call, bint local) except -1
+    # After it. False: its result is too large to send.
+    cdef bint end(self, const Call *call, bint local, const char *reply, size_t n) except -1

@@ -1,0 +1,217 @@
+"""The writes of a rehearsal; see writes.pxd."""
+
+from persistence.migration.parcel import pack
+from protocol.commands import F
+from protocol.probes import FILTERS
+from protocol.replies import elements
+
+cimport cython
+from cpython.bytes cimport PyBytes_FromStringAndSize
+from libc.stdint cimport int64_t, uint16_t, uint32_t
+from libc.string cimport memset
+
+from persistence.migration.parcel cimport parcel_is_large
+from protocol.buffer cimport Buffer, buffer_append, buffer_free
+from protocol.envelope cimport CommandHeader
+from protocol.native cimport likely, unlikely
+from protocol.reply cimport reply_bulk, reply_header
+from protocol.slots cimport key_slot
+from sessions.buffers.queue cimport split_command
+from shards.execution.call.runner cimport Call, Runner
+from shards.keyspace.keyspace cimport Entry, Key, Store, store_find
+from shards.keyspace.store cimport LISTEN_CHANGED, LISTEN_LENT
+from shards.lane.effects cimport event_class, event_name
+from shards.lane.events cimport CLASS_EVICTED, CLASS_EXPIRED, EVENT_EXPIRED, EVENT_KEY_MISS, Event
+from shards.lane.keyspace_events cimport KeyspaceEvents
+
+cdef uint32_t FLAG_WRITE = F.WRITE
+cdef frozenset POPS = frozenset({
+    "BLPOP", "BRPOP", "BZPOPMIN", "BZPOPMAX", "LMPOP", "BLMPOP", "ZMPOP", "BZMPOP"})
+cdef frozenset MOVES = frozenset({"LMOVE", "BLMOVE", "RPOPLPUSH", "BRPOPLPUSH"})
+cdef frozenset SPLIT = POPS | MOVES | {"DEL", "UNLINK", "MSET", "SMOVE", "SPOP"}
+
+
+cdef packed struct Raised:      # an event, followed by its key
+    Event event
+    int64_t changes
+    size_t length
+
+
+cdef void on_changed(void *events, Store *store, const Key *key, Event event,
+                     int64_t count) noexcept nogil:
+    cdef Raised raised
+    raised.event = event
+    raised.changes = count
+    raised.length = key.length
+    buffer_append(<Buffer *>events, &raised, sizeof(raised))
+    buffer_append(<Buffer *>events, key.data, key.length)
+
+
+@cython.final
+cdef class Writes:
+    def __cinit__(self, Runner runner not None, uint16_t home_slot):
+        cdef KeyspaceEvents events = runner.context.keyspace_events
+        self.runner = runner
+        self.home_slot = home_slot
+        self.awaited = set()
+        self.consumer.owner = &self.events
+        self.consumer.wants = LISTEN_CHANGED | LISTEN_LENT
+        self.consumer.changed = on_changed
+        if events.attached and events.hook.classes & ~<uint32_t>(CLASS_EXPIRED | CLASS_EVICTED):
+            self.announced = events.hook.classes
+
+    def __dealloc__(self):
+        buffer_free(&self.events)
+        buffer_free(&self.headers)
+        buffer_free(&self.raw)
+
+    cdef bint begin(self, const Call *call, bint local) except -1:
+        self.events.used = 0
+        self.hits = self.runner.shard.store.hits
+        self.misses = self.runner.shard.store.misses
+        if likely(local) or not self.runner.table.specs[call.id].flags & FLAG_WRITE:
+            return True
+        name = self.runner.table.table.by_id[call.id].name
+        if name in SPLIT or name in FILTERS:
+            return True
+        args = split_command(call.argv.raw)
+        return name != "XREADGROUP" and not any_large(
+            self, [args[at] for at in self.runner.table.keys(call.id, args)], call.database)
+
+    cdef bint end(self, const Call *call, bint local, const char *reply, size_t n) except -1:
+        cdef Runner runner = self.runner
+        cdef bint writes = runner.table.specs[call.id].flags & FLAG_WRITE or not call.keyed
+        cdef dict changed = take_events(self)
+        if not changed and (not writes or not local or reply[0] == c"-"):
+            return True
+        command = runner.table.table.by_id[call.id]
+        name = command.name
+        if likely(local and name != "SPOP"):
+            runner.shard.store.hits = self.hits     # the lookups count where it is repeated
+            runner.shard.store.misses = self.misses
+            repeat(self, call)
+        elif name not in SPLIT:
+            if any_large(self, list(changed), call.database):
+                return False
+            for key, count in changed.items():
+                parcel = pack(runner.context, key, call.database)
+                add(self, [b"SHARDIS.PUT", key, parcel, b"%d" % count], 1)
+        elif changed:
+            split(self, command, split_command(call.argv.raw), list(changed), reply[:n])
+        return True
+
+
+cdef dict take_events(Writes writes):
+    """Add the last command's expiries and events; return its number of changes per key."""
+    cdef const Raised *raised
+    cdef size_t at = 0
+    cdef dict changed = {}
+    cdef uint16_t slot = writes.home_slot
+    cdef bytes key
+    while at < writes.events.used:
+        raised = <const Raised *>(writes.events.data + at)
+        at += sizeof(Raised) + raised.length
+        key = PyBytes_FromStringAndSize(<const char *>(raised + 1), raised.length)
+        if raised.event == EVENT_EXPIRED:
+            add(writes, [b"SHARDIS.MEET", key], 1)
+        elif raised.event != EVENT_KEY_MISS:
+            changed[key] = changed.get(key, 0) + raised.changes
+            writes.wakes |= key in writes.awaited
+        if unlikely(writes.announced & event_class(raised.event)):
+            if writes.runner.context.settings.cluster_enabled:
+                slot = <uint16_t>key_slot(key, len(key))    # a shard port announces its own keys
+            append(writes, [b"SHARDIS.ANNOUNCE", key, <bytes>event_name(raised.event)], 0, slot)
+    return changed
+
+
+cdef bint any_large(Writes writes, list keys, uint32_t database) except -1:
+    cdef Store *store = writes.runner.shard.store
+    cdef Entry *entry
+    cdef Key key
+    for name in keys:
+        key = writes.runner.keyspace.key(name, database)
+        entry = store_find(store, &key)
+        if entry != NULL and parcel_is_large(store, entry):
+            return True
+    return False
+
+
+cdef int split(Writes writes, command, list args, list changed, bytes reply) except -1:
+    """Add the equivalent of a command in SPLIT that has changed these keys."""
+    cdef str name = command.name
+    cdef Py_ssize_t at
+    if name in MOVES:
+        source, target = (b"RIGHT", b"LEFT") if name.endswith("RPOPLPUSH") else args[3:5]
+        add(writes, [target[:1].upper() + b"PUSH", args[2], payload(reply)], 1)
+        add(writes, [b"SHARDIS.POP", args[1], source.upper()], 1)
+    elif name in POPS:
+        at = command.keys[0].count_at
+        if at:
+            add(writes, [*args[:at], b"1", changed[0], *args[at + 1 + int(args[at]):]], at + 1)
+        else:
+            add(writes, [args[0], changed[0], args[len(args) - 1]], 1)
+    elif name == "SMOVE":
+        add(writes, [b"SREM", args[1], args[3]], 1)
+        add(writes, [b"SADD", args[2], args[3]], 1)
+    elif name == "SPOP":
+        popped = [reply] if len(args) == 2 else elements(b"*" + reply[1:])
+        add(writes, [b"SREM", args[1], *[payload(member) for member in popped]], 1)
+    elif name == "MSET":
+        for at in range(1, len(args), 2):
+            add(writes, [args[0], args[at], args[at + 1]], 1)
+    else:
+        for key in changed:
+            add(writes, [args[0], key], 1)
+    return 0
+
+
+cdef bytes payload(bytes bulk):
+    return bulk[bulk.index(b"\n") + 1:len(bulk) - 2]
+
+
+cdef int repeat(Writes writes, const Call *call) except -1:
+    """Add a command as it was called."""
+    cdef CommandHeader header
+    memset(&header, 0, sizeof(header))
+    header.length = <uint32_t>call.argv.raw_length
+    header.id = call.id
+    header.slot = writes.home_slot
+    if call.keyed:
+        header.key_offset = <uint32_t>(call.argv.key.data - call.argv.raw)
+        header.key_length = <uint32_t>call.argv.key.length
+        header.slot = <uint16_t>call.argv.key.slot
+        if unlikely(writes.announced):
+            return append(
+                writes, [b"SHARDIS.SILENT", *split_command(call.argv.raw)], 0, header.slot)
+    buffer_append(&writes.headers, &header, sizeof(header))
+    buffer_append(&writes.raw, call.argv.raw, call.argv.raw_length)
+    return 0
+
+
+cdef int add(Writes writes, list args, Py_ssize_t key_at) except -1:
+    """Add a command whose only key is the argument `key_at`."""
+    cdef bytes key = args[key_at]
+    cdef uint16_t slot = <uint16_t>key_slot(key, len(key))
+    if unlikely(writes.announced):
+        return append(writes, [b"SHARDIS.SILENT", *args], 0, slot)
+    return append(writes, args, key_at, slot)
+
+
+cdef int append(Writes writes, list args, Py_ssize_t key_at, uint16_t slot) except -1:
+    """Encode a command for the owner of a slot. key_at is 0 if it declares no key."""
+    cdef CommandHeader header
+    cdef size_t start = writes.raw.used
+    cdef Py_ssize_t i
+    cdef bytes arg
+    memset(&header, 0, sizeof(header))
+    reply_header(&writes.raw, c"*", len(args))
+    for i, arg in enumerate(args):
+        reply_bulk(&writes.raw, arg, len(arg))
+        if key_at and i == key_at:
+            header.key_length = <uint32_t>len(arg)
+            header.key_offset = <uint32_t>(writes.raw.used - start) - header.key_length - 2
+    header.slot = slot
+    header.id = <uint16_t>writes.runner.table.lookup_list(args)
+    header.length = <uint32_t>(writes.raw.used - start)
+    buffer_append(&writes.headers, &header, sizeof(header))
+    return 0

@@ -1,0 +1,84 @@
+"""Keyspace events of cross-shard requests, and their order, against Redis's."""
+
+from __future__ import annotations
+
+import shlex
+
+import pytest
+
+from tests.support.resp_client import parse
+from tests.support.servers import Configuration
+
+# With four shards, a, b, c and d are each on their own.
+LINES = """
+MSET a 1 b 2 c 3 d 4 {a}2 5
+DEL d a b none c {a}2
+MSETNX c 1 a 2 b 3
+RENAME a b
+RENAMENX b d
+COPY d a
+COPY c a REPLACE
+BITOP OR b a none c
+UNLINK a b c d
+RPUSH a 1 2 3
+LMOVE a b LEFT RIGHT
+RPOPLPUSH b c
+LMPOP 3 b c a LEFT
+BRPOP b a 1
+BLMOVE a d LEFT LEFT 1
+SORT d STORE a
+DEL d a
+SADD a x
+SMOVE a b x
+SUNIONSTORE c a b d
+SUNIONSTORE c b
+SINTER d a b
+SINTERSTORE c a b
+ZUNIONSTORE d 2 a b
+ZRANGESTORE a d 0 -1
+ZMPOP 2 c a MIN
+SPOP b
+PFADD a x
+PFMERGE c b a
+"""
+COMMANDS = [shlex.split(line) for line in LINES.strip().splitlines()]
+BATCHABLE = [args for args in COMMANDS if args[0] != "SORT"]
+SCRIPT = "\n".join(f"redis.call{tuple(args)} redis.call('PUBLISH', 'x', 1)" for args in BATCHABLE)
+MEMBERS = [b"%0400d" % n for n in range(400)]
+CASES = {
+    "commands": COMMANDS,
+    "exec": [["WATCH", "b"], ["MULTI"], *BATCHABLE, ["EXEC"]],
+    "independent exec": [["MULTI"], *(["INCR", key] for key in "abcdcba"), ["EXEC"]],
+    "script": [["EVAL", SCRIPT, 4, *"abcd"]],
+    "undeclared keys": [["EVAL", SCRIPT, 0]],
+    "large values": [
+        *(["SADD", key, *MEMBERS] for key in "ab"),
+        ["SADD", "a", "x"],
+        ["SMOVE", "a", "b", "x"],
+        ["RENAME", "a", "c"],
+        *[["SDIFFSTORE", "d", "b", "c"]] * 2,
+        ["SDIFFSTORE", "d", "c", "b"],
+        ["RENAME", "c", "b"],
+    ],
+}
+
+
+def events_of(server, commands):
+    with server.client() as client, server.client() as listener:
+        client.call("CONFIG", "SET", "notify-keyspace-events", "KEAnm")
+        try:
+            listener.call("PSUBSCRIBE", "*")
+            replies = [client.call(*args) for args in commands]
+            client.call("PUBLISH", "end", "")
+            events = []
+            while not events or events[-1][0] != b"end":
+                events.append([item.value for item in parse(listener.read_reply()).value[2:]])
+        finally:
+            client.call("CONFIG", "SET", "notify-keyspace-events", "")
+    return events, replies
+
+
+@pytest.mark.parametrize("case", CASES)
+def test_events_come_in_the_order_of_redis(case, oracle, server_pool):
+    ours = server_pool.get(Configuration(shards=4))
+    assert events_of(ours, CASES[case]) == events_of(oracle, CASES[case])

@@ -1,0 +1,84 @@
+"""A client blocked on keys of several shards is served before the pusher's next command."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+
+from tests.sim.sharers import Sharer, calm_world, each_seed, live
+from tests.sim.test_batching import CALM, A, B, C, Connection, direct, rest, together
+
+PUSH = "return redis.call('RPUSH', KEYS[1], 'x')"
+POP = "return redis.call('LPOP', KEYS[1])"
+
+
+@pytest.mark.parametrize("workers", [1, 2])
+@pytest.mark.parametrize(
+    "wait", [("BLPOP", A, B, 0), ("BLPOP", B, A, 0), ("BRPOPLPUSH", A, B, 0), ("BLPOP", A, 0)]
+)
+@pytest.mark.parametrize(
+    "pipeline",
+    [
+        [("RPUSH", A, "x"), ("LPOP", A)],
+        [("MULTI",), ("RPUSH", A, "x"), ("INCR", C), ("EXEC",), ("LPOP", A)],
+        [("EVAL", PUSH, 2, A, C), ("EVAL", POP, 2, A, C)],
+    ],
+    ids=["commands", "exec", "scripts"],
+)
+def test_the_waiter_gets_the_element(workers, wait, pipeline):
+    world = calm_world(1, replace(CALM, workers=workers))
+    (waiter,) = together(world, wait)
+    pusher = Connection(world, 9).send(*pipeline)
+    rest(world)
+    assert (waiter.replies[-3:], pusher.replies[-5:]) == (b"x\r\n", b"$-1\r\n")
+    live(world, [])
+
+
+def test_a_lock_on_a_later_key_does_not_cost_the_waiter_its_turn():
+    world = calm_world(1, CALM)
+    (waiter,) = together(world, ("BLPOP", A, B, 0))
+    executor = world.shards[1].executor
+    ticket = executor.lock_keys({B: True}, None)
+    together(world, ("RPUSH", A, "x"))
+    (late,) = together(world, ("LPOP", A))
+    executor.unlock(ticket)
+    rest(world)
+    assert (waiter.replies[-3:], late.replies) == (b"x\r\n", b"$-1\r\n")
+    live(world, [])
+
+
+@pytest.mark.parametrize("keys", [(A, B), (B, A)])
+def test_the_first_key_wins_when_a_transaction_fills_both(keys):
+    def run(seed):
+        world = calm_world(seed, CALM)
+        (waiter,) = together(world, ("BLPOP", *keys, 0))
+        Connection(world, 9).send(("MULTI",), ("RPUSH", A, 1), ("RPUSH", B, 1), ("EXEC",))
+        live(world, [])
+        assert keys[0] in waiter.replies
+
+    each_seed(8, run)
+
+
+@pytest.mark.parametrize("workers", [1, 2])
+def test_an_element_in_a_chain_of_moves_is_always_in_one_list(workers):
+    def run(seed):
+        world = calm_world(seed, replace(CALM, workers=workers))
+        near = b"{%b}near" % A
+        ring = [A, near, B, C]
+        direct(world, "RPUSH", A, "x")
+        calls = [("BRPOPLPUSH", ring[n - 1], ring[n], "0.004") for n in range(len(ring))]
+        calls += [("EXISTS", *ring)] * 3
+
+        def heard(call, reply):
+            assert call[0] != "EXISTS" or reply == b":1\r\n"
+
+        sharers = [
+            Sharer(world, world.workers[n % workers], n, lambda call=call: call, heard)
+            for n, call in enumerate(calls, 1)
+        ]
+        for sharer in sharers[len(ring) :]:
+            sharer.quota = 200
+        live(world, sharers)
+
+    each_seed(24, run)
