@@ -36,7 +36,7 @@ from starlette.routing import Mount, Route
 from starlette.staticfiles import StaticFiles
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
-from dashboard import metrics, moving, panels
+from dashboard import cross_shard, metrics, moving, panels
 from dashboard.connection import Credentials, Refusal
 from dashboard.requests import (
     basic_credentials,
@@ -121,6 +121,7 @@ class Pages:
             "slots/{slot:int}": panels.keys_of_slot,
             "slot-of": panels.slot_of,
             "keys": panels.top_keys,
+            "cross-shard": cross_shard.summary,
             "slowlog": panels.slow_log,
             "clients": panels.clients,
             "config": panels.configuration,

@@ -13,6 +13,7 @@ import click
 
 from shardctl import render
 from shardctl.client import Client, ProtocolError, Target
+from shardctl.cross_shard import SECTIONS, CrossShard
 from shardctl.figures import Status, parse_info, status_from
 from shardctl.key_slots import SLOTS
 from shardctl.options import EXIT_NO, print_json, server_command
@@ -318,8 +319,9 @@ def doctor(target: Target, as_json: bool, strict: bool) -> None:
     """
     with Client(target) as client:
         facts, found = examine(client)
+        cross_shard = CrossShard.from_info(str(client.call("INFO", *SECTIONS)))
     if as_json:
-        print_json({"findings": [asdict(one) for one in found]})
+        print_json({"findings": [asdict(one) for one in found], "cross_shard": asdict(cross_shard)})
     else:
         click.echo(f"{render.title(target, facts.status)}\n")
         for one in found:
@@ -327,6 +329,8 @@ def doctor(target: Target, as_json: bool, strict: bool) -> None:
             click.secho(f"{label:7}", nl=False, fg=colour)
             click.echo(render.wrapped(one.what, 7))
             click.echo(" " * 7 + render.wrapped(one.remedy, 7) + "\n")
+        if cross_shard.commands:
+            click.echo(f"note   {render.wrapped(cross_shard.describe(), 7)}\n")
         if not found:
             click.echo("No problems found.")
     is_bad = any(one.is_wrong for one in found) or (strict and bool(found))

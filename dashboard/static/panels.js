@@ -1,5 +1,6 @@
 // The tabs: keys, slow log, clients, configuration. Only the one that is open is asked for.
 
+import { drawCrossShard } from "./cross-shard.js";
 import { element, fill, find } from "./dom.js";
 import { bytes, clock, count, duration, known, microseconds, short } from "./format.js";
 import * as moves from "./moves.js";
@@ -82,6 +83,13 @@ const VIEWS = {
     draw(found, place) {
       const rows = matching(found.clients, (row) => `${row.addr} ${row.name} ${row.user} ${row.cmd} ${row["lib-name"]}`);
       fill(tables(place, 1)[0], CLIENTS, rows, (row) => row.id);
+    },
+  },
+  cross: {
+    path: "cross-shard",
+    draw(found, place) {
+      if (!found.commands) return nothing(place, "No command has used several shards.");
+      drawCrossShard(tables(place, 2, "pair"), found, matching(found.keys, (row) => row.key));
     },
   },
   moves: {

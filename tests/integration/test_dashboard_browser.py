@@ -243,6 +243,17 @@ def test_a_client_is_disconnected_behind_a_question(
         assert client.closed
 
 
+def test_the_cross_shard_tab_names_keys_as_text(page: Page, server: tuple[Shardis, int]) -> None:
+    with server[0].client() as client:
+        client.call("AUTH", PASSWORD)
+        client.pipeline([("SINTER", "a", "b", MARKUP + "!")] * 30)
+    sign_in(page)
+    page.get_by_role("tab", name="Cross-shard").click()
+    expect(page.locator("#panel")).to_contain_text(MARKUP)
+    expect(page.locator("#panel tr", has_text="Requests per batch")).to_contain_text("1.0")
+    assert page.evaluate(CUT_OFF) == []
+
+
 def test_who_may_only_look_sees_no_actions(page: Page) -> None:
     sign_in(page, "viewer", "look")
     expect(page.get_by_role("heading", name="Processes")).to_be_visible()

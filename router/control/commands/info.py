@@ -16,6 +16,7 @@ import resource
 import struct
 import sys
 import time
+from collections import Counter
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from itertools import compress
@@ -608,10 +609,21 @@ def queued_bytes(workers: list[Any], shard: int) -> int:
 
 def batching(figures: Figures) -> Fields:
     return [
+        ("cross_shard_commands", total(figures.workers, "cross_shard")),
         ("dependent_requests", total(figures.workers, "dependent")),
         ("batched_requests", total(figures.workers, "batched")),
         ("batches", total(figures.workers, "batches")),
         ("batch_usec", total(figures.workers, "batch_us")),
+    ]
+
+
+def crosskeys(figures: Figures) -> Fields:
+    counts: Counter[bytes] = Counter()
+    for worker in filter(None, figures.workers):
+        counts.update(dict(worker.get("cross_keys", ())))
+    return [
+        (f"cross_key{number}", f"requests={count},key={escaped(key)}")
+        for number, (key, count) in enumerate(counts.most_common(TOP_KEYS_MAX))
     ]
 
 
@@ -761,13 +773,17 @@ SECTIONS: Final[dict[str, Section]] = {
     "slots": slots,
     "debug": debug,
     "batching": batching,
+    "crosskeys": crosskeys,
     "shardlatency": shardlatency,
     "slotstats": slotstats,
     "topkeys": topkeys,
 }
-HIDDEN: Final = frozenset({"debug", "batching", "shardlatency", "slotstats", "topkeys"})
+HIDDEN: Final = frozenset(
+    {"debug", "batching", "crosskeys", "shardlatency", "slotstats", "topkeys"}
+)
 """Shown only by name, as in redis-server, or because they are long."""
 SURVEYED: Final = frozenset({"slotstats", "topkeys"})
+NAMES_KEYS: Final = frozenset({"topkeys", "crosskeys"})
 TOP_KEYS_MAX: Final = 20
 KEY_NAMES_BY: Final = (b"SCAN", b"0")
 """Who may not run this is told no names of keys by INFO either."""
@@ -808,8 +824,8 @@ def chosen_sections(words: list[bytes]) -> set[str]:
 async def info(admin: Admin, caller: Caller, args: list[bytes], reply: Reply) -> None:
     """Show figures about the server and its processes."""
     chosen = chosen_sections(args[1:])
-    if "topkeys" in chosen and not may_see_keys(admin, caller):
-        chosen.remove("topkeys")
+    if chosen & NAMES_KEYS and not may_see_keys(admin, caller):
+        chosen -= NAMES_KEYS
     status = await admin.replication.status(drain=not caller.get("exec"))
     if chosen == {"replication"}:  # it needs no shard, so it never waits for one
         reply.verbatim(render(Figures(admin, [], [], {}, replication=status), chosen), b"txt")

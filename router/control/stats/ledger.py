@@ -21,7 +21,7 @@ COUNTERS: Final = PROCESSOR_TIME | {
     *("expired_time_cap_reached", "expire_cycle_us", "above_limit_ms", "cron_us"),
     *("total_connections", "rejected_connections", "failed_handshakes", "evicted_clients"),
     *("input_bytes", "output_bytes", "reads", "writes", "cycles", "cycle_us"),
-    *("dependent", "batches", "batched", "batch_us"),
+    *("cross_shard", "dependent", "batches", "batched", "batch_us"),
     *("denied_auth", "denied_command", "denied_key", "denied_channel"),
 }
 """The figures of router.stats that only go up; all others are levels, and end with the process."""

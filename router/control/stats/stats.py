@@ -124,6 +124,8 @@ class WorkerStats(ProcessStats, ClientStats, total=False):
     """The figures of one worker."""
 
     cron_us: int  # periodic work
+    cross_shard: int  # commands
+    cross_keys: list[tuple[bytes, int]]  # the most frequent keys of `dependent`, with estimates
     dependent: int  # cross-shard requests that the native coordinator did not handle
     batches: int
     batched: int  # requests answered by a batch

@@ -1,0 +1,17 @@
+"""The Cross-shard tab."""
+
+from __future__ import annotations
+
+from dataclasses import asdict
+
+from starlette.requests import Request
+from starlette.responses import JSONResponse, Response
+
+from dashboard.visitors import Visitor
+from shardctl.cross_shard import SECTIONS, CrossShard
+
+
+async def summary(request: Request, visitor: Visitor) -> Response:
+    """The share of cross-shard commands, their batches, and the keys that the user may see."""
+    info = await visitor.call("INFO", *SECTIONS)
+    return JSONResponse(asdict(CrossShard.from_info(info.decode())))
