@@ -35,6 +35,7 @@ CHEAP = [
     *("GEORADIUS G! 0 0 1 km STORE Z!", f"GEORADIUSBYMEMBER G! {M} 1 km STOREDIST Z!"),
     *("XREAD COUNT 1 STREAMS X! X! 0 0", "XREADGROUP GROUP g c COUNT 1 STREAMS X! X! > >"),
     *(f"{name} S! L!" for name in ("DEL", "UNLINK", "EXISTS", "TOUCH", "MGET", "RENAMENX", "COPY")),
+    "MSETEX 2 T! 1 S! 2 XX EX 100",
     *("MSET T! 1 S! 2", "MSETNX T! 1 S! 2", "RENAME S L!", "COPY S L! REPLACE", "BITOP OR T! T T"),
 ]
 LINEAR = {"SUNION", "ZUNION", "LCS", "PFCOUNT", "PFMERGE", "SORT_RO", "MIGRATE"}
