@@ -64,7 +64,7 @@ def measure(
     """Run a workload once and empty the server. Raises ServerFailed on any error reply."""
     if workload.preload:
         load.pipeline(server, _preload(options.keys))
-    drive = partial(_drive, generator, server, options)
+    drive = partial(drive_script, generator, server, options.seconds, options.keys)
     before = _cpu_by_role(server)
     with ThreadPoolExecutor() as pool:
         foreground = pool.submit(drive, workload.commands, load.CLIENTS, workload.depth)
@@ -82,16 +82,17 @@ def measure(
     return {name: round(value, 3) for name, value in sample.items()}
 
 
-def _drive(
+def drive_script(
     generator: Path,
     server: Server,
-    options: Options,
+    seconds: float,
+    keys: int,
     commands: Sequence[str],
     clients: int,
     depth: int,
 ) -> list[float]:
     done = subprocess.run(
-        [generator, *map(str, (server.port, clients, depth, options.seconds, options.keys))],
+        [generator, *map(str, (server.port, clients, depth, seconds, keys))],
         input="".join("\t".join(shlex.split(command)) + "\n" for command in commands),
         capture_output=True,
         text=True,
