@@ -123,6 +123,7 @@ cdef class RdbLoader:
     cdef const uint8_t *take(self, size_t n) except NULL:
         cdef const uint8_t *p = self.reader.p
         if self.reader.failed or <size_t>(self.reader.end - p) < n:
+            self.reader.starved |= not self.reader.failed
             raise self.short_read()
         self.reader.p = p + n
         return p

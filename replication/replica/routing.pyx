@@ -15,7 +15,7 @@ from protocol.reply cimport reply_bulk, reply_header
 from protocol.resp cimport Scan, Span
 from protocol.slots cimport SLOTS, key_slot
 from protocol.table cimport (
-    ACCESS_WRITE, KEYS_RANGE, UNKNOWN_SUBCOMMAND, CommandSpec, NativeTable, takes,
+    ACCESS_READ, ACCESS_WRITE, KEYS_RANGE, UNKNOWN_SUBCOMMAND, CommandSpec, NativeTable, takes,
 )
 from replication.replica.round cimport Part, Round, wave_of
 
@@ -101,7 +101,7 @@ cdef class Routing:
         if kind == GLOBAL:
             return add_everywhere(self)
         if kind >= KEYED:
-            find_keys(self, spec)
+            find_keys(self, spec, kind)
             if kind == SORT and self.shard_count > 1 and has_patterns(self):
                 add_sort(self)
             elif add_unsplit(self):
@@ -138,19 +138,36 @@ cdef inline uint32_t slot_at(Routing self, uint32_t index) noexcept:
     return key_slot(self.raw + span.offset, span.length)
 
 
-cdef int find_keys(Routing self, const CommandSpec *spec) except -1:
+cdef int find_keys(Routing self, const CommandSpec *spec, uint8_t kind) except -1:
     cdef size_t size = <size_t>self.scanned.argc * (spec.key_spec_count + 1)    # specs may overlap
-    cdef uint32_t i
+    cdef const Span *spans = self.scanned.spans
+    cdef uint32_t i, argc = self.scanned.argc
     self.indexes = <uint32_t *>buffer_reserve(&self.scratch, size * (2 * sizeof(uint32_t) + 1))
     self.slots = self.indexes + size
     self.accesses = <uint8_t *>(self.slots + size)
     self.key_count = self.table.key_accesses(
-        spec.id, self.raw, self.scanned.spans, self.scanned.argc, self.indexes, self.accesses,
-        <uint32_t>size)
-    if self.key_count == 0:
-        raise refusal(self, "no valid keys in")
+        spec.id, self.raw, spans, argc, self.indexes, self.accesses, <uint32_t>size)
+    if kind == GEORADIUS:
+        find_store_option(self, -spec.arity)
+    elif self.key_count == 0:   # the ACL rules see no key in a PFMERGE without sources
+        if self.table.key_indexes(spec.id, self.raw, spans, argc, self.indexes, 1) != 1:
+            raise refusal(self, "no valid keys in")
+        self.key_count = 1
     for i in range(self.key_count):
         self.slots[i] = slot_at(self, self.indexes[i])
+    return 0
+
+
+cdef int find_store_option(Routing self, uint32_t at) except -1:
+    """The last STORE or STOREDIST wins, whereas the key specs name the first of each."""
+    self.key_count, self.indexes[0], self.accesses[0] = 1, 1, ACCESS_READ
+    while at + 1 < self.scanned.argc:
+        if word(self, at).upper() in (b"STORE", b"STOREDIST"):
+            at += 1
+            self.accesses[self.key_count - 1] = ACCESS_READ
+            self.indexes[self.key_count], self.accesses[self.key_count] = at, ACCESS_WRITE
+            self.key_count += 1
+        at += 1
     return 0
 
 
@@ -225,7 +242,7 @@ cdef int add_sort(Routing self) except -1:
     """BY and GET may read any key, so the command runs between two waves."""
     cdef Round round = self.round
     cdef uint32_t wave = round.fence()
-    round.sorts[wave] = home_of(self, SORT), round.database, words(self)
+    round.sorts[wave] = home_of(self), round.database, words(self)
     round.shards.update(range(self.shard_count))
     round.part(wave, 0)         # the wave must exist, even if it is empty
     round.floor = wave + 1
@@ -276,7 +293,7 @@ cdef int add_split(Routing self, uint8_t kind) except -1:
     elif kind == RENAME:
         add_move(self, b"SHARDIS.RENAMEFROM", b"SHARDIS.RENAMETO")
     else:
-        add_with_copies(self, home_of(self, kind))
+        add_with_copies(self, home_of(self))
     return 0
 
 
@@ -310,17 +327,16 @@ cdef int add_move(Routing self, const char *take, const char *give) except -1:
     return 0
 
 
-cdef int32_t home_of(Routing self, uint8_t kind) except -1:
+cdef int32_t home_of(Routing self) except -1:
     """The shard of the one key that the command writes."""
-    cdef uint32_t i, written = 0, last = 0
+    cdef uint32_t i, written = 0, slot = 0
     for i in range(self.key_count):
         if self.accesses[i] & ACCESS_WRITE:
-            if written == 0 or self.indexes[i] > self.indexes[last]:
-                last = i
+            slot = self.slots[i]
             written += 1
-    if written != 1 and not (written and kind == GEORADIUS):    # its last STORE option wins
+    if written != 1:
         raise refusal(self, "unsupported cross-shard command")
-    return self.owners[self.slots[last]]
+    return self.owners[slot]
 
 
 cdef int add_with_copies(Routing self, uint32_t home) except -1:

@@ -467,12 +467,16 @@ cdef class Replay:
 
     cdef int _note_failure(self, const Call *call) except -1:
         error = PyBytes_FromStringAndSize(self.out.data + 1, self.out.used - 3)
+        name = self.table.table.by_id[call.id].name.encode()
+        if name == b"SHARDIS.USING":
+            name = call.argv.args[2].data[:call.argv.args[2].length].upper()
         try:
-            self._refuse_unsupported(call.argv.raw - self.data)
+            if not self.table.specs[call.id].flags & FLAG_INTERNAL:
+                self._refuse_unsupported(call.argv.raw - self.data)
         except UnsupportedData as reason:
             if not self.replicated:
                 raise
             error = str(reason).encode()
         if self.replicated and len(self.failures) < FAILURES_MAX:
-            self.failures[self.table.table.by_id[call.id].name.encode(), error] = None
+            self.failures[name, error] = None
         return self._note_error(error)

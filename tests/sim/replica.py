@@ -1,0 +1,53 @@
+"""A simulated replica: the last worker of a world applies a stream that arrives in pieces."""
+
+from __future__ import annotations
+
+import asyncio
+
+from replication.history import History
+from replication.replica.applier import Applier
+from replication.replica.errors import LinkError
+from replication.status import LinkStatus
+from shards.replica.replica import ShardReplica
+from tests.sim.world import Options, World
+
+CALM = Options(clients=0, deaths=0, hang_ups=0)
+
+
+class Follower:
+    def __init__(self, world: World, stream: bytes, piece_bytes_max: int = 300) -> None:
+        self.world = world
+        self.worker = world.workers[-1]
+        self.history = History()
+        self.history.begin()
+        self.forwarded: list[bytes] = []
+        self.history.on_append = self.forwarded.append
+        self.status = LinkStatus()
+        self.error: LinkError | None = None
+        for shard in world.shards:
+            ShardReplica(shard.executor.runner)
+            shard.keyspace.replica = True
+        self.worker.host.settings["propagation-error-behavior"] = "panic"
+        self.task = self.worker.host.spawn(self._follow(stream, piece_bytes_max))
+        self.worker.wake()
+
+    async def _follow(self, stream: bytes, piece_bytes_max: int) -> None:
+        applier = Applier(self.worker.host, self.history, self.status)
+        while stream:
+            size = self.world.random.randint(1, piece_bytes_max)
+            applier.splitter.feed(stream[:size])
+            stream = stream[size:]
+            try:
+                while round := await applier.apply_next():
+                    round.check()
+            except LinkError as error:
+                self.error = error
+                return
+            await asyncio.sleep(self.world.random.random() / 5000)
+
+    def finish(self) -> Follower:
+        while self.world.clock.step():
+            pass
+        if self.worker.alive:
+            self.task.result()
+        return self
