@@ -10,6 +10,9 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from dashboard.figures import SKEW_MIN, Look, skews
+from shardctl.escaping import printable
+from shardctl.render import link_summary
+from shardctl.replication import LAG_BYTES_HIGH, LAG_SECONDS_HIGH, address
 
 FRAGMENTED_BYTES_MIN: Final = 100 << 20
 """Below, a ratio says nothing."""
@@ -86,6 +89,21 @@ def describe_skew(facts: Facts) -> str:
 
 def worst_state(facts: Facts) -> float:
     return max(STATES.get(process["state"], 2) for process in facts.now.status.processes)
+
+
+def link_state(facts: Facts) -> float:
+    link = facts.now.status.replication.link
+    return {"up": 0, "syncing": 1}.get(link.state, 2) if link else 0
+
+
+def describe_link(facts: Facts) -> str:
+    link = facts.now.status.replication.link
+    assert link is not None
+    return printable(f"Primary {address(link)}: {link_summary(link)}")
+
+
+def replica_silence(facts: Facts) -> float:
+    return max((one.lag_seconds or 0 for one in facts.now.status.replication.replicas), default=0)
 
 
 RULES: Final = (
@@ -186,6 +204,34 @@ RULES: Final = (
         *(16, 48),
         "{value:.0f} MB of commands are queued for one shard",
         "Its clients are throttled at 64 MB. Check the slow log.",
+    ),
+    Rule(
+        "damaged",
+        lambda facts: bool(facts.now.status.replication.damaged),
+        *(1, 1),
+        "A shard lost its data, and the server has stopped serving to protect its replicas",
+        "Promote a replica, or run shardctl accept-loss.",
+    ),
+    Rule(
+        "link",
+        link_state,
+        *(1, 2),
+        describe_link,
+        "This replica's data is stale until the link is up.",
+    ),
+    Rule(
+        "lag",
+        lambda facts: (facts.now.status.replication.lag_bytes or 0) / (1 << 20),
+        *(LAG_BYTES_HIGH >> 20, 128),
+        "Replication is {value:.0f} MB behind",
+        "A failover would lose these writes. Check the replica's load and the network.",
+    ),
+    Rule(
+        "replica",
+        replica_silence,
+        *(LAG_SECONDS_HIGH, 30),
+        "A replica has not acknowledged for {value:.0f} s",
+        "It is disconnected after repl-timeout.",
     ),
     Rule(
         "skew",

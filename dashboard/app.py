@@ -47,6 +47,7 @@ from dashboard.requests import (
     require_own_page,
 )
 from dashboard.sampler import Sampler
+from dashboard.shard_history import Timeline
 from dashboard.visitors import Gate, Overrun, Visitor, Visitors
 from shardctl.escaping import printable
 from shardctl.figures import SERVING
@@ -116,6 +117,7 @@ class Pages:
         reading: dict[str, Handler] = {
             "session": self.session,
             "shards/history/{seconds:int}": self.shard_history,
+            "replication/history/{seconds:int}": self.replication_history,
             "slots": self.slots,
             "slots/history/{measure:int}": self.slot_history,
             "slots/{slot:int}": panels.keys_of_slot,
@@ -319,9 +321,16 @@ class Pages:
 
     async def shard_history(self, request: Request, visitor: Visitor) -> Response:
         """The per-shard series of one time range; with ?since=, only the newer points."""
-        timeline = self.sampler.timelines.get(request.path_params["seconds"])
+        return self._history(request, self.sampler.timelines)
+
+    async def replication_history(self, request: Request, visitor: Visitor) -> Response:
+        """The same for replication lag, with one line per peer."""
+        return self._history(request, self.sampler.replication.timelines)
+
+    def _history(self, request: Request, timelines: dict[int, Timeline]) -> Response:
+        timeline = timelines.get(request.path_params["seconds"])
         if timeline is None:
-            ranges = ", ".join(map(str, self.sampler.timelines))
+            ranges = ", ".join(map(str, timelines))
             raise HTTPException(404, f"The time range must be one of {ranges} seconds.")
         try:
             since = int(request.query_params.get("since", 0))

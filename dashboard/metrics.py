@@ -25,6 +25,7 @@ from prometheus_client.registry import Collector
 
 from dashboard.connection import Connection, Credentials, Refusal, Target, Word
 from dashboard.figures import Look, percentiles_of
+from dashboard.replication_metrics import replication_metrics
 from shardctl.client import ProtocolError
 from shardctl.escaping import printable
 from shardctl.figures import SERVING, Process, parse_fields, parse_info
@@ -104,7 +105,7 @@ module_fork_last_cow_size pubsub_channels pubsub_patterns pubsubshard_channels t
 tracking_total_items tracking_total_prefixes instantaneous_eventloop_cycles_per_sec
 instantaneous_eventloop_duration_usec connected_slaves repl_backlog_first_byte_offset
 master_repl_offset second_repl_offset slave_expires_tracked_keys cluster_enabled
-cluster_connections
+cluster_connections slave_priority
 """
 SAME_NAME: Final = frozenset(_SAME_NAME.split())
 """Levels that it calls as INFO does."""
@@ -231,6 +232,7 @@ class Scrape(Collector):
         yield from self._figures()
         yield from self._limits()
         yield from self._cluster()
+        yield from replication_metrics(look.status.replication, look.info.get("slave_read_only", ""))
         yield from self._databases()
         yield from self._commands()
         yield self._command_durations()

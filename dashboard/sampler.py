@@ -19,6 +19,7 @@ from dashboard.alerts import Facts, alerts
 from dashboard.connection import Connection, Credentials, Polls, Refusal, Target
 from dashboard.figures import SECTIONS, Look, shown, slot_columns
 from dashboard.history import History, SlotHistory
+from dashboard.replication_history import ReplicationHistory
 from dashboard.shard_history import RANGES, Timeline
 from shardctl.client import ProtocolError
 from shardctl.figures import SERVING, parse_info
@@ -52,6 +53,7 @@ class Sampler:
         self.history = History()
         self.slot_history = SlotHistory()
         self.timelines = {seconds: Timeline(seconds, step) for seconds, step in RANGES.items()}
+        self.replication = ReplicationHistory()
         self.frame: dict[str, Any] = {}  # what the page was shown last; empty: nothing yet
         self.look: Look | None = None
         self.problem = "Connecting to the server."  # "": it has answered
@@ -210,6 +212,12 @@ class Sampler:
         ]
         for timeline in self.timelines.values():
             timeline.add(look.at, look.status.taken - before.status.taken, shards)
+        frame["replication"] = {
+            "role": look.status.replication.role,
+            "offset": look.status.replication.offset,
+            "links": self.replication.add(look.at, look.status.replication),
+            "peers": list(self.replication.peers),
+        }
         facts = Facts(look, self._minute[0], self.history.restarts, frame)
         frame["alerts"] = alerts(facts)
         self._recent.append(look)

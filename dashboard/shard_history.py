@@ -51,8 +51,7 @@ class Point:
     time: int
     values: array[float] = field(default_factory=lambda: array("d"))
 
-    def value(self, shard: int, series: int) -> float | None:
-        index = shard * len(SERIES) + series
+    def value(self, index: int) -> float | None:
         if index >= len(self.values) or math.isnan(self.values[index]):
             return None
         return round(self.values[index], 2)
@@ -61,7 +60,8 @@ class Point:
 class Timeline:
     """The points of one time range, oldest first. The last one is still collecting samples."""
 
-    def __init__(self, seconds: int, step: int) -> None:
+    def __init__(self, seconds: int, step: int, series: Sequence[Series] = SERIES) -> None:
+        self._series = series
         self._seconds = seconds
         self._step = step
         self._points: deque[Point] = deque()  # at most seconds / step + 1
@@ -73,10 +73,10 @@ class Timeline:
         Averages are weighted by time, because sampling speeds up while a page is open.
         """
         values = self._point_at(at).values
-        missing = len(shards) * len(SERIES) - len(values)
+        missing = len(shards) * len(self._series) - len(values)
         values.extend([math.nan] * missing)
         self._weights.extend([0.0] * missing)
-        sampled = ((series, shard.get(series.name)) for shard in shards for series in SERIES)
+        sampled = ((series, shard.get(series.name)) for shard in shards for series in self._series)
         for index, (series, value) in enumerate(sampled):
             if value is None:
                 continue
@@ -87,6 +87,13 @@ class Timeline:
                 values[index] = max(values[index], value)
             elif seconds:
                 values[index] += (value - values[index]) * seconds / self._weights[index]
+
+    def erase(self, line: int) -> None:
+        """Forget the values of one line."""
+        width = len(self._series)
+        for point in self._points:
+            for index in range(line * width, min((line + 1) * width, len(point.values))):
+                point.values[index] = math.nan
 
     def _point_at(self, at: float) -> Point:
         points, time = self._points, int(at // self._step * self._step)
@@ -105,14 +112,14 @@ class Timeline:
     def export(self, since: int = 0) -> dict[str, Any]:
         """The points from `since` on, and always the last, as values[series name][shard][point]."""
         points = [one for one in self._points if one.time >= since or one is self._points[-1]]
-        shards = max((len(point.values) for point in points), default=0) // len(SERIES)
+        shards = max((len(point.values) for point in points), default=0) // len(self._series)
         return {
-            "series": [asdict(series) for series in SERIES],
+            "series": [asdict(series) for series in self._series],
             "time": [point.time for point in points],
             "values": {
                 series.name: [
-                    [point.value(shard, index) for point in points] for shard in range(shards)
+                    [point.value(shard * len(self._series) + index) for point in points] for shard in range(shards)
                 ]
-                for index, series in enumerate(SERIES)
+                for index, series in enumerate(self._series)
             },
         }

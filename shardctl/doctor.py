@@ -18,6 +18,7 @@ from shardctl.figures import Status, parse_info, status_from
 from shardctl.key_slots import SLOTS
 from shardctl.options import EXIT_NO, print_json, server_command
 from shardctl.render import human, number
+from shardctl.replication import LAG_BYTES_HIGH, LAG_SECONDS_HIGH, address
 from shardctl.slowlog import Entry, entries
 
 NEARLY_FULL: Final = 0.9
@@ -145,6 +146,57 @@ def unloaded_data(facts: Facts) -> Iterator[Finding]:
             f"The AOF in {directory} was not loaded: the server started with appendonly no.",
             "To load it instead of the current data, restart with --appendonly yes. Do not use "
             "CONFIG SET for this: it overwrites the AOF. If the AOF is obsolete, delete it.",
+        )
+
+
+def primary_link(facts: Facts) -> Iterator[Finding]:
+    link = facts.status.replication.link
+    if link is None:
+        return
+    what = f"Replication from {address(link)}: {render.link_summary(link).rstrip('.')}."
+    if link.state == "stopped":
+        yield wrong(what, "The link is not retried. Fix the cause, then run REPLICAOF again.")
+    elif link.state == "down":
+        yield wrong(what, "Reads are stale. Check the primary, the network and masterauth.")
+    elif link.state == "syncing":
+        yield risk(what, "Do not promote this replica before the sync has finished.")
+    elif (link.lag_bytes or 0) >= LAG_BYTES_HIGH:
+        yield risk(what, "This replica is falling behind. Look for a busy shard in 'shardctl top'.")
+
+
+def replicas(facts: Facts) -> Iterator[Finding]:
+    replication = facts.status.replication
+    if replication.damaged:
+        yield wrong(
+            f"The server has stopped serving to protect its replicas: {replication.damaged}.",
+            "Promote a replica and point this server to it, or run 'shardctl accept-loss' to "
+            "continue without the lost keys.",
+        )
+    needed = int(facts.settings.get("min-replicas-to-write", 0))
+    good = int(facts.info.get("min_slaves_good_slaves", needed))
+    if replication.link is None and good < needed:
+        yield wrong(
+            f"Writes fail with NOREPLICAS: {good} of {needed} required replicas are up to date.",
+            "Bring the replicas back, or lower min-replicas-to-write.",
+        )
+    for one in replication.replicas:
+        behind, silent = one.lag_bytes or 0, one.lag_seconds or 0
+        if one.state != "online":
+            yield risk(
+                f"Replica {address(one)} is in a full sync ({one.state}).",
+                "If this recurs, raise repl-backlog-size and the replica output buffer limit.",
+            )
+        elif behind >= LAG_BYTES_HIGH or silent >= LAG_SECONDS_HIGH:
+            yield risk(
+                f"Replica {address(one)} is {human(behind)} behind, and last acknowledged "
+                f"{render.duration(silent)} ago.",
+                "A failover to it would lose those writes. Check its load and the network.",
+            )
+    is_volatile = not facts.settings.get("save") and facts.settings.get("appendonly") == "no"
+    if replication.link is None and replication.replicas and is_volatile:
+        yield risk(
+            "This primary has no persistence. If it restarts empty, it empties its replicas too.",
+            "Enable the AOF, or do not restart the server automatically.",
         )
 
 
@@ -283,6 +335,8 @@ CHECKS: Final[tuple[Callable[[Facts], Iterator[Finding]], ...]] = (
     processes,
     unloaded_data,
     disk,
+    primary_link,
+    replicas,
     memory,
     clients,
     access,
@@ -309,6 +363,14 @@ def examine(client: Client) -> tuple[Facts, list[Finding]]:
     return facts, sorted(found, key=lambda finding: not finding.is_wrong)
 
 
+def show_findings(findings: list[Finding]) -> None:
+    for one in findings:
+        label, colour = ("error", "red") if one.is_wrong else ("risk", "yellow")
+        click.secho(f"{label:7}", nl=False, fg=colour)
+        click.echo(render.wrapped(one.what, 7))
+        click.echo(" " * 7 + render.wrapped(one.remedy, 7) + "\n")
+
+
 @click.command()
 @click.option("--strict", is_flag=True, help="Exit with 1 for risks as well as errors.")
 @server_command
@@ -324,11 +386,7 @@ def doctor(target: Target, as_json: bool, strict: bool) -> None:
         print_json({"findings": [asdict(one) for one in found], "cross_shard": asdict(cross_shard)})
     else:
         click.echo(f"{render.title(target, facts.status)}\n")
-        for one in found:
-            label, colour = ("error", "red") if one.is_wrong else ("risk", "yellow")
-            click.secho(f"{label:7}", nl=False, fg=colour)
-            click.echo(render.wrapped(one.what, 7))
-            click.echo(" " * 7 + render.wrapped(one.remedy, 7) + "\n")
+        show_findings(found)
         if cross_shard.commands:
             click.echo(f"note   {render.wrapped(cross_shard.describe(), 7)}\n")
         if not found:

@@ -8,6 +8,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from shardctl.client import Client, ProtocolError
+from shardctl.replication import Replication, replication_from
 
 Process = dict[str, Any]
 """The fields of a process in INFO, its kind and index, and two rates: `cpu_percent` (of a core)
@@ -36,6 +37,7 @@ class Status:
     workers: list[Process]
     shards: list[Process]
     slots: list[dict[str, int]]  # ranges: first, last, shard
+    replication: Replication = field(default_factory=Replication)
     commands: dict[str, dict[str, Any]] = field(default_factory=dict, repr=False)
     taken: float = field(default_factory=time.monotonic, repr=False)
 
@@ -108,6 +110,7 @@ def status_from(text: str, now: float | None = None) -> Status:
             workers=workers,
             shards=shards,
             slots=_slots(info),
+            replication=replication_from(info),
             commands={
                 name.removeprefix("cmdstat_"): parse_fields(value)
                 for name, value in info.items()

@@ -14,6 +14,7 @@ from shardctl.config import config
 from shardctl.doctor import doctor
 from shardctl.files import export, import_
 from shardctl.latency import latency
+from shardctl.migrate import migrate
 from shardctl.move import move, moves
 from shardctl.options import with_connection
 from shardctl.rebalance import rebalance
@@ -41,6 +42,6 @@ def main() -> None:
 for subcommand in (
     *(status, doctor, top, slowlog, latency, clients, hot, big, bigkeys),
     *(config, slots, move, moves, rebalance, shards, restart, upgrade, accept_loss),
-    *(export, import_, backup, restore, completion),
+    *(migrate, export, import_, backup, restore, completion),
 ):
     main.add_command(subcommand)

@@ -10,6 +10,7 @@ from shardctl.client import Target
 from shardctl.escaping import printable
 from shardctl.figures import Process, Status
 from shardctl.key_slots import SLOTS
+from shardctl.replication import Link, Replication, address
 
 if TYPE_CHECKING:
     from rich.console import RenderableType
@@ -175,6 +176,47 @@ def slot_table(status: Status) -> Table:
     return table
 
 
+def sync_progress(link: Link) -> str:
+    read, total = link.sync_read_bytes or 0, link.sync_total_bytes
+    return f"{read / total:.0%} of {human(total)}" if total else f"{human(read)} received"
+
+
+def link_summary(link: Link) -> str:
+    if link.state == "up":
+        idle = duration(link.last_io_seconds or 0)
+        return f"link up, {human(link.lag_bytes or 0)} to apply, last data {idle} ago"
+    if link.state == "syncing":
+        return f"full sync, {sync_progress(link)}"
+    since = "" if link.down_seconds is None else f" for {duration(link.down_seconds)}"
+    return f"link {link.state}{since}" + (f": {link.error}" if link.error else "")
+
+
+def replication_section(replication: Replication) -> list[RenderableType]:
+    """The role and the links; nothing for a primary without replicas."""
+    from rich.text import Text
+
+    link = replication.link
+    parts: list[RenderableType] = []
+    if replication.damaged:
+        parts.append(Text(printable(f"damaged: {replication.damaged}"), "red"))
+    if link:
+        text = f"replica of {address(link)} at offset {replication.offset}, {link_summary(link)}"
+        parts.append(Text(printable(text), "" if link.state in ("up", "syncing") else "red"))
+    elif replication.replicas:
+        parts.append(f"primary at offset {replication.offset}")
+    rows = [
+        (
+            *(address(one), one.state, one.offset),
+            UNKNOWN if one.lag_bytes is None else human(one.lag_bytes),
+            UNKNOWN if one.lag_seconds is None else f"{duration(one.lag_seconds)} ago",
+        )
+        for one in replication.replicas
+    ]
+    if rows:
+        parts.append(table(("replica", "state", "offset >", "lag >", "last ack >"), rows))
+    return parts
+
+
 def screen(
     target: Target, status: Status, commands: Sequence[dict[str, Any]] = ()
 ) -> RenderableType:
@@ -183,6 +225,8 @@ def screen(
     from rich.text import Text
 
     parts: list[RenderableType] = [Text(title(target, status)), "", process_table(status)]
+    if links := replication_section(status.replication):
+        parts += ["", *links]
     if commands:
         parts += ["", command_table(commands)]
     return Group(*parts)

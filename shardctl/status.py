@@ -34,7 +34,7 @@ def as_json_object(status: Status) -> dict[str, Any]:
 )
 @server_command
 def status(target: Target, as_json: bool, sample_seconds: float) -> None:
-    """Show the state and resource usage of each process.
+    """Show the state and resource usage of each process, and the replication links.
 
     Exits with 1 if any process is down.
     """

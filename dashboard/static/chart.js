@@ -1,4 +1,4 @@
-// A time series chart with one line per shard. Hover, tap or use the arrow keys to read values.
+// A time series chart with one line per shard or replica. Hover, tap or use the arrow keys to read values.
 
 import { owner } from "./colours.js";
 import { colour, element } from "./dom.js";
@@ -19,13 +19,15 @@ const isolated = (values) => values.flatMap((value, at) => (known(value) && !kno
 
 export class Chart {
   #format;
+  #label;
   #area;
   #tooltip = element("div", { class: "values", role: "tooltip", hidden: "" });
   #plot = null;
   #shards = [];
 
   /** `series` is an entry of SERIES in dashboard/shard_history.py. Charts in one parent share their cursor. */
-  constructor(parent, series) {
+  constructor(parent, series, label = (shard) => `Shard ${shard}`) {
+    this.#label = label;
     this.series = series;
     this.group = parent.id;
     this.#format = FORMATS[series.unit];
@@ -95,7 +97,7 @@ export class Chart {
     this.#tooltip.replaceChildren(
       element("p", { class: "quiet" }, clock(data[0][cursor.idx]), rows.length > TOOLTIP_ROWS_MAX ? `, top ${TOOLTIP_ROWS_MAX}` : ""),
       ...rows.slice(0, TOOLTIP_ROWS_MAX).map(({ shard, value }) =>
-        element("p", {}, swatch(shard), `Shard ${shard} `, element("b", {}, known(value) ? this.#format(value) : "–"))));
+        element("p", {}, swatch(shard), `${this.#label(shard)} `, element("b", {}, known(value) ? this.#format(value) : "–"))));
   }
 
   #step(event) {

@@ -5,6 +5,7 @@ import { duration } from "./format.js";
 import * as moves from "./moves.js";
 import * as panels from "./panels.js";
 import * as processes from "./processes.js";
+import * as replication from "./replication.js";
 import { ask, confirm, session } from "./session.js";
 import * as shards from "./shards.js";
 import * as slots from "./slots.js";
@@ -20,11 +21,12 @@ function update(frame) {
     return;
   }
   const { server } = frame;
-  say(find("#server"), `port ${server.port}${server.cluster ? ", cluster" : ""} · version ${server.version} (Redis ${server.redis}) · up ${duration(server.uptime)}`);
+  say(find("#server"), `port ${server.port}${server.cluster ? ", cluster" : ""} · ${frame.replication.role} · version ${server.version} (Redis ${server.redis}) · up ${duration(server.uptime)}`);
   document.title = `${frame.alerts.length ? `(${frame.alerts.length}) ` : ""}shardis ${server.port}`;
   tiles.update(frame);
   processes.update(frame);
   shards.update(frame);
+  replication.update(frame);
   slots.update(frame);
   moves.update(frame);
   const save = find("#save");
@@ -70,6 +72,7 @@ document.addEventListener("visibilitychange", () => {
 function repaint() {
   tiles.redraw();
   shards.draw();
+  replication.draw();
   slots.redraw();
 }
 

@@ -1,0 +1,44 @@
+// The replication panel: this server's primary and replicas, and their lag over time.
+
+import { Chart, swatch } from "./chart.js";
+import { element, fill, find, say } from "./dom.js";
+import { bytes, count, duration, known, percent } from "./format.js";
+import { History, seconds } from "./history.js";
+
+const LEVELS = { syncing: "warning", down: "critical", stopped: "critical" };
+
+function progress({ received, total }) {
+  if (!known(received)) return "–";
+  return total ? `${percent((100 * received) / total)} of ${bytes(total)}` : `${bytes(received)} received`;
+}
+
+const COLUMNS = [
+  { title: "Peer", wide: true, node: (row) => element("span", {}, known(row.line) ? swatch(row.line) : null, row.address) },
+  { title: "Role", left: true, text: (row) => row.role },
+  { title: "Link", left: true, node: (row) => element("span", { class: "state", "data-level": LEVELS[row.state] }, row.state) },
+  { title: "Lag", hint: "Not yet acknowledged by a replica, or received from the primary but not yet applied", text: (row) => bytes(row.lag) },
+  { title: "Last contact", text: (row) => (known(row.silent) ? `${duration(row.silent)} ago` : "–") },
+  { title: "Full sync", text: progress },
+];
+
+const history = new History("replication/history", draw);
+let peers = [];
+let chart = null;
+
+export function draw() {
+  if (!history.points || !peers.length) return;
+  chart ??= new Chart(find("#replication-charts"), history.points.series[0], (line) => peers[line]);
+  chart.draw(history.points, [...peers.keys()], seconds);
+}
+
+export function update({ replication }) {
+  const changed = String(peers) !== String(replication.peers);
+  peers = replication.peers;
+  find("#replication").hidden = !peers.length;
+  if (!peers.length) return;
+  say(find("#replication-summary"), `This server is a ${replication.role} at offset ${count(replication.offset)}`);
+  fill(find("#replication table"), COLUMNS, replication.links, (row) => `${row.address} ${row.state} ${row.line}`);
+  find("#replication .nothing").hidden = replication.links.length > 0;
+  if (changed) history.reload();
+  else history.refresh();
+}

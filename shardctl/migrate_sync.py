@@ -1,0 +1,88 @@
+"""Makes the target a replica of the source, and waits until it has caught up."""
+
+from __future__ import annotations
+
+import time
+from typing import Final
+
+from shardctl.migrate_servers import MigrationError, Progress, Server
+from shardctl.render import human
+from shardctl.replication import replication_from
+
+POLL_SECONDS: Final = 0.1
+CATCH_UP_POLL_SECONDS: Final = 0.002
+LAG_BYTES_MAX: Final = 1 << 20
+"""A target that is this close to a busy source counts as synced."""
+
+
+def follows(target: Server, source: Server) -> bool:
+    link = target.replication().link
+    return link is not None and (link.host, link.port) == (source.address.host, source.address.port)
+
+
+def sync(source: Server, target: Server, progress: Progress) -> None:
+    """Start or resume replication. A link started here is removed if the full sync fails."""
+    address, resumed = source.address, follows(target, source)
+    wanted = {"masteruser": address.user, "masterauth": address.password}
+    wanted["tls-replication"] = "yes" if address.tls else "no"
+    before = target.settings(*wanted)
+    try:
+        target.configure({name: value for name, value in wanted.items() if value != before[name]})
+        target.call("REPLICAOF", address.host, str(address.port))
+        _wait_for_link(source, target, progress)
+    except MigrationError:
+        if not resumed:
+            target.call("REPLICAOF", "NO", "ONE")
+            target.configure(before)
+        raise
+    while (lag := source.replication().offset - _applied(source, target)) > LAG_BYTES_MAX:
+        progress(f"Catching up ({human(lag)} behind)", 0, None)
+        time.sleep(POLL_SECONDS)
+
+
+def catch_up(source: Server, target: Server) -> int:
+    """Wait until the target has applied all that the source has executed so far; that offset."""
+    offset = source.replication().offset
+    deadline = time.monotonic() + target.address.timeout_seconds
+    while (lag := offset - _applied(source, target)) > 0:
+        if time.monotonic() > deadline:
+            raise MigrationError(f"The target is still {human(lag)} behind. Raise --timeout.")
+        time.sleep(CATCH_UP_POLL_SECONDS)
+    return offset
+
+
+def _applied(source: Server, target: Server) -> int:
+    """The target's offset in the source's history. Raises MigrationError without a link."""
+    ours, theirs = target.replication(), source.replication()
+    if ours.link is None or ours.link.state != "up":
+        cause = f": {ours.link.error}" if ours.link and ours.link.error else "."
+        raise MigrationError(f"The replication link broke{cause}")
+    if theirs.link is not None:
+        raise MigrationError("The source is no longer a primary.")
+    if ours.id != theirs.id:
+        raise MigrationError(f"From the target's host, {source.address} is a different server.")
+    return ours.offset
+
+
+def _wait_for_link(source: Server, target: Server, progress: Progress) -> None:
+    """Give up when the link has been down with an error for the timeout, over all attempts."""
+    failing_seconds = 0.0
+    while True:
+        info = target.info("replication", "persistence")
+        link = replication_from(info).link
+        if link is None:
+            raise MigrationError("The target was promoted during the sync.")
+        if link.state == "up":
+            return
+        attached = any(one.state != "online" for one in source.replication().replicas)
+        if link.state == "down" and link.error and not attached:
+            failing_seconds += POLL_SECONDS
+        if link.state == "stopped" or failing_seconds > target.address.timeout_seconds:
+            raise MigrationError(f"The sync failed: {link.error}")
+        if total := int(info.get("loading_total_bytes", 0)):
+            progress("Loading the snapshot", int(info["loading_loaded_bytes"]), total)
+        elif read := link.sync_read_bytes:
+            progress(f"Receiving the snapshot ({human(read)})", read, link.sync_total_bytes)
+        else:
+            progress("Waiting for the source's snapshot", 0, None)
+        time.sleep(POLL_SECONDS)

@@ -1,0 +1,135 @@
+"""Compares keys on both servers, with bounded commands, while the source takes writes.
+
+A key that differs may simply have been written between the two reads. It is compared again after
+the target has caught up. The few that keep changing are left for the write pause of the cutover.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from typing import Any, Final
+
+from shardctl.migrate_servers import MigrationError, Progress, Server
+from shardctl.migrate_sync import catch_up
+from shardctl.render import number
+
+ELEMENTS_MAX: Final = 1000
+STRING_BYTES_MAX: Final = 64 * 1024
+ATTEMPTS: Final = 3
+BUSY_KEYS_MAX: Final = 10_000
+CLOCK_SKEW_MS_MAX: Final = 5000
+HYPERLOGLOG: Final = "HYLL"
+
+READS: Final = {  # the command for a value's length, and the one for its first elements
+    "string": ("STRLEN", f"GETRANGE 0 {STRING_BYTES_MAX - 1}"),
+    "list": ("LLEN", f"LRANGE 0 {ELEMENTS_MAX - 1}"),
+    "zset": ("ZCARD", f"ZRANGE 0 {ELEMENTS_MAX - 1} WITHSCORES"),
+    "stream": ("XLEN", f"XRANGE - + COUNT {ELEMENTS_MAX}"),
+    "set": ("SCARD", "SMEMBERS"),
+    "hash": ("HLEN", "HGETALL"),
+}
+UNORDERED: Final = ("set", "hash")
+
+
+@dataclass(slots=True)
+class Value:
+    type: str
+    ttl_ms: int = field(compare=False)
+    expiry: int  # Unix ms; with a Redis 6 source, only whether there is one
+    length: Any = None
+    content: Any = None
+
+
+class Verifier:
+    def __init__(self, source: Server, target: Server) -> None:
+        self._source = source
+        self._target = target
+        self._exact_expiry = source.version() >= (7, 0)
+
+    def sample(self, limit: int, progress: Progress) -> tuple[int, dict[int, list[str]]]:
+        """Compare about `limit` keys per database (0: all); how many, and the busy ones."""
+        counts = self._source.key_counts()
+        total = sum(min(count, limit or count) for count in counts.values())
+        compared = 0
+        busy: dict[int, list[str]] = {}
+        for database in counts:
+            enough = compared + limit
+            for keys in self._source.scan(database):
+                busy.setdefault(database, []).extend(self._differing(database, keys))
+                if sum(map(len, busy.values())) > BUSY_KEYS_MAX:
+                    raise MigrationError(f"Verification failed: over {BUSY_KEYS_MAX} keys differ.")
+                compared += len(keys)
+                progress("Verifying keys", compared, total)
+                if limit and compared >= enough:
+                    break
+        return compared, busy
+
+    def finish(self, busy: dict[int, list[str]]) -> int:
+        """Compare the busy keys and all key counts while writes are paused; the number of keys."""
+        catch_up(self._source, self._target)
+        for database, keys in busy.items():
+            if differing := self._differing(database, keys):
+                raise MigrationError(
+                    f"Verification failed: key '{differing[0]}' in database {database} differs."
+                )
+        theirs, ours = self._source.key_counts(), self._target.key_counts()
+        for database in sorted(theirs | ours):
+            expected, found = theirs.get(database, 0), ours.get(database, 0)
+            if expected != found:
+                raise MigrationError(
+                    f"Verification failed: database {database} has {number(expected)} keys on the "
+                    f"source and {number(found)} on the target."
+                )
+        return sum(ours.values())
+
+    def _differing(self, database: int, keys: list[str]) -> list[str]:
+        for _ in range(ATTEMPTS):
+            if not keys:
+                break
+            theirs = self._read(self._source, database, keys)
+            catch_up(self._source, self._target)
+            ours = self._read(self._target, database, keys)
+            keys = [key for key in keys if not _match(theirs[key], ours[key])]
+        return keys
+
+    def _read(self, server: Server, database: int, keys: Sequence[str]) -> dict[str, Value]:
+        def each(command: str) -> list[Any]:
+            return server.pipeline([(command, key) for key in keys])
+
+        server.call("SELECT", str(database))
+        ttls = each("PTTL")
+        expiries = each("PEXPIRETIME") if self._exact_expiry else [ttl >= 0 for ttl in ttls]
+        values = dict(zip(keys, map(Value, each("TYPE"), ttls, expiries), strict=True))
+        present = {key: value for key, value in values.items() if value.type in READS}
+        lengths = server.pipeline([(READS[one.type][0], key) for key, one in present.items()])
+        reads = {}
+        for (key, value), length in zip(present.items(), lengths, strict=True):
+            value.length = length
+            if value.type not in UNORDERED or length in range(ELEMENTS_MAX + 1):
+                name, *arguments = READS[value.type][1].split()
+                reads[key] = (name, key, *arguments)
+        for key, reply in zip(reads, server.pipeline(list(reads.values())), strict=True):
+            _set_content(values[key], reply)
+        return values
+
+
+def _set_content(value: Value, reply: Any) -> None:
+    """Store a reply without what depends on the server: order, float format and encoding."""
+    match value.type, reply:
+        case "set", list():
+            value.content = set(reply)
+        case "hash", list():
+            value.content = dict(zip(reply[::2], reply[1::2], strict=True))
+        case "zset", list():
+            value.content = reply[::2], [float(score) for score in reply[1::2]]
+        case "string", str() if reply.startswith(HYPERLOGLOG):
+            value.length, value.content = None, HYPERLOGLOG
+        case _:
+            value.content = reply
+
+
+def _match(one: Value, other: Value) -> bool:
+    """A key that is about to expire may already be hidden on the server whose clock is ahead."""
+    is_expiring = 0 <= max(one.ttl_ms, other.ttl_ms) <= CLOCK_SKEW_MS_MAX
+    return one == other or (is_expiring and "none" in (one.type, other.type))
