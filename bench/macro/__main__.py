@@ -1,10 +1,11 @@
 """`python -m bench.macro`: measure, print the table, keep the raw samples in build/bench/.
 
-python -m bench.macro                        application workloads, memory and startup
+python -m bench.macro                        application workloads, memory, startup and scaling
 python -m bench.macro --publish              the same, and update bench/results and the docs
 python -m bench.macro --scenario throughput  SET, GET and INCR at several pipeline depths
 python -m bench.macro --scenario keys10m     the same over ten million loaded keys
 python -m bench.macro --scenario shapes      more workers and shards, in processor time
+python -m bench.macro --scenario scaling     measured and projected throughput by shape, as a plot
 python -m bench.macro --scenario memory      bytes per key
 python -m bench.macro --scenario startup     time to PONG, idle CPU, PSS
 python -m bench.macro --scenario types       hot commands of every data type, depth by depth
@@ -53,6 +54,7 @@ from bench.macro import (
     publish,
     pubsub,
     report,
+    scaling,
     scenarios,
     shapes,
     transactions,
@@ -108,6 +110,7 @@ RESULTS = machine.ROOT / "build" / "bench"
 # Scenario -> rounds, seconds of a run, depths: what they are unless the command line says more.
 SCENARIOS: dict[str, tuple[int, float, str]] = {
     "overview": (3, 0.6, ""),
+    "scaling": (5, 1.0, ""),
     "throughput": (7, 1.5, "1,16,50"),
     "keys10m": (7, 1.5, "1,16,50"),
     "shapes": (7, 1.5, "16"),
@@ -221,7 +224,7 @@ def select_cases(chosen: argparse.Namespace, cases: Sequence[Measured]) -> list[
 
 
 def measure(chosen: argparse.Namespace) -> dict[str, Any]:
-    variants = select(chosen)
+    variants = [] if chosen.scenario == "scaling" else select(chosen)  # it chooses by the machine
     loaded = 10_000_000 if chosen.scenario == "keys10m" else 0
     keys = chosen.keys or loaded or 100_000
     rounds, seconds, depths = SCENARIOS[chosen.scenario]
@@ -241,7 +244,8 @@ def measure(chosen: argparse.Namespace) -> dict[str, Any]:
     facts = machine.describe()
     if chosen.publish and (facts["dirty"] or chosen.rows or chosen.cases):
         raise SystemExit("--publish needs a clean Git tree, and all rows and cases.")
-    scenarios.say(f"seed {options.seed}; rows: {', '.join(variant.name for variant in variants)}")
+    rows = ", ".join(variant.name for variant in variants) or "by core count"
+    scenarios.say(f"seed {options.seed}; rows: {rows}")
     result: dict[str, Any] = {
         "scenario": chosen.scenario,
         "machine": facts,
@@ -250,7 +254,12 @@ def measure(chosen: argparse.Namespace) -> dict[str, Any]:
         "about": {variant.name: variant.about for variant in variants},
     }
     if chosen.scenario == "overview":
-        return {**result, **overview.overview(variants, options, select_cases(chosen, WORKLOADS))}
+        result |= overview.overview(variants, options, select_cases(chosen, WORKLOADS))
+        if chosen.rows or chosen.cases:
+            return result
+    if chosen.scenario in ("overview", "scaling"):
+        swept = scaling.sweep(options, select_cases(chosen, scaling.CASES))
+        return {**result, "scaling": swept, "failed": result.get("failed", {}) | swept["failed"]}
     if chosen.scenario in CASES:
         survey = SURVEYS.get(chosen.scenario, types.rounds_of_all)
         return {**result, **survey(variants, options, select_cases(chosen, CASES[chosen.scenario]))}
@@ -272,6 +281,9 @@ def save(result: dict[str, Any]) -> Path:
     RESULTS.mkdir(parents=True, exist_ok=True)
     path = RESULTS / name
     path.write_text(json.dumps(result, indent=1) + "\n")
+    if "scaling" in result:
+        path.with_suffix(".svg").write_text(scaling.Report(result["scaling"]).svg())
+        scenarios.say(f"scaling plot: {path.with_suffix('.svg')}")
     return path
 
 

@@ -59,18 +59,23 @@ def overview(
 
 
 def measure(
-    generator: Path, server: Server, workload: Workload, options: Options
+    generator: Path, server: Server, workload: Workload, options: Options, generators: int = 1
 ) -> dict[str, float]:
     """Run a workload once and empty the server. Raises ServerFailed on any error reply."""
     if workload.preload:
         load.pipeline(server, _preload(options.keys))
     drive = partial(drive_script, generator, server, options.seconds, options.keys)
     before = _cpu_by_role(server)
-    with ThreadPoolExecutor() as pool:
-        foreground = pool.submit(drive, workload.commands, load.CLIENTS, workload.depth)
+    with ThreadPoolExecutor(generators) as pool:
+        foreground = [
+            pool.submit(drive, workload.commands, load.CLIENTS, workload.depth)
+            for _ in range(generators)
+        ]
         if workload.background:
             drive(workload.background, BACKGROUND_CLIENTS, 1)
-        operations, seconds, p50_ms, p99_ms = foreground.result()
+        counts, *times = zip(*(one.result() for one in foreground), strict=True)
+    operations = sum(counts)
+    seconds, p50_ms, p99_ms = map(max, times)
     sample = {"rate": operations / seconds, "p50_ms": p50_ms, "p99_ms": p99_ms}
     if not workload.background:  # its CPU time cannot be told apart from the foreground's
         for role, used in _cpu_by_role(server).items():

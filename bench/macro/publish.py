@@ -6,20 +6,24 @@ import json
 from pathlib import Path
 from typing import Any
 
-from bench.macro import report
+from bench.macro import report, scaling
 from bench.macro.report_overview import Overview
 
 RESULT = Path("bench/results/overview.json")
+PLOT = Path("docs/scaling.svg")
 BEGIN, END = "<!-- benchmarks:begin -->\n", "\n<!-- benchmarks:end -->"
 
 
 def pages(root: Path) -> dict[Path, str]:
     """Return the text that each page must have to match the published result."""
     summary = details = "No results are published for this version. Run `make bench`."
+    texts = {}
     if (root / RESULT).exists():
         result = json.loads((root / RESULT).read_text())
         summary, details = Overview(result).summary(), report.render(result).strip()
-    texts = {}
+        if "scaling" in result:
+            texts[root / PLOT] = scaling.Report(result["scaling"]).svg()
+            details += f"\n\n![Measured and projected throughput by shape]({PLOT.name})"
     for path, block in ((root / "README.md", summary), (root / "docs/benchmarks.md", details)):
         text = path.read_text()
         texts[path] = f"{text[: text.index(BEGIN)]}{BEGIN}\n{block}\n{text[text.index(END) :]}"

@@ -9,6 +9,7 @@ from bench.macro import (
     full_memory,
     persistence,
     report_types,
+    scaling,
     shapes,
     transactions,
     under_move,
@@ -126,6 +127,8 @@ def render(result: dict[str, Any]) -> str:
         body = _memory(result)
     elif result["scenario"] == "startup":
         body = _startup(result)
+    elif result["scenario"] == "scaling":
+        body = scaling.Report(result["scaling"]).markdown()
     elif result["scenario"] in TABLES:
         body = TABLES[result["scenario"]](result)
     else:

@@ -163,6 +163,7 @@ static Client *connect_clients(int port, int count, int poll) {
 }
 
 int main(int argc, char **argv) {
+    srand48(getpid()); /* parallel generators must not use the same keys in step */
     if (argc != 6) fail("usage: scripted_load PORT CLIENTS DEPTH SECONDS KEYS < script");
     int active = atoi(argv[2]), poll = epoll_create1(0);
     double seconds = atof(argv[4]);
