@@ -232,7 +232,9 @@ class Scrape(Collector):
         yield from self._figures()
         yield from self._limits()
         yield from self._cluster()
-        yield from replication_metrics(look.status.replication, look.info.get("slave_read_only", ""))
+        yield from replication_metrics(
+            look.status.replication, look.info.get("slave_read_only", "")
+        )
         yield from self._databases()
         yield from self._commands()
         yield self._command_durations()

@@ -52,7 +52,9 @@ def _link(link: Link, offset: int, read_only: str) -> Iterator[Metric]:
 
 def _replicas(replicas: list[Replica]) -> Iterator[Metric]:
     # Two connections may announce one address, and duplicate series would fail the scrape.
-    by_labels = {(printable(one.host), str(one.port), printable(one.state)): one for one in replicas}
+    by_labels = {
+        (printable(one.host), str(one.port), printable(one.state)): one for one in replicas
+    }
     for name, about, field in (
         ("redis_connected_slave_offset_bytes", "The acknowledged offset.", "offset"),
         ("redis_connected_slave_lag_seconds", "Age of the last acknowledgement.", "lag_seconds"),

@@ -118,7 +118,8 @@ class Timeline:
             "time": [point.time for point in points],
             "values": {
                 series.name: [
-                    [point.value(shard * len(self._series) + index) for point in points] for shard in range(shards)
+                    [point.value(shard * len(self._series) + index) for point in points]
+                    for shard in range(shards)
                 ]
                 for index, series in enumerate(self._series)
             },

@@ -120,18 +120,20 @@ def export(
 
 
 @click.command("import")
-@click.argument("file", type=click.Path(exists=True, dir_okay=False, path_type=Path))
+@click.argument("file", type=click.Path(exists=True, path_type=Path))
 @click.argument("directory", metavar="DIR", type=click.Path(file_okay=False, path_type=Path))
 @click.option("--dbfilename", default=FILE, show_default=True, help="The server's dbfilename.")
 @click.option("--force", is_flag=True, help="Replace an existing snapshot.")
 def import_(file: Path, directory: Path, dbfilename: str, force: bool) -> None:
-    """Import an RDB file into DIR, the data directory of a stopped server.
+    """Import an RDB file or an AOF into DIR, the data directory of a stopped server.
 
-    The whole file is validated first. Start the server with `appendonly no` to load it, then run
-    CONFIG SET appendonly yes if you want an AOF.
+    FILE may come from Redis or Valkey; for a multi-part AOF, pass its directory. All of it is
+    validated first. Start the server with `appendonly no` to load it, then run CONFIG SET
+    appendonly yes if you want an AOF.
     """
     from persistence.aof.backup import BackupError
     from persistence.files import layout, replacement, snapshot_set, unloaded
+    from shardctl.aof_import import aof_files, convert
     from shardctl.validation import check_rdb
 
     if Path(dbfilename).name != dbfilename:
@@ -146,8 +148,11 @@ def import_(file: Path, directory: Path, dbfilename: str, force: bool) -> None:
             old += snapshot_set.shard_files(directory, dbfilename)
             if not force and any(path.exists() for path in old):
                 refuse(f"{directory} already contains a snapshot. Use --force to replace it.")
-            shutil.copyfile(file, staged / dbfilename)
-            check_rdb(staged / dbfilename, shown=file)
+            if parts := aof_files(file):
+                convert(parts, staged / dbfilename)
+            else:
+                shutil.copyfile(file, staged / dbfilename)
+                check_rdb(staged / dbfilename, shown=file)
             unloaded.DataFiles(staged, unloaded.RDB, dbfilename).mark()
             replacement.commit(directory, old)
     except (BackupError, layout.LayoutError, OSError) as error:

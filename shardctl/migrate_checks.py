@@ -31,7 +31,9 @@ def check(source: Server, target: Server, progress: Progress, *, replace: bool) 
 def _servers(source: Server, target: Server) -> Iterator[Finding]:
     theirs, ours = source.info(), target.info()
     if "shardis_version" not in ours:
-        yield wrong(f"{target.address} is not shardis.", "Pass the new server as --host and --port.")
+        yield wrong(
+            f"{target.address} is not shardis.", "Pass the new server as --host and --port."
+        )
     if theirs.get("run_id") == ours.get("run_id"):
         yield wrong("The source and the target are the same server.", "Check --from and --port.")
     if theirs.get("role") != "master":

@@ -30,6 +30,7 @@ BUSY_KEY = b"BUSYKEY Target key name already exists."
 NOT_REPLICABLE = (
     b"ERR With replicas, MIGRATE between shards can't use COPY or run in a script or transaction"
 )
+VERSION_72: Final = 11  # payloads up to this version get Redis 7.2's exact errors
 STRUCTURES: Final = {
     9: "Zipmap",
     10: "Ziplist",
@@ -183,7 +184,8 @@ def restore_(ctx: Context, args: list[bytes], reply: Reply) -> None:
         raise CommandError(b"ERR DUMP payload version or checksum are wrong")
     value = restore(ctx, key, payload)
     if value is None:
-        if reason := payload_refusal(key, payload):
+        is_newer = int.from_bytes(payload[-10:-8], "little") > VERSION_72
+        if is_newer and (reason := payload_refusal(key, payload)):
             raise CommandError(b"ERR Bad data format. " + reason.encode())
         structure = STRUCTURES.get(payload[0] if payload else -1, "Value")
         logger.warning("RESTORE refused a payload: %s integrity check failed", structure)

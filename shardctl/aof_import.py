@@ -1,0 +1,111 @@
+"""Converts the AOF of Redis or Valkey to an RDB file, by replaying it in this process.
+
+It needs the compiled extensions, and as much memory as the dataset. The input is only read.
+"""
+
+from __future__ import annotations
+
+import time
+from pathlib import Path
+from typing import Final
+
+from persistence.aof import manifest as manifests
+from persistence.aof.backup import MANIFEST_ENDING, BackupError, mapped
+from persistence.files.rdb_header import has_signature
+from persistence.rdb.loader import RdbError, RdbLoader
+from persistence.rdb.validation import DATABASES_MAX, STEP_US
+from persistence.snapshot.snapshot import Snapshot
+from protocol.errors import CommandError
+from protocol.table import NativeTable
+from router.table import full_table
+from shards.commands import native
+from shards.execution.batch.replay import Replay, ReplayError
+from shards.execution.call.runner import Runner
+from shards.execution.scripts import scripts
+from shards.keyspace.keyspace import Keyspace
+from shards.lane.context import Context, Settings
+from shards.lane.handler import NativeLane
+from shards.process.main import SCRIPT_BYTES_MAX
+
+PREAMBLE_MARKS: Final = (b"\x0caof-preamble\xc0\x01", b"\x08aof-base\xc0\x01")
+HEAD_BYTES: Final = 256
+
+
+def aof_files(path: Path) -> list[Path]:
+    """The files of the AOF at `path`, in order; none if it is not an AOF. Raises BackupError."""
+    if path.is_dir():
+        found = list(path.glob(f"*{MANIFEST_ENDING}"))
+        if len(found) != 1:
+            raise BackupError(f"{path} is a directory without exactly one AOF manifest")
+        return _listed(found[0])
+    if path.name.endswith(MANIFEST_ENDING):
+        return _listed(path)
+    if path.name.endswith(".incr.aof"):
+        raise BackupError(f"{path} is only part of an AOF. Pass its directory")
+    with path.open("rb") as file:
+        head = file.read(HEAD_BYTES)
+    has_preamble = path.suffix != ".rdb" and any(mark in head for mark in PREAMBLE_MARKS)
+    return [path] if has_preamble or head.startswith((b"*", b"#TS:")) else []
+
+
+def _listed(path: Path) -> list[Path]:
+    try:
+        manifest = manifests.read(path.parent, path.name.removesuffix(MANIFEST_ENDING))
+    except manifests.ManifestError as error:
+        raise BackupError(f"{path}: {error}") from None
+    if manifest.owner:
+        raise BackupError(f"{path} holds only {manifest.owner}. Use shardctl restore")
+    if not manifest.parts:
+        raise BackupError(f"{path} lists no files")
+    return [path.parent / part.name for part in manifest.parts]
+
+
+def convert(files: list[Path], target: Path) -> None:
+    """Write what the files amount to. Raises BackupError unless every command applies."""
+    table, keyspace, lane = NativeTable(full_table()), Keyspace(DATABASES_MAX), NativeLane()
+    native.register(lane)
+    scripts.register(lane)
+    context = Context(keyspace, Settings({}), table.table, DATABASES_MAX)
+    runner = Runner(table, keyspace, context, lane)
+    functions = scripts.ShardScripts(runner, SCRIPT_BYTES_MAX).functions
+    for path in files:
+        try:
+            start, libraries = _load_preamble(keyspace, path)
+            functions.restore(libraries, b"REPLACE")
+            _replay(runner, path, start)
+        except (RdbError, ReplayError, CommandError) as error:
+            raise BackupError(f"{path} cannot be loaded: {str(error).splitlines()[-1]}") from None
+    with target.open("wb") as output:
+        aux = [(b"ctime", b"%d" % time.time())]
+        Snapshot(keyspace, output.write, aux=aux, libraries=functions.codes).step(0)
+
+
+def _load_preamble(keyspace: Keyspace, path: Path) -> tuple[int, list[bytes]]:
+    """Where the commands begin, and the function libraries before them."""
+    with mapped(path) as data:
+        if not has_signature(data):
+            return 0, []
+        loader = RdbLoader(keyspace, data, preamble=True)
+        try:
+            while not loader.step(STEP_US):
+                pass
+            return loader.position, loader.libraries
+        finally:
+            del loader  # it pins the mapping
+
+
+def _replay(runner: Runner, path: Path, start: int) -> None:
+    with mapped(path) as data:
+        replay = Replay(runner, data, start)
+        try:
+            while not replay.step(STEP_US):
+                pass
+        finally:
+            replay.close()
+    if replay.truncated:
+        raise BackupError(
+            f"{path} is truncated at offset {replay.valid}. Repair it with redis-check-aof --fix"
+        )
+    if replay.first_error is not None:
+        reason = replay.first_error.decode(errors="replace")
+        raise BackupError(f"{replay.errors} commands in {path} failed, the first with: {reason}")
