@@ -380,6 +380,7 @@ class Pages:
         down = [
             f"{process['kind']} {process['index']}"
             for process in look.status.processes
+            if process["kind"] != "replicator"  # clients are served without it
             if process["state"] not in SERVING
         ]
         if not down:

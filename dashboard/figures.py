@@ -191,6 +191,7 @@ def shown(look: Look, before: Look, window: Look, percentiles: dict[str, str]) -
             {**_process(worker), "clients": worker["connections"]} for worker in status.workers
         ],
         "router": _process(status.router),
+        "replicator": status.replicator and _process(status.replicator),
         "commands": [
             {**one, **percentiles_of(percentiles, one["command"])}
             for one in busiest_commands(status, window.status, COMMANDS_SHOWN, own_calls)

@@ -28,7 +28,7 @@ from dashboard.figures import Look, percentiles_of
 from dashboard.replication_metrics import replication_metrics
 from shardctl.client import ProtocolError
 from shardctl.escaping import printable
-from shardctl.figures import SERVING, Process, parse_fields, parse_info
+from shardctl.figures import SERVING, Process, parse_fields, parse_info, process_name
 
 CONTENT_TYPE: Final = "text/plain; version=0.0.4; charset=utf-8"
 RENAMED: Final = {
@@ -450,8 +450,7 @@ def is_known(process: Process) -> bool:
 
 
 def name_of(process: Process) -> str:
-    kind: str = process["kind"]
-    return kind if kind == "router" else f"{kind}{process['index']}"
+    return process_name(process, separator="")
 
 
 def gauge(name: str, help_text: str, value: float) -> Metric:

@@ -14,7 +14,7 @@ import click
 from shardctl import render
 from shardctl.client import Client, ProtocolError, Target
 from shardctl.cross_shard import SECTIONS, CrossShard
-from shardctl.figures import Status, parse_info, status_from
+from shardctl.figures import Status, parse_info, process_name, status_from
 from shardctl.key_slots import SLOTS
 from shardctl.options import EXIT_NO, print_json, server_command
 from shardctl.render import human, number
@@ -71,12 +71,13 @@ def risk(what: str, remedy: str) -> Finding:
 
 def processes(facts: Facts) -> Iterator[Finding]:
     for one in facts.status.processes:
-        name = one["kind"] if one["kind"] == "router" else f"{one['kind']} {one['index']}"
+        name = process_name(one)
+        kind = "shard" if one["kind"] == "shard" else "worker"
         if one["state"] == "stuck":
             yield wrong(
                 f"{name} (pid {one['pid']}) is not responding and uses no CPU.",
                 "It is stopped or blocked on disk I/O. Kill it to trigger a restart, or set "
-                f"{one['kind']}-stuck-timeout to do so automatically.",
+                f"{kind}-stuck-timeout to do so automatically.",
             )
         elif one["state"] == "down":
             yield wrong(

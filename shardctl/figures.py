@@ -38,12 +38,13 @@ class Status:
     shards: list[Process]
     slots: list[dict[str, int]]  # ranges: first, last, shard
     replication: Replication = field(default_factory=Replication)
+    replicator: Process | None = None  # started on first use
     commands: dict[str, dict[str, Any]] = field(default_factory=dict, repr=False)
     taken: float = field(default_factory=time.monotonic, repr=False)
 
     @property
     def processes(self) -> list[Process]:
-        return [self.router, *self.workers, *self.shards]
+        return [self.router, *self.workers, *self.shards, *filter(None, [self.replicator])]
 
     @property
     def healthy(self) -> bool:
@@ -111,6 +112,7 @@ def status_from(text: str, now: float | None = None) -> Status:
             shards=shards,
             slots=_slots(info),
             replication=replication_from(info),
+            replicator=_replicator(info),
             commands={
                 name.removeprefix("cmdstat_"): parse_fields(value)
                 for name, value in info.items()
@@ -129,6 +131,17 @@ def _process(kind: str, index: int, value: str) -> Process:
             raise KeyError(f"{needed} of {kind} {index}")
     rates = {"cpu_percent": None, "ops_per_second": None}
     return {"kind": kind, "index": index, **fields, **rates}
+
+
+def _replicator(info: dict[str, str]) -> Process | None:
+    """It executes no commands of its own, so its INFO line has no count."""
+    line = info.get("replicator")
+    return _process("replicator", 0, f"commands=0,{line}") if line else None
+
+
+def process_name(process: Process, separator: str = " ") -> str:
+    kind: str = process["kind"]
+    return kind if kind in ("router", "replicator") else f"{kind}{separator}{process['index']}"
 
 
 def _slots(info: dict[str, str]) -> list[dict[str, int]]:

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from shardctl.client import Target
 from shardctl.escaping import printable
-from shardctl.figures import Process, Status
+from shardctl.figures import Process, Status, process_name
 from shardctl.key_slots import SLOTS
 from shardctl.replication import Link, Replication, address
 
@@ -80,7 +80,7 @@ def title(target: Target, status: Status) -> str:
 def cells(process: Process) -> list[str]:
     """One row of the table of processes."""
     kind = process["kind"]
-    name = kind if kind == "router" else f"{kind} {process['index']}"
+    name = process_name(process)
     shard, worker = kind == "shard", kind == "worker"
     return [
         name,

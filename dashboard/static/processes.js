@@ -49,7 +49,7 @@ const lastSnapshot = () => (saving.has_saved
 
 function name({ kind, index }) {
   if (kind === "shard") return element("button", { class: "plain", "data-open-shard": index }, swatch(index), `Shard ${index}`);
-  return element("span", {}, element("span", { class: "swatch" }), kind === "router" ? "Router" : `Worker ${index}`);
+  return element("span", {}, element("span", { class: "swatch" }), { router: "Router", replicator: "Replicator" }[kind] ?? `Worker ${index}`);
 }
 
 /** A shard's row of the process table, as pairs of title and text. */
@@ -61,6 +61,7 @@ export function update(frame) {
   const rows = [
     ...frame.shards.map((one) => ({ ...one, kind: "shard" })),
     ...frame.workers.map((one) => ({ ...one, kind: "worker" })),
+    ...(frame.replicator ? [{ ...frame.replicator, kind: "replicator" }] : []),
     { ...frame.router, kind: "router" },
   ];
   const table = find("#processes table");

@@ -1153,6 +1153,10 @@ cdef class Session:
             error = dispatcher.refused_ping
         elif dispatcher.refused_writes and flags & FLAG_WRITE:
             error = dispatcher.refused_writes
+            if self.follows_redirects and self.pinned < 0 and error.startswith(b"READONLY"):
+                primary = dispatcher.host.settings["replicaof"]
+                if primary:
+                    error = b"REDIRECT " + b":".join(primary.encode(errors="replace").split())
         elif dispatcher.refused_data and not all_have_flag(self, spec, FLAG_STALE):
             error = dispatcher.refused_data
         elif dispatcher.loading and not all_have_flag(self, spec, FLAG_LOADING):

@@ -18,7 +18,7 @@ import pytest
 from playwright.sync_api import Browser, Page, expect, sync_playwright
 
 from tests.support.browsing import Browser as Requests
-from tests.support.servers import Configuration, Shardis, free_port
+from tests.support.servers import Configuration, Oracle, Shardis, free_port
 
 CHROMIUM = shutil.which("chromium") or shutil.which("chromium-browser") or ""
 pytestmark = [
@@ -367,3 +367,22 @@ def test_pictures(page: Page, server: tuple[Shardis, int]) -> None:
     finally:
         over.set()
         loading.join()
+
+
+def test_a_replica_appears_with_its_lag_history(page: Page, server: tuple[Shardis, int]) -> None:
+    sign_in(page)
+    with server[0].client() as client:
+        client.call("AUTH", PASSWORD)
+        client.call("CONFIG", "SET", "repl-diskless-sync-delay", 0)
+    replica = Oracle("--masterauth", PASSWORD, "--replica-announce-ip", "<b>two</b>")
+    try:
+        with replica.start().client() as client:
+            client.call("REPLICAOF", "127.0.0.1", server[0].port)
+        panel = page.locator("#replication")
+        expect(panel.locator("tr", has_text="<b>two</b>").locator(".state")).to_have_text("up")
+        expect(panel.locator("canvas")).to_be_visible()
+        panel.get_by_role("application").press("End")
+        expect(panel.get_by_role("tooltip")).to_contain_text(f"<b>two</b>:{replica.port}")
+    finally:
+        replica.kill()
+    expect(panel.get_by_text("No replicas are connected.")).to_be_visible()
