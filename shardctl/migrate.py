@@ -112,6 +112,7 @@ class Migration:
     quiet: bool
     report: dict[str, Any] = field(default_factory=dict)  # for --json
     busy: dict[int, list[str]] = field(default_factory=dict)
+    replaced_settings: dict[str, str] = field(default_factory=dict)
 
     def check(self, *, force: bool) -> None:
         with self._servers() as (source, target), self._progress_bar() as progress:
@@ -126,7 +127,7 @@ class Migration:
     def sync(self, verify_keys: int) -> None:
         with self._servers() as (source, target):
             with self._progress_bar() as progress:
-                sync(source, target, progress)
+                self.replaced_settings = sync(source, target, progress)
             self._reached("synced", f"Synced. {self.target} is a replica of {self.source}.")
             with self._progress_bar() as progress:
                 compared, self.busy = Verifier(source, target).sample(verify_keys, progress)
@@ -159,6 +160,8 @@ class Migration:
             f"Point your clients to it now. {self.source} rejects writes until it restarts or you "
             f"run {done.undo}.",
         )
+        with closing(Server(self.target)) as target:
+            target.configure(self.replaced_settings)
 
     def _reached(self, stage: str, text: str) -> None:
         self.report["stage"] = stage

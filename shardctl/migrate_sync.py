@@ -11,6 +11,7 @@ from shardctl.replication import replication_from
 
 POLL_SECONDS: Final = 0.1
 CATCH_UP_POLL_SECONDS: Final = 0.002
+TRANSFERS_MAX: Final = 3
 LAG_BYTES_MAX: Final = 1 << 20
 """A target that is this close to a busy source counts as synced."""
 
@@ -20,14 +21,17 @@ def follows(target: Server, source: Server) -> bool:
     return link is not None and (link.host, link.port) == (source.address.host, source.address.port)
 
 
-def sync(source: Server, target: Server, progress: Progress) -> None:
-    """Start or resume replication. A link started here is removed if the full sync fails."""
+def sync(source: Server, target: Server, progress: Progress) -> dict[str, str]:
+    """Start or resume replication, and return the target's settings that this replaced.
+
+    A link started here is removed if the full sync fails.
+    """
     address, resumed = source.address, follows(target, source)
     wanted = {"masteruser": address.user, "masterauth": address.password}
     wanted["tls-replication"] = "yes" if address.tls else "no"
-    before = target.settings(*wanted)
+    before = {name: old for name, old in target.settings(*wanted).items() if old != wanted[name]}
     try:
-        target.configure({name: value for name, value in wanted.items() if value != before[name]})
+        target.configure({name: wanted[name] for name in before})
         target.call("REPLICAOF", address.host, str(address.port))
         _wait_for_link(source, target, progress)
     except MigrationError:
@@ -38,6 +42,7 @@ def sync(source: Server, target: Server, progress: Progress) -> None:
     while (lag := source.replication().offset - _applied(source, target)) > LAG_BYTES_MAX:
         progress(f"Catching up ({human(lag)} behind)", 0, None)
         time.sleep(POLL_SECONDS)
+    return before
 
 
 def catch_up(source: Server, target: Server) -> int:
@@ -65,8 +70,8 @@ def _applied(source: Server, target: Server) -> int:
 
 
 def _wait_for_link(source: Server, target: Server, progress: Progress) -> None:
-    """Give up when the link has been down with an error for the timeout, over all attempts."""
-    failing_seconds = 0.0
+    """Give up when the link has been down with an error for the timeout, or keeps restarting."""
+    failing_seconds, broken_transfers, received = 0.0, 0, 0
     while True:
         info = target.info("replication", "persistence")
         link = replication_from(info).link
@@ -77,12 +82,15 @@ def _wait_for_link(source: Server, target: Server, progress: Progress) -> None:
         attached = any(one.state != "online" for one in source.replication().replicas)
         if link.state == "down" and link.error and not attached:
             failing_seconds += POLL_SECONDS
-        if link.state == "stopped" or failing_seconds > target.address.timeout_seconds:
+        broken_transfers += (link.sync_read_bytes or 0) < received
+        received = link.sync_read_bytes or 0
+        timed_out = failing_seconds > target.address.timeout_seconds
+        if link.state == "stopped" or timed_out or broken_transfers >= TRANSFERS_MAX:
             raise MigrationError(f"The sync failed: {link.error}")
         if total := int(info.get("loading_total_bytes", 0)):
             progress("Loading the snapshot", int(info["loading_loaded_bytes"]), total)
-        elif read := link.sync_read_bytes:
-            progress(f"Receiving the snapshot ({human(read)})", read, link.sync_total_bytes)
+        elif received:
+            progress(f"Receiving the snapshot ({human(received)})", received, link.sync_total_bytes)
         else:
             progress("Waiting for the source's snapshot", 0, None)
         time.sleep(POLL_SECONDS)
