@@ -77,7 +77,7 @@ def run(checkout: Path, units: Sequence[str], logs: Path, jobs: int, timeout: in
         port, started = ports.get(), time.monotonic()
         try:
             with tempfile.TemporaryDirectory(prefix="suite-", ignore_cleanup_errors=True) as folder:
-                _prepare(checkout, Path(folder), inventory[unit])
+                prepare(checkout, Path(folder), inventory[unit])
                 execute(_command(unit, port, timeout), Path(folder), log, timeout, stop)
         finally:
             ports.put(port)
@@ -130,7 +130,7 @@ def _inventory(checkout: Path, units: Sequence[str]) -> dict[str, list[Definitio
     }
 
 
-def _prepare(checkout: Path, folder: Path, tests: list[Definition]) -> None:
+def prepare(checkout: Path, folder: Path, tests: list[Definition]) -> None:
     """Lay out the folder like a built Redis tree whose redis-server is shardis."""
     shutil.copytree(checkout / "tests", folder / "tests", ignore=shutil.ignore_patterns("tmp"))
     (folder / "tests/tmp").mkdir()

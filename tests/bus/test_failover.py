@@ -1,0 +1,132 @@
+"""Real clusters in which our nodes and Redis's replace each other."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import signal
+from collections.abc import Iterator
+
+import pytest
+import redis
+from redis.exceptions import RedisClusterException, RedisError
+
+from cluster.bus.core.codec import encode
+from cluster.bus.core.packets import Address, Heartbeat, Kind, Packet
+from tests.bus.fleet import OURS, Fleet, Member
+from tests.support import certificates, processes
+from tests.support.resp_client import RespClient
+from tests.support.servers import free_ports
+
+KEYS = [f"key:{number}" for number in range(30)]
+
+
+@pytest.fixture
+def fleet() -> Iterator[Fleet]:
+    with Fleet() as fleet:
+        yield fleet
+
+
+def replicate(fleet: Fleet, *pairs: tuple[Member, Member]) -> None:
+    for primary, replica in pairs:
+        assert replica.ask(f"CLUSTER REPLICATE {primary.id}") == "OK"
+    fleet.until(lambda: all(replica.follows(primary) for primary, replica in pairs))
+    fleet.until(fleet.agrees)
+
+
+def await_promotion(fleet: Fleet, replica: Member) -> None:
+    """Only this replica may stand for election, so a slow machine causes no other failover."""
+    fleet.tell_all("CONFIG SET cluster-replica-no-failover yes cluster-node-timeout 1000")
+    replica.ask("CONFIG SET cluster-replica-no-failover no")
+    fleet.until(lambda: replica.ask("ROLE")[0] == "master")
+
+
+def test_a_mixed_cluster_fails_over_after_kill_9(fleet: Fleet) -> None:
+    kinds = (OURS, "redis72", OURS, "redis72", OURS, "redis72")
+    members = fleet.launch(*map(Member, kinds))
+    pairs = list(zip(members[:3], members[3:], strict=True))
+    fleet.join(*members[:3])
+    replicate(fleet, *pairs)
+
+    def client_works() -> bool:
+        with contextlib.suppress(RedisError, RedisClusterException):
+            assert [client.get(key) for key in KEYS] == [key.encode() for key in KEYS]
+            return all(client.set(key, key) for key in KEYS)
+        return False
+
+    with redis.RedisCluster("127.0.0.1", members[2].port) as client:
+        assert all(client.set(key, key) for key in KEYS)
+        fleet.until(lambda: all(a.ask("DBSIZE") == b.ask("DBSIZE") for a, b in pairs))
+        for primary, replica in pairs[:2]:  # Redis replaces us, then we replace Redis
+            primary.crash()
+            await_promotion(fleet, replica)
+            fleet.until(client_works)
+    for primary, _ in pairs[:2]:
+        primary.start(wait=False)
+    fleet.until(lambda: all(old.follows(new) for old, new in pairs[:2]))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("other", [OURS, "redis72"])
+def test_manual_failovers_lose_no_write(fleet: Fleet, other: str) -> None:
+    primary, replica = fleet.launch(Member(OURS), Member(other))
+    fleet.join(primary)
+    replicate(fleet, (primary, replica))
+    count = 0
+    for _ in range(2):
+        fleet.until(lambda primary=primary: primary.ask("EXISTS n") in "01")
+        with primary.client(60) as writer:
+            assert replica.ask("CLUSTER FAILOVER") == "OK"
+            while (reply := writer.call("INCR", "n")).startswith(b":"):
+                count += 1
+        assert reply == b"-MOVED 3432 127.0.0.1:%d\r\n" % replica.port
+        assert int(replica.ask("GET n") or 0) == count
+        fleet.until(lambda old=primary, new=replica: old.follows(new) and fleet.agrees())
+        primary, replica = replica, primary
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", ["shardis-s0", "shardis-bus", "shardis-server"])
+def test_a_primary_with_a_stopped_process_is_replaced(fleet: Fleet, name: str) -> None:
+    ours, *others, replica = fleet.launch(*map(Member, (OURS, *["redis72"] * 3)))
+    fleet.join(ours, *others)
+    replicate(fleet, (ours, replica))
+    fleet.tell_all("CONFIG SET cluster-node-timeout 2000")
+    assert ours.is_ok
+    with processes.stopped(ours.child(name)):
+        fleet.until(lambda: replica.ask("ROLE")[0] == "master")
+        assert ours.ask("SET b 1").startswith(("CLUSTERDOWN", "MOVED"))
+    assert ours.ask("SET b 1") != "OK"
+    fleet.until(lambda: ours.follows(replica))
+
+
+@pytest.mark.slow
+def test_a_damaged_primary_is_replaced_and_recovers_from_its_successor(fleet: Fleet) -> None:
+    ours = Member(OURS, "--appendonly", "no")
+    _, *others, replica = fleet.launch(ours, *map(Member, ["redis72"] * 3))
+    fleet.join(ours, *others)
+    replicate(fleet, (ours, replica))
+    assert ours.ask("SET b 1") == "OK"
+    fleet.until(lambda: replica.ask("DBSIZE") == "1")
+    os.kill(ours.child("shardis-s0"), signal.SIGKILL)
+    await_promotion(fleet, replica)
+    fleet.until(lambda: ours.follows(replica) and fleet.agrees())
+    assert ours.ask("DBSIZE") == "1"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("other", ["redis72", "redis8", "valkey9"])
+def test_other_servers_join_over_tls(fleet: Fleet, other: str) -> None:
+    options = [*certificates.server_options(), "--tls-cluster", "yes", "--tls-port"]
+    ports = free_ports(1), free_ports(1)
+    ours, theirs = fleet.launch(
+        Member(OURS, *options, str(ports[0])), Member(other, *options, str(ports[1]))
+    )
+    fleet.join(ours, theirs, port=ports[0])
+    assert ours.ask("GET a") == f"MOVED 15495 127.0.0.1:{theirs.port}"
+    context = certificates.client_context()
+    with RespClient(ports[0], tls=context) as client:
+        assert b":%d@" % ports[1] in client.call("CLUSTER", "NODES")
+    with contextlib.suppress(OSError), RespClient(ports[0] + 10000, tls=context) as anonymous:
+        anonymous.send(encode(Packet(Kind.PING, "a" * 40, Address(), body=Heartbeat())))
+        assert not anonymous.socket.recv(1)
