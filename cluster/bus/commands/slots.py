@@ -102,7 +102,7 @@ def _set_owner(state: State, call: Call, slot: int, owner: Node) -> None:
     ownership.assign(state, 1 << slot, owner)
     if gives_away and not myself.slots and state.settings.allow_migration:
         ownership.follow_successor(state, owner)
-    if owner is myself and state.table.importing.pop(slot, None):
+    if owner is myself and state.table.importing.pop(slot, None) is not None:
         ownership.bump_epoch(state)
         state.must_announce = True
 

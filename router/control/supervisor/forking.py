@@ -32,6 +32,7 @@ def fork_child(plan: Plan, role: Role, boot: Boot, ends: Sequence[socket.socket]
         Role.SHARD: plan.shard_main,
         Role.REPLICATOR: plan.replicator_main,
     }[role]
+    assert main is not None
     return fork_process(plan, role.value, boot.index, partial(main, boot), kept)
 
 

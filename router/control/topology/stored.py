@@ -7,6 +7,7 @@ from functools import partial
 from pathlib import Path
 
 from cluster import nodes
+from cluster.locked_file import NodesFileError
 from persistence.aof import log_layout, manifest
 from persistence.files import layout, slot_files
 from protocol.cluster_mode import has_shard_ports
@@ -23,7 +24,7 @@ def stored_shards(config: Config, place: LogPlace) -> int:
     for source in (_from_aof, _from_nodes_file, _from_snapshot, _from_slot_map):
         # Damaged files are reported by the code that loads them.
         with contextlib.suppress(
-            OSError, layout.LayoutError, manifest.ManifestError, nodes.NodesFileError
+            OSError, layout.LayoutError, manifest.ManifestError, NodesFileError
         ):
             if count := source(config, place):
                 return count
