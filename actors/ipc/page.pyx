@@ -91,7 +91,7 @@ cdef class SharedPage:
         atomic_store(page_shared(self, SHARED_SHARDS), shards)
 
     cdef int64_t *line(self, bint is_shard, int index) except NULL:
-        if not is_shard and index == <int>WORKERS_MAX - 1:     # the replicator's, which no sum counts
+        if not is_shard and index == <int>WORKERS_MAX - 1:     # the replicator's: in no sum
             return page_worker(self, index)
         if index < 0 or index >= (page_shards(self) if is_shard else page_workers(self)):
             raise IndexError("no such process")

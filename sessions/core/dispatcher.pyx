@@ -259,7 +259,8 @@ cdef class Dispatcher(DispatcherBase):
         `data` is for commands without the STALE flag. O(clients)
         """
         cdef Session session
-        cdef uint32_t refuse = ATTENTION_REFUSE if loading or writes or data or ping or loads_async else 0
+        cdef bint refuses = loading or loads_async or any((writes, data, ping))
+        cdef uint32_t refuse = ATTENTION_REFUSE if refuses else 0
         self.loading = loading
         self.refused_writes = writes
         self.refused_data = data

@@ -270,8 +270,6 @@ def is_unfit(args: tuple[bytes, ...]) -> bool:
         return True
     if name == b"HRANDFIELD" and len(args) > 2 and re.fullmatch(rb"-\d{4,}", args[2]):
         return True
-    if name == b"COMMAND" and b"SYNC" in upper:
-        return True  # a word of FLUSHALL, but a command too, which ours has not yet
     limits: list[tuple[int, int]] = []  # (index of the time, it is near below this)
     if name in (b"PSETEX", b"PEXPIRE"):
         limits.append((2, 30_000))

@@ -20,6 +20,8 @@ AT_ONCE = ("MULTI", "EXEC", "DISCARD", "WATCH")
 def call_of(command: Command) -> list[str]:
     """The command with as many arguments as it needs."""
     words = command.name.split("|")
+    if command.name in ("REPLICAOF", "SLAVEOF"):
+        return [*words, "NO", "ONE"]
     return words + ["1"] * (abs(command.arity) - len(words))
 
 

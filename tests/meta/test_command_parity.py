@@ -28,11 +28,6 @@ Facts = dict[str, Any]
 SENTINEL_FLAGS = {"SENTINEL", "ONLY_SENTINEL"}
 COMPUTED_FLAGS = {"MOVABLEKEYS", "INTERNAL"}
 
-# What is not there, by what it needs.
-BROUGHT_BY = {
-    "replication": "FAILOVER PSYNC REPLCONF REPLICAOF SLAVEOF SYNC",
-}
-
 
 @pytest.fixture(scope="module")
 def reference() -> dict[str, Facts]:
@@ -169,16 +164,8 @@ def test_no_command_is_declared_that_redis_does_not_have(
     assert not unknown, unknown
 
 
-def test_the_missing_commands_are_printed_with_the_part_that_brings_each(
-    table: CommandTable, reference: dict[str, Facts]
-) -> None:
-    missing = sorted(name for name in reference if name not in table)
-    print(f"{len(missing)} of {len(reference)} commands of 7.2 are missing:")
-    for part, names in BROUGHT_BY.items():
-        of_part = [name for name in missing if name in names.split()]
-        if of_part:
-            print(f"{part}: {', '.join(of_part)}")
-    assert missing == sorted(" ".join(BROUGHT_BY.values()).split())
+def test_no_command_of_redis_is_missing(table: CommandTable, reference: dict[str, Facts]) -> None:
+    assert not [name for name in reference if name not in table]
 
 
 @pytest.mark.parametrize(

@@ -28,7 +28,12 @@ BEYOND_72 = frozenset(
         *NEWER_DATA_COMMANDS,
         *("CLUSTER|SLOT-STATS", "CLUSTER|MIGRATESLOTS", "CLUSTER|GETSLOTMIGRATIONS"),
         *("CLUSTER|CANCELSLOTMIGRATIONS", "MEMORY|BIGKEYS", "OBJECT|HOTKEYS"),
-        *("SHARDIS", "SHARDIS|HELP", *(f"SHARDIS|{name}" for name in ALIASES)),
+        *(
+            "SHARDIS",
+            "SHARDIS|HELP",
+            "SHARDIS|ACCEPT-LOSS",
+            *(f"SHARDIS|{name}" for name in ALIASES),
+        ),
     }
 )
 """What Redis 7.2 does not have: subcommands of later versions, and our own."""
