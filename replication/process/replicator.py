@@ -85,7 +85,7 @@ class Replicator(Worker):
             case "stream-cut":
                 return self.stream.cut(message["path"])
             case "topology":
-                self.stream.topology_changed()
+                self.stream.topology_changed(len(message["shards"]))
             case "resetstat":
                 self.replicas.stats = SyncStats(input_bytes=-self._link_status.input_bytes)
         return super()._on_control(message)

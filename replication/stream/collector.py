@@ -16,14 +16,18 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
+from actors.ipc.rounds import Rounds
 from replication.stream.endpoint import listen, read_wakeups
-from replication.stream.merger import Merger, StreamBroken, watermark
+from replication.stream.merger import Merger, StreamBroken
 from replication.stream.ring import Ring
 
 POLL_SECONDS: Final = 0.001
 IDLE_POLL_SECONDS: Final = 0.25
 BLOCKED_POLLS_MAX: Final = 60_000
 """After so many POLL_SECONDS, a transaction's missing part counts as lost."""
+LATE_POLLS_MAX: Final = 5_000
+"""After so many, the stream stops waiting for a shard that admits no rounds. Only the order of
+pipelines that are still unanswered is lost by that."""
 
 
 class Collector:
@@ -32,12 +36,16 @@ class Collector:
     def __init__(
         self,
         path: Path,
+        rounds: Rounds,
+        shards: int,
         loop: asyncio.AbstractEventLoop,
         emit: Callable[[bytes], None],
         broken: Callable[[str], None],
     ) -> None:
         self.merger = Merger()
         self.closed = False
+        self.shards = shards
+        self._rounds = rounds
         self._path = path
         self._loop = loop
         self._emit = emit
@@ -50,6 +58,7 @@ class Collector:
         self._asleep = False
         self._wakeups_requested = False
         self._blocked_on = self._blocked_polls = 0
+        self._admitted = self._late_polls = 0
         loop.add_reader(self._listener.fileno(), self._poll)
 
     def close(self) -> None:
@@ -65,7 +74,7 @@ class Collector:
 
     async def drain(self) -> None:
         """Return when every write so far has been emitted, or the collector has closed."""
-        stamp = watermark()
+        stamp = self._rounds.latest()
         self._poll()
         if not self.closed and self.merger.merged < stamp:
             drained = self._loop.create_future()
@@ -75,7 +84,7 @@ class Collector:
     def _poll(self, readable: socket.socket | None = None) -> None:
         if self.closed:
             return
-        limit = watermark()  # first: a ring that arrives later has only later records
+        limit = self._watermark()  # first: a ring that arrives later has only later records
         try:
             if readable is not None:
                 self._check(readable)
@@ -86,13 +95,18 @@ class Collector:
             self.close()
             self._broken(str(error))
             return
-        if self.merger.merged < limit:
+        if not self.merger.idle or self._accepted:
             self._request_spills()
-        if not self.merger.idle or self.merger.merged < limit or self._accepted:
             self._stay_awake()
         if data:
             self._emit(data)
         self._end_drains()
+
+    def _watermark(self) -> int:
+        latest, admitted = self._rounds.latest(), self._rounds.admitted(self.shards)
+        if admitted != self._admitted or admitted >= latest:
+            self._admitted, self._late_polls = admitted, 0
+        return latest if self._late_polls > LATE_POLLS_MAX else admitted
 
     def _end_drains(self) -> None:
         while self._drains and (self.closed or self._drains[0][0] <= self.merger.merged):
@@ -123,6 +137,7 @@ class Collector:
     def _on_timer(self) -> None:
         self._timer = None
         self._blocked_polls += 1
+        self._late_polls += 1
         self._poll()
         if self._timer is not None or self.closed:
             return

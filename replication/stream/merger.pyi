@@ -4,9 +4,6 @@ from replication.stream.ring import Ring
 
 class StreamBroken(Exception): ...
 
-def watermark() -> int:
-    """The stamp up to which the rings can be merged, if they are read after this call."""
-
 @final
 class Merger:
     """Merges the shards' rings into one replication stream."""
@@ -23,7 +20,7 @@ class Merger:
 
     @property
     def merged(self) -> int:
-        """Every record that was published by this stamp has gone out."""
+        """The last merge left no published record with this stamp or a lower one."""
 
     @property
     def blocked_on(self) -> int:
@@ -31,6 +28,6 @@ class Merger:
 
     @property
     def idle(self) -> bool:
-        """Whether the last merge found all rings empty."""
+        """Whether the last merge found nothing new and left nothing behind."""
 
     def check(self) -> None: ...

@@ -1,8 +1,9 @@
 """Merges the shards' rings into one replication stream in Redis's format.
 
 Contract
-1. Records go out in the order of their stamps, up to a watermark that the caller reads before
-   `merge` reads the rings. A ring that is behind lowers the watermark to its last stamp.
+1. Records go out in the order of their stamps, which are positions (actors/ipc/rounds), up to a
+   limit that was a known position before `merge` read the rings. Their causes were published by
+   then. A ring that is behind lowers the limit to its last stamp.
 2. A cross-shard transaction goes out as one MULTI/EXEC at the stamp of its earliest part. It held
    all its locks then, so the records that its other parts overtake are for other keys. Nothing
    passes a transaction with a missing part.
@@ -18,7 +19,7 @@ from libc.string cimport memmove, strncasecmp
 
 from persistence.aof.log cimport PARTICIPANTS_MAX
 from protocol.buffer cimport Buffer, buffer_append, buffer_consume, buffer_free
-from protocol.native cimport CLOCK_MONOTONIC, clock_ns, likely, unlikely
+from protocol.native cimport likely, unlikely
 from protocol.numbers cimport format_int64
 from protocol.reply cimport reply_bulk
 from replication.stream.ring cimport (
@@ -35,15 +36,6 @@ cdef enum:
 
 class StreamBroken(Exception):
     """Records have been lost, so the stream cannot continue."""
-
-
-def watermark():
-    """The stamp up to which the rings can be merged, if they are read after this call.
-
-    A shard publishes a record before anything can depend on it. So the causes of every record
-    stamped until now are already published, however idle or busy their shards are.
-    """
-    return clock_ns(CLOCK_MONOTONIC)
 
 
 @cython.final
@@ -149,15 +141,20 @@ cdef class Merger:
         cdef Queue queue
         cdef size_t queued = 0
         self.idle = True
+        self.merged = INT64_MAX
         for queue in self.queues:
             if not self._read(queue):
                 limit = min(limit, queue.last_stamp)
+                self.merged = min(self.merged, queue.last_stamp - 1)
         self._emit_until(limit)
         for queue in self.queues[:]:
             queued += queue.end - queue.start - min(queue.largest, queue.end - queue.start)
+            if queue.start < queue.end:
+                self.merged = min(self.merged, queue.stamp() - 1)
             queue.compact()
             if queue.closed and queue.start == queue.end:
                 self.queues.remove(queue)
+        self.idle &= self.merged == INT64_MAX
         if queued > self.queue_bytes_max:
             raise StreamBroken("too many writes are queued behind a slow shard")
         data = PyBytes_FromStringAndSize(self.out.data, self.out.used)
@@ -223,11 +220,9 @@ cdef class Merger:
                 elif stamp < second:
                     second = stamp
             if lowest > limit or lowest == INT64_MAX:
-                self.merged = max(self.merged, limit)
                 return 0
             if unlikely(is_part(first.head())):
                 if not self._emit_head(self._break_tie(first) if second == lowest else first):
-                    self.merged = lowest - 1
                     return 0
                 continue
             second = min(second, limit, INT64_MAX - 1)

@@ -18,7 +18,7 @@ from replication.stream.ring cimport (
     ring_room, ring_write, store_release,
 )
 from shards.keyspace.keyspace cimport Keyspace
-from shards.keyspace.store cimport LISTEN_RECORDS
+from shards.keyspace.store cimport LISTEN_RECORDS, Store
 from shards.lane.effects cimport (
     LISTEN_PUBLISHED, LISTEN_REPLICAS, Consumer, Record, effects_attach, effects_detach,
 )
@@ -32,6 +32,7 @@ cdef enum:
     SPILL_BYTES_MAX = 256 << 20
 
 cdef struct Output:
+    const Store *store
     RingView ring
     int wakeup_fd
     Buffer spill
@@ -40,15 +41,10 @@ cdef struct Output:
     size_t spill_max
 
 
-cdef inline int64_t stamp_of(const Record *record) noexcept nogil:
-    """The record's place in the merged stream; see `watermark` in merger.pyx."""
-    return record.time_ns
-
-
 cdef void on_record(void *owner, const Record *record) noexcept nogil:
     cdef Output *output = <Output *>owner
     cdef Frame frame
-    frame.stamp = stamp_of(record)
+    frame.stamp = output.store.position
     frame.transaction = record.transaction
     frame.length = record.length
     frame.database = record.database
@@ -125,6 +121,7 @@ cdef class Producer:
     def attach(self, Keyspace keyspace not None, *, bint published):
         assert self.keyspace is None
         self.keyspace = keyspace
+        self.output.store = keyspace.store
         self.consumer.wants = <uint32_t>LISTEN_RECORDS | <uint32_t>LISTEN_REPLICAS
         if published:
             self.consumer.wants |= LISTEN_PUBLISHED

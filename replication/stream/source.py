@@ -35,6 +35,8 @@ class Stream:
         ask: Callable[[Message], Awaitable[Any]],
     ) -> None:
         self._directory = boot.directory
+        self._rounds = boot.rounds
+        self._shards = len(boot.topology.shards)
         self._loop = loop
         self._emit = emit
         self._broken = broken
@@ -52,7 +54,9 @@ class Stream:
         try:
             if self._collector is None:
                 path = stream_path(self._directory)
-                self._collector = Collector(path, self._loop, self._emit, self._break)
+                self._collector = Collector(
+                    path, self._rounds, self._shards, self._loop, self._emit, self._break
+                )
             await self._ask({**Switch(op="stream-switch", on=True)})
         except (OSError, ControlFailure) as error:
             self._break(f"can't start the replication stream: {error}")
@@ -76,9 +80,12 @@ class Stream:
         if self._collector is not None:
             self._collector.merger.reselect()
 
-    def topology_changed(self) -> None:
-        """A shard that started without finding the socket is not recording."""
-        if self.running and not stream_path(self._directory).exists():
+    def topology_changed(self, shards: int) -> None:
+        self._shards = shards
+        if self._collector is None:
+            return
+        self._collector.shards = shards
+        if not stream_path(self._directory).exists():  # a new shard would not be recording
             self._break("the socket of the replication stream was deleted")
 
     def _close(self) -> None:

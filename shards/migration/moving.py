@@ -559,6 +559,7 @@ class Moving:
             if not self._is_in_time(message):
                 self._note_sealed(False)
                 return False
+            self._executor.take_position()  # replicas get an expiry here after the source's writes
             self._show(self._coming)
             self._arrived = True
             self._tell_runner()

@@ -606,6 +606,8 @@ cdef class LocalDispatcher(Dispatcher):
             return 0
         runner.start_batch()
         runner.freeze_time(store.now_ms)
+        if unlikely(store.listening & LISTEN_REPLICAS):
+            self.executor.take_position()
         data = b"*%d\r\n" % queue.count
         session.reply_here(PyBytes_AS_STRING(data), PyBytes_GET_SIZE(data))
         effects_begin(store, 0, NULL, 0, 0, 0)
@@ -717,6 +719,8 @@ cdef class LocalDispatcher(Dispatcher):
             for i in range(count):
                 if likely(self.window[i].call.keyed):
                     store_prefetch_entry(store, &self.window[i].call.argv.key)
+        if unlikely(store.listening & LISTEN_REPLICAS):
+            self.executor.take_position()
         runner.begun = ticks()
         runner.shard.adopt = NULL
         for i in range(count):

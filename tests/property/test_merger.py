@@ -123,7 +123,8 @@ class Model:
             else:
                 unit.append((self.selected, tuple(args)))
         assert unit is None
-        assert self.seen == [unit for stamp, unit in self.expected if stamp <= self.merger.merged]
+        assert self.seen == [unit for _, unit in self.expected[: len(self.seen)]]
+        assert all(stamp > self.merger.merged for stamp, _ in self.expected[len(self.seen) :])
         self.merger.check()
         for producer in self.producers:
             producer.check()

@@ -7,7 +7,7 @@ from functools import reduce
 from pathlib import Path
 
 from persistence.rdb.loader import RdbLoader
-from replication.stream.merger import Merger, watermark
+from replication.stream.merger import Merger
 from replication.stream.producer import Producer
 from replication.stream.ring import HEADER_BYTES, Ring
 from shards.execution.batch.replay import Replay
@@ -64,7 +64,7 @@ class Primary(MovingWorld):
         self.drain()
         self.merger.reselect()
         self.selected = b"invalid"
-        self.replica = SimShard(self, 0, 1)
+        self.replica = SimShard(self, len(self.shards), 1)
         runner = self.replica.executor.runner
         runner.set_slots(None)
         for shard in self.shards:
@@ -73,7 +73,7 @@ class Primary(MovingWorld):
 
     def merge(self) -> None:
         unit: list[list[bytes]] = []
-        for args in split(self.merger.merge(watermark())):
+        for args in split(self.merger.merge(self.rounds.admitted(len(self.shards)))):
             unit.append(args)
             if args == [b"EXEC"] or (unit[0] != [b"MULTI"] and args[0] != b"SELECT"):
                 self._apply(unit)
@@ -99,11 +99,12 @@ class Primary(MovingWorld):
         self.on_applied()
 
     def drain(self) -> None:
-        stamp = watermark()
-        while self.merger.merged < stamp:
+        """Merge until no published record is left."""
+        self.merge()
+        while not self.merger.idle:
             unflushed = [producer for producer in self.producers if not producer.flush()]
             self.merge()
-            assert unflushed or not self.merger.blocked_on
+            assert unflushed or self.merger.merged >= self.rounds.latest() or self.clock.step()
 
     def run_until(self, condition: Callable[[], object] = bool) -> None:
         """Run until the condition holds or nothing is left to happen."""
@@ -117,10 +118,20 @@ class Primary(MovingWorld):
         self.run_until(lambda: len(client.replies) == len(calls))
         return client.replies
 
+    def wait(self, delay_us: int) -> None:
+        self.clock.after(delay_us, int)
+        self.run_until()
+
+    def move(self, slots: list[int], shard: int) -> None:
+        self.loop.call_soon(lambda: self.jobs.append(self.moves.begin(sorted(slots), shard)))
+        self.wake(self.loop)
+        self.run_until()
+
     def finish(self) -> None:
         """Run to the end. The replica must then have the same keys, expired ones included."""
         self.run_until()
         live(self, self.scripts)
+        assert all(job.state == "done" for job in self.jobs)
         self.drain()
         for database in range(DATABASES):
             sizes = [shard.keyspace.size(database) for shard in self.shards]

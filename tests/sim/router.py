@@ -143,7 +143,7 @@ class SimSupervisor:
         )
         self.shards = [Child(world, world.shards, index) for index in range(len(world.shards))]
         self.workers = [Child(world, world.workers, index) for index in range(len(world.workers))]
-        self.client_holders = self.workers
+        self.client_holders = self.coordinators = self.workers
 
     def figure(self, shard: int, name: str) -> int:
         """As in the page that all processes share."""

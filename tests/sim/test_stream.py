@@ -7,12 +7,13 @@ from pathlib import Path
 
 import pytest
 
+from tests.differential import newer
 from tests.differential.grammar import Draw
 from tests.differential.test_effects import Recorder
 from tests.sim.primary import Primary, Script
-from tests.sim.sharers import each_seed, keys_of_all_shards, trouble
+from tests.sim.sharers import Call, each_seed, keys_of_all_shards, trouble
 from tests.sim.world import Options
-from tests.support.slots import SLOTS
+from tests.support.slots import slot
 from tests.support.workload import next_commands
 
 A, B, C, A2, B2, C2 = keys_of_all_shards(6)
@@ -34,6 +35,14 @@ def add_random_clients(world: Primary, seed: int) -> None:
     draw = Draw(seed)
     for _ in range(4):
         Script(world, ([*map(tuple, next_commands(draw))] for _ in range(60)))
+    Script(world, (newer_commands(draw) for _ in range(60)))
+
+
+def newer_commands(draw: Draw) -> list[Call]:
+    """Those that a Redis 7.2 replica would not know."""
+    family = draw.choice([newer.hashes, newer.hashes, newer.strings, newer.streams])
+    key, field = draw.choice(newer.KEYS), draw.choice(newer.FIELDS)
+    return [tuple(family(draw)), ("HPEXPIRE", key, draw.randint(1, 5), "FIELDS", 1, field)]
 
 
 def test_a_replica_follows_all_commands_through_moves_and_worker_crashes(tmp_path: Path) -> None:
@@ -68,6 +77,18 @@ def test_a_replica_sees_neither_an_effect_without_its_cause_nor_half_a_transacti
     each_seed(16, run)
 
 
+def test_a_replica_sees_a_pipeline_in_order(tmp_path: Path) -> None:
+    def run(seed: int) -> None:
+        world = Primary(seed, tmp_path)
+        keys = world.random.choices([A, B, C], k=60)
+        Script(world, [[("INCR", key) for key in keys[at : at + 6]] for at in range(0, 60, 6)])
+        trouble(world, Options(deaths=0, stops=8, hang_ups=0, span_us=5000), world.scripts)
+        world.finish()
+        assert [args[1] for args in world.stream] == keys
+
+    each_seed(16, run)
+
+
 def test_idle_shards_and_blocked_clients_do_not_hold_the_stream_back(world: Primary) -> None:
     Script(world, [[("BLPOP", A, 0)]])
     Script(world, [[("BLPOP", A2, B2, 0)]])
@@ -95,10 +116,10 @@ def test_nothing_passes_a_transaction_that_lacks_a_part(world: Primary) -> None:
 def test_a_stalled_shard_does_not_stall_the_writes_of_others(world: Primary) -> None:
     until_us = world.clock.now_us + 10**6
     world.shards[0].stop(until_us)
+    Script(world, [[("INCR", A)]])
     world.call(*[("INCR", B)] * 100)
-    world.drain()
-    assert counter(world, B) == 100
     assert world.clock.now_us < until_us
+    world.finish()
 
 
 def test_slot_moves_are_invisible_and_carry_expired_keys(world: Primary) -> None:
@@ -106,13 +127,22 @@ def test_slot_moves_are_invisible_and_carry_expired_keys(world: Primary) -> None
     world.call(("SADD", B2, *(b"%0100d" % n for n in range(1000))), ("SET", C, 1))
     world.drain()
     world.stream.clear()
-    world.some_slots = lambda: range(SLOTS)  # type: ignore[method-assign]
-    while world.shards[2].keyspace.size(0) < 5:
-        assert len(world.jobs) < 50
-        world.clock.after(100_000, world.begin_move)
-        world.finish()
+    world.wait(100_000)
+    world.move([slot(key) for key in (A, A2, B, B2)], 2)
+    world.finish()
+    assert world.shards[2].keyspace.size(0) == 5
     assert world.stream == []
     assert world.call(("INCR", A), ("INCR", A2)) == [b":1\r\n"] * 2
+    world.finish()
+
+
+def test_a_moved_key_expires_after_its_writes_on_the_old_shard(world: Primary) -> None:
+    world.merge = lambda: None  # type: ignore[method-assign]
+    world.call(("SET", A, 5, "PX", 1000))
+    world.move([slot(A)], 1)
+    world.wait(2_000_000)
+    assert world.shards[1].run(["EXISTS", A]) == b":0\r\n"
+    del world.merge
     world.finish()
 
 
@@ -128,8 +158,7 @@ def test_global_commands_go_out_once_between_the_writes_around_them(world: Prima
 
 def test_a_key_that_expires_in_a_rolled_back_script_is_deleted_on_replicas(world: Primary) -> None:
     world.call(("SET", A, 5, "PX", 50))
-    world.clock.after(100_000, int)
-    world.run_until()
+    world.wait(100_000)
     world.call(("EVAL", "redis.call('GET', KEYS[1]) redis.call('INCR', ARGV[1])", 1, A, B))
     world.call(("INCR", A))
     world.finish()

@@ -38,8 +38,6 @@ cdef class ShardScripts(Caller):
     cdef uint32_t args_size
     # (arguments, database, RESP version, client's id) -> the raw reply of a command for the router; or None
     cdef public object ask_router
-    # (database, key) is told of what redis.set_repl has kept out of the log; or None
-    cdef public object unlogged
     cdef object session                 # stands for the client where a command wants one
     cdef uint64_t turn                  # counts scripts;
     cdef uint64_t session_turn          # the last one for which that was wanted

@@ -14,8 +14,6 @@ class ShardScripts:
     """The scripts of one shard incarnation."""
 
     busy_ms: int  # busy-reply-threshold
-    # (database, key) is told of what redis.set_repl has kept out of the log.
-    unlogged: Callable[[int, bytes], object] | None
     accounts: Accounts | None  # of the users for whom they run
     @property
     def functions(self) -> Any: ...  # lua.functions.Functions

@@ -530,7 +530,7 @@ cdef class ShardScripts(Caller):
         if spec.flags & FLAG_WRITE:
             m.flags |= SCRIPT_WROTE
         if unlikely(m.replication != AUDIENCE_ALL):
-            ran = run_restricted(self, call, &m.reply, m.replication)
+            ran = run_restricted(runner, call, &m.reply, m.replication)
         else:
             ran = runner.run_one(call, &m.reply)
         if unlikely(ran & RAN_BLOB):
@@ -771,17 +771,10 @@ cdef class ShardScripts(Caller):
             self.figures = page_shard(page, index)
 
 
-cdef int run_restricted(ShardScripts scripts, Call *call, Buffer *out, int audience) except -1:
+cdef int run_restricted(Runner runner, Call *call, Buffer *out, int audience) except -1:
     """`run_one` after redis.set_repl has excluded the AOF, the replicas or both."""
-    cdef Runner runner = scripts.runner
-    cdef uint64_t changes = runner.shard.store.changes
-    try:
-        with runner.context.effects.only(audience):
-            return runner.run_one(call, out)
-    finally:
-        if scripts.unlogged is not None and runner.shard.store.changes != changes:
-            for key in scripts._keys_of(call):
-                scripts.unlogged(call.database, key)
+    with runner.context.effects.only(audience):
+        return runner.run_one(call, out)
 
 
 # -- the native handlers: argv is the first field of the Call that it belongs to

@@ -15,6 +15,7 @@ from typing import Any
 import pytest
 
 from actors.ipc.control import Message
+from actors.ipc.rounds import Rounds
 from persistence.files.rdb_header import HEAD_BYTES, read_position
 from replication.stream import collector
 from replication.stream.endpoint import record_from_boot, stream_path
@@ -39,8 +40,9 @@ SETTINGS = {
 
 
 class Member(Shard):
-    def __init__(self, directory: str) -> None:
+    def __init__(self, directory: str, rounds: Rounds) -> None:
         super().__init__()
+        self.executor.join(rounds, 0)
         loop = asyncio.get_running_loop()
         self.recording = Recording(directory, loop, self.keyspace, published=True)
         self.recording.loaded()
@@ -59,11 +61,12 @@ class Rig:
 
     def __init__(self, directory: str) -> None:
         self.directory = directory
-        self.shards = [Member(directory) for _ in range(3)]
+        self.rounds = Rounds()
+        self.shards = [Member(directory, self.rounds) for _ in range(3)]
         self.whole = Shard()
         self.emitted = bytearray()
         self.reasons: list[str] = []
-        boot: Any = SimpleNamespace(directory=directory, epoch=1)
+        boot: Any = SimpleNamespace(directory=directory, epoch=1, rounds=self.rounds, topology=self)
         loop = asyncio.get_running_loop()
         self.stream = Stream(boot, loop, self.emitted.extend, self.reasons.append, self.answer)
 
@@ -82,6 +85,7 @@ class Rig:
 
     def write(self, number: int, name: str, key: str, *args: Word) -> None:
         for shard in (self.shards[number % 3], self.whole):
+            shard.executor.take_position()
             reply = shard.call(name, f"{key}:{number}", *args, database=number // 3 % 2)
             assert not reply.startswith(b"-")
 
@@ -144,7 +148,7 @@ async def test_the_stream_survives_a_planned_restart_but_not_a_crash(rig: Rig) -
     rig.shards[0].recording.finish()
     for key in ("b", "c"):
         rig.shards[0].recording.stop()
-        rig.shards[0] = Member(rig.directory)
+        rig.shards[0] = Member(rig.directory, rig.rounds)
         rig.write(0, "INCR", key)
         await rig.stream.drain()
     assert rig.emitted == SELECT + encode("INCR", "a:0") + encode("INCR", "b:0")
@@ -167,17 +171,17 @@ async def test_a_part_that_never_comes_ends_the_stream(rig: Rig) -> None:
 @with_rig
 async def test_the_stream_ends_if_a_new_shard_cannot_find_it(rig: Rig) -> None:
     await rig.stream.start()
-    rig.stream.topology_changed()
+    rig.stream.topology_changed(3)
     assert rig.stream.running
     stream_path(rig.directory).unlink()
-    rig.stream.topology_changed()
+    rig.stream.topology_changed(3)
     assert "deleted" in rig.reasons[0]
 
 
 @with_rig
 async def test_records_from_boot_wait_for_the_start_and_a_stop_discards_records(rig: Rig) -> None:
     record_from_boot(rig.directory)
-    rig.shards[0] = Member(rig.directory)
+    rig.shards[0] = Member(rig.directory, rig.rounds)
     for key in ("early", "while stopped"):
         rig.write(0, "INCR", key)
         await rig.stream.start()
