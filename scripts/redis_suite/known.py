@@ -27,6 +27,7 @@ BUFFERS = "The test measures Redis's per-client buffers, which shardis allocates
 
 # Names of tests that fail and then hang or break their unit. They count as failed without running.
 DISRUPTIVE = {
+    "^WAITAOF local if AOFRW was postponed": NO_FORK,
     "^Don't rehash if redis has child process": NO_FORK,
     "^AOF multiple rewrite failures|^AOF rewrite doesn't open new aof": NO_FORK,
     r"^AOF\+(LMPOP|ZMPOP)": FILE_LAYOUT,
@@ -41,6 +42,9 @@ DISRUPTIVE = {
 
 # Matched against "unit: test name: first lines of the error".
 FAILURES = {
+    "WAITAOF local (copy before fsync|wait and then stop|on server with aof disabled)": (
+        "`WAITAOF 1` fsyncs at once, but the test (or the one before it) expects it to block."
+    ),
     r'(appendonly|dump\.rdb)\S*": no such file': FILE_LAYOUT,
     "^unit/(querybuf|replybufsize)|evict clients in right order": BUFFERS,
     "eviction due to .* client eviction: false|eviction feedback loop": (

@@ -263,7 +263,7 @@ async def wait(admin: Admin, caller: Caller, args: list[bytes], reply: Reply) ->
 async def wait_for_log(admin: Admin, caller: Caller, args: list[bytes], reply: Reply) -> None:
     """Wait until logs, here and at replicas, have what this client has written. O(shards)
 
-    All that was written is synced at once, whatever appendfsync says.
+    With numlocal, all that was written is synced at once, whatever appendfsync says.
     """
     local, wanted = map(parse_int64, args[1:3])
     if local is None:
@@ -285,6 +285,10 @@ async def wait_for_log(admin: Admin, caller: Caller, args: list[bytes], reply: R
             async with asyncio.timeout(seconds):
                 await admin.rewriter.is_whole.wait()
                 local = int(all(await admin.supervisor.ask(shards, {"op": "sync-log"}, seconds)))
+        if not admin.config["appendonly"]:
+            raise CommandError(NO_LOG)
+    elif admin.config["appendonly"] and admin.config["appendfsync"] == "always":
+        local = admin.rewriter.is_whole.is_set() and not admin.config["no-appendfsync-on-rewrite"]
     reply.array(2)
     reply.integer(local)
     reply.integer((await admin.replication.status()).fsynced_replicas)
