@@ -22,9 +22,9 @@ class Order:
 
 @dataclass(frozen=True)
 class Describe(Order):
-    """Change nothing. With `drain`, try to include all acknowledged writes in the offset."""
+    """Change nothing. Try for this long to include all acknowledged writes in the offset."""
 
-    drain: bool
+    drain_seconds: float
 
 
 @dataclass(frozen=True)
@@ -82,6 +82,13 @@ class Inject(Order):
     """DEBUG REPLICATE."""
 
     args: list[bytes]
+
+
+@dataclass(frozen=True)
+class Sleep(Order):
+    """DEBUG SLEEP: give the replicas no sign of life."""
+
+    seconds: float
 
 
 @dataclass(frozen=True)

@@ -44,7 +44,7 @@ async def relay_replica(host: Barriers, session: Session, args: list[bytes], pat
     except OSError:
         return UNAVAILABLE
     try:
-        if not session.closed:
+        if not session.has_left:
             session.become_link()
             if session.settings["repl-disable-tcp-nodelay"]:
                 _enable_nagle(session)

@@ -35,8 +35,6 @@ from sessions.core.session import Session
 
 TICK_SECONDS: Final = 0.1
 TICKS_PER_SECOND: Final = 10
-DRAIN_SECONDS_MAX: Final = 1.0
-"""How long INFO waits for a transaction that only some of its shards have published."""
 UNUSED_SECONDS: Final = 10.0
 """Without a backlog, replicas or a primary for this long, the process is no longer needed."""
 PING: Final = encode([b"ping"])
@@ -72,6 +70,7 @@ class Replicator(Worker):
         self._version = before.version
         self._reported: object = None
         self._ticks = 0
+        self._asleep_until = 0.0
         self._pinged_at = self._used_at = time.monotonic()
         self.loop.call_later(TICK_SECONDS, self._tick)
 
@@ -96,9 +95,9 @@ class Replicator(Worker):
 
     async def _obey(self, order: orders.Order) -> dict[str, Any]:
         match order:
-            case orders.Describe(drain=True):
+            case orders.Describe(drain_seconds) if drain_seconds:
                 with contextlib.suppress(TimeoutError):
-                    async with asyncio.timeout(DRAIN_SECONDS_MAX):
+                    async with asyncio.timeout(drain_seconds):
                         await self.stream.drain()
                     return self._status(drained=True).encode()
             case orders.Settle():
@@ -123,6 +122,8 @@ class Replicator(Worker):
             case orders.Inject(args) if self._is_source:
                 await self.stream.drain()
                 self._emit(encode(args))
+            case orders.Sleep(seconds):
+                self._asleep_until = time.monotonic() + seconds
             case orders.ChangeId():
                 self.history.change_id()
         return self._status().encode()
@@ -253,7 +254,7 @@ class Replicator(Worker):
 
     def _tick(self) -> None:
         self.loop.call_later(TICK_SECONDS, self._tick)
-        if self.cron_paused:
+        if self.cron_paused or time.monotonic() < self._asleep_until:
             return
         self.replicas.start_sync()
         self.replicas.trim()

@@ -13,7 +13,7 @@ from collections.abc import Iterator, Sequence
 from itertools import islice
 from typing import Any, cast
 
-from actors.ipc.boot import Topology, coordinator
+from actors.ipc.boot import REPLICATOR, Topology, coordinator
 from actors.ipc.control import ControlClosed, ControlFailure
 from lua.flags import only_reads
 from lua.hosted import HostedScripts
@@ -166,6 +166,7 @@ class Host(Barriers):
             self.dispatcher.set_shard_count(count)
         self.dispatcher.set_slots(topology.slots)
         self.transactions.workers = len(topology.workers)
+        self.settings["has-replicator"] = REPLICATOR in dict(topology.workers)
         self.transactions.set_order()
         if self.dispatcher.cluster is not None and topology.nodes:
             now_ms = time.time_ns() // 1_000_000

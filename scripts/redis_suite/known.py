@@ -27,6 +27,10 @@ BUFFERS = "The test measures Redis's per-client buffers, which shardis allocates
 
 # Names of tests that fail and then hang or break their unit. They count as failed without running.
 DISRUPTIVE = {
+    "^Data divergence can happen under default": (
+        "An unknown command from the primary stops the link instead of being skipped."
+    ),
+    "^diskless replication child being killed|^replication child dies when parent": NO_FORK,
     "^WAITAOF local if AOFRW was postponed": NO_FORK,
     "^Don't rehash if redis has child process": NO_FORK,
     "^AOF multiple rewrite failures|^AOF rewrite doesn't open new aof": NO_FORK,
@@ -42,6 +46,9 @@ DISRUPTIVE = {
 
 # Matched against "unit: test name: first lines of the error".
 FAILURES = {
+    "^integration/replication: (BRPOPLPUSH|BLMOVE)": (
+        "A move between two shards is replicated as a pop and a push in one transaction."
+    ),
     "WAITAOF local (copy before fsync|wait and then stop|on server with aof disabled)": (
         "`WAITAOF 1` fsyncs at once, but the test (or the one before it) expects it to block."
     ),

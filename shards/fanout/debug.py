@@ -126,6 +126,8 @@ async def debug(shards: Targets, args: list[bytes]) -> bytes:
         raise CommandError(b"ERR DEBUG %s is refused: %s" % (subcommand, REFUSED[subcommand]))
     if IN_ROUTER.get(subcommand) == len(args) or (subcommand == b"REPLICATE" and len(args) > 2):
         return await shards.ask_router([b"SHARDIS.DEBUG", *args[1:]])
+    if subcommand == b"SLEEP" and len(args) == 3 and shards.settings.get("has-replicator"):
+        await shards.ask_router([b"SHARDIS.DEBUG", *args[1:]])
     here = HERE.get(subcommand)
     if here is not None:
         return await here(shards, args)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import re
 from typing import TYPE_CHECKING
 
@@ -63,6 +64,9 @@ async def debug(admin: Admin, caller: Caller, args: list[bytes], reply: Reply) -
     elif subcommand == b"REPLICATE":
         admin.replication.replicator.tell(orders.Inject(args[2:]))
         await admin.replication.status()
+    elif subcommand == b"SLEEP":
+        with contextlib.suppress(ValueError):
+            admin.replication.replicator.tell(orders.Sleep(float(args[2])))
     elif subcommand == b"AOF-FLUSH-SLEEP":
         number = LEADING_INTEGER.match(args[2])
         pause_us = max(int(number[1]), 0) if number is not None else 0

@@ -649,7 +649,8 @@ def workers(figures: Figures) -> Fields:
             )
         )
     if (replicator := supervisor.replicator) is not None and figures.node is None:
-        figure, link = next(filter(None, figures.replicator), {}), figures.replication.link
+        figure = next(iter(figures.replicator), None) or {}
+        link = figures.replication.link
         fields.append(
             (
                 "replicator",

@@ -254,9 +254,8 @@ async def wait(admin: Admin, caller: Caller, args: list[bytes], reply: Reply) ->
         raise CommandError(WAIT_ON_REPLICA)
     _integer(args[1])
     duration_ms(args[2], time.time_ns() // 1_000_000)
-    if not caller.get("exec"):
-        await admin.replication.settled()
-    reply.integer((await admin.replication.status()).acked_replicas)
+    status = await admin.replication.acks(in_exec=bool(caller.get("exec")))
+    reply.integer(status.acked_replicas)
 
 
 @command("WAITAOF", arity=4, flags=F.NOSCRIPT, **WAITS)
@@ -289,6 +288,7 @@ async def wait_for_log(admin: Admin, caller: Caller, args: list[bytes], reply: R
             raise CommandError(NO_LOG)
     elif admin.config["appendonly"] and admin.config["appendfsync"] == "always":
         local = admin.rewriter.is_whole.is_set() and not admin.config["no-appendfsync-on-rewrite"]
+    status = await admin.replication.acks(in_exec=bool(caller.get("exec")))
     reply.array(2)
     reply.integer(local)
-    reply.integer((await admin.replication.status()).fsynced_replicas)
+    reply.integer(status.fsynced_replicas)

@@ -101,10 +101,13 @@ class Shutdown:
     async def begin(self, flags: Collection[str]) -> None:
         """Shut down, by these words of SHUTDOWN in lower case. Raises ShutdownRefused."""
         logger.info("User requested shutdown...")
+        await self._wait_for_replicas(flags)
         try:
-            await self._wait_for_replicas(flags)
             await self._begin_with_retries(flags)
         except ShutdownRefused:
+            logger.warning(
+                "Errors trying to shut down the server. Check the logs for more information."
+            )
             self.continuity.cancel()
             raise
 
@@ -217,8 +220,6 @@ class Shutdown:
         try:
             await self.begin(flags)
         except ShutdownRefused:
-            logger.warning(
-                "Errors trying to shut down the server. Check the logs for more information."
-            )
+            pass  # logged
         finally:
             self._signalled = False

@@ -56,10 +56,10 @@ class ReplicatorHandle:
         if self.child is not None and self.child.link is not None:
             self.child.link.notify(order.encode())
 
-    async def refresh(self, *, drain: bool = True) -> Status:
+    async def refresh(self, drain_seconds: float = 0) -> Status:
         """The current status, or the last known one if the replicator cannot answer."""
         if self.child is not None and self.child.ready:
-            message = orders.Describe(drain).encode()
+            message = orders.Describe(drain_seconds).encode()
             (answer,) = await self._supervisor.ask([self.child], message, STATUS_SECONDS_MAX)
             if answer is not None:
                 return self.receive(answer)

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import time
 from collections.abc import Awaitable, Callable
 from dataclasses import replace
 from typing import Any, Final
@@ -30,6 +31,9 @@ from router.control.supervisor.child import Child, Role
 from router.control.supervisor.supervisor import Supervisor
 
 TICK_SECONDS: Final = 0.1
+DRAIN_SECONDS_MAX: Final = 2.0
+"""By then the watchdog has noticed a shard that holds up the stream."""
+DRAIN_IN_EXEC_SECONDS: Final = 0.01
 ROLE_CHANGE: Final = "role change"
 READ_ONLY: Final = b"READONLY You can't write against a read only replica."
 NO_REPLICAS: Final = b"NOREPLICAS Not enough good replicas to write."
@@ -74,6 +78,7 @@ class Replication:
         self._in_force = self.primary  # as the workers and shards know it
         self._is_failover = False
         self._has_served = False  # a replica holds our data, or has held it
+        self._promoted_at: float | None = None
         self._resume_at: Position | None = None
         self._is_serving = False
         self._is_stale = False  # the role has to be put in force again
@@ -89,7 +94,11 @@ class Replication:
 
     @property
     def is_replicated(self) -> bool:
-        return self.primary is not None or self._has_served
+        """After a promotion, the other servers may attach for as long as the backlog is kept."""
+        if self.primary is not None or self._has_served:
+            return True
+        ttl = self._config["repl-backlog-ttl"]
+        return self._promoted_at is not None and not 0 < ttl < time.monotonic() - self._promoted_at
 
     @property
     def boot_settings(self) -> dict[str, Any]:
@@ -98,10 +107,24 @@ class Replication:
         return {"replicaof": _as_directive(self._in_force), "replication": status}
 
     async def status(self, *, drain: bool = True) -> Status:
-        status = await self.replicator.refresh(drain=drain)
+        """With `drain` the offset covers all acknowledged writes, unless a shard is held up."""
+        status = await self.replicator.refresh(
+            DRAIN_SECONDS_MAX if drain and self._shards_respond else 0
+        )
         if not self._settled.is_set():  # it may still describe the previous primary
             return replace(status, link=LinkStatus())
         return status
+
+    async def acks(self, *, in_exec: bool) -> Status:
+        """The status with the counts for WAIT. A script may itself be holding up the stream."""
+        if in_exec:
+            return await self.replicator.refresh(DRAIN_IN_EXEC_SECONDS)
+        await self.settled()
+        return await self.status()
+
+    @property
+    def _shards_respond(self) -> bool:
+        return all(shard.state == "up" for shard in self._supervisor.shards)
 
     # Start
 
@@ -110,7 +133,6 @@ class Replication:
         self._is_serving = self._is_frozen = False
         self._pause.holds.clear()
         self._in_force, self._resume_at = self.primary, position
-        self._has_served |= position is not None and self.primary is None
         if self.primary is not None or position is not None:
             self._supervisor.add_replicator()
             self._change_role()
@@ -144,6 +166,7 @@ class Replication:
 
     def promote(self) -> None:
         if self.primary is not None:
+            self._promoted_at = time.monotonic()
             self._set_primary(None)
 
     async def settled(self) -> None:
@@ -283,7 +306,7 @@ class Replication:
 
     async def reconfigure(self) -> None:
         """After CONFIG SET."""
-        await self.replicator.refresh(drain=False)
+        await self.replicator.refresh()
         self.update_refusals()
         await self._refusals.tell()
 

@@ -46,7 +46,7 @@ class Child:
     @property
     def name(self) -> str:
         if self.role is Role.REPLICATOR:
-            return self.role.value
+            return "replicator"
         return f"{self.role.value} {self.index}"
 
     @property

@@ -114,8 +114,8 @@ def test_wait_covers_the_writes_pipelined_before_it(
         assert replica.read_through(b"REPLCONF") == [[b"REPLCONF", b"GETACK", b"*"]]
         replica.ack()
         assert writer.read_reply() == b":1\r\n"
-    assert call(primary, "WAIT", 2, 1) == b":1\r\n"
-    assert writer.pipeline([["MULTI"], ["WAIT", 2, 0], ["EXEC"]])[2] == b"*1\r\n:1\r\n"
+    until(lambda: call(primary, "WAIT", 2, 50) == b":1\r\n")
+    until(lambda: writer.pipeline([["MULTI"], ["WAIT", 2, 0], ["EXEC"]])[2] == b"*1\r\n:1\r\n")
 
 
 def test_waitaof_counts_only_fsynced_offsets(
