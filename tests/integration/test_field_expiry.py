@@ -11,7 +11,7 @@ from shards.execution.batch.replay import Replay
 from tests.differential.newer import FUTURE
 from tests.support.durable import LOGGED, ours, started
 from tests.support.resp_client import RespClient, integer, parse
-from tests.support.servers import Oracle
+from tests.support.servers import Oracle, Shardis
 from tests.support.shard import Shard
 from tests.support.snapshots import save
 
@@ -74,3 +74,11 @@ def test_a_rewrite_without_rdb_preamble_keeps_ttls() -> None:
     wanted = fill(shard, "a")
     assert Replay(copy.executor.runner, b"".join(commands_of(save(shard.keyspace), 16))).step(0)
     assert contents(copy, "a") == wanted
+
+
+def test_expiry_invalidates_the_cache_of_the_client_that_set_the_ttl(shardis: Shardis) -> None:
+    with shardis.client(60, resp=3) as client:
+        client.call("CLIENT", "TRACKING", "ON", "BCAST", "NOLOOP")
+        client.call("HSET", "a", "f", 1, "g", 2)
+        replies = [client.call("HPEXPIRE", "a", 20, "FIELDS", 1, "f"), client.read_reply()]
+        assert b">2\r\n$10\r\ninvalidate\r\n*1\r\n$1\r\na\r\n" in replies
