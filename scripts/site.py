@@ -39,7 +39,7 @@ PLACES = {
 PLACES_OF_SEVERAL = "the shards that own its keys, as one transaction"
 CHAPTERS = {
     "Usage": (
-        *("migrating", "differences", "transactions"),
+        *("migrating", "newer-commands", "differences", "transactions"),
         *("scripts", "pubsub", "cluster"),
     ),
     "Administration": (

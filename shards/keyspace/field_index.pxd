@@ -2,22 +2,29 @@
 
 That is the earliest deadline in the hash, unless active expiry has postponed the visit. The store
 maintains the index when keys come and go. Whoever changes a hash in place calls `reindex_fields`.
+
+`index` points at the database's Zset, which is NULL while no hash has a field TTL. `pool` is the
+database's, and `rules` are those of sorted sets.
 """
 
-from libc.stdint cimport int64_t, uint64_t
+from libc.stdint cimport int64_t
 
 from protocol.native cimport unlikely
 from shards.keyspace.entry cimport (
     TYPE_HASH, Entry, entry_encoding, entry_key, entry_pointer, entry_type,
 )
-from shards.keyspace.store cimport Database, Store
+from shards.memory.allocation cimport Pool
+from shards.types.dict cimport DictRules
 from shards.types.field_ttls cimport earliest_deadline, has_ttl_storage, tree_set_deadline
 from shards.types.scoretree cimport Zset, zset_count, zset_free, zset_new
 
 
-cdef inline Zset **field_index(const Database *database) noexcept nogil:
-    """Where the index is kept; it is NULL while no hash has a field TTL."""
-    return <Zset **>(database + 1)
+cdef extern from *:
+    """
+    #define SHARDIS_FIELD_INDEX(database) ((void **)((database) + 1))
+    """
+    # The pointer is allocated right after the Database.
+    void **field_index "SHARDIS_FIELD_INDEX"(const void *database) noexcept nogil
 
 
 cdef inline bint may_have_field_ttls(const Entry *entry) noexcept nogil:
@@ -32,40 +39,31 @@ cdef inline int64_t entry_field_deadline(const Entry *entry) noexcept nogil:
     return 0
 
 
-cdef inline void schedule_visit(Store *store, Database *database, const Entry *entry,
+cdef inline void schedule_visit(Pool *pool, void **index, const Entry *entry,
                                 int64_t time_ms) noexcept nogil:
-    """O(log n). A time of 0 removes the key from the index."""
-    cdef Zset **index = field_index(database)
+    """O(log n). The index must exist. A time of 0 removes the key from it."""
     cdef size_t n = 0
     cdef const char *name = entry_key(entry, &n)
-    if index[0] == NULL:
-        if time_ms == 0:
-            return
-        index[0] = zset_new(&database.pool, &store.zset_rules)
-    tree_set_deadline(&database.pool, index[0], name, n, time_ms)
-    if zset_count(index[0]) == 0:
-        free_field_index(database)
+    tree_set_deadline(pool, <Zset *>index[0], name, n, time_ms)
+    if zset_count(<Zset *>index[0]) == 0:
+        free_field_index(pool, index)
 
 
-cdef inline void reindex_fields(Store *store, Database *database,
+cdef inline void reindex_fields(Pool *pool, const DictRules *rules, void **index,
                                 const Entry *entry) noexcept nogil:
     if unlikely(may_have_field_ttls(entry)):
-        schedule_visit(store, database, entry, entry_field_deadline(entry))
+        if index[0] == NULL and entry_field_deadline(entry):
+            index[0] = zset_new(pool, rules)
+        if index[0] != NULL:
+            schedule_visit(pool, index, entry, entry_field_deadline(entry))
 
 
-cdef inline void unindex_fields(Store *store, Database *database,
-                                const Entry *entry) noexcept nogil:
-    if unlikely(field_index(database)[0] != NULL) and may_have_field_ttls(entry):
-        schedule_visit(store, database, entry, 0)
+cdef inline void unindex_fields(Pool *pool, void **index, const Entry *entry) noexcept nogil:
+    if unlikely(index[0] != NULL) and may_have_field_ttls(entry):
+        schedule_visit(pool, index, entry, 0)
 
 
-cdef inline void free_field_index(Database *database) noexcept nogil:
-    if field_index(database)[0] != NULL:
-        zset_free(&database.pool, field_index(database)[0])
-        field_index(database)[0] = NULL
-
-
-cdef inline uint64_t indexed_hashes(const Database *database) noexcept nogil:
-    if database == NULL or field_index(database)[0] == NULL:
-        return 0
-    return zset_count(field_index(database)[0])
+cdef inline void free_field_index(Pool *pool, void **index) noexcept nogil:
+    if index[0] != NULL:
+        zset_free(pool, <Zset *>index[0])
+        index[0] = NULL

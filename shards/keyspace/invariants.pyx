@@ -89,7 +89,7 @@ cdef int check_table(Store *store, Database *database, Table *head, Table *table
             flagged[0] += entry.key_flags & FLAG_EXPIRES != 0
             bytes[0] += store_entry_footprint(store, entry)
             if entry_field_deadline(entry):
-                require(is_indexed(field_index(database)[0], key, n), "field TTLs are not indexed")
+                require(is_indexed(database, key, n), "field TTLs are not indexed")
     require(count == table.count, "a table's count is wrong")
     require(count < size, "a table is full")
     return 0
@@ -127,12 +127,13 @@ cdef int check_index(Store *store, Database *database, Table **tables, uint32_t 
     return 0
 
 
-cdef bint is_indexed(const Zset *index, const char *key, size_t n) noexcept:
+cdef bint is_indexed(const Database *database, const char *key, size_t n) noexcept:
+    cdef const Zset *index = <Zset *>field_index(database)[0]
     return index != NULL and zset_find(index, dict_hash(index.members, key, n), key, n) != NULL
 
 
 cdef int check_field_index(Store *store, Database *database, uint64_t *bytes) except -1:
-    cdef const Zset *index = field_index(database)[0]
+    cdef const Zset *index = <Zset *>field_index(database)[0]
     cdef ZsetCursor cursor
     cdef Table *table
     cdef uint64_t *bucket

@@ -22,7 +22,9 @@ from protocol.native cimport (
 )
 from protocol.numbers cimport format_int64, parse_int64
 from protocol.slots cimport SLOTS, key_slot
-from shards.keyspace.field_index cimport free_field_index, reindex_fields, unindex_fields
+from shards.keyspace.field_index cimport (
+    field_index, free_field_index, reindex_fields, unindex_fields,
+)
 from shards.memory.blob cimport (
     BLOB_MAPPED_BYTES_MIN,
     BLOB_PART_BYTES,
@@ -286,7 +288,7 @@ cdef bint left_to_holders(Database *database) noexcept nogil:
 cdef void database_free(Database *database) noexcept nogil:
     if database == NULL or left_to_holders(database):
         return
-    free_field_index(database)
+    free_field_index(&database.pool, field_index(database))
     free_tables(database, database.expiring, database.expiring_tree, False)
     free_tables(database, database.keys, database.keys_tree, True)
     if DEBUG:
@@ -424,7 +426,7 @@ cdef inline void payload_free(Store *store, Database *database, Entry *entry) no
     if entry_type(entry) == TYPE_STRING:
         drop_blob(store, &database.pool, <Blob *>entry_pointer(entry))
     else:
-        unindex_fields(store, database, entry)
+        unindex_fields(&database.pool, field_index(database), entry)
         drop_value(store, database, &database.types[<int>entry_type(entry)],
                    entry_encoding(entry), entry_pointer(entry))
 
@@ -1058,7 +1060,8 @@ cdef Entry *store_set_value(Store *store, const Key *key, EntryType type, EntryE
         fatal("unregistered value type")
     entry = place(store, key, replaced_bucket(store, key), type, encoding, 8, expire_ms)
     store64(entry_value(entry), <uint64_t><size_t>value)
-    reindex_fields(store, store.databases[key.database], entry)
+    cdef Database *database = store.databases[key.database]
+    reindex_fields(&database.pool, &store.zset_rules, field_index(database), entry)
     return entry
 
 
@@ -1145,13 +1148,13 @@ cdef Entry *transplant(Store *store, const Key *source, const Key *target, bint 
             store64(entry_value(entry), <uint64_t><size_t>payload_copy(home, database, before))
     else:
         bytes = payload_bytes(home, before)
-        unindex_fields(store, home, before)
+        unindex_fields(&home.pool, field_index(home), before)
         unlink(store, home, source, before, find_bucket(store, source))
         pool_free(&home.pool, before)
         pool_discharge(&home.pool, bytes)
         pool_charge(&database.pool, bytes)
     link(store, database, target, entry)
-    reindex_fields(store, database, entry)
+    reindex_fields(&database.pool, &store.zset_rules, field_index(database), entry)
     return entry
 
 

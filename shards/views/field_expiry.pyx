@@ -20,7 +20,7 @@ from shards.lane.events cimport EVENT_DEL, Event
 from shards.lane.field_events cimport EVENT_HEXPIRED
 from shards.types.field_ttls cimport count_due, earliest_field
 from shards.types.hash cimport Hash, hash_deadline, hash_delete
-from shards.types.scoretree cimport ZsetCursor, node_member, zcursor_node, zset_seek_first
+from shards.types.scoretree cimport Zset, ZsetCursor, node_member, zcursor_node, zset_seek_first
 from shards.views.hash_entry cimport hash_load, hash_store
 
 cdef enum:
@@ -115,7 +115,7 @@ cdef bint visit_next(Keyspace keyspace, int logical) except -1:
     cdef size_t n = 0
     if database == NULL or field_index(database)[0] == NULL:
         return False
-    zset_seek_first(field_index(database)[0], &cursor)
+    zset_seek_first(<Zset *>field_index(database)[0], &cursor)
     if zcursor_node(&cursor).score >= store.now_ms:
         return False
     cdef const char *member = node_member(zcursor_node(&cursor), &n)
@@ -123,7 +123,7 @@ cdef bint visit_next(Keyspace keyspace, int logical) except -1:
     cdef Key key = keyspace.key(name, logical)
     cdef Entry *entry = store_find(store, &key)
     if must_spare(store, &key):
-        schedule_visit(store, database, entry, store.now_ms + RETRY_MS)
+        schedule_visit(&database.pool, field_index(database), entry, store.now_ms + RETRY_MS)
     elif store_is_expired(store, entry):
         store_remove(store, &key, entry, REMOVED_EXPIRED)
     else:

@@ -1,8 +1,8 @@
 """Moving a Hash out of a key's entry, and back in after a change."""
 
 from shards.keyspace.entry cimport Entry, entry_encoding, entry_pointer, entry_set_pointer
-from shards.keyspace.field_index cimport reindex_fields
-from shards.keyspace.store cimport Key, Store, store_pool
+from shards.keyspace.field_index cimport field_index, reindex_fields
+from shards.keyspace.store cimport Database, Key, Store, store_pool
 from shards.types.hash cimport Hash
 
 
@@ -23,4 +23,5 @@ cdef inline void hash_store(Store *store, const Key *key, Entry *entry,
                             const Hash *hash) noexcept nogil:
     """Put a hash that was changed back into its entry."""
     entry_set_pointer(entry, hash.encoding, hash.value)
-    reindex_fields(store, store.databases[key.database], entry)
+    cdef Database *database = store.databases[key.database]
+    reindex_fields(&database.pool, &store.zset_rules, field_index(database), entry)

@@ -12,7 +12,7 @@ from tests.differential.newer import FAMILIES, FIELDS, FUTURE, KEYS, STATE, Call
 from tests.property.test_moving_values import Logged
 from tests.support.command_info import NEWER_DATA_COMMANDS
 from tests.support.dumps import dump
-from tests.support.resp_client import RespClient, parse
+from tests.support.resp_client import parse
 from tests.support.servers import Configuration, Oracle, Server, ServerPool
 from tests.support.shard import Shard
 
@@ -55,24 +55,35 @@ def compare(ours: Server, theirs: Server, calls: Sequence[Call], resp: int = 2) 
         assert found[at] == wanted[at], f"{call} after {calls[max(0, at - 12) : at]}"
 
 
-def events(server: Server, subscriber: RespClient, key: str) -> list[bytes]:
-    """The events of a key so far. An LPUSH, which no family sends, marks their end."""
-    with server.client(60) as client:
-        client.pipeline([["DEL", key], ["LPUSH", key, 1]])
-    return list(iter(lambda: parse(subscriber.read_reply()).value[2].value, b"lpush"))
-
-
 @pytest.mark.parametrize("resp", [2, 3])
 @pytest.mark.parametrize("family", FAMILIES)
-def test_replies_and_events_match_redis_8(
+def test_replies_match_redis_8(
     family: Family, resp: int, ours: Server, oracles: dict[str, Oracle]
 ) -> None:
-    rng, theirs = Random(resp), oracles["redis8"]
-    with ours.client(60) as one, theirs.client(60) as other:
-        for subscriber in (one, other):
-            subscriber.call("SUBSCRIBE", "__keyspace@0__:a")
-        compare(ours, theirs, [*(family(rng) for _ in range(1500)), *STATE], resp)
-        assert events(ours, one, "a") == events(theirs, other, "a")
+    rng = Random(resp)
+    compare(ours, oracles["redis8"], [*(family(rng) for _ in range(1500)), *STATE], resp)
+
+
+class Events(list[tuple[bytes, bytes]]):
+    """Collects a shard's keyspace events of class A as (channel, message)."""
+
+    def changed(self, _database: int, key: bytes, event: bytes, *_: int) -> None:
+        if event not in (b"", b"new", b"keymiss"):
+            self.append((b"__keyspace@0__:" + key, event))
+
+
+@pytest.mark.parametrize("family", FAMILIES)
+def test_events_match_redis_8(family: Family, oracles: dict[str, Oracle]) -> None:
+    rng, shard, events, server = Random(1), Shard(), Events(), oracles["redis8"]
+    shard.keyspace.set_limits({"stream-node-max-entries": 3})
+    shard.context.effects.attach(events)
+    calls: list[Call] = [*(family(rng) for _ in range(1000)), ["SET", "end", 1]]
+    with server.client(60) as subscriber, server.client(60) as client:
+        subscriber.call("PSUBSCRIBE", "*")
+        assert [shard.call(*call) for call in calls] == client.pipeline(calls)
+        for event in events:
+            assert tuple(node.value for node in parse(subscriber.read_reply()).value[2:]) == event
+    assert events[-1] == (b"__keyspace@0__:end", b"set")
 
 
 @pytest.mark.parametrize("family", FAMILIES)

@@ -1,15 +1,17 @@
-"""Field TTLs in a running server: active expiry, large hashes across shards, restarts, export."""
+"""Field TTLs in a running server: active expiry, cross-shard copies, restarts, replicas."""
 
 from __future__ import annotations
 
 from contextlib import ExitStack
 from pathlib import Path
+from random import Random
 
 from persistence.aof.commands import commands_of
 from persistence.rdb.merging import merge
 from shards.execution.batch.replay import Replay
-from tests.differential.newer import FUTURE
+from tests.differential.newer import FAMILIES, FUTURE, STATE
 from tests.support.durable import LOGGED, ours, started
+from tests.support.replicas import call, follow, running, until
 from tests.support.resp_client import RespClient, integer, parse
 from tests.support.servers import Oracle, Shardis
 from tests.support.shard import Shard
@@ -82,3 +84,33 @@ def test_expiry_invalidates_the_cache_of_the_client_that_set_the_ttl(shardis: Sh
         client.call("HSET", "a", "f", 1, "g", 2)
         replies = [client.call("HPEXPIRE", "a", 20, "FIELDS", 1, "f"), client.read_reply()]
         assert b">2\r\n$10\r\ninvalidate\r\n*1\r\n$1\r\na\r\n" in replies
+
+
+def test_replicas_get_ttls_expiries_and_the_newer_commands() -> None:
+    rng = Random(1)
+    with (
+        running(shards=3) as primary,
+        running() as replica,
+        started(Oracle(release="redis8")) as redis,
+        primary.client(60) as client,
+    ):
+
+        def catch_up() -> None:
+            marker = b"%d" % rng.getrandbits(60)
+            client.call("SET", "marker", marker)
+            until(lambda: all(marker in call(one, "GET", "marker") for one in (replica, redis)))
+
+        wanted = fill(client, "synced")
+        follow(replica, primary)
+        follow(redis, primary)
+        catch_up()
+        client.call("HSETEX", "brief", "PX", 20, "FIELDS", 1, "f", 1)
+        until(lambda: client.call("EXISTS", "brief") == integer(0))
+        for family in FAMILIES:
+            client.pipeline([["DEL", *"abc"], *(family(rng) for _ in range(300))])
+            catch_up()
+            for server in (replica, redis):
+                with server.client(60) as reader:
+                    assert reader.pipeline(STATE) == client.pipeline(STATE)
+                    assert reader.call("EXISTS", "brief") == integer(0)
+                    assert contents(reader, "synced") == wanted

@@ -124,10 +124,13 @@ def test_hashes_follow_the_model(listpack_max: int, native_lane: bool) -> None:
             shard.call(*write(rng, shard.now_ms, model))
         shard.now_ms += rng.randrange(60)
         model = {key: alive(fields, shard.now_ms) for key, fields in model.items()}
+        before = stored(shard)
+        shard.keyspace.replica = turn % 2 == 0
         assert_reads(shard, b"a", model[b"a"])
         if turn % 3 == 0:
             assert not expire_fields(shard.keyspace, 0)
-            assert stored(shard) == model
+            assert stored(shard) == (before if shard.keyspace.replica else model)
+        shard.keyspace.replica = False
     assert stored(replayed(log)) == stored(shard)
 
 

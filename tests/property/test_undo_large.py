@@ -25,6 +25,10 @@ BZMPOP 1 1 zset MAX; ZREMRANGEBYRANK zset 2 {few}; ZREMRANGEBYSCORE zset -inf {f
 ZREMRANGEBYLEX zset + +; GEOADD zset 1 2 m{n}
 HSET hash m{n} {text} new{m} x; HMSET hash m{n} 1; HSETNX hash new{n} 1; HDEL hash m{n} new{m}
 HINCRBY hash m{n} 5; HINCRBYFLOAT hash m{n} 0.5
+HEXPIRE hash 999 FIELDS 1 m{n}; HPEXPIRE hash 0 FIELDS 1 m{n}; HPERSIST hash FIELDS 1 m{few}
+HEXPIREAT hash 1900000000 FIELDS 1 m{few}; HPEXPIREAT hash 1900000000000 FIELDS 1 m{n}
+HSETEX hash EX 999 FIELDS 1 new{m} 1; HGETEX hash EX 999 FIELDS 1 m{n}; HGETDEL hash FIELDS 1 m{n}
+XDELEX stream DELREF IDS 2 {n} {few}; XACKDEL stream all IDS 1 {n}; XTRIM stream MINID {few} DELREF
 SADD set m{n} new{m}; SREM set m{n} new{m}; SPOP set; SPOP set {few}; SMOVE set tiny m{n}
 LPUSH list x 12 {text}; RPUSH list {text} 3; LPUSHX list x; RPUSHX other x; LPOP list; RPOP list
 LPOP other {few}; RPOP other {few}; BLPOP list 1; BRPOP list 1; LMPOP 1 list LEFT COUNT {few}
@@ -50,6 +54,7 @@ SUNIONSTORE {key} tiny; SINTERSTORE {key} tiny; SDIFFSTORE {key} tiny; ZUNIONSTO
 ZINTERSTORE {key} 1 tiny; ZDIFFSTORE {key} 1 tiny; ZRANGESTORE {key} none 0 1
 GEOSEARCHSTORE {key} none FROMLONLAT 0 0 BYRADIUS 1 m; GEORADIUS none 0 0 1 m STORE {key}
 GEORADIUSBYMEMBER none m 1 m STORE {key}; GETDEL string; GETSET string 1; GETEX string EX 99
+DELEX {key}; DELIFEQ string 1; MSETEX 1 {key} 1 EX 99
 """
 BULK_WRITES = """
 LTRIM list {n} {m}; LTRIM other 0 {few}; RPOP list {n}; SPOP set {n}; ZPOPMIN zset {n}
