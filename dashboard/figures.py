@@ -157,6 +157,7 @@ def shown(look: Look, before: Look, window: Look, percentiles: dict[str, str]) -
             "uptime": status.uptime_seconds,
             "port": int(look.number("tcp_port")),
             "cluster": look.info.get("cluster_enabled") == "1",
+            "cluster_node": look.info.get("cluster_member") == "server",
             "loaded": look.loaded_percent,
         },
         "totals": {

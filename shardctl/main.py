@@ -11,6 +11,7 @@ from shardctl.bigkeys import bigkeys
 from shardctl.clients import clients
 from shardctl.completion import completion
 from shardctl.config import config
+from shardctl.demo import demo
 from shardctl.doctor import doctor
 from shardctl.files import export, import_
 from shardctl.latency import latency
@@ -42,6 +43,6 @@ def main() -> None:
 for subcommand in (
     *(status, doctor, top, slowlog, latency, clients, hot, big, bigkeys),
     *(config, slots, move, moves, rebalance, shards, restart, upgrade, accept_loss),
-    *(migrate, export, import_, backup, restore, completion),
+    *(migrate, export, import_, backup, restore, demo, completion),
 ):
     main.add_command(subcommand)

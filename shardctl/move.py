@@ -6,7 +6,7 @@ import json
 import re
 import sys
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import Any, Final
 
 import click
@@ -14,6 +14,7 @@ import click
 from shardctl import render
 from shardctl.admin import call_admin
 from shardctl.client import Client, Target
+from shardctl.escaping import printable
 from shardctl.key_slots import SLOTS
 from shardctl.options import EXIT_NO, Command, print_json, server_command
 
@@ -152,11 +153,25 @@ def watch(
 def _watch(
     client: Client, numbers: Callable[[], tuple[Sequence[int], bool]], quiet: bool
 ) -> list[Job]:
+    def polls() -> Iterator[list[Job]]:
+        while True:
+            ids, complete = numbers()
+            found = [job for job in jobs(client) if job["id"] in ids]
+            yield found
+            if complete and not any(job["state"] in UNFINISHED for job in found):
+                return
+            time.sleep(LOOK_SECONDS)
+
+    return show_progress(polls(), quiet=quiet)
+
+
+def show_progress(updates: Iterator[list[Job]], *, quiet: bool) -> list[Job]:
+    """Draw a progress bar for each job, and return the last update."""
     from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeElapsedColumn
 
     columns = ("{task.description}", "{task.fields[figures]}")
     with Progress(
-        TextColumn(columns[0]),
+        TextColumn(columns[0], markup=False),
         BarColumn(),
         MofNCompleteColumn(),
         TextColumn(columns[1]),
@@ -164,18 +179,21 @@ def _watch(
         disable=quiet or not sys.stdout.isatty(),
     ) as progress:
         bars: dict[int, Any] = {}
-        while True:
-            ids, complete = numbers()
-            found = [job for job in jobs(client) if job["id"] in ids]
+        found: list[Job] = []
+        for found in updates:
             for job in found:
-                name = f"to shard {job['target']}"
+                name = _destination(job)
                 bar = bars.setdefault(job["id"], None)
                 if bar is None:
                     bar = bars[job["id"]] = progress.add_task(name, total=job["slots"], figures="")
                 progress.update(bar, completed=job["slots_moved"], figures=_figures(job))
-            if complete and not any(job["state"] in UNFINISHED for job in found):
-                return found
-            time.sleep(LOOK_SECONDS)
+        return found
+
+
+def _destination(job: Job) -> str:
+    """The target is a shard number, or the address of a cluster node."""
+    target = job["target"]
+    return f"to shard {target}" if isinstance(target, int) else printable(f"to {target}")
 
 
 def _figures(job: Job) -> str:
@@ -200,7 +218,7 @@ def report(found: Sequence[Job], as_json: bool) -> None:
         )
         for job in found:
             if job["error"]:
-                click.echo(f"to shard {job['target']}: {job['error']}", err=True)
+                click.echo(printable(f"{_destination(job)}: {job['error']}"), err=True)
     done = all(job["state"] == "done" for job in found)
     click.get_current_context().exit(0 if done else EXIT_NO)
 

@@ -5,6 +5,8 @@ from __future__ import annotations
 import json
 import time
 from collections.abc import Sequence
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from typing import Any, Final
 
 import click
@@ -16,9 +18,14 @@ from shardctl.client import Client, Target
 from shardctl.figures import parse_fields, parse_info, take_status
 from shardctl.key_slots import SLOTS
 from shardctl.move import pace, pace_options, report, run
-from shardctl.options import print_json, server_command
+from shardctl.node_moves import Mover, Primaries, count_keys
+from shardctl.nodes import is_node
+from shardctl.options import print_json, refuse, server_command
 
 THRESHOLD_PERCENT: Final = 5.0
+NODES_AT_ONCE: Final = 32
+EMPTY_SLOT_LOAD: Final = 2.0**-20
+"""Makes a cluster without data balance its slots."""
 SAMPLED_SECONDS: Final = 3.0
 """After so long the shards know enough of what their slots get."""
 ESTIMATES: Final = {"memory": "memory", "operations": "ops_per_sec"}  # fields of INFO slotstats
@@ -74,9 +81,43 @@ def take_plan(
     status = take_status(client)
     owners = owners_of([(one["first"], one["last"], one["shard"]) for one in status.slots])
     loads = take_loads(client, by)
-    plan = make_plan(owners, loads, parse_weights(weights, len(status.shards)))
+    plan = make_plan(
+        owners, loads, parse_weights(weights, len(status.shards)), striped=is_node(client)
+    )
     if plan.skew(plan.before) <= 1 + threshold / 100:
         plan.moves.clear()
+    return plan
+
+
+def take_cluster_plan(
+    primaries: Primaries, by: str, weights: Sequence[str], threshold: float
+) -> Plan:
+    """The same between the primaries of a cluster. Weight 0 empties a node."""
+    numbered = []
+    for text in weights:
+        name, _, weight = text.partition("=")
+        try:
+            numbered.append(f"{primaries.index_of(name)}={float(weight)}")
+        except ValueError:
+            raise click.BadParameter(
+                f"{text!r} is not NODE=WEIGHT with the address or ID of a primary"
+            ) from None
+    shares = parse_weights(numbered, len(primaries.nodes))
+    for node, client in zip(primaries.nodes, primaries.clients, strict=True):
+        if by in ESTIMATES and "shardis_version" not in client.call("INFO", "server"):
+            refuse(f"{node.address} is not a shardis server. Balance by keys or slots instead")
+    measure = count_keys if by == "keys" else partial(take_loads, by=by)
+    with ThreadPoolExecutor(NODES_AT_ONCE) as pool:
+        by_node = list(pool.map(measure, primaries.clients))
+    owners = primaries.owners
+    loads = [by_node[owner][slot] + EMPTY_SLOT_LOAD for slot, owner in enumerate(owners)]
+    plan = make_plan(owners, loads, shares)
+    drains = any(shares[source] == 0 for _, source, _ in plan.moves)
+    if not drains and plan.skew(plan.before) <= 1 + threshold / 100:
+        plan.moves.clear()
+    if plan.moves:
+        plan.before = [round(load, 1) for load in plan.before]
+        plan.after = [round(load, 1) for load in plan.after]
     return plan
 
 
@@ -101,6 +142,13 @@ def take_plan(
     show_default=True,
     help="Do nothing unless a shard exceeds its share by this percentage.",
 )
+@click.option(
+    "--cluster",
+    "across_nodes",
+    is_flag=True,
+    help="Balance the cluster's primaries instead of this server's shards. --weight then takes "
+    "a node's address or ID.",
+)
 @click.option("--dry-run", is_flag=True, help="Show the plan without moving slots.")
 @click.option("--yes", is_flag=True, help="Skip the confirmation prompt.")
 @pace_options
@@ -111,6 +159,7 @@ def rebalance(
     by: str,
     weights: tuple[str, ...],
     threshold: float,
+    across_nodes: bool,
     dry_run: bool,
     yes: bool,
     max_rate: int | None,
@@ -121,21 +170,31 @@ def rebalance(
     The server stays online. Ctrl-C cancels the remaining moves; run the command again to resume.
     """
     by = "operations" if by == "ops" else by
+
+    def approved(plan: Plan, nodes: Sequence[str] = ()) -> bool:
+        runs = bool(plan.moves) and not dry_run
+        if not (runs and as_json):
+            _show(plan, by, as_json, nodes)
+        return runs and (yes or click.confirm("Move these slots?", abort=True, err=True))
+
+    if across_nodes:
+        with Primaries(target) as primaries:
+            primaries.connect()
+            plan = take_cluster_plan(primaries, by, weights, threshold)
+            if approved(plan, [node.address for node in primaries.nodes]):
+                report(Mover(primaries, max_rate, pipeline).run(plan.moves, quiet=as_json), as_json)
+        return
     with Client(target) as client:
         plan = take_plan(client, by, weights, threshold)
-        if dry_run or not plan.moves:
-            _show(plan, by, as_json)
+        if not approved(plan):
             return
-        if not as_json:
-            _show(plan, by, as_json)
-        if not yes:
-            click.confirm("Move these slots?", abort=True, err=True)
         wanted = [(named(slots), to) for slots, _, to in plan.moves]
         found = run(client, wanted, pace(max_rate, pipeline), quiet=as_json)
     report(found, as_json)
 
 
-def _show(plan: Plan, by: str, as_json: bool) -> None:
+def _show(plan: Plan, by: str, as_json: bool, nodes: Sequence[str]) -> None:
+    unit = "node" if nodes else "shard"
     if as_json:
         print_json(
             {
@@ -143,25 +202,28 @@ def _show(plan: Plan, by: str, as_json: bool) -> None:
                     {"slots": named(slots), "from": source, "to": to}
                     for slots, source, to in plan.moves
                 ],
+                **({"nodes": nodes} if nodes else {}),
                 "by": by,
                 "before": plan.before,
                 "after": plan.after if plan.moves else plan.before,
             }
         )
     elif plan.moves:
-        render.show(_table(plan, by))
+        render.show(_table(plan, by, nodes))
     else:
         click.echo(
-            f"Already balanced by {by}: the most loaded shard has {plan.skew(plan.before):.2f} "
+            f"Already balanced by {by}: the most loaded {unit} has {plan.skew(plan.before):.2f} "
             "times its share"
         )
 
 
-def _table(plan: Plan, by: str) -> Any:
+def _table(plan: Plan, by: str, nodes: Sequence[str]) -> Any:
     rows = []
     for shard, (before, after) in enumerate(zip(plan.before, plan.after, strict=True)):
         gives = sum(len(slots) for slots, source, _ in plan.moves if source == shard)
         gets = sum(len(slots) for slots, _, to in plan.moves if to == shard)
         slots = (f"{count} slots" if count else "" for count in (gives, gets))
-        rows.append([shard, render.number(before), render.number(after), *slots])
-    return render.table(("shard >", f"{by} before >", "after >", "outgoing >", "incoming >"), rows)
+        name = nodes[shard] if nodes else shard
+        rows.append([name, render.number(before), render.number(after), *slots])
+    first = "node" if nodes else "shard >"
+    return render.table((first, f"{by} before >", "after >", "outgoing >", "incoming >"), rows)

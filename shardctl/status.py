@@ -8,7 +8,7 @@ from typing import Any
 
 import click
 
-from shardctl import render
+from shardctl import nodes, render
 from shardctl.client import Client, Target
 from shardctl.figures import Status, add_rates, take_status
 from shardctl.options import EXIT_NO, print_json, server_command
@@ -44,8 +44,11 @@ def status(target: Target, as_json: bool, sample_seconds: float) -> None:
             time.sleep(sample_seconds)
             earlier, found = found, take_status(client)
             add_rates(found, earlier)
+        cluster = nodes.visible_cluster(client)
     if as_json:
-        print_json(as_json_object(found))
+        print_json(as_json_object(found) | ({"cluster": asdict(cluster)} if cluster else {}))
     else:
         render.show(render.screen(target, found))
+        if cluster is not None:
+            render.show("", cluster.summary, "", nodes.table(cluster))
     click.get_current_context().exit(0 if found.healthy else EXIT_NO)

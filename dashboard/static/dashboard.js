@@ -3,6 +3,7 @@
 import { find, say } from "./dom.js";
 import { duration } from "./format.js";
 import * as moves from "./moves.js";
+import * as nodes from "./nodes.js";
 import * as panels from "./panels.js";
 import * as processes from "./processes.js";
 import * as replication from "./replication.js";
@@ -25,6 +26,7 @@ function update(frame) {
   document.title = `${frame.alerts.length ? `(${frame.alerts.length}) ` : ""}shardis ${server.port}`;
   tiles.update(frame);
   processes.update(frame);
+  nodes.update(frame);
   shards.update(frame);
   replication.update(frame);
   slots.update(frame);

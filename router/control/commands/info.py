@@ -544,6 +544,8 @@ def latencystats(figures: Figures) -> Fields:
 
 
 def cluster(figures: Figures) -> Fields:
+    if is_cluster_node(figures.admin.config.values):
+        return [("cluster_enabled", 1), ("cluster_member", "server")]
     return [("cluster_enabled", int(figures.admin.config["cluster-enabled"]))]
 
 

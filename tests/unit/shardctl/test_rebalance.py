@@ -83,6 +83,7 @@ def test_ops_are_operations(monkeypatch: pytest.MonkeyPatch) -> None:
     status = SimpleNamespace(slots=[{"first": 0, "last": SLOTS - 1, "shard": 0}], shards=[{}])
     monkeypatch.setattr(rebalance, "Client", lambda target: contextlib.nullcontext())
     monkeypatch.setattr(rebalance, "take_status", lambda client: status)
+    monkeypatch.setattr(rebalance, "is_node", lambda client: False)
     monkeypatch.setattr(rebalance, "take_loads", lambda client, by: [1.0] * SLOTS)
     done = CliRunner().invoke(rebalance.rebalance, ["--by", "ops"])
     assert done.output.startswith("Already balanced by operations"), done.output

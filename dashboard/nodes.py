@@ -1,0 +1,36 @@
+"""The dashboard's panel of cluster nodes."""
+
+from __future__ import annotations
+
+from starlette.exceptions import HTTPException
+from starlette.requests import Request
+from starlette.responses import JSONResponse, Response
+
+from dashboard.visitors import Visitor
+from shardctl.client import ProtocolError
+from shardctl.escaping import printable
+from shardctl.nodes import parse_cluster
+
+
+async def cluster_nodes(request: Request, visitor: Visitor) -> Response:
+    """Roles and health of all nodes, as this server sees them."""
+    info, nodes = [await visitor.call("CLUSTER", part) for part in ("INFO", "NODES")]
+    try:
+        cluster = parse_cluster(info.decode(errors="replace"), nodes.decode(errors="replace"))
+    except ProtocolError as error:
+        raise HTTPException(502, printable(str(error))) from None
+    rows = [
+        {
+            "id": printable(node.id),
+            "address": printable(node.address),
+            "hostname": printable(node.hostname),
+            "myself": node.myself,
+            "role": node.role,
+            "health": node.health,
+            "epoch": node.epoch,
+            "slots": node.slot_count,
+            "remark": printable(cluster.remark(node)),
+        }
+        for node in cluster.nodes
+    ]
+    return JSONResponse({"state": cluster.state, "summary": cluster.summary, "nodes": rows})

@@ -1,0 +1,36 @@
+// The cluster's nodes. The panel appears only when the server is one of them.
+
+import { element, fill, find, say } from "./dom.js";
+import { count } from "./format.js";
+import { ask } from "./session.js";
+
+const LEVELS = { online: "good", failed: "critical" };
+const COLUMNS = [
+  { title: "Node", left: true, text: (row) => [row.address, row.hostname, row.myself && "(this server)"].filter(Boolean).join(" ") },
+  { title: "Health", left: true, node: () => element("span", { class: "state" }) },
+  { title: "Role", left: true, text: (row) => row.role },
+  { title: "ID", left: true, text: (row) => row.id.slice(0, 8) },
+  { title: "Slots", text: (row) => (row.role === "primary" ? count(row.slots) : "") },
+  { title: "Epoch", hint: "The claim with the highest epoch wins a slot", text: (row) => count(row.epoch) },
+  { title: "Notes", wide: true, text: (row) => row.remark },
+];
+const panel = find("#nodes");
+const table = find("#nodes table");
+let asking = false;
+
+function mark(place, level, text) {
+  place.dataset.level = level;
+  say(place, text);
+}
+
+export async function update(frame) {
+  panel.hidden = !frame.server.cluster_node;
+  if (panel.hidden || asking) return;
+  asking = true;
+  const { state, summary, nodes } = await ask("nodes").catch((error) => ({ summary: error.message, nodes: [] }));
+  asking = false;
+  const online = state === "ok" && nodes.every((row) => row.health === "online");
+  mark(find("#nodes-summary"), state === "fail" ? "critical" : online ? "good" : "warning", summary);
+  fill(table, COLUMNS, nodes, (row) => row.id, (row) => (row.role === "replica" ? "second" : ""));
+  nodes.forEach((row, at) => mark(table.tBodies[0].rows[at].cells[1].firstChild, LEVELS[row.health] || "warning", row.health));
+}
