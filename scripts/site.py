@@ -43,8 +43,9 @@ CHAPTERS = {
         *("scripts", "pubsub", "cluster"),
     ),
     "Administration": (
-        *("configuration", "sizing", "memory", "persistence", "replication"),
-        *("operations", "deploy", "sentinel", "shardctl", "dashboard"),
+        *("configuration", "sizing", "memory", "persistence"),
+        *("topologies", "replication", "sentinel", "cluster-nodes"),
+        *("operations", "deploy", "shardctl", "dashboard"),
     ),
     "Reference": ("commands", "directives", "formats", "benchmarks", "compatibility", "glossary"),
     "Development": ("architecture", "testing", "dependencies", "decisions/README"),

@@ -13,13 +13,19 @@ from tests.support.durable import ours, started
 PROGRAM = Path(__file__).with_name("programs") / "redis_py_cluster.py"
 
 
-@pytest.mark.slow
-def test_redis_py_cluster_writes_reads_and_saves(tmp_path: Path) -> None:
+def install(tmp_path: Path) -> Path:
+    """The interpreter of a new environment that has the package."""
     venv.create(tmp_path / "venv", with_pip=True)
     python = tmp_path / "venv" / "bin" / "python"
     # redis-py 3 imports distutils, which setuptools provides from Python 3.12 on.
     packages = ("redis-py-cluster==2.1.3", "setuptools")
     subprocess.run([python, "-m", "pip", "install", "-q", *packages], check=True)
+    return python
+
+
+@pytest.mark.slow
+def test_redis_py_cluster_writes_reads_and_saves(tmp_path: Path) -> None:
+    python = install(tmp_path)
     with started(ours(tmp_path, "--cluster-enabled", "yes", shards=3)) as server:
         subprocess.run([python, PROGRAM, str(server.port + 1)], check=True, timeout=120)
     with started(ours(tmp_path, "--cluster-enabled", "yes", shards=3)) as server:

@@ -1,4 +1,4 @@
-"""Sentinel and Redis processes on loopback."""
+"""Sentinel, Redis and shardis processes on loopback."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ import time
 from collections.abc import Callable
 from typing import Any
 
+from tests.support import processes
 from tests.support.resp_client import Node, parse
 from tests.support.servers import Server, free_ports, oracle_binary
 
@@ -16,25 +17,32 @@ FAST_TIMERS = "info-period 200 ask-period 100 publish-period 100 tilt-period 500
 
 
 class Process(Server):
-    """`kind` is "ours" or "theirs" for a sentinel, or "redis" for a data server."""
+    """`kind` is "ours" or "theirs" for a sentinel, or "redis" or "shardis" for a data server."""
 
     def __init__(self, kind: str, *lines: str) -> None:
         self.binary = oracle_binary()
         super().__init__(kind)
         self.kind, self.port, self.password = kind, free_ports(1), ""
+        self.host = "127.0.0.1"
         self.file = self.directory / "process.conf"
-        if kind == "redis":
+        self.is_sentinel = kind in ("ours", "theirs")
+        if kind == "shardis":
+            lines = ("shards 2", "io-workers 2", "appendonly yes", *lines)
+        if not self.is_sentinel:
             lines = ('save ""', "repl-diskless-sync-delay 0", *lines)
         self.file.write_text("\n".join((f"port {self.port}", "bind 127.0.0.1", *lines, "")))
 
     def command(self) -> list[str]:
-        program = [sys.executable, "-m", "shardis"] if self.kind == "ours" else [self.binary]
-        return [*program, str(self.file), *["--sentinel"] * (self.kind != "redis")]
+        is_ours = self.kind in ("ours", "shardis")
+        program = [sys.executable, "-m", "shardis"] if is_ours else [self.binary]
+        return [*program, str(self.file), *["--sentinel"] * self.is_sentinel]
 
     def crash(self) -> None:
         """kill -9, keeping the files."""
+        pids = self.pids()
         self._running().kill()
         self._running().wait()
+        assert not processes.wait_gone(pids, PATIENCE_SECONDS)
 
     def ask(self, line: str) -> Any:
         with self.client(PATIENCE_SECONDS) as client:
@@ -71,7 +79,7 @@ class Fleet(contextlib.ExitStack):
     def ready(self) -> None:
         """Wait for all running processes, and shorten the sentinels' timers."""
         for one in self.processes:
-            line = "PING" if one.kind == "redis" else f"SENTINEL DEBUG {FAST_TIMERS}"
+            line = f"SENTINEL DEBUG {FAST_TIMERS}" if one.is_sentinel else "PING"
             self.until(lambda one=one, line=line: one.ended or one.ask(line) in ("PONG", "OK"))
 
     def until(self, condition: Callable[[], object]) -> None:

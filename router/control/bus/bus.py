@@ -177,8 +177,6 @@ class Bus:
         if not moves_slot and call.name not in (b"FLUSHSLOTS", b"REPLICATE", b"RESET"):
             return False
         counts = await self._role.data.key_counts()
-        if any(shard.state in ("down", "busy", "stuck") for shard in self._supervisor.shards):
-            return True  # its keys were not counted
         return bool(counts[slot_of(call.args[2])]) if moves_slot else any(counts)
 
     def _server_status(self) -> ServerStatus:

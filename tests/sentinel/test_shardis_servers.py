@@ -1,0 +1,65 @@
+"""A mixed sentinel group fails over shardis servers."""
+
+from __future__ import annotations
+
+import contextlib
+
+import pytest
+import redis
+from redis.backoff import NoBackoff
+from redis.retry import Retry
+
+from tests.sentinel.fleet import Fleet
+
+KEYS = [f"key:{number}" for number in range(100)]
+
+
+@pytest.mark.parametrize(
+    ("leading", "voting"),
+    [("theirs", "ours"), pytest.param("ours", "theirs", marks=pytest.mark.slow)],
+)
+def test_a_client_keeps_working_after_kill_9(leading: str, voting: str) -> None:
+    with Fleet() as fleet:
+        primary = fleet.add("shardis")
+        replica = fleet.add("shardis", "shards 3", f"replicaof 127.0.0.1 {primary.port}")
+        # Only the leader can reach its quorum, and it needs the other one's vote.
+        leader, voter = sentinels = [
+            fleet.add(
+                kind,
+                f"sentinel monitor main 127.0.0.1 {primary.port} {quorum}",
+                "sentinel down-after-milliseconds main 600000",
+            )
+            for kind, quorum in ((leading, 2), (voting, 3))
+        ]
+        fleet.ready()
+        fleet.until(
+            lambda: all(s.healthy("replicas") and s.healthy("sentinels") for s in sentinels)
+        )
+        discovery = redis.Sentinel([("127.0.0.1", one.port) for one in sentinels])
+        for connection in discovery.sentinels:
+            fleet.callback(connection.close)
+        client = discovery.master_for("main", socket_timeout=120, retry=Retry(NoBackoff(), 0))
+        fleet.callback(client.connection_pool.disconnect)
+        client.mset(dict.fromkeys(KEYS, "before"))
+        assert client.wait(1, 0) == 1
+
+        def write() -> bool:
+            with contextlib.suppress(redis.ConnectionError):
+                return bool(client.set("after", "failover"))
+            return False
+
+        # The timeout is short only while it has to be, so that a stall causes no other failover.
+        primary.crash()
+        for one in sentinels:
+            one.ask("SENTINEL SET main down-after-milliseconds 2000 failover-timeout 8000")
+        fleet.until(lambda: leader.primary_port() == voter.primary_port() == replica.port)
+        for one in sentinels:
+            one.ask("SENTINEL SET main down-after-milliseconds 600000")
+        primary.start(wait=False)
+        fleet.until(write)
+        assert client.mget(KEYS) == [b"before"] * len(KEYS)
+        assert "+elected-leader" in leader.log(1000)
+
+        fleet.until(lambda: primary.ask("GET after") == "failover")
+        assert primary.ask("SET after again").startswith("READONLY")
+        assert "Traceback" not in primary.log(1000) + replica.log(1000)
