@@ -3,10 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
+from array import array
 from collections.abc import Callable, Iterable, Sequence
-from operator import itemgetter
+from operator import add, itemgetter
 from typing import Final
 
+from protocol.errors import LOADING, CommandError
+from protocol.slots import SLOTS
 from router.control.supervisor.supervisor import Supervisor
 from router.control.topology.moves import Moves
 from sessions.cluster.messages import DeleteSlots, Deliver, Published, SetView
@@ -25,7 +29,6 @@ class NodeData:
         self.view = NO_CLUSTER
         self.to_bus: Callable[[list[Published]], None] = lambda messages: None
         self._supervisor = supervisor
-        self._moves = moves
         self._outgoing: list[tuple[int, Published]] = []
         self._deletions: set[asyncio.Task[None]] = set()
         moves.ownership.is_open = self._is_open
@@ -41,8 +44,16 @@ class NodeData:
         await supervisor.ask([*supervisor.shards, *supervisor.workers], {**message}, patient=False)
 
     async def key_counts(self) -> Sequence[int]:
-        """The number of keys in each slot."""
-        return await self._moves.keys(0)
+        """The number of keys in each slot. Raises CommandError unless every shard can tell."""
+        shards = [shard for shard in self._supervisor.shards if shard.joined]
+        if not all(shard.ready for shard in shards):
+            raise CommandError(LOADING)
+        totals = [0] * SLOTS
+        for counts in await self._supervisor.ask(shards, {"op": "slots-count", "database": 0}):
+            if counts is None:
+                raise CommandError(LOADING)
+            totals = list(map(add, totals, array("I", counts)))
+        return totals
 
     async def delete_slots(self, slots: Iterable[int]) -> None:
         """Delete the keys of slots that the published view assigns to other nodes."""
@@ -59,9 +70,10 @@ class NodeData:
         await asyncio.wait([task], timeout=DELETE_WAIT_SECONDS)
 
     async def _delete(self, slots: list[int] | None) -> None:
-        if slots is not None and all(shard.ready for shard in self._supervisor.shards):
-            counts = await self.key_counts()
-            slots = [slot for slot in slots if counts[slot]]
+        if slots is not None:
+            with contextlib.suppress(CommandError):
+                counts = await self.key_counts()
+                slots = [slot for slot in slots if counts[slot]]
         message = DeleteSlots(op="cluster-delete", slots=slots)
         while slots != []:
             workers = [one for one in self._supervisor.workers if one.ready and not one.is_stuck]
