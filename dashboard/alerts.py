@@ -122,6 +122,13 @@ RULES: Final = (
         "Commands fail with LOADING until all shards have finished.",
     ),
     Rule(
+        "cluster",
+        lambda facts: facts.now.number("cluster_down"),
+        *(1, 1),
+        "The cluster is down",
+        "Check the node table for failed primaries and unassigned slots.",
+    ),
+    Rule(
         "restarts",
         lambda facts: facts.restarts,
         *(1, 5),

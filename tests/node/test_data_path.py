@@ -299,4 +299,5 @@ def test_rebalance_moves_keys_to_another_node(ours: Side) -> None:
     assert f"with {moved} keys" in done.stdout
     as_json(ours.peer, "rebalance", "--cluster", "--by", "slots", "--threshold", 0, "--yes")
     ours.settle()
-    assert ours.node.ask("CLUSTER INFO").count("cluster_slots_ok:16384") == 1
+    assert len(ours.node.ask("CLUSTER SLOT-STATS SLOTSRANGE 0 16383")) == 8192
+    assert sum(int(one.ask("DBSIZE")) for one in (ours.node, ours.peer)) == len(keys)

@@ -69,6 +69,11 @@ class Bus:
         self._tasks: list[asyncio.Task[None]] = []
         role.data.to_bus = self.publish
 
+    @property
+    def view(self) -> ClusterView:
+        """The view that workers and shards route by."""
+        return self._role.data.view
+
     async def start(self, served_until: float) -> None:
         """Return once the node's view and role are known. Raises StartError.
 
@@ -99,7 +104,9 @@ class Bus:
 
     async def loaded(self) -> None:
         """The shards have their data, so the node may speak up."""
-        slots = [slot for slot, count in enumerate(await self._role.data.key_counts()) if count]
+        slots = []
+        with contextlib.suppress(CommandError):  # a shard has crashed since
+            slots = [slot for slot, keys in enumerate(await self._role.data.key_counts()) if keys]
         self._notify(Adopt(op="adopt", populated_slots=slots))
         self._role.is_loaded = True
         self._notify(self._report_message())

@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import TYPE_CHECKING, Any
 
 from cluster.slot_arguments import BAD_ACTION, single_slots, slot_of, slot_ranges
+from cluster.slot_map import slots_in
 from protocol.commands import F, Place, Request, command
 from protocol.errors import (
     CLUSTER_DISABLED,
@@ -100,7 +101,12 @@ async def slot_stats(admin: Admin, caller: Caller, args: list[bytes], reply: Rep
     node = caller.get("node")
     choose = chosen_slots(args)
     counts = await admin.moves.keys(0, node)
-    chosen = choose(counts, range(SLOTS) if node is None else admin.claims.slots_of(node))
+    slots: Iterable[int] = range(SLOTS) if node is None else admin.claims.slots_of(node)
+    if admin.bus is not None:
+        view = admin.bus.view
+        held = view.myself, view.primary
+        slots = slots_in((first, last) for first, last, owner in view.ranges if owner in held)
+    chosen = choose(counts, slots)
     reply.array(len(chosen))
     for slot in chosen:
         reply.array(2)

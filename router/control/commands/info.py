@@ -544,8 +544,9 @@ def latencystats(figures: Figures) -> Fields:
 
 
 def cluster(figures: Figures) -> Fields:
-    if is_cluster_node(figures.admin.config.values):
-        return [("cluster_enabled", 1), ("cluster_member", "server")]
+    if (bus := figures.admin.bus) is not None:
+        down = int(not bus.view.ok)
+        return [("cluster_enabled", 1), ("cluster_member", "server"), ("cluster_down", down)]
     return [("cluster_enabled", int(figures.admin.config["cluster-enabled"]))]
 
 
