@@ -784,6 +784,8 @@ def scan_reply(cursor: bytes, found: list[bytes]) -> bytes:
 
 async def swap(shards: Shards, args: list[bytes]) -> bytes:
     """SWAPDB counts as one change, in the first shard. What one shard refuses, all do."""
+    if shards.dispatcher.gate is not None:
+        return await shards.run(0, args)  # refused on a cluster node
     parts = {shard: [[b"SHARDIS.SWAP", *args[1:]]] for shard in range(1, shards.count)}
     answers = await shards.execute({0: [args], **parts}, writes=True)
     return answers[0][0]

@@ -514,7 +514,8 @@ cdef class Runner:
         context.now_ms = self.keyspace.store.now_ms
         context.database = call.database
         if self.depth == 0:
-            context.cluster = call.flags & CALL_PORT != 0 or self.gate is not None
+            context.cluster = call.flags & CALL_PORT != 0 or (
+                self.gate is not None and not self.shard.store.replaying)
             self.cluster = call.cluster
         context.may_block = call.may_block
         context.blocked.wants = WANTS_NOTHING
