@@ -18,7 +18,6 @@ import click
 
 from shardctl import render
 from shardctl.client import Client, ProtocolError, ServerError, Target
-from shardctl.figures import parse_info
 from shardctl.key_slots import SLOTS
 from shardctl.options import refuse
 

@@ -37,7 +37,9 @@ class Primaries(contextlib.ExitStack):
         """Find the primaries. Exits unless it is safe to move slots between them."""
         with Client(self.seed) as client:
             if not is_node(client):
-                refuse("--cluster needs a cluster node (cluster-enabled yes, cluster-member server)")
+                refuse(
+                    "--cluster needs a cluster node (cluster-enabled yes, cluster-member server)"
+                )
             cluster = take_cluster(client)
         for node in cluster.nodes:
             if node.slots and node.health != "online":
