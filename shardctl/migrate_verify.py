@@ -6,6 +6,7 @@ the target has caught up. The few that keep changing are left for the write paus
 
 from __future__ import annotations
 
+import re
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final
@@ -20,6 +21,7 @@ ATTEMPTS: Final = 3
 BUSY_KEYS_MAX: Final = 10_000
 CLOCK_SKEW_MS_MAX: Final = 5000
 HYPERLOGLOG: Final = "HYLL"
+FIELD_TTLS: Final = re.compile(r"(subexpiry|keys_with_volatile_items)=[1-9]")  # in INFO keyspace
 
 READS: Final = {  # the command for a value's length, and the one for its first elements
     "string": ("STRLEN", f"GETRANGE 0 {STRING_BYTES_MAX - 1}"),
@@ -46,6 +48,7 @@ class Verifier:
         self._source = source
         self._target = target
         self._exact_expiry = source.version() >= (7, 0)
+        self._has_field_ttls = any(map(FIELD_TTLS.search, source.info("keyspace").values()))
 
     def sample(self, limit: int, progress: Progress) -> tuple[int, dict[int, list[str]]]:
         """Compare about `limit` keys per database (0: all); how many, and the busy ones."""
@@ -105,12 +108,15 @@ class Verifier:
         lengths = server.pipeline([(READS[one.type][0], key) for key, one in present.items()])
         reads = {}
         for (key, value), length in zip(present.items(), lengths, strict=True):
-            value.length = length
+            # The source's HLEN includes expired fields that it has not deleted yet.
+            value.length = None if value.type == "hash" and self._has_field_ttls else length
             if value.type not in UNORDERED or length in range(ELEMENTS_MAX + 1):
                 name, *arguments = READS[value.type][1].split()
                 reads[key] = (name, key, *arguments)
         for key, reply in zip(reads, server.pipeline(list(reads.values())), strict=True):
             _set_content(values[key], reply)
+            if values[key].content == {}:  # all its fields have expired
+                values[key] = Value("none", -2, -2)
         return values
 
 

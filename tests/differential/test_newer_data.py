@@ -12,7 +12,7 @@ from click.testing import CliRunner, Result
 from shardctl.main import main
 from tests.support.datasets import DATABASES, ask, contents, fill
 from tests.support.fake_server import eventually
-from tests.support.servers import Configuration, Oracle, ServerError, Shardis
+from tests.support.servers import Configuration, Oracle, ServerError, Shardis, free_ports
 
 pytestmark = pytest.mark.usefixtures("ours_only")
 
@@ -127,6 +127,20 @@ def test_a_start_from_their_aof(
     assert "failed during replay" not in server.log(1000)
 
 
+@pytest.mark.slow
+@RELEASES
+def test_the_snapshot_of_a_cluster_node(target: Shardis, release: str, tmp_path: Path) -> None:
+    node = Oracle("--cluster-enabled", "yes", release=release)
+    node.port = free_ports(1)
+    try:
+        node.start()
+        run(node, "DEBUG POPULATE 500", "SAVE")
+        load_through_import(node.directory / "dump.rdb", target, tmp_path)
+    finally:
+        node.kill()
+    assert "db0:keys=500," in target.info("keyspace")
+
+
 @pytest.mark.parametrize("release", ["valkey9"])
 def test_a_single_file_aof_is_imported_with_its_tail(
     source: Oracle, target: Shardis, release: str, tmp_path: Path
@@ -157,6 +171,7 @@ def test_unsupported_data_replaces_nothing(
         assert ask(ours, "GET", "odd") == b"old"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("release", ["valkey9"])
 def test_an_aof_with_an_unsupported_option_stops_the_start(
     source: Oracle, own_server: Callable[..., Shardis], tmp_path: Path

@@ -14,6 +14,7 @@ from bench.macro.scenarios import Options
 from bench.macro.servers import DEFAULT, Server, ServerFailed, compiled, start_shardis
 from bench.macro.targets import BASELINE
 from bench.macro.workloads import WORKLOADS, Workload
+from tests.unit.bench.test_scaling import SWEPT
 
 OPTIONS = Options(
     rounds=3,
@@ -81,12 +82,15 @@ def test_publishing_replaces_only_the_marked_blocks(result: dict[str, Any], tmp_
     page.parent.mkdir()
     for path in (readme, page):
         path.write_text(f"before\n{publish.BEGIN}stale{publish.END}\nafter\n")
-    publish.publish(result, tmp_path)
+    publish.publish(result | {"scaling": SWEPT}, tmp_path)
+    assert "projected, not measured" in page.read_text()
+    assert f"]({publish.PLOT.name})" in page.read_text()
     assert "| Cross-shard `MGET` | 0.50 | 1.00 | - |" in readme.read_text()
     assert "| x-one | **4.0k** 5.0 µs | **2.0k** 5.0 µs |" in page.read_text()
     for path, text in publish.pages(tmp_path).items():
         assert path.read_text() == text
-        assert {"before", "stale", "after"} & set(text.split()) == {"before", "after"}
+    for path in (readme, page):
+        assert {"before", "stale", "after"} & set(path.read_text().split()) == {"before", "after"}
 
 
 @pytest.mark.parametrize(

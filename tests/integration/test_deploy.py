@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import re
 import shutil
 import subprocess
@@ -60,6 +61,17 @@ def test_the_configurations_of_containers_are_valid() -> None:
         config.load(FOLDER.sub("", text))
         assert not config.accepted
         assert config["appendonly"]
+
+
+def test_the_replicated_pair_is_configured_to_connect() -> None:
+    text = (DEPLOY / "docker" / "compose.replicated.yaml").read_text()
+    commands = re.findall(r"command: (\[.*?\])", text.replace("*password", '"pw"'), re.DOTALL)
+    primary, replica = Config(), Config()
+    for config, command in zip((primary, replica), commands, strict=True):
+        config.load(" ".join(json.loads(command)).replace("--", "\n"))
+        assert not config.accepted
+    assert replica["replicaof"] == f"primary {primary['port']}"
+    assert replica["masterauth"] == primary["requirepass"] == "pw"
 
 
 def test_systemd_understands_the_unit(tmp_path: Path) -> None:

@@ -84,7 +84,7 @@ def test_all_types_arrive_by_full_sync_and_by_the_stream(
     assert contents(target) == contents(source)
 
 
-@pytest.mark.parametrize("release", ["redis72", "shardis"])
+@pytest.mark.parametrize("release", ["redis72", pytest.param("shardis", marks=pytest.mark.slow)])
 def test_no_acknowledged_write_is_lost(source: Server, target: Shardis) -> None:
     failed = threading.Event()
 
@@ -146,6 +146,22 @@ def test_an_unsupported_write_stops_the_link(source: Server, target: Shardis, co
     run(source, command)
     eventually(lambda: "master_link_stopped:1" in target.info("replication"), PATIENCE_SECONDS)
     assert command.split()[0] in target.info("replication").upper()
+
+
+@pytest.mark.parametrize("release", ["redis8", "valkey9"])
+def test_expired_data_that_the_source_still_holds_is_no_difference(
+    source: Server, target: Shardis
+) -> None:
+    run(source, "DEBUG SET-ACTIVE-EXPIRE 0")
+    for line in (
+        "HSET part kept 1",
+        *(f"HSETEX {key} PX 5 FIELDS 1 f v" for key in ("part", "all")),
+    ):
+        run(source, line)
+    for key in ("string", "clock"):
+        run(source, f"SET {key} 1 PX 5")
+    eventually(lambda: run(source, "TYPE clock") == b"none", PATIENCE_SECONDS)
+    assert "Done." in migrate(source, target, "--yes")
 
 
 def test_a_difference_prevents_the_cutover(source: Server, target: Shardis) -> None:
