@@ -109,7 +109,8 @@ def test_man_pages_have_every_directive_and_every_command(tmp_path: Path) -> Non
     }
     directives = pages["shardis.conf.5"].replace("\\-", "-")
     assert all(f"\n{one.name} " in directives for one in DIRECTIVES)
-    assert all(f'.SS "shardctl {name}' in pages["shardctl.1"] for name in main.commands)
+    commands = pages["shardctl.1"].replace("\\-", "-")
+    assert all(f'.SS "shardctl {name}' in commands for name in main.commands)
     if shutil.which("groff") is not None:
         for path in tmp_path.iterdir():
             done = run("groff", "-man", "-ww", "-z", path)
