@@ -85,6 +85,9 @@ class Applier:
         return self.splitter.split()
 
     async def _try(self, round: Round) -> bool:
+        if not round.shards:
+            await self._run(round)  # does not suspend
+            return True
         # Pauses and slot moves wait for the host's barriers.
         task = self.running = self._host.spawn(self._run(round))
         self._host.barriers.add(task)
@@ -128,6 +131,8 @@ class Applier:
                 text,
                 command,
             )
-        tolerated = self._host.settings["propagation-error-behavior"] == "ignore"
+        settings = self._host.settings
+        tolerated = settings["propagation-error-behavior"] == "ignore"
+        tolerated |= not settings["replica-read-only"]
         if not (tolerated and error.startswith(DIVERGED)):
             raise BadData(f"'{command}' failed: {text}")

@@ -23,10 +23,12 @@ if TYPE_CHECKING:
 TICK_SECONDS: Final = 1.0
 RETRY_SECONDS: Final = 1.0
 RECONNECT_SECONDS: Final = 0.1
-"""The least time between two attempts of which the first succeeded."""
 FIRST_ACKS_SECONDS: Final = 0.01
 """After a diskless sync Redis waits for an ACK, but ignores those that precede its child's exit."""
 READ_AHEAD_BYTES: Final = 256 << 10
+GATHER_SECONDS: Final = 0.001
+GATHER_BYTES: Final = 32 << 10
+"""A busy stream is left to pile up briefly, or tiny rounds would keep the shards locked."""
 
 T = TypeVar("T")
 logger = logging.getLogger("shardis")
@@ -100,8 +102,8 @@ class PrimaryLink:
             if was_up:
                 status.down_since = time.monotonic()
             self._set_state("connect")
-            delay = RECONNECT_SECONDS if was_up else RETRY_SECONDS
-            await asyncio.sleep(max(0, started + delay - time.monotonic()))
+            retry_in = 0 if was_up else started + RETRY_SECONDS - time.monotonic()
+            await asyncio.sleep(max(RECONNECT_SECONDS, retry_in))
 
     async def _attempt(self) -> None:
         connection = self._connection = Connection(self.status)
@@ -163,6 +165,7 @@ class PrimaryLink:
         status.error, status.down_since = "", None
         self._set_state("connected")
         self._tick(FIRST_ACKS_SECONDS)
+        hurry_until = 0.0  # clients of the primary are using WAIT
         while True:
             while connection.unread_bytes and applier.splitter.pending < READ_AHEAD_BYTES:
                 applier.splitter.feed(await connection.read())
@@ -171,6 +174,13 @@ class PrimaryLink:
                 applier.splitter.feed(await connection.read())
             elif round.wants_ack:
                 acks.send()
+                hurry_until = status.last_io + TICK_SECONDS
+            elif (
+                0 < connection.unread_bytes < GATHER_BYTES
+                and not applier.splitter.pending
+                and status.last_io > hurry_until
+            ):
+                await asyncio.sleep(GATHER_SECONDS)
 
     def _tick(self, delay: float) -> None:
         """Check for a timeout, and keep the primary from having one."""

@@ -43,7 +43,10 @@ class RoundRunner:
         for shard, part in self._parts(0).items():
             if self._context.dispatcher.absence_of([shard]) is not None:
                 raise NotStarted
-            self._record(0, shard, await self._context.shard_client.call(shard, part, 0, 2))
+            reply = await self._context.shard_client.call(shard, part, 0, 2)
+            if reply.startswith((b"-BUSY", b"-LOADING")):
+                raise NotStarted
+            self._record(0, shard, reply)
 
     def _parts(self, wave: int) -> dict[int, list[Command]]:
         return {shard: [[APPLY, part]] for shard, part in self._round.parts(wave).items()}

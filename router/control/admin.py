@@ -263,7 +263,8 @@ class Admin:
         self, pairs: list[tuple[bytes, bytes]], local: bool, in_exec: bool
     ) -> dict[str, Any]:
         """The new values. Raises SetError if they can't be had."""
-        changes = self.config.prepare(pairs, local, self.supervisor.is_loading)
+        is_loading = self.supervisor.is_loading or self.resync.is_active
+        changes = self.config.prepare(pairs, local, is_loading)
         self.workers.check(changes, in_exec)
         self.growth.check(changes, in_exec)
         if self.bus is not None:

@@ -27,7 +27,9 @@ class Follower:
         for shard in world.shards:
             ShardReplica(shard.executor.runner)
             shard.keyspace.replica = True
-        self.worker.host.settings["propagation-error-behavior"] = "panic"
+        self.worker.host.settings.update(
+            {"propagation-error-behavior": "panic", "replica-read-only": True}
+        )
         self.task = self.worker.host.spawn(self._follow(stream, piece_bytes_max))
         self.worker.wake()
 

@@ -11,6 +11,7 @@ import contextlib
 import logging
 import time
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from router.control.durability.errors import SaveError
@@ -26,6 +27,7 @@ if TYPE_CHECKING:
     from router.control.supervisor.supervisor import Supervisor
 
 POLL_SECONDS: Final = 0.05
+SHUTTING_DOWN: Final = "the server is shutting down"
 
 _log = logging.getLogger("shardis")
 
@@ -98,14 +100,13 @@ class Resync:
             if step in ("begin", "abort"):
                 await self._end()
             elif not self.is_active or self._saver.is_ending:
-                raise SaveError("the server is shutting down")
+                raise SaveError(SHUTTING_DOWN)
             if step == "begin":
                 self.serves_reads = request["serves_reads"]
                 await self._begin(replicator, epoch)
             elif step == "flush":
-                self._saver.is_flushed_for_sync = self._changed = True
-                self._dropped_keys = await self._has_keys()
-                await self._barrier.at_one_moment(_step("flush"), alone=True, epochs=self._epochs)
+                flush = partial(self._flush, await self._has_keys())
+                await self._barrier.at_one_moment(flush, alone=True, epochs=self._epochs)
             elif step == "commit":
                 self._changed = True
                 commit = _step("commit", request["libraries"])
@@ -143,6 +144,14 @@ class Resync:
         async with self._in_order:
             self._watch = None
             await self._end()
+
+    def _flush(self, has_keys: bool) -> Message:
+        """Called once the shards are held, which a busy script can prevent."""
+        if self._saver.is_ending:
+            raise SaveError(SHUTTING_DOWN)
+        self._saver.is_flushed_for_sync = self._changed = True
+        self._dropped_keys = has_keys
+        return _step("flush")
 
     def _stop_log(self) -> Message:
         if self._rewriter.is_on:
