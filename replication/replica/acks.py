@@ -23,8 +23,8 @@ class Acks:
         self._host = host
         self._history = history
         self._connection = connection
-        self._fsynced = 0
-        self._wanted = 0
+        self._fsynced = -1  # until the synced dataset is in the AOF
+        self._wanted = history.offset  # a full sync is made durable under every policy
         self._fsync: asyncio.Task[None] | None = None
 
     def send(self, *, periodic: bool = False) -> None:
@@ -34,12 +34,13 @@ class Acks:
         policy = settings["appendfsync"] if settings["appendonly"] else "no"
         if policy == "always" or (policy == "everysec" and periodic):
             self._wanted = self._history.offset
-            if self._fsync is None or self._fsync.done():
-                self._fsync = self._host.spawn(self._confirm())
+        is_due = settings["appendonly"] and self._wanted > self._fsynced
+        if is_due and (self._fsync is None or self._fsync.done()):
+            self._fsync = self._host.spawn(self._confirm())
 
     def _send(self) -> None:
         words = [b"REPLCONF", b"ACK", b"%d" % self._history.offset]
-        if self._host.settings["appendonly"]:
+        if self._host.settings["appendonly"] and self._fsynced >= 0:
             words += [b"FACK", b"%d" % self._fsynced]
         if self._history.resumable:
             self._connection.send(encode(words))

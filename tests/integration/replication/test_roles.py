@@ -113,6 +113,19 @@ def test_demotion_disconnects_blocked_clients(ours: Shardis, redis: Server) -> N
     await_sync(redis, ours)
 
 
+def test_waitaof_ends_with_a_full_sync_whatever_the_fsync_policy(
+    ours: Shardis, redis: Server
+) -> None:
+    follow(ours, redis)
+    with redis.client(PATIENCE_SECONDS) as client:
+        call(ours, "REPLICAOF", "NO", "ONE")
+        call(ours, "CONFIG", "SET", "appendfsync", "no")
+        assert client.call("SET", "a", "1") == OK
+        client.send(encode("WAITAOF", 0, 1, 0))
+        follow(ours, redis)
+        assert client.read_reply() == b"*2\r\n:0\r\n:1\r\n"
+
+
 def test_a_chained_replica_gets_the_primarys_bytes(ours: Shardis, redis: Server) -> None:
     follow(ours, redis)
     assert b"flags=M " in call(ours, "CLIENT", "LIST", "TYPE", "master")
