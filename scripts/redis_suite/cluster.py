@@ -13,6 +13,7 @@ import argparse
 import re
 import shutil
 import signal
+import socket
 import sys
 import tempfile
 from collections import Counter
@@ -29,11 +30,6 @@ PASSED = re.compile(r"^\[ok\]|\bOK$", re.MULTILINE)
 FAILED = re.compile(r"^\[(?:err|exception|TIMEOUT)\].*|^.*FAILED.*", re.MULTILINE)
 FOLLOW_UP = "FAILED: caught an error in the test"  # printed after every failed assertion
 FINISHED = re.compile(r"GOOD! No errors|test\(s\) failed|The End")
-SIGNAL_CHILDREN = """
-proc signal_server {name pid} {exec kill -$name $pid {*}[exec pgrep -P $pid]}
-proc pause_process pid {signal_server STOP $pid}
-proc resume_process pid {signal_server CONT $pid}
-"""
 
 
 def command_for(file: Path, folder: Path, port: int) -> list[str]:
@@ -65,8 +61,6 @@ def run_file(file: Path, options: argparse.Namespace) -> Counter[str]:
     with tempfile.TemporaryDirectory(prefix="suite-", ignore_cleanup_errors=True) as name:
         folder = Path(name)
         runner.prepare(options.checkout, folder, [])
-        with (folder / "tests/support/util.tcl").open("a") as helpers:
-            helpers.write(SIGNAL_CHILDREN)
         command = [*command_for(file, folder, options.port), "--dont-clean"]
         command += [word for pair in directives.items() for word in ("--config", *pair)]
         runner.execute(command, folder, logs / "suite.log", options.timeout, Event())
@@ -105,7 +99,13 @@ def main() -> None:
     if not files:
         parser.error("no test file matches")
     signal.signal(signal.SIGTERM, lambda number, _: sys.exit(128 + number))
-    total = sum((run_file(file, options) for file in files), Counter[str]())
+    # The suite resets whichever server it finds on a port, so two runs must not share a range.
+    with socket.socket(type=socket.SOCK_DGRAM) as reservation:
+        try:
+            reservation.bind(("127.0.0.1", options.port))
+        except OSError:
+            parser.error(f"another run uses port {options.port}; pass a --port 100 lower")
+        total = sum((run_file(file, options) for file in files), Counter[str]())
     print(f"{total['passed']} passed, {total['failed']} failed. Logs: {options.logs}")
     sys.exit(bool(total["failed"]))
 

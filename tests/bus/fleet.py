@@ -23,12 +23,19 @@ DIRECTIVES = (
 )
 
 
+def node_port() -> int:
+    """A port that is no other test's bus port, and whose bus port is no other test's port."""
+    while (port := free_ports(1)) not in range(12_100, 20_000):
+        pass
+    return port
+
+
 class Member(Server):
     """`kind` is OURS or the name of an oracle."""
 
     def __init__(self, kind: str, *options: str) -> None:
         super().__init__(kind)
-        self.kind, self.port, self.options = kind, free_ports(1), options
+        self.kind, self.port, self.options = kind, node_port(), options
 
     def command(self) -> list[str]:
         ours = "-m router.main --cluster-member server --shards 2 --io-workers 2"

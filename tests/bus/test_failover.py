@@ -13,10 +13,9 @@ from redis.exceptions import RedisClusterException, RedisError
 
 from cluster.bus.core.codec import encode
 from cluster.bus.core.packets import Address, Heartbeat, Kind, Packet
-from tests.bus.fleet import OURS, Fleet, Member
+from tests.bus.fleet import CALM_MS, OURS, Fleet, Member, node_port
 from tests.support import certificates, processes
 from tests.support.resp_client import RespClient
-from tests.support.servers import free_ports
 
 KEYS = [f"key:{number}" for number in range(30)]
 
@@ -54,13 +53,14 @@ def test_a_mixed_cluster_fails_over_after_kill_9(fleet: Fleet) -> None:
             return all(client.set(key, key) for key in KEYS)
         return False
 
-    with redis.RedisCluster("127.0.0.1", members[2].port) as client:
+    with redis.RedisCluster("127.0.0.1", members[2].port, socket_timeout=60) as client:
         assert all(client.set(key, key) for key in KEYS)
         fleet.until(lambda: all(a.ask("DBSIZE") == b.ask("DBSIZE") for a, b in pairs))
         for primary, replica in pairs[:2]:  # Redis replaces us, then we replace Redis
             primary.crash()
             await_promotion(fleet, replica)
             fleet.until(client_works)
+    fleet.tell_all(f"CONFIG SET cluster-node-timeout {CALM_MS}")
     for primary, _ in pairs[:2]:
         primary.start(wait=False)
     fleet.until(lambda: all(old.follows(new) for old, new in pairs[:2]))
@@ -118,7 +118,7 @@ def test_a_damaged_primary_is_replaced_and_recovers_from_its_successor(fleet: Fl
 @pytest.mark.parametrize("other", ["redis72", "redis8", "valkey9"])
 def test_other_servers_join_over_tls(fleet: Fleet, other: str) -> None:
     options = [*certificates.server_options(), "--tls-cluster", "yes", "--tls-port"]
-    ports = free_ports(1), free_ports(1)
+    ports = node_port(), node_port()
     ours, theirs = fleet.launch(
         Member(OURS, *options, str(ports[0])), Member(other, *options, str(ports[1]))
     )

@@ -109,7 +109,7 @@ def test_an_upgrade_keeps_the_node_in_its_cluster() -> None:
     with Fleet() as fleet:
         ours, _ = pair(fleet)
         before = ours.topology()
-        result = shardctl(ours, "upgrade", "--yes")
+        result = shardctl(ours, "upgrade")
         assert result.returncode == 0, result.stderr
         assert ours.ask("GET b") == "1"
         fleet.until(fleet.agrees)

@@ -46,7 +46,7 @@ def info(state: State, call: Call, reply: Reply) -> None:
     for node in state.nodes.values():
         counts[node.flags & FAIL or node.flags & FAILING] += node.slots.bit_count()
     fields = {
-        "state": "ok" if state.ok else "fail",
+        "state": "ok" if state.ok and state.server.serves else "fail",
         "slots_assigned": sum(counts.values()),
         "slots_ok": counts[0],
         "slots_pfail": counts[PFAIL],

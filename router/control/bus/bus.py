@@ -80,7 +80,7 @@ class Bus:
         served_until: after an upgrade, the monotonic time at which the old server stopped serving.
         """
         self._listen()
-        self.status = BusStatus(served_at=int(served_until * 1000))
+        self.status = BusStatus(served_at=self.status.served_at or int(served_until * 1000))
         self._role.is_loaded = False
         supervising = asyncio.create_task(self.process.supervise())
         ready = asyncio.create_task(self.process.ready.wait())
@@ -197,7 +197,9 @@ class Bus:
     async def _report(self) -> None:
         """Send heartbeats. A bus that does not answer is killed, like a stuck worker."""
         while await self.process.ready.wait():
-            answer = asyncio.create_task(self._request(self._report_message()))
+            if self.process.link is None:
+                continue
+            answer = self.process.link.start_request({**self._report_message()})
             waited = 0  # counted, so that a suspended machine does not look like a stuck bus
             while not (await asyncio.wait([answer], timeout=1))[0]:
                 waited += 1
@@ -226,7 +228,8 @@ class Bus:
         view = ClusterView.decode(encoded)
         self._node_id = view.nodes[view.myself].id
         await self._supervisor.to_its_end(self._role.apply(Assignment(view, *fields)))
-        self.process.ready.set()
+        if self.process.link is not None:
+            self.process.ready.set()
         return self._server_status()
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import itertools
 import time
 from typing import Final
 
@@ -14,6 +15,8 @@ from router.control.topology.node_data import NodeData
 from sessions.cluster.view import ClusterView
 
 POLL_SECONDS: Final = 0.1
+PRIMARY_POLL_TURNS: Final = 10
+"""A primary's offset is only displayed, so it is read less often."""
 
 
 class NodeRole:
@@ -23,6 +26,7 @@ class NodeRole:
         self._replication = replication
         self._applying = asyncio.Lock()  # a dead bus's last assignment may still be in progress
         self._is_replica = False
+        self._serves = False
         self._offset = 0
         self._contact_at: float | None = None  # with the primary whose data we hold
         self._pause_until = 0
@@ -34,19 +38,21 @@ class NodeRole:
 
     def status(self, *, shards_are_up: bool) -> ServerStatus:
         healthy = shards_are_up and self.is_loaded and not self._replication.damaged
+        status = ServerStatus(healthy, self._is_replica, self._offset, serves=self._serves)
         if self._draining is not None and self._draining.done():
-            final = self._draining.result()
-            return ServerStatus(healthy, offset=final, paused_until=self._pause_until)
+            return status._replace(offset=self._draining.result(), paused_until=self._pause_until)
         if not self._is_replica:
-            return ServerStatus(healthy, offset=self._offset)
+            return status
         if self._contact_at is None:
-            return ServerStatus(healthy, is_replica=True)
-        age_ms = int((time.monotonic() - self._contact_at) * 1000)
-        return ServerStatus(healthy, is_replica=True, offset=self._offset, data_age_ms=age_ms)
+            return status._replace(offset=0)
+        return status._replace(data_age_ms=int((time.monotonic() - self._contact_at) * 1000))
 
     async def poll(self) -> None:
         """Runs apart from the heartbeat, so that a busy replicator cannot silence the node."""
-        while True:
+        for turn in itertools.count():
+            await asyncio.sleep(POLL_SECONDS)
+            if not self._is_replica and turn % PRIMARY_POLL_TURNS:
+                continue
             status = await self._replication.status(drain=False)
             self._offset = status.offset
             if not status.has_backlog:
@@ -55,7 +61,6 @@ class NodeRole:
                 self._contact_at = status.link.last_io
             elif status.link.down_since is not None:
                 self._contact_at = status.link.down_since
-            await asyncio.sleep(POLL_SECONDS)
 
     async def apply(self, assignment: Assignment) -> None:
         """Clients are redirected before a demotion, and admitted after a promotion."""
@@ -64,6 +69,7 @@ class NodeRole:
                 await self._be_replica(assignment)
             else:
                 await self._be_primary(assignment)
+            self._serves = assignment.view.ok
             await self._pause(assignment.pause_until)
 
     async def _be_replica(self, assignment: Assignment) -> None:

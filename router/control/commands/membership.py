@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
-from protocol.commands import CommandTable, F, Place, command
+from protocol.commands import Command, CommandTable, F, Place, command
 from protocol.errors import CLUSTER_DISABLED, CommandError
 from router.control.commands.cluster import CHANGES
 
@@ -37,10 +37,14 @@ async def ask_bus(admin: Admin, caller: Caller, args: list[bytes], reply: Reply)
 
 def routed_to_bus(table: CommandTable) -> CommandTable:
     """The table of a cluster node: the bus also answers NODES, SETSLOT and the like."""
-    from cluster.bus.commands import HANDLERS
+    from cluster.bus.commands import HANDLERS, queries
 
-    names = {f"CLUSTER|{name.decode()}" for name in HANDLERS}
-    return CommandTable(
-        replace(one, place=Place.ADMIN, handler=ask_bus) if one.name in names else one
-        for one in table
-    )
+    def routed(declared: Command) -> Command:
+        name = declared.name.partition("|")[2].encode()
+        if declared.container != "CLUSTER" or name not in HANDLERS:
+            return declared
+        # Tools poll a new replica during its first sync, and the answers need no data.
+        flags = declared.flags | F.LOADING if name in queries.HANDLERS else declared.flags
+        return replace(declared, place=Place.ADMIN, handler=ask_bus, flags=flags)
+
+    return CommandTable(map(routed, table))
