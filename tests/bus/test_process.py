@@ -91,7 +91,7 @@ def test_the_node_survives_the_death_of_its_bus(fleet: Fleet) -> None:
     os.kill(ours.child("shardis-bus"), signal.SIGKILL)
     fleet.until(lambda: ours.id == node_id and fleet.agrees())
     assert ours.ask("GET b") == "1"
-    assert "The cluster bus exited unexpectedly" in ours.log()
+    assert "cluster_bus_restarts:1" in ours.ask("INFO cluster")
 
 
 def test_a_damaged_nodes_file_stops_the_start(fleet: Fleet) -> None:
