@@ -46,6 +46,9 @@ DISRUPTIVE = {
 
 # Matched against "unit: test name: first lines of the error".
 FAILURES = {
+    "^integration/psync2-master-restart: .*rdb_last_load_keys_expired": (
+        "A restarted primary deletes expired keys after loading them, not while it loads."
+    ),
     "^integration/replication: (BRPOPLPUSH|BLMOVE)": (
         "A move between two shards is replicated as a pop and a push in one transaction."
     ),
