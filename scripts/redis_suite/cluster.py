@@ -4,7 +4,8 @@ python -m scripts.redis_suite.cluster CHECKOUT             all files
 python -m scripts.redis_suite.cluster CHECKOUT 02 links    files whose names start like this
 
 Each file gets fresh servers, only as many as it uses. The tests are unchanged, except that
-pause_process and resume_process also signal a server's child processes.
+pause_process and resume_process also signal a server's child processes, and that a server may
+take a minute to start.
 """
 
 from __future__ import annotations
@@ -26,7 +27,7 @@ INSTANCES_MAX = 20
 # Files that use other instances than those of the clusters they create.
 INSTANCES = {"00": 6, "19": 4, "22": 2, "28": 20}
 CREATES = re.compile(r"^\s*(?:create_cluster|cluster_create)\w* (\d+) (\d+)", re.MULTILINE)
-PASSED = re.compile(r"^\[ok\]|\bOK$", re.MULTILINE)
+PASSED = re.compile(r"^\[ok\]|^(?!Cleanup).*\bOK$", re.MULTILINE)
 FAILED = re.compile(r"^\[(?:err|exception|TIMEOUT)\].*|^.*FAILED.*", re.MULTILINE)
 FOLLOW_UP = "FAILED: caught an error in the test"  # printed after every failed assertion
 FINISHED = re.compile(r"GOOD! No errors|test\(s\) failed|The End")
@@ -43,6 +44,9 @@ def command_for(file: Path, folder: Path, port: int) -> list[str]:
     script = folder / "tests/cluster/run.tcl"
     setup = f"set ::redis_base_port {port}; set ::instances_count {count}"
     script.write_text(script.read_text().replace(f"set ::instances_count {INSTANCES_MAX}", setup))
+    # After five seconds the suite would start a second server in the same directory.
+    starter = folder / "tests/instances.tcl"
+    starter.write_text(starter.read_text().replace("$port 100]", "$port 1200]"))
     (folder / "tests/cluster/tmp").mkdir()
     return ["tclsh", "tests/cluster/run.tcl", "--single", file.name]
 

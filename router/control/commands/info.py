@@ -545,8 +545,13 @@ def latencystats(figures: Figures) -> Fields:
 
 def cluster(figures: Figures) -> Fields:
     if (bus := figures.admin.bus) is not None:
-        down = int(not bus.view.ok)
-        return [("cluster_enabled", 1), ("cluster_member", "server"), ("cluster_down", down)]
+        return [
+            ("cluster_enabled", 1),
+            ("cluster_member", "server"),
+            ("cluster_down", int(not bus.view.ok)),
+            ("cluster_bus_pid", bus.process.pid),
+            ("cluster_bus_restarts", bus.process.restarts),
+        ]
     return [("cluster_enabled", int(figures.admin.config["cluster-enabled"]))]
 
 
