@@ -20,7 +20,7 @@ DONE: Final = 0
 """Then: the replies, the headers and RESP of the writes, an argument of SHARDIS.USED per lender,
 and the indexes of commands that would block. Those have no reply, nor have the ones after a cut."""
 LACKS_KEYS: Final = 1
-"""Then: the undeclared keys that must be locked before the next attempt."""
+"""Then: the undeclared keys that must be locked first, and the transaction's position."""
 NEEDS_LARGE: Final = 2
 """Then: a large key of another shard that the first request uses."""
 UNFIT: Final = 3

@@ -185,6 +185,8 @@ class CopyOptions:
 
 def copy_options(args: list[bytes], databases: int, current: int) -> CopyOptions:
     """The options of a COPY call. Raises CommandError, also for a key copied onto itself."""
+    if len(args) == 3 and args[1] != args[2]:
+        return CopyOptions(current, False)
     options = Options(
         Option(b"REPLACE"), Option(b"DB", lambda argument: database_number(argument, databases))
     ).parse(args, 3)

@@ -258,12 +258,24 @@ def put(ctx: Context, args: list[bytes], reply: Reply) -> None:
     reply.ok()
 
 
+@command(
+    "SHARDIS.BACKDATE", arity=-3, flags=F.WRITE | F.INTERNAL, keys=Keys(2, -1, flags="RW ACCESS")
+)
+def backdate(ctx: Context, args: list[bytes], reply: Reply) -> None:
+    """Treat late locks as taken at the transaction's position: that position, keys. O(keys)
+
+    Returns 0 if a later request has used one of the keys, and the transaction must start again.
+    """
+    reply.integer(ctx.scripts.backdate(int(args[1]), args[2:]))
+
+
 @command("SHARDIS.REHEARSE", arity=-6, flags=F.READONLY | F.INTERNAL)
 def rehearse(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Execute a batch speculatively and roll it back. protocol/probes describes the reply.
 
     Arguments: the commands' headers, RESP and roles; 1 if undeclared keys can still be locked;
     PROBE's nonzero flags; a key for each flag; the copies from other shards.
+    If the batch succeeds, this shard's own writes are left prepared.
     """
     headers, raw, roles, explores, flags = args[1:6]
     flagged = dict(zip(args[6:], flags, strict=False))

@@ -164,6 +164,19 @@ def test_a_reset_connection_does_not_make_its_exec_unwatched():
     assert direct(world, "GET", A) == b"theirs"
 
 
+def test_a_batch_on_a_hot_key_waits_for_its_clients_to_return():
+    world = calm_world(1, CALM)
+    world.network.delay_us = lambda: 50
+    call = ("RPOPLPUSH", A, B)
+    clients = [
+        Sharer(world, world.workers[0], n, lambda: call, lambda *_: None) for n in range(1, 21)
+    ]
+    for client in clients:
+        client.pipeline_max = 1
+    live(world, clients)
+    assert stats(world)["batched"] > 13 * stats(world)["batches"]  # else they take turns, 10 and 10
+
+
 class Counting(Sharer):
     def pipeline(self):
         return [("MULTI",), *(("INCR", key) for key in (C, A, B)), ("EXEC",)]

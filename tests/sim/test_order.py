@@ -10,6 +10,7 @@ import pytest
 from tests.serializability.checker import check
 from tests.serializability.history import Append, Outcome, Read, Transaction
 from tests.sim.sharers import Sharer, calm_world, each_seed, keys_of_all_shards, live, trouble
+from tests.sim.test_batching import A, B, C, Connection, D, rest, together
 from tests.sim.world import Options
 from tests.support.resp_client import parse
 
@@ -25,8 +26,20 @@ WORLDS = {
 }
 
 
+def as_script(calls):
+    """Only the first key is declared."""
+    return (
+        "EVAL",
+        "return {" + ", ".join(f"redis.call{call}" for call in calls) + "}",
+        1,
+        calls[0][1],
+    )
+
+
 class Appender(Sharer):
     """Pipelines appends and reads, alone and in MULTI, and records them in a shared history."""
+
+    scripted = 0.0  # the share of multi-key transactions that are scripts
 
     def __init__(self, world, number, history, values, multi):
         super().__init__(world, world.random.choice(world.workers), number, None, self.note)
@@ -46,7 +59,9 @@ class Appender(Sharer):
                 ("RPUSH", *one) if isinstance(one, Append) else ("LRANGE", one.key, 0, -1)
                 for one in operations
             ]
-            if len(words) > 1:
+            if len(words) > 1 and self.scripted and draw.random() < self.scripted:
+                words = [as_script(words)]
+            elif len(words) > 1:
                 words = [("MULTI",), *words, ("EXEC",)]
             transaction = Transaction(self.number, self.world.clock.now_us, pipelined=index > 0)
             transaction.operations, transaction.outcome = operations, Outcome.UNKNOWN
@@ -58,7 +73,7 @@ class Appender(Sharer):
     def note(self, call, reply):
         if (transaction := self.open.pop(0)) is None:
             return
-        replies = parse(reply).value if call == ("EXEC",) else [parse(reply)]
+        replies = parse(reply).value if call[0] in ("EXEC", "EVAL") else [parse(reply)]
         transaction.operations = tuple(
             Read(one.key, tuple(int(item.value) for item in found.value))
             if isinstance(one, Read)
@@ -86,6 +101,32 @@ def require_order(seed, options):
 @pytest.mark.parametrize("name", WORLDS)
 def test_pipelines_are_strictly_serializable_in_their_order(name):
     each_seed(20, lambda seed: require_order(seed, WORLDS[name]))
+
+
+@pytest.mark.parametrize("name", ["calm", "one worker"])
+def test_scripts_with_undeclared_keys_keep_the_order(name, monkeypatch):
+    monkeypatch.setattr(Appender, "scripted", 0.7)
+    each_seed(20, lambda seed: require_order(seed, WORLDS[name]))
+
+
+@pytest.mark.parametrize(
+    ("declared", "late"), [((A, C), B), ((A, C), D), ((A,), D)], ids=["remote", "home", "parked"]
+)
+def test_a_script_that_waited_does_not_see_half_of_a_later_pipeline(declared, late):
+    world = calm_world(1, CALM)
+    script = "return {redis.call('GET', KEYS[1]), redis.call('GET', ARGV[1] .. ARGV[2])}"
+    call = "EVAL", script, len(declared), *declared, late[:1], late[1:]
+    executor = world.shards[0].executor
+    for value in range(3):
+        together(world, call)
+        ticket = executor.lock_keys({A: True}, None)
+        (reader,) = together(world, call)
+        Connection(world, 8).send(("SET", A, value), ("SET", B, value))
+        rest(world)
+        together(world, ("COPY", B, D, "REPLACE"))
+        executor.unlock(ticket)
+        live(world, [])
+        assert [int(item.value or -1) for item in parse(reader.replies).value] == [value, value]
 
 
 def test_the_checker_finds_shards_that_ignore_the_order(monkeypatch):

@@ -70,10 +70,10 @@ class Batch:
 def flagged(
     keys: Mapping[int, list[bytes]], answers: Mapping[int, list[bytes]]
 ) -> dict[bytes, int]:
-    """The keys for which the first answer of their shard, to SHARDIS.PROBE, has any flags."""
+    """The keys for which the last answer of their shard, to SHARDIS.PROBE, has any flags."""
     found: dict[bytes, int] = {}
     for shard, some in keys.items():
-        flags = bulk(answers[shard][0])[: len(some)]
+        flags = bulk(answers[shard][-1])[: len(some)]
         if flags.strip(b"\0"):
             found.update((key, flag) for key, flag in zip(some, flags, strict=True) if flag)
     return found

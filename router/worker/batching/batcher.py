@@ -1,6 +1,7 @@
 """Forms batches: whatever arrives while one batch is in flight becomes the next.
 
-Nothing waits for a batch to fill, so a lone client gets a batch of one at once.
+A lone client gets a batch of one at once. Batches on a hot key run one at a time in the whole
+server, so their size decides the throughput: the next one waits briefly for clients to come back.
 
 Members are strangers to each other, and must not suffer for long from each other's keys or shards.
 A batch that takes longer than STALL_SECONDS stops holding up the queue. If it is still waiting for
@@ -9,14 +10,16 @@ locks, or one of its shards is unavailable, it is split into independent groups.
 
 from __future__ import annotations
 
+import asyncio
 import time
 from collections import Counter, deque
 from collections.abc import Callable, Coroutine, Iterable
 from typing import Any, Final, Protocol
 
-from protocol.commands import Command
+from protocol.commands import Command, F
 from protocol.errors import CommandError
 from protocol.requests import encode
+from protocol.run_flags import REPLY_OFF
 from router.worker.batching.batch import Batch, Caller
 from router.worker.batching.members import Member, give_replies, take_first
 from router.worker.transactions.context import TransactionContext
@@ -30,6 +33,12 @@ BYTES_MAX: Final = 48 << 10
 IN_FLIGHT_MAX: Final = 2
 """Batches per queue, when more members wait than fit into one."""
 STALL_SECONDS: Final = 0.05
+LINGER_CLIENTS_MIN: Final = 8
+LINGER_SHARE: Final = 0.85
+"""Of the clients seen during the last batch, that end the wait."""
+LINGER_SECONDS_MIN: Final = 0.001
+LINGER_SECONDS_MAX: Final = 0.004
+"""Between these two, the wait is at most as long as the last batch took."""
 
 
 class Runner(Protocol):
@@ -69,11 +78,13 @@ class Batcher:
         self._run_unbatched = run_unbatched
         self._arrived: list[Member] = []
         self._queues: dict[Kind, deque[Member]] = {}
+        self._lingering: dict[Kind, tuple[float, asyncio.Event]] = {}  # until so many wait
         self._in_flight: Counter[Kind] = Counter()
 
     def add(self, session: Session, command: Command, args: list[bytes]) -> None:
         """Run the command that a session waits for, in a batch if possible."""
-        has_shard, session.gathers_scripts = session.gathers_scripts, False
+        has_shard = session.gathers_scripts and self._may_parse_again(session, command)
+        session.gathers_scripts = False
         dispatcher = self._context.dispatcher
         member = Member(dispatcher, session, command, args, has_shard, BYTES_MAX, KEY_BYTES_MAX)
         if self._is_draining and not has_shard:
@@ -82,6 +93,16 @@ class Batcher:
         if not self._arrived:
             self._spawn(self._enqueue())  # later: the session is still using the shared scanner
         self._arrived.append(member)
+
+    def _may_parse_again(self, session: Session, command: Command) -> bool:
+        """Whether it is a script that can return to the session's input without a trace."""
+        return F.NO_MANDATORY_KEYS in command.flags and not (
+            session.renames
+            or session.debugs
+            or session.tracker is not None
+            or session.run_flags & REPLY_OFF
+            or self._context.dispatcher.feed.on
+        )
 
     @property
     def _is_draining(self) -> bool:
@@ -120,8 +141,12 @@ class Batcher:
                 self._queues[kind] = deque()
                 self._start(kind)
             self._queues[kind].append(member)
+        for kind, (expected, filled) in self._lingering.items():
+            if len(self._queues[kind]) >= expected:
+                filled.set()
 
     def _unbatch(self, member: Member) -> None:
+        member.session.gathers_scripts = False
         if not member.has_shard:
             member.put_back(1)
             self._run_unbatched(member.session, member.command, member.args)
@@ -153,11 +178,15 @@ class Batcher:
             batch = self._batch(kind, take_first(queue, COMMANDS_MAX, BYTES_MAX, KEY_BYTES_MAX))
             if queue and self._in_flight[kind] < IN_FLIGHT_MAX:
                 self._start(kind)
+            size, started = len(batch.members), loop.time()
+            lingers = not queue and has_hot_key(batch.members)
             timer = loop.call_later(STALL_SECONDS, on_stall, batch)
             has_run = await self._run(kind, batch)
             timer.cancel()
             if has_run and not stalled:
                 queue.extendleft(reversed(batch.members))
+                if lingers and not batch.members and self._in_flight[kind] == 1:
+                    await self._linger(kind, size + len(queue), loop.time() - started)
                 continue
             for group in independent_groups(batch.members):
                 self._spawn(self._finish(kind, self._batch(kind, group)))
@@ -166,6 +195,18 @@ class Batcher:
         self._in_flight[kind] -= 1
         if not self._in_flight[kind]:
             del self._in_flight[kind], self._queues[kind]
+
+    async def _linger(self, kind: Kind, clients: int, seconds: float) -> None:
+        """Wait until most of so many clients are in the queue, or the time is up."""
+        expected = clients * LINGER_SHARE
+        if clients < LINGER_CLIENTS_MIN or len(self._queues[kind]) >= expected:
+            return
+        _, filled = self._lingering[kind] = expected, asyncio.Event()
+        seconds = min(max(seconds, LINGER_SECONDS_MIN), LINGER_SECONDS_MAX)
+        timer = self._host.loop.call_later(seconds, filled.set)
+        await filled.wait()
+        timer.cancel()
+        del self._lingering[kind]
 
     async def _finish(self, kind: Kind, batch: Batch) -> None:
         """Run a batch outside the queue, however long it takes."""
@@ -204,6 +245,11 @@ class Batcher:
         self.stats["batch_us"] += elapsed_ns // 1000
         self._host.schedule_flush()
         return True
+
+
+def has_hot_key(members: list[Member]) -> bool:
+    """Judged by the first and the last member."""
+    return len(members) > 1 and not members[0].keys.keys().isdisjoint(members[-1].keys)
 
 
 def independent_groups(members: Iterable[Member]) -> list[list[Member]]:

@@ -2,7 +2,7 @@
 
     LOCK       every shard locks its keys, returns copies of the small ones and flags the rest
     REHEARSE   one shard, *home*, runs the ordinary handlers with the copies, and rolls back
-    PREPARE    each shard receives the writes to its own keys
+    PREPARE    the other shards receive their writes; a single one commits them at once instead
     COMMIT
 
 Large values stay put: their shard is home. If scripts turn out to use undeclared keys, those are
@@ -29,11 +29,12 @@ from router.worker.batching.members import Member, joined, keys_by_shard, roles_
 from router.worker.batching.uniting import Uniting
 from router.worker.transactions.context import TransactionContext
 from router.worker.transactions.merge import integer
-from router.worker.transactions.transactions import LOCKING_BYTES_MAX, bulk
+from router.worker.transactions.transactions import bulk
 
 CLIENT_SCRIPTS_MAX: Final = 64
 """Consecutive scripts of a pipeline that join one batch."""
 BACKOFF_RUNS: Final = 31
+FIRST_TRY_EVERY: Final = 8
 ROUNDS_MAX: Final = 16
 """Rehearsals per transaction."""
 ATTEMPTS_MAX: Final = 6
@@ -41,6 +42,7 @@ ATTEMPTS_MAX: Final = 6
 MORE_KEYS_MAX: Final = 512
 """Keys added to a running transaction. For more, it is cheaper to start another."""
 UNDECLARED_BYTES_MAX: Final = 4 << 20
+YES: Final = b":1\r\n"
 NEVER_BATCHED: Final = frozenset(
     {"MIGRATE", "SORT", "SORT_RO", "XREAD", "XREADGROUP", "MGET", "EXISTS", "TOUCH"}
 )
@@ -70,6 +72,7 @@ class Rehearsals:
         self.probe, self.copies = table["SHARDIS.PROBE"], table["SHARDIS.COPIES"]
         self._context = context
         self._uniting = uniting
+        self._with_undeclared = 0  # batches
         self._backoff = Backoff(BACKOFF_RUNS)  # by `name_of`
         self._ready: OrderedDict[int, None] = OrderedDict()  # by the hash of a first key
         self._wanted: OrderedDict[int, Wanted] = OrderedDict()  # by the hash of a script
@@ -119,32 +122,32 @@ class Rehearsals:
         scripts = {hash(script) for member in batch.members for script in member.scripts}
         known = [self._wanted[script] for script in scripts if script in self._wanted]
         undeclared = self._expected(batch) if any(one.templates for one in known) else []
-        locks_more = bool(known)
         homes: list[int] = []
         for left in reversed(range(ATTEMPTS_MAX)):
             attempt = Attempt(self, batch, homes)
-            if locks_more:
-                self._context.begin_moving()
-            try:
-                replies = await attempt.run(undeclared, locks_more=locks_more, is_last=not left)
-            finally:
-                batch.release()
-                if locks_more:
-                    self._context.end_moving()
+            replies = await attempt.run(undeclared, is_last=not left)
             if not batch.members:
                 return b""
             if attempt.lacking:
-                locks_more = True
                 undeclared += attempt.lacking
                 self._learn(scripts, batch.members, attempt.lacking)
             if replies is not None:
                 if undeclared:
                     self._uniting.note(chain(batch.members[0].keys, undeclared))
+                    self._skip_first_try(batch.members)
                 return replies
             if sum(map(len, undeclared)) > UNDECLARED_BYTES_MAX:
                 break
         self.expel(batch, batch.members[:1])
         return b""
+
+    def _skip_first_try(self, members: list[Member]) -> None:
+        """Batch these clients' next scripts at once: a single shard would probably return them."""
+        self._with_undeclared += 1
+        if len(members) > 1 and self._with_undeclared % FIRST_TRY_EVERY:
+            for member in members:
+                if member.scripts and not member.is_exec:
+                    member.session.gathers_scripts = True
 
     def _expected(self, batch: Batch) -> list[bytes]:
         """The undeclared keys whose names follow from the scripts' arguments."""
@@ -187,9 +190,7 @@ class Attempt:
         self._flags: dict[bytes, int] = {}
         self._copies: dict[int, bytes] = {}
 
-    async def run(
-        self, undeclared: list[bytes], *, locks_more: bool, is_last: bool
-    ) -> bytes | None:
+    async def run(self, undeclared: list[bytes], *, is_last: bool) -> bytes | None:
         """The replies of the first members; None if another attempt is needed."""
         batch = self._batch
         keys = self._by_shard(undeclared, keys_by_shard(batch.members))
@@ -197,7 +198,7 @@ class Attempt:
             keys = self._by_shard([b"%d" % self._transaction.id], {})
         if len(keys) == 1 or self._home not in keys:
             self._home = next(iter(keys)) if len(keys) == 1 else None
-        await self._lock(keys, more=False)
+        await self._lock(keys)
         if batch.caller.client and not await self._watches_hold(batch.members[0]):
             batch.expel(batch.members)
             return b""
@@ -210,9 +211,9 @@ class Attempt:
                 break
             lacking = [bulk(key) for key in elements(outcome[0]) or ()]
             self.lacking += lacking
-            if not locks_more or len(lacking) > MORE_KEYS_MAX:
+            if len(lacking) > MORE_KEYS_MAX:
                 return None
-            if not await self._lock(self._by_shard(lacking, {}), more=True):
+            if not await self._lock(self._by_shard(lacking, {}), integer(outcome[1])):
                 return None
         if status == DONE:
             return await self._commit(members, outcome)
@@ -237,20 +238,32 @@ class Attempt:
                     groups.setdefault(self._shard_of(key), []).append(key)
         return groups
 
-    async def _lock(self, keys: dict[int, list[bytes]], *, more: bool) -> bool:
-        """Lock and copy keys. `more` does not wait, and fails if one is taken."""
+    async def _lock(self, keys: dict[int, list[bytes]], position: int | None = None) -> bool:
+        """Lock and copy keys.
+
+        position: the transaction's, if it holds locks already. Then it fails if a key is locked,
+        since waiting could deadlock, or if a later request has used one.
+        """
         runner, transaction = self._runner, self._transaction
-        named = {
-            shard: with_keys(some, runner.probe if shard == self._home else runner.copies)
-            for shard, some in keys.items()
-        }
-        answers = await (transaction.lock_more if more else transaction.lock_named)(named)
-        if answers is None:
-            return False
+        asks = {shard: runner.probe if shard == self._home else runner.copies for shard in keys}
+        if position is None:
+            named = {shard: with_keys(some, asks[shard]) for shard, some in keys.items()}
+            answers = await transaction.lock_named(named)
+        else:
+            late = {
+                shard: [
+                    [b"SHARDIS.BACKDATE", b"%d" % position, *some],
+                    [asks[shard].name.encode(), *some],
+                ]
+                for shard, some in keys.items()
+            }
+            answers = await transaction.lock_more(late) or {}
+            if {answer[0] for answer in answers.values()} != {YES}:
+                return False
         self._flags |= flagged(keys, answers)
         for shard, some in keys.items():
             if shard != self._home:
-                copies = bulk(answers[shard][0])[len(some) :]
+                copies = bulk(answers[shard][-1])[len(some) :]
                 self._copies[shard] = self._copies.get(shard, b"") + copies
         return True
 
@@ -261,7 +274,7 @@ class Attempt:
         run = transaction.flags, [[b"SHARDIS.UNCHANGED", b"%d" % session.id]]
         shards = transaction.lines.keys() & session.watched.values()
         answers = await transaction.together(transaction.hop(shard, run) for shard in shards)
-        unchanged = all(answer == [b":1\r\n"] for answer in answers)
+        unchanged = all(answer == [YES] for answer in answers)
         return unchanged and self._runner.watches_are_in_place(member)
 
     def _choose_home(self) -> list[Member]:
@@ -309,18 +322,22 @@ class Attempt:
         for shard, used in zip(self._copies, map(bulk, elements(outcome[3]) or ()), strict=True):
             if used:
                 transaction.last_words[shard] = [[b"SHARDIS.USED", used]]
-        parts_of = batch.context.dispatcher.parts_of
-        parts = parts_of(headers, raw)
-        if len(parts) > 1:
-            await transaction.prepare(parts)
-            if (
-                len(raw) > LOCKING_BYTES_MAX
-            ):  # the bulk link takes the buffers, but a redo needs them
-                transaction.prepared.update(parts_of(headers, raw))
-            await transaction.commit()
-        elif parts:
-            await transaction.commit(parts)
+        if raw:
+            await self._apply(headers, raw)
         if blocked := elements(outcome[4]):
             by_index = dict(zip(accumulate(map(len, members), initial=0), members, strict=False))
             self._runner.expel(batch, [by_index[int(bulk(index))] for index in blocked])
         return replies
+
+    async def _apply(self, headers: bytes, raw: bytes) -> None:
+        transaction, parts_of = self._transaction, self._batch.context.dispatcher.parts_of
+        parts = parts_of(headers, raw)
+        others = {shard: parts.pop(shard) for shard in list(parts) if shard != self._home}
+        if len(others) > 1:
+            await transaction.prepare(others)
+            parts, others = (
+                parts_of(headers, raw),
+                {},
+            )  # a redo needs them, and sending may consume them
+        transaction.prepared = dict(parts)
+        await transaction.commit(others)

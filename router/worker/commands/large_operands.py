@@ -41,6 +41,8 @@ async def run_beside_largest(shards: Shards, command: Command, args: list[bytes]
     sources = [args[at] for at in shards.keys(command, args) or ()]
     if len(set(map(shards.of, sources))) < 2:
         return None
+    if shards.dispatcher.open_slots is not None:  # two shards own such a slot: no scratch names
+        return None
     target = None
     if command.name in EVENTS or command.name == "COPY":
         sources, target = sources[:1], sources[-1]

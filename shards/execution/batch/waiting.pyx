@@ -25,6 +25,10 @@ cdef class ParkedRun:
 cdef class Transaction:
     """What a shard knows of a transaction whose locks it has granted."""
 
+    @property
+    def position(self):
+        return self.ticket.position
+
     # Most transactions need neither, and a dict costs as much as a command.
     @property
     def borrowed(self):

@@ -28,6 +28,7 @@ from protocol.histogram cimport Histograms
 from protocol.reply cimport Reply
 from protocol.table cimport NativeTable
 from shards.execution.state.tracking cimport Tracking
+from shards.execution.state.last_use cimport LastUse
 from shards.execution.state.memory_limit cimport MemoryLimit
 from shards.inspect.survey cimport Survey
 from shards.keyspace.keyspace cimport Keyspace
@@ -43,6 +44,7 @@ cdef enum Guard:                # bits of Runner.guards: what looks at each comm
     GUARD_TRACKING = 4          # somebody wants to know who changes keys, and maybe what is read
     GUARD_PAUSED = 8            # clients are: as in Redis, an expired key that is only read stays, unseen
     GUARD_SAMPLED = 16          # a survey wants to know the next keys
+    GUARD_LAST_USE = 1 << 7     # scripts take undeclared keys late, and must know who has used them
     GUARD_CLUSTER = 1 << 8      # the server is a cluster node: `gate` may redirect a command
 
 cdef enum Ran:                  # bits of what run_one returns
@@ -76,6 +78,8 @@ cdef class Runner:
     cdef uint32_t tracker               # of the outermost command
     cdef readonly object gate           # sessions.cluster.gate.Gate, with GUARD_CLUSTER
     cdef uint8_t cluster                # ClusterFlag of the last Python handler's call
+    cdef LastUse last_use               # None until `used_after` is first asked
+    cdef int64_t script_position        # of the running script, if it has waited for locks; else 0
     cdef Survey survey                  # None: nobody asks for one
     cdef list waiting                   # RAN_BLOCKED: its arguments while it waits; None: as they came
     cdef native_handler *natives        # owned, by command id; NULL: Python only
@@ -111,6 +115,8 @@ cdef class Runner:
     cdef bint refused(self, const Call *call, Buffer *out) except -1
     cdef bint foreign(self, const Call *call) noexcept
     cdef bint is_foreign(self, const char *key, size_t n, uint32_t slot)
+    cdef bint used_after(self, uint64_t hash, int64_t position) except -1
+    cdef int note_use(self, const Call *call) except -1
     cdef int track(self, const Call *call) except -1
     cdef int track_key(self, const char *key, size_t n, uint32_t tracker) except -1
     cdef int refuse_foreign(self, const Call *call, Buffer *out) except -1

@@ -22,10 +22,12 @@ from protocol.reply cimport Reply, reply_error
 from protocol.resp cimport Span
 from protocol.slots cimport SLOTS, key_slot
 from protocol.table cimport KEYS_DECLARED, KEYS_NONE, KEYS_RANGE, CommandSpec, NativeTable
+from sessions.buffers.queue cimport split_command
 from sessions.cluster.gate cimport Gate, gate_serves
 from sessions.core.session cimport Session
+from shards.execution.state.last_use cimport LastUse
 from shards.execution.state.memory_limit cimport MemoryLimit
-from shards.keyspace.keyspace cimport Entry, Key, Keyspace, blob_release, store_find, store_hash, store_is_expired
+from shards.keyspace.keyspace cimport Entry, Key, Keyspace, Store, blob_release, store_find, store_hash, store_is_expired
 from shards.inspect.survey cimport Survey
 from shards.execution.state.tracking cimport LIMITED_AT_ONCE, TrackingTable, remember
 from shards.lane.effects cimport effects_begin, effects_end
@@ -44,6 +46,7 @@ cdef enum:
 cdef uint32_t FLAG_READONLY = F.READONLY
 # The keys of PUBSUB commands are channels; of scripts (NOSCRIPT) only what they call has read anything.
 cdef uint32_t FLAGS_TRACKED = F.READONLY | F.PUBSUB | F.NOSCRIPT
+cdef uint32_t FLAG_SCRIPT = F.NO_MANDATORY_KEYS
 cdef uint32_t FLAG_DENYOOM = F.DENYOOM
 
 logger = logging.getLogger("shardis")
@@ -315,6 +318,8 @@ cdef class Runner:
                 else:
                     ran = RAN_BLOB
             effects_end(self.shard.store)
+            if unlikely(self.guards & GUARD_LAST_USE) and call.keyed:
+                self.note_use(call)
             if unlikely(self.guards & (GUARD_TRACKING | GUARD_PAUSED)):
                 self.shard.store.quiet = call.flags & RUN_QUIET != 0
                 if self.guards & GUARD_TRACKING:
@@ -369,6 +374,32 @@ cdef class Runner:
             self.tracking.table.current = call.client_id
             self.tracker = call.tracker
         return False
+
+    cdef bint used_after(self, uint64_t hash, int64_t position) except -1:
+        """Whether a later request may have used a key. The first call starts the recording."""
+        if self.last_use is None:
+            self.last_use = LastUse(self.shard.store.position)
+            self.guards |= GUARD_LAST_USE
+        return self.last_use.is_after(hash, position)
+
+    cdef int note_use(self, const Call *call) except -1:
+        cdef const CommandSpec *spec = &self.table.specs[call.id]
+        cdef const Argv *argv = &call.argv
+        cdef Store *store = self.shard.store
+        cdef int64_t position = self.script_position or store.position
+        cdef int32_t at = spec.key_first + spec.key_step
+        cdef int32_t last = spec.key_last if spec.key_last >= 0 else <int32_t>argv.argc + spec.key_last
+        if self.context.transaction is not None:
+            position = self.context.transaction.position
+        self.last_use.note(argv.key.hash, position)
+        if likely(spec.key_mode == KEYS_RANGE):
+            while at <= last and at < <int32_t>argv.argc:
+                self.last_use.note(store_hash(store, argv.args[at].data, argv.args[at].length), position)
+                at += spec.key_step
+        elif not spec.flags & FLAG_SCRIPT:
+            for at in self.table.keys(call.id, split_command(argv.raw)):
+                self.last_use.note(store_hash(store, argv.args[at].data, argv.args[at].length), position)
+        return 0
 
     def set_paused(self, bint on):
         """CLIENT PAUSE has begun, or is over."""

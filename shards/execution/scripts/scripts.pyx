@@ -181,6 +181,16 @@ cdef class ShardScripts(Caller):
         """See SHARDIS.PROBE and SHARDIS.COPIES."""
         return probe_keys(self.runner, self.parked.serving, keys, copies)
 
+    def backdate(self, int64_t position, list keys not None):
+        """See SHARDIS.BACKDATE."""
+        cdef Runner runner = self.runner
+        cdef bytes key
+        (<Transaction>runner.context.transaction).ticket.position = position
+        for key in keys:
+            if runner.used_after(store_hash(runner.shard.store, key, len(key)), position):
+                return False
+        return True
+
     def rehearse(self, bytes headers not None, bytes raw not None, bytes roles not None,
                  dict flags not None, bint explores, list parcels not None, Reply reply not None):
         """Run a batch with copies of other shards' keys, and roll it back; see SHARDIS.REHEARSE."""
@@ -232,6 +242,7 @@ cdef class ShardScripts(Caller):
             answers = PyBytes_FromStringAndSize(replies.data, replies.used)
             buffer_free(&replies)
         if ran and not rehearsal.lacking:
+            writes.prepare(context.transaction, &self.parked.answers.run)
             reply.array(6)
             reply.integer(DONE)
             reply.bulk(answers)
@@ -241,11 +252,13 @@ cdef class ShardScripts(Caller):
             reply.bulks(rehearsal.blocked)
             return
         runner.take_back_counts(counts)
-        reply.array(2)
         if rehearsal.lacking:
+            reply.array(3)
             reply.integer(LACKS_KEYS)
             reply.bulks(list(rehearsal.lacking))
+            reply.integer(rehearsal.ticket.position)
         else:
+            reply.array(2)
             reply.integer(
                 NEEDS_LARGE if rehearsal.needed is not None else UNKNOWN_SCRIPT if self.is_unknown else UNFIT)
             reply.bulk_or_null(rehearsal.needed)
@@ -372,6 +385,8 @@ cdef class ShardScripts(Caller):
         runner.shard.adopt = NULL
         # With other shards beside this one, what is missing here may be there.
         self.may_move = runner.guards & GUARD_SLOTS and not outer.flags & CALL_PORT
+        if self.may_move and self.parked.answers.running is not None:
+            runner.script_position = self.parked.answers.running.position
         holds = self.limited and self.may_move and self.rehearsal is None
         if unlikely(holds):
             self.accounts.denials.hold()
@@ -418,6 +433,7 @@ cdef class ShardScripts(Caller):
             self.feed = None
         if (self.called_count or self.failures) and self.rehearsal is None:
             self._end_counting(ended)
+        runner.script_position = 0
         runner.depth -= 1
         runner.shard = shard
         runner.shard.counted = (
@@ -520,7 +536,7 @@ cdef class ShardScripts(Caller):
             if m.replication != AUDIENCE_ALL or not self.rehearsal.admits(call):
                 return CALL_ENDS
         elif unlikely(self.may_move):
-            if self._is_locked(spec, call):
+            if self._is_locked(spec, call) or (runner.script_position and is_overtaken(self, call)):
                 return CALL_ENDS
             if not self.undo.begun:
                 self.undo.begin()
@@ -769,6 +785,23 @@ cdef class ShardScripts(Caller):
         if page is not None:
             self.process = <int>WORKERS_MAX + index
             self.figures = page_shard(page, index)
+
+
+cdef bint is_overtaken(ShardScripts scripts, const Call *call) except -1:
+    """Whether a later request has used an undeclared key while the script waited for its locks."""
+    cdef Ticket ticket = scripts.parked.answers.running
+    cdef uint64_t hash
+    cdef uint32_t i
+    cdef bytes key
+    for key in scripts._keys_of(call) if call.keyed else ():
+        hash = store_hash(scripts.runner.shard.store, key, len(key))
+        for i in range(ticket.count):
+            if ticket.wants[i].hash == hash:
+                break
+        else:
+            if scripts.runner.used_after(hash, ticket.position):
+                return True
+    return False
 
 
 cdef int run_restricted(Runner runner, Call *call, Buffer *out, int audience) except -1:

@@ -12,6 +12,8 @@ events that the handlers raised instead, so they arrive in Redis's order.
 from libc.stdint cimport uint16_t, uint32_t, uint64_t
 
 from protocol.buffer cimport Buffer
+from protocol.envelope cimport RunHeader
+from shards.execution.batch.waiting cimport Transaction
 from shards.execution.call.runner cimport Call, Runner
 from shards.lane.effects cimport Consumer
 
@@ -32,3 +34,5 @@ cdef class Writes:
     cdef bint begin(self, const Call *call, bint local) except -1
     # After it. False: its result is too large to send.
     cdef bint end(self, const Call *call, bint local, const char *reply, size_t n) except -1
+    # Keep this shard's writes as its part, as if they had come back in a PREPARE like `run`.
+    cdef int prepare(self, Transaction transaction, const RunHeader *run) except -1

@@ -12,12 +12,13 @@ from libc.string cimport memset
 
 from persistence.migration.parcel cimport parcel_is_large
 from protocol.buffer cimport Buffer, buffer_append, buffer_free
-from protocol.envelope cimport CommandHeader
+from protocol.envelope cimport RUN_BULK, RUN_PREPARE, CommandHeader, RunHeader, TransactionHeader
 from protocol.native cimport likely, unlikely
 from protocol.reply cimport reply_bulk, reply_header
 from protocol.slots cimport key_slot
 from sessions.buffers.queue cimport split_command
-from shards.execution.call.runner cimport Call, Runner
+from shards.execution.batch.waiting cimport ParkedRun, Transaction
+from shards.execution.call.runner cimport Call, Runner, owns_slot
 from shards.keyspace.keyspace cimport Entry, Key, Store, store_find
 from shards.keyspace.store cimport LISTEN_CHANGED, LISTEN_LENT
 from shards.lane.effects cimport event_class, event_name
@@ -81,6 +82,8 @@ cdef class Writes:
     cdef bint end(self, const Call *call, bint local, const char *reply, size_t n) except -1:
         cdef Runner runner = self.runner
         cdef bint writes = runner.table.specs[call.id].flags & FLAG_WRITE or not call.keyed
+        if self.events.used == 0 and not writes:
+            return True
         cdef dict changed = take_events(self)
         if not changed and (not writes or not local or reply[0] == c"-"):
             return True
@@ -99,6 +102,40 @@ cdef class Writes:
         elif changed:
             split(self, command, split_command(call.argv.raw), list(changed), reply[:n])
         return True
+
+    cdef int prepare(self, Transaction transaction, const RunHeader *run) except -1:
+        cdef const CommandHeader *headers = <const CommandHeader *>self.headers.data
+        cdef const char *raw = self.raw.data
+        cdef size_t i, count = self.headers.used // sizeof(CommandHeader)
+        cdef RunHeader part = run[0]
+        cdef TransactionHeader label
+        cdef Buffer data
+        memset(&data, 0, sizeof(data))
+        memset(&label, 0, sizeof(label))
+        part.flags = part.flags & ~<uint16_t>RUN_BULK | RUN_PREPARE
+        part.commands = part.bytes = 0
+        label.id = transaction.id
+        label.time_ms = self.runner.shard.store.now_ms
+        buffer_append(&data, &part, sizeof(part))
+        buffer_append(&data, &label, sizeof(label))
+        for i in range(count):
+            if owns_slot(self.runner, headers[i].slot):
+                buffer_append(&data, &headers[i], sizeof(CommandHeader))
+                part.commands += 1
+                part.bytes += headers[i].length
+        for i in range(count):
+            if owns_slot(self.runner, headers[i].slot):
+                buffer_append(&data, raw, headers[i].length)
+            raw += headers[i].length
+        try:
+            if part.commands:
+                (<RunHeader *>data.data)[0] = part
+                transaction.part = ParkedRun.__new__(ParkedRun)
+                transaction.part.link = transaction.link
+                transaction.part.data = data.data[:data.used]
+        finally:
+            buffer_free(&data)
+        return 0
 
 
 cdef dict take_events(Writes writes):

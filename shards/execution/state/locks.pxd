@@ -23,7 +23,7 @@ Contract
 Requests and releases cost O(keys of the ticket), whatever waits.
 """
 
-from libc.stdint cimport uint8_t, uint16_t, uint32_t, uint64_t
+from libc.stdint cimport int64_t, uint8_t, uint16_t, uint32_t, uint64_t
 
 from shards.keyspace.keyspace cimport Keyspace
 
@@ -56,6 +56,7 @@ cdef class Ticket:
     cdef Want few[FEW_WANTS]
     cdef readonly uint32_t count
     cdef uint8_t mode
+    cdef int64_t position               # of its owner in the global order
     cdef bint mode_held
     cdef bint requested                 # and not released
     cdef readonly uint32_t missing      # how many of its keys, and its mode, it waits for

@@ -283,6 +283,7 @@ cdef class Locks:
         while (self.keys_used + ticket.count) * 2 > self.keys_size:
             self.resize(self.keys_size * 2)         # nothing fails from here on
         ticket.requested = True
+        ticket.position = self.keyspace.store.position
         ticket.missing = 0
         self.tickets += 1
         if self.mode_waiters == 0 and self.mode_admits(ticket.mode):

@@ -1,0 +1,9 @@
+from typing import final
+
+@final
+class LastUse:
+    """The position at which each key was last used."""
+
+    def __init__(self, start: int) -> None: ...
+    def note(self, hash: int, position: int) -> None: ...
+    def is_after(self, hash: int, position: int) -> bool: ...
