@@ -17,6 +17,7 @@ POLLS: Final[dict[tuple[bytes, ...], str]] = {
     (b"ACL", b"DRYRUN"): "acl|dryrun",
     (b"CLIENT", b"LIST"): "client|list",
     (b"CLUSTER", b"INFO"): "cluster|info",
+    (b"CLUSTER", b"NODES"): "cluster|nodes",
     (b"CONFIG", b"GET"): "config|get",
     (b"LATENCY", b"HISTOGRAM"): "latency|histogram",
     (b"LATENCY", b"LATEST"): "latency|latest",

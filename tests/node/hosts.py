@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import shutil
+import socket
 import subprocess
 
 import pytest
@@ -28,7 +29,10 @@ class Host(Process):
         return ["ip", "netns", "exec", self.namespace, *super().command()]
 
     def connect(self, timeout: float) -> RespClient:
-        return RespClient(0, timeout=timeout, path=str(self.directory / "socket"))
+        path = str(self.directory / "socket")
+        with socket.socket(socket.AF_UNIX) as probe:  # RespClient leaks its socket if this fails
+            probe.connect(path)
+        return RespClient(0, timeout=timeout, path=path)
 
 
 class Network(Nodes):

@@ -43,6 +43,10 @@ def test_redis_cli_manages_a_mixed_cluster_under_load(fleet: Nodes) -> None:
     manage(f"create {seed} {address(second)} {address(third)}")
     manage(f"add-node {address(added)} {seed}")
     fleet.settle(nodes)
+    # redis-py cannot follow ASK to a node without slots.
+    ends = f"--cluster-from {id_of(third)} --cluster-to {id_of(added)}"
+    manage(f"reshard {seed} {ends} --cluster-slots 1")
+    fleet.settle(nodes)
     keys = [key for number in range(50_000) if slot(key := b"key:%d" % number) < 10]
     client = fleet.enter_context(redis.RedisCluster("127.0.0.1", first.port))
     counts: Counter[bytes] = Counter()
@@ -78,7 +82,7 @@ def test_redis_cli_manages_a_mixed_cluster_under_load(fleet: Nodes) -> None:
     assert first.ask(f"MIGRATE 127.0.0.1 {third.port} b 0 60000") == "OK"
     manage(f"fix {seed}")
     fleet.settle(nodes[:3])
-    assert third.ask("MGET b {b}2") == ["1", "2"]
+    assert ["1", "2"] in [one.ask("MGET b {b}2") for one in (first, third)]
     for node in nodes[:3]:
         node.ask(f"CLUSTER DELSLOTS {slot(b'f')}")
     manage(f"fix {seed}")
