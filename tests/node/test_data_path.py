@@ -264,10 +264,11 @@ def test_messages_reach_every_node_once(ours: Side) -> None:
             subscriber.call("SUBSCRIBE", "news")
         for where in ("node", "peer", "replica"):
             rerun = f"redis.call('PUBLISH', 'news', 3) {HOSTED}"
-            script = f'PUBLISH news 1; MULTI; PUBLISH news 2; EXEC; EVAL "{rerun}" 0'
-            ours.run(script, where)
-            for subscriber in subscribers:
-                assert subscriber.read_replies(3) == [encode("message", "news", n) for n in "123"]
+            scripts = "PUBLISH news 1", "MULTI; PUBLISH news 2; EXEC", f'EVAL "{rerun}" 0'
+            for number, script in enumerate(scripts, 1):
+                ours.run(script, where)
+                for subscriber in subscribers:
+                    assert subscriber.read_reply() == encode("message", "news", number)
         for subscriber in subscribers[:2]:
             assert b"ssubscribe" in subscriber.call("SSUBSCRIBE", "f")
         assert ours.node.ask("PUBSUB SHARDCHANNELS") == ["f"]

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from array import array
+from bisect import bisect_right
 from collections.abc import Callable, Iterable, Sequence
 from operator import add, itemgetter
 from typing import Final
@@ -18,8 +19,9 @@ from sessions.cluster.routes import NO_CLUSTER
 from sessions.cluster.view import ClusterView
 
 RETRY_SECONDS: Final = 0.1
-DELETE_WAIT_SECONDS: Final = 2.0
-"""After this, a deletion continues in the background. It may be waiting for the caller's EXEC."""
+REORDER_SECONDS: Final = 0.001
+FLUSH_WAIT_SECONDS: Final = 2.0
+"""After this, a flush continues in the background. It may be waiting for the caller's EXEC."""
 
 
 class NodeData:
@@ -30,6 +32,7 @@ class NodeData:
         self.to_bus: Callable[[list[Published]], None] = lambda messages: None
         self._supervisor = supervisor
         self._outgoing: list[tuple[int, Published]] = []
+        self._sender: asyncio.Task[None] | None = None
         self._deletions: set[asyncio.Task[None]] = set()
         moves.ownership.is_open = self._is_open
 
@@ -56,18 +59,18 @@ class NodeData:
         return totals
 
     async def delete_slots(self, slots: Iterable[int]) -> None:
-        """Delete the keys of slots that the published view assigns to other nodes."""
-        await self._start_deletion(list(slots))
+        """Start deleting the keys of slots that the published view assigns to other nodes."""
+        self._start_deletion(list(slots))  # the bus does not renew the lease while it waits
 
     async def flush(self) -> None:
         """Delete all keys."""
-        await self._start_deletion(None)
+        await asyncio.wait([self._start_deletion(None)], timeout=FLUSH_WAIT_SECONDS)
 
-    async def _start_deletion(self, slots: list[int] | None) -> None:
+    def _start_deletion(self, slots: list[int] | None) -> asyncio.Task[None]:
         task = asyncio.create_task(self._delete(slots))
         self._deletions.add(task)
         task.add_done_callback(self._deletions.discard)
-        await asyncio.wait([task], timeout=DELETE_WAIT_SECONDS)
+        return task
 
     async def _delete(self, slots: list[int] | None) -> None:
         if slots is not None:
@@ -90,11 +93,18 @@ class NodeData:
 
     def relay(self, messages: list[tuple[int, Published]]) -> None:
         """Pass a shard's messages to the bus, in order with those that other shards have sent."""
-        if not self._outgoing:
-            asyncio.get_running_loop().call_soon(self._send_outgoing)
         self._outgoing += messages
+        if self._sender is None or self._sender.done():
+            self._sender = asyncio.create_task(self._send_outgoing())
 
-    def _send_outgoing(self) -> None:
-        outgoing, self._outgoing = self._outgoing, []
-        if outgoing:
-            self.to_bus([message for _, message in sorted(outgoing, key=itemgetter(0))])
+    async def _send_outgoing(self) -> None:
+        while self._outgoing:
+            # Whatever preceded these messages has been written to some link already. The loop
+            # polls all links between two timers, however late the first one fires.
+            newest = max(time_ns for time_ns, _ in self._outgoing)
+            for _ in range(2):
+                await asyncio.sleep(REORDER_SECONDS)
+            self._outgoing.sort(key=itemgetter(0))
+            end = bisect_right(self._outgoing, newest, key=itemgetter(0))
+            due, self._outgoing = self._outgoing[:end], self._outgoing[end:]
+            self.to_bus([message for _, message in due])
