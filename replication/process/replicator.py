@@ -102,6 +102,7 @@ class Replicator(Worker):
                     return self._status(drained=True).encode()
             case orders.Settle():
                 await self._settle()
+                self.stream.reselect()  # whoever resumes from here does not know the database
             case orders.Listen():
                 await self._listen()
             case orders.Resume(replid, offset, database):

@@ -16,7 +16,7 @@ SKIPPED_UNITS = {
 }
 # Matched against the body of a test.
 SKIPPED_CODE = {
-    r"(?i)\s(replicaof|slaveof) [\w.]+ \d": OTHER_ADDRESS,
+    r'(?i)\s(replicaof|slaveof) "?[\w.]+ \d': OTHER_ADDRESS,
     r'(?i)get_nonloopback|set bind "?[*9]|migrate [\d.]+ 6379': OTHER_ADDRESS,
 }
 

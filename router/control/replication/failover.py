@@ -43,6 +43,12 @@ class Failover:
     def _target_name(self) -> str:
         return "any replica" if self._target is None else "{}:{}".format(*self._target)
 
+    @property
+    def _crashes(self) -> int:
+        """Of the shards and the replicator. After one, PSYNC FAILOVER is not sent any more."""
+        replicator = self._replication.replicator.child
+        return self._replication.crashes + (0 if replicator is None else replicator.restarts)
+
     def begin(self, target: Address | None, timeout_ms: int, *, force: bool) -> None:
         self._target, self.state = target, "waiting-for-sync"
         logger.info("FAILOVER requested to %s.", self._target_name)
@@ -73,6 +79,7 @@ class Failover:
             logger.info("FAILOVER to %s time out exceeded, failing over.", self._target_name)
         assert self._target is not None
         self.state = "failover-in-progress"
+        crashes = self._crashes
         replication.follow(*self._target, failover=True)
         await replication.settled()
         while True:
@@ -81,6 +88,14 @@ class Failover:
                 self.abort("Failover target rejected psync request")
                 return
             if link.failover == "accepted" or link.state == "connected":
+                self._end()
+                return
+            if crashes != self._crashes:  # aborting could leave two primaries
+                logger.warning(
+                    "FAILOVER to %s interrupted by a crash. Staying a replica; if the target is "
+                    "one too, promote it with REPLICAOF NO ONE",
+                    self._target_name,
+                )
                 self._end()
                 return
             await asyncio.sleep(POLL_SECONDS)

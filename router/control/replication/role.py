@@ -34,6 +34,8 @@ TICK_SECONDS: Final = 0.1
 DRAIN_SECONDS_MAX: Final = 2.0
 """By then the watchdog has noticed a shard that holds up the stream."""
 DRAIN_IN_EXEC_SECONDS: Final = 0.01
+SETTLE_SECONDS_MAX: Final = 5.0
+"""After this long a snapshot goes ahead without a position: a round may be waiting for it."""
 ROLE_CHANGE: Final = "role change"
 READ_ONLY: Final = b"READONLY You can't write against a read only replica."
 NO_REPLICAS: Final = b"NOREPLICAS Not enough good replicas to write."
@@ -256,7 +258,10 @@ class Replication:
         self.release_writes("cluster failover")
 
     async def _finish_writes(self) -> None:
-        await self._supervisor.ask(self._supervisor.everyone, self._pause_message(at_once=False))
+        """This waits for a stuck process too, since it may still send a write it has admitted."""
+        message, everyone = self._pause_message(at_once=False), self._supervisor.everyone
+        asked = [one.link.start_request(message) for one in everyone if one.link is not None]
+        await asyncio.gather(*asked, return_exceptions=True)
         await self._supervisor.settlement.over()
 
     def _announce_pause(self) -> None:
@@ -276,7 +281,9 @@ class Replication:
         child = self.replicator.child
         if child is None or not child.ready:
             return None
-        (answer,) = await self._supervisor.ask([child], orders.Settle().encode())
+        (answer,) = await self._supervisor.ask(
+            [child], orders.Settle().encode(), SETTLE_SECONDS_MAX
+        )
         return None if answer is None else self.position_of(Status.decode(answer))
 
     def position_of(self, status: Status) -> Position | None:

@@ -165,6 +165,15 @@ def test_a_replica_syncs_again_after_a_crash(ours: Shardis, redis: Server, proce
     assert full_syncs(redis) >= 2
 
 
+def test_a_crash_ends_a_failover_that_is_in_progress(ours: Shardis, redis: Server) -> None:
+    follow(redis, ours)
+    with processes.stopped(redis.pid):
+        assert call(ours, "FAILOVER", "TO", "127.0.0.1", redis.port, "FORCE", "TIMEOUT", 1) == OK
+        await_info(ours, master_failover_state="failover-in-progress")
+        crash(ours, "replicator")
+        await_info(ours, role="slave", master_failover_state="no-failover")
+
+
 @pytest.mark.slow
 def test_ping_fails_while_a_shard_is_stuck(ours: Shardis, redis: Server) -> None:
     follow(redis, ours)

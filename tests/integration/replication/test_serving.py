@@ -98,6 +98,17 @@ def test_a_replica_resumes_only_within_the_backlog(
     await_info(primary, "stats", sync_full=4, sync_partial_ok=1, sync_partial_err=3)
 
 
+def test_the_stream_selects_its_database_again_after_a_save(
+    replica: ManualReplica, writer: RespClient
+) -> None:
+    """A replica that started from the snapshot applied the following writes to database 0."""
+    assert writer.pipeline([["SELECT", 5], ["SET", "a", 1]]) == [OK, OK]
+    replica.read_through(b"SET")
+    until(lambda: writer.call("SAVE") == OK)
+    writer.call("INCR", "a")
+    assert replica.read_through(b"INCR")[0] == [b"SELECT", b"5"]
+
+
 def test_wait_covers_the_writes_pipelined_before_it(
     primary: Shardis, replica: ManualReplica, writer: RespClient
 ) -> None:
