@@ -137,6 +137,11 @@ cdef void convert(Hash *hash) noexcept nogil:
     cdef uint8_t *p = listpack_first(pack)
     cdef int64_t deadline
     cdef HashItem item
+    if hash.encoding == ENCODING_LISTPACK_EX:
+        # Create the TTL storage even if no TTL is left. The running command may have removed the
+        # last one, and `reindex_fields` skips a hash without storage.
+        dict_set_deadline(hash.pool, hash.deadline_rules, dict, b"", 0, 1)
+        dict_set_deadline(hash.pool, hash.deadline_rules, dict, b"", 0, 0)
     while p != NULL and p[0] != LISTPACK_END:
         deadline = packed_deadline(hash, p)
         p = read_pair(hash, p, &item)

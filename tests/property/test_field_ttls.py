@@ -12,6 +12,7 @@ from persistence.rdb.dump import dump, restore
 from persistence.snapshot.snapshot import Snapshot
 from shards.execution.batch.replay import Replay
 from shards.inspect.unseen import unseen
+from shards.replica.local_expiry import LocalExpiry
 from shards.views.field_expiry import expire_fields
 from shards.views.hash import HashView
 from tests.property.test_dump_corruption import sealed
@@ -151,6 +152,33 @@ def test_a_backlog_of_expired_fields_is_hidden_and_deleted_in_steps(native_lane:
     expire_fields(shard.keyspace, 0)
     assert stored(shard)[b"a"] == dict.fromkeys((b"w", b"x", b"y", b"z"), (1, 0))
     assert stored(replayed(log)) == stored(shard)
+
+
+@pytest.mark.parametrize("native_lane", [True, False])
+def test_one_write_removes_the_last_ttl_and_outgrows_the_listpack(native_lane: bool) -> None:
+    shard = limited(2, native_lane)
+    shard.call("HSET", "a", "f", 1, "g", 1)
+    shard.call("HPEXPIRE", "a", 10, "FIELDS", 1, "f")
+    shard.call("HSET", "a", "f", 1, "h", 1)
+    assert stored(shard)[b"a"] == dict.fromkeys((b"f", b"g", b"h"), (1, 0))
+    assert save(shard.keyspace).startswith(b"REDIS0011")
+
+
+@encodings
+def test_a_writable_replica_expires_only_the_hashes_written_to_it(listpack_max: int) -> None:
+    shard = limited(listpack_max)
+    shard.call("HSETEX", "a", "PX", 10, "FIELDS", 1, "f", 1)
+    shard.keyspace.replica = True
+    expiry = LocalExpiry(shard.keyspace)
+    expiry.track(True)
+    shard.call("HSET", "c", "kept", 1)
+    for key, ttl in (("b", 10), ("b", 20), ("c", 10)):
+        shard.call("HSETEX", key, "PX", ttl, "FIELDS", 1, ttl, 1)
+    for left in ([b"20"], []):
+        shard.now_ms = shard.keyspace.now_ms = shard.now_ms + 11
+        expiry.step()
+        assert [list(fields) for fields in stored(shard).values()] == [[b"f"], left, [b"kept"]]
+    assert len(expiry) == 0
 
 
 @encodings
