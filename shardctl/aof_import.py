@@ -40,7 +40,7 @@ def aof_files(path: Path) -> list[Path]:
         return _listed(found[0])
     if path.name.endswith(MANIFEST_ENDING):
         return _listed(path)
-    if path.name.endswith(".incr.aof"):
+    if path.name.endswith((".base.aof", ".incr.aof")):
         raise BackupError(f"{path} is only part of an AOF. Pass its directory")
     with path.open("rb") as file:
         head = file.read(HEAD_BYTES)

@@ -16,6 +16,8 @@ OLDEST: Final = (6, 2)  # for CLIENT PAUSE WRITE
 NEWEST: Final = {"redis_version": (8, 8), "valkey_version": (9, 1)}
 TYPES: Final = frozenset({"none", "string", "list", "set", "zset", "hash", "stream"})
 KEYS_SHOWN_MAX: Final = 5
+IMPLIED_RULES: Final = frozenset({"alldbs", "resetchannels", "sanitize-payload"})
+"""Defaults that only some versions list."""
 
 
 def check(source: Server, target: Server, progress: Progress, *, replace: bool) -> list[Finding]:
@@ -115,8 +117,19 @@ def _clients(source: Server, target: Server) -> Iterator[Finding]:
             f"Clients have used commands that the target lacks: {', '.join(missing).upper()}.",
             "They will fail after the cutover.",
         )
-    if users := sorted({*source.call("ACL", "USERS")} - {*target.call("ACL", "USERS")}):
+    theirs, ours = _users(source), _users(target)
+    if changed := sorted(name for name in theirs.keys() & ours if theirs[name] != ours[name]):
+        yield risk(
+            f"These users have other passwords or permissions on the target: {', '.join(changed)}.",
+            "Access rules are not replicated. Compare ACL LIST on both servers.",
+        )
+    if users := sorted(theirs.keys() - ours):
         yield risk(
             f"The target lacks these users: {', '.join(users)}.",
             "Users are not replicated. Copy the ACL file, or run ACL SETUSER.",
         )
+
+
+def _users(server: Server) -> dict[str, set[str]]:
+    lines = (line.split(" ") for line in server.call("ACL", "LIST"))
+    return {name: {*rules} - IMPLIED_RULES for _, name, *rules in lines}

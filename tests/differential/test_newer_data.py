@@ -111,7 +111,10 @@ def test_an_imported_rdb_file(
 def test_an_imported_aof_of_commands(
     source: Oracle, target: Shardis, release: str, seed: int, tmp_path: Path
 ) -> None:
-    load_through_import(write_aof(source, release, seed, preamble="no"), target, tmp_path)
+    aof = write_aof(source, release, seed, preamble="no")
+    (base,) = aof.glob("*.2.base.aof")
+    assert "only part of an AOF" in import_(base, tmp_path).output
+    load_through_import(aof, target, tmp_path)
     assert contents(target) == contents(source)
 
 

@@ -125,6 +125,13 @@ def test_failed_checks_change_nothing(source: Server, target: Shardis) -> None:
     assert (run(target, "ROLE")[0], run(target, "KEYS *")) == (b"master", [b"mine"])
 
 
+@pytest.mark.parametrize("release", ["redis8", "valkey9"])
+def test_a_password_that_the_target_lacks_is_reported(source: Server, target: Shardis) -> None:
+    assert "other passwords" not in migrate(source, target, "--check")
+    run(source, "CONFIG SET requirepass secret")
+    assert "other passwords" in migrate(source, target, "--check", "--from-password=secret")
+
+
 @pytest.mark.parametrize("release", ["redis8"])
 def test_a_sync_of_unsupported_data_keeps_the_old_data(source: Server, target: Shardis) -> None:
     run(source, "VADD odd VALUES 2 1 1 e")
@@ -193,7 +200,7 @@ def test_status_doctor_and_metrics_follow_the_link(source: Server, target: Shard
     migrate(source, target, "--json")
     browser = Browser(port).wait()
     metric = f'redis_master_link_up{{master_host="127.0.0.1",master_port="{source.port}"}}'
-    assert f"{metric} 1.0" in browser.request("/metrics").body.decode()
+    eventually(lambda: f"{metric} 1.0" in browser.request("/metrics").body.decode(), 60)
     shown = json.loads(shardctl(target, "status", "--json", "--sample=0").output)["replication"]
     assert (shown["role"], shown["link"]["state"]) == ("replica", "up")
     with target.client() as client:
