@@ -476,6 +476,13 @@ cdef int refuse_unknown_global(lua_State *L) noexcept:
     if not lua_isstring(L, -1):
         return luaL_error(
             L, b"Second argument to luaProtectedTableError must be a string or number")
+    # Valkey's name for `redis`. Resolving it here keeps it out of pairs(_G).
+    if lua_type(L, 1) == LUA_TTABLE and strcmp(lua_tolstring(L, 2, &n), b"server") == 0:
+        lua_pushstring(L, b"redis")
+        lua_rawget(L, 1)
+        if lua_type(L, -1) == LUA_TTABLE:
+            return 1
+        lua_pop(L, 1)
     return luaL_error(
         L, b"Script attempted to access nonexistent global variable '%s'", lua_tolstring(L, -1, &n))
 

@@ -15,6 +15,7 @@ from shards.process.cron import Cron
 from shards.process.loader import Loader
 from shards.process.memory_figures import MemoryFigures, used_memory
 from shards.process.scheduler import Scheduler
+from shards.views.field_expiry import expired_fields
 
 OPERATIONS: Final = frozenset({"stats", "histograms", "histogram", "malloc", "resetstat"})
 
@@ -46,6 +47,7 @@ class StatsReporter:
         self.runner = executor.runner
         self.keyspace = self.runner.keyspace
         self.lazyfreed_before = 0  # CONFIG RESETSTAT
+        self.expired_fields_before = 0
 
     def answer(self, message: dict[str, Any]) -> Any:
         """Handle a control message whose "op" is in OPERATIONS."""
@@ -66,6 +68,7 @@ class StatsReporter:
                 self.runner.reset_statistics()
                 self.keyspace.reset_statistics()
                 self.lazyfreed_before = self.keyspace.lazyfreed
+                self.expired_fields_before = expired_fields()
                 self.runner.memory_limit.reset_statistics()
                 self.cron.expire_cycle_us = 0
                 self.cron.cron_us = 0
@@ -105,6 +108,7 @@ class StatsReporter:
             "misses": keyspace.misses,
             "local_expires": len(self.runner.context.replica.local_expiry),
             "expired": keyspace.expired,
+            "expired_fields": expired_fields() - self.expired_fields_before,
             "expired_time_cap_reached": keyspace.expired_time_cap_reached,
             "evicted": self.runner.memory_limit.evictor.evicted,
             "above_limit_ms": self.runner.memory_limit.above_ns // 1_000_000,

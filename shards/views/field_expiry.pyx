@@ -27,6 +27,8 @@ cdef enum:
     STEP_FIELDS_MAX = 512       # deleted at once, in one HDEL
     RETRY_MS = 100              # until active expiry returns to a key that it had to skip
 
+cdef uint64_t expired_count = 0
+
 
 cdef inline bint is_foreign(const Store *store, const Key *key) noexcept nogil:
     cdef const EffectsState *state = <const EffectsState *>store.hooks.effects
@@ -41,8 +43,11 @@ cdef bint must_spare(Store *store, const Key *key) noexcept:
 
 cdef bint begin_deletion(Store *store, const Key *key, uint64_t count) noexcept:
     """Announce the change and start its HDEL. False: it is not logged."""
+    global expired_count
     cdef EffectsState *state = <EffectsState *>store.hooks.effects
     store_changing(store, key)
+    if not is_foreign(store, key):
+        expired_count += count
     if not effects_logs(store) or is_foreign(store, key):
         return False
     cdef bint said = state.said
@@ -144,3 +149,8 @@ def expire_fields(Keyspace keyspace not None, int64_t budget_us) -> bool:
             if budget_us and clock_ns(CLOCK_MONOTONIC) > end_ns:
                 return True
     return False
+
+
+def expired_fields() -> int:
+    """How many fields have expired in this process."""
+    return expired_count

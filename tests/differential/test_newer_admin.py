@@ -56,6 +56,19 @@ def test_script_show_finds_a_script_on_any_shard(shardis: Shardis, valkey9: Orac
     compare(shardis, valkey9, lines)
 
 
+def test_lua_knows_redis_as_server(shardis: Shardis, valkey9: Oracle) -> None:
+    body = "return server.call('INCR', KEYS[1])"
+    library = f"#!lua name=lib\nserver.register_function('up', function(KEYS) {body} end)"
+    with shardis.client() as ours, valkey9.client() as theirs:
+        ask(theirs, "FUNCTION", "LOAD", "REPLACE", library)
+        ask(ours, "FUNCTION", "RESTORE", ask(theirs, "FUNCTION", "DUMP"), "FLUSH")
+        for client in (ours, theirs):
+            assert client.call("FCALL", "up", 1, "n") == b":1\r\n"
+            assert client.call("EVAL", body, 1, "n") == b":2\r\n"
+            assert b"readonly table" in client.call("EVAL", "server.call = nil", 0)
+            ask(client, "FUNCTION", "FLUSH")
+
+
 def test_client_capa(shardis: Shardis, valkey9: Oracle) -> None:
     compare(shardis, valkey9, ["CLIENT CAPA", "CLIENT CAPA unknown REDIRECT", "SET a 1"])
 

@@ -42,6 +42,9 @@ def test_fields_expire_unread_and_ttls_survive_a_crash(tmp_path: Path) -> None:
             channels = [parse(reply).value[2].value for reply in subscriber.read_replies(4)]
         events = [channel.partition(b":")[2] for channel in channels]
         assert events == [b"hset", b"hexpire", b"hexpired", b"del"]
+        until(lambda: "expired_subkeys:2\r" in server.info("stats"))
+        client.call("CONFIG", "RESETSTAT")
+        until(lambda: "expired_subkeys:0\r" in server.info("stats"))
         client.call("HINCRBY", "brief", "f", 5)
         wanted = fill(client, "a")
         assert client.call("COPY", "a", "b") == integer(1)

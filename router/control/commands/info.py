@@ -419,6 +419,7 @@ def stats(figures: Figures) -> Fields:
         ("sync_full", syncs.full),
         ("sync_partial_ok", syncs.partial_ok),
         ("sync_partial_err", syncs.partial_err),
+        ("expired_subkeys", total(shards, "expired_fields")),
         ("expired_keys", total(shards, "expired")),
         ("expired_stale_perc", f"{average(shards, 'expired_stale_percent'):.2f}"),
         ("expired_time_cap_reached_count", total(shards, "expired_time_cap_reached")),

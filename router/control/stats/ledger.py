@@ -17,7 +17,7 @@ from router.control.supervisor.child import Child
 
 PROCESSOR_TIME: Final = frozenset({"cpu_user", "cpu_system"})
 COUNTERS: Final = PROCESSOR_TIME | {
-    *("processed", "hits", "misses", "expired", "evicted", "lazyfreed"),
+    *("processed", "hits", "misses", "expired", "expired_fields", "evicted", "lazyfreed"),
     *("expired_time_cap_reached", "expire_cycle_us", "above_limit_ms", "cron_us"),
     *("total_connections", "rejected_connections", "failed_handshakes", "evicted_clients"),
     *("input_bytes", "output_bytes", "reads", "writes", "cycles", "cycle_us"),

@@ -75,6 +75,7 @@ class ShardStats(ProcessStats, total=False):
     hits: int
     misses: int
     expired: int
+    expired_fields: int
     local_expires: int  # keys that a writable replica expires itself
     expired_time_cap_reached: int
     evicted: int  # keys, for maxmemory
