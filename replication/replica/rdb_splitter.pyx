@@ -104,7 +104,9 @@ cdef class RdbSplitter(RdbLoader):
                         and self.reader.end - self.reader.p <= CHECKSUM_BYTES):
                     break
                 self.read_next()
-                if opcode not in (OPCODE_EXPIRETIME_MS, OPCODE_EXPIRETIME, OPCODE_FREQ, OPCODE_IDLE):
+                if opcode not in (
+                    OPCODE_EXPIRETIME_MS, OPCODE_EXPIRETIME, OPCODE_FREQ, OPCODE_IDLE,
+                ):
                     self.record = self.reader.p
         except RdbError:
             if not self.reader.starved:

@@ -19,6 +19,7 @@ MAY_PRINT = ("shardctl/", "router/main.py")
 MAY_SLEEP = {  # they wait for another process or thread, and look again and again
     "tests/unit/bench/test_macro.py",
     "tests/unit/protocol/conftest.py",
+    "tests/unit/replication/test_stream.py",
     "tests/unit/shards/keyspace/test_keyspace.py",
 }
 SLEEP = re.compile(r"\bsleep\((?!0\))")
@@ -66,7 +67,7 @@ def test_no_build_product_is_in_the_tree() -> None:
 def test_programs_compiled_when_needed_are_in_the_tree() -> None:
     """.gitignore leaves C out, as Cython generates it."""
     named = {
-        path.with_name(name)
+        path.parents[-2] / "macro" / name
         for path in tracked()
         if path.parts[0] == "bench" and path.suffix == ".py"
         for name in re.findall(r'compiled\("([\w.]+)"', (ROOT / path).read_text())
