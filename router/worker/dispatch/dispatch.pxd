@@ -46,7 +46,8 @@ cdef class WorkerDispatcher(Batches):
     cdef int32_t scan_id
     cdef int32_t publish_id
     cdef public bint hears_all          # all clients of the server are in this process
-    cdef bint looked_everywhere         # since a message came that was published
+    cdef int passes                     # over all shards since a published message came
+    cdef Py_ssize_t messages_found      # before the last of these
     cdef readonly uint64_t unreachable  # commands refused because their shard was not up
     cdef int _submit_bulk(self, Session session, int32_t shard, const CommandSpec *spec, const char *raw,
                           size_t length, const CommandHeader *header) except -1

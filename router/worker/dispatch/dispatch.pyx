@@ -57,6 +57,7 @@ from sessions.push.tracking cimport Trackers
 cdef enum:
     RUN_COMMANDS_MAX = 1024
     KEY_INDEXES_MAX = 1024              # more keys than this are looked at by the host, in Python
+    DELIVERY_PASSES_MAX = 4             # over all shards, so that constant publishing cannot starve clients
     LONE_SCRIPTS = 63                   # of a client, after one that has come back with what was behind it
     BATCH_KEEP_BYTES = 1 << 20          # a larger empty batch buffer is given back
     BATCH_BYTES_KEPT_MAX = 8192         # a smaller batch waits while the shard has a message unanswered
@@ -1180,15 +1181,18 @@ cdef class WorkerDispatcher(Batches):
     cdef bint _deliver(self) except -1:
         """Deliver what was published in several shards; False: these must be looked at first.
 
-        What led to a message that has come was published before it, and is here by now.
+        What led to a message that has come was published before it, and is here by now. The same goes
+        for a message found during that pass, so passes repeat until one finds nothing new.
         """
         cdef int32_t i
-        if not self.looked_everywhere:
-            self.looked_everywhere = True
+        cdef Py_ssize_t found = len((<Subscriptions>self.subscriptions).waiting)
+        if found > self.messages_found and self.passes < DELIVERY_PASSES_MAX:
+            self.messages_found = found
+            self.passes += 1
             for i in range(self.shard_count):
                 self.shards[i].due = self.shards[i].up
             return False
-        self.looked_everywhere = False
+        self.messages_found = self.passes = 0
         (<Subscriptions>self.subscriptions).deliver()
         return True
 
