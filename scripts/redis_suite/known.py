@@ -46,6 +46,9 @@ DISRUPTIVE = {
 
 # Matched against "unit: test name: first lines of the error".
 FAILURES = {
+    "replica do not write the reply to the replication link": (
+        "The replica is disconnected as expected, but the log line is worded differently."
+    ),
     "^integration/psync2-master-restart: .*rdb_last_load_keys_expired": (
         "A restarted primary deletes expired keys after loading them, not while it loads."
     ),

@@ -132,7 +132,11 @@ async def sync(admin: Admin, caller: Caller, args: list[bytes], reply: Reply) ->
 async def psync(admin: Admin, caller: Caller, args: list[bytes], reply: Reply) -> None:
     """Send all writes from an offset on, after a snapshot if the backlog does not reach it."""
     replication = admin.replication
-    _integer(args[2])
+    if parse_int64(args[2]) is None:
+        logger.warning(
+            "Replica %s asks for synchronization but with a wrong offset", caller["address"]
+        )
+        raise CommandError(NOT_INTEGER)
     if len(args) > 3 and args[3].lower() == b"failover":
         if is_cluster_node(admin.config.values) or "node" in caller:
             raise CommandError(b"ERR PSYNC FAILOVER not allowed in cluster mode.")

@@ -145,6 +145,7 @@ def test_a_chained_replica_gets_the_primarys_bytes(ours: Shardis, redis: Server)
 
 def test_a_shard_crash_with_an_aof_starts_a_new_history(ours: Shardis) -> None:
     """The shard may have logged a write that it never published."""
+    assert call(ours, "WAITAOF", 1, 0, 0).startswith(b"*2\r\n:1")
     with ManualReplica(ours) as replica:
         replica.sync()
         crash(ours, "shard1")
@@ -155,6 +156,7 @@ def test_a_shard_crash_with_an_aof_starts_a_new_history(ours: Shardis) -> None:
         assert again.psync(replica.replid, replica.offset) == "+FULLRESYNC"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("process", ["shard0", "replicator"])
 def test_a_replica_syncs_again_after_a_crash(ours: Shardis, redis: Server, process: str) -> None:
     write(redis)

@@ -23,7 +23,7 @@ from tests.support.replicas import (
     until,
 )
 from tests.support.resp_client import RespClient, encode
-from tests.support.servers import Oracle, Server, Shardis
+from tests.support.servers import Oracle, Server, Shardis, free_port
 
 DEFAULTS = (
     *("client-output-buffer-limit", "replica 256mb 64mb 60", "repl-timeout", "600"),
@@ -57,7 +57,7 @@ def writer(primary: Shardis) -> Iterator[RespClient]:
 
 @pytest.fixture
 def replica(primary: Shardis) -> Iterator[ManualReplica]:
-    with ManualReplica(primary, "listening-port", 7777) as manual:
+    with ManualReplica(primary, "listening-port", free_port()) as manual:
         manual.sync()
         until(lambda: "state=online" in info(primary)["slave0"])
         yield manual
@@ -67,7 +67,9 @@ def await_ack(primary: Server, offset: int) -> None:
     until(lambda: f",offset={offset}," in info(primary)["slave0"])
 
 
-def test_errors_are_those_of_redis(primary: Shardis, oracle: Oracle) -> None:
+def test_errors_are_those_of_redis(primary: Shardis, request: pytest.FixtureRequest) -> None:
+    oracle = Oracle().start()
+    request.addfinalizer(oracle.kill)
     for line in (
         *("REPLCONF", "REPLCONF a", "REPLCONF a b", "REPLCONF listening-port x", "REPLCONF capa x"),
         *("REPLCONF rdb-only 2", "REPLCONF rdb-only x", "REPLCONF rdb-filter-only keys"),
@@ -91,6 +93,7 @@ def test_a_replica_resumes_only_within_the_backlog(
         assert again.read_through(b"SET") == [[b"SELECT", b"0"], [b"SET", b"missed", b"1"]]
     await_info(primary, connected_slaves=0)
     call(primary, "SET", "large", MEGABYTE)
+    until(lambda: int(info(primary)["master_repl_offset"]) > again.offset)
     end = int(info(primary)["master_repl_offset"])
     for replid, offset in ((again.replid, again.offset), (again.replid, end + 1), ("f" * 40, end)):
         with ManualReplica(primary) as late:
