@@ -13,6 +13,7 @@ from replication.stream.ring import HEADER_BYTES, Ring
 from shards.execution.batch.replay import Replay
 from shards.inspect.digest import of_database
 from shards.inspect.digest_parts import xor
+from shards.views.field_expiry import expire_fields
 from tests.differential.test_effects import split
 from tests.sim.requests import DATABASES
 from tests.sim.router import MovingWorld
@@ -117,6 +118,15 @@ class Primary(MovingWorld):
         client = Script(self, [calls])
         self.run_until(lambda: len(client.replies) == len(calls))
         return client.replies
+
+    def expire_actively(self) -> None:
+        shard = self.random.choice(self.shards)
+        if not shard.executor.locks.has_whole:
+            shard.executor.runner.refresh_time()
+            shard.keyspace.active_expire(0, 1)
+            expire_fields(shard.keyspace, 0)
+            shard.executor.serve_waiters()
+            shard.wake()
 
     def wait(self, delay_us: int) -> None:
         self.clock.after(delay_us, int)

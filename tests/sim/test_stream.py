@@ -52,6 +52,8 @@ def test_a_replica_follows_all_commands_through_moves_and_worker_crashes(tmp_pat
         trouble(world, ROUGH, world.scripts)
         for _ in range(2):
             world.at_random(world.begin_move)
+        for _ in range(100):
+            world.at_random(world.expire_actively)
         world.finish()
 
     each_seed(16, run)
@@ -163,6 +165,17 @@ def test_a_key_that_expires_in_a_rolled_back_script_is_deleted_on_replicas(world
     world.call(("INCR", A))
     world.finish()
     assert counter(world, A) == 1
+
+
+def test_a_reader_cannot_expire_the_source_of_an_uncommitted_copy(world: Primary) -> None:
+    """The DEL would be logged first, so replicas and the AOF would copy nothing."""
+    world.call(("SET", A, 5, "PX", 50), ("SET", B, 1))
+    Script(world, [[("MULTI",), ("COPY", A, A2), ("RENAME", B, C), ("EXEC",)]])
+    world.run_until(lambda: world.shards[0].keyspace.size(0) == 2)
+    world.shards[1].stop(world.clock.now_us + 200_000)
+    world.clock.after(100_000, lambda: Script(world, [[("GET", A)]]))
+    world.finish()
+    assert counter(world, A2) == 5
 
 
 def test_a_write_is_in_the_snapshot_or_after_its_offset_but_not_both(tmp_path: Path) -> None:

@@ -129,7 +129,8 @@ class Plan:
             self.reads_all = True
             return None
         for key, alone in locked_alone(args, uses).items():
-            self.keys[key] = self.keys.get(key, False) or alone
+            # A reader could expire a write's source, and that DEL would be logged before the write.
+            self.keys[key] = self.keys.get(key, False) or alone or F.WRITE in command.flags
         if len(args) > 2 and any(not keys.first and not keys.keyword for keys in command.keys):
             self.asks |= shards.count > 1
             return None
