@@ -49,6 +49,10 @@ FAILURES = {
     "replica do not write the reply to the replication link": (
         "The replica is disconnected as expected, but the log line is worded differently."
     ),
+    "propagate as DEL or UNLINK": "Deletions propagate as `DEL`, whatever `lazyfree-lazy-*` says.",
+    "no-writes shebang flag on replica": (
+        "On a replica, a queued script that may write fails by itself instead of aborting `EXEC`."
+    ),
     "^integration/psync2-master-restart: .*rdb_last_load_keys_expired": (
         "A restarted primary deletes expired keys after loading them, not while it loads."
     ),

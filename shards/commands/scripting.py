@@ -187,7 +187,7 @@ def function_load(ctx: Context, args: list[bytes], reply: Reply) -> None:
     for option in args[2:-1]:
         if option.upper() != b"REPLACE":
             raise CommandError(b"ERR Unknown option given: %b" % option)
-    name = ctx.scripts.functions.load(args[-1], len(args) > 3)
+    name = ctx.scripts.functions_to_change().load(args[-1], len(args) > 3)
     count_change(ctx)
     reply.bulk(name)
 
@@ -195,7 +195,7 @@ def function_load(ctx: Context, args: list[bytes], reply: Reply) -> None:
 @command("FUNCTION|DELETE", arity=3, flags=F.NOSCRIPT | F.WRITE, **LIBRARIES)
 def function_delete(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Forget a library. O(functions)"""
-    ctx.scripts.functions.delete(args[2])
+    ctx.scripts.functions_to_change().delete(args[2])
     count_change(ctx)
     reply.ok()
 
@@ -207,7 +207,7 @@ def function_flush(ctx: Context, args: list[bytes], reply: Reply) -> None:
         raise bad_subcommand(args)
     if len(args) == 3 and args[2].upper() not in (b"SYNC", b"ASYNC"):
         raise CommandError(b"ERR FUNCTION FLUSH only supports SYNC|ASYNC option")
-    ctx.scripts.functions.flush()
+    ctx.scripts.functions_to_change().flush()
     count_change(ctx)
     reply.ok()
 
@@ -222,7 +222,7 @@ def function_restore(ctx: Context, args: list[bytes], reply: Reply) -> None:
         raise CommandError(
             b"ERR Wrong restore policy given, value should be either FLUSH, APPEND or REPLACE."
         )
-    ctx.scripts.functions.restore(unpack_libraries(args[2]), policy)
+    ctx.scripts.functions_to_change().restore(unpack_libraries(args[2]), policy)
     count_change(ctx)
     reply.ok()
 

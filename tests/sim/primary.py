@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Sequence
 from functools import reduce
 from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
 
 from persistence.rdb.loader import RdbLoader
 from replication.stream.merger import Merger
@@ -19,7 +21,7 @@ from tests.sim.requests import DATABASES
 from tests.sim.router import MovingWorld
 from tests.sim.sharers import Call, Sharer, live
 from tests.sim.world import Options, SimShard
-from tests.support.resp_client import encode
+from tests.support.resp_client import ReplySplitter, encode
 from tests.support.snapshots import save
 
 MERGE_CHANCE = 0.1
@@ -31,6 +33,7 @@ class Script(Sharer):
     def __init__(self, world: Primary, pipelines: Iterable[Sequence[Call]]) -> None:
         self.pipelines = [list(calls) for calls in pipelines if calls]
         self.replies: list[bytes] = []
+        self.splitters: dict[Any, ReplySplitter] = {}
         world.scripts.append(self)
         worker = world.random.choice(world.workers)
         super().__init__(world, worker, len(world.scripts), tuple, self._heard)
@@ -38,6 +41,13 @@ class Script(Sharer):
 
     def pipeline(self) -> list[Call]:
         return self.pipelines.pop(0)
+
+    def flush_session(self, session: Any) -> None:
+        """A large reply can arrive in pieces."""
+        splitter = self.splitters.setdefault(session, ReplySplitter())
+        splitter.feed(session.take_output())
+        whole = b"".join(iter(splitter.take, None))
+        super().flush_session(SimpleNamespace(take_output=lambda: whole))
 
     def _heard(self, call: Call, reply: bytes) -> None:
         self.replies.append(reply)

@@ -4,17 +4,18 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from pathlib import Path
+from unittest.mock import patch
 
 import pytest
 
 from tests.differential import newer
 from tests.differential.grammar import Draw
 from tests.differential.test_effects import Recorder
-from tests.sim.primary import Primary, Script
+from tests.sim.primary import Primary, Script, libraries
 from tests.sim.sharers import Call, each_seed, keys_of_all_shards, trouble
 from tests.sim.world import Options
 from tests.support.slots import slot
-from tests.support.workload import next_commands
+from tests.support.workload import LIBRARY, next_commands
 
 A, B, C, A2, B2, C2 = keys_of_all_shards(6)
 ROUGH = Options(deaths=0, worker_deaths=2, stops=6, hang_ups=2)
@@ -169,13 +170,36 @@ def test_a_key_that_expires_in_a_rolled_back_script_is_deleted_on_replicas(world
 
 def test_a_reader_cannot_expire_the_source_of_an_uncommitted_copy(world: Primary) -> None:
     """The DEL would be logged first, so replicas and the AOF would copy nothing."""
-    world.call(("SET", A, 5, "PX", 50), ("SET", B, 1))
-    Script(world, [[("MULTI",), ("COPY", A, A2), ("RENAME", B, C), ("EXEC",)]])
+    world.call(("SET", A, 5, "PX", 50))
+    calls = [("BITOP", "OR", A2, A), ("SELECT", 1), ("INCR", B)]  # SELECT needs undo mode
+    Script(world, [[("MULTI",), *calls, ("EXEC",)]])
     world.run_until(lambda: world.shards[0].keyspace.size(0) == 2)
     world.shards[1].stop(world.clock.now_us + 200_000)
     world.clock.after(100_000, lambda: Script(world, [[("GET", A)]]))
     world.finish()
     assert counter(world, A2) == 5
+
+
+def test_a_rollback_restores_the_function_libraries(world: Primary) -> None:
+    kept, dropped = (LIBRARY % (number, number, 1) for number in range(2))
+    world.call(("FUNCTION", "LOAD", kept))
+    calls = [("FUNCTION", "FLUSH"), ("FUNCTION", "LOAD", dropped), ("MSET", A, 1, B, 1)]
+    client = Script(world, [[("MULTI",), *calls, ("EXEC",)]])
+    world.run_until(lambda: libraries(world.shards[0]) == [dropped])
+    with patch.object(world.random, "choice", lambda _: client.worker):
+        world.kill_worker()
+    world.finish()
+    assert [libraries(shard) for shard in world.shards] == [[kept]] * 3
+
+
+def test_no_key_is_removed_under_a_prepared_global_command(world: Primary) -> None:
+    """The SWAPDB could overtake the DEL. Eviction asks the same question as active expiry."""
+    world.call(("SET", A, 1, "PX", 50))
+    world.wait(100_000)
+    Script(world, [[("SWAPDB", 0, 1)]])
+    world.run_until(lambda: world.shards[0].executor.transactions)
+    assert world.shards[0].keyspace.active_expire(0, 1) == 0
+    world.finish()
 
 
 def test_a_write_is_in_the_snapshot_or_after_its_offset_but_not_both(tmp_path: Path) -> None:

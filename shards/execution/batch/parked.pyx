@@ -30,7 +30,7 @@ from shards.execution.call.serving cimport TicketOffice
 from shards.execution.undo.undo cimport Undo, is_tentative
 from shards.execution.batch.waiting cimport BulkMessage, ParkedRun, Transaction
 from shards.keyspace.keyspace cimport Key, Store, store_hash
-from shards.lane.effects cimport effects_begin, effects_end
+from shards.lane.effects cimport LISTEN_REPLICAS, effects_begin, effects_end
 from shards.lane.handler cimport Argv
 
 cdef enum:
@@ -94,16 +94,22 @@ cdef void widen_wants(Wants *wants) noexcept:
     wants[0] = wider
 
 
-cdef bint key_is_locked(void *locks, uint64_t hash, uint32_t slot) noexcept:
+cdef bint key_is_locked(void *parked, uint64_t hash, uint32_t slot) noexcept:
     """Whether active expiry and eviction must spare a key for a transaction.
 
     Under a whole-shard lock, an open undo log may cover any key, so only its own commands evict.
     Under key locks they never do: others could reuse the key before its DEL is logged.
+    A prepared part may cover any key too, and could overtake the DEL in the replication stream.
     """
+    cdef void *locks = <void *>(<ParkedRuns>parked).locks
     cdef Store *store = (<Locks>locks).keyspace.store
     if (<Locks>locks).holding[<int>MODE_ALONE]:
         if store.kept.bytes and not is_tentative(store):
             return True
+        if store.listening & LISTEN_REPLICAS:
+            for transaction in (<ParkedRuns>parked).transactions.values():
+                if (<Transaction>transaction).part is not None:
+                    return True
     elif is_tentative(store):
         return True
     return ((<Locks>locks).tickets != 0 and not slot_is_quiet(<Locks>locks, slot)
@@ -214,7 +220,7 @@ cdef class ParkedRuns(TicketOffice):
         self.commit_id = table["SHARDIS.COMMIT"].id if "SHARDIS.COMMIT" in table else -1
         self.release_id = table["SHARDIS.RELEASE"].id if "SHARDIS.RELEASE" in table else -1
         self.store.locked = key_is_locked
-        self.store.locks = <void *>self.locks
+        self.store.locks = <void *>self
 
     def __dealloc__(self):
         cdef uint32_t i

@@ -17,6 +17,7 @@ class ShardScripts:
     accounts: Accounts | None  # of the users for whom they run
     @property
     def functions(self) -> Any: ...  # lua.functions.Functions
+    def functions_to_change(self) -> Any: ...  # the same, saved for a rollback
     def __init__(self, runner: Runner, bytes_max: int) -> None: ...
     # The raw reply of a command for the router, by arguments, database, RESP version, client's id.
     ask_router: Callable[[list[bytes], int, int, int], bytes] | None

@@ -39,7 +39,7 @@ from shards.execution.scripts.writes cimport Writes
 from shards.execution.call.runner cimport (
     CALL_PORT, GUARD_MEMORY, GUARD_SLOTS, RAN_BLOB, Call, Runner, owns_slot,
 )
-from shards.execution.undo.undo cimport Undo
+from shards.execution.undo.undo cimport Undo, deferred_for, is_tentative
 from shards.execution.batch.waiting cimport Transaction
 from sessions.cluster.gate cimport NO_SLOT, Gate, gate_serves
 from shards.keyspace.keyspace cimport blob_release, store_hash
@@ -777,6 +777,12 @@ cdef class ShardScripts(Caller):
             "library_bytes": sum([len(library.code) for library in libraries]),
         }
 
+    def functions_to_change(self):
+        """The libraries, saved first if the running transaction may be rolled back."""
+        if is_tentative(self.runner.shard.store):
+            deferred_for(self.runner.shard.store, SavedLibraries).save(self.functions)
+        return self.functions
+
     def join(self, Executor executor not None, SharedPage page=None, notes=None, int index=0):
         """Mind what is locked in this shard, and tell the server of scripts that run for long."""
         self.parked = executor.parked
@@ -802,6 +808,24 @@ cdef bint is_overtaken(ShardScripts scripts, const Call *call) except -1:
             if scripts.runner.used_after(hash, ticket.position):
                 return True
     return False
+
+
+class SavedLibraries:
+    """The libraries as they were before a transaction in undo mode changed them."""
+
+    functions = None
+
+    def save(self, functions):
+        if self.functions is None:
+            self.functions, self.codes = functions, functions.codes
+
+    def commit(self):
+        pass
+
+    def rollback(self):
+        limited, self.functions.limited = self.functions.limited, False
+        self.functions.restore(self.codes, b"FLUSH")
+        self.functions.limited = limited
 
 
 cdef int run_restricted(Runner runner, Call *call, Buffer *out, int audience) except -1:
