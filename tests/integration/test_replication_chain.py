@@ -19,18 +19,19 @@ from typing import Any
 
 import pytest
 
-from tests.differential.grammar import Draw
+from tests.differential.grammar import Args, Draw
 from tests.support.durable import LOGGED, started
 from tests.support.moving import die_at_once, move
 from tests.support.replicas import PATIENCE_SECONDS, call, crash, until
 from tests.support.resp_client import parse
 from tests.support.servers import Configuration, Oracle, Server, Shardis
+from tests.support.soak import scaled
 from tests.support.workload import next_commands
 
 pytestmark = pytest.mark.usefixtures("ours_only")
 OPTIONS = ("--repl-diskless-sync-delay", "0", "--repl-backlog-size", "256mb")
-WRITERS = 3
-PIPELINES_MIN, PIPELINES_MAX = 10, 200  # by each writer, around one fault
+WRITERS = scaled(1, 3)
+PIPELINES = scaled(40, 100)  # by each writer, around one fault
 
 
 def report(server: Server, subcommand: str) -> Any:
@@ -85,17 +86,28 @@ FAULTS: dict[str, Callable[[Server, Random], None]] = {
 }
 
 
-def write(server: Server, draw: Draw, began: threading.Event, done: threading.Event) -> None:
-    sent = 0
-    while sent < (PIPELINES_MIN if done.is_set() else PIPELINES_MAX):
-        try:
-            with server.client(PATIENCE_SECONDS) as client:
-                for _ in range(PIPELINES_MIN):
-                    sent += 1
-                    client.pipeline([args for _ in range(6) for args in next_commands(draw)])
-                    began.set()
-        except ConnectionError:
-            done.wait(0.05)
+def random_writes(draw: Draw) -> Iterator[list[Args]]:
+    for _ in range(PIPELINES):
+        yield [args for _ in range(6) for args in next_commands(draw)]
+
+
+def counting(done: threading.Event) -> Iterator[list[Args]]:
+    """Writes for as long as a fault lasts. Losing or repeating any of them changes the digest."""
+    keys = itertools.cycle(b"count:%d" % number for number in range(100))
+    while not done.wait(0.002):
+        first, *queued = ([b"INCR", next(keys)] for _ in range(3))
+        yield [first, [b"MULTI"], *queued, [b"EXEC"]]
+
+
+def write(server: Server, pipelines: Iterator[list[Args]], began: threading.Event) -> None:
+    def send_the_rest() -> bool:
+        with server.client(PATIENCE_SECONDS) as client:
+            for commands in pipelines:
+                client.pipeline(commands)
+                began.set()
+        return True
+
+    until(send_the_rest)  # reconnects
 
 
 class Chain:
@@ -148,11 +160,9 @@ class Chain:
 
     def write_during(self, action: Callable[[], object], random: Random) -> None:
         began, done = threading.Event(), threading.Event()
-        with ThreadPoolExecutor(WRITERS) as pool:
-            writers = [
-                pool.submit(write, self.servers[self.head], Draw(random.random()), began, done)
-                for _ in range(WRITERS)
-            ]
+        loads = [counting(done), *(random_writes(Draw(random.random())) for _ in range(WRITERS))]
+        with ThreadPoolExecutor(len(loads)) as pool:
+            writers = [pool.submit(write, self.servers[self.head], load, began) for load in loads]
             try:
                 assert began.wait(PATIENCE_SECONDS)
                 action()
