@@ -75,13 +75,13 @@ def test_descriptions_match_redis(fleet: Fleet) -> None:
 )
 def test_a_bad_packet_closes_only_its_link(fleet: Fleet, data: bytes) -> None:
     ours, _ = fleet.processes
-    before = [link[:6] for link in ours.ask("CLUSTER LINKS")]
+    pid = ours.child("shardis-bus")
+    fleet.until(lambda: len(ours.ask("CLUSTER LINKS")) == 2)
     with socket.create_connection(("127.0.0.1", ours.port + 10000), 60) as link:
         link.sendall(data)
         assert link.recv(1) == b""
-    after = [link[:6] for link in ours.ask("CLUSTER LINKS")]
-    assert before
-    assert all(link in after for link in before)
+    assert len(ours.ask("CLUSTER LINKS")) == 2
+    assert ours.child("shardis-bus") == pid
 
 
 def test_the_node_survives_the_death_of_its_bus(fleet: Fleet) -> None:

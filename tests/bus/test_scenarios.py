@@ -75,6 +75,17 @@ def test_a_replica_that_missed_its_primarys_last_epoch_is_elected(world: Checked
     world.until(lambda: replica.accepts_writes)
 
 
+def test_the_primary_stays_paused_while_the_winner_is_promoted(world: CheckedWorld) -> None:
+    primary, replica = world.members[::3]
+    replica.command("FAILOVER")
+    for _ in range(manual.TIMEOUT_MS):
+        world.run(1)
+        replica.is_healthy = not world.winners
+    world.run(manual.TIMEOUT_MS // 2)
+    assert world.winners
+    assert assignment.take(primary.state).pause_until
+
+
 def test_takeover_needs_no_majority(world: CheckedWorld) -> None:
     for primary, replica in zip(world.members[:3], world.members[3:], strict=True):
         primary.crash()

@@ -93,6 +93,7 @@ def _dispatch(state: State, link: Link, sender: Node, packet: Packet) -> None:
         case Update() as update:
             ownership.on_update(state, update)
         case None if packet.kind == Kind.AUTH_REQ:
+            manual.on_election(state, sender)
             election.on_request(state, sender, packet)
         case None if packet.kind == Kind.AUTH_ACK:
             election.on_vote(state, sender, packet)

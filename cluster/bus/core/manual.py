@@ -11,7 +11,9 @@ from cluster.bus.core.state import Handover, ManualFailover, State
 
 TIMEOUT_MS: Final = 5000
 PAUSE_MS: Final = TIMEOUT_MS + 1000
-"""The primary stays paused for longer, to hear of an election won at the last moment."""
+"""The primary stays paused for longer, to hear of an election called at the last moment."""
+PROMOTION_MS: Final = 10_000
+"""From then on it stays paused for this long: the winner is silent until it has been promoted."""
 
 
 def start(state: State, primary: Node, *, force: bool) -> None:
@@ -26,6 +28,12 @@ def on_request(state: State, replica: Node) -> None:
     if replica.primary is state.myself and state.myself.is_primary and not state.is_silent:
         state.log(f"Manual failover requested by replica {replica}.")
         state.handover = Handover(replica, state.now + PAUSE_MS)
+        state.version += 1
+
+
+def on_election(state: State, candidate: Node) -> None:
+    if state.handover and state.handover.replica is candidate:
+        state.handover.pause_until = state.now + PROMOTION_MS
         state.version += 1
 
 

@@ -38,6 +38,8 @@ from sessions.net.tls_context import TlsError
 
 REPORT_AGE_MS_MAX: Final = 1000
 """Without a report for this long, the router counts as stuck."""
+CLOCK_STEP_MS_MIN: Final = 100
+"""Smaller changes of the wall clock are ignored, so that displayed times do not jitter."""
 
 logger = logging.getLogger("shardis")
 
@@ -113,7 +115,9 @@ class Service:
     async def _tick(self) -> None:
         while True:
             state = self._enter()
-            state.unix_offset_ms = (time.time_ns() - time.monotonic_ns()) // 1_000_000
+            offset_ms = (time.time_ns() - time.monotonic_ns()) // 1_000_000
+            if abs(offset_ms - state.unix_offset_ms) > CLOCK_STEP_MS_MIN:
+                state.unix_offset_ms = offset_ms
             if state.now - self._reported_at > REPORT_AGE_MS_MAX:
                 state.server = state.server._replace(healthy=False)
             self._network.limit_strangers(state)

@@ -104,12 +104,15 @@ class Bus:
 
     async def loaded(self) -> None:
         """The shards have their data, so the node may speak up."""
+        await self._adopt_keys()
+        self._role.is_loaded = True
+        self._notify(self._report_message())
+
+    async def _adopt_keys(self) -> None:
         slots = []
         with contextlib.suppress(CommandError):  # a shard has crashed since
             slots = [slot for slot, keys in enumerate(await self._role.data.key_counts()) if keys]
         self._notify(Adopt(op="adopt", populated_slots=slots))
-        self._role.is_loaded = True
-        self._notify(self._report_message())
 
     async def stop(self) -> None:
         """Release the port and the nodes file. `start` may follow."""
@@ -228,8 +231,10 @@ class Bus:
         view = ClusterView.decode(encoded)
         self._node_id = view.nodes[view.myself].id
         await self._supervisor.to_its_end(self._role.apply(Assignment(view, *fields)))
-        if self.process.link is not None:
+        if self.process.link is not None and not self.process.ready.is_set():
             self.process.ready.set()
+            if self._role.is_loaded:  # the last process may have died before ordering a deletion
+                self._supervisor.to_its_end(self._adopt_keys())
         return self._server_status()
 
 
