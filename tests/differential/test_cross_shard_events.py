@@ -80,5 +80,5 @@ def events_of(server, commands):
 
 @pytest.mark.parametrize("case", CASES)
 def test_events_come_in_the_order_of_redis(case, oracle, server_pool):
-    ours = server_pool.get(Configuration(shards=4))
+    ours = server_pool.get(Configuration(shards=4, workers=1))
     assert events_of(ours, CASES[case]) == events_of(oracle, CASES[case])

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 from dataclasses import replace
 
 import pytest
@@ -157,6 +158,15 @@ def test_a_large_result_of_large_operands_reaches_its_shard():
     assert [shard.keyspace.size(0) for shard in world.shards] == [1, 1, 1]
 
 
+def test_an_infinite_score_in_the_small_operand_does_not_erase_another():
+    world = MeteredWorld()
+    direct(world, "ZADD", A, *(arg for n in range(500) for arg in ("inf", n)))
+    for key, score, copies in ((B, 5, 2), (C, 7, 3)):
+        direct(world, "ZADD", key, score, 0, *(arg for one in MEMBERS for arg in (1, one * copies)))
+    reply = world.ask(("ZINTER", 3, A, B, C, "AGGREGATE", "MIN", "WITHSCORES"))
+    assert [item.value for item in parse(reply).value] == [b"0", b"5"]
+
+
 @pytest.mark.parametrize("watch", [[], [("WATCH", C)]])
 def test_a_long_exec_of_dependent_commands_takes_a_few_messages(watch):
     world = MeteredWorld()
@@ -166,7 +176,9 @@ def test_a_long_exec_of_dependent_commands_takes_a_few_messages(watch):
     assert world.network.messages < 40
 
 
-def test_a_script_with_thousands_of_undeclared_keys_takes_a_few_messages():
+def test_a_script_with_thousands_of_undeclared_keys_takes_a_few_messages(request):
+    gc.disable()  # a full collection would count as the script's run time
+    request.addfinalizer(gc.enable)
     world = MeteredWorld()
     script = "local n = 0 for i = 1, 4000 do n = n + redis.call('INCR', 'key:' .. i) end return n"
     for total in (4000, 8000):

@@ -133,9 +133,13 @@ class Selection:
         if self._shard_of(bound) != shard:
             lent |= await self._copy(bound, shard)
         reduce = [b"SINTERSTORE", scratch, bound, key]
-        if self._name.startswith("Z"):
-            reduce = [b"ZINTERSTORE", scratch, b"2", bound, key, b"WEIGHTS", b"0", b"1"]
         flags = QUIET | self._transaction.flags
+        if self._name.startswith("Z"):
+            # A step of its own: in an intersection, infinity times 0 would erase the key's score.
+            zero = [b"ZUNIONSTORE", scratch, b"1", bound, b"WEIGHTS", b"0"]
+            members, _ = await self._compute(shard, lent, scratch, zero, flags)
+            lent = await self._transaction.bring({scratch: members}, shard, (shard, scratch))
+            reduce = [b"ZINTERSTORE", scratch, b"2", scratch, key]
         result, answer = await self._compute(shard, lent, scratch, reduce, flags)
         if is_error(self._reply_of(answer)):  # the command itself decides which error comes first
             return await self._copy(key, self._home)
