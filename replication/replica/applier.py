@@ -28,6 +28,9 @@ DIVERGED: Final = (
     b"ERR value is not an integer",
     b"ERR hash value is not",
     b"ERR increment or decrement would overflow",
+    b"ERR One or more scores",
+    b"ERR could not decode requested zset member",
+    b"ERR Library not found",
     b"ERR The ID specified in",
     b"ERR The XGROUP subcommand requires the key to exist",
 )
@@ -134,5 +137,6 @@ class Applier:
         settings = self._host.settings
         tolerated = settings["propagation-error-behavior"] == "ignore"
         tolerated |= not settings["replica-read-only"]
-        if not (tolerated and error.startswith(DIVERGED)):
+        has_diverged = error.startswith(DIVERGED) or error.endswith(b" already exists")
+        if not (tolerated and has_diverged):
             raise BadData(f"'{command}' failed: {text}")

@@ -40,6 +40,10 @@ def follow(replica: Server, primary: Server) -> None:
     catch_up(replica, primary)
 
 
+def promote(server: Server) -> None:
+    until(lambda: call(server, "REPLICAOF", "NO", "ONE") == OK)
+
+
 def catch_up(replica: Server, primary: Server) -> None:
     def is_level() -> bool:
         ours, theirs = info(replica), info(primary)
@@ -85,7 +89,7 @@ def replica(shared_replica: Shardis) -> Iterator[Shardis]:
     yield shared_replica
     print(shared_replica.log(60))
     configure(shared_replica, *DEFAULTS)
-    until(lambda: call(shared_replica, "REPLICAOF", "NO", "ONE") == OK)
+    promote(shared_replica)
     until(lambda: call(shared_replica, "FLUSHALL") == OK)
 
 
@@ -128,6 +132,7 @@ def scripted(replica: Shardis) -> Iterator[ScriptedPrimary]:
     assert call(replica, "SET", "k", "old") == OK
     with closing(ScriptedPrimary(replica)) as server:
         yield server
+        promote(replica)  # before another test can get the port
 
 
 def rdb_with(records: bytes = b"") -> bytes:
@@ -225,6 +230,8 @@ def test_a_writable_replica_expires_its_own_keys(replica, primary) -> None:
     assert call(replica, "INCR", "theirs") == b":1\r\n"
     call(replica, "SET", "list", "not a list")
     call(primary, "RPUSH", "list", 1)
+    for server in (replica, primary):
+        assert call(server, "FUNCTION", "LOAD", LIBRARY) == bulk(b"lib")
     catch_up(replica, primary)
     assert "== CRITICAL ==" in replica.log()
 
@@ -245,6 +252,7 @@ def test_refusals_are_those_of_a_redis_replica(replica, primary, serves_stale: s
             assert call(server, "REPLICAOF", *silent.getsockname()) == OK
             with server.client(PATIENCE_SECONDS) as client:
                 replies.append([(command, client.call(*command)) for command in commands])
+            promote(server)
     assert replies[0] == replies[1]
 
 
@@ -280,10 +288,9 @@ def test_clients_of_the_replica_observe_the_stream(replica, primary) -> None:
         writer.call("PUBLISH", "news", "hello")
         read_until(subscriber, b"hello")
         assert b':%d] "RENAME" "a" "c"' % primary.port in read_until(monitor, b"hello")
-    stats = info(replica, "commandstats")
-    for name in ("mset", "rename", "xadd", "publish"):
-        assert stats[f"cmdstat_{name}"].startswith("calls=1,")
-    assert "cmdstat_set" not in stats
+    for name in (b"mset", b"rename", b"xadd", b"publish"):
+        until(lambda name=name: b"_%b:calls=1," % name in call(replica, "INFO", "commandstats"))
+    assert "cmdstat_set" not in info(replica, "commandstats")
 
 
 def test_resharding_needs_no_resync(replica, primary) -> None:
