@@ -39,6 +39,7 @@ def greet(settings: Mapping[str, Any]) -> Generator[bytes, bytes, None]:
         user = [_raw(settings["masteruser"])] if settings["masteruser"] else []
         reply = yield encode([b"AUTH", *user, _raw(settings["masterauth"])])
         if reply.startswith(b"-"):
+            reply = reply.partition(b", with args")[0]  # "unknown command" echoes the password
             raise LinkError(f"Unable to AUTH to MASTER: {printable(reply)}")
     options = [[b"listening-port", b"%d" % _announced_port(settings)]]
     if settings["replica-announce-ip"]:

@@ -52,9 +52,7 @@ class RoundRunner:
         return {shard: [[APPLY, part]] for shard, part in self._round.parts(wave).items()}
 
     def _record(self, wave: int, shard: int, reply: bytes) -> None:
-        if reply.startswith(b"-"):
-            raise ShardLost
-        exported, *failures = map(bulk, elements(reply))
+        exported, *failures = _strings(reply)
         self._round.answered(wave, shard, replies(exported))
         self.failures += zip(failures[::2], failures[1::2], strict=True)
 
@@ -94,7 +92,7 @@ class RoundRunner:
                 self.failures.append((b"SORT", reply[1:-2]))
             if not reply.startswith(b"*"):
                 return
-            needed = [bulk(key) for key in elements(reply)]
+            needed = _strings(reply)
 
 
 async def _send(transaction: Transaction, parts: dict[int, list[Command]]) -> dict[int, bytes]:
@@ -110,6 +108,11 @@ async def _evaluate(
     """The raw replies of commands that see the data as the primary's do: with expired keys."""
     part = b"#>\n".join(map(encode, [[b"SELECT", b"%d" % database], *commands]))
     reply = (await _send(transaction, {shard: [[APPLY, part]]}))[shard]
-    if reply.startswith(b"-"):
+    return replies(_strings(reply)[0])
+
+
+def _strings(reply: bytes) -> list[bytes]:
+    """An array of bulk strings. Any other reply means that the shard has failed."""
+    if not reply.startswith(b"*"):
         raise ShardLost
-    return replies(bulk(elements(reply)[0]))
+    return [bulk(element) for element in elements(reply) or ()]

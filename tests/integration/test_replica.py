@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import socket
 from collections.abc import Iterator
 from contextlib import closing, suppress
@@ -293,16 +294,19 @@ def test_clients_of_the_replica_observe_the_stream(replica, primary) -> None:
     assert "cmdstat_set" not in info(replica, "commandstats")
 
 
+def resize_state(server: Server) -> dict[str, Any]:
+    return json.loads(parse(call(server, "SHARDIS", "SHARDS")).value)
+
+
 def test_resharding_needs_no_resync(replica, primary) -> None:
     follow(replica, primary)
     for shards in (4, 3):
-        with replica.client(PATIENCE_SECONDS) as admin:
-            until(lambda: info(replica, "persistence")["aof_rewrite_in_progress"] == "0")
-            admin.send(encode("CONFIG", "SET", "shards", shards))
-            for seed in range(20):
-                write(primary, seed, 50)
-                catch_up(replica, primary)
-            assert admin.read_reply() == OK
+        configure(replica, "shards", shards)
+        for seed in range(20):
+            write(primary, seed, 50)
+            catch_up(replica, primary)
+        until(lambda: not resize_state(replica)["changing"])
+        assert resize_state(replica).items() >= {"shards": shards, "error": ""}.items()
         assert_same(replica, primary)
     assert info(primary, "stats")["sync_full"] == "1"
 
@@ -421,5 +425,17 @@ def test_the_link_can_use_mutual_tls(replica) -> None:
         until(lambda: "CERTIFICATE_VERIFY_FAILED" in info(replica).get("master_link_error", ""))
         configure(replica, "tls-ca-cert-file", files.ca_crt)
         assert_same(replica, primary)
+    finally:
+        primary.kill()
+
+
+def test_the_password_stays_out_of_info_and_the_log(replica) -> None:
+    primary = start_primary("--rename-command", "AUTH", "LOGIN")
+    try:
+        configure(replica, "masterauth", "hunter2")
+        call(replica, "REPLICAOF", "127.0.0.1", primary.port)
+        error = until(lambda: info(replica).get("master_link_error"))
+        assert error.startswith("Unable to AUTH")
+        assert "hunter2" not in error + replica.log()
     finally:
         primary.kill()

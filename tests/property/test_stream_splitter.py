@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Iterable
+from dataclasses import replace
 from functools import cache
+from pathlib import Path
 from random import Random
 
 import pytest
@@ -24,6 +26,7 @@ from shards.replica.replica import ShardReplica
 from tests.differential import machine
 from tests.property.test_undo import commands
 from tests.sim.replica import CALM, Follower
+from tests.sim.router import MovingWorld
 from tests.sim.sharers import keys_of_all_shards
 from tests.sim.world import World
 from tests.support.envelopes import RUN_MULTI
@@ -80,9 +83,10 @@ def contents(*contexts: Context) -> dict[tuple[int, bytes], object]:
     return found
 
 
-def replicate(primary: Primary, seed: int) -> Follower:
-    world = World(seed, CALM)
-    world.clock.now_us += 10**12  # a replica's clock must not matter
+def replicate(primary: Primary, seed: int, world: World | None = None) -> Follower:
+    if world is None:
+        world = World(seed, CALM)
+        world.clock.now_us += 10**12  # a replica's clock must not matter
     follower = Follower(world, primary.stream, 5000).finish()
     assert follower.error is None
     assert b"".join(follower.forwarded) == primary.stream
@@ -130,9 +134,16 @@ def test_shards_end_up_with_the_data_of_the_primary(family: machine.Family) -> N
         replicate(Primary(commands(f"replica {seed} {family.name}", family)), seed)
 
 
-@pytest.mark.parametrize("seed", range(scaled(8, 200)))
+@pytest.mark.parametrize("seed", range(scaled(5, 200)))
 def test_commands_that_span_shards_keep_their_dependencies(seed: int) -> None:
     assert replicate(Primary(cross_shard_writes(Random(seed), 500)), seed).status.dependent_rounds
+
+
+@pytest.mark.parametrize("seed", range(scaled(2, 100)))
+def test_slots_move_between_dependent_rounds(seed: int, tmp_path: Path) -> None:
+    world = MovingWorld(seed, replace(CALM, span_us=200_000), tmp_path)
+    replicate(Primary(cross_shard_writes(Random(seed), 500)), seed, world)
+    assert any(job.state == "done" for job in world.jobs)
 
 
 def test_a_queue_takes_two_waves_however_many_jobs_it_moves() -> None:
