@@ -89,7 +89,10 @@ def test_who_gives_up_a_save_leaves_nothing_held(tmp_path: Path, what: str, at: 
 
         link = Mock(start_request=answer, notify=lambda message: told.append(message["op"]))
         supervisor = Mock(
-            shards=[Child(Role.SHARD, 0, ready=True, link=link)], workers=[], coordinators=[]
+            replicator=None,
+            shards=[Child(Role.SHARD, 0, ready=True, link=link)],
+            workers=[],
+            coordinators=[],
         )
         config: Any = {
             "appendonly": True,
@@ -126,7 +129,9 @@ class OneIsDown:
         self.dies_at = dies_at
         for shard in self.shards:
             shard.link = Mock(start_request=partial(self.answer, shard))
-        supervisor = Mock(shards=self.shards, workers=[], coordinators=[], ask=AsyncMock())
+        supervisor = Mock(
+            replicator=None, shards=self.shards, workers=[], coordinators=[], ask=AsyncMock()
+        )
         supervisor.plan.page.shard.return_value = 1000  # changes
         self.refusals = Refusals()
         config: Any = {
@@ -206,7 +211,7 @@ class Moving:
             **{"appendonly": True, "dir": "/nowhere"},
             **{"save": "", "stop-writes-on-bgsave-error": True},
         }
-        supervisor = Mock(shards=[Mock(pid=1)], is_loading=False)
+        supervisor = Mock(replicator=None, shards=[Mock(pid=1)], is_loading=False)
         self.saver = Saver(config, supervisor, Refusals())
         place = LogPlace(config)
         self.rewriter = Rewriter(config, supervisor, self.saver, Mock(), place)
