@@ -10,7 +10,6 @@ from persistence.rdb.hash_ttls cimport RDB_VERSION_FIELD_TTLS
 from protocol.buffer cimport buffer_append, buffer_reserve
 from protocol.native cimport store64
 from shards.keyspace.entry cimport EXPIRE_NONE, Entry, entry_expire_ms, entry_key
-from shards.keyspace.field_index cimport field_index
 from shards.keyspace.store cimport Store, store_frequency, store_idle_seconds
 
 
@@ -23,7 +22,7 @@ cdef void write_signature(RdbWriter *writer, const Store *store) noexcept nogil:
     cdef int version = RDB_VERSION
     cdef uint32_t i
     for i in range(store.database_count):
-        if store.databases[i] != NULL and field_index(store.databases[i])[0] != NULL:
+        if store.databases[i] != NULL and store.databases[i].field_index != NULL:
             version = RDB_VERSION_FIELD_TTLS
     snprintf(signature, sizeof(signature), "REDIS%04d", version)
     buffer_append(&writer.text.out, signature, SIGNATURE_BYTES)

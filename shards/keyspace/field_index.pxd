@@ -19,14 +19,6 @@ from shards.types.field_ttls cimport earliest_deadline, has_ttl_storage, tree_se
 from shards.types.scoretree cimport Zset, zset_count, zset_free, zset_new
 
 
-cdef extern from *:
-    """
-    #define SHARDIS_FIELD_INDEX(database) ((void **)((database) + 1))
-    """
-    # The pointer is allocated right after the Database.
-    void **field_index "SHARDIS_FIELD_INDEX"(const void *database) noexcept nogil
-
-
 cdef inline bint may_have_field_ttls(const Entry *entry) noexcept nogil:
     return entry_type(entry) == TYPE_HASH and has_ttl_storage(
         entry_encoding(entry), entry_pointer(entry))

@@ -13,7 +13,7 @@ from shards.keyspace.entry cimport (
     entry_has_pointer,
     entry_key,
 )
-from shards.keyspace.field_index cimport entry_field_deadline, field_index
+from shards.keyspace.field_index cimport entry_field_deadline
 from shards.keyspace.hidden cimport is_hidden
 from shards.memory.allocation cimport malloc_usable_size, mapped_bytes
 from shards.keyspace.store cimport Database, Store, store_entry_footprint, store_hash
@@ -128,12 +128,12 @@ cdef int check_index(Store *store, Database *database, Table **tables, uint32_t 
 
 
 cdef bint is_indexed(const Database *database, const char *key, size_t n) noexcept:
-    cdef const Zset *index = <Zset *>field_index(database)[0]
+    cdef const Zset *index = <Zset *>database.field_index
     return index != NULL and zset_find(index, dict_hash(index.members, key, n), key, n) != NULL
 
 
 cdef int check_field_index(Store *store, Database *database, uint64_t *bytes) except -1:
-    cdef const Zset *index = <Zset *>field_index(database)[0]
+    cdef const Zset *index = <Zset *>database.field_index
     cdef ZsetCursor cursor
     cdef Table *table
     cdef uint64_t *bucket

@@ -56,6 +56,7 @@ cdef struct Key:                # all that is known of a key before it is looked
 cdef struct Database:
     Table **keys                # [SLOTS], owned; NULL where a slot is empty
     Table **expiring            # [SLOTS], owned; only those with a TTL; NULL until one has it
+    void *field_index           # owned; the hashes with field TTLs (field_index.pxd), or NULL
     uint32_t *keys_tree         # Fenwick tree over key counts by slot
     uint32_t *expiring_tree     # NULL until a key has a TTL
     uint64_t size               # keys

@@ -22,9 +22,7 @@ from protocol.native cimport (
 )
 from protocol.numbers cimport format_int64, parse_int64
 from protocol.slots cimport SLOTS, key_slot
-from shards.keyspace.field_index cimport (
-    field_index, free_field_index, reindex_fields, unindex_fields,
-)
+from shards.keyspace.field_index cimport free_field_index, reindex_fields, unindex_fields
 from shards.memory.blob cimport (
     BLOB_MAPPED_BYTES_MIN,
     BLOB_PART_BYTES,
@@ -200,7 +198,7 @@ cdef Database *database_new(Store *store) noexcept nogil:
     pool.bytes = 0
     pool.total = &store.used_memory
     pool.node_hook = store.hooks.node_hook
-    database = <Database *>pool_zeroed(&pool, sizeof(Database) + sizeof(void *))    # field_index
+    database = <Database *>pool_zeroed(&pool, sizeof(Database))
     database.pool = pool
     database.types = store.types
     database.keys = <Table **>pool_zeroed(&database.pool, SLOTS * sizeof(Table *))
@@ -288,7 +286,7 @@ cdef bint left_to_holders(Database *database) noexcept nogil:
 cdef void database_free(Database *database) noexcept nogil:
     if database == NULL or left_to_holders(database):
         return
-    free_field_index(&database.pool, field_index(database))
+    free_field_index(&database.pool, &database.field_index)
     free_tables(database, database.expiring, database.expiring_tree, False)
     free_tables(database, database.keys, database.keys_tree, True)
     if DEBUG:
@@ -426,7 +424,7 @@ cdef inline void payload_free(Store *store, Database *database, Entry *entry) no
     if entry_type(entry) == TYPE_STRING:
         drop_blob(store, &database.pool, <Blob *>entry_pointer(entry))
     else:
-        unindex_fields(&database.pool, field_index(database), entry)
+        unindex_fields(&database.pool, &database.field_index, entry)
         drop_value(store, database, &database.types[<int>entry_type(entry)],
                    entry_encoding(entry), entry_pointer(entry))
 
@@ -1061,7 +1059,7 @@ cdef Entry *store_set_value(Store *store, const Key *key, EntryType type, EntryE
     entry = place(store, key, replaced_bucket(store, key), type, encoding, 8, expire_ms)
     store64(entry_value(entry), <uint64_t><size_t>value)
     cdef Database *database = store.databases[key.database]
-    reindex_fields(&database.pool, &store.zset_rules, field_index(database), entry)
+    reindex_fields(&database.pool, &store.zset_rules, &database.field_index, entry)
     return entry
 
 
@@ -1148,13 +1146,13 @@ cdef Entry *transplant(Store *store, const Key *source, const Key *target, bint 
             store64(entry_value(entry), <uint64_t><size_t>payload_copy(home, database, before))
     else:
         bytes = payload_bytes(home, before)
-        unindex_fields(&home.pool, field_index(home), before)
+        unindex_fields(&home.pool, &home.field_index, before)
         unlink(store, home, source, before, find_bucket(store, source))
         pool_free(&home.pool, before)
         pool_discharge(&home.pool, bytes)
         pool_charge(&database.pool, bytes)
     link(store, database, target, entry)
-    reindex_fields(&database.pool, &store.zset_rules, field_index(database), entry)
+    reindex_fields(&database.pool, &store.zset_rules, &database.field_index, entry)
     return entry
 
 

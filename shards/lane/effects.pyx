@@ -19,10 +19,9 @@ from shards.keyspace.store cimport (
 from shards.lane.channels cimport Channels
 from shards.lane.events cimport (
     CLASS_EVICTED, CLASS_EXPIRED, CLASS_GENERIC, CLASS_HASH, CLASS_KEY_MISS, CLASS_LIST,
-    CLASS_NEW, CLASS_SET, CLASS_STREAM, CLASS_STRING, CLASS_ZSET, EVENT_EVICTED,
+    CLASS_NEW, CLASS_SET, CLASS_STREAM, CLASS_STRING, CLASS_ZSET, EVENT_COUNT, EVENT_EVICTED,
     EVENT_EXPIRED, EVENT_GROUP_STATE, EVENT_KEY_MISS, EVENT_NEW, EVENT_NONE, Event, EventClass,
 )
-from shards.lane.field_events cimport ALL_EVENTS_COUNT
 from shards.lane.records cimport MULTI_BYTES, command_length, read_select
 from shards.types.kinds cimport EntryEncoding, TypeHooks
 
@@ -48,7 +47,8 @@ cdef list EVENTS = [
         b"sortstore")),
     *((name, CLASS_SET) for name in (
         b"sadd", b"srem", b"spop", b"sinterstore", b"sunionstore", b"sdiffstore")),
-    *((name, CLASS_HASH) for name in (b"hset", b"hdel", b"hincrby", b"hincrbyfloat")),
+    *((name, CLASS_HASH) for name in (
+        b"hset", b"hdel", b"hincrby", b"hincrbyfloat", b"hexpire", b"hpersist", b"hexpired")),
     *((name, CLASS_ZSET) for name in (
         b"zadd", b"zincr", b"zrem", b"zremrangebyrank", b"zremrangebyscore", b"zremrangebylex",
         b"zpopmin", b"zpopmax", b"zrangestore", b"zinterstore", b"zunionstore", b"zdiffstore",
@@ -57,16 +57,15 @@ cdef list EVENTS = [
         b"xadd", b"xtrim", b"xdel", b"xsetid", b"xgroup-create", b"xgroup-setid",
         b"xgroup-destroy", b"xgroup-createconsumer", b"xgroup-delconsumer")),
     (b"", 0),
-    *((name, CLASS_HASH) for name in (b"hexpire", b"hpersist", b"hexpired")),
 ]
 NO_EVENT = b""
 GROUP_STATE = b"group"          # not the name of an event
 cdef dict EVENT_NUMBERS = {name: number for number, (name, _) in enumerate(EVENTS)}
 EVENT_NUMBERS[NO_EVENT] = EVENT_NONE
 EVENT_NUMBERS[GROUP_STATE] = EVENT_GROUP_STATE
-cdef const char *names[<int>ALL_EVENTS_COUNT]
-cdef int classes[<int>ALL_EVENTS_COUNT]
-assert len(EVENTS) == ALL_EVENTS_COUNT
+cdef const char *names[<int>EVENT_COUNT]
+cdef int classes[<int>EVENT_COUNT]
+assert len(EVENTS) == EVENT_COUNT
 for _number in range(len(EVENTS)):
     names[_number] = PyBytes_AS_STRING(EVENTS[_number][0])
     classes[_number] = EVENTS[_number][1]

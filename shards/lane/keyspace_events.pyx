@@ -15,7 +15,7 @@ from shards.lane.effects cimport (
 )
 from shards.lane.events cimport (
     CLASS_EVICTED, CLASS_EXPIRED, CLASS_GENERIC, CLASS_HASH, CLASS_KEY_MISS, CLASS_LIST, CLASS_NEW,
-    CLASS_SET, CLASS_STREAM, CLASS_STRING, CLASS_ZSET, EVENT_COUNT,
+    CLASS_SET, CLASS_STREAM, CLASS_STRING, CLASS_ZSET,
 )
 
 cdef dict CLASSES = {
@@ -101,12 +101,7 @@ cdef class KeyspaceEvents:
             self.name_channel(b"__keyspace@", database, key.data, key.length)
             channels.publish(
                 TO_CHANNEL, self.channel.data, self.channel.used, name, strlen(name), True)
-        if self.by_event and channels.event_names and event >= EVENT_COUNT:     # not cached
-            name = event_name(event)
-            self.name_channel(b"__keyevent@", database, name, strlen(name))
-            channels.publish(
-                TO_CHANNEL, self.channel.data, self.channel.used, key.data, key.length, True)
-        elif self.by_event and channels.event_names:
+        if self.by_event and channels.event_names:
             audience = &self.audiences[<int>event]
             if unlikely(audience.version != channels.version or audience.database != database):
                 self.find_audience(audience, database, event)

@@ -64,6 +64,7 @@ cdef struct Dict:
     const DictRules *rules      # borrowed
     Block **first               # owned: the first segment, first_size pointers
     Block ***rest               # owned: the other segments; NULL when there are none
+    void *deadlines             # a hash's field TTLs, or NULL; managed by field_ttls.pyx
     uint64_t count              # of members
     uint64_t bytes              # allocated, this header included
     uint32_t buckets            # at least 1

@@ -415,8 +415,7 @@ cdef void *dict_find_node(const Dict *dict, uint64_t hash, const char *data,
 
 cdef Dict *dict_new(Pool *pool, const DictRules *rules, DictKind kind) noexcept nogil:
     cdef uint64_t before = pool.bytes
-    # The extra pointer (shards/types/field_ttls) fits into malloc's padding.
-    cdef Dict *dict = <Dict *>pool_zeroed(pool, sizeof(Dict) + sizeof(void *))
+    cdef Dict *dict = <Dict *>pool_zeroed(pool, sizeof(Dict))
     dict.rules = rules
     dict.kind = <uint8_t>kind
     dict.buckets = 1

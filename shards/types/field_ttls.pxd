@@ -12,17 +12,16 @@ from libc.stdint cimport int64_t, uint8_t, uint64_t
 
 from shards.memory.allocation cimport Pool
 from shards.types.dict cimport Dict, DictRules
-from shards.types.kinds cimport ENCODING_HT, EntryEncoding
+from shards.types.kinds cimport ENCODING_HT, ENCODING_LISTPACK_EX, EntryEncoding
 from shards.types.listpack cimport Listpack
 from shards.types.scoretree cimport Zset
 
 cdef extern from *:
     const int64_t DEADLINE_MAX "((1LL << 46) - 1)"      # Redis's limit; exact as a double
-    const EntryEncoding ENCODING_LISTPACK_EX "12"
 
 
 cdef inline Zset *dict_deadlines(const Dict *dict) noexcept nogil:
-    return (<Zset **>(dict + 1))[0]
+    return <Zset *>dict.deadlines
 
 
 cdef inline bint has_ttl_storage(EntryEncoding encoding, const void *value) noexcept nogil:

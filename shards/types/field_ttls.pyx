@@ -88,13 +88,13 @@ cdef void dict_set_deadline(Pool *pool, const DictRules *rules, Dict *dict, cons
     before_member(pool, dict, field, n)
     before_node(pool, dict, <const void *>(bucket + 1))
     if dict_deadlines(dict) == NULL:
-        (<Zset **>(dict + 1))[0] = zset_new(pool, rules)
+        dict.deadlines = zset_new(pool, rules)
     tree_set_deadline(pool, dict_deadlines(dict), field, n, deadline)
 
 
 cdef void dict_copy_deadlines(Pool *pool, const Dict *source, Dict *target) noexcept nogil:
     if dict_deadlines(source) != NULL:
-        (<Zset **>(target + 1))[0] = zset_copy(pool, dict_deadlines(source))
+        target.deadlines = zset_copy(pool, dict_deadlines(source))
 
 
 # Listpacks

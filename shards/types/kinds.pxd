@@ -40,6 +40,7 @@ cdef enum EntryEncoding:  # Redis's numbers; a string's are explained in shards/
     ENCODING_QUICKLIST = 9
     ENCODING_STREAM = 10
     ENCODING_LISTPACK = 11
+    ENCODING_LISTPACK_EX = 12   # a small hash with field TTLs
     ENCODING_BLOB = 15          # ours; shows as raw
 
 cdef struct TypeHooks:          # one for each type that is not a string, in shards/types/registry

@@ -5,7 +5,7 @@ from libc.string cimport memset
 
 from protocol.buffer cimport Buffer, buffer_append, buffer_free, buffer_reserve
 from protocol.native cimport CLOCK_MONOTONIC, clock_ns
-from shards.keyspace.field_index cimport field_index, schedule_visit
+from shards.keyspace.field_index cimport schedule_visit
 from shards.keyspace.hidden cimport is_hidden
 from shards.keyspace.keyspace cimport Keyspace
 from shards.keyspace.store cimport (
@@ -16,8 +16,7 @@ from shards.lane.effects cimport (
     EffectsState, effects_changed, effects_logs, log_argument, log_command, log_done,
     logical_database,
 )
-from shards.lane.events cimport EVENT_DEL, Event
-from shards.lane.field_events cimport EVENT_HEXPIRED
+from shards.lane.events cimport EVENT_DEL, EVENT_HEXPIRED
 from shards.types.field_ttls cimport count_due, earliest_field
 from shards.types.hash cimport Hash, hash_deadline, hash_delete
 from shards.types.scoretree cimport Zset, ZsetCursor, node_member, zcursor_node, zset_seek_first
@@ -64,7 +63,7 @@ cdef bint begin_deletion(Store *store, const Key *key, uint64_t count) noexcept:
 cdef Entry *end_deletion(Store *store, const Key *key, Entry *entry, const Hash *hash) noexcept:
     hash_store(store, key, entry, hash)
     cdef bint emptied = store_drop_if_empty(store, key, entry)
-    effects_changed(store, key, <Event><int>EVENT_HEXPIRED, 0)
+    effects_changed(store, key, EVENT_HEXPIRED, 0)
     if emptied:
         effects_changed(store, key, EVENT_DEL, 0)
     log_done(store)
@@ -118,9 +117,9 @@ cdef bint visit_next(Keyspace keyspace, int logical) except -1:
     cdef Database *database = store.databases[store.physical[logical]]
     cdef ZsetCursor cursor
     cdef size_t n = 0
-    if database == NULL or field_index(database)[0] == NULL:
+    if database == NULL or database.field_index == NULL:
         return False
-    zset_seek_first(<Zset *>field_index(database)[0], &cursor)
+    zset_seek_first(<Zset *>database.field_index, &cursor)
     if zcursor_node(&cursor).score >= store.now_ms:
         return False
     cdef const char *member = node_member(zcursor_node(&cursor), &n)
@@ -128,7 +127,7 @@ cdef bint visit_next(Keyspace keyspace, int logical) except -1:
     cdef Key key = keyspace.key(name, logical)
     cdef Entry *entry = store_find(store, &key)
     if must_spare(store, &key):
-        schedule_visit(&database.pool, field_index(database), entry, store.now_ms + RETRY_MS)
+        schedule_visit(&database.pool, &database.field_index, entry, store.now_ms + RETRY_MS)
     elif store_is_expired(store, entry):
         store_remove(store, &key, entry, REMOVED_EXPIRED)
     else:

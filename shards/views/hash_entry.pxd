@@ -1,7 +1,7 @@
 """Moving a Hash out of a key's entry, and back in after a change."""
 
 from shards.keyspace.entry cimport Entry, entry_encoding, entry_pointer, entry_set_pointer
-from shards.keyspace.field_index cimport field_index, reindex_fields
+from shards.keyspace.field_index cimport reindex_fields
 from shards.keyspace.store cimport Database, Key, Store, store_pool
 from shards.types.hash cimport Hash
 
@@ -24,4 +24,4 @@ cdef inline void hash_store(Store *store, const Key *key, Entry *entry,
     """Put a hash that was changed back into its entry."""
     entry_set_pointer(entry, hash.encoding, hash.value)
     cdef Database *database = store.databases[key.database]
-    reindex_fields(&database.pool, &store.zset_rules, field_index(database), entry)
+    reindex_fields(&database.pool, &store.zset_rules, &database.field_index, entry)

@@ -18,8 +18,9 @@ from shards.execution.undo.undo cimport deferred_for, is_tentative
 from shards.keyspace.keyspace cimport Keyspace, store_hash
 from shards.keyspace.store cimport LISTEN_CHANGED, Key, Store, store_random
 from shards.lane.effects cimport effects_attach, effects_detach
-from shards.lane.events cimport EVENT_EVICTED, EVENT_EXPIRED, EVENT_NEW, Event, event_signals
-from shards.lane.field_events cimport EVENT_HEXPIRED
+from shards.lane.events cimport (
+    EVENT_EVICTED, EVENT_EXPIRED, EVENT_HEXPIRED, EVENT_NEW, Event, event_signals,
+)
 from shards.memory.allocation cimport (
     Pool, malloc_usable_size, pool_alloc, pool_free, pool_resize, pool_zeroed,
 )
@@ -257,7 +258,7 @@ cdef void invalidate(TrackingTable *table, uint64_t hash, const char *key, size_
                      uint64_t client) noexcept nogil:
     cdef Segment *segment
     cdef TrackedKey **place
-    if event == <Event><int>EVENT_HEXPIRED:
+    if event == EVENT_HEXPIRED:
         client = 0              # NOLOOP does not apply: no client made this change
     if table.segments != NULL:
         segment = segment_of(table, hash)

@@ -9,7 +9,7 @@ from shards.keyspace.entry cimport (
     entry_blob, entry_bytes, entry_encoding, entry_expire_ms, entry_has_pointer, entry_integer,
     entry_lru, entry_pointer, entry_set_lru, entry_set_pointer, entry_type, entry_value,
 )
-from shards.keyspace.field_index cimport field_index, reindex_fields
+from shards.keyspace.field_index cimport reindex_fields
 from shards.keyspace.store cimport (
     FORM_RAW, FORM_TEXT, FREE_LATER_BYTES, FREE_LATER_EFFORT, LISTEN_BEFORE, Database, store_find,
     store_pool, store_set_blob, store_set_expire, store_set_integer, store_set_string,
@@ -199,7 +199,7 @@ cdef void restore_saved(SavedValues *values, const Key *key, Saved *saved) noexc
     if entry_type(entry) == TYPE_STREAM:
         restore_header(<Stream *>entry_pointer(entry), <const Stream *>(saved + 1))
     cdef Database *database = store.databases[key.database]
-    reindex_fields(&database.pool, &store.zset_rules, field_index(database), entry)
+    reindex_fields(&database.pool, &store.zset_rules, &database.field_index, entry)
     entry_set_lru(entry, entry_lru(saved.entry))
     free_saved(store, saved)
 
