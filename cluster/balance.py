@@ -55,10 +55,12 @@ def make_plan(
     order = list(reversed(range(len(owners))))
     if striped:
         order.sort(key=lambda slot: slot // STRIPE_SLOTS * GOLDEN_RATIO % 1)
+    # Without this, a shard just above its share would give away all its empty slots.
+    lightest = min((load for load in loads if load), default=0.0)
     for slot in order:
         source, load = owners[slot], loads[slot]
         empties = weights[source] == 0
-        if now[source] - load / 2 < wanted[source] and not empties:
+        if now[source] - (load or lightest) / 2 < wanted[source] and not empties:
             continue
         target = targets.get(source, source)
         if target == source or now[target] + load / 2 > wanted[target]:

@@ -16,6 +16,7 @@ from shardctl.client import Client, ProtocolError, Target
 from shardctl.cross_shard import SECTIONS, CrossShard
 from shardctl.figures import Status, parse_info, process_name, status_from
 from shardctl.key_slots import SLOTS
+from shardctl.nodes import ClusterStatus, visible_cluster
 from shardctl.options import EXIT_NO, print_json, server_command
 from shardctl.render import human, number
 from shardctl.replication import LAG_BYTES_HIGH, LAG_SECONDS_HIGH, address
@@ -26,7 +27,7 @@ MEMORY_SHARE_MAX: Final = 0.8
 SLOW_SECONDS: Final = 86400
 """What was slow longer ago is no news."""
 OUTSIDE_SHARDS: Final = frozenset(
-    {"acl", "client", "command", "config", "info", "latency", "slowlog"}
+    {"acl", "client", "command", "config", "info", "latency", "psync", "slowlog", "sync"}
 )
 """Commands of the router and of workers: no shard waits for them."""
 UNEVEN_FACTOR: Final = 2
@@ -54,6 +55,7 @@ class Facts:
     slow: list[Entry]
     is_public: bool  # clients without a password may use all commands
     now: float
+    cluster: ClusterStatus | None = None
 
     def count(self, name: str) -> int:
         """A field of INFO that is a whole number; 0 when it is not there."""
@@ -201,6 +203,28 @@ def replicas(facts: Facts) -> Iterator[Finding]:
         )
 
 
+def cluster_nodes(facts: Facts) -> Iterator[Finding]:
+    if facts.cluster is None:
+        return
+    if facts.cluster.state != "ok":
+        yield wrong(
+            f"{facts.cluster.summary}.",
+            "Commands fail with CLUSTERDOWN. Restart the failed nodes, and assign any free slots.",
+        )
+    for node in facts.cluster.nodes:
+        if node.health != "online":
+            found = wrong if node.slots else risk
+            yield found(
+                f"Cluster node {node.address} is not online ({node.health}).",
+                "Check the node and its bus port. If it is gone for good, use CLUSTER FORGET.",
+            )
+        elif node.open_slots:
+            yield risk(
+                f"Slot {node.open_slots[0]} is being migrated to or from this node.",
+                "If no resharding is running, finish it with 'redis-cli --cluster fix'.",
+            )
+
+
 def memory(facts: Facts) -> Iterator[Finding]:
     used, limit = facts.status.used_memory, facts.status.maxmemory
     there = facts.count("total_system_memory")
@@ -338,6 +362,7 @@ CHECKS: Final[tuple[Callable[[Facts], Iterator[Finding]], ...]] = (
     disk,
     primary_link,
     replicas,
+    cluster_nodes,
     memory,
     clients,
     access,
@@ -348,17 +373,19 @@ CHECKS: Final[tuple[Callable[[Facts], Iterator[Finding]], ...]] = (
 
 def examine(client: Client) -> tuple[Facts, list[Finding]]:
     """What is to be done about a server, the worst first. Raises ServerError, OSError."""
-    text, pairs = client.call("INFO", "everything"), client.call("CONFIG", "GET", "*")
-    if not isinstance(text, str) or not isinstance(pairs, list):
-        raise ProtocolError("unexpected reply to INFO or CONFIG GET")
+    text = str(client.call("INFO", "everything"))
+    status, pairs = status_from(text), client.call("CONFIG", "GET", "*")
+    if not isinstance(pairs, list):
+        raise ProtocolError("unexpected reply to CONFIG GET")
     settings = dict(zip(pairs[::2], pairs[1::2], strict=True))
     facts = Facts(
-        status_from(text),
+        status,
         parse_info(text),
         settings,
         entries(client, -1),
         _is_public(client.call("ACL", "GETUSER", "default")),
         time.time(),
+        visible_cluster(client),
     )
     found = [finding for check in CHECKS for finding in check(facts)]
     return facts, sorted(found, key=lambda finding: not finding.is_wrong)

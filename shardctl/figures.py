@@ -89,6 +89,8 @@ def _number(text: str) -> Any:
 def status_from(text: str, now: float | None = None) -> Status:
     """The status in the text of INFO everything. Raises ProtocolError for another server's."""
     info = parse_info(text)
+    if info.get("redis_mode") == "sentinel":
+        raise ProtocolError("this is a sentinel; SENTINEL MASTERS lists the servers it monitors")
     if "shardis_version" not in info:
         raise ProtocolError("the server is not shardis")
     try:

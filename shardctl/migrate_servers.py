@@ -93,7 +93,8 @@ def _blaming(source: Target) -> Iterator[None]:
     try:
         yield
     except (OSError, ProtocolError, ServerError) as error:
-        raise MigrationError(f"Source {source}: {error}") from None
+        hint = " Set SHARDCTL_FROM_PASSWORD." if str(error).startswith("NOAUTH") else ""
+        raise MigrationError(f"Source {source}: {error}{hint}") from None
 
 
 def parse_version(text: str) -> tuple[int, ...]:

@@ -114,11 +114,13 @@ class Mover:
 
     def run(self, moves: Sequence[tuple[list[int], int, int]], *, quiet: bool) -> list[Job]:
         """Carry out (slots, source, target) in order, and return the finished jobs."""
-        previous = signal.signal(signal.SIGINT, self._interrupt)
+        signals = signal.SIGINT, signal.SIGTERM
+        previous = {number: signal.signal(number, self._interrupt) for number in signals}
         try:
             return show_progress(self._steps(moves), quiet=quiet)
         finally:
-            signal.signal(signal.SIGINT, previous)
+            for number, handler in previous.items():
+                signal.signal(number, handler)
 
     def _interrupt(self, *_: object) -> None:
         if self._stopping:

@@ -62,6 +62,8 @@ class ClusterStatus:
             primary = next((one.address for one in self.nodes if one.id == node.primary), "?")
             return f"replicates {primary}"
         count = sum(one.primary == node.id and one.health == "online" for one in self.nodes)
+        if not (count or node.slots or node.open_slots):
+            return "no slots"
         text = f"{count or 'no'} {'replicas' if count > 1 else 'replica'} online"
         if node.open_slots:
             text += f", open slots: {len(node.open_slots)}"

@@ -110,8 +110,8 @@ def take_cluster_plan(
     with ThreadPoolExecutor(NODES_AT_ONCE) as pool:
         by_node = list(pool.map(measure, primaries.clients))
     owners = primaries.owners
-    loads = [by_node[owner][slot] + EMPTY_SLOT_LOAD for slot, owner in enumerate(owners)]
-    plan = make_plan(owners, loads, shares)
+    loads = [by_node[owner][slot] for slot, owner in enumerate(owners)]
+    plan = make_plan(owners, loads if any(loads) else [EMPTY_SLOT_LOAD] * SLOTS, shares)
     drains = any(shares[source] == 0 for _, source, _ in plan.moves)
     if not drains and plan.skew(plan.before) <= 1 + threshold / 100:
         plan.moves.clear()

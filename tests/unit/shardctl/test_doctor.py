@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from shardctl.doctor import CHECKS, Facts, Finding, _is_public
+from shardctl.client import ProtocolError
+from shardctl.doctor import CHECKS, Facts, Finding, _is_public, cluster_nodes
 from shardctl.figures import parse_info, status_from
+from shardctl.nodes import parse_cluster
 from shardctl.slowlog import Entry
 from tests.unit.shardctl.test_figures import info
 
@@ -133,3 +135,19 @@ def test_a_shard_with_most_of_the_data_is_named() -> None:
     lines = (f"shard{index}:{shard},used_memory={size}" for index, size in enumerate(sizes))
     (found,) = findings(figures=" ".join(("shards:3", *lines)))
     assert found.what.startswith("Shard 0 holds 3.0 times")
+
+
+def test_a_cluster_that_is_down_is_an_error() -> None:
+    cluster = parse_cluster(
+        "cluster_state:fail\r\n",
+        "a 127.0.0.1:1@2 myself,master - 0 0 1 connected 0-99 [5->-b]\n"
+        "b 127.0.0.1:3@4 master,fail - 0 0 2 disconnected 100-16383\n",
+    )
+    down, slot, node = cluster_nodes(Facts(status_from(info()), {}, {}, [], False, NOW, cluster))
+    assert (down.is_wrong, slot.is_wrong, node.is_wrong) == (True, False, True)
+    assert "127.0.0.1:3" in node.what
+
+
+def test_a_sentinel_is_recognised() -> None:
+    with pytest.raises(ProtocolError, match="this is a sentinel"):
+        status_from("redis_mode:sentinel\r\n")

@@ -87,3 +87,11 @@ def test_ops_are_operations(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(rebalance, "take_loads", lambda client, by: [1.0] * SLOTS)
     done = CliRunner().invoke(rebalance.rebalance, ["--by", "ops"])
     assert done.output.startswith("Already balanced by operations"), done.output
+
+
+def test_empty_slots_stay_once_the_keys_are_balanced() -> None:
+    owners = [slot * 3 // 16384 for slot in range(16384)]
+    keys = [float(slot % 27 == 0) for slot in range(16384)]
+    plan = make_plan(owners, keys, [1, 0.8, 1])
+    assert plan.skew(plan.after) < 1.01
+    assert sum(len(slots) for slots, _, _ in plan.moves) < 1000
