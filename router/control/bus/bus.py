@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import math
 import socket
+import time
 from collections.abc import Iterable, Mapping
 from typing import Any, Final, cast
 
@@ -66,6 +68,7 @@ class Bus:
         self._port = 0
         self._tls = TlsContexts()
         self._node_id = ""
+        self._wakes_at = 0.0
         self._tasks: list[asyncio.Task[None]] = []
         role.data.to_bus = self.publish
 
@@ -150,6 +153,12 @@ class Bus:
                 self._tls = TlsContexts.load(self._config.values)
         self._notify(Configure(op="configure", values=self._values(), reload_tls=reload_tls))
 
+    def sleep(self, seconds: float) -> None:
+        """DEBUG SLEEP: go silent at once, as Redis does."""
+        if 0 < seconds < math.inf:
+            self._wakes_at = time.monotonic() + seconds
+            self._notify(self._report_message())
+
     def reset_stats(self) -> None:
         self._notify(ResetStats(op="reset-stats"))
 
@@ -192,7 +201,7 @@ class Bus:
     def _server_status(self) -> ServerStatus:
         shards = (shard for shard in self._supervisor.shards if shard.joined)
         serves = all(shard.ready and not shard.is_stuck for shard in shards)
-        return self._role.status(shards_are_up=serves)
+        return self._role.status(shards_are_up=serves and time.monotonic() >= self._wakes_at)
 
     def _report_message(self) -> Report:
         return Report(op="report", status=list(self._server_status()))

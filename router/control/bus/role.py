@@ -29,7 +29,6 @@ class NodeRole:
         self._serves = False
         self._offset = 0
         self._contact_at: float | None = None  # with the primary whose data we hold
-        self._deletions: set[asyncio.Task[None]] = set()
         self._pause_until = 0
         self._draining: asyncio.Task[int] | None = None
 
@@ -92,10 +91,7 @@ class NodeRole:
         if assignment.flush:
             await self.data.flush()
         elif assignment.lost_slots:
-            # In the background, because the lease is not renewed during an assignment.
-            deletion = asyncio.create_task(self.data.delete_slots(assignment.lost_slots))
-            self._deletions.add(deletion)
-            deletion.add_done_callback(self._deletions.discard)
+            await self.data.delete_slots(assignment.lost_slots)
 
     async def _role_in_force(self) -> None:
         if self.is_loaded:  # otherwise the startup sequence waits for it

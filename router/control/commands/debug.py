@@ -67,6 +67,8 @@ async def debug(admin: Admin, caller: Caller, args: list[bytes], reply: Reply) -
     elif subcommand == b"SLEEP":
         with contextlib.suppress(ValueError):
             admin.replication.replicator.tell(orders.Sleep(float(args[2])))
+            if admin.bus is not None:
+                admin.bus.sleep(float(args[2]))
     elif subcommand == b"AOF-FLUSH-SLEEP":
         number = LEADING_INTEGER.match(args[2])
         pause_us = max(int(number[1]), 0) if number is not None else 0
