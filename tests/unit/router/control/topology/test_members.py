@@ -10,7 +10,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from cluster.nodes import NodesFile
+from cluster.locked_file import LockedFile
 from router.config import Config
 from router.control.topology.members import Members
 from tests.support.servers import free_ports
@@ -47,7 +47,7 @@ def test_a_node_that_the_file_cannot_name_has_no_port(
         members.open(config, plan.slots)
         before = list(members.nodes)
         with monkeypatch.context() as full:
-            full.setattr(NodesFile, "_replace", fail)
+            full.setattr(LockedFile, "replace", fail)
             with pytest.raises(OSError, match="No space"):
                 members.add(config, plan)
         assert members.nodes == before
@@ -73,7 +73,7 @@ def test_a_node_that_has_gone_is_no_member_though_the_disk_is_full(
         _, (last, *_) = members.nodes
         members.let_go(plan, 0)
         plan.slots = [(0, 16383, 0)]
-        monkeypatch.setattr(NodesFile, "_replace", fail)
+        monkeypatch.setattr(LockedFile, "replace", fail)
         members.remove(plan)
         assert [id for id, *_ in members.nodes] == [last]
         assert not plan.shard_listeners
