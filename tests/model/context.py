@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 from random import Random
+from types import SimpleNamespace
 
 from protocol.commands import Command, CommandTable
 from protocol.errors import WRONG_TYPE, CommandError
@@ -245,6 +246,7 @@ class Context:
     slept_seconds: float = 0.0
     cluster: bool = False  # the caller is at the shard's own port
     logs: bool = True  # somebody listens to propagate()
+    effects = SimpleNamespace(replicates=False)
 
     @property
     def now_ms(self) -> int:

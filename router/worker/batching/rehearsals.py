@@ -307,7 +307,7 @@ class Attempt:
         (answer,) = await self._transaction.hop(self._home, (self._transaction.flags, [args]))
         if not answer.startswith(b"*"):
             raise CommandError(LOADING)
-        status, *outcome = elements(answer) or ()
+        status, *outcome = elements(answer) or []
         return integer(status), outcome
 
     async def _commit(self, members: list[Member], outcome: list[bytes]) -> bytes:

@@ -24,7 +24,7 @@ cdef class Writes:
     cdef Buffer headers                 # a CommandHeader per write
     cdef Buffer raw                     # the writes in RESP
     cdef uint16_t home_slot             # routes messages to this shard
-    cdef uint32_t announced             # EventClass bits to publish; 0: the writes publish their own
+    cdef uint32_t announced             # EventClass bits to publish; 0: writes publish their own
     cdef set awaited                    # keys that clients are blocked on
     cdef bint wakes                     # one of them has changed
     cdef uint64_t hits                  # the store's counters before the running command

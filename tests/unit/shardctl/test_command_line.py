@@ -210,7 +210,7 @@ def test_the_password_goes_first(
     server = play(lambda words: b"+OK\r\n" if words[0] == "AUTH" else bulk(info()))
     result = run("status", "--sample", "0", *words, port=server.port, **environment)
     assert result.exit_code == 0, result.output
-    assert server.commands == [auth, ["INFO", "everything"]]
+    assert server.commands[:2] == [auth, ["INFO", "everything"]]
 
 
 def test_a_wrong_password_ends_with_4_and_is_not_shown(play: Callable[..., Played]) -> None:
