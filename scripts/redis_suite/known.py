@@ -11,7 +11,7 @@ SKIPPED_TAGS = {
     "large-memory": "Needs several gigabytes of memory",
 }
 SKIPPED_UNITS = {
-    r"^unit/cluster/": "Needs a cluster of separate servers",
+    r"^unit/cluster/": "Run separately by `scripts.redis_suite.cluster`",
     r"^unit/tls": "Needs the suite's TLS mode",
 }
 # Matched against the body of a test.
