@@ -198,6 +198,11 @@ class Admin:
         asked = self._ask(children, {"op": "stats"})
         return await self.replicator_ledgers.stats.complete(children, asked)
 
+    async def replica_output(self) -> dict[int, int]:
+        """The bytes that wait in the replicator's backlog, by the replica's client ID."""
+        status = await self.replication.status(drain=False)
+        return {replica.client: replica.pending_bytes for replica in status.replicas}
+
     async def ask_client_holders(self, request: Message, node: int | None = None) -> list[Any]:
         """The answers of every process that may hold connections; without those that have none.
 

@@ -12,7 +12,7 @@ SHARED: Final = {
     *("ACL", "AUTH", "CLIENT", "COMMAND", "HELLO", "INFO", "PING", "ROLE", "SHUTDOWN"),
     *("SUBSCRIBE", "UNSUBSCRIBE", "PSUBSCRIBE", "PUNSUBSCRIBE"),
 }
-EXCLUDED: Final = {"CLIENT|NO-TOUCH"}
+EXCLUDED: Final = {"CLIENT|CAPA", "CLIENT|NO-TOUCH"}
 
 
 def sentinel_table() -> CommandTable:

@@ -143,5 +143,8 @@ class Service(Barriers):
         answer = self.clients.answer(request)
         return [await answer if inspect.isawaitable(answer) else answer]
 
+    async def replica_output(self) -> dict[int, int]:
+        return {}
+
     async def broadcast(self, request: dict[str, Any]) -> None:
         await self.ask_client_holders(request)

@@ -61,10 +61,9 @@ async def client_list(admin: Admin, caller: Caller, args: list[bytes], reply: Re
         {"op": "clients", "kind": kind, "ids": ids}, caller.get("node")
     )
     lines: dict[int, bytes] = {number: line for answer in answers for number, line in answer}
-    for replica in (await admin.replication.status(drain=False)).replicas:
-        if replica.client in lines:  # its output waits in the replicator's backlog
-            pending = b" omem=%d" % replica.pending_bytes
-            lines[replica.client] = re.sub(rb" omem=\d+", pending, lines[replica.client])
+    for client, pending in (await admin.replica_output()).items():
+        if client in lines:
+            lines[client] = re.sub(rb" omem=\d+", b" omem=%d" % pending, lines[client])
     order = sorted(lines) if ids is None else [number for number in ids if number in lines]
     reply.verbatim(b"".join(lines[number] + b"\n" for number in order), b"txt")
 
