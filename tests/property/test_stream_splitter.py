@@ -5,7 +5,6 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Iterable
 from dataclasses import replace
-from functools import cache
 from pathlib import Path
 from random import Random
 
@@ -65,7 +64,7 @@ class Primary:
         return b"".join(pieces)
 
 
-@cache
+@pytest.fixture
 def sample() -> Primary:
     return Primary(cross_shard_writes(Random(1), 300))
 
@@ -184,10 +183,10 @@ def test_the_stream_ends_right_before_a_bad_command(bad: bytes, message: str) ->
     assert accepted([good + bad + good]) == (good, message)
 
 
-def test_a_damaged_stream_ends_at_the_same_place_however_it_arrives() -> None:
+def test_a_damaged_stream_ends_at_the_same_place_however_it_arrives(sample: Primary) -> None:
     chance = Random(2)
     for _ in range(scaled(80, 5000)):
-        stream = damaged(sample().stream[:4000], chance)
+        stream = damaged(sample.stream[:4000], chance)
         raw, error = accepted([stream])
         assert stream.startswith(raw)
         assert accepted(pieces_of(stream, chance)) == (raw, error)
@@ -214,8 +213,8 @@ def test_an_rdb_file_is_staged_in_the_shards_that_own_its_keys(family: machine.F
     assert contents(*(shard.context for shard in shards)) == contents(primary.shard.context)
 
 
-def test_validation_accepts_exactly_the_damaged_files_that_load() -> None:
-    chance, whole, refused = Random(3), sample().rdb(), 0
+def test_validation_accepts_exactly_the_damaged_files_that_load(sample: Primary) -> None:
+    chance, whole, refused = Random(3), sample.rdb(), 0
     for _ in range(scaled(300, 20_000)):
         data, checked = damaged(whole, chance), chance.random() < 0.2
         loader = RdbLoader(Keyspace(), data, preamble=True, replace=True, checked=checked)
