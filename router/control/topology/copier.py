@@ -32,6 +32,9 @@ REST_SECONDS_MAX: Final = 0.2
 """Between two looks whether a job that copies slowly is cancelled."""
 LOCKED_SECONDS: Final = 0.001
 """Before it is asked again for keys that are locked."""
+LOCKED_POLLS_MAX: Final = 20
+LOCKED_BYTES_MAX: Final = 4 << 20
+"""A hot key may never be unlocked. Up to this size, it is then copied while its slot is held."""
 EMPTIED: Final = "a database was flushed or swapped"
 
 
@@ -52,7 +55,7 @@ class Copier:
         left = 0
         kept: asyncio.Task[bool] | None = None
         places = cycle(range(PLACES))
-        commands = -1
+        commands, locked_polls = -1, 0
         try:
             while job.state == "moving":
                 await self._pace(job)  # not after the last keys: what is left would grow meanwhile
@@ -72,6 +75,9 @@ class Copier:
                 ):
                     break
                 if found["listed"] and not found["bytes"]:  # what is left is locked
+                    locked_polls += 1
+                    if locked_polls >= LOCKED_POLLS_MAX and left <= LOCKED_BYTES_MAX:
+                        break
                     await asyncio.sleep(LOCKED_SECONDS)
                 elif (
                     rests
