@@ -1,6 +1,7 @@
 """Copying a slot whose keys are locked every time the router looks."""
 
 import asyncio
+from types import SimpleNamespace
 
 import pytest
 
@@ -27,5 +28,6 @@ def test_only_a_large_key_is_waited_for(monkeypatch, size, polls):
 
     monkeypatch.setattr(copier, "ask", ask)
     job = Job(1, [0], 1, 1, "moving")
-    assert asyncio.run(copier.Copier(None).copy(job, None, None, 3600)) == size
+    holds = SimpleNamespace(held=None)
+    assert asyncio.run(copier.Copier(holds).copy(job, None, None, 3600)) == size
     assert len(asked) == polls
