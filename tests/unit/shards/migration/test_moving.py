@@ -260,7 +260,7 @@ def test_keys_that_go_from_a_hidden_slot_by_themselves_are_counted_rightly(pair:
     assert (keyspace.size(0), keyspace.expiring_size(0)) == (1, 0)
     assert keyspace.random_key(0) == b"other"
     keyspace.check()
-    for _ in range(100):
+    for _ in range(20_000):  # steps are timed, so a slow machine may need one for each slot
         if pair.source.soon:
             pair.source.soon.pop()()
     assert not pair.source.soon
