@@ -55,6 +55,7 @@ class SyncStats:
     partial_err: int = 0
     input_bytes: int = 0
     output_bytes: int = 0
+    direct_bytes: int = 0  # of the output, what no worker has relayed and counted
     limit_disconnections: int = 0
 
 

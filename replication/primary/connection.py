@@ -1,9 +1,11 @@
-"""One replica, as the replicator sees it through a worker's relay."""
+"""One replica, as the replicator sees it: on its own socket, or through a worker's relay."""
 
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
+import socket
 import time
 from typing import Final, Protocol, cast
 
@@ -11,7 +13,7 @@ from protocol.errors import ProtocolError
 from protocol.numbers import parse_int64
 from protocol.resp import Scanner
 from replication.history import History
-from replication.primary.request import SyncRequest
+from replication.primary.request import SyncRequest, enable_nagle
 from replication.status import ReplicaState, ReplicaStatus, SyncStats
 
 CHUNK_BYTES: Final = 256 * 1024
@@ -33,14 +35,21 @@ class Owner(Protocol):
 
 
 class Replica(asyncio.Protocol):
-    """A cursor into the backlog, and what the replica has acknowledged."""
+    """A cursor into the backlog, and what the replica has acknowledged.
 
-    request: SyncRequest
+    `unread` is input that came with the request. `worker` is the connection to the worker that has
+    passed the replica's socket; None if it relays.
+    """
+
     _transport: asyncio.Transport
 
-    def __init__(self, owner: Owner) -> None:
+    def __init__(
+        self, owner: Owner, request: SyncRequest, unread: bytes, worker: socket.socket | None
+    ) -> None:
         self._owner = owner
-        self._header: bytes | None = b""  # None once it is complete
+        self.request = request
+        self._unread = unread
+        self._worker = worker
         self._scanner = Scanner(bulk_bytes_max=COMMAND_BYTES_MAX)
         self.state: ReplicaState = "wait_bgsave"
         self.closed = False
@@ -92,6 +101,8 @@ class Replica(asyncio.Protocol):
     def send(self, data: bytes) -> None:
         if not self._transport.is_closing():
             self._owner.stats.output_bytes += len(data)
+            if self._worker is not None:
+                self._owner.stats.direct_bytes += len(data)
             self._transport.write(data)
 
     def feed(self, data: bytes) -> None:
@@ -119,22 +130,39 @@ class Replica(asyncio.Protocol):
             self.send(data)
 
     def finish(self) -> None:
-        """Have the worker close the connection once all output is sent."""
+        """Close the connection once all output is sent."""
         self.full_since = time.monotonic()  # so that repl-timeout applies
-        if not self._transport.is_closing():
+        if self._worker is not None:
+            self._transport.close()
+        elif not self._transport.is_closing():
             self._transport.write_eof()
 
     def drop(self) -> None:
         if not self.closed:
             self.closed, self.streams, self.cursor = True, False, None
             self._transport.abort()
+            if self._worker is not None:
+                asyncio.get_running_loop().remove_reader(self._worker.fileno())
+                self._worker.close()
             self._owner.detach(self)
+
+    def report_activity(self, since: float) -> None:
+        """Reset `idle` in CLIENT LIST if there was input that the worker has not seen."""
+        if self._worker is not None and self.acked_at > since:
+            with contextlib.suppress(OSError):
+                self._worker.send(b"!")
 
     # asyncio.Protocol
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)
         self._transport.set_write_buffer_limits(CHUNK_BYTES)
+        if self._worker is not None:
+            asyncio.get_running_loop().add_reader(self._worker.fileno(), self.drop)
+            if self.request.nagle:  # the event loop has just turned it off
+                enable_nagle(transport.get_extra_info("socket").fileno())
+        self._owner.attach(self)
+        self.data_received(self._unread)
 
     def connection_lost(self, exc: Exception | None) -> None:
         self.drop()
@@ -148,12 +176,6 @@ class Replica(asyncio.Protocol):
         self._owner.has_room()
 
     def data_received(self, data: bytes) -> None:
-        if self._header is not None:
-            self._header, complete, data = (self._header + data).partition(b"\n")
-            if not complete:
-                return
-            self.request, self._header = SyncRequest.decode(self._header), None
-            self._owner.attach(self)
         self.acked_at = time.monotonic()  # a replica that is loading sends only newlines
         try:
             for args in self._scanner.feed(data):

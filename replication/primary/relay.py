@@ -1,7 +1,8 @@
-"""The worker's part: it keeps a replica's connection and relays bytes to and from the replicator.
+"""The worker's part: it hands a replica to the replicator, and keeps its session.
 
-TLS, ACLs and CLIENT KILL therefore work as for any client. The relay holds at most a window of
-output; the rest stays in the backlog, where the replicator enforces the output limit.
+ACLs, CLIENT LIST and CLIENT KILL therefore work as for any client. A plain socket is passed to the
+replicator. A TLS connection cannot be, so its bytes are relayed. The relay holds at most a window
+of output; the rest stays in the backlog, where the replicator enforces the output limit.
 
 The replicator shuts down its sending side to have the remaining output delivered, and closes the
 socket to drop the replica at once.
@@ -10,14 +11,14 @@ socket to drop the replica at once.
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import re
 import select
 import socket
 from typing import Final, cast
 
 from protocol.words import text_of
-from replication.primary.request import SyncRequest
+from replication.primary.request import SyncRequest, enable_nagle
+from replication.stream.endpoint import read_wakeups
 from sessions.commands.replication import Handshake
 from sessions.core.session import Session
 from sessions.host.barriers import Barriers
@@ -39,16 +40,28 @@ async def relay_replica(host: Barriers, session: Session, args: list[bytes], pat
     handshake = session.handshake = session.handshake or Handshake()
     if handshake.only_functions and not handshake.eof:
         return NEEDS_EOF
+    if session.has_left:
+        return b""
+    request = _request_of(session, handshake, args)
+    passes = session.driver is host.reactor and not session.output_bytes + session.input_bytes
+    end = socket.socket(socket.AF_UNIX)
     try:
-        _, relay = await host.loop.create_unix_connection(lambda: Relay(host, session), path)
+        end.setblocking(False)
+        end.connect(path)
+        socket.send_fds(end, [request.encode()], [session.descriptor] if passes else [])
     except OSError:
+        end.close()
         return UNAVAILABLE
+    session.become_link()
+    if passes:
+        await Lease(host, session, end).run()
+        return b""
+    if request.nagle:
+        enable_nagle(session.descriptor)
+    _, relay = await host.loop.create_unix_connection(lambda: Relay(host, session), sock=end)
     try:
         if not session.has_left:
-            session.become_link()
-            if session.settings["repl-disable-tcp-nodelay"]:
-                _enable_nagle(session)
-            await relay.run(_request_of(session, handshake, args))
+            await relay.run()
     finally:
         relay.close()
     return b""
@@ -61,15 +74,42 @@ def _request_of(session: Session, handshake: Handshake, args: list[bytes]) -> Sy
     if len(args) > 1:
         replid, offset = UNSAFE.sub("_", text_of(args[1][:TEXT_LENGTH_MAX])), int(args[2])
     description = session.description()[:TEXT_LENGTH_MAX]
-    return SyncRequest(session.id, description, handshake, replid, offset)
+    nagle = bool(session.settings["repl-disable-tcp-nodelay"])
+    return SyncRequest(session.id, description, handshake, replid, offset, nagle)
 
 
-def _enable_nagle(session: Session) -> None:
-    with (
-        contextlib.suppress(OSError),
-        socket.fromfd(session.descriptor, socket.AF_INET, socket.SOCK_STREAM) as copy,
-    ):
-        copy.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 0)
+class Lease:
+    """The `Session.reader` while the replicator uses the socket. Closing `end` revokes it."""
+
+    def __init__(self, host: Barriers, session: Session, end: socket.socket) -> None:
+        self._host = host
+        self._session = session
+        self._end = end
+        self._ended = asyncio.Event()
+
+    async def run(self) -> None:
+        self._host.reactor.lend(self._session)
+        self._session.reader = self
+        self._host.loop.add_reader(self._end.fileno(), self._readable)
+        try:
+            await self._ended.wait()
+        finally:
+            self._host.loop.remove_reader(self._end.fileno())
+            self._end.close()
+            self._session.reader = None
+            self._session.abort()
+
+    def wake(self) -> None:
+        """The worker no longer reads from the socket."""
+
+    def leave(self) -> None:
+        self._ended.set()
+
+    def _readable(self) -> None:
+        if read_wakeups(self._end):
+            self._session.touch()
+        else:
+            self.leave()
 
 
 class Relay(asyncio.Protocol):
@@ -85,9 +125,7 @@ class Relay(asyncio.Protocol):
         self._is_complete = False
         self._hangup = select.poll()
 
-    async def run(self, request: SyncRequest) -> None:
-        if not self._transport.is_closing():
-            self._transport.write(request.encode())
+    async def run(self) -> None:
         self._session.reader = self
         self.wake()
         await self._ended.wait()

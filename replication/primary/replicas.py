@@ -25,7 +25,7 @@ _log = logging.getLogger("shardis")
 class Replicas:
     """`settle` brings the offset up to the dataset while writes are stopped.
 
-    `on_change` is called when a replica comes, goes or acknowledges something.
+    `on_change` is called when a replica comes or goes, and `on_ack` when it acknowledges.
     """
 
     def __init__(
@@ -35,12 +35,14 @@ class Replicas:
         settings: dict[str, Any],
         settle: Callable[[], Awaitable[None]],
         on_change: Callable[[], None],
+        on_ack: Callable[[], None],
     ) -> None:
         self.history = history
         self._stream = stream
         self._settings = settings
         self._settle = settle
         self._on_change = on_change
+        self._on_ack = on_ack
         self.stats = SyncStats()
         self.is_chained = False  # the history comes from our own primary
         self.all: tuple[Replica, ...] = ()
@@ -104,7 +106,7 @@ class Replicas:
         self._on_change()
 
     def acknowledged(self) -> None:
-        self._on_change()
+        self._on_ack()
 
     def has_room(self) -> None:
         for sync in self._syncs:
@@ -250,6 +252,7 @@ class Replicas:
         """Keep waiting replicas alive, and drop those that are silent or too far behind."""
         deadline = time.monotonic() - self._settings["repl-timeout"]
         for replica in self.all:
+            replica.report_activity(time.monotonic() - 1)
             self._enforce_limit(replica)
         for replica in self.all:
             if replica.state == "online":

@@ -2,20 +2,30 @@
 
 from __future__ import annotations
 
+import contextlib
 import json
+import socket
 from dataclasses import asdict, dataclass
 
 from sessions.commands.replication import Handshake
 
 
 def sync_path(directory: str, epoch: int) -> str:
-    """The socket to which workers relay their replicas."""
+    """The socket to which workers hand their replicas."""
     return f"{directory}/sync.{epoch}"
 
 
 def waits_path(directory: str, epoch: int) -> str:
     """The socket for WAIT and WAITAOF."""
     return f"{directory}/waits.{epoch}"
+
+
+def enable_nagle(descriptor: int) -> None:
+    with (
+        contextlib.suppress(OSError),
+        socket.fromfd(descriptor, socket.AF_INET, socket.SOCK_STREAM) as copy,
+    ):
+        copy.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 0)
 
 
 @dataclass(frozen=True, slots=True)
@@ -25,6 +35,7 @@ class SyncRequest:
     handshake: Handshake
     replid: str | None  # None: it sent SYNC, and will never acknowledge anything
     offset: int  # as in PSYNC: that of the first byte it wants, counted from 1
+    nagle: bool = False  # repl-disable-tcp-nodelay
 
     def encode(self) -> bytes:
         return json.dumps(asdict(self)).encode() + b"\n"

@@ -6,11 +6,12 @@ an offset that covers them. It may cover other clients' writes too.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from dataclasses import dataclass
+from functools import partial
 
-from actors.ipc.control import ControlLink, Message
 from replication.primary.replicas import Replicas
+from sessions.host.acks import ENDED, MESSAGE, WaitLink
 
 
 @dataclass(slots=True)
@@ -21,32 +22,30 @@ class _Wait:
     count: int = 0
 
 
+Key = tuple[WaitLink, int]
+
+
 class Waits:
-    """`drain` returns the offset of the last write; `request_acks` sends GETACK."""
+    """`after_drain` calls back once the rings are drained; `request_acks` sends GETACK."""
 
     def __init__(
         self,
         replicas: Replicas,
-        drain: Callable[[], Awaitable[int]],
+        after_drain: Callable[[Callable[[], None]], None],
         request_acks: Callable[[], None],
     ) -> None:
         self._replicas = replicas
-        self._drain = drain
+        self._after_drain = after_drain
         self._request_acks = request_acks
-        self.pending: dict[tuple[ControlLink, int], _Wait] = {}  # one for each blocked client
-
-    def accept(self) -> ControlLink:
-        """The protocol for a new connection from a process with clients."""
-        link: ControlLink = ControlLink(
-            lambda message: self._handle(link, message), lambda: self._forget(link)
-        )
-        return link
+        self.write_offset = replicas.history.offset  # after the last write, not PING or GETACK
+        self.pending: dict[Key, _Wait] = {}  # one for each blocked client
 
     def count(self, offset: int, *, fsynced: bool) -> int:
         """How many replicas have everything up to this offset."""
-        return sum(
-            (one.fsynced if fsynced else one.acked) >= offset for one in self._replicas.online
-        )
+        count = 0
+        for one in self._replicas.all:
+            count += one.state == "online" and (one.fsynced if fsynced else one.acked) >= offset
+        return count
 
     def recount(self) -> None:
         """Report the counts that have changed. O(waits * replicas)"""
@@ -55,36 +54,53 @@ class Waits:
 
     def fail_all(self) -> None:
         """The history has ended, so its offsets mean nothing any more."""
-        for link, id in self.pending:
-            link.notify({"op": "acks", "id": id, "count": None})
+        for (link, id), wait in self.pending.items():
+            link.send(id, ENDED, wait.fsynced)
         self.pending.clear()
 
-    def _handle(self, link: ControlLink, message: Message) -> Awaitable[None] | None:
-        key = link, message["id"]
-        if message["op"] == "end-wait":
-            self.pending.pop(key, None)
-            return None
-        self.pending[key] = _Wait(message["wanted"], message["fsynced"])
-        if self._replicas.is_chained:  # it crossed a demotion
+    def handle(self, link: WaitLink, messages: bytes) -> None:
+        """Requests that arrive together share one drain and one GETACK."""
+        keys = []
+        for id, wanted, fsynced in MESSAGE.iter_unpack(messages):
+            if wanted == ENDED:
+                self.pending.pop((link, id), None)
+            else:
+                self.pending[link, id] = _Wait(wanted, fsynced)
+                keys.append((link, id))
+        if self._replicas.is_chained:  # they crossed a demotion
             self.fail_all()
-        return self._begin(key)
+        elif keys:
+            self._after_drain(partial(self._begin, keys))
 
-    async def _begin(self, key: tuple[ControlLink, int]) -> None:
-        offset = await self._drain()
-        if (wait := self.pending.get(key)) is not None:
-            wait.offset = offset
-            self._report(key, wait)
-            if key in self.pending:
-                self._request_acks()
+    def forget(self, link: WaitLink) -> None:
+        self.pending = {key: wait for key, wait in self.pending.items() if key[0] is not link}
 
-    def _report(self, key: tuple[ControlLink, int], wait: _Wait) -> None:
+    def _begin(self, keys: list[Key]) -> None:
+        for key in keys:
+            if (wait := self.pending.get(key)) is not None:
+                wait.offset = self.write_offset
+                self._report(key, wait)
+                if key in self.pending:
+                    self._request_acks()
+
+    def _report(self, key: Key, wait: _Wait) -> None:
         count = 0 if wait.offset is None else self.count(wait.offset, fsynced=wait.fsynced)
         if count != wait.count:
             wait.count = count
             link, id = key
-            link.notify({"op": "acks", "id": id, "count": count})
+            link.send(id, count, wait.fsynced)
             if count >= wait.wanted:
                 del self.pending[key]
 
-    def _forget(self, link: ControlLink) -> None:
-        self.pending = {key: wait for key, wait in self.pending.items() if key[0] is not link}
+
+class ClientsLink(WaitLink):
+    """The connection from one process that has clients."""
+
+    def __init__(self, waits: Waits) -> None:
+        self._waits = waits
+
+    def received(self, messages: bytes) -> None:
+        self._waits.handle(self, messages)
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        self._waits.forget(self)

@@ -11,7 +11,6 @@ import contextlib
 import logging
 import os
 import time
-from collections.abc import Callable
 from dataclasses import replace
 from typing import Any, Final
 
@@ -22,10 +21,10 @@ from protocol.requests import encode
 from protocol.table import NativeTable
 from replication import orders
 from replication.history import History, new_id
-from replication.primary.connection import Replica
+from replication.primary.handover import Handover
 from replication.primary.replicas import Replicas
 from replication.primary.request import sync_path, waits_path
-from replication.primary.waits import Waits
+from replication.primary.waits import ClientsLink, Waits
 from replication.process.primary_client import PrimaryClient
 from replication.replica.link import PrimaryLink
 from replication.status import LinkStatus, Status, SyncStats
@@ -53,17 +52,21 @@ class Replicator(Worker):
         self.history.on_new_id = self._history_changed
         self.stream = Stream(boot, self.loop, self._emit, self._stream_broken, self._ask)
         self.replicas = Replicas(
-            self.history, self.stream, self.settings, self._settle, self._replicas_changed
+            self.history,
+            self.stream,
+            self.settings,
+            self._settle,
+            self._replicas_changed,
+            lambda: self.waits.recount(),
         )
         self.replicas.stats = before.stats
         self.replicas.is_chained = bool(self.settings["replicaof"])
-        self.waits = Waits(self.replicas, self._drain, self._request_acks)
+        self.waits: Waits = Waits(self.replicas, self.stream.after_drain, self._request_acks)
         self.link: PrimaryLink | None = None
         self._primary: orders.Follow | None = None
         self._primary_client: PrimaryClient | None = None
         self._changing = asyncio.Lock()  # the role, or whether the stream runs
-        self._servers: dict[str, asyncio.Server] = {}
-        self._write_offset = before.offset  # after the last write; PING and GETACK do not count
+        self._servers: dict[str, asyncio.Server | Handover] = {}
         self._asked_offset = -1  # after the last GETACK
         self._is_frozen = False
         self._crashes = before.crashes
@@ -132,15 +135,15 @@ class Replicator(Worker):
     async def _listen(self) -> None:
         self._used_at = time.monotonic()
         place = self.boot.directory, self.boot.epoch
-        protocols: dict[str, Callable[[], asyncio.Protocol]] = {
-            sync_path(*place): lambda: Replica(self.replicas),
-            waits_path(*place): self.waits.accept,
-        }
-        for path, protocol in protocols.items():
-            if not os.access(path, os.F_OK):
-                if path in self._servers:
-                    self._servers[path].close()
-                self._servers[path] = await self.loop.create_unix_server(protocol, path)
+        syncs, waits = sync_path(*place), waits_path(*place)
+        for path in [path for path in self._servers if not os.access(path, os.F_OK)]:
+            self._servers.pop(path).close()
+        if not os.access(syncs, os.F_OK):
+            self._servers[syncs] = Handover(syncs, self.replicas, self.spawn)
+        if not os.access(waits, os.F_OK):
+            self._servers[waits] = await self.loop.create_unix_server(
+                lambda: ClientsLink(self.waits), waits
+            )
 
     # Roles
 
@@ -168,7 +171,7 @@ class Replicator(Worker):
                     "replication ID is %s",
                     *(history.replid2, history.second_offset, history.replid),
                 )
-                self._write_offset = history.offset
+                self.waits.write_offset = history.offset
                 self.stream.reselect()
                 await self.stream.start()
             elif not self.stream.running:
@@ -222,11 +225,7 @@ class Replicator(Worker):
 
     def _emit(self, data: bytes) -> None:
         self.history.append(data)
-        self._write_offset = self.history.offset
-
-    async def _drain(self) -> int:
-        await self.stream.drain()
-        return self._write_offset
+        self.waits.write_offset = self.history.offset
 
     async def _settle(self) -> None:
         if self.link is not None:
@@ -243,7 +242,7 @@ class Replicator(Worker):
         self.history.invalidate()
 
     def _history_changed(self) -> None:
-        self._write_offset = self.history.offset
+        self.waits.write_offset = self.history.offset
         self.waits.fail_all()
         self.replicas.drop_all()
 
@@ -319,8 +318,12 @@ class Replicator(Worker):
             has_backlog=history.resumable,
             backlog_bytes=0 if history.backlog is None else history.backlog.size,
             good_replicas=replicas.good_count,
-            acked_replicas=self.waits.count(self._write_offset, fsynced=False) if drained else 0,
-            fsynced_replicas=self.waits.count(self._write_offset, fsynced=True) if drained else 0,
+            acked_replicas=self.waits.count(self.waits.write_offset, fsynced=False)
+            if drained
+            else 0,
+            fsynced_replicas=self.waits.count(self.waits.write_offset, fsynced=True)
+            if drained
+            else 0,
             crashes=self._crashes,
             is_unused=self._is_unused,
             replicas=[replica.status() for replica in replicas.all],

@@ -4,9 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
-from protocol.requests import encode
 from replication.replica.errors import LinkError
 from replication.replica.loading import ask_router
 
@@ -14,6 +13,9 @@ if TYPE_CHECKING:
     from replication.history import History
     from replication.replica.connection import Connection
     from router.worker.host import Host
+
+ACK: Final = b"*3\r\n$8\r\nREPLCONF\r\n$3\r\nACK\r\n$%d\r\n%b\r\n"
+ACK_AND_FACK: Final = b"*5" + ACK[2:] + b"$4\r\nFACK\r\n$%d\r\n%b\r\n"
 
 
 class Acks:
@@ -39,11 +41,14 @@ class Acks:
             self._fsync = self._host.spawn(self._confirm())
 
     def _send(self) -> None:
-        words = [b"REPLCONF", b"ACK", b"%d" % self._history.offset]
-        if self._host.settings["appendonly"] and self._fsynced >= 0:
-            words += [b"FACK", b"%d" % self._fsynced]
-        if self._history.resumable:
-            self._connection.send(encode(words))
+        if not self._history.resumable:
+            return
+        offset = b"%d" % self._history.offset
+        if self._fsynced >= 0 and self._host.settings["appendonly"]:
+            fsynced = b"%d" % self._fsynced
+            self._connection.send(ACK_AND_FACK % (len(offset), offset, len(fsynced), fsynced))
+        else:
+            self._connection.send(ACK % (len(offset), offset))
 
     async def _confirm(self) -> None:
         with contextlib.suppress(LinkError):

@@ -7,7 +7,7 @@ import os
 import ssl
 import time
 from collections import deque
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import Any, Final, cast
 
 from replication.replica.errors import LinkError
@@ -35,6 +35,7 @@ class Connection(asyncio.Protocol):
         self._transport: asyncio.Transport | None = None
         self._chunks: deque[bytes] = deque()
         self._arrived = asyncio.Event()
+        self.on_input: Callable[[], None] = self._arrived.set  # also called for its end
         self._paused = False
         self._waiting_since: float | None = None
         self.unread_bytes = 0
@@ -71,7 +72,7 @@ class Connection(asyncio.Protocol):
             self._paused = True
             self._transport.pause_reading()
         self._waiting_since = None
-        self._arrived.set()
+        self.on_input()
 
     def connection_lost(self, exc: Exception | None) -> None:
         self.close(f"{LOST} {exc}" if isinstance(exc, ssl.SSLError) else LOST)
@@ -81,7 +82,7 @@ class Connection(asyncio.Protocol):
         transport, self._transport = self._transport, None
         if transport is not None:
             transport.abort()
-        self._arrived.set()
+        asyncio.get_running_loop().call_soon(self.on_input)
 
     def check_timeout(self, seconds: float) -> None:
         """Only time spent waiting for input counts, not time spent on applying it."""
@@ -97,12 +98,18 @@ class Connection(asyncio.Protocol):
 
     async def read(self) -> bytes:
         """The next chunk of input. Raises LinkError."""
-        while not self._chunks:
+        while not (data := self.take()):
+            self._arrived.clear()
+            await self._arrived.wait()
+        return data
+
+    def take(self) -> bytes:
+        """Like `read`, but returns b"" instead of waiting."""
+        if not self._chunks:
             if self.failure:
                 raise LinkError(self.failure)
             self._waiting_since = time.monotonic()
-            self._arrived.clear()
-            await self._arrived.wait()
+            return b""
         data = self._chunks.popleft()
         self.unread_bytes -= len(data)
         if self._paused and self._transport and self.unread_bytes < UNREAD_BYTES_MAX // 2:

@@ -25,10 +25,6 @@ RETRY_SECONDS: Final = 1.0
 RECONNECT_SECONDS: Final = 0.1
 FIRST_ACKS_SECONDS: Final = 0.01
 """After a diskless sync Redis waits for an ACK, but ignores those that precede its child's exit."""
-READ_AHEAD_BYTES: Final = 256 << 10
-GATHER_SECONDS: Final = 0.001
-GATHER_BYTES: Final = 32 << 10
-"""A busy stream is left to pile up briefly, or tiny rounds would keep the shards locked."""
 
 T = TypeVar("T")
 logger = logging.getLogger("shardis")
@@ -78,8 +74,8 @@ class PrimaryLink:
 
     async def between_rounds(self) -> None:
         """Return when the offset covers all that the shards have applied. Writes must be paused."""
-        if self._applier is not None and self._applier.running is not None:
-            await asyncio.wait([self._applier.running])
+        if self._applier is not None:
+            await self._applier.between_rounds()
 
     async def _run(self) -> None:
         status = self.status
@@ -159,28 +155,13 @@ class PrimaryLink:
 
     async def _follow(self) -> None:
         connection, status = self._connection, self.status
-        applier = self._applier = Applier(self._host, self._history, status)
-        acks = self._acks = Acks(self._host, self._history, connection)
+        self._acks = Acks(self._host, self._history, connection)
+        self._applier = Applier(self._host, self._history, status, connection, self._acks.send)
         status.read_offset = self._history.offset + connection.unread_bytes
         status.error, status.down_since = "", None
         self._set_state("connected")
         self._tick(FIRST_ACKS_SECONDS)
-        hurry_until = 0.0  # clients of the primary are using WAIT
-        while True:
-            while connection.unread_bytes and applier.splitter.pending < READ_AHEAD_BYTES:
-                applier.splitter.feed(await connection.read())
-            round = await applier.apply_next()
-            if round is None:
-                applier.splitter.feed(await connection.read())
-            elif round.wants_ack:
-                acks.send()
-                hurry_until = status.last_io + TICK_SECONDS
-            elif (
-                0 < connection.unread_bytes < GATHER_BYTES
-                and not applier.splitter.pending
-                and status.last_io > hurry_until
-            ):
-                await asyncio.sleep(GATHER_SECONDS)
+        await self._applier.run()
 
     def _tick(self, delay: float) -> None:
         """Check for a timeout, and keep the primary from having one."""

@@ -10,6 +10,7 @@ import asyncio
 import contextlib
 import mmap
 import os
+import select
 import socket
 from collections import deque
 from collections.abc import Callable
@@ -51,9 +52,11 @@ class Collector:
         self._emit = emit
         self._broken = broken
         self._listener = listen(path)
+        self._arrivals = select.poll()  # much cheaper than an accept() that fails
+        self._arrivals.register(self._listener, select.POLLIN)
         self._accepted: list[socket.socket] = []  # their rings have not arrived yet
         self._rings: dict[socket.socket, Ring] = {}
-        self._drains: deque[tuple[int, asyncio.Future[None]]] = deque()
+        self._drains: deque[tuple[int, Callable[[], None]]] = deque()
         self._timer: asyncio.TimerHandle | None = None
         self._asleep = False
         self._wakeups_requested = False
@@ -70,16 +73,13 @@ class Collector:
             self._disconnect(connection)
         if self._timer is not None:
             self._timer.cancel()
-        self._end_drains()
+        # Later, when the history has ended: a WAIT must not take the last offset for its own.
+        self._loop.call_soon(self._end_drains)
 
-    async def drain(self) -> None:
-        """Return when every write so far has been emitted, or the collector has closed."""
-        stamp = self._rounds.latest()
+    def after_drain(self, callback: Callable[[], None]) -> None:
+        """Call back when every write so far has been emitted, or the collector has closed."""
+        self._drains.append((self._rounds.latest(), callback))
         self._poll()
-        if not self.closed and self.merger.merged < stamp:
-            drained = self._loop.create_future()
-            self._drains.append((stamp, drained))
-            await drained
 
     def _poll(self, readable: socket.socket | None = None) -> None:
         if self.closed:
@@ -88,7 +88,8 @@ class Collector:
         try:
             if readable is not None:
                 self._check(readable)
-            self._accept()
+            if self._accepted or self._arrivals.poll(0):
+                self._accept()
             data = self.merger.merge(limit)
             self._check_progress()
         except (StreamBroken, OSError) as error:
@@ -110,9 +111,7 @@ class Collector:
 
     def _end_drains(self) -> None:
         while self._drains and (self.closed or self._drains[0][0] <= self.merger.merged):
-            _, drained = self._drains.popleft()
-            if not drained.done():
-                drained.set_result(None)
+            self._drains.popleft()[1]()
 
     def _request_spills(self) -> None:
         for connection, ring in self._rings.items():

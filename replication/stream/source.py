@@ -70,10 +70,17 @@ class Stream:
         if from_boot:  # the shards have no connection that could close
             await self._ask({**Switch(op="stream-switch", on=False)})
 
+    def after_drain(self, callback: Callable[[], None]) -> None:
+        """Call back when every write so far has been emitted, or the stream has stopped."""
+        if self._collector is None:
+            callback()
+        else:
+            self._collector.after_drain(callback)
+
     async def drain(self) -> None:
-        """Return when every write so far has been emitted, or the stream has stopped."""
-        if self._collector is not None:
-            await self._collector.drain()
+        drained = asyncio.Event()
+        self.after_drain(drained.set)
+        await drained.wait()
 
     def reselect(self) -> None:
         """Put a SELECT before the next command."""

@@ -40,9 +40,8 @@ from router.worker.transactions.shard_client import (
     ShardClient,
 )
 from router.worker.transactions.tracking import TrackingSync
-from router.worker.transactions.waiting import BlockedClients, Wait
+from router.worker.transactions.waiting import BlockedClients
 from sessions.core.session import Session
-from sessions.host.acks import AckWait
 from sessions.host.barriers import Barriers
 from sessions.host.clients import ClientControl
 from sessions.net.reactor import Reactor
@@ -242,6 +241,9 @@ class Host(Barriers):
 
     def run_barrier(self, session: Session, command: Command, args: list[bytes]) -> None:
         """Start a command that needs more than this process and one shard."""
+        if command.name == "WAIT":
+            self.begin_wait(session, command, args)
+            return
         may_batch = command.id in self.rehearsals.commands
         if may_batch or (command.place is Place.SHARD and command.name != "MIGRATE"):
             self._count_dependent(session, command, args)
@@ -340,24 +342,19 @@ class Host(Barriers):
 
     # Clients that wait for keys of several shards
 
-    async def wait_for_replicas(self, session: Session, args: list[bytes], acks: AckWait) -> bytes:
-        wait = Wait(self.blocked, session, args, moves=False)
-        try:
-            with self.acks.watch(acks, lambda reply: wait.limit(0, reply), wait.stop):
-                return await wait.turn() or b""
-        finally:
-            wait.end()
-
     def end_waiting(self, session: Session, reply: bytes) -> None:
-        self.blocked.waits_by_slot[session.slot].stop(reply)
+        if not self.acks.end(session, reply):
+            self.blocked.waits_by_slot[session.slot].stop(reply)
 
     def input_ended(self, session: Session) -> None:
         if session.reader is not None:
             session.reader.leave()
+        if session.waits_for_keys and self.acks.end(session, b""):
+            session.forget_input()
         self.blocked.input_ended(session)
 
-    def unblock(self, session: Session, error: bool) -> asyncio.Future[bool]:
-        return self.blocked.unblock(session, error)
+    def unblock(self, session: Session, error: bool) -> bool | asyncio.Future[bool]:
+        return self.acks.unblock(session, error) or self.blocked.unblock(session, error)
 
     def claimed(self, shard: int, id: int) -> None:
         self.blocked.claimed(shard, id)

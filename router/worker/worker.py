@@ -312,7 +312,7 @@ class Worker(Host):
         return {
             **process_figures(),
             **self.connections.statistics(),
-            "blocked_clients": len(self.blocked.tasks),
+            "blocked_clients": len(self.blocked.tasks) + len(self.acks.blocked),
             "migrate_sockets": len(self.targets.idle),
             **self.batcher.stats,
             "cross_shard": self.coordinator.commands,

@@ -23,7 +23,7 @@ from sessions.commands.tracking import redirections
 from sessions.core.dispatcher import Dispatcher
 from sessions.core.push_state import Send
 from sessions.core.session import Session
-from sessions.host.acks import REPLICAS_AT, Acks, AckWait
+from sessions.host.acks import REPLICAS_AT, Acks
 from sessions.host.clients import send_here, sessions_of
 from sessions.net.reactor import Reactor
 from sessions.push.monitors import Monitors
@@ -59,7 +59,7 @@ class Barriers:
         self.loop = loop
         self.tasks: set[asyncio.Task[Any]] = set()
         self.targets = Targets(LoopWaits(loop), loop.call_later)  # of MIGRATE
-        self.acks = Acks(loop, self._locate_replicator)
+        self.acks = Acks(loop, self._locate_replicator, lambda: self.reactor.flush_sessions())
         self.flush_due = False
         self.blocked_ns: dict[Session, int] = {}  # of a command that runs, while it waited for keys
 
@@ -92,28 +92,17 @@ class Barriers:
         reply: bytes = answer["reply"]
         return reply
 
-    async def _answer_wait(self, session: Session, command: Command, args: list[bytes]) -> bytes:
-        """The router checks the arguments and gives the reply that holds without blocking."""
-        started = self.loop.time()
-        is_plain = command.name == "WAIT" and not session.settings.get("replicaof")
-        if is_plain and self.acks.can_bypass_router(args):
-            reply = b":0\r\n"
-            self.dispatcher.count_call(session, command.id, 0, args, reply)
+    def begin_wait(self, session: Session, command: Command, args: list[bytes]) -> None:
+        """Start a WAIT. The router is only asked for errors, and to find the replicator."""
+        if not session.settings.get("replicaof") and self.acks.bypass_router(session, args):
+            self.dispatcher.count_call(session, command.id, 0, args, b"")
         else:
-            reply = await self.ask_router(session, args)
-        if reply.startswith(b"-") or session.closed:
-            return reply
-        wait = AckWait.of(command.name, args, reply, self.loop.time() - started)
-        return reply if wait.is_done else await self.wait_for_replicas(session, args, wait)
+            self.spawn(self.answer_barrier(session, command, args))
 
     async def _locate_replicator(self) -> str:
         if self.control is None:
             raise ControlClosed("there is no router")
         return str(await self.control.request({"op": "locate-replicator"}))
-
-    async def wait_for_replicas(self, session: Session, args: list[bytes], acks: AckWait) -> bytes:
-        """Block a client in WAIT or WAITAOF; the raw reply."""
-        raise NotImplementedError
 
     async def serve_replica(self, session: Session, args: list[bytes], path: str) -> bytes:
         """Relay an accepted SYNC or PSYNC until the connection ends; b"" or an error reply."""
@@ -133,7 +122,9 @@ class Barriers:
 
     def run_barrier(self, session: Session, command: Command, args: list[bytes]) -> None:
         """Start a command; the session waits until it is answered."""
-        if F.PUBSUB in command.flags and command.place is Place.HOST:
+        if command.name == "WAIT":
+            self.begin_wait(session, command, args)
+        elif F.PUBSUB in command.flags and command.place is Place.HOST:
             self.subscribe(session, command, args)
         else:
             self.spawn(self.answer_barrier(session, command, args))
@@ -188,7 +179,11 @@ class Barriers:
             elif command.name == "CLIENT|TRACKING":
                 reply = await self.track(session, command, args)
             elif command.name in REPLICAS_AT:
-                reply = await self._answer_wait(session, command, args)
+                asked_at = self.loop.time()
+                reply = await self.ask_router(session, args)
+                if self.acks.block(session, command.name, args, reply, self.loop.time() - asked_at):
+                    self.schedule_flush()
+                    return
             elif command.place is Place.ADMIN:
                 reply = await self.ask_router(session, args)
                 if command.name in SYNCS and not reply.startswith(b"-"):

@@ -24,7 +24,7 @@ from sessions.core.dispatcher cimport Dispatcher
 from sessions.buffers.output cimport Output, output_clear_tail, output_pop_block
 from sessions.buffers.ring cimport ring_is_empty
 from sessions.core.session cimport (
-    ATTENTION_SUBSCRIBED, CLASS_PUBSUB, STATE_CLOSED, STATE_CLOSING, Session,
+    ATTENTION_SUBSCRIBED, CLASS_PUBSUB, CLASS_REPLICA, STATE_CLOSED, STATE_CLOSING, Session,
 )
 from sessions.push.subscriptions cimport Subscriptions
 
@@ -34,6 +34,8 @@ cdef extern from "sys/socket.h" nogil:
     int MSG_NOSIGNAL
     int MSG_DONTWAIT
     int MSG_PEEK
+    int shutdown(int, int)
+    int SHUT_RDWR
 
 cdef extern from "unistd.h" nogil:
     int c_close "close"(int)
@@ -563,9 +565,18 @@ cdef class Reactor:
         if self.pumping:
             self.closed_meanwhile.append(session)
         if session.fd >= 0:
+            if unlikely(session.output_class == CLASS_REPLICA):
+                shutdown(session.fd, SHUT_RDWR)     # see `lend`
             c_close(session.fd)
             session.fd = -1
         session.closed_by_driver()
+
+    def lend(self, Session session not None):
+        """Stop polling a connection, because another process uses its socket from now on.
+
+        Closing our descriptor would not remove it from the epoll set while the other one is open.
+        """
+        epoll_ctl(self.epoll_fd, EPOLL_CTL_DEL, session.fd, NULL)
 
     def close_session(self, Session session):
         """Close a connection at once (Session.abort)."""

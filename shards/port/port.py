@@ -21,13 +21,12 @@ from actors.ipc.page import SharedPage
 from lua.flags import only_reads
 from persistence.files.layout import slots_mask
 from protocol.commands import Command, Place
-from protocol.errors import UNBLOCKED, CommandError
+from protocol.errors import CommandError
 from protocol.requests import encode
 from protocol.slots import SLOTS
 from protocol.table import NativeTable
 from sessions.cluster.cluster import DROPPED, DROPPED_ANOTHERS, Cluster
 from sessions.core.session import Session
-from sessions.host.acks import AckWait
 from sessions.host.barriers import Barriers
 from sessions.host.clients import ClientControl
 from sessions.net.admission import Admission
@@ -125,8 +124,6 @@ class ShardPort(Barriers):
         self.topology: Topology | None = None
         self.dropped: bytes | None = None  # see router/control/topology/claims.py
         self.owned = bytes(SLOTS)  # a byte for each slot, 1: it is this node's
-        self.waits: dict[int, asyncio.Future[bytes]] = {}  # for replicas: the reply, by slot
-        self.in_vain: dict[int, bytes] = {}  # what they get if nothing else ends it
 
     def serve(self, control: ControlLink) -> None:
         """Serve clients from now on."""
@@ -206,31 +203,13 @@ class ShardPort(Barriers):
 
     # WAIT and WAITAOF: with no replicas, only time, CLIENT UNBLOCK or its end helps a client
 
-    async def wait_for_replicas(self, session: Session, args: list[bytes], acks: AckWait) -> bytes:
-        slot = session.slot
-        self.waits[slot] = self.loop.create_future()
-        update = partial(self.in_vain.__setitem__, slot)
-        session.begin_waiting()
-        self.schedule_flush()
-        try:
-            with self.acks.watch(acks, update, partial(self.end_waiting, session)):
-                return await self.waits[slot]
-        finally:
-            session.waits_for_keys = False
-            del self.waits[slot], self.in_vain[slot]
-
     def end_waiting(self, session: Session, reply: bytes) -> bool:
         """Answer a client that waits for replicas; False: it does not, or no more."""
-        answer = self.waits.get(session.slot)
-        if answer is None or answer.done():
-            return False
-        answer.set_result(reply)
-        return True
+        return self.acks.end(session, reply)
 
     def unblock(self, session: Session, error: bool) -> bool:
         """CLIENT UNBLOCK of a client that waits for replicas."""
-        reply = b"-%b\r\n" % UNBLOCKED if error else self.in_vain.get(session.slot, b"")
-        return self.end_waiting(session, reply)
+        return self.acks.unblock(session, error)
 
     # What this port cannot do alone
 

@@ -124,7 +124,7 @@ class StatsReporter:
             "persistence": self.saving.figures(),
             "loading": self.loader.loading.progress() if self.loader.loading is not None else None,
             "blocked_clients": self.executor.serving.blocking.clients
-            + (len(self.port.waits) if self.port is not None else 0),
+            + (len(self.port.acks.blocked) if self.port is not None else 0),
             "blocking_keys": self.executor.serving.blocking.waited_keys,
             "blocking_keys_on_nokey": self.executor.serving.blocking.removal_keys,
             **({"clients": self.port.statistics()} if self.port is not None else {}),

@@ -6,12 +6,20 @@ import asyncio
 
 from replication.history import History
 from replication.replica.applier import Applier
+from replication.replica.connection import LOST, Connection
 from replication.replica.errors import LinkError
+from replication.replica.round import Round
 from replication.status import LinkStatus
 from shards.replica.replica import ShardReplica
 from tests.sim.world import Options, World
 
 CALM = Options(clients=0, deaths=0, hang_ups=0)
+
+
+class CheckedApplier(Applier):
+    def _commit(self, round: Round) -> None:
+        round.check()
+        super()._commit(round)
 
 
 class Follower:
@@ -34,18 +42,21 @@ class Follower:
         self.worker.wake()
 
     async def _follow(self, stream: bytes, piece_bytes_max: int) -> None:
-        applier = Applier(self.worker.host, self.history, self.status)
+        connection = Connection(self.status)
+        applier = CheckedApplier(self.worker.host, self.history, self.status, connection, int)
+        self.worker.host.spawn(self._send(connection, stream, piece_bytes_max))
+        try:
+            await applier.run()
+        except LinkError as error:
+            self.error = None if str(error) == LOST else error
+
+    async def _send(self, connection: Connection, stream: bytes, piece_bytes_max: int) -> None:
         while stream:
             size = self.world.random.randint(1, piece_bytes_max)
-            applier.splitter.feed(stream[:size])
+            connection.data_received(stream[:size])
             stream = stream[size:]
-            try:
-                while round := await applier.apply_next():
-                    round.check()
-            except LinkError as error:
-                self.error = error
-                return
-            await asyncio.sleep(self.world.random.random() / 5000)
+            await asyncio.sleep(self.world.random.random() / 1000)
+        connection.close()
 
     def finish(self) -> Follower:
         while self.world.clock.step():

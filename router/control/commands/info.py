@@ -408,7 +408,7 @@ def stats(figures: Figures) -> Fields:
         ("total_commands_processed", total([*figures.clients, *shards], "processed") + own),
         ("instantaneous_ops_per_sec", round(rates["commands"])),
         ("total_net_input_bytes", total(figures.clients, "input_bytes") + syncs.input_bytes),
-        ("total_net_output_bytes", total(figures.clients, "output_bytes")),
+        ("total_net_output_bytes", total(figures.clients, "output_bytes") + syncs.direct_bytes),
         ("total_net_repl_input_bytes", syncs.input_bytes),
         ("total_net_repl_output_bytes", syncs.output_bytes),
         ("instantaneous_input_kbps", f"{rates['input_bytes'] / 1024:.2f}"),

@@ -1,0 +1,73 @@
+"""Receives replicas from the workers (replication/primary/relay.py).
+
+A worker connects and sends a `SyncRequest`. If the replica's socket comes with it, the connection
+only tells each side when the other is done. Otherwise it carries the replica's bytes.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import socket
+from collections.abc import Callable, Coroutine
+from pathlib import Path
+from typing import Any, Final
+
+from replication.primary.connection import Owner, Replica
+from replication.primary.request import SyncRequest
+from replication.stream.endpoint import listen
+
+READ_BYTES: Final = 16 * 1024
+RETRY_SECONDS: Final = 0.1
+
+_log = logging.getLogger("shardis")
+
+
+class Handover:
+    """Listens at `path` until it is closed. Raises OSError."""
+
+    def __init__(
+        self,
+        path: str,
+        owner: Owner,
+        spawn: Callable[[Coroutine[Any, Any, None]], asyncio.Task[None]],
+    ) -> None:
+        self._owner = owner
+        self._spawn = spawn
+        self._loop = asyncio.get_running_loop()
+        self._accepting = spawn(self._accept(listen(Path(path))))
+
+    def close(self) -> None:
+        self._accepting.cancel()
+
+    async def _accept(self, listener: socket.socket) -> None:
+        with listener:
+            while True:
+                try:
+                    worker, _ = await self._loop.sock_accept(listener)
+                except OSError as error:
+                    _log.warning("Accepting a replica: %s", error)
+                    await asyncio.sleep(RETRY_SECONDS)
+                else:
+                    self._loop.add_reader(worker.fileno(), self._readable, worker)
+
+    def _readable(self, worker: socket.socket) -> None:
+        self._loop.remove_reader(worker.fileno())
+        self._spawn(self._receive(worker))
+
+    async def _receive(self, worker: socket.socket) -> None:
+        loop = self._loop
+        with contextlib.suppress(OSError), contextlib.ExitStack() as stack:
+            stack.enter_context(worker)
+            data, fds, flags, _ = socket.recv_fds(worker, READ_BYTES, 1)
+            passed = [stack.enter_context(socket.socket(fileno=fd)) for fd in fds]
+            while b"\n" not in data and (more := await loop.sock_recv(worker, READ_BYTES)):
+                data += more
+            line, complete, unread = data.partition(b"\n")
+            if not complete or flags & socket.MSG_CTRUNC:  # the latter: out of descriptors
+                return
+            request = SyncRequest.decode(line)
+            replica = Replica(self._owner, request, unread, worker if passed else None)
+            await loop.connect_accepted_socket(lambda: replica, passed[0] if passed else worker)
+            stack.pop_all()
