@@ -28,14 +28,17 @@ def main() -> None:
     parser.add_argument(
         "--jobs", type=int, default=4, choices=range(1, runner.JOBS_MAX + 1), help="parallel units"
     )
-    parser.add_argument("--timeout", type=int, default=300, help="seconds allowed per unit")
+    parser.add_argument("--timeout", type=int, default=1200, help="seconds allowed per unit")
+    parser.add_argument("--shards", type=int, default=runner.SHARDS)
+    parser.add_argument("--workers", type=int, default=runner.WORKERS)
     options = parser.parse_args()
     if options.render == bool(options.checkout):
         parser.error("pass either a checkout or --render")
     logs = options.logs or runner.ROOT / "build/redis-suite" / ("some" if options.units else "all")
     if options.checkout:
         signal.signal(signal.SIGTERM, lambda number, _: sys.exit(128 + number))
-        runner.run(options.checkout, options.units, logs, options.jobs, options.timeout)
+        shape = runner.Shape(options.shards, options.workers)
+        runner.run(options.checkout, options.units, logs, options.jobs, options.timeout, shape)
     elif not (logs / runner.MANIFEST).exists():
         parser.error(f"no finished run in {logs}")
     text = page.render(logs)

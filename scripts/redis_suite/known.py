@@ -16,7 +16,6 @@ SKIPPED_UNITS = {
 }
 # Matched against the body of a test.
 SKIPPED_CODE = {
-    r'(?i)\s(replicaof|slaveof) "?[\w.]+ \d': OTHER_ADDRESS,
     r'(?i)get_nonloopback|set bind "?[*9]|migrate [\d.]+ 6379': OTHER_ADDRESS,
 }
 
@@ -27,9 +26,6 @@ BUFFERS = "The test measures Redis's per-client buffers, which shardis allocates
 
 # Names of tests that fail and then hang or break their unit. They count as failed without running.
 DISRUPTIVE = {
-    "^Replication backlog (size can outgrow|memory will)|^Replica could use replication buffer": (
-        "The test prolongs a sync with `rdb-key-save-delay`, which does not delay overwritten keys."
-    ),
     "^Data divergence can happen under default": (
         "An unknown command from the primary stops the link instead of being skipped."
     ),

@@ -48,8 +48,8 @@ A test in a loop counts once per iteration, or once in total if the loop never r
 ## Running the suite
 
 You need Tcl 8.6 and a Redis {suite} source tree, which does not have to be built. The script runs
-a copy of the tests, with shardis in place of `redis-server`. The only change is that
-`pause_process` stops all of a server's processes.
+a copy of the tests, with shardis in place of `redis-server`. In that copy, `pause_process` stops
+all of a server's processes, and made-up addresses of primaries become a port that the script holds.
 
 ```
 make build oracles

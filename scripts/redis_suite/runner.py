@@ -9,6 +9,7 @@ import re
 import shlex
 import shutil
 import signal
+import socket
 import subprocess
 import sys
 import tempfile
@@ -19,6 +20,7 @@ from dataclasses import asdict
 from pathlib import Path
 from queue import SimpleQueue
 from threading import Event
+from typing import NamedTuple
 
 from bench.macro import machine
 from scripts import oracles
@@ -46,11 +48,18 @@ proc resume_process pid {signal_children CONT $pid; resume_router $pid}
 """The suite stops a server by its pid, which here is only the router's."""
 
 
+class Shape(NamedTuple):
+    shards: int
+    workers: int
+
+
 def log_path(logs: Path, unit: str) -> Path:
     return logs / f"{unit.replace('/', '-')}.log"
 
 
-def run(checkout: Path, units: Sequence[str], logs: Path, jobs: int, timeout: int) -> None:
+def run(
+    checkout: Path, units: Sequence[str], logs: Path, jobs: int, timeout: int, shape: Shape
+) -> None:
     """Run the units, or all of them. The manifest is written last, to mark a finished run."""
     if missing := [name for name in ("tclsh", *TOOLS) if not oracles.tool(name)]:
         raise SystemExit(f"Not found: {', '.join(missing)}. Install Tcl and run `make oracles`.")
@@ -58,8 +67,7 @@ def run(checkout: Path, units: Sequence[str], logs: Path, jobs: int, timeout: in
     manifest = {
         "machine": machine.describe(),
         "suite": re.findall(r'"(.+)"', (checkout / "src/version.h").read_text())[0],
-        "shards": SHARDS,
-        "workers": WORKERS,
+        **shape._asdict(),
         "units": {unit: list(map(asdict, tests)) for unit, tests in inventory.items()},
     }
     logs.mkdir(parents=True, exist_ok=True)
@@ -78,17 +86,27 @@ def run(checkout: Path, units: Sequence[str], logs: Path, jobs: int, timeout: in
         try:
             with tempfile.TemporaryDirectory(prefix="suite-", ignore_cleanup_errors=True) as folder:
                 prepare(checkout, Path(folder), inventory[unit])
-                execute(_command(unit, port, timeout), Path(folder), log, timeout, stop)
+                source = Path(folder, f"tests/{unit}.tcl")
+                source.write_bytes(with_dead_primary(source.read_bytes(), dead.getsockname()[1]))
+                execute(_command(unit, port, timeout, shape), Path(folder), log, timeout, stop)
         finally:
             ports.put(port)
         print(f"{unit}: {time.monotonic() - started:.0f} s", file=sys.stderr)
 
-    with ThreadPoolExecutor(jobs) as pool:
+    with socket.socket() as dead, ThreadPoolExecutor(jobs) as pool:
+        dead.bind(("127.0.0.1", 0))  # it never listens
         try:
             list(pool.map(run_unit, inventory))
         finally:
             stop.set()
     (logs / MANIFEST).write_text(json.dumps(manifest))
+
+
+def with_dead_primary(source: bytes, port: int) -> bytes:
+    """Tests make up an address for an unreachable primary. Give them a port of ours instead."""
+    return re.sub(
+        rb'(?i)(\s(?:replicaof|slaveof) "?)[\w.]+ \d+', rb"\g<1>127.0.0.1 %d" % port, source
+    )
 
 
 def execute(command: list[str], folder: Path, log: Path, timeout: float, stop: Event) -> None:
@@ -146,12 +164,12 @@ def prepare(checkout: Path, folder: Path, tests: list[Definition]) -> None:
     (folder / "skipfile").write_text("".join(f"/{pattern}\n" for pattern in skip_patterns(tests)))
 
 
-def _command(unit: str, port: int, timeout: int) -> list[str]:
+def _command(unit: str, port: int, timeout: int, shape: Shape) -> list[str]:
     return [
         *("tclsh", "tests/test_helper.tcl", "--single", unit, "--durable", "--clients", "1"),
         *("--baseport", str(port), "--portcount", str(PORTS_PER_JOB)),
         *("--timeout", str(timeout // TESTS_PER_TIMEOUT), "--skipfile", "skipfile"),
         *("--tags", " ".join(f"-{tag}" for tag in known.SKIPPED_TAGS)),
-        *("--config", "shards", str(SHARDS), "--config", "io-workers", str(WORKERS)),
+        *("--config", "shards", str(shape.shards), "--config", "io-workers", str(shape.workers)),
         *("--config", "pidfile", "redis.pid"),  # the suite's default is the system-wide file
     ]

@@ -11,7 +11,7 @@ from threading import Event
 from scripts.redis_suite import known
 from scripts.redis_suite.inventory import definitions, skip_patterns
 from scripts.redis_suite.results import parse
-from scripts.redis_suite.runner import execute
+from scripts.redis_suite.runner import execute, with_dead_primary
 
 TESTS = definitions(
     "unit/sample",
@@ -21,8 +21,8 @@ start_server {tags {"sample"}} {
         test "loops ($size)" { r ping } {PONG}
     }
     test {fails} { r ping } {}
-    test {replicates} {
-        r replicaof localhost 9999
+    test {connects} {
+        get_nonloopback_client
     }
     start_server {tags {"slow other"}} {
         test {in a skipped block} { r ping }
@@ -38,7 +38,7 @@ LOG = """\
 [ok]: loops (large) (12 ms)
 [err]: fails in tests/unit/sample.tcl
 Expected nothing
-[skip]: replicates
+[skip]: connects
 [ignore]: Tag: slow denied
 [ignore]: tagged: Tag: slow denied
 [TIMEOUT]: clients state report follows.
@@ -61,10 +61,10 @@ def test_a_known_failure_that_is_not_run_counts_as_failed() -> None:
 
 
 def test_a_variable_name_does_not_skip_the_whole_unit() -> None:
-    wildcard = definitions("unit/sample", 'test "$name" { r replicaof localhost 9999 }')
+    wildcard = definitions("unit/sample", 'test "$name" { get_nonloopback_client }')
     skipped = re.compile("|".join(skip_patterns(TESTS + wildcard)))
     names = [test.name for test in TESTS if skipped.search(test.name)]
-    assert names == ["replicates", "in a skipped block"]
+    assert names == ["connects", "in a skipped block"]
 
 
 def test_a_unit_that_hangs_times_out(tmp_path: Path) -> None:
@@ -77,3 +77,8 @@ def test_processes_left_by_a_unit_are_killed(tmp_path: Path) -> None:
     with open(os.open(tmp_path / "pipe", os.O_RDONLY | os.O_NONBLOCK), "rb") as pipe:
         execute(["sh", "-c", "exec >pipe; sleep 600 &"], tmp_path, tmp_path / "log", 60, Event())
         assert select.select([pipe], [], [], 60)[0], "the background process still holds the pipe"
+
+
+def test_only_literal_addresses_of_primaries_are_replaced() -> None:
+    kept = b"r replicaof no one; r slaveof $host $port; "
+    assert with_dead_primary(kept + b"r SLAVEOF nowhere 0", 7) == kept + b"r SLAVEOF 127.0.0.1 7"
