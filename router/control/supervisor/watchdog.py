@@ -17,6 +17,7 @@ import asyncio
 import logging
 import os
 from collections.abc import Callable
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 if TYPE_CHECKING:
@@ -101,19 +102,29 @@ class Watchdog:
             pulse = self._pulses.get(child)
             if pulse is None or pulse.epoch != child.epoch:
                 pulse = self._pulses[child] = Pulse(child)
-            before = child.health
+            before, heartbeat = child.health, pulse.answer
             child.health = pulse.look(child, self._ticks(child.pid))
             if child.health == "stuck":
+                if before != "stuck" and heartbeat is not None:
+                    heartbeat.add_done_callback(partial(self._resumed, child))
                 self._stuck(child, pulse)
             elif pulse.told and child.health == "up":
                 pulse.told = False
                 _log.warning("%s (pid %d) is responding again", child.name, child.pid)
             if child.health != before or child.health == "busy":  # maybe with a script by now
                 self._supervisor.health_changed.set()
-        self._tell_workers([shard.index for shard in self._supervisor.shards if shard.is_stuck])
+        self._tell_workers()
 
-    def _tell_workers(self, stuck: list[int]) -> None:
+    def _resumed(self, child: Child, heartbeat: asyncio.Future[Any]) -> None:
+        """Stop refusing commands as soon as a stuck process answers, not at the next look."""
+        if not heartbeat.cancelled() and heartbeat.exception() is None:
+            child.health = "up"
+            self._supervisor.health_changed.set()
+            self._tell_workers()
+
+    def _tell_workers(self) -> None:
         """Let workers know which shards are stuck, so that nobody else waits for those."""
+        stuck = [shard.index for shard in self._supervisor.shards if shard.is_stuck]
         for worker in self._supervisor.coordinators:
             pulse = self._pulses.get(worker)
             if pulse is not None and pulse.stuck != stuck and worker.link is not None:

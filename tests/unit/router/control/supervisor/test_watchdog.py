@@ -139,3 +139,12 @@ def test_a_new_incarnation_begins_anew(scene: Any) -> None:
     one.shard.link = FakeLink(one.supervisor.loop)
     one.look(1)
     assert one.shard.state == "up"
+
+
+def test_a_stuck_shard_is_up_as_soon_as_it_answers(scene: Any) -> None:
+    one = scene()
+    one.look(STALE_LOOKS + 1, one.worker)
+    one.shard.link.answer()
+    one.supervisor.loop.run_until_complete(asyncio.sleep(0))
+    assert one.shard.state == "up"
+    assert [message["shards"] for message in one.worker.link.told] == [[0], []]
