@@ -39,7 +39,7 @@ class Snapshot:
     @property
     def pending_bytes(self) -> int:
         """The memory it takes now."""
-    def step(self, budget_us: int) -> bool:
+    def step(self, budget_us: int, *, may_finish: bool = True) -> bool:
         """Go on for about so long (0: to the end); whether all of it has been written."""
     def close(self) -> None:
         """Give up what has not been written. More than once does no harm."""

@@ -656,8 +656,11 @@ cdef class Snapshot:
             held = held.next
         return bytes
 
-    def step(self, int64_t budget_us) -> bool:
-        """Go on for about so long (0: to the end); whether all of it has been written."""
+    def step(self, int64_t budget_us, *, bint may_finish=True) -> bool:
+        """Go on for about so long (0: to the end); whether all of it has been written.
+
+        Without `may_finish`, the end of the file is left to a later step.
+        """
         cdef Walk *walk = &self.walk
         cdef int64_t deadline = clock_ns(CLOCK_MONOTONIC) + budget_us * 1000 if budget_us else 0
         if self.error is not None:
@@ -683,7 +686,8 @@ cdef class Snapshot:
                 self.hand_over(False)
             if deadline and clock_ns(CLOCK_MONOTONIC) >= deadline:
                 return False
-        self.finish()
+        if may_finish:
+            self.finish()
         return True
 
     def close(self):

@@ -48,6 +48,8 @@ UNSERVED_STEP_US: Final = 4_000
 WAITING_BYTES_MAX: Final = 4 << 20
 """Of what the thread that writes the file has not written yet: then it is given no more."""
 LOOK_SECONDS: Final = 0.004
+DELAY_SLICE_US: Final = 100_000
+"""How often a change of rdb-key-save-delay is noticed."""
 EXPORT_BACKLOG_BYTES: Final = 256 << 20
 """Copies of changed keys that may wait for a slow replica, or half the shard if that is more."""
 EXPORT_SPEEDUP: Final = 6
@@ -260,6 +262,7 @@ class Saving:
     async def _walk(self, snapshot: Snapshot, file: SnapshotFile, kept: bool) -> None:
         runner = self.executor.runner
         pace = Pace(time.monotonic(), runner.commands_processed)
+        delayed = 0  # keys for which rdb-key-save-delay has been spent
         while True:
             step_us = pace.next_step_us(time.monotonic(), runner.commands_processed)
             if file.is_socket and pace.is_busy:
@@ -268,16 +271,21 @@ class Saving:
             if file.waiting > WAITING_BYTES_MAX:
                 await asyncio.sleep(LOOK_SECONDS)
                 continue
-            # Keys that are about to change are written at once, so a delay delays only the others.
             delay_us = int(self.values["rdb-key-save-delay"])
-            before = snapshot.written
-            if snapshot.step(1 if delay_us > 0 else UNSERVED_STEP_US if kept else step_us):
-                return
-            pace.ended(time.monotonic())
-            if delay_us > 0:
-                await asyncio.sleep((snapshot.written - before) * delay_us / 1e6)
-            else:
+            if delay_us <= 0:
+                if snapshot.step(UNSERVED_STEP_US if kept else step_us):
+                    return
+                delayed = snapshot.written
+                pace.ended(time.monotonic())
                 await asyncio.sleep(0 if kept else pace.pause_seconds)
+                continue
+            # The delay also applies to the keys that were saved early because of a write.
+            walked = delayed == snapshot.written and snapshot.step(1, may_finish=False)
+            keys = min(snapshot.written - delayed, DELAY_SLICE_US // delay_us + 1)
+            if walked and not keys and snapshot.step(0):
+                return
+            delayed += keys
+            await asyncio.sleep(keys * delay_us / 1e6)
 
     # Loading
 

@@ -98,3 +98,23 @@ def test_a_save_that_is_given_up_at_once_has_an_outcome(tmp_path: Path) -> None:
         assert not path.exists()
 
     asyncio.run(scenario())
+
+
+def test_the_save_delay_covers_every_key(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Keys in the last step, and keys that a write had saved early, were not delayed."""
+    links, sleep, delays = Links(), asyncio.sleep, []
+
+    async def record(seconds: float) -> None:
+        delays.append(int(seconds))
+        await sleep(seconds % 1)
+
+    async def scenario() -> None:
+        links.shard.call("MSET", *range(20))
+        links.saving.save(tmp_path / "dump.rdb", keep=False)
+        links.shard.call("DEL", 0, 2)
+        assert not (await links.saving.saved())["error"]
+
+    links.saving.values["rdb-key-save-delay"] = 1_000_000
+    monkeypatch.setattr(asyncio, "sleep", record)
+    asyncio.run(scenario())
+    assert sum(delays) == 10
