@@ -59,3 +59,11 @@ def only_reads(text: bytes) -> bool:
         return ScriptFlags.NO_WRITES in script_flags(text)[0]
     except CommandError:
         return False
+
+
+def declares_writes(text: bytes) -> bool:
+    """Whether a script has a shebang without the no-writes flag."""
+    try:
+        return not script_flags(text)[0] & (ScriptFlags.NO_WRITES | ScriptFlags.COMPATIBLE)
+    except CommandError:
+        return False

@@ -15,7 +15,7 @@ from typing import Any, cast
 
 from actors.ipc.boot import REPLICATOR, Topology, coordinator
 from actors.ipc.control import ControlClosed, ControlFailure
-from lua.flags import only_reads
+from lua.flags import declares_writes, only_reads
 from lua.hosted import HostedScripts
 from protocol.commands import Command, F, Place
 from protocol.errors import CommandError
@@ -290,6 +290,9 @@ class Host(Barriers):
         if command.place is not Place.ADMIN and not is_debugged(session, command):
             self.barriers.add(task)
             task.add_done_callback(self.barriers.discard)
+
+    def declares_writes(self, script: bytes) -> bool:
+        return declares_writes(script)
 
     def only_reads(self, args: list[bytes]) -> bool:
         name = args[0].upper()

@@ -154,6 +154,23 @@ cdef bint only_reads(Session session, const CommandSpec *spec, const char *raw) 
     return True
 
 
+cdef bint queues_writing_script(Session session, const CommandSpec *spec,
+                                const char *raw) except -1:
+    """Whether this is an EVAL in MULTI whose shebang allows writes, or the EXEC of one."""
+    if spec.flags & FLAG_SCRIPT:
+        commands = [(spec.id, session._arguments(raw))]
+        session.argument_bytes = 0
+    elif spec.id == <uint32_t>session.dispatcher.exec_id and session.waiting.flags & FLAG_SCRIPT:
+        commands = session.waiting.commands()
+    else:
+        return False
+    for id, arguments in commands:
+        if (session.dispatcher.table.table.by_id[id].name == "EVAL"
+                and session.dispatcher.host.declares_writes(arguments[1])):
+            return True
+    return False
+
+
 cdef int release_after_barrier(Session session) except -1:
     """Send the pushes that had to wait for a barrier."""
     pushes = b"".join(session.after_barrier)
@@ -1061,8 +1078,12 @@ cdef class Session:
             name = self.dispatcher.table.table.by_id[spec.id].name.lower().encode()
             self._refuse(spec.id, SUBSCRIBED_ONLY % name)
             return REFUSED
-        if unlikely(self.attention & ATTENTION_REFUSE) and self._refuse_for_now(spec, flags):
-            return REFUSED
+        if unlikely(self.attention & ATTENTION_REFUSE):
+            if (self.attention & ATTENTION_MULTI and self.dispatcher.refused_writes
+                    and queues_writing_script(self, spec, raw)):
+                flags |= FLAG_WRITE
+            if self._refuse_for_now(spec, flags):
+                return REFUSED
         if unlikely(self.viewer is not None):
             if flags & FLAGS_KEYSPACE:
                 self.dispatcher.finish(self)

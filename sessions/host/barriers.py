@@ -112,6 +112,10 @@ class Barriers:
         """The raw reply of any other barrier. Raises CommandError, Unanswerable."""
         raise NotImplementedError
 
+    def declares_writes(self, script: bytes) -> bool:
+        """Whether a script has a shebang without the no-writes flag."""
+        raise NotImplementedError
+
     def only_reads(self, args: list[bytes]) -> bool:
         """Whether an EVAL, EVALSHA or FCALL is of a script that says it does not write.
 

@@ -18,7 +18,7 @@ from typing import Any, Final
 from actors.ipc.boot import Topology
 from actors.ipc.control import ControlLink
 from actors.ipc.page import SharedPage
-from lua.flags import only_reads
+from lua.flags import declares_writes, only_reads
 from persistence.files.layout import slots_mask
 from protocol.commands import Command, Place
 from protocol.errors import CommandError
@@ -182,6 +182,9 @@ class ShardPort(Barriers):
         """Accept nobody any more, and answer what has come."""
         self.connections.listen(())
         self.reactor.tick()
+
+    def declares_writes(self, script: bytes) -> bool:
+        return declares_writes(script)
 
     def only_reads(self, args: list[bytes]) -> bool:
         name = args[0].upper()
