@@ -907,7 +907,9 @@ def xclaim(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
     last, read = view.group_position(group)
     moved = claim.last_id > last
-    if moved:
+    # XREADGROUP is propagated as one such claim per entry, without the group's entries-read.
+    is_read = ctx.replaying and claim.deliveries == 1 and ids == [claim.last_id]
+    if moved and not (is_read and view.advance_group(group, claim.last_id)):
         view.set_group(group, claim.last_id, read)
     see_consumer(ctx, view, key, group, consumer)
     body = Reply(reply.resp)

@@ -83,6 +83,9 @@ class StreamView(View):
 
     def add_group(self, name: bytes, last_id: StreamId, entries_read: int = -1) -> bool: ...
     def set_group(self, name: bytes, last_id: StreamId, entries_read: int) -> None: ...
+    def advance_group(self, name: bytes, id: StreamId) -> bool:
+        """Count an entry as read; False unless it is the group's next one."""
+
     def remove_group(self, name: bytes) -> bool: ...
 
     # Consumers

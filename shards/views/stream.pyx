@@ -484,6 +484,19 @@ cdef class StreamView:
         group.last_id = native_id(last_id)
         group.entries_read = entries_read
 
+    def advance_group(self, bytes name not None, id):
+        cdef Group *group = self.group(self.changing(), name)
+        cdef StreamCursor cursor
+        cdef Id low = group.last_id, high = native_id(id)
+        if not id_increment(&low):
+            return False
+        stream_seek(self.stream(), low, high, False, &cursor)
+        if not stream_next(&cursor) or id_compare(cursor.id, high) != 0:
+            return False
+        before_group(self.pool(), self.stream(), group)
+        group_advance(self.stream(), group, high)
+        return True
+
     def remove_group(self, bytes name not None):
         cdef Stream *stream = self.changing()
         cdef Group *group = stream_group(stream, PyBytes_AS_STRING(name), PyBytes_GET_SIZE(name))
