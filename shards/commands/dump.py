@@ -21,6 +21,7 @@ from sessions.cluster.targets import BlockingWaits, Migration, Targets, Value, f
 from sessions.net.tls_context import migration_context
 from shards.arguments.options import Option, Options, int64
 from shards.commands.cluster import TAKES
+from shards.commands.propagation import propagate_deletion
 
 if TYPE_CHECKING:
     from protocol.reply import Reply
@@ -195,7 +196,7 @@ def restore_(ctx: Context, args: list[bytes], reply: Reply) -> None:
         expire_ms += ctx.now_ms
     if expire_ms and ctx.has_passed(expire_ms):
         if replace and ctx.clear(key):
-            ctx.propagate([b"DEL", key])
+            propagate_deletion(ctx, key, lazy=ctx.settings.lazyfree_lazy_server_del)
             ctx.changed(key, b"del")
         reply.ok()
         return

@@ -30,7 +30,7 @@ from shards.arguments.options import (
     int64,
     word,
 )
-from shards.commands.propagation import propagate_flush
+from shards.commands.propagation import propagate_deletion, propagate_flush
 from shards.inspect.unseen import unseen
 
 if TYPE_CHECKING:
@@ -290,7 +290,7 @@ def expire_key(
         return
     if ctx.has_passed(expire_ms):
         ctx.delete(key)
-        ctx.propagate([b"DEL", key])
+        propagate_deletion(ctx, key, lazy=ctx.settings.lazyfree_lazy_expire)
         ctx.changed(key, b"del")
     else:
         ctx.set_expire(key, expire_ms)

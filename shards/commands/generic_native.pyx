@@ -1,12 +1,13 @@
 """The generic family's hot commands in the native lane; errors are DECLINED, as for strings."""
 
 from libc.stdint cimport INT64_MAX, INT64_MIN, int64_t, uint32_t, uint64_t
-from libc.string cimport memcmp
+from libc.string cimport memcmp, strlen
 
 from protocol.buffer cimport Buffer, buffer_append
 from protocol.numbers cimport parse_int64
 from protocol.reply cimport reply_integer
 from shards.commands.common_native cimport is_word
+from shards.lane.deletions cimport LAZY_EXPIRE, deletion_name
 from shards.lane.effects cimport log_raw
 from shards.lane.events cimport EVENT_COPY_TO, EVENT_DEL, EVENT_EXPIRE, EVENT_PERSIST
 from shards.lane.handler cimport (
@@ -112,7 +113,8 @@ cdef int expire_in(Shard *shard, const Argv *argv, Buffer *out, int64_t unit,
         store_delete(shard.store, &argv.key)
         shard_changed(shard, &argv.key, EVENT_DEL, 1)
         if shard_logs(shard):
-            shard_log(shard, 2, b"DEL", 3)
+            deletion = deletion_name(shard.store, LAZY_EXPIRE)
+            shard_log(shard, 2, deletion, strlen(deletion))
             shard_log_arg(shard, &argv.args[1])
     else:
         store_set_expire(shard.store, &argv.key, value)

@@ -1,6 +1,7 @@
-"""Propagation of server-wide commands that ran on one shard only, at its own port.
+"""Commands that are propagated as their effect.
 
-A replica would apply them to all its data, so it is sent their effect instead.
+These include server-wide commands that ran on one shard only, at its own port: a replica would
+apply them to all its data.
 """
 
 from __future__ import annotations
@@ -15,6 +16,10 @@ if TYPE_CHECKING:
     from shards.lane.context import Context
 
 UNLINK_KEYS_MAX: Final = 1024
+
+
+def propagate_deletion(ctx: Context, key: bytes, *, lazy: bool) -> None:
+    ctx.propagate([b"UNLINK" if lazy else b"DEL", key])
 
 
 def propagate_flush(ctx: Context, args: list[bytes], databases: Iterable[int]) -> None:

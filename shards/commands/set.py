@@ -10,6 +10,7 @@ from protocol.glob import matching
 from shards.arguments.options import INT64_MAX, Option, Options, as_is, int64
 from shards.commands.drawing import NOT_A_COUNT, check_count, drawn
 from shards.commands.generic import scan_cursor
+from shards.commands.propagation import propagate_deletion
 from shards.views.set import (
     SetResult,
     SetView,
@@ -162,7 +163,7 @@ def spop(ctx: Context, args: list[bytes], reply: Reply) -> None:
             for first in range(0, len(popped), LOGGED_MEMBERS_MAX):
                 ctx.propagate([b"SREM", key, *popped[first : first + LOGGED_MEMBERS_MAX]])
         else:
-            ctx.propagate([b"DEL", key])
+            propagate_deletion(ctx, key, lazy=ctx.settings.lazyfree_lazy_server_del)
         ctx.changed(key, b"spop", len(popped))
         if not view.exists:
             ctx.notify(key, b"del")

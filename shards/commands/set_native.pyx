@@ -1,6 +1,7 @@
 """The set family's hot commands in the native lane; as string_native.pyx, errors are DECLINED."""
 
 from libc.stdint cimport INT64_MIN, int64_t, uint32_t, uint64_t
+from libc.string cimport strlen
 
 from protocol.buffer cimport Buffer
 from protocol.native cimport likely, unlikely
@@ -10,6 +11,7 @@ from protocol.reply cimport (
 )
 from shards.commands.common_native cimport draws_too_much, reply_wrong_type
 from shards.lane.events cimport EVENT_DEL, EVENT_SADD, EVENT_SPOP, EVENT_SREM
+from shards.lane.deletions cimport LAZY_SERVER_DEL, deletion_name
 from shards.lane.effects cimport log_argument, log_number
 from shards.lane.handler cimport (
     NATIVE_DECLINED, NATIVE_DONE, Argv, NativeLane, Shard, shard_changed, shard_notify,
@@ -194,7 +196,8 @@ cdef int spop(Shard *shard, const Argv *argv, Buffer *out) noexcept:
         popping.shard = shard
         popping.out = out
         if several and <uint64_t>count == size:
-            shard_log(shard, 2, b"DEL", 3)
+            deletion = deletion_name(shard.store, LAZY_SERVER_DEL)
+            shard_log(shard, 2, deletion, strlen(deletion))
             shard_log_arg(shard, &argv.args[1])
         else:
             shard_log(shard, 2 + <uint32_t>count, b"SREM", 4)

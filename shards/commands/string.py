@@ -11,6 +11,7 @@ from protocol.key_specs import COMPARISONS
 from protocol.numbers import add_long_doubles
 from shards.arguments.fields import EXPIRIES, positive
 from shards.arguments.options import INT32_MAX, INT64_MAX, INT64_MIN, Option, Options, as_is, int64
+from shards.commands.propagation import propagate_deletion
 from shards.commands.string_compare import holds
 from shards.kernels.lcs import align
 
@@ -265,7 +266,7 @@ def getex(ctx: Context, args: list[bytes], reply: Reply) -> None:
         kind, expire_ms = expiry
         if kind in (b"EXAT", b"PXAT") and ctx.has_passed(expire_ms):
             ctx.delete(key)
-            ctx.propagate([b"DEL", key])
+            propagate_deletion(ctx, key, lazy=ctx.settings.lazyfree_lazy_expire)
             ctx.changed(key, b"del")
         else:
             ctx.set_expire(key, expire_ms)

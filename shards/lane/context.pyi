@@ -20,6 +20,8 @@ class Settings:
     rdbcompression: bool
     active_expire: bool  # DEBUG SET-ACTIVE-EXPIRE
     skip_checksum_validation: bool  # DEBUG SET-SKIP-CHECKSUM-VALIDATION
+    lazyfree_lazy_expire: bool
+    lazyfree_lazy_server_del: bool
     lazyfree_lazy_user_flush: bool
     cluster_enabled: bool
     lua_enable_deprecated_api: bool

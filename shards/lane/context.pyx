@@ -42,6 +42,8 @@ class Settings:
         self.rdbcompression = True
         self.active_expire = True
         self.skip_checksum_validation = False
+        self.lazyfree_lazy_expire = False
+        self.lazyfree_lazy_server_del = False
         self.lazyfree_lazy_user_flush = False
         self.cluster_enabled = False
         self.lua_enable_deprecated_api = True

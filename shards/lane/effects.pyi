@@ -40,6 +40,9 @@ class Effects:
     def set_audience(self, audience: int) -> None:
         """Choose the audience for the rest of the running transaction."""
 
+    def set_lazy(self, *, expire: bool, eviction: bool, server_del: bool) -> None:
+        """Choose which deletions are propagated as UNLINK."""
+
     def published(self) -> None:
         """Send the running PUBLISH or SPUBLISH to the replicas."""
 

@@ -2,7 +2,7 @@
 
 cimport cython
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
-from libc.string cimport memset, strcmp
+from libc.string cimport memset, strcmp, strlen
 
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
 
@@ -17,6 +17,9 @@ from shards.keyspace.store cimport (
     REMOVED_EVICTED, REMOVED_EXPIRED, Key, RemoveReason, Store, store_hook_nodes,
 )
 from shards.lane.channels cimport Channels
+from shards.lane.deletions cimport (
+    LAZY_ALL, LAZY_EVICTION, LAZY_EXPIRE, LAZY_SERVER_DEL, deletion_name,
+)
 from shards.lane.events cimport (
     CLASS_EVICTED, CLASS_EXPIRED, CLASS_GENERIC, CLASS_HASH, CLASS_KEY_MISS, CLASS_LIST,
     CLASS_NEW, CLASS_SET, CLASS_STREAM, CLASS_STRING, CLASS_ZSET, EVENT_COUNT, EVENT_EVICTED,
@@ -173,7 +176,7 @@ cdef void on_removed(void *effects, Store *store, const Key *key, Entry *entry,
             tell_changed(
                 store, key, EVENT_EXPIRED if reason == REMOVED_EXPIRED else EVENT_EVICTED, 0)
         if store.listening & LISTEN_RECORDS:
-            log_deletion(store, key)
+            log_deletion(store, key, LAZY_EXPIRE if reason == REMOVED_EXPIRED else LAZY_EVICTION)
 
 
 cdef void on_emptied(void *effects, Store *store, uint32_t database) noexcept nogil:
@@ -204,7 +207,7 @@ cdef void listen(Store *store) noexcept nogil:
         wanted |= consumer.wants
         nodes = nodes or consumer.before_node != NULL
         consumer = consumer.next
-    store.listening = wanted
+    store.listening = wanted if wanted & LISTEN_RECORDS else wanted & ~<uint32_t>LAZY_ALL
     store_hook_nodes(store, &state.node_hook if nodes else NULL)
 
 
@@ -476,15 +479,16 @@ cdef void log_done(Store *store) noexcept nogil:
         send_record(state)
 
 
-cdef void log_deletion(Store *store, const Key *key) noexcept nogil:
+cdef void log_deletion(Store *store, const Key *key, uint32_t cause) noexcept nogil:
     """A key has expired or was evicted; the running command is still logged as it says."""
     cdef EffectsState *state = <EffectsState *>store.hooks.effects
     cdef bint said = state.said
     cdef uint8_t excluded = state.excluded
+    cdef const char *name = deletion_name(store, cause)
     state.excluded = 0          # expiry is propagated even under redis.set_repl
     log_command(store, logical_database(store, key.database), 2)
     state.excluded = excluded
-    log_argument(store, b"DEL", 3)
+    log_argument(store, name, strlen(name))
     log_argument(store, key.data, key.length)
     log_done(store)
     if state.depth == 1 and state.logging & LOG_APART:
@@ -637,6 +641,17 @@ cdef class Effects:
         """Choose the audience for the rest of the running transaction."""
         if self.state.depth:
             self.state.excluded = (AUDIENCE_ALL & ~audience) | UNTIL_RECORD_ENDS
+
+    def set_lazy(self, *, bint expire, bint eviction, bint server_del):
+        """Choose which deletions are propagated as UNLINK. An inert listener holds the bits."""
+        cdef Listener listener = Listener(None)
+        if None in [other.consumer for other in self.listeners]:
+            self.detach(None)
+        listener.native.wants = (
+            expire * LAZY_EXPIRE | eviction * LAZY_EVICTION | server_del * LAZY_SERVER_DEL)
+        if listener.native.wants:
+            self.listeners.append(listener)
+            effects_attach(self.keyspace.store, &listener.native)
 
     def published(self):
         """Send the running PUBLISH or SPUBLISH to the replicas."""

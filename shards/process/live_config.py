@@ -58,6 +58,11 @@ class LiveConfig:
             self.port.apply(changes)
         if "notify-keyspace-events" in changes:
             self.runner.context.keyspace_events.set_classes(changes["notify-keyspace-events"])
+        self.runner.context.effects.set_lazy(
+            expire=self.values["lazyfree-lazy-expire"],
+            eviction=self.values["lazyfree-lazy-eviction"],
+            server_del=self.values["lazyfree-lazy-server-del"],
+        )
         if "native-lane" in changes:
             self.runner.native_lane = bool(changes["native-lane"])
         self.scripts.busy_ms = int(self.values["busy-reply-threshold"])

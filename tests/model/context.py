@@ -36,6 +36,8 @@ class Settings:
     lfu_decay_time: int = 1
     proto_max_bulk_len: int = 512 * 1024 * 1024
     active_expire: bool = True
+    lazyfree_lazy_expire: bool = False
+    lazyfree_lazy_server_del: bool = False
     lazyfree_lazy_user_flush: bool = False
 
 
