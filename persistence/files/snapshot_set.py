@@ -52,6 +52,13 @@ def commit_plain(directory: Path) -> None:
         sync_directory(directory)
 
 
+def replace_with_plain(source: Path, target: Path) -> None:
+    """Rename a complete RDB file, and make it the snapshot. Raises OSError."""
+    os.rename(source, target)
+    sync_directory(target.parent)
+    commit_plain(target.parent)
+
+
 def settle(directory: Path, name: str) -> Manifest | None:
     """Finish the saving that counts, and forget those that never will. Raises LayoutError, OSError.
 

@@ -101,7 +101,7 @@ class Replicas:
             self._waiting.remove(replica)
         for sync, task in self._syncs.items():
             if not sync.replicas and not task.cancelling() and task.cancel() and sync.diskless:
-                _log.warning("Diskless rdb transfer, last replica dropped, stopping the snapshot.")
+                _log.warning("Diskless rdb transfer, last replica dropped, killing fork child.")
         self.has_room()
         self._on_change()
 

@@ -12,8 +12,10 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
+import os
 import tempfile
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Iterator
+from pathlib import Path
 from typing import IO, TYPE_CHECKING, Final
 
 from persistence.rdb.loader import RdbError
@@ -69,9 +71,9 @@ class FullSync:
             if diskless:
                 await self._load_from_socket(payload, swap=mode == "swapdb")
             else:
-                with tempfile.TemporaryFile(dir=self._host.settings["dir"]) as file:
+                with self._spool_file() as (file, path):
                     await self._spool(payload, file)
-                    await self._load_from_file(file)
+                    await self._load_from_file(file, path)
         except RdbError as error:
             raise BadData(printable(" ".join(str(error).split()).encode())) from None
         except OSError as error:
@@ -95,6 +97,21 @@ class FullSync:
         self._status.sync_read_bytes += len(data)
         return data
 
+    @contextlib.contextmanager
+    def _spool_file(self) -> Iterator[tuple[IO[bytes], str]]:
+        """It has a path only if it is to be kept. With persistence, we write our own files."""
+        settings = self._host.settings
+        if settings["rdb-del-sync-files"] or settings["appendonly"] or settings["save"]:
+            with tempfile.TemporaryFile(dir=settings["dir"]) as unnamed:
+                yield unnamed, ""
+            return
+        path = Path(settings["dir"], f"temp-sync-{os.getppid()}.rdb")
+        try:
+            with path.open("w+b") as file:
+                yield file, str(path)
+        finally:
+            path.unlink(missing_ok=True)
+
     async def _spool(self, payload: Payload, file: IO[bytes]) -> None:
         rdb = RdbSplitter(self._host.databases, checked=self._checked)
         while data := await self._read(payload):
@@ -116,15 +133,16 @@ class FullSync:
             await uninterrupted(self._ask("abort"))
             raise
 
-    async def _load_from_file(self, file: IO[bytes]) -> None:
+    async def _load_from_file(self, file: IO[bytes], path: str) -> None:
         async def replace() -> None:
             await self._flush()
             logger.info("%s Loading DB in memory", PREFIX)
             loading = Loading(self._host, self._status.sync_read_bytes, checked=False)
             while data := file.read(FILE_CHUNK_BYTES):
                 await loading.feed(data)
-            await self._commit(loading)
+            await self._commit(loading, path if synced is not None and await synced else "")
 
+        synced = self._host.loop.run_in_executor(None, _fsync, path) if path else None
         async with self._staging():
             await uninterrupted(replace())
 
@@ -137,6 +155,7 @@ class FullSync:
                     await loading.feed(data)
                 await uninterrupted(self._commit(loading))
             except (LinkError, RdbError):
+                logger.warning("Internal error in RDB reading offset %d", loading.rdb.position)
                 logger.warning("Failed trying to load the MASTER synchronization DB from socket")
                 logger.info("%s Discarding temporary DB in background", PREFIX)
                 raise
@@ -146,13 +165,25 @@ class FullSync:
         self._history.invalidate()
         await self._ask("flush")
 
-    async def _commit(self, loading: Loading) -> None:
+    async def _commit(self, loading: Loading, path: str = "") -> None:
         await loading.feed(b"")
         database = check_metadata(self._host, loading.rdb)
         self._history.invalidate()
         placeholder = self._history.replid
         libraries = loading.rdb.libraries
-        await ask_router(self._host, {"op": "resync", "step": "commit", "libraries": libraries})
+        await ask_router(
+            self._host, {"op": "resync", "step": "commit", "libraries": libraries, "path": path}
+        )
         if self._history.replid != placeholder:
             raise LinkError("The full sync was interrupted: a shard restarted")
         self._history.adopt(self._resync.replid, self._resync.offset, database)
+
+
+def _fsync(path: str) -> bool:
+    try:
+        with open(path, "rb") as file:
+            os.fsync(file)
+    except OSError as error:
+        logger.warning("Failed trying to sync the temp DB to disk: %s", error.strerror)
+        return False
+    return True

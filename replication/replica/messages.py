@@ -14,6 +14,7 @@ class ResyncRequest(TypedDict):
     step: Step
     serves_reads: NotRequired[bool]  # begin
     libraries: NotRequired[list[bytes]]  # commit
+    path: NotRequired[str]  # commit: the RDB file to keep as the snapshot, or ""
     loaded_bytes: NotRequired[int]  # progress
     total_bytes: NotRequired[int]  # progress; 0: unknown
 

@@ -22,6 +22,7 @@ from shards.migration.moving import Moving
 from shards.process.router_client import RouterClient
 
 LOAD_FAILED = 65  # EX_DATAERR
+EXPIRE_EFFORT = 10
 PUBLISH_SECONDS = 0.1
 """How often a shard that loads its data says what they take."""
 FAREWELL_SECONDS = 0.01
@@ -66,6 +67,15 @@ class Loader:
         if self.boot.epoch > 1 and not self.values["appendonly"]:
             await self._fetch_libraries()
             await self.moving.forget_others(self.router.ask)
+
+    def expire_loaded(self) -> None:
+        """Once the stream records: delete the expired keys that were loaded for its sake."""
+        resumes = self.boot.epoch == 1 and stream_path(self.boot.directory).exists()
+        if resumes and not self.values["appendonly"]:
+            self.runner.refresh_time()
+            while count := self.keyspace.active_expire(0, EXPIRE_EFFORT):
+                self.saving.loaded -= count
+                self.saving.expired += count
 
     async def join(self) -> bool:
         """Others are about to hear of this shard, which is new: it is ready. Raises LoadError."""

@@ -270,6 +270,8 @@ class ShardProcess:
         if not self.boot.joins:
             await self.loader.load()
         self.recording.loaded()
+        if not self.paused[0]:
+            self.loader.expire_loaded()
         # Debug builds check effects from here on; loading adds keys without any.
         self.contract = contract.watch(self.runner.context)
         self.runner.memory_limit.loaded()

@@ -28,6 +28,7 @@ DEFAULTS = (
     *("replica-serve-stale-data", "yes", "masterauth", "", "masteruser", "", "repl-timeout", 60),
     *("notify-keyspace-events", "", "replica-announce-ip", "", "replica-announce-port", 0),
     *("replica-ignore-maxmemory", "yes", "key-load-delay", 0, "tls-replication", "no"),
+    *("replica-lazy-flush", "no"),
 )
 load_modes = pytest.mark.parametrize("mode", ["disabled", "swapdb"])
 
@@ -246,6 +247,7 @@ def test_refusals_are_those_of_a_redis_replica(replica, primary, serves_stale: s
         for body in ("1", "redis.call('mget', 'a', 'b')", "redis.call('set', 'a', 1)"):
             script = f"{shebang}return {body}"
             commands += [("EVAL", script, 0), ("EVAL", script, 2, "a", "b")]
+    commands += [("MULTI",), ("EVAL", "#!lua\nreturn 1", 0), ("EXEC",)]
     replies = []
     with socket.create_server(("127.0.0.1", 0)) as silent:
         for server in (replica, primary):
@@ -255,6 +257,37 @@ def test_refusals_are_those_of_a_redis_replica(replica, primary, serves_stale: s
                 replies.append([(command, client.call(*command)) for command in commands])
             promote(server)
     assert replies[0] == replies[1]
+
+
+def test_a_demotion_aborts_a_queued_script_that_declares_writes(replica, primary) -> None:
+    with replica.client(PATIENCE_SECONDS) as client:
+        assert client.pipeline([("MULTI",), ("EVAL", "#!lua\nreturn 1", 0)])[1] == b"+QUEUED\r\n"
+        follow(replica, primary)
+        assert client.call("EXEC").startswith(b"-EXECABORT Transaction discarded because of: READ")
+
+
+def test_a_consumer_group_keeps_counting_the_entries_read(replica, primary) -> None:
+    follow(replica, primary)
+    with primary.client(PATIENCE_SECONDS) as client:
+        client.pipeline([("XADD", "s", number, "f", "v") for number in range(1, 12)])
+        client.call("XGROUP", "CREATE", "s", "g", 0)
+        read = "XREADGROUP", "GROUP", "g", "c", "COUNT", 2, "STREAMS", "s", ">"
+        skip = "XCLAIM", "s", "g", "c", 0, 6, "FORCE", "JUSTID", "LASTID", 6
+        for command in (read, read, skip, ("XDEL", "s", 8), read, read):
+            client.call(*command)
+            catch_up(replica, primary)
+            assert call(replica, "XINFO", "GROUPS", "s") == client.call("XINFO", "GROUPS", "s")
+
+
+@pytest.mark.parametrize(("lazy", "freed"), [("no", "0"), ("yes", "300")])
+def test_replica_lazy_flush_frees_in_the_background(replica, primary, lazy, freed) -> None:
+    until(lambda: info(replica, "memory")["lazyfree_pending_objects"] == "0")
+    configure(replica, "replica-lazy-flush", lazy)
+    call(replica, "DEBUG", "POPULATE", 300)
+    call(replica, "CONFIG", "RESETSTAT")
+    follow(replica, primary)
+    until(lambda: info(replica, "memory")["lazyfree_pending_objects"] == "0")
+    until(lambda: info(replica, "memory")["lazyfreed_objects"] == freed)
 
 
 def read_until(client: RespClient, text: bytes) -> bytes:

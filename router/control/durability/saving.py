@@ -18,7 +18,7 @@ from collections.abc import Awaitable, Callable
 from pathlib import Path
 from typing import Final
 
-from persistence.files import durable, layout, snapshot_set
+from persistence.files import layout, snapshot_set
 from persistence.files.rdb_header import Position
 from router.config import Config
 from router.control.clients.refusals import NOT_SAVED, Refusals
@@ -374,13 +374,21 @@ class Saver:
         self.last_save, self._saved_at = time.time(), time.monotonic()
         self.copied_bytes = sum(outcome["copied"] for outcome in outcomes)  # type: ignore[index]
 
+    def adopt(self, path: Path) -> None:
+        """Make an fsynced RDB file of the whole dataset the snapshot. The caller holds `busy`."""
+        directory, name = path.parent, self._config["dbfilename"]
+        try:
+            snapshot_set.replace_with_plain(path, directory / name)
+        except OSError as error:
+            _log.warning("Cannot keep the RDB file of the full sync: %s", error)
+        else:
+            self.saved_in = directory, name
+
     def _commit(self, path: Path, number: int) -> None:
         directory, name = self._target
         shards = len(self._supervisor.shards)
         if shards == 1:
-            os.rename(path, directory / name)
-            durable.sync_directory(directory)
-            snapshot_set.commit_plain(directory)
+            snapshot_set.replace_with_plain(path, directory / name)
             return
         before = layout.read_manifest(directory)
         others = before.others if before is not None else ()

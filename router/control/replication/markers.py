@@ -1,8 +1,9 @@
-"""Two small files in the data directory that carry replication state across restarts."""
+"""Small files in the data directory that carry replication state across restarts."""
 
 from __future__ import annotations
 
 import json
+import os
 from pathlib import Path
 from typing import Final
 
@@ -13,6 +14,7 @@ from router.common.log import logger
 from router.config import Config
 
 DAMAGE_FILE: Final = "shardis-damaged"
+REPLICATED_FILE: Final = "shardis-replicated"
 POSITION_FILE: Final = "shardis-replication.json"
 
 
@@ -47,6 +49,26 @@ class Damage:
                 _remove(path)
             except OSError as error:
                 logger.warning("Cannot remove %s: %s", path, error)
+
+
+class Replicated:
+    """Whether other servers may come to this one for their data, also after a restart."""
+
+    def __init__(self, config: Config) -> None:
+        self._path = Path(config["dir"]) / REPLICATED_FILE
+        self.is_set = os.path.exists(self._path)
+
+    def update(self, is_set: bool) -> None:
+        if is_set == self.is_set:
+            return
+        self.is_set = is_set
+        try:
+            if is_set:
+                durable.replace_file(self._path, "")
+            else:
+                _remove(self._path)
+        except OSError as error:
+            logger.warning("Cannot update %s: %s", self._path, error)
 
 
 def write_position(directory: Path, config: Config, position: Position) -> None:

@@ -12,6 +12,7 @@ import logging
 import time
 from collections.abc import Callable, Sequence
 from functools import partial
+from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from router.control.durability.errors import SaveError
@@ -114,6 +115,8 @@ class Resync:
                     self._stop_log, commit, alone=True, epochs=self._epochs
                 )
                 self._dropped_keys = False
+                if request["path"]:
+                    self._saver.adopt(Path(request["path"]))
                 await self._end()
 
     async def _begin(self, replicator: Child, epoch: int) -> None:

@@ -26,7 +26,7 @@ from router.config import Config
 from router.control.clients.client_pause import ClientPause
 from router.control.clients.refusals import Refusals, Restrictions
 from router.control.replication.handle import ReplicatorHandle
-from router.control.replication.markers import Damage
+from router.control.replication.markers import Damage, Replicated
 from router.control.supervisor.child import Child, Role
 from router.control.supervisor.supervisor import Supervisor
 
@@ -80,7 +80,9 @@ class Replication:
         self._in_force = self.primary  # as the workers and shards know it
         self._is_failover = False
         self._has_served = False  # a replica holds our data, or has held it
-        self._promoted_at: float | None = None
+        self._marker = Replicated(config)
+        self._expects_replicas = self._marker.is_set
+        self._primary_since = time.monotonic()
         self._resume_at: Position | None = None
         self._is_serving = False
         self._is_stale = False  # the role has to be put in force again
@@ -96,11 +98,12 @@ class Replication:
 
     @property
     def is_replicated(self) -> bool:
-        """After a promotion, the other servers may attach for as long as the backlog is kept."""
+        """After a promotion or restart, replicas are expected back for repl-backlog-ttl."""
         if self.primary is not None or self._has_served:
             return True
         ttl = self._config["repl-backlog-ttl"]
-        return self._promoted_at is not None and not 0 < ttl < time.monotonic() - self._promoted_at
+        waited = time.monotonic() - self._primary_since if self._is_serving else 0
+        return self._expects_replicas and not 0 < ttl < waited
 
     @property
     def boot_settings(self) -> dict[str, Any]:
@@ -142,7 +145,7 @@ class Replication:
 
     async def begin_serving(self) -> None:
         """The dataset has been loaded."""
-        self._is_serving = True
+        self._is_serving, self._primary_since = True, time.monotonic()
         if self._is_stale:
             self._change_role()
         await self.settled()
@@ -168,7 +171,7 @@ class Replication:
 
     def promote(self) -> None:
         if self.primary is not None:
-            self._promoted_at = time.monotonic()
+            self._expects_replicas, self._primary_since = True, time.monotonic()
             self._set_primary(None)
 
     async def settled(self) -> None:
@@ -298,6 +301,7 @@ class Replication:
         return self._settled.is_set() and self.replicator.status.link.state == "connected"
 
     def update_refusals(self) -> None:
+        self._marker.update(self.is_replicated)
         config, writes, data, ping = self._config, b"", b"", b""
         if self.primary is not None:
             writes = READ_ONLY if config["replica-read-only"] else b""

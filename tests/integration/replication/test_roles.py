@@ -318,3 +318,42 @@ def test_planned_restarts_and_upgrades_need_no_full_sync(
             assert full_syncs(primary) == 0
         finally:
             os.kill(successor, signal.SIGKILL)
+
+
+def test_a_restarted_primary_expires_keys_and_expects_its_replicas() -> None:
+    with running(*SNAPSHOTS) as server:
+        call(server, "DEBUG", "SET-ACTIVE-EXPIRE", 0)
+        call(server, "SET", "k", 1, "PX", 1)
+        with ManualReplica(server) as replica:
+            replica.sync()
+        restart(server, "NOW")
+        fields = info(server, "everything")
+        assert fields["rdb_last_load_keys_expired"] == "1"
+        assert int(fields["repl_backlog_histlen"]) == len(encode("SELECT", 0) + encode("DEL", "k"))
+        crash(server, "shard0")
+        await_info(server, damaged=1)
+        marker = server.directory / "shardis-replicated"
+        assert marker.exists()
+        assert call(server, "CONFIG", "SET", "repl-backlog-ttl", 1) == OK
+        until(lambda: not marker.exists())
+
+
+def test_a_replica_without_persistence_keeps_the_sync_file(redis: Server) -> None:
+    with running("--rdb-del-sync-files", "yes") as server:
+        assert call(server, "SAVE") == OK
+        call(redis, "MSET", "a", 1, "b", 2)
+        follow(server, redis)
+        assert not list(server.directory.glob("*.rdb"))
+        call(server, "REPLICAOF", "NO", "ONE")
+        call(server, "CONFIG", "SET", "rdb-del-sync-files", "no")
+        follow(server, redis)
+        assert [path.name for path in server.directory.glob("*.rdb")] == ["dump.rdb"]
+        restart(server)
+        assert call(server, "MGET", "a", "b") == encode(1, 2)
+
+
+@pytest.mark.slow
+def test_ping_works_right_after_a_long_sleep(ours: Shardis, redis: Server) -> None:
+    follow(ours, redis)
+    with ours.client(PATIENCE_SECONDS) as client:
+        assert client.pipeline([("DEBUG", "SLEEP", 3), ("PING",)]) == [OK, b"+PONG\r\n"]
