@@ -92,7 +92,7 @@ class ShardReplica:
         finally:
             functions.limited = limited
         for database in range(context.databases):
-            self._keyspace.flush(database, lazily)
+            self._keyspace.flush(database, lazily and self._keyspace.size(database) > 0)
         context.flushed()
         self.local_expiry.clear()
 

@@ -28,7 +28,6 @@ DEFAULTS = (
     *("replica-serve-stale-data", "yes", "masterauth", "", "masteruser", "", "repl-timeout", 60),
     *("notify-keyspace-events", "", "replica-announce-ip", "", "replica-announce-port", 0),
     *("replica-ignore-maxmemory", "yes", "key-load-delay", 0, "tls-replication", "no"),
-    *("replica-lazy-flush", "no"),
 )
 load_modes = pytest.mark.parametrize("mode", ["disabled", "swapdb"])
 
@@ -277,17 +276,6 @@ def test_a_consumer_group_keeps_counting_the_entries_read(replica, primary) -> N
             client.call(*command)
             catch_up(replica, primary)
             assert call(replica, "XINFO", "GROUPS", "s") == client.call("XINFO", "GROUPS", "s")
-
-
-@pytest.mark.parametrize(("lazy", "freed"), [("no", "0"), ("yes", "300")])
-def test_replica_lazy_flush_frees_in_the_background(replica, primary, lazy, freed) -> None:
-    until(lambda: info(replica, "memory")["lazyfree_pending_objects"] == "0")
-    configure(replica, "replica-lazy-flush", lazy)
-    call(replica, "DEBUG", "POPULATE", 300)
-    call(replica, "CONFIG", "RESETSTAT")
-    follow(replica, primary)
-    until(lambda: info(replica, "memory")["lazyfree_pending_objects"] == "0")
-    until(lambda: info(replica, "memory")["lazyfreed_objects"] == freed)
 
 
 def read_until(client: RespClient, text: bytes) -> bytes:

@@ -338,15 +338,17 @@ def test_a_restarted_primary_expires_keys_and_expects_its_replicas() -> None:
         until(lambda: not marker.exists())
 
 
-def test_a_replica_without_persistence_keeps_the_sync_file(redis: Server) -> None:
+def test_directives_decide_what_becomes_of_the_old_data_and_the_sync_file(redis: Server) -> None:
     with running("--rdb-del-sync-files", "yes") as server:
-        assert call(server, "SAVE") == OK
+        assert call(server, "SET", "old", 1) == call(server, "SAVE") == OK
         call(redis, "MSET", "a", 1, "b", 2)
         follow(server, redis)
+        assert info(server, "memory")["lazyfreed_objects"] == "0"
         assert not list(server.directory.glob("*.rdb"))
         call(server, "REPLICAOF", "NO", "ONE")
-        call(server, "CONFIG", "SET", "rdb-del-sync-files", "no")
+        call(server, "CONFIG", "SET", "rdb-del-sync-files", "no", "replica-lazy-flush", "yes")
         follow(server, redis)
+        until(lambda: info(server, "memory")["lazyfreed_objects"] != "0")
         assert [path.name for path in server.directory.glob("*.rdb")] == ["dump.rdb"]
         restart(server)
         assert call(server, "MGET", "a", "b") == encode(1, 2)
