@@ -1,11 +1,11 @@
-"""Run Redis 7.2's tests/cluster and unit/cluster with `cluster-member server`.
+"""Run Redis 7.2's tests/sentinel, tests/cluster and unit/cluster against shardis.
 
-python -m scripts.redis_suite.cluster CHECKOUT             all files
-python -m scripts.redis_suite.cluster CHECKOUT 02 links    files whose names start like this
+python -m scripts.redis_suite.cluster CHECKOUT                         everything
+python -m scripts.redis_suite.cluster CHECKOUT sentinel                one suite
+python -m scripts.redis_suite.cluster CHECKOUT cluster/02 unit/links   files that start like this
 
-Each file gets fresh servers, only as many as it uses. The tests are unchanged, except that
-pause_process and resume_process also signal a server's child processes, and that a server may
-take a minute to start.
+Needs Tcl with its tls package, openssl and util-linux.
+docs/cluster-results.md has the results, and lists the edits made to the suites.
 """
 
 from __future__ import annotations
@@ -15,69 +15,131 @@ import re
 import shutil
 import signal
 import socket
+import subprocess
 import sys
 import tempfile
-from collections import Counter
+from collections.abc import Iterator
 from pathlib import Path
 from threading import Event
 
 from scripts.redis_suite import runner
+from scripts.redis_suite.tally import Tally
 
-INSTANCES_MAX = 20
-# Files that use other instances than those of the clusters they create.
-INSTANCES = {"00": 6, "19": 4, "22": 2, "28": 20}
-CREATES = re.compile(r"^\s*(?:create_cluster|cluster_create)\w* (\d+) (\d+)", re.MULTILINE)
-PASSED = re.compile(r"^\[ok\]|^(?!Cleanup).*\bOK$", re.MULTILINE)
-FAILED = re.compile(r"^\[(?:err|exception|TIMEOUT)\].*|^.*FAILED.*", re.MULTILINE)
-FOLLOW_UP = "FAILED: caught an error in the test"  # printed after every failed assertion
-FINISHED = re.compile(r"GOOD! No errors|test\(s\) failed|The End")
-
-
-def command_for(file: Path, folder: Path, port: int) -> list[str]:
-    if file.parent.name == "cluster":
-        return [
-            *("tclsh", "tests/test_helper.tcl", "--single", f"unit/cluster/{file.stem}"),
-            *("--durable", "--clients", "1", "--baseport", str(port), "--portcount", "60"),
-        ]
-    sizes = [int(a) + int(b) for a, b in CREATES.findall(file.read_text())]
-    count = INSTANCES.get(file.name[:2]) or max(sizes, default=INSTANCES_MAX)
-    script = folder / "tests/cluster/run.tcl"
-    setup = f"set ::redis_base_port {port}; set ::instances_count {count}"
-    script.write_text(script.read_text().replace(f"set ::instances_count {INSTANCES_MAX}", setup))
-    # After five seconds the suite would start a second server in the same directory.
-    starter = folder / "tests/instances.tcl"
-    starter.write_text(starter.read_text().replace("$port 100]", "$port 1200]"))
-    (folder / "tests/cluster/tmp").mkdir()
-    return ["tclsh", "tests/cluster/run.tcl", "--single", file.name]
+SUITES = {
+    "sentinel": "tests/sentinel/tests",
+    "cluster": "tests/cluster/tests",
+    "unit": "tests/unit/cluster",
+}
+DISABLED_UPSTREAM = ("20-half-migrated-slot", "21-many-slot-migration")
+ALSO_WITH_TLS = ("15-cluster-slots", "cluster-response-tls")
+PORTS = 60
+OWN_SESSION = "setsid setpriv --pdeathsig KILL"
+"""Linux divides the CPU by session, so twenty servers in one would starve on a busy machine."""
 
 
-def run_file(file: Path, options: argparse.Namespace) -> Counter[str]:
-    logs = options.logs / file.stem
-    shutil.rmtree(logs, ignore_errors=True)
-    logs.mkdir(parents=True)
+def adapt(folder: Path, port: int, closed_ports: tuple[int, int]) -> None:
+    """Confine the suites to our ports and our folder, and let a server take a minute to start."""
+    closed, other = closed_ports
+    edits = [
+        ("instances.tcl", r"(?<=_base_port )\d+", port),
+        ("instances.tcl", r"(?<=_port_count )\d+", PORTS),
+        ("instances.tcl", r"(?<=\$port )100(?=\])", 1200),
+        ("sentinel/tests/12-master-reboot.tcl", r"(?<=\$port )100(?=\])", 1200),
+        ("sentinel/tests/includes/sentinel.conf", r"10\.0\.0\.1 30000", f"127.0.0.1 {closed}"),
+        ("sentinel/tests/07-down-conditions.tcl", "34567", closed),
+        ("sentinel/tests/07-down-conditions.tcl", "(?<=set dir )/", folder / "tests"),
+        ("sentinel/tests/15-config-set-config-get.tcl", r"\b1234\b", closed),
+        ("sentinel/tests/15-config-set-config-get.tcl", r"\b111\b", other),
+    ]
+    for name, pattern, replacement in edits:
+        file = folder / "tests" / name
+        text, count = re.subn(pattern, str(replacement), file.read_text())
+        if not count:
+            raise SystemExit(f"tests/{name} is not from Redis 7.2: it lacks {pattern}")
+        file.write_text(text)
+    for suite in ("cluster", "sentinel"):
+        (folder / "tests" / suite / "tmp").mkdir()
+    server, sentinel = folder / "src/redis-server", folder / "src/redis-sentinel"
+    server.write_text(server.read_text().replace("exec ", f"exec {OWN_SESSION} ", 1))
+    sentinel.write_text(server.read_text().replace("router.main", "sentinel.main"))
+    sentinel.chmod(0o755)
+
+
+def make_certificates(checkout: Path, folder: Path) -> None:
+    (folder / "tests/tls").mkdir(exist_ok=True)
+    # A standard group, because generating one can take minutes.
+    group = ["openssl", "genpkey", "-genparam", "-algorithm", "DH", "-pkeyopt", "group:ffdhe2048"]
+    script = str(checkout.resolve() / "utils/gen-test-certs.sh")
+    for command in ([*group, "-out", "tests/tls/redis.dh"], ["bash", script]):
+        subprocess.run(command, cwd=folder, check=True, capture_output=True)
+
+
+def command_for(suite: str, files: list[Path], options: argparse.Namespace) -> list[str]:
     directives = {
-        "cluster-member": "server",
         "bind": "127.0.0.1",
         "pidfile": "redis.pid",
         "shards": str(options.shards),
         "io-workers": str(options.workers),
     }
-    with tempfile.TemporaryDirectory(prefix="suite-", ignore_cleanup_errors=True) as name:
+    if suite != "sentinel":
+        directives["cluster-member"] = "server"
+    if suite == "unit":
+        command = ["tclsh", "tests/test_helper.tcl", "--durable", "--clients", "1"]
+        command += ["--baseport", str(options.port), "--portcount", str(PORTS)]
+    else:
+        command = ["tclsh", f"tests/{suite}/run.tcl"]
+    for file in files:
+        command += ["--single", f"unit/cluster/{file.stem}" if suite == "unit" else file.name]
+    for pair in directives.items():
+        command += ["--config", *pair]
+    return [*command, "--dont-clean"]
+
+
+def run(suite: str, files: list[Path], options: argparse.Namespace, *, tls: bool) -> str:
+    """Start the suite's own runner once; its output."""
+    logs: Path = options.logs / f"{suite}-{files[0].stem}{'-tls' * tls}"
+    shutil.rmtree(logs, ignore_errors=True)
+    logs.mkdir(parents=True)
+    with (
+        tempfile.TemporaryDirectory(prefix="suite-", ignore_cleanup_errors=True) as name,
+        socket.socket() as closed,
+        socket.socket() as other,
+    ):
         folder = Path(name)
+        closed.bind(("127.0.0.1", 0))
+        other.bind(("127.0.0.1", 0))
         runner.prepare(options.checkout, folder, [])
-        command = [*command_for(file, folder, options.port), "--dont-clean"]
-        command += [word for pair in directives.items() for word in ("--config", *pair)]
-        runner.execute(command, folder, logs / "suite.log", options.timeout, Event())
-        for pattern in ("cluster/tmp/*/*.txt", "tmp/*/std*"):
-            for log in (folder / "tests").glob(pattern):
-                shutil.copy(log, logs / f"{log.parent.name}.{log.name}")
-    output = (logs / "suite.log").read_text(errors="replace")
-    failures = [line for line in FAILED.findall(output) if line.strip() != FOLLOW_UP]
-    if not failures and not FINISHED.search(output):
-        failures = ["the file did not finish"]
-    counts = Counter(passed=len(PASSED.findall(output)), failed=len(failures))
-    print(f"{file.stem}: {counts['passed']} passed", *failures, sep="\n  ", flush=True)
-    return counts
+        adapt(folder, options.port, (closed.getsockname()[1], other.getsockname()[1]))
+        if tls:
+            make_certificates(options.checkout, folder)
+        command = command_for(suite, files, options) + ["--tls"] * tls
+        try:
+            runner.execute(command, folder, logs / "suite.log", options.timeout, Event())
+        finally:
+            for pattern in ("*/tmp/*/*.txt", "tmp/*/std*"):
+                for log in (folder / "tests").glob(pattern):
+                    shutil.copy(log, logs / f"{log.parent.name}.{log.name}")
+    return (logs / "suite.log").read_text(errors="replace")
+
+
+def run_suites(options: argparse.Namespace) -> Iterator[Tally]:
+    for suite, folder in SUITES.items():
+        files = [
+            file
+            for file in sorted((options.checkout / folder).glob("*.tcl"))
+            if f"{suite}/{file.name}".startswith(tuple(options.names))
+            and file.stem not in DISABLED_UPSTREAM
+        ]
+        if not files:
+            continue
+        tally = Tally(files, sorted((options.checkout / folder).glob("includes/*.tcl")))
+        # In unit/cluster, an exception in one file would end the run.
+        for batch in [[file] for file in files] if suite == "unit" else [files]:
+            tally.read(run(suite, batch, options, tls=False))
+        if secure := [file for file in files if file.stem in ALSO_WITH_TLS]:
+            tally.read(run(suite, secure, options, tls=True))
+        print(*tally.report(folder), sep="\n", flush=True)
+        yield tally
 
 
 def main() -> None:
@@ -87,21 +149,13 @@ def main() -> None:
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     parser.add_argument("checkout", type=Path, help="Redis 7.2 source tree")
-    parser.add_argument("names", nargs="*", default=[""], help="prefixes of file names")
+    parser.add_argument("names", nargs="*", default=[""], help="prefixes of SUITE/FILE")
     parser.add_argument("--logs", type=Path, default=runner.ROOT / "build/redis-suite/cluster")
     parser.add_argument("--shards", type=int, default=2)
     parser.add_argument("--workers", type=int, default=1)
     parser.add_argument("--port", type=int, default=22600, help="first port")
-    parser.add_argument("--timeout", type=int, default=900, help="seconds allowed per file")
+    parser.add_argument("--timeout", type=int, default=3600, help="seconds allowed per Tcl run")
     options = parser.parse_args()
-    files = [
-        file
-        for folder in ("tests/cluster/tests", "tests/unit/cluster")
-        for file in sorted((options.checkout / folder).glob("*.tcl"))
-        if file.name.startswith(tuple(options.names))
-    ]
-    if not files:
-        parser.error("no test file matches")
     signal.signal(signal.SIGTERM, lambda number, _: sys.exit(128 + number))
     # The suite resets whichever server it finds on a port, so two runs must not share a range.
     with socket.socket(type=socket.SOCK_DGRAM) as reservation:
@@ -109,9 +163,11 @@ def main() -> None:
             reservation.bind(("127.0.0.1", options.port))
         except OSError:
             parser.error(f"another run uses port {options.port}; pass a --port 100 lower")
-        total = sum((run_file(file, options) for file in files), Counter[str]())
-    print(f"{total['passed']} passed, {total['failed']} failed. Logs: {options.logs}")
-    sys.exit(bool(total["failed"]))
+        tallies = list(run_suites(options))
+    if not tallies:
+        parser.error("no test file matches")
+    print(f"Logs: {options.logs}")
+    sys.exit(any(tally.has_failures for tally in tallies))
 
 
 if __name__ == "__main__":
