@@ -4,18 +4,18 @@ from __future__ import annotations
 
 from typing import Final
 
-from bench.cluster.world import World
+from bench.cluster.world import ADDRESS, World
 
 CREATED_NODES_MAX: Final = 200
 """Larger clusters start out connected, because simulating their creation takes too long."""
 HEADING: Final = (
-    "| Nodes | Creation, s | Idle packets/s per node | Idle kB/s per node | Failover, s |\n"
-    "| ---: | ---: | ---: | ---: | ---: |"
+    "| Nodes | Creation, s | Idle packets/s per node | Idle kB/s per node | Failover, s "
+    "| Join, s |\n| ---: | ---: | ---: | ---: | ---: | ---: |"
 )
 
 
 def measure(nodes: int, node_timeout_ms: int, seed: int) -> str:
-    """One table row. A failover lasts from the crash until every node knows the winner."""
+    """One table row. A failover or a join lasts until every node knows of it."""
     world, pairs = World(seed, node_timeout_ms), nodes // 2
     began, creation = world.now, "-"
     if nodes <= CREATED_NODES_MAX:
@@ -33,4 +33,7 @@ def measure(nodes: int, node_timeout_ms: int, seed: int) -> str:
     kilobytes = world.sent_bytes / 1000 / node_seconds
     world.members[0].crash()
     failover = world.until(world.has_converged) / 1000
-    return f"| {2 * pairs:,} | {creation} | {packets:.1f} | {kilobytes:.1f} | {failover:.1f} |"
+    world.add().command("MEET", world.members[1].ip, ADDRESS.port)
+    join = world.until(world.has_converged) / 1000
+    figures = " | ".join(f"{figure:.1f}" for figure in (packets, kilobytes, failover, join))
+    return f"| {2 * pairs:,} | {creation} | {figures} |"

@@ -14,7 +14,6 @@ from cluster.bus.core.model import Link
 from cluster.bus.core.packets import (
     Address,
     Failure,
-    Gossip,
     Heartbeat,
     Kind,
     Packet,
@@ -41,7 +40,7 @@ def random_packet(rng: Random, ids: list[str]) -> Packet:
 
     address = Address(rng.choice(("", "10.0.0.1", "::1")), 6379, rng.randrange(2), 16379)
     slots, kind = rng.getrandbits(8) << rng.randrange(16376), rng.choice(list(Kind))
-    gossip = [Gossip(node(), address, rng.getrandbits(16), 1, 2) for _ in range(rng.randrange(4))]
+    gossip = [(node(), address, rng.getrandbits(16), 1, 2) for _ in range(rng.randrange(4))]
     forgotten = {node(): 1} if rng.random() < 0.1 else {}
     heartbeat = Heartbeat(gossip, "h" * rng.randrange(10), "name", node(), forgotten)
     bodies = {

@@ -16,7 +16,6 @@ from cluster.bus.core.packets import (
     Address,
     Body,
     Failure,
-    Gossip,
     Heartbeat,
     Kind,
     Packet,
@@ -137,7 +136,7 @@ def _decode_heartbeat(data: bytes, count: int, extensions: int) -> Heartbeat:
     at = count * _GOSSIP.size
     body = Heartbeat(
         [
-            Gossip(_node_id(node), _address(ip, port, other, bus), flags, ping, pong)
+            (_node_id(node), _address(ip, port, other, bus), flags, ping, pong)
             for node, ping, pong, ip, port, bus, flags, other in _GOSSIP.iter_unpack(data[:at])
         ]
     )

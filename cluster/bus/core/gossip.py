@@ -78,11 +78,7 @@ def on_heartbeat(state: State, link: Link, sender: Node, packet: Packet, body: H
     if not link.inbound and packet.kind == Kind.PONG:
         health.on_pong(state, sender)
     _update_identity(state, sender, packet, body)
-    for entry in body.gossip:
-        if node := state.nodes.get(entry.id):
-            _compare(state, sender, node, entry)
-        elif not entry.flags & NO_ADDRESS and entry.id not in state.blacklist:
-            membership.add(state, entry.id, entry.address, entry.flags & INHERITED_FLAGS)
+    _absorb(state, sender, body.gossip)
     for node_id, seconds in body.forgotten.items():
         node = state.nodes.get(node_id)
         if node and node not in (state.myself, state.myself.primary, sender):
@@ -101,23 +97,34 @@ def _update_identity(state: State, sender: Node, packet: Packet, body: Heartbeat
         state.changed()
 
 
-def _compare(state: State, sender: Node, node: Node, entry: Gossip) -> None:
-    if node is state.myself:
-        return
-    if entry.flags & FAILING:
-        if sender.is_primary:
-            if sender not in node.reports:
-                state.env.log(VERBOSE, f"Node {sender} reported node {node} as not reachable.")
-            node.reports[sender] = state.now
-            health.confirm_failure(state, node)
-        return
-    if node.reports.pop(sender, None) is not None:
-        state.env.log(VERBOSE, f"Node {sender} reported node {node} is back online.")
-    if node.flags & FAILING:
-        if not entry.flags & NO_ADDRESS:
-            membership.relocate(state, node, entry.address)
-    elif node.ping_sent is None and not (node.reports and health.reporters(state, node)):
-        # A pong that another node received saves us a ping.
-        seen_at = entry.pong_received * 1000 - state.unix_offset_ms
-        if node.pong_received < seen_at <= state.now + CLOCK_SKEW_MS_MAX:
-            node.pong_received = seen_at
+def _absorb(state: State, sender: Node, gossip: list[Gossip]) -> None:
+    latest = state.now + CLOCK_SKEW_MS_MAX
+    for node_id, address, flags, _, pong_seconds in gossip:
+        node = state.nodes.get(node_id)
+        if node is state.myself:
+            continue
+        if node is None:
+            if not flags & NO_ADDRESS and node_id not in state.blacklist:
+                membership.add(state, node_id, address, flags & INHERITED_FLAGS)
+            continue
+        if flags & FAILING:
+            _on_report(state, sender, node)
+            continue
+        if node.reports and node.reports.pop(sender, None) is not None:
+            state.env.log(VERBOSE, f"Node {sender} reported node {node} is back online.")
+        if node.flags & FAILING:
+            if not flags & NO_ADDRESS:
+                membership.relocate(state, node, address)
+        elif node.ping_sent is None and not (node.reports and health.reporters(state, node)):
+            # A pong that another node received saves us a ping.
+            seen_at = pong_seconds * 1000 - state.unix_offset_ms
+            if node.pong_received < seen_at <= latest:
+                node.pong_received = seen_at
+
+
+def _on_report(state: State, sender: Node, node: Node) -> None:
+    if sender.is_primary:
+        if sender not in node.reports:
+            state.env.log(VERBOSE, f"Node {sender} reported node {node} as not reachable.")
+        node.reports[sender] = state.now
+        health.confirm_failure(state, node)

@@ -6,14 +6,13 @@ from collections.abc import Iterable
 from typing import Final
 
 from cluster.bus.core import codec
-from cluster.bus.core.model import Link, Node
+from cluster.bus.core.model import NEVER, Link, Node
 from cluster.bus.core.packets import (
     HANDSHAKE,
     MYSELF,
     NO_ADDRESS,
     PFAIL,
     Body,
-    Gossip,
     Heartbeat,
     Kind,
     Packet,
@@ -21,6 +20,7 @@ from cluster.bus.core.packets import (
 from cluster.bus.core.state import State
 
 GOSSIP_ENTRIES_MIN: Final = 3
+NOT_SAMPLED: Final = MYSELF | PFAIL | HANDSHAKE | NO_ADDRESS
 SEND_BUFFER_BYTES_MAX: Final = 1 << 30
 """Applies while cluster-link-sendbuf-limit is 0."""
 
@@ -91,21 +91,20 @@ def pong(state: State, links: Iterable[Link | None]) -> None:
 
 def _heartbeat(state: State) -> Heartbeat:
     """Gossip about a random tenth of the nodes, and about all that we suspect."""
-    nodes = list(state.nodes.values())
-    wanted = max(GOSSIP_ENTRIES_MIN, len(nodes) // 10)
+    wanted = max(GOSSIP_ENTRIES_MIN, len(state.nodes) // 10)
     chosen = [
         node
-        for node in state.rng.sample(nodes, min(len(nodes), wanted + GOSSIP_ENTRIES_MIN))
-        if not node.flags & (MYSELF | PFAIL | HANDSHAKE | NO_ADDRESS) and (node.link or node.slots)
+        for node in _sample(state, wanted + GOSSIP_ENTRIES_MIN)
+        if not node.flags & NOT_SAMPLED and (node.link or node.slots)
     ]
-    unix_ms, myself = state.unix_ms, state.myself
+    offset, myself = state.unix_offset_ms, state.myself
     gossip = [
-        Gossip(
+        (
             node.id,
             node.address,
             node.flags,
-            unix_ms(node.ping_sent) // 1000 % 2**32,
-            unix_ms(node.pong_received) // 1000 % 2**32,
+            0 if node.ping_sent is None else (node.ping_sent + offset) // 1000 % 2**32,
+            0 if node.pong_received == NEVER else (node.pong_received + offset) // 1000 % 2**32,
         )
         for node in chosen[:wanted] + state.suspects
     ]
@@ -115,6 +114,15 @@ def _heartbeat(state: State) -> Heartbeat:
         if until > state.now
     }
     return Heartbeat(gossip, myself.hostname, myself.name, myself.shard_id, forgotten)
+
+
+def _sample(state: State, count: int) -> list[Node]:
+    """Up to `count` distinct random nodes. O(count) while the membership is unchanged."""
+    if not state.shuffled:
+        state.shuffled = state.rng.sample(list(state.nodes.values()), len(state.nodes))
+    start = state.rng.randrange(len(state.shuffled))
+    nodes = state.shuffled[start : start + count]
+    return nodes + state.shuffled[: min(start, count - len(nodes))]
 
 
 def flush(state: State) -> None:

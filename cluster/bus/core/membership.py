@@ -17,6 +17,7 @@ def add(state: State, node_id: str, address: Address, flags: int) -> None:
     if len(state.nodes) < NODES_MAX:
         shard_id = random_id(state.rng)
         state.nodes[node_id] = Node(node_id, shard_id, flags, address, created_at=state.now)
+        state.shuffled.clear()
         if not flags & HANDSHAKE:
             state.changed()
 
@@ -60,6 +61,7 @@ def lose_address(state: State, node: Node) -> None:
 def remove(state: State, node: Node) -> None:
     ownership.assign(state, node.slots, None)
     del state.nodes[node.id]
+    state.shuffled.clear()
     links.close(state, node.link)
     links.close(state, node.inbound_link)
     for member in (node, *node.replicas):

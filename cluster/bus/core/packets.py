@@ -46,14 +46,11 @@ class Address(NamedTuple):
     bus_port: int = 0
 
 
-class Gossip(NamedTuple):
-    """The sender's opinion of a third node. Times are Unix seconds."""
+Gossip = tuple[str, Address, int, int, int]
+"""A third node's ID, address and flags, and the Unix seconds of its pending ping and last pong.
 
-    id: str
-    address: Address
-    flags: int
-    ping_sent: int
-    pong_received: int
+A plain tuple, because a packet can carry hundreds.
+"""
 
 
 @dataclass(slots=True)

@@ -83,6 +83,7 @@ class State:
 
         self.blacklist: dict[str, int] = {}  # forgotten node IDs, and until when
         self.disowned = 0  # slots that their owner no longer advertises
+        self.shuffled: list[Node] = []  # for gossip; cleared when a node is added or removed
         self.suspects: list[Node] = []  # the nodes with PFAIL at the last tick
         self.orphans: dict[Node, int] = {}  # primaries without a working replica, and since when
         self.probed_at = NEVER
