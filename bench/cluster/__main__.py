@@ -3,10 +3,8 @@
 from __future__ import annotations
 
 import argparse
-import gc
-import statistics
 
-from bench.cluster import failover, scale
+from bench.cluster import failover, scale, stability, throughput
 
 
 def main() -> None:
@@ -18,20 +16,28 @@ def main() -> None:
     simulated.add_argument("--seed", type=int, default=0)
     real = benchmarks.add_parser("failover", help=failover.__doc__)
     real.add_argument("--node-timeout", type=int, default=2000, help="milliseconds")
-    real.add_argument("--runs", type=int, default=7)
-    real.add_argument("--port", type=int, default=22750, help="the first of six ports")
+    real.add_argument("--runs", type=int, default=5)
+    real.add_argument("--port", type=int, default=22750, help="the first of twelve ports")
+    speed = benchmarks.add_parser("throughput", help=throughput.__doc__)
+    speed.add_argument("--workers", type=int, default=0, help="0: the server's default")
+    speed.add_argument("--shards", type=int, default=0, help="0: the server's default")
+    speed.add_argument("--rounds", type=int, default=20)
+    speed.add_argument("--seconds", type=float, default=0.2, help="per server and round")
+    loaded = benchmarks.add_parser("stability", help=stability.__doc__)
+    loaded.add_argument("--node-timeout", type=int, default=5000, help="milliseconds")
+    loaded.add_argument("--seconds", type=float, default=600)
+    loaded.add_argument("--port", type=int, default=22770, help="the first of six ports")
     options = parser.parse_args()
     if options.benchmark == "scale":
-        gc.disable()  # a full collection would scan millions of live objects
-        print(scale.HEADING)
-        for nodes in options.nodes:
-            print(scale.measure(nodes, options.node_timeout, options.seed), flush=True)
-        return
-    print("| Server | Median, s | Min, s | Max, s |\n| --- | ---: | ---: | ---: |")
-    for name, program in failover.programs().items():
-        runs = range(options.runs)
-        times = [failover.measure(program, options.port, options.node_timeout) for _ in runs]
-        print(f"| {name} | {statistics.median(times):.2f} | {min(times):.2f} | {max(times):.2f} |")
+        rows = scale.table(options.nodes, options.node_timeout, options.seed)
+    elif options.benchmark == "failover":
+        rows = failover.table(options.port, options.node_timeout, options.runs)
+    elif options.benchmark == "throughput":
+        rows = throughput.table(options.workers, options.shards, options.rounds, options.seconds)
+    else:
+        rows = stability.table(options.port, options.node_timeout, options.seconds)
+    for row in rows:
+        print(row, flush=True)
 
 
 if __name__ == "__main__":

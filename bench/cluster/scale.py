@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import gc
+from collections.abc import Iterator
 from typing import Final
 
 from bench.cluster.world import ADDRESS, World
@@ -12,6 +14,13 @@ HEADING: Final = (
     "| Nodes | Creation, s | Idle packets/s per node | Idle kB/s per node | Failover, s "
     "| Join, s |\n| ---: | ---: | ---: | ---: | ---: | ---: |"
 )
+
+
+def table(sizes: list[int], node_timeout_ms: int, seed: int) -> Iterator[str]:
+    gc.disable()  # a full collection would scan millions of live objects
+    yield HEADING
+    for nodes in sizes:
+        yield measure(nodes, node_timeout_ms, seed)
 
 
 def measure(nodes: int, node_timeout_ms: int, seed: int) -> str:
