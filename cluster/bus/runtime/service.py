@@ -15,6 +15,8 @@ from pathlib import Path
 from random import Random
 from typing import Any, Final, cast
 
+import uvloop
+
 from actors.ipc.control import ControlLink, Message
 from actors.ipc.page import SharedPage
 from actors.system.diagnosis import apply_diagnosis
@@ -65,7 +67,8 @@ def bus_main(boot: BusBoot) -> None:
             return
         await service.run()
 
-    asyncio.run(serve())
+    with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
+        runner.run(serve())
     sys.exit(1)
 
 
