@@ -74,7 +74,7 @@ class WorkerNode:
         query = [b"CLUSTER", b"GETKEYSINSLOT", b"%d" % slot, b"%d" % DELETE_BATCH_KEYS]
         keys = [bulk(key) for key in elements(await self._call(shard, query)) or ()]
         routes = self._gate.routes
-        is_back = routes.owners[slot] == routes.view.myself or slot in routes.importing
+        is_back = routes.view.owner(slot) == routes.view.myself or slot in routes.importing
         if not keys or is_back or routes.view.primary >= 0:
             return False
         await self._call(shard, [b"UNLINK", *keys])

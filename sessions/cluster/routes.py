@@ -8,10 +8,10 @@ from typing import Any, Final, NamedTuple
 
 from protocol.errors import CLUSTER_DOWN, CLUSTER_DOWN_READS, CROSS_SLOT, SLOT_UNSERVED, TRY_AGAIN
 from protocol.slots import SLOTS, key_slot
-from sessions.cluster.view import ClusterView, NodeView
+from sessions.cluster.view import UNASSIGNED, ClusterView, NodeView, owner_code
 
-UNASSIGNED: Final = -1
-NO_CLUSTER: Final = ClusterView(0, [NodeView("", "", "", 0, 0)], [], -1, [], [], False)
+NOBODY: Final = owner_code(UNASSIGNED)
+NO_CLUSTER: Final = ClusterView(0, [NodeView("", "", "", 0, 0)], NOBODY * SLOTS, -1, [], [], False)
 
 SCRIPT_NOT_LOCAL: Final = b"Script attempted to access a non local key in a cluster node"
 SCRIPT_CROSS_SLOT: Final = b"Script attempted to access keys that do not hash to the same slot"
@@ -56,9 +56,6 @@ class Routes:
         self.settings = settings
         self.migrating = dict(view.migrating)
         self.importing = dict(view.importing)
-        self.owners = [UNASSIGNED] * SLOTS
-        for first, last, node in view.ranges:
-            self.owners[first : last + 1] = [node] * (last + 1 - first)
 
     def is_open(self, slot: int) -> bool:
         """Whether the slot is being migrated or imported, so that it matters which keys exist."""
@@ -69,14 +66,14 @@ class Routes:
         view = self.view
         if not view.ok:
             return bytes(SLOTS)
-        states = self._fill({view.myself: SlotState.OWNED, view.primary: SlotState.REPLICATED}, 0)
+        states = view.mask({view.myself: SlotState.OWNED, view.primary: SlotState.REPLICATED})
         for slot in (*self.migrating, *self.importing):
             states[slot] = SlotState.UNDECIDED
         return bytes(states)
 
     def foreign(self) -> bytes:
         """A byte for each slot: 1 unless this node owns or imports it."""
-        mask = self._fill({self.view.myself: 0}, 1)
+        mask = self.view.mask({self.view.myself: 0}, 1)
         for slot in self.importing:
             mask[slot] = 0
         return bytes(mask)
@@ -84,20 +81,12 @@ class Routes:
     def reassigned_since(self, before: Routes) -> bytes:
         """A byte for each slot: 1 if the node that owned it before no longer does."""
         indexes = {node.id: index for index, node in enumerate(self.view.nodes)}
-        mask = bytearray(SLOTS)
-        for first, last, node in before.view.ranges:
-            index = indexes.get(before.view.nodes[node].id)
-            owners = self.owners[first : last + 1]
-            if index is None or owners.count(index) != len(owners):
-                mask[first : last + 1] = [owner != index for owner in owners]
-        return bytes(mask)
-
-    def _fill(self, by_owner: Mapping[int, int], default: int) -> bytearray:
-        values = bytearray([default]) * SLOTS
-        for first, last, node in self.view.ranges:
-            if node in by_owner:
-                values[first : last + 1] = bytes([by_owner[node]]) * (last + 1 - first)
-        return values
+        gone = len(self.view.nodes)
+        codes = [NOBODY, *(owner_code(indexes.get(node.id, gone)) for node in before.view.nodes)]
+        old, new = before.view.owners.translate(codes), self.view.owners
+        if old == new:
+            return bytes(SLOTS)
+        return bytes([was != now and was != NOBODY for was, now in zip(old, new, strict=True)])
 
     def refusal(
         self, request: Request, leased: bool, exists: Callable[[bytes], bool] | None = None
@@ -111,7 +100,7 @@ class Routes:
         if not keys:
             return None
         slot = key_slot(keys[0])
-        owner = self.owners[slot]
+        owner = view.owner(slot)
         if owner == UNASSIGNED:
             return SLOT_UNSERVED
         if len(keys) > 1 and any(key_slot(key) != slot for key in keys):

@@ -2,8 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from typing import Any, NamedTuple
+from collections.abc import Mapping, Sequence
+from typing import Any, Final, NamedTuple
+
+UNASSIGNED: Final = -1
+
+
+def owner_code(node: int) -> str:
+    """The character that stands for a node, or UNASSIGNED, in `ClusterView.owners`."""
+    return chr(node + 1)
 
 
 class NodeView(NamedTuple):
@@ -21,22 +28,30 @@ class ClusterView(NamedTuple):
 
     myself: int
     nodes: list[NodeView]
-    ranges: list[tuple[int, int, int]]  # first, last, owner; ascending, with gaps if unassigned
+    owners: str  # an owner_code per slot: str.translate is fast however fragmented they are
     primary: int  # the node that we replicate, or -1
     migrating: list[tuple[int, int]]  # slot, target
     importing: list[tuple[int, int]]  # slot, source
     ok: bool
+
+    def owner(self, slot: int) -> int:
+        return ord(self.owners[slot]) - 1
+
+    def mask(self, by_owner: Mapping[int, int], default: int = 0) -> bytearray:
+        """A byte for each slot, chosen by its owner. Unassigned slots get the default."""
+        values = [default, *(by_owner.get(node, default) for node in range(len(self.nodes)))]
+        return bytearray(self.owners.translate(values), "latin-1")
 
     def encode(self) -> list[Any]:
         return list(self)
 
     @classmethod
     def decode(cls, fields: Sequence[Any]) -> ClusterView:
-        myself, nodes, ranges, primary, migrating, importing, ok = fields
+        myself, nodes, owners, primary, migrating, importing, ok = fields
         return cls(
             myself,
             [NodeView(*node) for node in nodes],
-            [(first, last, owner) for first, last, owner in ranges],
+            owners,
             primary,
             [(slot, node) for slot, node in migrating],
             [(slot, node) for slot, node in importing],

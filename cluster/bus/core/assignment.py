@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+from functools import lru_cache
 from typing import NamedTuple
 
 from cluster.bus.core import bitmap
 from cluster.bus.core.packets import HANDSHAKE
 from cluster.bus.core.state import State
-from sessions.cluster.view import ClusterView, NodeView
+from protocol.slots import SLOTS
+from sessions.cluster.view import UNASSIGNED, ClusterView, NodeView, owner_code
 
 
 class Assignment(NamedTuple):
@@ -59,9 +61,23 @@ def _view(state: State) -> ClusterView:
             )
             for node in members
         ],
-        sorted((*pair, index[node]) for node in members for pair in bitmap.ranges(node.slots)),
+        _owners(tuple(node.slots for node in members)),
         index[state.myself.primary] if state.myself.primary else -1,
         [(slot, index[node]) for slot, node in state.table.migrating.items()],
         [(slot, index[node]) for slot, node in state.table.importing.items()],
         state.ok,
     )
+
+
+@lru_cache(maxsize=1)
+def _owners(slots_by_node: tuple[int, ...]) -> str:
+    """Cached, because most changes of the state move no slot."""
+    owners = [owner_code(UNASSIGNED)] * SLOTS
+    for node, slots in enumerate(slots_by_node):
+        code = owner_code(node)
+        for first, last in bitmap.ranges(slots):
+            if first == last:
+                owners[first] = code
+            else:
+                owners[first : last + 1] = [code] * (last + 1 - first)
+    return "".join(owners)

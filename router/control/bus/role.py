@@ -110,5 +110,5 @@ class NodeRole:
             await self._replication.resume_writes()
 
 
-def _replicated_slots(view: ClusterView) -> list[tuple[int, int]]:
-    return [(first, last) for first, last, owner in view.ranges if owner == view.primary]
+def _replicated_slots(view: ClusterView) -> bytearray:
+    return view.mask({view.primary: 1})

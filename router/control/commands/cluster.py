@@ -10,7 +10,6 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import TYPE_CHECKING, Any
 
 from cluster.slot_arguments import BAD_ACTION, single_slots, slot_of, slot_ranges
-from cluster.slot_map import slots_in
 from protocol.commands import F, Place, Request, command
 from protocol.errors import (
     CLUSTER_DISABLED,
@@ -104,8 +103,8 @@ async def slot_stats(admin: Admin, caller: Caller, args: list[bytes], reply: Rep
     slots: Iterable[int] = range(SLOTS) if node is None else admin.claims.slots_of(node)
     if admin.bus is not None:
         view = admin.bus.view
-        held = view.myself, view.primary
-        slots = slots_in((first, last) for first, last, owner in view.ranges if owner in held)
+        held = view.mask({view.myself: 1, view.primary: 1})
+        slots = [slot for slot in range(SLOTS) if held[slot]]
     chosen = choose(counts, slots)
     reply.array(len(chosen))
     for slot in chosen:

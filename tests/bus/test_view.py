@@ -1,0 +1,42 @@
+"""The slot table that the bus sends to workers and shards, compared with a list of owners."""
+
+from __future__ import annotations
+
+from random import Random
+
+import msgpack
+import pytest
+
+from bench.cluster.world import ADDRESS, World
+from cluster.bus.core import assignment, bitmap, membership, ownership
+from cluster.bus.core.packets import PRIMARY
+from cluster.bus.core.state import State
+from protocol.slots import SLOTS
+from sessions.cluster.routes import Routes
+from sessions.cluster.view import ClusterView
+
+
+def routes_of(state: State) -> Routes:
+    sent = msgpack.packb(assignment.take(state).view._replace(ok=True).encode())
+    return Routes(ClusterView.decode(msgpack.unpackb(sent)), {})
+
+
+@pytest.mark.parametrize("peers", [3, 300])
+def test_fragmented_slots_reach_the_server_unchanged(peers: int) -> None:
+    state = World(0, 2000).add().state
+    for number in range(peers):
+        membership.add(state, f"{number:040}", ADDRESS, PRIMARY)
+    nodes = list(state.nodes.values())
+    owners = Random(0).choices(range(-1, len(nodes)), k=SLOTS)
+    for slot, owner in enumerate(owners):
+        if owner >= 0:
+            nodes[owner].slots |= 1 << slot
+    before = routes_of(state)
+    assert [before.view.owner(slot) for slot in range(SLOTS)] == owners
+    assert before.states() == bytes(owner == 0 for owner in owners)
+    assert before.foreign() == bytes(owner != 0 for owner in owners)
+    assert not any(before.reassigned_since(before))
+
+    ownership.assign(state, bitmap.ALL & ~state.table.assigned | nodes[2].slots, state.myself)
+    membership.remove(state, nodes[1])  # renumbers the later nodes
+    assert routes_of(state).reassigned_since(before) == bytes(owner in (1, 2) for owner in owners)
