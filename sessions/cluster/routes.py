@@ -10,6 +10,8 @@ from protocol.errors import CLUSTER_DOWN, CLUSTER_DOWN_READS, CROSS_SLOT, SLOT_U
 from protocol.slots import SLOTS, key_slot
 from sessions.cluster.view import UNASSIGNED, ClusterView, NodeView, owner_code
 
+COMPARED_SLOTS: Final = 256
+"""Views are compared in blocks, because resharding changes one slot at a time."""
 NOBODY: Final = owner_code(UNASSIGNED)
 NO_CLUSTER: Final = ClusterView(0, [NodeView("", "", "", 0, 0)], NOBODY * SLOTS, -1, [], [], False)
 
@@ -84,9 +86,13 @@ class Routes:
         gone = len(self.view.nodes)
         codes = [NOBODY, *(owner_code(indexes.get(node.id, gone)) for node in before.view.nodes)]
         old, new = before.view.owners.translate(codes), self.view.owners
-        if old == new:
-            return bytes(SLOTS)
-        return bytes([was != now and was != NOBODY for was, now in zip(old, new, strict=True)])
+        mask = bytearray(SLOTS)
+        for first in range(0, SLOTS, COMPARED_SLOTS):
+            block = slice(first, first + COMPARED_SLOTS)
+            if old[block] != new[block]:
+                pairs = zip(old[block], new[block], strict=True)
+                mask[block] = [was not in (now, NOBODY) for was, now in pairs]
+        return bytes(mask)
 
     def refusal(
         self, request: Request, leased: bool, exists: Callable[[bytes], bool] | None = None

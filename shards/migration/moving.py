@@ -406,7 +406,7 @@ class Moving:
             case "slots-drop":
                 self._drop(message["slots"])
             case "slots-count":
-                return self._count(message.get("database"))
+                return self._count(message.get("database"), message.get("slots"))
             case "slots-have":
                 return bytes(map(self._has, message["keys"]))
         return None
@@ -414,14 +414,15 @@ class Moving:
     def _is_in_time(self, message: dict[str, Any]) -> bool:
         return "until" not in message or self._clock() < message["until"]
 
-    def _count(self, database: int | None) -> bytes:
+    def _count(self, database: int | None, only: list[int] | None) -> bytes:
         """O(slots)"""
-        counts = array("I", bytes(4 * SLOTS))
+        slots = range(SLOTS) if only is None else only
+        counts = array("I", bytes(4 * len(slots)))
         kept = self.kept
         for one in range(self._context.databases) if database is None else (database,):
-            for slot in range(SLOTS) if self._keyspace.size(one) else ():
+            for at, slot in enumerate(slots) if self._keyspace.size(one) else ():
                 if kept is None or kept[slot]:
-                    counts[slot] += self._keyspace.slot_size(one, slot)
+                    counts[at] += self._keyspace.slot_size(one, slot)
         return counts.tobytes()
 
     # The source

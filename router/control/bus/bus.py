@@ -192,11 +192,11 @@ class Bus:
         return bytes(reply)
 
     async def _has_keys(self, call: Call) -> bool:
-        moves_slot = call.name == b"SETSLOT" and call.args[3].upper() == b"NODE"
-        if not moves_slot and call.name not in (b"FLUSHSLOTS", b"REPLICATE", b"RESET"):
-            return False
-        counts = await self._role.data.key_counts()
-        return bool(counts[slot_of(call.args[2])]) if moves_slot else any(counts)
+        if call.name == b"SETSLOT" and call.args[3].upper() == b"NODE":
+            return any(await self._role.data.key_counts([slot_of(call.args[2])]))
+        if call.name in (b"FLUSHSLOTS", b"REPLICATE", b"RESET"):
+            return any(await self._role.data.key_counts())
+        return False
 
     def _server_status(self) -> ServerStatus:
         shards = (shard for shard in self._supervisor.shards if shard.joined)

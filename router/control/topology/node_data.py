@@ -7,6 +7,7 @@ import contextlib
 from array import array
 from bisect import bisect_right
 from collections.abc import Callable, Iterable, Sequence
+from itertools import compress
 from operator import add, itemgetter
 from typing import Final
 
@@ -46,13 +47,14 @@ class NodeData:
         message = SetView(op="cluster-view", view=view.encode())
         await supervisor.ask([*supervisor.shards, *supervisor.workers], {**message}, patient=False)
 
-    async def key_counts(self) -> Sequence[int]:
-        """The number of keys in each slot. Raises CommandError unless every shard can tell."""
+    async def key_counts(self, slots: list[int] | None = None) -> Sequence[int]:
+        """Keys in each of these slots, or of all. Raises CommandError unless all shards answer."""
         shards = [shard for shard in self._supervisor.shards if shard.joined]
         if not all(shard.ready for shard in shards):
             raise CommandError(LOADING)
-        totals = [0] * SLOTS
-        for counts in await self._supervisor.ask(shards, {"op": "slots-count", "database": 0}):
+        totals = [0] * (SLOTS if slots is None else len(slots))
+        request = {"op": "slots-count", "database": 0, "slots": slots}
+        for counts in await self._supervisor.ask(shards, request):
             if counts is None:
                 raise CommandError(LOADING)
             totals = list(map(add, totals, array("I", counts)))
@@ -75,8 +77,7 @@ class NodeData:
     async def _delete(self, slots: list[int] | None) -> None:
         if slots is not None:
             with contextlib.suppress(CommandError):
-                counts = await self.key_counts()
-                slots = [slot for slot in slots if counts[slot]]
+                slots = list(compress(slots, await self.key_counts(slots)))
         message = DeleteSlots(op="cluster-delete", slots=slots)
         while slots != []:
             workers = [one for one in self._supervisor.workers if one.ready and not one.is_stuck]
