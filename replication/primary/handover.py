@@ -14,7 +14,8 @@ from collections.abc import Callable, Coroutine
 from pathlib import Path
 from typing import Any, Final
 
-from replication.primary.connection import Owner, Replica
+from replication.primary.connection import Replica
+from replication.primary.replicas import Replicas
 from replication.primary.request import SyncRequest
 from replication.stream.endpoint import listen
 
@@ -30,7 +31,7 @@ class Handover:
     def __init__(
         self,
         path: str,
-        owner: Owner,
+        owner: Replicas,
         spawn: Callable[[Coroutine[Any, Any, None]], asyncio.Task[None]],
     ) -> None:
         self._owner = owner

@@ -9,6 +9,7 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Any, Final
 
+from replication.backlog import BLOCK_BYTES
 from replication.history import History, Position
 from replication.primary.connection import Replica
 from replication.primary.full_sync import FullSync
@@ -35,14 +36,14 @@ class Replicas:
         settings: dict[str, Any],
         settle: Callable[[], Awaitable[None]],
         on_change: Callable[[], None],
-        on_ack: Callable[[], None],
     ) -> None:
         self.history = history
         self._stream = stream
         self._settings = settings
         self._settle = settle
         self._on_change = on_change
-        self._on_ack = on_ack
+        self.on_ack: Callable[[], None] = on_change
+        self._untrimmed_bytes = 0
         self.stats = SyncStats()
         self.is_chained = False  # the history comes from our own primary
         self.all: tuple[Replica, ...] = ()
@@ -104,9 +105,6 @@ class Replicas:
                 _log.warning("Diskless rdb transfer, last replica dropped, killing fork child.")
         self.has_room()
         self._on_change()
-
-    def acknowledged(self) -> None:
-        self._on_ack()
 
     def has_room(self) -> None:
         for sync in self._syncs:
@@ -213,14 +211,15 @@ class Replicas:
 
     def _feed(self, data: bytes) -> None:
         for replica in self.all:
-            replica.feed(data)
-            if replica.pending_bytes:
+            if not replica.feed(data):
                 self._enforce_limit(replica)
-        self.trim()
+        self._untrimmed_bytes += len(data)
+        if self._untrimmed_bytes >= BLOCK_BYTES:
+            self.trim()
 
     def trim(self) -> None:
         """Free what is older than repl-backlog-size and has been sent to all replicas."""
-        backlog = self.history.backlog
+        backlog, self._untrimmed_bytes = self.history.backlog, 0
         if backlog is not None:
             needed = backlog.end - self._settings["repl-backlog-size"]
             for replica in self.all:

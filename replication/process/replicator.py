@@ -24,7 +24,7 @@ from replication.history import History, new_id
 from replication.primary.handover import Handover
 from replication.primary.replicas import Replicas
 from replication.primary.request import sync_path, waits_path
-from replication.primary.waits import ClientsLink, Waits
+from replication.primary.waits import GETACK, ClientsLink, Waits
 from replication.process.primary_client import PrimaryClient
 from replication.replica.link import PrimaryLink
 from replication.status import LinkStatus, Status, SyncStats
@@ -37,7 +37,6 @@ TICKS_PER_SECOND: Final = 10
 UNUSED_SECONDS: Final = 10.0
 """Without a backlog, replicas or a primary for this long, the process is no longer needed."""
 PING: Final = encode([b"ping"])
-GETACK: Final = encode([b"REPLCONF", b"GETACK", b"*"])
 
 _log = logging.getLogger("shardis")
 
@@ -52,23 +51,17 @@ class Replicator(Worker):
         self.history.on_new_id = self._history_changed
         self.stream = Stream(boot, self.loop, self._emit, self._stream_broken, self._ask)
         self.replicas = Replicas(
-            self.history,
-            self.stream,
-            self.settings,
-            self._settle,
-            self._replicas_changed,
-            lambda: self.waits.recount(),
+            self.history, self.stream, self.settings, self._settle, self._replicas_changed
         )
         self.replicas.stats = before.stats
         self.replicas.is_chained = bool(self.settings["replicaof"])
-        self.waits: Waits = Waits(self.replicas, self.stream.after_drain, self._request_acks)
+        self.waits = Waits(self.replicas, self.stream.after_drain)
+        self.replicas.on_ack = self.waits.recount
         self.link: PrimaryLink | None = None
         self._primary: orders.Follow | None = None
         self._primary_client: PrimaryClient | None = None
         self._changing = asyncio.Lock()  # the role, or whether the stream runs
         self._servers: dict[str, asyncio.Server | Handover] = {}
-        self._asked_offset = -1  # after the last GETACK
-        self._is_frozen = False
         self._crashes = before.crashes
         self._version = before.version
         self._reported: object = None
@@ -120,7 +113,7 @@ class Replicator(Worker):
                 await self._end_history()
                 self._crashes = crashes
             case orders.Freeze(frozen):
-                self._is_frozen = frozen
+                self.waits.is_frozen = frozen
             case orders.RequestAcks() if self._is_source:
                 self.history.append(GETACK)
             case orders.Inject(args) if self._is_source:
@@ -224,18 +217,12 @@ class Replicator(Worker):
         return not self.replicas.is_chained and self.history.resumable
 
     def _emit(self, data: bytes) -> None:
-        self.history.append(data)
-        self.waits.write_offset = self.history.offset
+        self.waits.append_writes(data)
 
     async def _settle(self) -> None:
         if self.link is not None:
             await self.link.between_rounds()
         await self.stream.drain()
-
-    def _request_acks(self) -> None:
-        if self._is_source and not self._is_frozen and self._asked_offset != self.history.offset:
-            self.history.append(GETACK)
-            self._asked_offset = self.history.offset
 
     def _stream_broken(self, reason: str) -> None:
         _log.warning("The replication history has ended: %s. Replicas need a full sync", reason)
@@ -271,7 +258,7 @@ class Replicator(Worker):
         now = time.monotonic()
         if now - self._pinged_at >= self.settings["repl-ping-replica-period"] - TICK_SECONDS:
             self._pinged_at = now
-            if self._is_source and self.replicas.all and not self._is_frozen:
+            if self._is_source and self.replicas.all and not self.waits.is_frozen:
                 self.history.append(PING)
 
     def _expire_backlog(self) -> None:

@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from protocol.errors import CommandError
 from protocol.replies import elements, replies
@@ -13,14 +12,7 @@ from router.worker.transactions.context import TransactionContext
 from router.worker.transactions.shard_client import Command, ShardLost
 from router.worker.transactions.transactions import Transaction, bulk
 
-if TYPE_CHECKING:
-    from router.worker.host import Host
-    from sessions.core.session import Session
-
 APPLY: Final = b"SHARDIS.APPLY"
-APPLY_REQUEST: Final = b"*2\r\n$13\r\nSHARDIS.APPLY\r\n$%d\r\n%b\r\n"
-APPLIED: Final = encode([b""])
-"""Its reply without exports or failures."""
 
 
 class NotStarted(Exception):
@@ -35,44 +27,8 @@ def is_dependent(round: Round) -> bool:
     return round.waves > 1 or bool(round.sorts)
 
 
-class SingleShardRunner:
-    """Runs rounds that need no locks, one at a time, on an internal session that stays open.
-
-    `done` gets the shard's reply for `failures_in`, which is empty if the shard has died.
-    """
-
-    def __init__(self, host: Host, done: Callable[[bytes], None]) -> None:
-        self._host = host
-        self._done = done
-        self._session = host.dispatcher.open_session(0)
-        self._session.driver = self
-        self._reply = b""
-
-    def start(self, round: Round) -> None:
-        """The caller flushes. Raises NotStarted."""
-        if self._host.dispatcher.absence_of(round.shards) is not None:
-            raise NotStarted
-        ((self._session.pinned, part),) = round.parts(0).items()
-        self._session.push(APPLY_REQUEST % (len(part), part))
-
-    def close(self) -> None:
-        self._session.closed_by_driver()
-
-    def flush_session(self, session: Session) -> None:
-        self._reply += session.take_output()
-        if self._reply and not session.unanswered and not session.output_bytes:
-            reply, self._reply = self._reply, b""
-            self._done(reply)
-
-    def close_session(self, session: Session) -> None:
-        self.close()
-        self._host.loop.call_soon(self._done, b"")
-
-
 def failures_in(reply: bytes) -> Failures:
-    """Raises NotStarted, or ShardLost if the outcome is unknown."""
-    if reply == APPLIED:
-        return []
+    """For a round without locks. Raises NotStarted, or ShardLost if the outcome is unknown."""
     if reply.startswith((b"-BUSY", b"-LOADING")):
         raise NotStarted
     _, *words = _strings(reply)

@@ -8,18 +8,11 @@ from replication.history import History
 from replication.replica.applier import Applier
 from replication.replica.connection import LOST, Connection
 from replication.replica.errors import LinkError
-from replication.replica.round import Round
 from replication.status import LinkStatus
 from shards.replica.replica import ShardReplica
 from tests.sim.world import Options, World
 
 CALM = Options(clients=0, deaths=0, hang_ups=0)
-
-
-class CheckedApplier(Applier):
-    def _commit(self, round: Round) -> None:
-        round.check()
-        super()._commit(round)
 
 
 class Follower:
@@ -43,7 +36,7 @@ class Follower:
 
     async def _follow(self, stream: bytes, piece_bytes_max: int) -> None:
         connection = Connection(self.status)
-        applier = CheckedApplier(self.worker.host, self.history, self.status, connection, int)
+        applier = Applier(self.worker.host, self.history, self.status, connection, int)
         self.worker.host.spawn(self._send(connection, stream, piece_bytes_max))
         try:
             await applier.run()

@@ -15,6 +15,7 @@ def test_the_backlog_agrees_with_a_plain_string() -> None:
         model += data
         needed = rng.choice([backlog.start, backlog.end, rng.randint(backlog.start, backlog.end)])
         backlog.trim(needed)
+        backlog.check()
         assert needed - BLOCK_BYTES < backlog.start <= needed
         count, at = rng.randrange(5 * BLOCK_BYTES), needed - origin
         assert backlog.read(needed, count) == model[at : at + count]

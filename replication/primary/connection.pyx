@@ -1,90 +1,70 @@
-"""One replica, as the replicator sees it: on its own socket, or through a worker's relay."""
-
-from __future__ import annotations
+"""See connection.pxd."""
 
 import asyncio
 import contextlib
 import logging
-import socket
 import time
-from typing import Final, Protocol, cast
 
 from protocol.errors import ProtocolError
-from protocol.numbers import parse_int64
 from protocol.resp import Scanner
-from replication.history import History
-from replication.primary.request import SyncRequest, enable_nagle
-from replication.status import ReplicaState, ReplicaStatus, SyncStats
+from replication.primary.request import enable_nagle
+from replication.status import ReplicaStatus
 
-CHUNK_BYTES: Final = 256 * 1024
-"""The most that is copied out of the backlog ahead of what the socket takes."""
-COMMAND_BYTES_MAX: Final = 64 * 1024
-"""Replicas send only acknowledgements."""
+cimport cython
+from libc.string cimport strlen, strncasecmp
+
+from protocol.numbers cimport parse_int64
+
+cdef enum:
+    CHUNK_BYTES = 256 << 10         # copied out of the backlog ahead of what the socket takes
+    COMMAND_BYTES_MAX = 64 << 10    # replicas send only acknowledgements
 
 _log = logging.getLogger("shardis")
 
 
-class Owner(Protocol):
-    history: History
-    stats: SyncStats
-
-    def attach(self, replica: Replica) -> None: ...
-    def detach(self, replica: Replica) -> None: ...
-    def acknowledged(self) -> None: ...
-    def has_room(self) -> None: ...
-
-
-class Replica(asyncio.Protocol):
-    """A cursor into the backlog, and what the replica has acknowledged.
+@cython.final
+cdef class Replica:
+    """A cursor into the backlog, and what the replica has acknowledged. An asyncio protocol.
 
     `unread` is input that came with the request. `worker` is the connection to the worker that has
     passed the replica's socket; None if it relays.
     """
 
-    _transport: asyncio.Transport
-
-    def __init__(
-        self, owner: Owner, request: SyncRequest, unread: bytes, worker: socket.socket | None
-    ) -> None:
+    def __init__(self, owner, request, unread, worker):
         self._owner = owner
+        self._history = owner.history
         self.request = request
         self._unread = unread
         self._worker = worker
         self._scanner = Scanner(bulk_bytes_max=COMMAND_BYTES_MAX)
-        self.state: ReplicaState = "wait_bgsave"
-        self.closed = False
-        self.receives_rdb = False  # from its first byte on, a keep-alive newline would corrupt it
-        self.streams = False
-        self.cursor: int | None = None  # the offset sent so far; None: it needs no backlog
+        self.state = "wait_bgsave"
         self.acked = self.fsynced = -1
         self.connected_at = self.acked_at = time.monotonic()
-        self.full_since: float | None = None  # the socket takes no more
-        self.over_soft_since: float | None = None
 
     @property
-    def name(self) -> str:
+    def name(self):
         handshake = self.request.handshake
         host = f"[{handshake.ip}]" if ":" in handshake.ip else handshake.ip
         return f"{host}:{handshake.port or '<unknown-replica-port>'}"
 
     @property
-    def acknowledges(self) -> bool:
+    def acknowledges(self):
         return self.request.replid is not None and not self.request.handshake.rdb_only
 
     @property
-    def lag_seconds(self) -> int:
+    def lag_seconds(self):
         return int(time.monotonic() - self.acked_at) if self.state == "online" else 0
 
     @property
-    def pending_bytes(self) -> int:
+    def pending_bytes(self):
         """The part of the stream that is kept for it."""
-        return 0 if self.cursor is None else self._owner.history.offset - self.cursor
+        return 0 if self.cursor is None else self._history.offset - self.cursor
 
     @property
-    def buffered_bytes(self) -> int:
+    def buffered_bytes(self):
         return self._transport.get_write_buffer_size()
 
-    def status(self) -> ReplicaStatus:
+    def status(self):
         return ReplicaStatus(
             client=self.request.client,
             ip=self.request.handshake.ip,
@@ -98,30 +78,33 @@ class Replica(asyncio.Protocol):
 
     # Output
 
-    def send(self, data: bytes) -> None:
+    cpdef send(self, bytes data):
         if not self._transport.is_closing():
-            self._owner.stats.output_bytes += len(data)
-            if self._worker is not None:
-                self._owner.stats.direct_bytes += len(data)
             self._transport.write(data)
+            stats = self._owner.stats
+            stats.output_bytes += len(data)
+            if self._worker is not None:
+                stats.direct_bytes += len(data)
 
-    def feed(self, data: bytes) -> None:
-        """`data` has just been appended to the history."""
+    def feed(self, bytes data not None):
+        """`data` has just been appended to the history. Returns whether nothing is pending."""
+        offset = self._history.offset
         if self.streams and self.full_since is None:
-            if self.pending_bytes == len(data) <= CHUNK_BYTES:
-                self.cursor = self._owner.history.offset
+            if <int64_t>offset - <int64_t>self.cursor == len(data) <= CHUNK_BYTES:
+                self.cursor = offset
                 self.send(data)
-            else:
-                self._catch_up()
+                return True
+            self._catch_up()
+        return not self.pending_bytes
 
-    def put_online(self, *, awaits_ack: bool) -> None:
+    def put_online(self, *, awaits_ack):
         """After an RDB of unknown length, the replica must see the end marker before any more."""
         self.state, self.acked_at = "online", time.monotonic()
         self.streams = not awaits_ack
         self._catch_up()
 
-    def _catch_up(self) -> None:
-        backlog = self._owner.history.backlog
+    def _catch_up(self):
+        backlog = self._history.backlog
         while self.streams and self.full_since is None and self.pending_bytes:
             assert backlog is not None
             assert self.cursor is not None
@@ -129,7 +112,7 @@ class Replica(asyncio.Protocol):
             self.cursor += len(data)
             self.send(data)
 
-    def finish(self) -> None:
+    def finish(self):
         """Close the connection once all output is sent."""
         self.full_since = time.monotonic()  # so that repl-timeout applies
         if self._worker is not None:
@@ -137,7 +120,7 @@ class Replica(asyncio.Protocol):
         elif not self._transport.is_closing():
             self._transport.write_eof()
 
-    def drop(self) -> None:
+    def drop(self):
         if not self.closed:
             self.closed, self.streams, self.cursor = True, False, None
             self._transport.abort()
@@ -146,7 +129,7 @@ class Replica(asyncio.Protocol):
                 self._worker.close()
             self._owner.detach(self)
 
-    def report_activity(self, since: float) -> None:
+    def report_activity(self, since):
         """Reset `idle` in CLIENT LIST if there was input that the worker has not seen."""
         if self._worker is not None and self.acked_at > since:
             with contextlib.suppress(OSError):
@@ -154,8 +137,8 @@ class Replica(asyncio.Protocol):
 
     # asyncio.Protocol
 
-    def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        self._transport = cast(asyncio.Transport, transport)
+    def connection_made(self, transport):
+        self._transport = transport
         self._transport.set_write_buffer_limits(CHUNK_BYTES)
         if self._worker is not None:
             asyncio.get_running_loop().add_reader(self._worker.fileno(), self.drop)
@@ -164,18 +147,21 @@ class Replica(asyncio.Protocol):
         self._owner.attach(self)
         self.data_received(self._unread)
 
-    def connection_lost(self, exc: Exception | None) -> None:
+    def eof_received(self):
+        return False
+
+    def connection_lost(self, exc):
         self.drop()
 
-    def pause_writing(self) -> None:
+    def pause_writing(self):
         self.full_since = time.monotonic()
 
-    def resume_writing(self) -> None:
+    def resume_writing(self):
         self.full_since = None
         self._catch_up()
         self._owner.has_room()
 
-    def data_received(self, data: bytes) -> None:
+    def data_received(self, data):
         self.acked_at = time.monotonic()  # a replica that is loading sends only newlines
         try:
             for args in self._scanner.feed(data):
@@ -185,27 +171,33 @@ class Replica(asyncio.Protocol):
         if self._scanner.pending > COMMAND_BYTES_MAX:
             self._reject("Oversized command from replica %s, disconnecting it", self.name)
 
-    def _handle(self, args: list[bytes]) -> None:
-        match [word.lower() for word in args]:
-            case [b"replconf", b"ack", offset, *rest]:
-                self.acked = max(self.acked, _offset(offset))
-                if len(rest) > 1 and rest[0] == b"fack":
-                    self.fsynced = max(self.fsynced, _offset(rest[1]))
-                if self.state == "online" and not self.streams:
-                    self.put_online(awaits_ack=False)
-                self._owner.acknowledged()
-            case [b"sync" | b"psync", *_] | [b"replconf", b"getack", *_]:
-                pass
-            case [name, *_]:
-                shown = name[:128].decode(errors="replace")
-                self._reject("Replica generated a reply to command %r, disconnecting it", shown)
+    cdef int _handle(self, list args) except -1:
+        if not args or has_word(args, 0, b"sync") or has_word(args, 0, b"psync"):
+            return 0
+        cdef bint is_replconf = has_word(args, 0, b"replconf")
+        if is_replconf and has_word(args, 1, b"ack") and len(args) > 2:
+            self.acked = max(self.acked, parse_offset(args[2]))
+            if has_word(args, 3, b"fack") and len(args) > 4:
+                self.fsynced = max(self.fsynced, parse_offset(args[4]))
+            if not self.streams and not self.closed and self.state == "online":
+                self.put_online(awaits_ack=False)
+            self._owner.on_ack()
+        elif not (is_replconf and has_word(args, 1, b"getack")):
+            shown = args[0][:128].lower().decode(errors="replace")
+            self._reject("Replica generated a reply to command %r, disconnecting it", shown)
+        return 0
 
-    def _reject(self, message: str, detail: str) -> None:
+    def _reject(self, message, detail):
         if not self.closed:
             _log.warning(message + ": %s", detail, self.request.description)
             self.drop()
 
 
-def _offset(word: bytes) -> int:
-    number = parse_int64(word)
-    return -1 if number is None else number
+cdef bint has_word(list args, Py_ssize_t at, const char *word) except -1:
+    cdef bytes found = args[at] if at < len(args) else b""
+    return <size_t>len(found) == strlen(word) and strncasecmp(found, word, len(found)) == 0
+
+
+cdef int64_t parse_offset(bytes word) noexcept:
+    cdef int64_t offset = 0
+    return offset if parse_int64(word, len(word), &offset) else -1

@@ -3,44 +3,33 @@
 It is driven by callbacks, because every turn of the event loop delays the primary's WAIT.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
-from collections.abc import Callable
-from typing import TYPE_CHECKING, Final
 
 from replication.replica.errors import BadData, LinkError, printable
 from replication.replica.loading import ask_router
-from replication.replica.rounds import (
-    Failures,
-    NotStarted,
-    RoundRunner,
-    SingleShardRunner,
-    failures_in,
-    is_dependent,
-)
+from replication.replica.rounds import NotStarted, RoundRunner, failures_in, is_dependent
 from replication.replica.routing import Routing
 from replication.replica.splitter import Splitter
 from router.worker.transactions.shard_client import ShardLost
 
-if TYPE_CHECKING:
-    from replication.history import History
-    from replication.replica.connection import Connection
-    from replication.replica.round import Round
-    from replication.status import LinkStatus
-    from router.worker.host import Host
+cimport cython
 
-RETRY_SECONDS: Final = 0.002
-READ_AHEAD_BYTES: Final = 256 << 10
-GATHER_SECONDS: Final = 0.001
-GATHER_BYTES: Final = 32 << 10
+from replication.replica.round cimport Round
+
+RETRY_SECONDS = 0.002
+READ_AHEAD_BYTES = 256 << 10
+GATHER_SECONDS = 0.001
+GATHER_BYTES = 32 << 10
 """A busy stream is left to pile up briefly, or tiny rounds would keep the shards locked."""
-HURRY_SECONDS: Final = 1.0
+HURRY_SECONDS = 1.0
 """Nothing is gathered for this long after a GETACK: clients of the primary are using WAIT."""
-OUT_OF_STEP: Final = "The dataset no longer matches the stream, a full sync is needed"
-SHARD_FAILED: Final = "A shard failed while applying the master's stream"
-DIVERGED: Final = (
+APPLY_HEAD = b"*2\r\n$13\r\nSHARDIS.APPLY\r\n$%d\r\n"
+APPLIED = b"*1\r\n$0\r\n\r\n"
+"""Its reply without exports or failures."""
+OUT_OF_STEP = "The dataset no longer matches the stream, a full sync is needed"
+SHARD_FAILED = "A shard failed while applying the master's stream"
+DIVERGED = (
     *(b"WRONGTYPE", b"NOGROUP", b"BUSYGROUP", b"BUSYKEY", b"INVALIDOBJ"),
     b"ERR no such key",
     b"ERR index out of range",
@@ -58,35 +47,38 @@ DIVERGED: Final = (
 logger = logging.getLogger("shardis")
 
 
-class Applier:
+@cython.final
+cdef class Applier:
     """Lives as long as one connection's stream. `acknowledge` answers a GETACK."""
 
-    def __init__(
-        self,
-        host: Host,
-        history: History,
-        status: LinkStatus,
-        connection: Connection,
-        acknowledge: Callable[[], object],
-    ) -> None:
+    cdef object _host, _history, _status, _connection, _acknowledge
+    cdef object _dispatcher, _routing, _ranges, _splitter
+    cdef object _session        # for the rounds of a single shard, which need no locks
+    cdef bytes _reply           # what has arrived on it
+    cdef bytes _source          # for MONITOR
+    cdef set _logged            # names of commands that have failed
+    cdef bint _awaits_disk, _is_sleeping
+    cdef double _hurry_until
+    cdef Round _running
+    cdef object _round_ended    # an event, while anybody waits for that
+    cdef object _stopped
+
+    def __init__(self, host, history, status, connection, acknowledge):
         self._connection = connection
         self._acknowledge = acknowledge
         self._host = host
         self._history = history
         self._status = status
         self._routing = Routing(host.native_table, host.databases)
-        self._ranges: list[tuple[int, int, int]] = []
-        self._logged: set[bytes] = set()  # names of commands that have failed
-        self._awaits_disk = False
+        self._logged = set()
         self._splitter = Splitter(self._routing, max(history.database, 0))
-        self._single = SingleShardRunner(host, self._answered)
-        self._running: Round | None = None
-        self._round_ended: asyncio.Event | None = None  # while anybody waits for that
-        self._is_sleeping = False
-        self._hurry_until = 0.0
-        self._stopped: asyncio.Future[None] = host.loop.create_future()
+        self._dispatcher = host.dispatcher
+        self._session = host.dispatcher.open_session(0)
+        self._session.driver = self
+        self._reply, self._source = b"", status.address.encode()
+        self._stopped = host.loop.create_future()
 
-    async def run(self) -> None:
+    async def run(self):
         """Apply the stream until LinkError. If cancelled, it first finishes the current round."""
         self._connection.on_input = self._resume
         try:
@@ -96,14 +88,14 @@ class Applier:
             await self.between_rounds()
             raise
         finally:
-            self._single.close()
+            self._session.closed_by_driver()
 
-    async def between_rounds(self) -> None:
+    async def between_rounds(self):
         if self._running is not None:
             self._round_ended = self._round_ended or asyncio.Event()
             await self._round_ended.wait()
 
-    async def check_disk(self) -> None:
+    async def check_disk(self):
         """Hold back the stream while the AOF cannot be written. Redis exits instead."""
         settings, failed = self._host.settings, False
         if settings["appendonly"] and not settings["replica-ignore-disk-write-errors"]:
@@ -112,26 +104,26 @@ class Applier:
             logger.warning("Not applying the master's stream until the AOF can be written again")
         self._awaits_disk = failed
 
-    def _may_start(self) -> bool:
+    cdef bint _may_start(self) except -1:
         """Rounds wait like a client's writes, and while a key could be in either of two shards."""
         clients = self._host.clients
         is_paused = clients.timer is not None or self._awaits_disk
-        return not (is_paused or clients.held or self._host.dispatcher.open_slots)
+        return not (is_paused or clients.held or self._dispatcher.open_slots)
 
-    def _split(self) -> Round | None:
+    cdef Round _split(self):
         shards = self._host.shard_client
         if shards.ranges is not self._ranges:  # every topology brings a new list
             self._ranges = shards.ranges
             self._routing.set_slots(shards.ranges, len(shards.epochs))
         return self._splitter.split()
 
-    def _resume(self) -> None:
+    def _resume(self):
         if self._running is None:
             self._advance()
             if self._running is not None:
                 self._host.reactor.flush_sessions()
 
-    def _advance(self) -> None:
+    cdef _advance(self):
         """Go on until a round is in flight, or there is something else to wait for."""
         try:
             while self._running is None and not self._is_sleeping and not self._stopped.done():
@@ -144,7 +136,7 @@ class Applier:
         except Exception as error:
             self._stop(error)
 
-    def _next_round(self) -> Round | None:
+    cdef Round _next_round(self):
         """None if more input is needed. Raises NotStarted, LinkError."""
         connection, splitter = self._connection, self._splitter
         while connection.unread_bytes and splitter.pending < READ_AHEAD_BYTES:
@@ -161,27 +153,42 @@ class Applier:
                 return None
             splitter.feed(data)
 
-    def _start(self, round: Round) -> None:
+    cdef _start(self, Round round):
         if not round.shards:
             self._commit(round)
             return
-        if len(round.shards) == 1 and not is_dependent(round):
-            self._single.start(round)
+        if len(round.shards) == 1 and round.waves == 1 and not round.sorts:
+            if self._dispatcher.absence_of(round.shards) is not None:
+                raise NotStarted
+            self._session.pinned, part = round.parts(0).popitem()
+            self._session.push(b"".join((APPLY_HEAD % len(part), part, b"\r\n")))
         else:  # pauses and slot moves wait for the host's barriers
             task = self._host.spawn(self._run_transaction(round))
             self._host.barriers.add(task)
             task.add_done_callback(self._host.barriers.discard)
         self._running = round
 
-    def _answered(self, reply: bytes) -> None:
+    def flush_session(self, session):
+        self._reply += session.take_output()
+        if self._reply and not session.unanswered and not session.output_bytes:
+            reply, self._reply = self._reply, b""
+            self._answered(reply)
+
+    def close_session(self, session):
+        """The shard has died."""
+        session.closed_by_driver()
+        self._host.loop.call_soon(self._answered, b"")
+
+    cpdef _answered(self, bytes reply):
         try:
-            self._check(failures_in(reply))
+            if reply != APPLIED:
+                self._check(failures_in(reply))
         except Exception as error:
             self._finish(error)
         else:
             self._finish(None)
 
-    async def _run_transaction(self, round: Round) -> None:
+    async def _run_transaction(self, round):
         try:
             self._check(await RoundRunner(self._host.transactions, round).run())
         except Exception as error:
@@ -191,7 +198,7 @@ class Applier:
             self._finish(None)
         self._host.schedule_flush()
 
-    def _finish(self, error: Exception | None) -> None:
+    cdef _finish(self, error):
         round, self._running = self._running, None
         assert round is not None
         if self._round_ended is not None:
@@ -206,9 +213,9 @@ class Applier:
             self._history.invalidate()
             self._stop(LinkError(SHARD_FAILED) if isinstance(error, ShardLost) else error)
 
-    def _commit(self, round: Round) -> None:
-        dispatcher, status, splitter = self._host.dispatcher, self._status, self._splitter
-        splitter.report(round, dispatcher.counts, dispatcher.feed, status.address.encode())
+    cdef _commit(self, Round round):
+        dispatcher, status, splitter = self._dispatcher, self._status, self._splitter
+        splitter.report(round, dispatcher.counts, dispatcher.feed, self._source)
         splitter.consume(round)
         self._history.database = round.database
         self._history.append(round.raw)
@@ -223,23 +230,23 @@ class Applier:
         ):
             self._sleep(GATHER_SECONDS)
 
-    def _sleep(self, seconds: float) -> None:
+    def _sleep(self, seconds):
         self._is_sleeping = True
         self._host.loop.call_later(seconds, self._wake)
 
-    def _wake(self) -> None:
+    def _wake(self):
         self._is_sleeping = False
         self._resume()
 
-    def _stop(self, error: Exception) -> None:
+    def _stop(self, error):
         if not self._stopped.done():
             self._stopped.set_exception(error)
 
-    def _check(self, failures: Failures) -> None:
+    cdef _check(self, list failures):
         for name, error in failures:
             self._failed(name, error)
 
-    def _failed(self, name: bytes, error: bytes) -> None:
+    def _failed(self, name, error):
         command, text = name.decode().lower(), printable(error)
         self._status.error_replies += 1
         if name not in self._logged:

@@ -4,47 +4,54 @@ While writes arrive it polls on a short timer, which batches them and costs the 
 calls. When the rings stay empty it asks for a wake-up instead.
 """
 
-from __future__ import annotations
-
-import asyncio
 import contextlib
 import mmap
 import os
-import select
 import socket
 from collections import deque
-from collections.abc import Callable
-from pathlib import Path
-from typing import Final
 
-from actors.ipc.rounds import Rounds
 from replication.stream.endpoint import listen, read_wakeups
 from replication.stream.merger import Merger, StreamBroken
 from replication.stream.ring import Ring
 
-POLL_SECONDS: Final = 0.001
-IDLE_POLL_SECONDS: Final = 0.25
-BLOCKED_POLLS_MAX: Final = 60_000
+cimport cython
+from libc.stdint cimport int64_t, uint64_t
+
+cdef extern from "<poll.h>" nogil:
+    struct pollfd:
+        int fd
+        short events
+    int poll(pollfd *, unsigned long, int)
+    const short POLLIN
+
+POLL_SECONDS = 0.001
+IDLE_POLL_SECONDS = 0.25
+BLOCKED_POLLS_MAX = 60_000
 """After so many POLL_SECONDS, a transaction's missing part counts as lost."""
-LATE_POLLS_MAX: Final = 5_000
+LATE_POLLS_MAX = 5_000
 """After so many, the stream stops waiting for a shard that admits no rounds. Only the order of
 pipelines that are still unanswered is lost by that."""
 
 
-class Collector:
+@cython.final
+cdef class Collector:
     """One uninterrupted stream. After a loss it closes itself and calls `broken`."""
 
-    def __init__(
-        self,
-        path: Path,
-        rounds: Rounds,
-        shards: int,
-        loop: asyncio.AbstractEventLoop,
-        emit: Callable[[bytes], None],
-        broken: Callable[[str], None],
-    ) -> None:
+    cdef readonly object merger
+    cdef readonly bint closed
+    cdef public object shards
+    cdef object _rounds, _path, _loop, _emit, _broken, _listener, _timer
+    cdef pollfd _arrivals       # polling it is much cheaper than an accept() that fails
+    cdef list _accepted         # connections whose rings have not arrived yet
+    cdef dict _rings            # by connection
+    cdef object _drains         # (stamp, callback), oldest first
+    cdef bint _asleep, _wakeups_requested
+    cdef bint _was_busy         # since the timer was set
+    cdef uint64_t _blocked_on
+    cdef int64_t _admitted, _blocked_polls, _late_polls
+
+    def __init__(self, path, rounds, shards, loop, emit, broken):
         self.merger = Merger()
-        self.closed = False
         self.shards = shards
         self._rounds = rounds
         self._path = path
@@ -52,19 +59,13 @@ class Collector:
         self._emit = emit
         self._broken = broken
         self._listener = listen(path)
-        self._arrivals = select.poll()  # much cheaper than an accept() that fails
-        self._arrivals.register(self._listener, select.POLLIN)
-        self._accepted: list[socket.socket] = []  # their rings have not arrived yet
-        self._rings: dict[socket.socket, Ring] = {}
-        self._drains: deque[tuple[int, Callable[[], None]]] = deque()
-        self._timer: asyncio.TimerHandle | None = None
-        self._asleep = False
-        self._wakeups_requested = False
-        self._blocked_on = self._blocked_polls = 0
-        self._admitted = self._late_polls = 0
+        self._arrivals.fd, self._arrivals.events = self._listener.fileno(), POLLIN
+        self._accepted = []
+        self._rings = {}
+        self._drains = deque()
         loop.add_reader(self._listener.fileno(), self._poll)
 
-    def close(self) -> None:
+    def close(self):
         if self.closed:
             return
         self.closed = True
@@ -76,19 +77,19 @@ class Collector:
         # Later, when the history has ended: a WAIT must not take the last offset for its own.
         self._loop.call_soon(self._end_drains)
 
-    def after_drain(self, callback: Callable[[], None]) -> None:
+    def after_drain(self, callback):
         """Call back when every write so far has been emitted, or the collector has closed."""
         self._drains.append((self._rounds.latest(), callback))
         self._poll()
 
-    def _poll(self, readable: socket.socket | None = None) -> None:
+    cpdef _poll(self, readable=None):
         if self.closed:
             return
         limit = self._watermark()  # first: a ring that arrives later has only later records
         try:
             if readable is not None:
                 self._check(readable)
-            if self._accepted or self._arrivals.poll(0):
+            if self._accepted or poll(&self._arrivals, 1, 0):
                 self._accept()
             data = self.merger.merge(limit)
             self._check_progress()
@@ -96,47 +97,49 @@ class Collector:
             self.close()
             self._broken(str(error))
             return
+        if data:
+            self._emit(data)
         if not self.merger.idle or self._accepted:
             self._request_spills()
             self._stay_awake()
-        if data:
-            self._emit(data)
         self._end_drains()
 
-    def _watermark(self) -> int:
-        latest, admitted = self._rounds.latest(), self._rounds.admitted(self.shards)
+    cdef int64_t _watermark(self) except -1:
+        cdef int64_t latest = self._rounds.latest(), admitted = self._rounds.admitted(self.shards)
         if admitted != self._admitted or admitted >= latest:
             self._admitted, self._late_polls = admitted, 0
         return latest if self._late_polls > LATE_POLLS_MAX else admitted
 
-    def _end_drains(self) -> None:
+    cpdef _end_drains(self):
         while self._drains and (self.closed or self._drains[0][0] <= self.merger.merged):
             self._drains.popleft()[1]()
 
-    def _request_spills(self) -> None:
+    cdef _request_spills(self):
         for connection, ring in self._rings.items():
             if ring.behind:
                 with contextlib.suppress(OSError):
                     connection.send(b"!")
 
-    def _check_progress(self) -> None:
+    cdef _check_progress(self):
         if not self._blocked_on or self.merger.blocked_on != self._blocked_on:
             self._blocked_on, self._blocked_polls = self.merger.blocked_on, 0
         elif self._blocked_polls > BLOCKED_POLLS_MAX:
             raise StreamBroken("a cross-shard transaction did not commit on all its shards")
 
-    def _stay_awake(self) -> None:
-        self._wakeups_requested = False
+    cdef _stay_awake(self):
+        self._wakeups_requested, self._was_busy = False, True
         if self._timer is not None and self._asleep:
             self._timer.cancel()
         if self._timer is None or self._asleep:
-            self._asleep = False
+            self._asleep = self._was_busy = False
             self._timer = self._loop.call_later(POLL_SECONDS, self._on_timer)
 
-    def _on_timer(self) -> None:
+    def _on_timer(self):
         self._timer = None
         self._blocked_polls += 1
         self._late_polls += 1
+        if self._was_busy:      # drains keep the rings empty
+            self._stay_awake()
         self._poll()
         if self._timer is not None or self.closed:
             return
@@ -147,7 +150,7 @@ class Collector:
         delay = IDLE_POLL_SECONDS if self._asleep else POLL_SECONDS
         self._timer = self._loop.call_later(delay, self._on_timer)
 
-    def _accept(self) -> None:
+    def _accept(self):
         with contextlib.suppress(BlockingIOError):
             while True:
                 connection, _ = self._listener.accept()
@@ -157,7 +160,7 @@ class Collector:
             with contextlib.suppress(BlockingIOError):
                 self._receive_ring(connection)
 
-    def _receive_ring(self, connection: socket.socket) -> None:
+    def _receive_ring(self, connection):
         _, fds, _, _ = socket.recv_fds(connection, 1, 1)
         if not fds:
             raise StreamBroken("a shard failed to attach to the stream")
@@ -173,7 +176,7 @@ class Collector:
         self._loop.add_reader(connection.fileno(), self._poll, connection)
         self._stay_awake()
 
-    def _check(self, connection: socket.socket) -> None:
+    def _check(self, connection):
         """Consume a shard's wake-ups. Raises StreamBroken if it has crashed."""
         self._stay_awake()
         if read_wakeups(connection):
@@ -183,6 +186,6 @@ class Collector:
         del self._rings[connection]
         self._disconnect(connection)
 
-    def _disconnect(self, connection: socket.socket) -> None:
+    def _disconnect(self, connection):
         self._loop.remove_reader(connection.fileno())
         connection.close()

@@ -1,0 +1,62 @@
+"""The most recent bytes of the replication stream, shared by all replicas."""
+
+cimport cython
+from cpython.bytearray cimport PyByteArray_AS_STRING, PyByteArray_FromStringAndSize
+from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize
+from libc.stdint cimport int64_t
+from libc.string cimport memcpy
+
+cdef int64_t BLOCK = 16 * 1024
+BLOCK_BYTES = BLOCK
+
+
+@cython.final
+cdef class Backlog:
+    """Holds the stream between two offsets. An offset counts the bytes that precede it."""
+
+    cdef readonly int64_t start, end
+    cdef dict blocks            # by the offset at which they start
+    cdef bytearray last
+
+    def __init__(self, int64_t offset):
+        self.start = self.end = offset
+        self.blocks = {}
+
+    @property
+    def size(self):
+        return self.end - self.start
+
+    def append(self, bytes data not None):
+        """O(len(data))"""
+        cdef int64_t done = 0, used, n
+        while done < len(data):
+            used = (self.end - self.start) % BLOCK
+            if used == 0:
+                self.last = self.blocks[self.end] = PyByteArray_FromStringAndSize(NULL, BLOCK)
+            n = min(BLOCK - used, len(data) - done)
+            memcpy(PyByteArray_AS_STRING(self.last) + used, PyBytes_AS_STRING(data) + done, n)
+            self.end += n
+            done += n
+
+    def read(self, int64_t offset, int64_t bytes_max):
+        """Up to `bytes_max` bytes that follow `offset`. O(bytes)"""
+        cdef int64_t done = 0, at, n
+        if not self.start <= offset <= self.end:
+            raise IndexError("the offset is outside the backlog")
+        cdef bytes data = PyBytes_FromStringAndSize(NULL, min(self.end - offset, bytes_max))
+        while done < len(data):
+            at = (offset + done - self.start) % BLOCK
+            block = self.blocks[offset + done - at]
+            n = min(BLOCK - at, len(data) - done)
+            memcpy(PyBytes_AS_STRING(data) + done, PyByteArray_AS_STRING(block) + at, n)
+            done += n
+        return data
+
+    def trim(self, int64_t offset):
+        """Free the whole blocks that precede `offset`."""
+        while self.start + BLOCK <= min(offset, self.end):
+            del self.blocks[self.start]
+            self.start += BLOCK
+
+    def check(self):
+        assert list(self.blocks) == list(range(self.start, self.end, BLOCK))

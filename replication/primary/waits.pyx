@@ -1,0 +1,155 @@
+"""WAIT and WAITAOF in the replicator; sessions/host/acks is the other end.
+
+A client's earlier commands have finished when its WAIT arrives, so draining the shards' rings gives
+an offset that covers them. It may cover other clients' writes too.
+"""
+
+from protocol.requests import encode
+
+cimport cython
+from libc.stdint cimport int64_t
+
+from replication.primary.connection cimport Replica
+from sessions.host.wait_link cimport ENDED, WaitLink, WaitMessage
+
+GETACK = encode([b"REPLCONF", b"GETACK", b"*"])
+
+
+@cython.final
+@cython.internal
+cdef class Wait:
+    cdef WaitMessage request
+    cdef int64_t drain          # the number of the one that covers its writes
+    cdef int64_t offset         # known after that drain
+    cdef int64_t count
+
+
+@cython.final
+cdef class Waits:
+    """`after_drain` calls back once the rings are drained, in the order of the calls."""
+
+    cdef object replicas, history, after_drain, on_drained
+    cdef list links
+    cdef public int64_t write_offset    # after the last write; PING and GETACK do not count
+    cdef public bint is_frozen          # only writes may move the offset
+    cdef int64_t asked_offset           # after the last GETACK
+    cdef int64_t drains_begun, drains_ended
+
+    def __init__(self, replicas, after_drain):
+        self.replicas = replicas
+        self.history = replicas.history
+        self.after_drain = after_drain
+        self.on_drained = self._drained
+        self.links = []
+        self.write_offset = self.history.offset
+        self.asked_offset = -1
+
+    @property
+    def pending(self):
+        """The number of blocked clients."""
+        return sum([len((<ClientsLink>link).waits) for link in self.links])
+
+    def append_writes(self, bytes data not None):
+        """Add to the history. If a WAIT is draining the rings, its GETACK shares the packet."""
+        if self.drains_begun > self.drains_ended and self._may_ask():
+            self._ask(data)
+            self.write_offset = self.asked_offset - len(GETACK)
+        else:
+            self.history.append(data)
+            self.write_offset = self.history.offset
+
+    cpdef int64_t count(self, int64_t offset, bint fsynced) except -1:
+        """How many replicas have everything up to this offset."""
+        cdef Replica one
+        cdef int64_t count = 0
+        for one in <tuple?>self.replicas.all:
+            if (one.fsynced if fsynced else one.acked) >= offset and one.state == "online":
+                count += 1
+        return count
+
+    cpdef recount(self):
+        """Report the counts that have changed. O(waits * replicas)"""
+        cdef ClientsLink link
+        cdef Wait wait
+        cdef int64_t count
+        for link in self.links:
+            if len(link.waits) > 1:
+                link.cork()
+            for wait in list(link.waits.values()):
+                count = self.count(wait.offset, wait.request.fsynced)
+                if count != wait.count and wait.drain <= self.drains_ended:
+                    wait.count = count
+                    link.send(wait.request.id, count, wait.request.fsynced)
+                    if count >= wait.request.replicas:
+                        del link.waits[wait.request.id]
+            link.uncork()
+
+    def fail_all(self):
+        """The history has ended, so its offsets mean nothing any more."""
+        cdef ClientsLink link
+        for link in self.links:
+            for id in link.waits:
+                link.send(id, ENDED, False)
+            link.waits.clear()
+
+    cdef _begin_drain(self):
+        if self.replicas.is_chained:    # the requests crossed a demotion
+            self.fail_all()
+        else:
+            self.drains_begun += 1
+            self.after_drain(self.on_drained)
+
+    def _drained(self):
+        cdef ClientsLink link
+        cdef Wait wait
+        cdef int64_t count
+        cdef bint has_acks = False, needs_acks = False
+        self.drains_ended += 1
+        for link in self.links:
+            for wait in link.waits.values():
+                if wait.drain == self.drains_ended:
+                    wait.offset = self.write_offset
+                    count = self.count(wait.offset, wait.request.fsynced)
+                    has_acks |= count > 0
+                    needs_acks |= count < wait.request.replicas
+        if needs_acks and self.asked_offset != self.history.offset and self._may_ask():
+            self._ask(b"")
+        if has_acks:
+            self.recount()
+
+    cdef bint _may_ask(self) except -1:
+        return not (self.is_frozen or self.replicas.is_chained or self.history.backlog is None)
+
+    cdef _ask(self, bytes writes):
+        self.history.append(writes + GETACK)
+        self.asked_offset = self.history.offset
+
+
+@cython.final
+cdef class ClientsLink(WaitLink):
+    """From one process that has clients. Requests that arrive together share a drain."""
+
+    cdef Waits owner
+    cdef dict waits             # by id; one for each blocked client
+
+    def __init__(self, Waits waits not None):
+        self.owner = waits
+        self.waits = {}
+        waits.links.append(self)
+
+    cdef int received(self, const WaitMessage *messages, size_t count) except -1:
+        cdef Wait wait = None
+        cdef size_t i
+        for i in range(count):
+            if messages[i].replicas == ENDED:
+                self.waits.pop(messages[i].id, None)
+            else:
+                wait = self.waits[messages[i].id] = Wait.__new__(Wait)
+                wait.request = messages[i]
+                wait.drain = self.owner.drains_begun + 1
+        if wait is not None:
+            self.owner._begin_drain()
+        return 0
+
+    def connection_lost(self, exc):
+        self.owner.links.remove(self)

@@ -1,0 +1,24 @@
+import asyncio
+from collections.abc import Callable
+from pathlib import Path
+from typing import final
+
+from actors.ipc.rounds import Rounds
+from replication.stream.merger import Merger
+
+@final
+class Collector:
+    merger: Merger
+    closed: bool
+    shards: int
+    def __init__(
+        self,
+        path: Path,
+        rounds: Rounds,
+        shards: int,
+        loop: asyncio.AbstractEventLoop,
+        emit: Callable[[bytes], None],
+        broken: Callable[[str], None],
+    ) -> None: ...
+    def close(self) -> None: ...
+    def after_drain(self, callback: Callable[[], None]) -> None: ...

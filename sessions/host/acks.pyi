@@ -1,0 +1,27 @@
+import asyncio
+from collections.abc import Awaitable, Callable
+from typing import Final, final
+
+from sessions.core.session import Session
+from sessions.host.wait_link import WaitLink
+
+REPLICAS_AT: Final[dict[str, int]]
+HISTORY_ENDED: Final[bytes]
+RETRY_SECONDS: Final[float]
+
+@final
+class Acks(WaitLink):
+    def __init__(
+        self,
+        loop: asyncio.AbstractEventLoop,
+        locate: Callable[[], Awaitable[str]],
+        flush: Callable[[], None],
+    ) -> None: ...
+    @property
+    def blocked(self) -> dict[Session, object]: ...
+    def bypass_router(self, session: Session, args: list[bytes]) -> bool: ...
+    def block(
+        self, session: Session, name: str, args: list[bytes], reply: bytes, elapsed_seconds: float
+    ) -> bool: ...
+    def end(self, session: Session, reply: bytes | None = None) -> bool: ...
+    def unblock(self, session: Session, error: bool) -> bool: ...

@@ -1,0 +1,3 @@
+import asyncio
+
+class WaitLink(asyncio.Protocol): ...
