@@ -1,6 +1,7 @@
-"""Damaged values and files in the formats of Redis 8 and Valkey 9 are refused or sound.
+"""Damaged values and files in the formats of Redis 7.4, Redis 8 and Valkey 9 are refused or sound.
 
-The seeds in tests/data/newer-dumps.json are DUMP payloads of Redis 8.8 and Valkey 9.1.
+The seeds in tests/data/newer-dumps.json are DUMP payloads of Redis 7.4, 8.8 and Valkey 9.1.
+tests/data/redis-7.4.json holds commands, and the RDB file and AOF that Redis 7.4.7 wrote for them.
 """
 
 from __future__ import annotations
@@ -15,14 +16,17 @@ from persistence.rdb.dump import dump, is_intact, restore
 from persistence.rdb.loader import RdbError, RdbLoader
 from persistence.rdb.unsupported import payload_refusal
 from protocol.slots import SLOTS
+from shards.execution.batch.replay import Replay
 from tests.property.test_dump_corruption import damaged, fresh, sealed
 from tests.support.servers import ROOT
+from tests.support.shard import Shard
+from tests.support.snapshots import digest, load
 
 PAYLOADS = {
     name: bytes.fromhex(text)
     for name, text in json.loads((ROOT / "tests/data/newer-dumps.json").read_text()).items()
 }
-SIGNATURES = {14: b"REDIS0014", 80: b"VALKEY080"}
+SIGNATURES = {12: b"REDIS0012", 14: b"REDIS0014", 80: b"VALKEY080"}
 SLOT_INFO = b"\xf4\x7f\xff\x01\x00"
 KEY_METADATA = b"\xf3\x02meta\x01\x05\x03four\x00more\x04eight...\x05\x02hi\x00"
 END = b"\xff" + bytes(8)
@@ -47,6 +51,19 @@ def test_the_seeds_load_or_are_refused_by_type(name: str) -> None:
     loader = RdbLoader(fresh().keyspace, SIGNATURES[payload[-10]] + record(payload[:-10]) + END)
     assert loader.step(10**9)
     assert loader.loaded == 1
+
+
+def test_the_files_of_redis_7_4_hold_the_result_of_their_commands() -> None:
+    files = json.loads((ROOT / "tests/data/redis-7.4.json").read_text())
+    expected, replayed = Shard(), Shard()
+    for line in files["commands"]:
+        assert not expected.call(*line.split()).startswith(b"-")
+    assert Replay(replayed.executor.runner, files["aof"].encode()).step(0)
+    reads = [("HPEXPIRETIME", key, "FIELDS", 4, *"abcd") for key in ("small", "large")]
+    for shard in (load(bytes.fromhex(files["rdb"])), replayed):
+        assert digest(shard) == digest(expected)
+        for read in [*reads, ("PEXPIRETIME", "string")]:
+            assert shard.call(*read) == expected.call(*read)
 
 
 @ROUNDS
