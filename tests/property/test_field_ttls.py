@@ -182,6 +182,18 @@ def test_a_writable_replica_expires_only_the_hashes_written_to_it(listpack_max: 
 
 
 @encodings
+def test_a_late_replay_of_hpersist_keeps_the_fields(listpack_max: int) -> None:
+    """As in Valkey 9. Redis 8.8 compares with its own clock here, and loses them."""
+    shard, log = limited(listpack_max), Logged()
+    shard.context.effects.attach(log)
+    shard.call("HSETEX", "a", "PX", 10, "FIELDS", 1, "expired", 1)
+    shard.call("HSETEX", "a", "PX", 20, "FIELDS", 2, "f", 1, "g", 1)
+    shard.now_ms += 11
+    shard.call("HPERSIST", "a", "FIELDS", 3, "expired", "f", "g")
+    assert stored(replayed(log))[b"a"] == {b"f": (1, 0), b"g": (1, 0)}
+
+
+@encodings
 def test_rollback_restores_fields_and_deadlines(listpack_max: int) -> None:
     rng, shard, log = Random(1), limited(listpack_max), Logged()
     shard.context.effects.attach(log)
