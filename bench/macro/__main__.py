@@ -23,6 +23,7 @@ python -m bench.macro --scenario under-save     what clients that write notice o
 python -m bench.macro --scenario under-move      the same of slots that change their shard
 python -m bench.macro --scenario fragmentation  memory after keys were deleted, have grown, expired
 python -m bench.macro --scenario eviction       hit rates when a tenth of the keys fits
+python -m bench.macro --scenario resident       PSS at maxmemory while value sizes change
 python -m bench.macro --quick                three rounds of short runs
 python -m bench.macro --opt-in shardis-1+1@pinned
 python -m bench.macro --tree ../old --opt-in shardis-1+1@old
@@ -104,6 +105,7 @@ PLAIN = {
     "under-save": under_save.under_save,
     "under-move": under_move.under_move,
     "fragmentation": full_memory.fragmentation,
+    "resident": full_memory.resident,
     "eviction": full_memory.eviction,
 }
 RESULTS = machine.ROOT / "build" / "bench"
@@ -131,6 +133,7 @@ SCENARIOS: dict[str, tuple[int, float, str]] = {
     "under-save": (1, 0.0, ""),
     "under-move": (1, 0.0, ""),
     "fragmentation": (1, 0.0, ""),
+    "resident": (1, 0.0, ""),
     "eviction": (1, 0.0, ""),
 }
 QUICK_ROUNDS, QUICK_SECONDS = 3, 0.4
@@ -195,6 +198,8 @@ def select(chosen: argparse.Namespace) -> list[Variant]:
         names = [BASELINE, "floor", *SHAPES]
     elif chosen.scenario in ("persistence", "under-save", "fragmentation", "eviction"):
         names = [BASELINE, ENDPOINT]
+    elif chosen.scenario == "resident":
+        names = [BASELINE, "shardis-2+2"]
     elif chosen.scenario == "under-move":
         names = [THREE_SHARDS]
     elif chosen.scenario in (*RATES, "blocked"):

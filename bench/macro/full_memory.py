@@ -6,6 +6,8 @@ eviction        how many reads find their key when a tenth of all keys fits, for
                 which clients choose keys, with the same number of keys in each server; then how
                 fast clients write when each write evicts, and how much memory is used beyond the
                 limit
+resident        growth of PSS over idle with `maxmemory 100mb` and LRU: while the size of values
+                changes, at rest, and after FLUSHALL
 """
 
 from __future__ import annotations
@@ -40,6 +42,8 @@ LIMIT_BYTES: Final = 100 << 20
 """For data, where writes are measured."""
 WRITES: Final = 2_000_000
 DEPTH: Final = 16
+PHASES: Final = ((500_000, 100), (120_000, 1000), (15_000, 8000), (300_000, 300))
+"""Writes, and the size of their values."""
 
 Words = Sequence[object]
 
@@ -140,6 +144,26 @@ def fragmented(server: Server, options: Options) -> dict[str, float]:
     return row
 
 
+def resident_growth(server: Server, options: Options) -> dict[str, float]:
+    ask(server, "CONFIG", "SET", "maxmemory", str(LIMIT_BYTES), "maxmemory-policy", POLICIES[0])
+    idle = process.pss_bytes(server.roots)
+
+    def growth_after(seconds: float) -> float:
+        time.sleep(seconds)
+        return (process.pss_bytes(server.roots) - idle) / 2**20
+
+    row = {"idle, MiB": idle / 2**20}
+    for writes, size in PHASES:
+        words = ["SET", "key:__rand_int__", "x" * size]
+        load.benchmark(server, "SET", words, [], 64, writes, 100_000_000, clients=2)
+        row[f"{size} B"] = growth_after(0)
+    row["5 s later"] = growth_after(5)
+    row["20 s later"] = growth_after(15)
+    ask(server, "FLUSHALL")
+    row["10 s after FLUSHALL"] = growth_after(10)
+    return row
+
+
 # Hit rates
 
 
@@ -225,6 +249,7 @@ def hits(client: Client, choose: Callable[[int], int]) -> float:
 
 
 fragmentation = one_after_the_other(fragmented)
+resident = one_after_the_other(resident_growth)
 eviction = one_after_the_other(hit_rates)
 
 

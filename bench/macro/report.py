@@ -117,6 +117,7 @@ TABLES: dict[str, Callable[[dict[str, Any]], str]] = {
     "under-save": under_save.render,
     "under-move": under_move.render,
     "fragmentation": full_memory.render,
+    "resident": full_memory.render,
     "eviction": full_memory.render,
 }
 

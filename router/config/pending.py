@@ -32,10 +32,6 @@ def harmless(reason: str) -> Pending:
 
 
 MODULES: Final = "modules are not supported"
-DEFRAGMENTATION: Final = (
-    "Active defragmentation cannot be enabled: it requires a Redis server compiled with a modified "
-    "Jemalloc like the one shipped by default with the Redis source distribution"
-)
 
 SO_FAR: Final = "not implemented yet"
 TLS_CACHE: Final = "not configurable in Python's ssl module"
@@ -45,7 +41,6 @@ CHECKED: Final = "payloads are always fully validated"
 
 NOT_ACTED_ON: Final[dict[str, Pending]] = {
     # Promises of safety
-    "activedefrag": refuses(DEFRAGMENTATION),
     "loadmodule": refuses(MODULES),
     "sentinel": refuses("only valid with shardis-sentinel or --sentinel"),
     # Without effect
@@ -55,6 +50,7 @@ NOT_ACTED_ON: Final[dict[str, Pending]] = {
     "active-defrag-max-scan-fields": harmless(NOT_NEEDED),
     "active-defrag-threshold-lower": harmless(NOT_NEEDED),
     "active-defrag-threshold-upper": harmless(NOT_NEEDED),
+    "activedefrag": harmless("defragmentation is always on"),
     "activerehashing": harmless(NOT_NEEDED),
     "aof_rewrite_cpulist": harmless(NOT_NEEDED),
     "bgsave_cpulist": harmless(NOT_NEEDED),

@@ -2,6 +2,7 @@ from typing import final
 
 def tune_allocator() -> None: ...  # once per shard process: no stalls in malloc
 def allocator_figures() -> dict[str, int]: ...
+def heap_start() -> int: ...
 def trim_memory() -> None: ...  # give free memory back to the system; may stall
 
 @final

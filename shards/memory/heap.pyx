@@ -38,7 +38,7 @@ cdef extern from "<unistd.h>":
 
 cdef enum:
     BLOCK_BYTES_MAX = 64 << 20
-    BLOCK_BYTES_MIN = 16 << 10      # smaller free chunks contain hardly a whole page
+    BLOCK_BYTES_MIN = 8 << 10       # smaller free chunks contain hardly a whole page
     DROP_BYTES_MAX = 1 << 20        # per system call
     START_BRK_FIELD = 44            # of /proc/self/stat, counted from 0 after the process name
 
@@ -74,6 +74,12 @@ def allocator_figures() -> dict[str, int]:
     }
 
 
+def heap_start() -> int:
+    """The lowest address of the heap."""
+    with open("/proc/self/stat", "rb") as file:
+        return int(file.read().rpartition(b")")[2].split()[START_BRK_FIELD])
+
+
 @cython.final
 cdef class HeapSweep:
     """An incremental `trim_memory`, which would lock the heap until it has released everything.
@@ -89,8 +95,7 @@ cdef class HeapSweep:
     cdef char *undropped_end    # the newest block still has its pages below this; NULL: none
 
     def __cinit__(self):
-        with open("/proc/self/stat", "rb") as file:
-            self.heap_start = int(file.read().rpartition(b")")[2].split()[START_BRK_FIELD])
+        self.heap_start = heap_start()
         self.heap_end = <uintptr_t>sbrk(0)
         self.block_bytes = BLOCK_BYTES_MAX
 

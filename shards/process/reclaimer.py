@@ -2,6 +2,7 @@
 
 The trigger is the shard's slack: resident bytes that hold no data. Some slack can never be
 returned (the interpreter, partly used pages), so only its growth since the last sweep counts.
+If a sweep leaves too much, the keys are defragmented and the heap is swept again.
 """
 
 from __future__ import annotations
@@ -9,9 +10,11 @@ from __future__ import annotations
 import asyncio
 import os
 import time
+from collections.abc import Iterator
 from typing import Final
 
 from actors.system.figures import resident_bytes
+from shards.keyspace.defrag import DefragPass
 from shards.keyspace.keyspace import Keyspace
 from shards.memory.heap import HeapSweep
 
@@ -25,7 +28,16 @@ RETRY_SECONDS: Final = 60.0
 """Slack that survived a sweep is retried this often: a snapshot may have pinned it."""
 SLICE_SECONDS: Final = 0.00025
 PAUSE_SECONDS: Final = 0.001
-"""A sweep works for a slice, then pauses."""
+"""The work is done in slices, with a pause after each."""
+PASSES_MIN: Final = 4
+"""The first passes merge small gaps, which does not show as progress yet."""
+PASSES_MAX: Final = 16
+WASTE_SHARE_MIN: Final = 1 / 32
+PROGRESS_MIN: Final = 0.05
+"""Defragmentation ends when gaps are below this share of the data, or shrink by less in a pass."""
+DEFRAG_REST: Final = 4
+"""Defragmentation then rests this many times as long as it took, which bounds its CPU share."""
+CHUNK_HEADER_BYTES: Final = 8
 
 
 class Reclaimer:
@@ -38,32 +50,62 @@ class Reclaimer:
         self.retry_at = time.monotonic() + RETRY_SECONDS
         self.baseline = self.initial  # the least slack since the last sweep
         self.checks = 0  # consecutive ones that found excess
+        self.needs_defrag = False  # slack has grown since the last defragmentation
+        self.defrag_at = 0.0  # not before
 
     def check(self) -> None:
         """Start a sweep if one is due. Reschedules itself."""
-        used, slack = self.keyspace.used_memory, self._slack()
+        now, slack = time.monotonic(), self._slack()
         self.baseline = min(self.baseline, slack)
-        threshold = max(SLACK_BYTES_MIN, used * SLACK_SHARE_MIN)
-        self.checks = self.checks + 1 if slack - self.baseline > threshold else 0
+        self.checks = self.checks + 1 if self._is_excess(slack - self.baseline) else 0
+        self.needs_defrag |= self.checks >= CHECKS_MIN
+        is_retry_due = now >= self.retry_at or self._may_defrag()
         is_due = self.checks >= CHECKS_MIN or (
-            time.monotonic() >= self.retry_at and slack - self.initial > threshold
+            is_retry_due and self._is_excess(slack - self.initial)
         )
         if is_due and not self.keyspace.lazyfree_pending:
             self.checks = 0
-            self.retry_at = time.monotonic() + RETRY_SECONDS
-            self._sweep(HeapSweep(), used)
+            self.retry_at = now + RETRY_SECONDS
+            self._run(self._reclaim())
         else:
             self.loop.call_later(CHECK_SECONDS, self.check)
 
-    def _sweep(self, sweep: HeapSweep, used_before: int) -> None:
+    def _run(self, steps: Iterator[bool]) -> None:
         until = time.monotonic() + SLICE_SECONDS
-        while sweep.step():
+        for _ in steps:
             if time.monotonic() >= until:
-                self.loop.call_later(PAUSE_SECONDS, self._sweep, sweep, used_before)
+                self.loop.call_later(PAUSE_SECONDS, self._run, steps)
                 return
-        # Memory freed during the sweep may have been missed, so it counts towards the next one.
-        self.baseline = self._slack() - max(0, used_before - self.keyspace.used_memory)
-        self.check()
+        self.loop.call_later(CHECK_SECONDS, self.check)
+
+    def _reclaim(self) -> Iterator[bool]:
+        used = self.keyspace.used_memory
+        yield from iter(HeapSweep().step, False)
+        if self._may_defrag() and self._is_excess(self._slack() - self.initial):
+            yield from self._defrag()
+            yield from iter(HeapSweep().step, False)
+        # Memory freed meanwhile may have been missed, so it counts towards the next sweep.
+        self.baseline = self._slack() - max(0, used - self.keyspace.used_memory)
+
+    def _defrag(self) -> Iterator[bool]:
+        started, wasted = time.monotonic(), 0
+        for number in range(1, PASSES_MAX + 1):
+            defrag = DefragPass(self.keyspace)
+            yield from iter(defrag.step, False)
+            is_stalled = number > PASSES_MIN and defrag.wasted > wasted * (1 - PROGRESS_MIN)
+            if is_stalled or defrag.wasted <= self.keyspace.used_memory * WASTE_SHARE_MIN:
+                break
+            wasted = defrag.wasted
+        ended = time.monotonic()
+        self.defrag_at = ended + (ended - started) * DEFRAG_REST
+        self.needs_defrag = False
+
+    def _may_defrag(self) -> bool:
+        return self.needs_defrag and time.monotonic() >= self.defrag_at
+
+    def _is_excess(self, slack: int) -> bool:
+        return slack > max(SLACK_BYTES_MIN, self.keyspace.used_memory * SLACK_SHARE_MIN)
 
     def _slack(self) -> int:
-        return resident_bytes(os.getpid()) - self.keyspace.used_memory
+        headers = self.keyspace.total_size * CHUNK_HEADER_BYTES
+        return resident_bytes(os.getpid()) - self.keyspace.used_memory - headers

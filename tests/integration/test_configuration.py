@@ -97,10 +97,8 @@ def test_a_file_that_cannot_be_replaced_is_an_error_reply(
 
 def test_a_refused_pair_changes_nothing_anywhere(server: ShardisWithFile) -> None:
     with server.client() as client:
-        reply = client.call("CONFIG", "SET", "proto-max-bulk-len", "1mb", "activedefrag", "yes")
-        assert reply.startswith(
-            b"-ERR CONFIG SET failed (possibly related to argument 'activedefrag'"
-        )
+        reply = client.call("CONFIG", "SET", "proto-max-bulk-len", "1mb", "maxmemory", "much")
+        assert reply.startswith(b"-ERR CONFIG SET failed (possibly related to argument 'maxmemory'")
         assert value(client, "proto-max-bulk-len") == b"536870912"
         assert client.call("SET", "key", b"x" * (2 << 20)) == b"+OK\r\n"
         assert client.call("CONFIG", "SET", "proto-max-bulk-len", "1mb") == b"+OK\r\n"

@@ -16,6 +16,9 @@ from tests.support.servers import Shardis
 MIB = 1 << 20
 
 pytestmark = pytest.mark.usefixtures("ours_only")
+without_asan = pytest.mark.skipif(
+    "asan" in os.environ.get("LD_PRELOAD", ""), reason="sanitizers take their own time and memory"
+)
 
 
 def kernel_bytes(server: Shardis, field: str) -> int:
@@ -23,9 +26,7 @@ def kernel_bytes(server: Shardis, field: str) -> int:
     return sum(int(kib) << 10 for kib in re.findall(rf"^{field}: +(\d+)", text, re.MULTILINE))
 
 
-@pytest.mark.skipif(
-    "asan" in os.environ.get("LD_PRELOAD", ""), reason="sanitizers take their own time and memory"
-)
+@without_asan
 @pytest.mark.parametrize("mode", ["SYNC", "ASYNC"])
 def test_flushed_memory_is_returned_and_live_keys_are_intact(
     own_server: Callable[..., Shardis], mode: str
@@ -42,6 +43,29 @@ def test_flushed_memory_is_returned_and_live_keys_are_intact(
         client.call("FLUSHDB", mode)
         eventually(lambda: kernel_bytes(server, "Anonymous") < idle + 25 * MIB, 30)
         assert other.pipeline(["GET", key] for key in kept) == [*map(bulk, kept.values())]
+
+
+@without_asan
+def test_gaps_between_live_keys_are_returned(own_server: Callable[..., Shardis]) -> None:
+    server = own_server(shards=2, workers=1, extra=("--appendonly", "yes"))
+    with server.client(60) as client:
+        idle = kernel_bytes(server, "Anonymous")
+        for first in range(0, 20_000, 100):
+            client.pipeline(
+                command
+                for n in range(first, first + 100)
+                for command in (
+                    ("SELECT", 1),
+                    ("SET", n, "x" * 99, "EX", 9999) if n % 2 else ("RPUSH", n, "x" * 99),
+                    ("SELECT", 0),
+                    ("SET", n, "x" * 3000),
+                )
+            )
+        assert kernel_bytes(server, "Anonymous") > idle + 55 * MIB
+        client.call("FLUSHDB")  # leaves a key on every page
+        digest = client.call("DEBUG", "DIGEST")
+        eventually(lambda: kernel_bytes(server, "Anonymous") < idle + 30 * MIB, 120)
+        assert client.call("DEBUG", "DIGEST") == digest
 
 
 def test_used_memory_rss_counts_shared_pages_once(own_server: Callable[..., Shardis]) -> None:

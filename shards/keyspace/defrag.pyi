@@ -1,0 +1,14 @@
+from typing import final
+
+from shards.keyspace.keyspace import Keyspace
+
+@final
+class DefragPass:
+    """Moves keys so that the gaps between them merge, in small steps."""
+
+    def __init__(self, keyspace: Keyspace, force: bool = False) -> None: ...
+    def step(self) -> bool: ...  # False: it is complete
+    @property
+    def moved(self) -> int: ...  # blocks
+    @property
+    def wasted(self) -> int: ...  # resident bytes in the gaps that were found

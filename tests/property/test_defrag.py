@@ -1,0 +1,64 @@
+"""A shard that is defragmented between commands against one that is not."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from random import Random
+
+import pytest
+
+from persistence.snapshot.snapshot import Snapshot
+from shards.keyspace.defrag import DefragPass
+from tests.support.shard import Shard, Word
+from tests.support.snapshots import digest, load
+
+
+def write(rng: Random) -> list[Word]:
+    key, other = (f"{{{rng.randrange(4)}}}" + "k" * rng.randrange(300) for _ in range(2))
+    value = rng.choice([b"%d" % rng.randrange(99), rng.randbytes(rng.choice([5, 60, 900]))])
+    if rng.random() < 0.003:
+        return rng.choice([["FLUSHDB"], ["SWAPDB", 0, 1]])
+    commands: list[list[Word]] = [
+        *([name, key, value] for name in ("SET", "APPEND", "RPUSH", "SADD")),
+        *([name, key, rng.randrange(9), value] for name in ("HSET", "ZADD")),
+        ["HSETEX", key, "EX", 1000, "FIELDS", 1, "f", value],
+        ["SET", key, value, "EX", 1000],
+        ["XADD", key, "*", "f", value],
+        ["EXPIRE", key, 1000],
+        ["RENAME", key, other],
+        ["DEL", key, other],
+    ]
+    return rng.choice(commands)
+
+
+def endless_steps(shard: Shard, moved: list[int]) -> Iterator[bool]:
+    while True:
+        defrag = DefragPass(shard.keyspace, force=True)
+        yield from iter(defrag.step, False)
+        moved.append(defrag.moved)
+        shard.keyspace.check()
+
+
+@pytest.mark.parametrize("seed", range(2))
+def test_commands_and_snapshots_are_unaffected(seed: int) -> None:
+    rng, shard, model = Random(seed), Shard(), Shard()
+    shard.keyspace.tune(incremental_min=8, step=1, inline_bytes_max=1000)
+    moved: list[int] = []
+    steps = endless_steps(shard, moved)
+
+    def run(count: int) -> None:
+        for _ in range(count):
+            command = write(rng)
+            assert shard.call(*command) == model.call(*command)
+            next(steps)
+
+    for _ in range(3):
+        run(500)
+        pieces: list[bytes] = []
+        expected = digest(model)
+        snapshot = Snapshot(shard.keyspace, pieces.append, frozen_bytes_min=1)
+        run(200)
+        assert snapshot.step(0)
+        assert digest(load(b"".join(pieces))) == expected
+        assert digest(shard) == digest(model)
+    assert sum(moved) > 1000
