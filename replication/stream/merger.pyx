@@ -8,14 +8,14 @@ Contract
    all its locks then, so the records that its other parts overtake are for other keys. Nothing
    passes a transaction with a missing part.
 3. FLUSHALL, FLUSHDB, SWAPDB and FUNCTION are in every part. Each goes out once, after what precedes
-   it in all parts.
+   it in all parts. So does a list move that both parts of a transaction have logged.
 4. Other records are copied without parsing. The output never ends inside a transaction.
 """
 
 cimport cython
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize
 from libc.stdint cimport INT64_MAX, int64_t, uint32_t, uint64_t
-from libc.string cimport memmove, strncasecmp
+from libc.string cimport memcmp, memmove, strncasecmp, strncmp
 
 from persistence.aof.log cimport PARTICIPANTS_MAX
 from protocol.buffer cimport Buffer, buffer_append, buffer_consume, buffer_free
@@ -84,6 +84,7 @@ cdef class Part:
     cdef bytes commands
     cdef size_t at
     cdef uint32_t database
+    cdef const char *shared     # a command that the other part has too, or NULL
 
 
 @cython.final
@@ -106,6 +107,33 @@ cdef bint is_global(const char *command) noexcept nogil:
     if n == 7:
         return not strncasecmp(command, b"FLUSHDB", n)
     return n == 6 and not strncasecmp(command, b"SWAPDB", n)
+
+
+cdef const char *find_move(Part part, uint32_t *database) noexcept:
+    """The first LMOVE or RPOPLPUSH and its database, or NULL."""
+    cdef const char *command = PyBytes_AS_STRING(part.commands)
+    cdef const char *end = command + len(part.commands)
+    cdef size_t n
+    database[0] = part.database
+    while command < end:
+        if (not strncmp(command, b"*5\r\n$5\r\nLMOVE", 13)
+                or not strncmp(command, b"*3\r\n$9\r\nRPOPLPUSH", 17)):
+            return command
+        n = command_length(command)
+        read_select(command, n, database)
+        command += n
+    return NULL
+
+
+cdef void match_move(Part first, Part second) noexcept:
+    """Two shards name the same keys only for a move between them; see SHARDIS.HALF."""
+    cdef uint32_t database, other_database = 0
+    cdef const char *move = find_move(first, &database)
+    cdef const char *other = find_move(second, &other_database) if move != NULL else NULL
+    if (other != NULL and database == other_database
+            and command_length(move) == command_length(other)
+            and not memcmp(move, other, command_length(move))):
+        first.shared, second.shared = move, other
 
 
 @cython.final
@@ -286,6 +314,8 @@ cdef class Merger:
         cdef Part part
         buffer_append(&self.out, b"*1\r\n$5\r\nMULTI\r\n", MULTI_BYTES)
         self.commands = 0
+        if len(parts) == 2:
+            match_move(parts[0], parts[1])
         while more:
             more = False
             for part in parts:
@@ -310,7 +340,7 @@ cdef class Merger:
         cdef size_t n
         while part.at < <size_t>len(part.commands):
             command = PyBytes_AS_STRING(part.commands) + part.at
-            if is_global(command):
+            if is_global(command) or command == part.shared:
                 break
             n = command_length(command)
             if not read_select(command, n, &part.database):

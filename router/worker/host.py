@@ -338,6 +338,9 @@ class Host(Barriers):
         has_open_slots = self.dispatcher.open_slots is not None
         if has_open_slots and names_keys(command) and shards.keys(command, args):
             return await run_where_keys_are(shards, command, args)
+        if self.settings.get("has-replicator") and len(self.barriers) == 1:
+            # No hint for a lone client: outside a batch, its BLMOVE is replicated as one command.
+            return await run_multi_shard(shards, command, args)
         reply = await run_multi_shard(shards, command, args)
         if shards.wait is not None and session not in self.blocked_ns:
             self.rehearsals.found_data(next(self._keys_of(session, command, args)))

@@ -37,7 +37,7 @@ from shards.inspect.digest import of_database
 from shards.inspect.hashtables import pack as pack_figures
 from shards.inspect.layout import table_figures
 from shards.lane.context import NeedKeys
-from shards.lane.effects import NO_EVENT, TO_AOF
+from shards.lane.effects import NO_EVENT, TO_AOF, TO_REPLICAS
 from shards.views.list import ListView
 from shards.views.stream import LOWEST, StreamView
 
@@ -388,6 +388,18 @@ def pop(ctx: Context, args: list[bytes], reply: Reply) -> None:
     if not len(source):
         ctx.notify(args[1], b"del")
     reply.ok()
+
+
+@command("SHARDIS.HALF", arity=-7, flags=F.WRITE | F.INTERNAL, keys=Keys(2, flags="RW UPDATE"))
+def half_of_move(ctx: Context, args: list[bytes], reply: Reply) -> None:
+    """Run the push or pop of a cross-shard list move: its three words, then the whole move. O(1)
+
+    Replicas get the whole move, once. It must be the only command of its transaction.
+    """
+    with ctx.effects.only(TO_AOF):
+        ctx.runner.run_arguments(args[1:4], reply)
+    with ctx.effects.only(TO_REPLICAS):
+        ctx.propagate(args[4:])
 
 
 @command(

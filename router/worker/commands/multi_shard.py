@@ -369,6 +369,13 @@ async def move_element(shards: Shards, command: Command, args: list[bytes]) -> b
     taken_from, put_at = sides(command, args)
     at, to = shards.of(source), shards.of(target)
     transaction = shards.transaction({source: True, target: True})
+
+    def half(*words: bytes) -> list[bytes]:
+        if type(transaction) is not Transaction or not shards.settings.get("has-replicator"):
+            return [*words]  # a nested transaction has other commands too
+        name = command.name.removeprefix("B").encode()
+        return [b"SHARDIS.HALF", *words, name, *args[1 : 5 if name == b"LMOVE" else 3]]
+
     try:
         if at == to:  # one of them has changed its shard while the client waited
             await transaction.lock(quiet={at: [[b"TYPE", source]]})
@@ -382,7 +389,7 @@ async def move_element(shards: Shards, command: Command, args: list[bytes]) -> b
                 at: [[b"LINDEX", source, b"0" if taken_from == b"LEFT" else b"-1"]],
                 to: [[b"TYPE", target]],
             },
-            parts={at: [[b"SHARDIS.POP", source, taken_from]]},
+            parts={at: [half(b"SHARDIS.POP", source, taken_from)]},
         )
         element, kind = answers[at][0], answers[to][0]
         if is_null(element):
@@ -396,7 +403,7 @@ async def move_element(shards: Shards, command: Command, args: list[bytes]) -> b
         if kind not in (NO_TYPE, b"+list\r\n"):
             raise CommandError(WRONG_TYPE)
         push = b"LPUSH" if put_at == b"LEFT" else b"RPUSH"
-        await transaction.commit({to: [[push, target, payload(element)]]})
+        await transaction.commit({to: [half(push, target, payload(element))]})
         return element
     finally:
         transaction.release()

@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 
 from scripts import oracles
-from tests.support.replicas import OK, PATIENCE_SECONDS, ManualReplica, running, until
-from tests.support.resp_client import RespClient, parse
+from tests.support.replicas import OK, PATIENCE_SECONDS, ManualReplica, await_info, running, until
+from tests.support.resp_client import RespClient, bulk, encode, parse
 from tests.support.servers import Shardis
 
 CAUSES = ("expire", "eviction", "server-del")
@@ -27,6 +27,7 @@ def client(primary: Shardis) -> Iterator[RespClient]:
     primary.flush()
     with primary.client(PATIENCE_SECONDS) as client:
         yield client
+        client.call("CONFIG", "SET", "lazyfree-lazy-expire", "no")
 
 
 @pytest.fixture
@@ -86,3 +87,28 @@ def test_redis_cli_prints_the_stream(
             until(lambda: '"SET","k","v"' in path.read_text())
         finally:
             cli.kill()
+
+
+@pytest.mark.parametrize("move", ["RPOPLPUSH a b", "LMOVE a c LEFT RIGHT", "LMOVE c a RIGHT LEFT"])
+def test_a_move_between_shards_is_sent_as_one_command(
+    primary: Shardis, client: RespClient, replica: ManualReplica, move: str
+) -> None:
+    blocking = f"B{move} 0".split()
+    source, target = blocking[1:3]
+    with primary.client(PATIENCE_SECONDS) as waiter:
+        waiter.send(encode(*blocking))
+        await_info(primary, "clients", blocked_clients=1)
+        client.call("RPUSH", source, 1, 1, 1)
+        assert waiter.read_reply() == bulk(b"1")
+    client.call("SET", target, 1, "PXAT", 1)
+    assert client.call(*blocking) == bulk(b"1")
+    commands = [line for line in sent(client, replica) if line not in ("MULTI", "EXEC")]
+    assert commands == [
+        f"RPUSH {source} 1 1 1",
+        move,
+        f"SET {target} 1 PXAT 1",
+        f"DEL {target}",
+        move,
+    ]
+    assert client.call("DEBUG", "LOADAOF") == OK
+    assert client.pipeline([("LLEN", source), ("LLEN", target)]) == [b":1\r\n"] * 2
