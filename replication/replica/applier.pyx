@@ -6,7 +6,7 @@ It is driven by callbacks, because every turn of the event loop delays the prima
 import asyncio
 import logging
 
-from replication.replica.errors import BadData, LinkError, printable
+from replication.replica.errors import BadData, LinkError, PartlyApplied, printable
 from replication.replica.loading import ask_router
 from replication.replica.rounds import NotStarted, RoundRunner, failures_in, is_dependent
 from replication.replica.routing import Routing
@@ -157,7 +157,8 @@ cdef class Applier:
         if not round.shards:
             self._commit(round)
             return
-        if len(round.shards) == 1 and round.waves == 1 and not round.sorts:
+        is_simple = round.waves == 1 and not round.sorts and not self._splitter.may_fail
+        if is_simple and len(round.shards) == 1:
             if self._dispatcher.absence_of(round.shards) is not None:
                 raise NotStarted
             self._session.pinned, part = round.parts(0).popitem()
@@ -182,15 +183,17 @@ cdef class Applier:
     cpdef _answered(self, bytes reply):
         try:
             if reply != APPLIED:
-                self._check(failures_in(reply))
+                self._check_committed(failures_in(reply))
         except Exception as error:
             self._finish(error)
         else:
             self._finish(None)
 
     async def _run_transaction(self, round):
+        runner = RoundRunner(
+            self._host.transactions, round, self._check, may_fail=self._splitter.may_fail)
         try:
-            self._check(await RoundRunner(self._host.transactions, round).run())
+            self._check_committed(await runner.run())
         except Exception as error:
             self._finish(error)
         else:
@@ -210,7 +213,7 @@ cdef class Applier:
         elif isinstance(error, NotStarted):
             self._sleep(RETRY_SECONDS)
         else:
-            self._history.invalidate()
+            self._history.invalidate()      # so that the next sync does not repeat the command
             self._stop(LinkError(SHARD_FAILED) if isinstance(error, ShardLost) else error)
 
     cdef _commit(self, Round round):
@@ -242,7 +245,15 @@ cdef class Applier:
         if not self._stopped.done():
             self._stopped.set_exception(error)
 
-    cdef _check(self, list failures):
+    cdef _check_committed(self, list failures):
+        try:
+            self._check(failures)
+        except BadData as error:
+            if len(self._running.shards) == 1 and b"\n*" not in self._running.raw:
+                raise       # it was the only command
+            raise PartlyApplied(str(error)) from None
+
+    def _check(self, list failures):
         for name, error in failures:
             self._failed(name, error)
 

@@ -15,6 +15,10 @@ class BadData(LinkError):
     """The primary sent something corrupt or unsupported. Reconnecting would only repeat it."""
 
 
+class PartlyApplied(BadData):
+    """A command failed but those around it ran, so the dataset is no prefix of the stream."""
+
+
 def printable(text: bytes) -> str:
     """Text from the primary as one bounded line of ASCII."""
     return text[:QUOTED_BYTES_MAX].decode("latin-1").encode("unicode_escape").decode()

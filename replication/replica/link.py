@@ -12,8 +12,10 @@ from replication.replica import handshake
 from replication.replica.acks import Acks
 from replication.replica.applier import Applier
 from replication.replica.connection import Connection
-from replication.replica.errors import BadData, LinkError
+from replication.replica.errors import BadData, LinkError, PartlyApplied
 from replication.replica.full_sync import PREFIX, FullSync
+from replication.replica.loading import ask_router
+from replication.replica.tasks import uninterrupted
 from replication.status import LinkState, LinkStatus
 
 if TYPE_CHECKING:
@@ -84,6 +86,8 @@ class PrimaryLink:
             try:
                 await self._attempt()
             except BadData as error:
+                if isinstance(error, PartlyApplied):
+                    await uninterrupted(ask_router(self._host, {"op": "resync", "step": "damage"}))
                 source = "RDB file" if status.state == "sync" else "stream"
                 status.error = f"Bad {source} from MASTER: {error}"
                 status.stopped = True

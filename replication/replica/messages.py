@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Literal, NotRequired, TypedDict
 
 Step = Literal[
-    "is-empty", "begin", "flush", "progress", "commit", "abort", "fsync", "has-aof-error"
+    "is-empty", "begin", "flush", "progress", "commit", "abort", "fsync", "has-aof-error", "damage"
 ]
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Final
 
 from protocol.errors import CommandError
@@ -36,16 +37,27 @@ def failures_in(reply: bytes) -> Failures:
 
 
 class RoundRunner:
-    """Runs one round as a transaction."""
+    """Runs one round as a transaction. `check` raises BadData if a failure is fatal."""
 
-    def __init__(self, context: TransactionContext, round: Round) -> None:
+    def __init__(
+        self,
+        context: TransactionContext,
+        round: Round,
+        check: Callable[[Failures], object],
+        *,
+        may_fail: bool,
+    ) -> None:
         self._context = context
         self._round = round
-        self.is_dependent = is_dependent(round)
+        self._check = check
+        self._is_undoable = may_fail or is_dependent(round)
         self.failures: Failures = []
 
     async def run(self) -> Failures:
-        """Raises NotStarted, or ShardLost if the outcome is unknown."""
+        """Returns the failures that were committed unchecked.
+
+        Raises NotStarted, BadData after a rollback, or ShardLost if the outcome is unknown.
+        """
         transaction = Transaction(self._context, {}, 0, 2)
         transaction.lock_shards(self._round.shards, alone=True)
         try:
@@ -66,10 +78,10 @@ class RoundRunner:
 
     async def _run_transaction(self, transaction: Transaction) -> None:
         try:
-            await transaction.lock(parts=None if self.is_dependent else self._parts(0))
+            await transaction.lock(parts=None if self._is_undoable else self._parts(0))
         except (CommandError, ShardLost):
             raise NotStarted from None
-        if not self.is_dependent:
+        if not self._is_undoable:
             for shard, (reply,) in (await transaction.commit()).items():
                 self._record(0, shard, reply)
             return
@@ -79,6 +91,8 @@ class RoundRunner:
                 self._record(wave, shard, reply)
             if wave in self._round.sorts:
                 await self._sort(transaction, *self._round.sorts[wave])
+        self._check(self.failures)
+        self.failures = []
         await transaction.keep()
 
     async def _sort(

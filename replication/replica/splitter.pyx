@@ -7,8 +7,9 @@
 A *unit* is one command, or a whole MULTI/EXEC block. Rounds consist of whole units. All units
 before a bad one are handed out before `split` raises.
 
-An option that we do not know only shows when a shard runs the command. So a round also ends at the
-first use of each command with a given number of arguments, and nothing after it has run by then.
+An option that we do not know only shows when a shard runs the command. So the first use of each
+command with a given number of arguments gets a round of its own, which `may_fail`. So may a round
+with a RESTORE, whose payload only a shard can check.
 """
 
 from replication.replica.errors import BadData, printable
@@ -51,9 +52,10 @@ cdef class Splitter:
     cdef Scan scanned
     cdef Limits limits
     cdef int32_t id             # of the scanned command
-    cdef int32_t multi_id, exec_id, select_id
+    cdef int32_t multi_id, exec_id, select_id, restore_id
     cdef bytearray shapes       # whether seen before, by command id and number of arguments
-    cdef bint has_new_shape
+    cdef set new_shapes         # in the last round
+    cdef readonly bint may_fail # the last round must be able to roll back
     # How far an incomplete first unit has been scanned, so that a large one takes linear time.
     cdef size_t resume_at
     cdef Progress resume
@@ -69,6 +71,8 @@ cdef class Splitter:
         self.limits.inline_bytes_max = LINE_BYTES_MAX
         self.multi_id = self.table.table["MULTI"].id
         self.exec_id = self.table.table["EXEC"].id
+        self.restore_id = self.table.table["RESTORE"].id
+        self.new_shapes = set()
         self.select_id = self.table.table["SELECT"].id
 
     def __dealloc__(self):
@@ -108,6 +112,8 @@ cdef class Splitter:
         """Move past the round that `split` returned last."""
         self.consumed += len(round.raw)
         self.database = round.database
+        for shape in self.new_shapes:
+            self.shapes[shape] = 1
 
     def report(self, Round round not None, CommandCounts counts not None, Feed feed not None,
                bytes source not None):
@@ -134,8 +140,9 @@ cdef class Splitter:
         cdef Round round = Round(self.routing.shard_count, self.database)
         cdef size_t at = 0, end
         length[0] = 0
-        self.has_new_shape = False
-        while at < limit and round.waves < ROUND_WAVES and not self.has_new_shape:
+        self.may_fail = False
+        self.new_shapes.clear()
+        while at < limit and round.waves < ROUND_WAVES and not self.new_shapes:
             end = self._unit_end(at)
             if end == 0:
                 break
@@ -145,16 +152,20 @@ cdef class Splitter:
             while at < end:
                 self._add(round, self._rescan(at))
                 at += self.scanned.length
+            if self.new_shapes and length[0]:
+                return self._build(length[0], length)
             length[0] = at
         return round
 
     cdef inline int _add(self, Round round, const char *raw) except -1:
         cdef char *seen = self.shapes
+        cdef size_t shape
         if likely(self.scanned.argc):
             self.routing.add(round, self.id, raw, &self.scanned)
-            seen += self.id * SHAPES + self.scanned.argc % SHAPES
-            self.has_new_shape |= not seen[0]
-            seen[0] = 1
+            shape = self.id * SHAPES + self.scanned.argc % SHAPES
+            if unlikely(not seen[shape]):
+                self.new_shapes.add(shape)
+            self.may_fail |= not seen[shape] or self.id == self.restore_id
         return 0
 
     cdef size_t _unit_end(self, size_t start) except? 0:

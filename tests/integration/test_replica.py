@@ -383,6 +383,29 @@ def test_a_command_that_is_not_understood_stops_the_link(replica, scripted, bad,
     assert call(replica, "GET", "k") == bulk(b"newer")
 
 
+@pytest.mark.parametrize("bad", [("SET", "b", 1, "NEW"), ("RESTORE", "b", 0, "bad", "REPLACE")])
+def test_a_transaction_with_a_failing_command_is_rolled_back(replica, scripted, bad) -> None:
+    good = "RESTORE", "b", 0, parse(call(replica, "DUMP", "k")).value, "REPLACE"
+    scripted.full_sync(rdb_with())
+    for command in (good, bad):
+        block = [("MULTI",), ("INCR", "a"), command, ("INCR", "c"), ("EXEC",)]
+        scripted.link.sendall(b"".join(encode(*args) for args in block))
+    assert "failed" in stop_reason(replica)
+    assert call(replica, "MGET", *"abc") == encode(1, "old", 1)
+
+
+def test_a_round_that_cannot_be_rolled_back_damages_the_replica(replica, scripted) -> None:
+    scripted.full_sync(rdb_with())
+    for option in ("KEEPTTL", "NEW"):
+        block = [("MULTI",), ("INCR", "a"), ("SET", "b", 1, option), ("EXEC",)]
+        scripted.link.sendall(b"".join(encode(*args) for args in block))
+    assert "syntax error" in stop_reason(replica)
+    assert call(replica, "GET", "a").startswith(b"-DAMAGED")
+    assert call(replica, "REPLICAOF", *scripted.listener.getsockname()) == OK
+    scripted.full_sync(rdb_with())
+    until(lambda: call(replica, "GET", "k") == bulk(b"new"))
+
+
 def test_a_timeout_resumes_before_the_incomplete_transaction(replica, scripted) -> None:
     scripted.full_sync(rdb_with())
     select, begun = encode("SELECT", 2), encode("MULTI") + encode("INCR", "n")

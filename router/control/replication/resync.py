@@ -38,7 +38,7 @@ def _step(step: str, libraries: Sequence[bytes] = ()) -> Message:
 
 
 class Resync:
-    """`on_loss` is called if the old data is gone and the new data did not arrive."""
+    """`on_loss` is called if a failed sync or round leaves the dataset incomplete."""
 
     def __init__(
         self,
@@ -81,6 +81,9 @@ class Resync:
                     result = not await self._has_keys()
                 case "has-aof-error":
                     result = self._refusals.has_aof_error
+                case "damage":
+                    self._on_loss("a command from the primary failed among others that ran")
+                    await self._refusals.tell()
                 case "progress":
                     self.progress["total_bytes"] = request["total_bytes"]
                     self.progress["loaded_bytes"] = request["loaded_bytes"]
