@@ -76,6 +76,7 @@ class Status:
     fsynced_replicas: int = 0  # likewise, in their AOF
     crashes: int = 0  # the shard crashes that the history accounts for
     is_unused: bool = False
+    sends_snapshot: bool = False  # a diskless transfer, which outlasts the shards' part in it
     replicas: list[ReplicaStatus] = field(default_factory=list)
     link: LinkStatus = field(default_factory=LinkStatus)
     stats: SyncStats = field(default_factory=SyncStats)

@@ -5,6 +5,7 @@ import contextlib
 import logging
 import time
 
+from protocol.commands import F
 from protocol.errors import ProtocolError
 from protocol.resp import Scanner
 from replication.primary.request import enable_nagle
@@ -183,9 +184,19 @@ cdef class Replica:
                 self.put_online(awaits_ack=False)
             self._owner.on_ack()
         elif not (is_replconf and has_word(args, 1, b"getack")):
-            shown = args[0][:128].lower().decode(errors="replace")
-            self._reject("Replica generated a reply to command %r, disconnecting it", shown)
+            self._reject_command(args)
         return 0
+
+    def _reject_command(self, args):
+        id, name = self._owner.table.lookup(args), args[0][:128].lower().decode(errors="replace")
+        if id >= 0 and not self.closed:
+            command = self._owner.table.table.by_id[id]
+            name = command.name.lower()
+            if command.flags & (F.WRITE | F.READONLY | F.MAY_REPLICATE):
+                _log.warning(
+                    "== CRITICAL == This master is sending an error to its replica: 'Replica can't "
+                    "interact with the keyspace' after processing the command %r", name)
+        self._reject("Replica generated a reply to command %r, disconnecting it", name)
 
     def _reject(self, message, detail):
         if not self.closed:

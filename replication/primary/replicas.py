@@ -9,6 +9,7 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Any, Final
 
+from protocol.table import NativeTable
 from replication.backlog import BLOCK_BYTES
 from replication.history import History, Position
 from replication.primary.connection import Replica
@@ -31,12 +32,14 @@ class Replicas:
 
     def __init__(
         self,
+        table: NativeTable,
         history: History,
         stream: Stream,
         settings: dict[str, Any],
         settle: Callable[[], Awaitable[None]],
         on_change: Callable[[], None],
     ) -> None:
+        self.table = table
         self.history = history
         self._stream = stream
         self._settings = settings
@@ -60,6 +63,10 @@ class Replicas:
         """How many count for min-replicas-to-write."""
         lag_max = self._settings["min-replicas-max-lag"]
         return sum(1 for replica in self.online if replica.lag_seconds <= lag_max)
+
+    @property
+    def sends_snapshot(self) -> bool:
+        return any(sync.diskless for sync in self._syncs)
 
     def drop_all(self) -> None:
         for replica in self.all:

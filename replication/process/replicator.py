@@ -51,7 +51,7 @@ class Replicator(Worker):
         self.history.on_new_id = self._history_changed
         self.stream = Stream(boot, self.loop, self._emit, self._stream_broken, self._ask)
         self.replicas = Replicas(
-            self.history, self.stream, self.settings, self._settle, self._replicas_changed
+            table, self.history, self.stream, self.settings, self._settle, self._replicas_changed
         )
         self.replicas.stats = before.stats
         self.replicas.is_chained = bool(self.settings["replicaof"])
@@ -313,6 +313,7 @@ class Replicator(Worker):
             else 0,
             crashes=self._crashes,
             is_unused=self._is_unused,
+            sends_snapshot=replicas.sends_snapshot,
             replicas=[replica.status() for replica in replicas.all],
             link=link,
             stats=replace(replicas.stats, input_bytes=self.traffic()[0]),

@@ -287,7 +287,7 @@ def persistence(figures: Figures) -> Fields:
             "rdb_changes_since_last_save",
             saver.unsaved.from_stats(figures.shards) if figures.node is None else 0,
         ),
-        ("rdb_bgsave_in_progress", int(saver.in_background)),
+        ("rdb_bgsave_in_progress", int(saver.in_background or figures.replication.sends_snapshot)),
         ("rdb_last_save_time", int(saver.last_save)),
         ("rdb_last_bgsave_status", "err" if saver.failed else "ok"),
         ("rdb_last_bgsave_time_sec", saver.last_seconds),

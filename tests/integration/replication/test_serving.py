@@ -216,6 +216,22 @@ def test_a_replica_may_send_only_acknowledgements(
     assert info(primary)["master_replid"] == replica.replid
 
 
+def test_the_log_names_a_command_from_a_replica(primary: Shardis, replica: ManualReplica) -> None:
+    replica.send(encode("OBJECT", "FREQ", "k"))
+    replica.await_close()
+    assert "keyspace' after processing the command 'object|freq'" in primary.log()
+    assert "generated a reply to command 'object|freq'" in primary.log()
+
+
+def test_a_diskless_sync_counts_as_a_save_until_it_is_sent(primary: Shardis) -> None:
+    call(primary, "SET", "k", MEGABYTE * 8)
+    with ManualReplica(primary, "capa", "eof") as replica:
+        assert replica.psync() == "+FULLRESYNC"
+        fields = info(primary, "default")
+        assert fields["rdb_bgsave_in_progress"] == "1" or "online" in fields["slave0"]
+    await_info(primary, "persistence", rdb_bgsave_in_progress=0)
+
+
 def test_an_announced_address_cannot_add_fields_to_info(primary: Shardis) -> None:
     with ManualReplica(primary, "ip-address", "a,port=1\r\nrole:slave") as replica:
         replica.sync()
