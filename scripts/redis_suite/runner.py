@@ -171,5 +171,7 @@ def _command(unit: str, port: int, timeout: int, shape: Shape) -> list[str]:
         *("--timeout", str(timeout // TESTS_PER_TIMEOUT), "--skipfile", "skipfile"),
         *("--tags", " ".join(f"-{tag}" for tag in known.SKIPPED_TAGS)),
         *("--config", "shards", str(shape.shards), "--config", "io-workers", str(shape.workers)),
+        *("--config", "waitaof-forces-fsync", "no"),
+        *("--config", "sched-batch", "no"),  # or parallel units delay every round trip
         *("--config", "pidfile", "redis.pid"),  # the suite's default is the system-wide file
     ]

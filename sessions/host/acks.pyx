@@ -80,13 +80,28 @@ cdef class Acks(WaitLink):
         self._begin(wait, session, timeout_ms, elapsed_seconds)
         return True
 
+    async def block_for_fsync(self, session, request):
+        """Block a client until the router's reply, and return that; b"" if it ended earlier."""
+        cdef Wait wait = Wait.__new__(Wait)
+        wait.prefix, wait.session = b"*2\r\n:0\r\n", session
+        self.blocked[session] = wait
+        session.begin_waiting()
+        self._flush()
+        try:
+            reply = await request
+            return reply if self.blocked.get(session) is wait else b""
+        finally:
+            if self.blocked.get(session) is wait:
+                self._remove(wait)
+
     def end(self, session, reply=None):
         """Answer a client, by default with the count so far. Returns whether it was blocked."""
         cdef Wait wait = self.blocked.get(session)
         if wait is None:
             return False
         self._remove(wait)
-        self.send(wait.id, ENDED, wait.fsynced)
+        if wait.id is not None:
+            self.send(wait.id, ENDED, wait.fsynced)
         # Not now: the caller may be closing the session, or parsing another one's input.
         self._loop.call_soon(self._answer, session, wait.reply() if reply is None else reply)
         return True
@@ -111,7 +126,7 @@ cdef class Acks(WaitLink):
             self._connecting = self._loop.create_task(self._connect())
 
     cdef _remove(self, Wait wait):
-        del self._waits[wait.id]
+        self._waits.pop(wait.id, None)
         del self.blocked[wait.session]
         wait.session.waits_for_keys = False
         if wait.timer is not None:
@@ -159,5 +174,5 @@ cdef class Acks(WaitLink):
 
     def connection_lost(self, exc):
         self.transport = None
-        for session in list(self.blocked):
-            self.end(session, HISTORY_ENDED)
+        for wait in list(self._waits.values()):
+            self.end((<Wait>wait).session, HISTORY_ENDED)

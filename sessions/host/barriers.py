@@ -184,7 +184,12 @@ class Barriers:
                 reply = await self.track(session, command, args)
             elif command.name in REPLICAS_AT:
                 asked_at = self.loop.time()
-                reply = await self.ask_router(session, args)
+                request = self.ask_router(session, args)
+                is_local = command.name == "WAITAOF" and args[1] == b"1"
+                if not is_local or session.settings.get("waitaof-forces-fsync", True):
+                    reply = await request
+                elif not (reply := await self.acks.block_for_fsync(session, request)):
+                    return
                 if self.acks.block(session, command.name, args, reply, self.loop.time() - asked_at):
                     self.schedule_flush()
                     return

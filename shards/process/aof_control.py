@@ -12,6 +12,7 @@ OPERATIONS: Final = frozenset(
     {
         "sync-log",
         "settle-log",
+        "log-positions",
         "log-sizes",
         "log-pause",
         "reload-log",
@@ -32,6 +33,8 @@ def answer(appendonly: AppendOnly, saving: Saving, message: dict[str, Any]) -> A
             return appendonly.sync()
         case "settle-log":
             return appendonly.settle()
+        case "log-positions":
+            return appendonly.log.logged, appendonly.log.synced
         case "log-sizes":
             return appendonly.sizes()
         case "log-pause":

@@ -46,6 +46,9 @@ WAITAOF_ON_REPLICA = (
     b"are just local and are not propagated."
 )
 NOT_POSITIVE = b"ERR value is out of range, must be positive"
+FSYNC_POLL_SECONDS = 0.05
+FSYNC_WAIT_SECONDS_MAX = 30.0
+"""Then WAITAOF forces an fsync. With appendfsync no, the wait could outlast its client forever."""
 NO_LOG = b"ERR WAITAOF cannot be used when numlocal is set but appendonly is disabled."
 
 
@@ -266,7 +269,7 @@ async def wait(admin: Admin, caller: Caller, args: list[bytes], reply: Reply) ->
 async def wait_for_log(admin: Admin, caller: Caller, args: list[bytes], reply: Reply) -> None:
     """Wait until logs, here and at replicas, have what this client has written. O(shards)
 
-    With numlocal, all that was written is synced at once, whatever appendfsync says.
+    With numlocal, all that was written is synced at once, unless waitaof-forces-fsync is off.
     """
     local, wanted = map(parse_int64, args[1:3])
     if local is None:
@@ -287,7 +290,10 @@ async def wait_for_log(admin: Admin, caller: Caller, args: list[bytes], reply: R
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(seconds):
                 await admin.rewriter.is_whole.wait()
-                local = int(all(await admin.supervisor.ask(shards, {"op": "sync-log"}, seconds)))
+                is_passive = not (admin.config["waitaof-forces-fsync"] or caller.get("exec"))
+                local = (is_passive and await _await_regular_fsync(admin)) or all(
+                    await admin.supervisor.ask(shards, {"op": "sync-log"}, seconds)
+                )
         if not admin.config["appendonly"]:
             raise CommandError(NO_LOG)
     elif admin.config["appendonly"] and admin.config["appendfsync"] == "always":
@@ -296,3 +302,19 @@ async def wait_for_log(admin: Admin, caller: Caller, args: list[bytes], reply: R
     reply.array(2)
     reply.integer(local)
     reply.integer(status.fsynced_replicas)
+
+
+async def _await_regular_fsync(admin: Admin) -> bool:
+    """Whether the shards have synced all earlier writes by themselves."""
+    supervisor, barrier = admin.supervisor, admin.saver.barrier
+    deadline, epochs = time.monotonic() + FSYNC_WAIT_SECONDS_MAX, barrier.epochs
+    wanted: list[int] = []
+    while admin.config["appendonly"] and time.monotonic() < deadline:
+        positions = await supervisor.ask(supervisor.shards, {"op": "log-positions"})
+        if None in positions or barrier.epochs != epochs:
+            break
+        wanted = wanted or [logged for logged, _ in positions]
+        if all(synced >= goal for (_, synced), goal in zip(positions, wanted, strict=True)):
+            return admin.rewriter.is_whole.is_set()
+        await asyncio.sleep(FSYNC_POLL_SECONDS)
+    return False

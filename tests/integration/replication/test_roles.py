@@ -126,6 +126,22 @@ def test_waitaof_ends_with_a_full_sync_whatever_the_fsync_policy(
         assert client.read_reply() == b"*2\r\n:0\r\n:1\r\n"
 
 
+def test_waitaof_can_wait_for_the_regular_fsync(ours: Shardis) -> None:
+    unsynced, synced = b"*2\r\n:0\r\n:0\r\n", b"*2\r\n:1\r\n:0\r\n"
+    await_info(ours, "persistence", aof_rewrite_in_progress=0, aof_rewrite_scheduled=0)
+    call(ours, "CONFIG", "SET", "waitaof-forces-fsync", "no", "appendfsync", "no")
+    with ours.client(PATIENCE_SECONDS) as client:
+        number = client.call("CLIENT", "ID")[1:-2]
+        assert client.pipeline([("SET", "k", 1), ("WAITAOF", 1, 0, 20)]) == [OK, unsynced]
+        client.send(encode("WAITAOF", 1, 0, 0) * 2)
+        await_info(ours, "clients", blocked_clients=1)
+        assert call(ours, "CLIENT", "UNBLOCK", number) == b":1\r\n"
+        assert client.read_reply() == unsynced
+        call(ours, "CONFIG", "SET", "appendfsync", "everysec")
+        assert client.read_reply() == synced
+        assert client.call("CONFIG", "SET", "waitaof-forces-fsync", "yes") == OK
+
+
 def test_a_chained_replica_gets_the_primarys_bytes(ours: Shardis, redis: Server) -> None:
     follow(ours, redis)
     assert b"flags=M " in call(ours, "CLIENT", "LIST", "TYPE", "master")
