@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import asdict, dataclass, field
 from typing import Any, Literal
 
+from replication.backlog import BLOCK_BYTES
 from replication.history import NO_ID, new_id
 
 LinkState = Literal["connect", "connecting", "handshake", "sync", "connected"]
@@ -83,8 +84,9 @@ class Status:
 
     def buffer_bytes(self, backlog_size: int) -> tuple[int, int]:
         """How much of the buffer counts as backlog, and how much as the replicas' output."""
-        excess = max(self.backlog_bytes - backlog_size, 0) if self.replicas else 0
-        return self.backlog_bytes - excess, excess
+        allocated = -(-self.backlog_bytes // BLOCK_BYTES) * BLOCK_BYTES
+        excess = max(allocated - backlog_size, 0) if self.replicas else 0
+        return allocated - excess, excess
 
     def encode(self) -> dict[str, Any]:
         return asdict(self)

@@ -121,6 +121,8 @@ class Replicator(Worker):
                 self._emit(encode(args))
             case orders.Sleep(seconds):
                 self._asleep_until = time.monotonic() + seconds
+                if self.link is not None:
+                    self.link.asleep_until = self._asleep_until
             case orders.ChangeId():
                 self.history.change_id()
         return self._status().encode()

@@ -50,6 +50,7 @@ class PrimaryLink:
         self._failover = failover
         self._on_change = on_change
         self.status = LinkStatus(read_offset=history.offset)
+        self.asleep_until = 0.0  # it does not reconnect during DEBUG SLEEP
         self._connection = Connection(self.status)
         self._task: asyncio.Task[None] | None = None
         self._timer: asyncio.TimerHandle | None = None
@@ -104,6 +105,7 @@ class PrimaryLink:
             self._set_state("connect")
             retry_in = 0 if was_up else started + RETRY_SECONDS - time.monotonic()
             await asyncio.sleep(max(RECONNECT_SECONDS, retry_in))
+            await asyncio.sleep(self.asleep_until - time.monotonic())
 
     async def _attempt(self) -> None:
         connection = self._connection = Connection(self.status)

@@ -3,6 +3,7 @@ from __future__ import annotations
 import random
 
 from replication.backlog import BLOCK_BYTES, Backlog
+from replication.status import Status
 
 
 def test_the_backlog_agrees_with_a_plain_string() -> None:
@@ -19,3 +20,8 @@ def test_the_backlog_agrees_with_a_plain_string() -> None:
         assert needed - BLOCK_BYTES < backlog.start <= needed
         count, at = rng.randrange(5 * BLOCK_BYTES), needed - origin
         assert backlog.read(needed, count) == model[at : at + count]
+
+
+def test_memory_is_reported_in_whole_blocks() -> None:
+    for size, blocks in ((0, 0), (1, 1), (BLOCK_BYTES, 1), (BLOCK_BYTES + 1, 2)):
+        assert Status(backlog_bytes=size).buffer_bytes(BLOCK_BYTES) == (blocks * BLOCK_BYTES, 0)
