@@ -33,6 +33,7 @@ DISRUPTIVE = {
     "^WAITAOF local if AOFRW was postponed": NO_FORK,
     "^Don't rehash if redis has child process": NO_FORK,
     "^AOF multiple rewrite failures|^AOF rewrite doesn't open new aof": NO_FORK,
+    "^AOF will trigger limit when AOFRW fails": NO_FORK,
     r"^AOF\+(LMPOP|ZMPOP)": FILE_LAYOUT,
     "^Server is able to evacuate enough keys": TRACKING_LIMIT,
     "^Tracking invalidation message of eviction keys should be before response": (
@@ -45,21 +46,17 @@ DISRUPTIVE = {
 
 # Matched against "unit: test name: first lines of the error".
 FAILURES = {
-    "replica do not write the reply to the replication link": (
-        "The replica is disconnected as expected, but the log line is worded differently."
+    "Kill rdb child process if its dumping RDB is not useful": (
+        "The test checks whether the forked child of a disk-based sync is killed or kept as a "
+        "`BGSAVE`. shardis does not fork, and a sync never doubles as a save."
     ),
-    "propagate as DEL or UNLINK": "Deletions propagate as `DEL`, whatever `lazyfree-lazy-*` says.",
-    "no-writes shebang flag on replica": (
-        "On a replica, a queued script that may write fails by itself instead of aborting `EXEC`."
+    "replica can handle EINTR.*WATCHDOG": (
+        "The test waits for Redis's software watchdog to interrupt a blocking read. shardis loads "
+        "without blocking, and `watchdog-period` has no effect."
     ),
-    "^integration/psync2-master-restart: .*rdb_last_load_keys_expired": (
-        "A restarted primary deletes expired keys after loading them, not while it loads."
-    ),
-    "^integration/replication: (BRPOPLPUSH|BLMOVE)": (
-        "A move between two shards is replicated as a pop and a push in one transaction."
-    ),
-    "WAITAOF local (copy before fsync|wait and then stop|on server with aof disabled)": (
-        "`WAITAOF 1` fsyncs at once, but the test (or the one before it) expects it to block."
+    "MONITOR log blocked command only once": (
+        "The test sends `BLPOP` and `INFO` on two connections without waiting in between. With "
+        "several workers, either can run first."
     ),
     r'(appendonly|dump\.rdb)\S*": no such file': FILE_LAYOUT,
     "^unit/(querybuf|replybufsize)|evict clients in right order": BUFFERS,
