@@ -14,6 +14,7 @@ from actors.ipc.control import ControlClosed, ControlFailure, Message
 from actors.ipc.listening import Listener
 from cluster.bus.commands import queries
 from cluster.bus.commands.call import Call
+from cluster.bus.core import manual
 from cluster.bus.core.assignment import Assignment
 from cluster.bus.core.settings import listening_port
 from cluster.bus.core.state import ServerStatus
@@ -45,7 +46,7 @@ from sessions.cluster.messages import Published
 from sessions.cluster.view import ClusterView
 from sessions.net.tls_context import TlsError
 
-REPORT_SECONDS: Final = 0.1
+REPORT_SECONDS: Final = 0.25
 RESTART_SECONDS_MAX: Final = 10.0
 """How long a command waits for a bus process that is down."""
 CHANGE_SECONDS_MAX: Final = 60.0
@@ -71,6 +72,7 @@ class Bus:
         self._wakes_at = 0.0
         self._tasks: list[asyncio.Task[None]] = []
         role.data.to_bus = self.publish
+        role.on_change = self._report_now
 
     @property
     def view(self) -> ClusterView:
@@ -109,7 +111,7 @@ class Bus:
         """The shards have their data, so the node may speak up."""
         await self._adopt_keys()
         self._role.is_loaded = True
-        self._notify(self._report_message())
+        self._report_now()
 
     async def _adopt_keys(self) -> None:
         slots = []
@@ -157,7 +159,7 @@ class Bus:
         """DEBUG SLEEP: go silent at once, as Redis does."""
         if 0 < seconds < math.inf:
             self._wakes_at = time.monotonic() + seconds
-            self._notify(self._report_message())
+            self._report_now()
 
     def reset_stats(self) -> None:
         self._notify(ResetStats(op="reset-stats"))
@@ -182,13 +184,15 @@ class Bus:
         try:
             async with asyncio.timeout(RESTART_SECONDS_MAX):
                 await self.process.ready.wait()
-            self._notify(self._report_message())
+            self._report_now()
             request = Execute(op="execute", call=list(call), wait_seconds=wait)
             reply, error = await self._request(request)
         except (ControlClosed, TimeoutError):
             raise CommandError(UNAVAILABLE) from None
         if error:
             raise CommandError(error)
+        if call.name == b"FAILOVER":
+            self._role.hurry(manual.TIMEOUT_MS / 1000)
         return bytes(reply)
 
     async def _has_keys(self, call: Call) -> bool:
@@ -205,6 +209,9 @@ class Bus:
 
     def _report_message(self) -> Report:
         return Report(op="report", status=list(self._server_status()))
+
+    def _report_now(self) -> None:
+        self._notify(self._report_message())
 
     async def _report(self) -> None:
         """Send heartbeats. A bus that does not answer is killed, like a stuck worker."""

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import asyncio
-import itertools
+import contextlib
 import time
+from collections.abc import Callable
 from typing import Final
 
 from cluster.bus.core.assignment import Assignment
@@ -14,21 +15,24 @@ from router.control.replication.role import Replication
 from router.control.topology.node_data import NodeData
 from sessions.cluster.view import ClusterView
 
-POLL_SECONDS: Final = 0.1
-PRIMARY_POLL_TURNS: Final = 10
-"""A primary's offset is only displayed, so it is read less often."""
+POLL_SECONDS: Final = 0.4
+"""Less than the shortest election delay, so that replicas are ranked by their final offsets."""
+HURRIED_POLL_SECONDS: Final = 0.01
 
 
 class NodeRole:
     def __init__(self, data: NodeData, replication: Replication) -> None:
         self.data = data
         self.is_loaded = False
+        self.on_change: Callable[[], None] = lambda: None  # the bus is waiting for this status
         self._replication = replication
         self._applying = asyncio.Lock()  # a dead bus's last assignment may still be in progress
         self._is_replica = False
         self._serves = False
         self._offset = 0
         self._contact_at: float | None = None  # with the primary whose data we hold
+        self._hurried_until = 0.0
+        self._poll_due = asyncio.Event()
         self._pause_until = 0
         self._draining: asyncio.Task[int] | None = None
 
@@ -47,20 +51,29 @@ class NodeRole:
             return status._replace(offset=0)
         return status._replace(data_age_ms=int((time.monotonic() - self._contact_at) * 1000))
 
+    def hurry(self, seconds: float) -> None:
+        """Follow the offset closely: in a manual failover, the primary's clients wait for it."""
+        self._hurried_until = time.monotonic() + seconds
+        self._poll_due.set()
+
     async def poll(self) -> None:
         """Runs apart from the heartbeat, so that a busy replicator cannot silence the node."""
-        for turn in itertools.count():
-            await asyncio.sleep(POLL_SECONDS)
-            if not self._is_replica and turn % PRIMARY_POLL_TURNS:
-                continue
+        while True:
+            hurried = self._is_replica and time.monotonic() < self._hurried_until
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(HURRIED_POLL_SECONDS if hurried else POLL_SECONDS):
+                    await self._poll_due.wait()
+            self._poll_due.clear()
             status = await self._replication.status(drain=False)
-            self._offset = status.offset
+            before, self._offset = self._offset, status.offset
             if not status.has_backlog:
                 self._contact_at = None
             elif status.link.state == "connected":
                 self._contact_at = status.link.last_io
             elif status.link.down_since is not None:
                 self._contact_at = status.link.down_since
+            if self._is_replica and self._offset != before:
+                self.on_change()
 
     async def apply(self, assignment: Assignment) -> None:
         """Clients are redirected before a demotion, and admitted after a promotion."""
@@ -106,6 +119,7 @@ class NodeRole:
         if until_ms:
             seconds = (until_ms - now_ms()) / 1000
             self._draining = asyncio.create_task(self._replication.pause_writes(seconds))
+            self._draining.add_done_callback(lambda task: task.cancelled() or self.on_change())
         else:
             await self._replication.resume_writes()
 

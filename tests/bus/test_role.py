@@ -1,0 +1,40 @@
+"""In a manual failover, the router tells the bus of offsets without waiting for a heartbeat."""
+
+from __future__ import annotations
+
+import asyncio
+from unittest.mock import AsyncMock
+
+import pytest
+
+from cluster.bus.core.assignment import Assignment
+from cluster.bus.core.state import ServerStatus
+from router.control.bus import role as role_module
+from sessions.cluster.routes import NO_CLUSTER
+
+
+def test_both_ends_report_their_offset_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(role_module, "POLL_SECONDS", 3600)
+
+    async def scenario() -> None:
+        replication = AsyncMock()
+        reports = asyncio.Queue[ServerStatus]()
+        role = role_module.NodeRole(AsyncMock(), replication)
+        role.on_change = lambda: reports.put_nowait(role.status(shards_are_up=True))
+        polling = asyncio.create_task(role.poll())
+
+        replication.pause_writes.return_value = 7
+        await role.apply(Assignment(NO_CLUSTER, False, "", 0, 5000, [], False))
+        paused = await reports.get()
+        assert (paused.offset, paused.paused_until) == (7, 5000)
+
+        await role.apply(Assignment(NO_CLUSTER, True, "", 0, 0, [], False))
+        status = replication.status.return_value
+        status.link.state, status.link.last_io = "connected", 0.0
+        role.hurry(3600)
+        for offset in (8, 9):
+            status.offset = offset
+            assert (await reports.get()).offset == offset
+        polling.cancel()
+
+    asyncio.run(asyncio.wait_for(scenario(), 60))
