@@ -50,6 +50,8 @@ def adapt(folder: Path, port: int, closed_ports: tuple[int, int]) -> None:
         ("sentinel/tests/07-down-conditions.tcl", "(?<=set dir )/", folder / "tests"),
         ("sentinel/tests/15-config-set-config-get.tcl", r"\b1234\b", closed),
         ("sentinel/tests/15-config-set-config-get.tcl", r"\b111\b", other),
+        # Tcl postpones the handshake until the first command, which can exceed our ten seconds.
+        ("support/redis.tcl", r"::tls::socket \$server \$port\]", r"\g<0>; ::tls::handshake $fd"),
     ]
     for name, pattern, replacement in edits:
         file = folder / "tests" / name
