@@ -80,6 +80,7 @@ def command_for(suite: str, files: list[Path], options: argparse.Namespace) -> l
     directives = {
         "bind": "127.0.0.1",
         "pidfile": "redis.pid",
+        "sched-batch": "no",  # as on a machine with a CPU for each process
         "shards": str(options.shards),
         "io-workers": str(options.workers),
     }
