@@ -69,6 +69,7 @@ class Server(Node):
     replication: Replication = field(default_factory=Replication)
     info: str | None = None
     polled_at: int = NEVER
+    answered_at: int | None = NEVER  # None while an INFO is in flight
     reported_at: int = NEVER
     repaired_at: int = NEVER
     rebooted_at: int | None = None  # set until it serves commands again

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import Final
 
-from sentinel.core.environment import Value
+from sentinel.core.environment import NEVER, Value
 from sentinel.core.events import notify
 from sentinel.core.membership import DISCOVERED_MAX, add_replica
 from sentinel.core.messages import Report
@@ -17,7 +17,11 @@ URGENT_PERIOD_MS: Final = 1000
 
 
 def poll(state: State, group: Group, server: Server, on_report: Callable[[], None]) -> None:
-    """Send INFO if it is due."""
+    """Send INFO if it is due. Setting `polled_at` to NEVER makes it due at once.
+
+    The period starts at the last reply. Otherwise requests would pile up at a slow server, and
+    delay the PINGs behind them until it counts as down.
+    """
     if server is group.primary:
         urgent = group.has_unresolved
     else:
@@ -25,16 +29,18 @@ def poll(state: State, group: Group, server: Server, on_report: Callable[[], Non
     period = state.timings.info_period
     if urgent or server.reported_at < server.polled_at:
         period = min(period, URGENT_PERIOD_MS)
-    if not server.link.ready or state.now - server.polled_at < period:
+    is_due = server.answered_at is not None and state.now - server.answered_at >= period
+    if not server.link.ready or not (is_due or server.polled_at == NEVER):
         return
 
     def on_reply(reply: Value) -> None:
+        server.answered_at = state.now
         if isinstance(reply, str):
             server.info, server.reported_at = reply, state.now
             _record(state, group, server, Report.parse(reply))
             on_report()
 
-    server.polled_at = state.now
+    server.polled_at, server.answered_at = state.now, None
     server.link.send(group.command(server, "INFO"), on_reply)
 
 

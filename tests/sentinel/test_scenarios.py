@@ -208,3 +208,14 @@ def test_scripts_learn_of_a_failover() -> None:
         role = "leader" if "+promoted-slave" in sentinel.events else "observer"
         assert ["reconfigure", "main", role, "start", IP, "1", IP, "2"] in sentinel.scripts
         assert ["notify", "+switch-master", f"main {IP} 1 {IP} 2"] in sentinel.scripts
+
+
+def test_info_requests_do_not_pile_up_at_a_slow_server() -> None:
+    world = World(sentinels=1, quorum=1, servers=1)
+    sentinel, sent = world.sentinels[0], []
+    sentinel.sending = lambda words: sent.append(words[0])
+    sentinel.state.timings.info_period = 100
+    world.servers[0].frozen_until = world.now + 450
+    world.run(450)
+    assert sent.count("INFO") == 1
+    world.until(lambda: sent.count("INFO") > 1, ms=1000)
