@@ -2,6 +2,9 @@
 
 A client's earlier commands have finished when its WAIT arrives, so draining the shards' rings gives
 an offset that covers them. It may cover other clients' writes too.
+
+While a single client keeps calling WAIT, the next write goes out at once with a GETACK behind it.
+The replicas' round trip then overlaps the client's. A wrong guess costs one GETACK.
 """
 
 from protocol.requests import encode
@@ -13,6 +16,9 @@ from replication.primary.connection cimport Replica
 from sessions.host.wait_link cimport ENDED, WaitLink, WaitMessage
 
 GETACK = encode([b"REPLCONF", b"GETACK", b"*"])
+
+cdef enum:
+    STREAK_MIN = 16             # WAITs without an idle tick before the next one is expected
 
 
 @cython.final
@@ -26,19 +32,21 @@ cdef class Wait:
 
 @cython.final
 cdef class Waits:
-    """`after_drain` calls back once the rings are drained, in the order of the calls."""
+    """Counts the acknowledgements for each blocked client, and sends GETACK."""
 
-    cdef object replicas, history, after_drain, on_drained
+    cdef object replicas, history, stream, on_drained
     cdef list links
     cdef public int64_t write_offset    # after the last write; PING and GETACK do not count
     cdef public bint is_frozen          # only writes may move the offset
     cdef int64_t asked_offset           # after the last GETACK
     cdef int64_t drains_begun, drains_ended
+    cdef int64_t drains_at_tick, streak_start
+    cdef bint expects_wait              # after the next write
 
-    def __init__(self, replicas, after_drain):
+    def __init__(self, replicas, stream):
         self.replicas = replicas
         self.history = replicas.history
-        self.after_drain = after_drain
+        self.stream = stream
         self.on_drained = self._drained
         self.links = []
         self.write_offset = self.history.offset
@@ -50,8 +58,9 @@ cdef class Waits:
         return sum([len((<ClientsLink>link).waits) for link in self.links])
 
     def append_writes(self, bytes data not None):
-        """Add to the history. If a WAIT is draining the rings, its GETACK shares the packet."""
-        if self.drains_begun > self.drains_ended and self._may_ask():
+        """Add to the history. If a WAIT needs these writes, its GETACK shares their packet."""
+        if (self.expects_wait or self.drains_begun > self.drains_ended) and self._may_ask():
+            self.expects_wait = False
             self._ask(data)
             self.write_offset = self.asked_offset - len(GETACK)
         else:
@@ -84,6 +93,11 @@ cdef class Waits:
                         del link.waits[wait.request.id]
             link.uncork()
 
+    def tick(self):
+        if self.drains_at_tick == self.drains_begun:
+            self.streak_start, self.expects_wait = self.drains_begun, False
+        self.drains_at_tick = self.drains_begun
+
     def fail_all(self):
         """The history has ended, so its offsets mean nothing any more."""
         cdef ClientsLink link
@@ -97,15 +111,16 @@ cdef class Waits:
             self.fail_all()
         else:
             self.drains_begun += 1
-            self.after_drain(self.on_drained)
+            self.stream.after_drain(self.on_drained)
 
     def _drained(self):
         cdef ClientsLink link
         cdef Wait wait
-        cdef int64_t count
+        cdef int64_t count, blocked = 0
         cdef bint has_acks = False, needs_acks = False
         self.drains_ended += 1
         for link in self.links:
+            blocked += len(link.waits)
             for wait in link.waits.values():
                 if wait.drain == self.drains_ended:
                     wait.offset = self.write_offset
@@ -114,6 +129,9 @@ cdef class Waits:
                     needs_acks |= count < wait.request.replicas
         if needs_acks and self.asked_offset != self.history.offset and self._may_ask():
             self._ask(b"")
+        self.expects_wait = blocked == 1 and self.drains_ended - self.streak_start >= STREAK_MIN
+        if self.expects_wait:
+            self.stream.expect_write()
         if has_acks:
             self.recount()
 

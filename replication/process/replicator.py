@@ -55,7 +55,7 @@ class Replicator(Worker):
         )
         self.replicas.stats = before.stats
         self.replicas.is_chained = bool(self.settings["replicaof"])
-        self.waits = Waits(self.replicas, self.stream.after_drain)
+        self.waits = Waits(self.replicas, self.stream)
         self.replicas.on_ack = self.waits.recount
         self.link: PrimaryLink | None = None
         self._primary: orders.Follow | None = None
@@ -245,6 +245,7 @@ class Replicator(Worker):
         self.loop.call_later(TICK_SECONDS, self._tick)
         if self.cron_paused or time.monotonic() < self._asleep_until:
             return
+        self.waits.tick()
         self.replicas.start_sync()
         self.replicas.trim()
         if self._primary_client is not None:

@@ -16,6 +16,7 @@ from replication.stream.ring import Ring
 
 cimport cython
 from libc.stdint cimport int64_t, uint64_t
+from posix.unistd cimport read
 
 cdef extern from "<poll.h>" nogil:
     struct pollfd:
@@ -82,12 +83,18 @@ cdef class Collector:
         self._drains.append((self._rounds.latest(), callback))
         self._poll()
 
+    def request_wakeups(self):
+        """Have the shards announce their next records, instead of finding them by polling."""
+        for ring in self._rings.values():
+            ring.request_wakeup()
+
     cpdef _poll(self, readable=None):
+        cdef char wakeups[256]
         if self.closed:
             return
         limit = self._watermark()  # first: a ring that arrives later has only later records
         try:
-            if readable is not None:
+            if readable is not None and read(readable.fileno(), wakeups, sizeof(wakeups)) <= 0:
                 self._check(readable)
             if self._accepted or poll(&self._arrivals, 1, 0):
                 self._accept()
@@ -99,7 +106,7 @@ cdef class Collector:
             return
         if data:
             self._emit(data)
-        if not self.merger.idle or self._accepted:
+        if not self.merger.idle or self._accepted or readable is not None:
             self._request_spills()
             self._stay_awake()
         self._end_drains()
@@ -145,8 +152,7 @@ cdef class Collector:
             return
         # A shard may miss the request while it writes a record, so poll once more before sleeping.
         self._asleep, self._wakeups_requested = self._wakeups_requested, True
-        for ring in self._rings.values():
-            ring.request_wakeup()
+        self.request_wakeups()
         delay = IDLE_POLL_SECONDS if self._asleep else POLL_SECONDS
         self._timer = self._loop.call_later(delay, self._on_timer)
 

@@ -82,6 +82,11 @@ class Stream:
         self.after_drain(drained.set)
         await drained.wait()
 
+    def expect_write(self) -> None:
+        """Emit the next write at once, without batching it."""
+        if self._collector is not None:
+            self._collector.request_wakeups()
+
     def reselect(self) -> None:
         """Put a SELECT before the next command."""
         if self._collector is not None:

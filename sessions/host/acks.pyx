@@ -76,6 +76,8 @@ cdef class Acks(WaitLink):
         wait.count, wait.fsynced = int(count), name == "WAITAOF"
         wait.wanted, timeout_ms = map(int, args[REPLICAS_AT[name]:])
         if wait.count >= wait.wanted:
+            if wait.count:      # so there is a replicator, and the next WAIT can go straight to it
+                self._ensure_link()
             return False
         self._begin(wait, session, timeout_ms, elapsed_seconds)
         return True
@@ -122,6 +124,9 @@ cdef class Acks(WaitLink):
         if timeout_ms:
             left = max(timeout_ms / 1000.0 - elapsed_seconds, 0)
             wait.timer = self._loop.call_later(left, self.end, session)
+        self._ensure_link()
+
+    cdef _ensure_link(self):
         if self.transport is None and self._connecting is None:
             self._connecting = self._loop.create_task(self._connect())
 
@@ -139,13 +144,15 @@ cdef class Acks(WaitLink):
     # The link
 
     async def _connect(self):
-        while self._waits and self.transport is None:
+        while self.transport is None:
             try:
                 await self._loop.create_unix_connection(lambda: self, await self._locate())
             except ControlClosed:
                 break
             except (OSError, ControlFailure):
                 await asyncio.sleep(RETRY_SECONDS)
+            if not self._waits:
+                break
         self._connecting = None
 
     def _uncork(self):
