@@ -1,11 +1,18 @@
-"""A seed must decide the whole run, so slot migration sees simulated time here."""
+"""A seed must decide the whole run, so slot migration and replication see simulated time."""
 
 import itertools
 from types import SimpleNamespace
 
 import pytest
 
+from replication.primary import connection as served
+from replication.primary import full_sync, replicas
+from replication.process import replicator
+from replication.replica import connection, link
+from router.control.replication import role
+from router.control.supervisor import requests
 from router.control.topology import copier, cutover, moves
+from sessions.host import clients
 from shards.migration import moving
 from tests.sim.clock import Clock
 
@@ -22,5 +29,6 @@ def simulated_time(monkeypatch):
         time.perf_counter = itertools.count(0, WORK_SECONDS).__next__
 
     monkeypatch.setattr(Clock, "__init__", use)
-    for module in (copier, cutover, moves, moving):
+    replication = served, full_sync, replicas, replicator, connection, link, role, requests
+    for module in (copier, cutover, moves, moving, clients, *replication):
         monkeypatch.setattr(module, "time", time)

@@ -30,12 +30,14 @@ MERGE_CHANCE = 0.1
 class Script(Sharer):
     """A client that sends the given pipelines, each when the one before is answered."""
 
-    def __init__(self, world: Primary, pipelines: Iterable[Sequence[Call]]) -> None:
+    def __init__(
+        self, world: Primary, pipelines: Iterable[Sequence[Call]], worker: Any = None
+    ) -> None:
         self.pipelines = [list(calls) for calls in pipelines if calls]
         self.replies: list[bytes] = []
         self.splitters: dict[Any, ReplySplitter] = {}
         world.scripts.append(self)
-        worker = world.random.choice(world.workers)
+        worker = worker or world.random.choice(world.workers)
         super().__init__(world, worker, len(world.scripts), tuple, self._heard)
         self.quota = sum(map(len, self.pipelines))
 

@@ -1,0 +1,293 @@
+"""A simulated server with the real replicator, role changes, FAILOVER and WAIT.
+
+Only files are replaced: a snapshot or an AOF is a dict of the counters in database 0.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import json
+from collections.abc import AsyncIterator, Awaitable, Callable
+from dataclasses import replace
+from functools import partial
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from types import SimpleNamespace
+from typing import Any
+from unittest.mock import patch
+
+from actors.ipc.control import Message
+from protocol.errors import CommandError
+from protocol.reply import Reply
+from replication import orders
+from replication.history import Position
+from replication.primary.request import waits_path
+from replication.primary.waits import ClientsLink
+from replication.process.replicator import Replicator
+from replication.stream.recording import Recording
+from replication.stream.snapshot import CHUNK_BYTES, Rdb
+from router.config import Config
+from router.control.clients.client_pause import ClientPause
+from router.control.clients.refusals import Refusals
+from router.control.replication.continuity import Continuity
+from router.control.replication.failover import Failover
+from router.control.replication.role import Replication
+from router.control.supervisor.child import Role
+from router.control.supervisor.supervisor import Supervisor
+from router.worker.worker import Worker
+from shards.replica.replica import ShardReplica
+from tests.sim import world
+from tests.sim.primary import Script
+from tests.sim.replica import CALM
+from tests.sim.sharers import Call
+from tests.sim.wires import Loop, Requests
+from tests.sim.world import SimHost, SimShard, SimWorker, World
+from tests.support.shard import TABLE
+from tests.support.slots import slot
+
+Counters = dict[str, int]
+PATIENCE_US = 20_000_000
+
+
+class WorkerProcess(Worker, SimHost):
+    """A worker's control messages, on a host without sockets."""
+
+    connect, disconnect = SimHost.connect, SimHost.disconnect
+    connection_closed = SimHost.connection_closed
+    cluster_node, cron_paused = None, False
+    connections = SimpleNamespace(apply_tls=len)
+
+    def __init__(self, boot: Any, table: Any) -> None:
+        server = boot.worker.world
+        with patch.object(world, "VirtualLoop", lambda _, wake: server.new_loop(wake)):
+            SimHost.__init__(self, boot.worker)
+        self.boot = boot
+        self.settings.update(server.config.values, **server.replication.boot_settings)
+        self.control = Requests(self.loop, server.loop, server.answer)
+
+    def _apply(self, changes: dict[str, Any]) -> None:
+        self.settings.update(changes)
+
+
+class ReplicatorProcess(Replicator, WorkerProcess):
+    async def _listen(self) -> None:
+        path = waits_path(self.boot.directory, self.boot.epoch)
+        self.loop.listeners[path] = self.loop, partial(ClientsLink, self.waits)
+
+
+class SimSupervisor:
+    ask, notify = Supervisor.ask, Supervisor.notify
+    stopping = is_loading = answers_loading = False
+
+    def __init__(self, directory: str) -> None:
+        self.plan = SimpleNamespace(directory=SimpleNamespace(path=directory), snapshots={})
+        self.relinker = SimpleNamespace(repair_directory=lambda: True)
+        self.settlement = SimpleNamespace(over=partial(asyncio.sleep, 0))
+        self.health_changed = asyncio.Event()
+
+    def adopt(self, coordinators: list[Any], shards: list[Any]) -> None:
+        *self.workers, self.replicator = self.client_holders = coordinators
+        self.shards, self.everyone = shards, coordinators + shards
+
+    def add_replicator(self) -> None:
+        """It always runs here."""
+
+
+class Server(World):
+    """Starts from `data`, saved at `position`. Directives are given with underscores."""
+
+    def __init__(
+        self,
+        seed: int,
+        directory: Path,
+        data: Counters | None = None,
+        position: Position | None = None,
+        **directives: Any,
+    ) -> None:
+        super().__init__(seed, replace(CALM, workers=0))
+        self.sockets = TemporaryDirectory()
+        self.config = Config()
+        directives = {"dir": str(directory), "repl_diskless_sync_delay": 0, **directives}
+        self.config.values |= {name.replace("_", "-"): one for name, one in directives.items()}
+        self.scripts: list[Script] = []
+        self.loops: list[Loop] = []
+        self.listeners: dict[Any, Any] = {}
+        self.recordings: dict[int, Recording] = {}
+        self.loop = self.new_loop()
+        self.has_aof = False
+        self.snapshot_chunks = 0  # of padding
+        self.supervisor: Any = SimSupervisor(self.sockets.name)
+        self.refusals = Refusals()
+        self.refusals.supervisor = self.supervisor
+        pause = ClientPause(clock=self.loop.time)
+        self.replication = Replication(
+            self.config, self.supervisor, self.refusals, pause, lambda: self.has_aof
+        )
+        self.failover = Failover(self.replication)
+        self._start_processes()
+        files: Any = SimpleNamespace(
+            loaded_position=position, place=SimpleNamespace(path=directory)
+        )
+        Continuity(self.config, self.supervisor, self.replication, files, files).restore(
+            from_aof=False
+        )
+        for shard in self.shards:
+            self._load(shard, data or {})
+        self.replication.process_ready(self.supervisor.replicator)
+        self.result_of(self.replication.begin_serving())
+        self.result_of(self.refusals.tell())
+
+    def __enter__(self) -> Server:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        for loop in self.loops:
+            loop.end()
+        self.replicator.stream._close()
+        for recording in self.recordings.values():
+            recording.stop()
+        self.sockets.cleanup()
+
+    def new_loop(self, wake: Any = None) -> Loop:
+        self.loops.append(Loop(self, self.listeners, wake))
+        return self.loops[-1]
+
+    # Processes
+
+    def _start_processes(self) -> None:
+        children = []
+        for index, role in enumerate([Role.WORKER, Role.WORKER, Role.REPLICATOR]):
+            worker = SimWorker(self, index)
+            boot = SimpleNamespace(
+                worker=worker,
+                epoch=1,
+                directory=self.sockets.name,
+                rounds=self.rounds,
+                topology=self.topology(),
+                page=SimpleNamespace(next_client_id=lambda: 10**6),
+            )
+            host = worker.host = (WorkerProcess if role is Role.WORKER else ReplicatorProcess)(
+                boot, TABLE
+            )
+            self.workers.append(worker)
+            self.outages |= {(index, shard.index): [[0, None]] for shard in self.shards}
+            children.append(self._child(role, index, host.loop, host._on_control))
+        for worker in self.workers:
+            worker.hear(self.topology())
+        self.replicator: Any = self.workers[-1].host
+        self.replicator.stream.snapshot = self._snapshot
+        shards = [
+            self._child(Role.SHARD, shard.index, self.loop, partial(self._tell_shard, shard.index))
+            for shard in self.shards
+        ]
+        self.supervisor.adopt(children, shards)
+
+    def _child(self, role: Role, index: int, loop: Any, answer: Any) -> Any:
+        child = SimpleNamespace(
+            role=role, index=index, name=f"process {index}", epoch=1, restarts=0
+        )
+        child.state, child.ready, child.joined, child.is_stuck = "up", True, True, False
+        child.link = Requests(self.loop, loop, answer)
+        return child
+
+    def _load(self, shard: SimShard, data: Counters) -> None:
+        ShardReplica(shard.executor.runner)
+        for key, value in data.items():
+            if self.owners[slot(key.encode())] == shard.index:
+                shard.run(["SET", key, value])
+        recording = Recording(self.sockets.name, self.loop, shard.keyspace, published=True)
+        self.recordings[shard.index] = recording
+        recording.loaded()
+
+    def _tell_shard(self, index: int, message: Message) -> None:
+        if message["op"] == "stream-switch":
+            recording = self.recordings[index]
+            (recording.follow if message["on"] else recording.stop)()
+
+    def crash(self, index: int, unpublished: Call = ("PING",)) -> None:
+        """A shard dies after it has logged a last write, and its successor starts at once."""
+        self.recordings[index].stop()
+        self.shards[index].run(list(unpublished))
+        logged = self.data if self.has_aof else {}
+        self.shards[index].kill()
+        self.replication.process_exited(self.supervisor.shards[index], planned=False)
+        self.revive(index)
+        self._load(self.shards[index], logged)
+
+    def announce(self) -> None:
+        self.version += 1
+        self.supervisor.notify(self.supervisor.client_holders, self.topology().message())
+
+    # The router
+
+    async def answer(self, message: Message) -> Any:
+        match message["op"]:
+            case "admin":
+                return {"reply": await self.admin(message["args"], message["caller"])}
+            case orders.REPORT:
+                return self.replication.replicator.receive(message["status"])
+            case "locate-replicator":
+                return await self.replication.replicator.locate(waits_path)
+        assert message["op"] == "stream-switch"
+        return await self.supervisor.ask(self.supervisor.shards, message)
+
+    async def admin(self, args: list[bytes], caller: dict[str, Any]) -> bytes:
+        reply = Reply(2)
+        try:
+            await TABLE.table[args[0].decode()].handler(self, caller, args, reply)
+        except CommandError as error:
+            return b"-%b\r\n" % error.message
+        return reply.take()
+
+    @contextlib.asynccontextmanager
+    async def _snapshot(self, *, on_cut: Any, record: bool, **_: Any) -> AsyncIterator[Rdb]:
+        """No write may be in flight at its start."""
+        await self.replicator.stream._at_cut(on_cut, record)
+        data = json.dumps(self.data).encode()
+
+        async def chunks() -> AsyncIterator[bytes]:
+            for chunk in [data, *[b" " * CHUNK_BYTES] * self.snapshot_chunks]:
+                yield chunk
+
+        yield Rdb(chunks(), len(data) + self.snapshot_chunks * CHUNK_BYTES)
+
+    # For tests
+
+    @property
+    def data(self) -> Counters:
+        return {
+            key.decode(): int(shard.keyspace.read_string(0, key))
+            for shard in self.shards
+            for key in list(shard.keyspace.keys(0))
+        }
+
+    def run_until(self, condition: Callable[[], object]) -> None:
+        deadline_us = self.clock.now_us + PATIENCE_US
+        while not condition() and self.clock.now_us < deadline_us:
+            self.loop.poll()
+            self.replicator.loop.poll()
+            self.clock.step()
+        for task in (task for loop in self.loops for task in loop.tasks):
+            if task.done() and not task.cancelled():
+                task.result()
+        assert condition()
+
+    def sleep(self, delay_us: int) -> None:
+        end_us = self.clock.now_us + delay_us
+        self.clock.at(end_us, int)
+        self.run_until(lambda: self.clock.now_us >= end_us)
+
+    def result_of(self, work: Awaitable[Any]) -> Any:
+        task = self.loop.create_task(work)
+        self.run_until(task.done)
+        return task.result()
+
+    def client(self, *pipelines: list[Call], worker: int | None = None) -> Script:
+        index = self.random.randrange(2) if worker is None else worker
+        return Script(self, pipelines, self.workers[index])
+
+    def call(self, *calls: Call) -> list[bytes]:
+        client = self.client(list(calls))
+        self.run_until(lambda: len(client.replies) == len(calls))
+        return client.replies
