@@ -18,7 +18,8 @@ ENDS_EXEC: Final = 2
 # The first element of its reply.
 DONE: Final = 0
 """Then: the replies, the headers and RESP of the writes, an argument of SHARDIS.USED per lender,
-and the indexes of commands that would block. Those have no reply, nor have the ones after a cut."""
+the indexes of commands that would block, and the time. Commands that would block have no reply,
+nor have the ones after a cut."""
 LACKS_KEYS: Final = 1
 """Then: the undeclared keys that must be locked first, and the transaction's position."""
 NEEDS_LARGE: Final = 2

@@ -136,7 +136,7 @@ class Boot:
     rounds: Rounds = field(default_factory=Rounds)
     listeners: list[Listener] = field(default_factory=list)  # bound and listening
     descriptors: socket.socket | None = None  # this process's end of what brings later listeners
-    journal: Any = None  # actors.journal.Journal of the worker that may be the only one
+    journal: Any = None  # a worker's persistence.commit.journal.Journal
     debts: Any = None  # actors.debts.Debts of a worker
     tls: Any = None  # the ssl.SSLContext that is in force, or None
     snapshot: str = ""  # a file with all that the last incarnation of this shard had; "": as saved

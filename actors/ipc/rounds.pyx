@@ -72,6 +72,12 @@ cdef class Rounds:
         cdef int worker
         return [worker for worker in range(<int>WORKERS_MAX) if self.joined[worker]]
 
+    def last_of(self, int worker):
+        """The position of a dead worker's latest round; 0 if that was incomplete."""
+        if not 0 <= worker < <int>WORKERS_MAX:
+            raise ValueError(f"invalid worker index {worker}")
+        return self.number(&self.outboxes[worker])
+
     # The worker's side
 
     cdef Outbox *join(self, int worker, uint32_t epoch) except NULL:

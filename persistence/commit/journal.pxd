@@ -1,6 +1,6 @@
 """What a worker is about to send, for whoever finds it dead; see journal.pyx."""
 
-from libc.stdint cimport int32_t, uint32_t, uint64_t
+from libc.stdint cimport int16_t, int32_t, int64_t, uint16_t, uint32_t, uint64_t
 
 cdef extern from *:
     """
@@ -10,16 +10,18 @@ cdef extern from *:
     void publish "JOURNAL_PUBLISH"(uint64_t *at, uint64_t value) noexcept nogil
 
 cdef struct Entry:
-    uint32_t size               # of all of it; a multiple of this header's, which so always fits
+    int64_t position            # of its round; 0: not stamped yet
     uint32_t length             # of its bytes, which follow
-    int32_t shard               # whom they are for; -1: it only fills the end of the ring
-    uint32_t open
+    int16_t shard               # whom they are for; -1: it only fills the end of the ring
+    uint16_t open
 
 cdef class Journal:
     cdef char *mapping          # owned, shared with every process forked later
     cdef size_t mapped
     cdef uint64_t *head         # in the mapping: how many bytes were ever added,
     cdef uint64_t *tail         # and how many of them, from the first on, are not needed any more
+    cdef uint64_t *sealed       # the head when the round now being numbered was complete; else 0
+    cdef uint64_t stamped       # the head at the last `stamp`
     cdef char *ring
     cdef readonly uint64_t size
 
@@ -28,3 +30,6 @@ cdef class Journal:
     # Where the new entry is, for `end`.
     cdef uint64_t add(self, int32_t shard, const char *data, size_t n) noexcept
     cdef void end(self, uint64_t at) noexcept
+    # Before and after the round that has all new entries is numbered.
+    cpdef void seal(self) noexcept
+    cpdef void stamp(self, int64_t position) noexcept

@@ -1,23 +1,23 @@
 """What a worker is about to send, in memory that outlives it.
 
-A transaction that is sent without locks (router/worker/dispatch/coordinator) may have reached one
-shard and not the other when its worker is killed. The supervisor finds here what is missing, and
-hands it over (router/control/supervisor/fence).
+A transaction that skips PREPARE is committed once its round has a position (actors/ipc/rounds).
+If its worker dies before every shard has received it, the supervisor finds the missing parts here
+and hands them over (router/control/supervisor/fence).
 
     at = journal.note(shard, data)      None: there is no room
     journal.forget(at)                  every shard has answered
-    journal.take()                      [(shard, data), ...] in their order; then it is empty
+    journal.take(position)              [(shard, position, data), ...] in order; then it is empty
 
 Contract
 1. One process writes. It may die between any two instructions: what `take` finds then is whole, and
-   has all that was noted and not forgotten.
+   has all that was numbered and not forgotten.
 2. It is a ring. An entry that stays open keeps what was added after it, until there is no room.
 """
 
 cimport cython
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
 from libc.stddef cimport size_t
-from libc.stdint cimport int32_t, uint32_t, uint64_t
+from libc.stdint cimport int16_t, int32_t, int64_t, uint32_t, uint64_t
 from libc.string cimport memcpy
 
 cdef extern from "<sys/mman.h>" nogil:
@@ -54,6 +54,7 @@ cdef class Journal:
             raise MemoryError("cannot map shared memory for the intent log")
         self.mapping = <char *>mapping
         self.head = <uint64_t *>self.mapping
+        self.sealed = self.head + 1
         self.tail = <uint64_t *>(self.mapping + RING_AT // 2)
         self.ring = self.mapping + RING_AT
 
@@ -72,15 +73,14 @@ cdef class Journal:
         cdef uint64_t left = self.size - (at & (self.size - 1))
         cdef Entry *entry = <Entry *>(self.ring + (at & (self.size - 1)))
         if size > left:
-            entry.size = <uint32_t>left
-            entry.length = 0
+            entry.length = <uint32_t>(left - sizeof(Entry))
             entry.shard = FILLS
             entry.open = False
             at += left
             entry = <Entry *>self.ring
-        entry.size = <uint32_t>size
+        entry.position = 0
         entry.length = <uint32_t>n
-        entry.shard = shard
+        entry.shard = <int16_t>shard
         entry.open = True
         memcpy(<char *>entry + sizeof(Entry), data, n)
         publish(self.head, at + size)
@@ -94,8 +94,20 @@ cdef class Journal:
             entry = <Entry *>(self.ring + (tail & (self.size - 1)))
             if entry.open:
                 break
-            tail += entry.size
+            tail += entry_size(entry.length)
         publish(self.tail, tail)
+
+    cpdef void seal(self) noexcept:
+        publish(self.sealed, self.head[0])
+
+    cpdef void stamp(self, int64_t position) noexcept:
+        cdef Entry *entry
+        self.stamped = max(self.stamped, self.tail[0])
+        while self.stamped != self.head[0]:
+            entry = <Entry *>(self.ring + (self.stamped & (self.size - 1)))
+            entry.position = position
+            self.stamped += entry_size(entry.length)
+        publish(self.sealed, 0)
 
     def note(self, int32_t shard, bytes data not None):
         """Add an entry; where it is, or None if there is no room. O(bytes)"""
@@ -107,17 +119,18 @@ cdef class Journal:
         """It is not needed any more."""
         self.end(at)
 
-    def take(self):
-        """(shard, data) of all that is open, in their order; then it is empty. O(size)"""
+    def take(self, int64_t last=0):
+        """Remove and return the open entries. last: the position of the latest round. O(size)"""
         cdef const Entry *entry
         cdef list found = []
         cdef uint64_t at = self.tail[0]
         while at != self.head[0]:
             entry = <const Entry *>(self.ring + (at & (self.size - 1)))
-            if entry.open:
+            position = entry.position or (last if at < self.sealed[0] else 0)
+            if entry.open and position:
                 data = PyBytes_FromStringAndSize(<const char *>entry + sizeof(Entry), entry.length)
-                found.append((entry.shard, data))
-            at += entry.size
+                found.append((entry.shard, position, data))
+            at += entry_size(entry.length)
         publish(self.tail, at)
         return found
 
@@ -128,8 +141,7 @@ cdef class Journal:
         assert self.head[0] - at <= self.size
         while at != self.head[0]:
             entry = <const Entry *>(self.ring + (at & (self.size - 1)))
-            assert entry.size % sizeof(Entry) == 0 and entry.size >= sizeof(Entry)
-            assert (at & (self.size - 1)) + entry.size <= self.size
+            assert (at & (self.size - 1)) + entry_size(entry.length) <= self.size
             assert entry.shard != FILLS or not entry.open
-            at += entry.size
+            at += entry_size(entry.length)
             assert at <= self.head[0]

@@ -9,8 +9,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import time
-from collections.abc import Iterator, Sequence
-from itertools import islice
+from collections.abc import Sequence
 from typing import Any, cast
 
 from actors.ipc.boot import REPLICATOR, Topology, coordinator
@@ -23,10 +22,8 @@ from protocol.requests import encode
 from protocol.run_flags import REPLY_OFF
 from protocol.table import NativeTable
 from router.worker.batching.batcher import Batcher
-from router.worker.batching.execs import ExecRunner
-from router.worker.batching.frequent_keys import FrequentKeys
-from router.worker.batching.rehearsals import Rehearsals
-from router.worker.batching.uniting import KEYS_MAX, SAMPLED, Uniting
+from router.worker.batching.sampling import Sampler
+from router.worker.batching.uniting import Uniting
 from router.worker.commands.exec import execute
 from router.worker.commands.multi_shard import run_multi_shard
 from router.worker.commands.open_slots import names_keys, run_where_keys_are
@@ -36,7 +33,6 @@ from router.worker.scripts.scripts import ScriptHost
 from router.worker.transactions.context import TransactionContext
 from router.worker.transactions.scope import Services, Shards
 from router.worker.transactions.shard_client import (
-    Line,
     ShardClient,
 )
 from router.worker.transactions.tracking import TrackingSync
@@ -105,13 +101,10 @@ class Host(Barriers):
         self.clients.on_held = self.blocked.hold
         self.tracking = TrackingSync(self, self.shard_client)
         self.scripts = ScriptHost(self.shard_client, self.new_interpreter)
-        self.uniting = Uniting(self.dispatcher.shard_of, loop.time, self.unite)
-        self.rehearsals = Rehearsals(self.transactions, self.table, self.uniting)
-        self.batcher = Batcher(
-            self.transactions, self.clients, self.rehearsals, ExecRunner(self.table), self.run_alone
-        )
-        self.dependent_commands = 0
-        self.frequent_keys = FrequentKeys(SAMPLED)
+        uniting = Uniting(self.dispatcher.shard_of, loop.time, self.unite)
+        self.sampler = Sampler(table, uniting, loop.time)
+        self.batcher = Batcher(self, self.sampler)
+        self.transactions.asking.add(self.batcher)
         self.services = Services(
             host=self,
             native_table=table,
@@ -164,16 +157,18 @@ class Host(Barriers):
             epochs += [0] * (count - len(epochs))
             self.dispatcher.set_shard_count(count)
         self.dispatcher.set_slots(topology.slots)
-        self.transactions.workers = len(topology.workers)
         self.settings["has-replicator"] = REPLICATOR in dict(topology.workers)
-        self.transactions.set_order()
+        self.coordinator.orders_all = self.dispatcher.cluster is None
+        self.coordinator.replicated = self.settings["has-replicator"]
+        self.dispatcher.hears_all = len(topology.workers) == 1 and self.dispatcher.cluster is None
+        self.reactor.stamps = not self.dispatcher.hears_all
         if self.dispatcher.cluster is not None and topology.nodes:
             now_ms = time.time_ns() // 1_000_000
             self.dispatcher.cluster.set_nodes(topology.nodes)
             self.dispatcher.cluster.update(topology.slots, topology.shards, now_ms)
         ranges, self.shard_client.ranges = self.shard_client.ranges, joined(topology.slots)
         if self.shard_client.ranges != ranges:
-            self.rehearsals.slots_moved()
+            self.batcher.hints.backoff.clear()  # what could not be batched may fit now
         for shard, epoch, up in topology.shards:
             if epochs[shard] and (not up or epochs[shard] != epoch):
                 epochs[shard] = 0
@@ -206,6 +201,7 @@ class Host(Barriers):
     def leave(self, shard: int) -> None:
         """Settle what this incarnation of a shard will not answer, and close the links to it."""
         self.blocked.lose(shard)
+        self.batcher.shard_down(shard)
         for link in self.dispatcher.shard_down(shard):
             self.disconnect(link)
         self.schedule_flush()
@@ -223,7 +219,7 @@ class Host(Barriers):
 
     def closed(self, session: Session) -> None:
         self.input_ended(session)
-        if not isinstance(session.driver, Line):
+        if session.pinned < 0:
             was_watching = session.in_multi and bool(session.watched)
             session.unwatch()
             if was_watching and session.watched is not None:
@@ -244,11 +240,7 @@ class Host(Barriers):
         if command.name == "WAIT":
             self.begin_wait(session, command, args)
             return
-        may_batch = command.id in self.rehearsals.commands
-        if may_batch or (command.place is Place.SHARD and command.name != "MIGRATE"):
-            self._count_dependent(session, command, args)
-        if may_batch:
-            self.batcher.add(session, command, args)
+        if self.batcher.take(session, args):
             return
         tells_all = F.PUBSUB in command.flags or command.name == "CLIENT|TRACKING"
         busy = self.dispatcher.some_busy() if tells_all else None
@@ -267,22 +259,6 @@ class Host(Barriers):
             session.skip_next_reply()
         session.complete_barrier(b"")
         self.schedule_flush()
-
-    def _count_dependent(self, session: Session, command: Command, args: list[bytes]) -> None:
-        if self.dispatcher.shard_count == 1:
-            return
-        self.dependent_commands += 1
-        self.coordinator.commands += session.queued + 2  # with MULTI and EXEC; else 1
-        if self.dependent_commands % SAMPLED == 0:
-            keys = list(islice(self._keys_of(session, command, args), KEYS_MAX))
-            self.uniting.note(keys)
-            self.frequent_keys.note(keys)
-
-    def _keys_of(self, session: Session, command: Command, args: list[bytes]) -> Iterator[bytes]:
-        commands = session.waiting if command.name == "EXEC" else [args]
-        for one in commands:
-            for at in self.native_table.keys(self.native_table.lookup(one), one) or ():
-                yield one[at]
 
     def run_alone(self, session: Session, command: Command, args: list[bytes]) -> None:
         """The same for one that is not run together with others."""
@@ -343,7 +319,7 @@ class Host(Barriers):
             return await run_multi_shard(shards, command, args)
         reply = await run_multi_shard(shards, command, args)
         if shards.wait is not None and session not in self.blocked_ns:
-            self.rehearsals.found_data(next(self._keys_of(session, command, args)))
+            self.batcher.hints.found_data(args[next(iter(shards.wait.keys))])
         return reply
 
     # Clients that wait for keys of several shards

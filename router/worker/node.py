@@ -30,7 +30,7 @@ class WorkerNode:
         host.dispatcher.gate = self._gate
         host.dispatcher.cluster = Cluster.of_server(host.settings)
         host.targets.tls = partial(migration_context, host.settings)
-        host.rehearsals.commands.clear()  # a batch cannot redirect one of its members
+        host.batcher.is_enabled = False  # a batch cannot redirect one of its members
 
     def answer(self, message: SetView | DeleteSlots) -> Awaitable[bool] | None:
         if message["op"] == "cluster-delete":

@@ -25,7 +25,7 @@ from protocol.replica_mode import enforced_maxmemory
 from protocol.table import NativeTable
 from replication.primary.relay import relay_replica
 from router.worker import node
-from router.worker.batching.rehearsals import orders_events
+from router.worker.batching.batcher import orders_events
 from router.worker.commands import key_moves
 from router.worker.host import Host
 from sessions.acl import accounts, denials
@@ -62,7 +62,7 @@ class Worker(Host):
         self.boot = boot
         self.dispatcher.join(boot.rounds, boot.index, boot.epoch)
         self.coordinator.incarnation = coordinator(boot.index, boot.epoch)
-        self.coordinator.journal = boot.journal
+        self.dispatcher.journal = boot.journal
         self.coordinator.debts = boot.debts
         if boot.topology.nodes:
             self.dispatcher.cluster = Cluster(boot.topology.nodes, self.settings)
@@ -204,9 +204,9 @@ class Worker(Host):
                 return self.statistics()
             case "resetstat":
                 self.connections.reset_statistics()
-                self.cron_us = self.dependent_commands = self.coordinator.commands = 0
-                self.frequent_keys.clear()
-                self.batcher.stats.clear()
+                self.cron_us = self.coordinator.commands = 0
+                self.sampler.clear()
+                self.batcher.reset_stats()
             case "histograms":
                 return self.histograms()
             case "slowlog":
@@ -295,7 +295,7 @@ class Worker(Host):
         await self._shut_down(at_once=False)
 
     def _has_unanswered(self) -> bool:
-        return bool(self.barriers or self.clients.batch_tasks) or any(
+        return bool(self.barriers or self.clients.has_batches) or any(
             session is not None and session.unanswered and not session.blocked
             for session in self.dispatcher.sessions
         )
@@ -316,8 +316,7 @@ class Worker(Host):
             "migrate_sockets": len(self.targets.idle),
             **self.batcher.stats,
             "cross_shard": self.coordinator.commands,
-            "cross_keys": self.frequent_keys.top(),
-            "dependent": self.dependent_commands,
+            "cross_keys": self.sampler.top(),
             "cron_us": self.cron_us,
             "lua_bytes": self.scripts.lua_bytes,
             "links": self.dispatcher.statistics(),

@@ -147,7 +147,7 @@ class ClientControl:
         self.loop = loop
         self.flush = flush
         self.barriers = barriers
-        self.batch_tasks: set[asyncio.Task[None]] = set()  # they hand commands on to other tasks
+        self.has_batches = False  # in flight; they hand commands on to tasks
         self.settling = 0  # while not 0, no command may join a batch
         self.timer: asyncio.TimerHandle | None = None
         self.found: dict[int, Session] = {}  # those that were looked for
@@ -281,7 +281,7 @@ class ClientControl:
         """
         self.settling += 1
         try:
-            while self.batch_tasks:
+            while self.has_batches:
                 await self._hear_shards()
         finally:
             self.settling -= 1

@@ -5,16 +5,18 @@ from libc.string cimport memcmp, strlen
 
 from protocol.buffer cimport Buffer, buffer_append
 from protocol.numbers cimport parse_int64
-from protocol.reply cimport reply_integer
+from protocol.reply cimport reply_error, reply_integer
 from shards.commands.common_native cimport is_word
 from shards.lane.deletions cimport LAZY_EXPIRE, deletion_name
 from shards.lane.effects cimport log_raw
-from shards.lane.events cimport EVENT_COPY_TO, EVENT_DEL, EVENT_EXPIRE, EVENT_PERSIST
+from shards.lane.events cimport (
+    EVENT_COPY_TO, EVENT_DEL, EVENT_EXPIRE, EVENT_PERSIST, EVENT_RENAME_FROM, EVENT_RENAME_TO,
+)
 from shards.lane.handler cimport (
     NATIVE_DECLINED, NATIVE_DONE, Arg, Argv, NativeLane, Shard, key_at, shard_changed,
-    shard_log, shard_log_arg, shard_log_number, shard_logs,
+    shard_log, shard_log_arg, shard_log_number, shard_logs, shard_notify,
 )
-from shards.keyspace.store cimport store_has_passed
+from shards.keyspace.store cimport store_has_passed, store_rename
 from shards.keyspace.keyspace cimport (
     EXPIRE_NONE, TYPE_HASH, TYPE_LIST, TYPE_SET, TYPE_STREAM, TYPE_STRING, TYPE_ZSET, Entry,
     EntryType, Key, entry_expire_ms, entry_type, store_copy, store_delete, store_read,
@@ -205,6 +207,22 @@ cdef int copy(Shard *shard, const Argv *argv, Buffer *out) noexcept:
     return reply_count(out, 1)
 
 
+cdef int rename(Shard *shard, const Argv *argv, Buffer *out) noexcept:
+    cdef const Arg *name = &argv.args[2]
+    cdef Key target
+    if argv.key.length == name.length and memcmp(argv.key.data, name.data, name.length) == 0:
+        return NATIVE_DECLINED
+    if store_write(shard.store, &argv.key) == NULL:
+        reply_error(out, b"ERR no such key", 15)
+        return NATIVE_DONE
+    key_at(shard, name, &target)
+    store_rename(shard.store, &argv.key, &target)
+    shard_changed(shard, &argv.key, EVENT_RENAME_FROM, 1)
+    shard_notify(shard, &target, EVENT_RENAME_TO)
+    buffer_append(out, b"+OK\r\n", 5)
+    return NATIVE_DONE
+
+
 def register(NativeLane lane):
     """Add this family's native handlers to a shard's lane."""
     lane.add("DEL", del_)
@@ -222,3 +240,4 @@ def register(NativeLane lane):
     lane.add("PEXPIRETIME", pexpiretime)
     lane.add("PERSIST", persist)
     lane.add("COPY", copy)
+    lane.add("RENAME", rename)

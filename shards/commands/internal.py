@@ -269,6 +269,18 @@ def backdate(ctx: Context, args: list[bytes], reply: Reply) -> None:
     reply.integer(ctx.scripts.backdate(int(args[1]), args[2:]))
 
 
+@command("SHARDIS.ORDER", arity=-2, flags=F.READONLY | F.INTERNAL)
+def order(ctx: Context, args: list[bytes], reply: Reply) -> None:
+    """Return the position of the first request that waits for a lock, and of these keys' last use.
+
+    The keys follow `cross` (count cross-shard requests) or `all` (count any request, if keys are
+    reserved here for the transaction). O(keys + waiting requests)
+    """
+    reply.array(2)
+    for position in ctx.scripts.order(args[1] == b"all", args[2:]):
+        reply.integer(position)
+
+
 @command("SHARDIS.REHEARSE", arity=-6, flags=F.READONLY | F.INTERNAL)
 def rehearse(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Execute a batch speculatively and roll it back. protocol/probes describes the reply.

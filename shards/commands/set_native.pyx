@@ -3,7 +3,7 @@
 from libc.stdint cimport INT64_MIN, int64_t, uint32_t, uint64_t
 from libc.string cimport strlen
 
-from protocol.buffer cimport Buffer
+from protocol.buffer cimport Buffer, buffer_append, buffer_free
 from protocol.native cimport likely, unlikely
 from protocol.numbers cimport parse_int64
 from protocol.reply cimport (
@@ -15,10 +15,10 @@ from shards.lane.deletions cimport LAZY_SERVER_DEL, deletion_name
 from shards.lane.effects cimport log_argument, log_number
 from shards.lane.handler cimport (
     NATIVE_DECLINED, NATIVE_DONE, Argv, NativeLane, Shard, shard_changed, shard_notify,
-    shard_log, shard_log_arg, shard_logs,
+    key_at, shard_log, shard_log_arg, shard_logs,
 )
 from shards.keyspace.keyspace cimport (
-    EXPIRE_NONE, TYPE_SET, Entry, entry_type, store_delete, store_drop_if_empty, store_random,
+    EXPIRE_NONE, TYPE_SET, Entry, Key, entry_type, store_delete, store_drop_if_empty, store_random,
     store_read, store_set_value, store_write,
 )
 from shards.types.listpack cimport Element
@@ -26,7 +26,11 @@ from shards.types.set cimport (
     Set, set_add, set_draw, set_has, set_length, set_make, set_pop, set_random, set_remove,
     set_sample, set_visit, set_will_grow,
 )
+from shards.types.set_algebra cimport set_visit_common
 from shards.views.set cimport set_load, set_save
+
+cdef enum:
+    SETS_MAX = 16               # operands of SINTER
 
 
 cdef inline int reply_count(Buffer *out, int64_t count) noexcept nogil:
@@ -255,6 +259,27 @@ cdef int srandmember(Shard *shard, const Argv *argv, Buffer *out) noexcept:
     return NATIVE_DONE
 
 
+cdef int sinter(Shard *shard, const Argv *argv, Buffer *out) noexcept:
+    cdef Set sets[SETS_MAX]
+    cdef Buffer members = Buffer(NULL, 0, 0)
+    cdef Entry *entry
+    cdef Key key
+    cdef uint32_t i
+    if argv.argc > SETS_MAX + 1:
+        return NATIVE_DECLINED
+    for i in range(1, argv.argc):
+        key_at(shard, &argv.args[i], &key)
+        entry = store_read(shard.store, &key, True)
+        if unlikely(entry != NULL and entry_type(entry) != TYPE_SET):
+            return reply_wrong_type(out)
+        set_load(shard.store, &key, entry, &sets[i - 1])
+    reply_set_header(shard, out, set_visit_common(sets, argv.argc - 1, 0, reply_member, &members))
+    if members.used:
+        buffer_append(out, members.data, members.used)
+    buffer_free(&members)
+    return NATIVE_DONE
+
+
 def register(NativeLane lane):
     """Add this family's native handlers to a shard's lane."""
     lane.add("SADD", sadd)
@@ -263,5 +288,6 @@ def register(NativeLane lane):
     lane.add("SMISMEMBER", smismember)
     lane.add("SCARD", scard)
     lane.add("SMEMBERS", smembers)
+    lane.add("SINTER", sinter)
     lane.add("SPOP", spop)
     lane.add("SRANDMEMBER", srandmember)

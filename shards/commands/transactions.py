@@ -19,8 +19,7 @@ if TYPE_CHECKING:
 @command("SHARDIS.WATCH", arity=-3, flags=F.READONLY | F.INTERNAL)
 def watch(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Watch keys for a client: CLIENT ID, keys. O(keys)"""
-    for key in args[2:]:
-        ctx.watches.watch(int(args[1]), ctx.database, key)
+    ctx.watches.watch_all(ctx.database, args)
     reply.ok()
 
 

@@ -172,10 +172,10 @@ class ShardLinks:
             link.close()
         self.scheduler.serve_rest()  # those who waited for keys that it held have been let go on
 
-    def _fence(self, worker: int, epoch: int, parts: list[bytes]) -> list[tuple[int, int]]:
+    def _fence(self, worker: int, epoch: int, parts: list[Any]) -> list[tuple[int, int]]:
         """Hear nothing more of a dead worker; its transactions, and whether they were executed."""
-        if self._epoch_of(worker) == epoch:
-            self.executor.catch_up()
-            self._unlink(worker)
+        self.executor.catch_up()
         self.executor.adopt(parts)
+        if self._epoch_of(worker) == epoch:
+            self._unlink(worker)
         return list(self.executor.open_transactions(coordinator(worker, epoch)).items())

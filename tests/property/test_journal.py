@@ -18,7 +18,8 @@ class JournalMachine(RuleBasedStateMachine):
     def __init__(self) -> None:
         super().__init__()
         self.journal = Journal(SIZE)
-        self.open: dict[int, tuple[int, bytes]] = {}
+        self.open: dict[int, tuple[int, int, bytes]] = {}
+        self.position = 0
 
     @rule(shard=st.integers(0, 3), length=st.integers(0, 300), fill=st.integers(0, 255))
     def note(self, shard: int, length: int, fill: int) -> None:
@@ -28,7 +29,7 @@ class JournalMachine(RuleBasedStateMachine):
             assert self.open
         else:
             assert at not in self.open
-            self.open[at] = shard, data
+            self.open[at] = shard, 0, data
 
     @precondition(lambda self: self.open)
     @rule(chance=st.randoms(use_true_random=False))
@@ -37,9 +38,22 @@ class JournalMachine(RuleBasedStateMachine):
         self.journal.forget(at)
         del self.open[at]
 
+    def number(self) -> None:
+        self.journal.seal()
+        self.position += 1
+        for at, (shard, position, data) in self.open.items():
+            self.open[at] = shard, position or self.position, data
+
     @rule()
-    def take(self) -> None:
-        assert self.journal.take() == list(self.open.values())
+    def flush(self) -> None:
+        self.number()
+        self.journal.stamp(self.position)
+
+    @rule(dies_before_stamping=st.booleans())
+    def take(self, dies_before_stamping: bool) -> None:
+        if dies_before_stamping:
+            self.number()
+        assert self.journal.take(self.position) == [one for one in self.open.values() if one[1]]
         assert self.journal.take() == []
         self.open.clear()
 

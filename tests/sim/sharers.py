@@ -150,7 +150,7 @@ def live(world: World, sharers: list[Sharer]) -> None:
         assert not worker.host.tasks
         worker.host.coordinator.check()
         assert worker.host.coordinator.open == 0
-        assert worker.host.coordinator.holders == 0, "writes need locks for ever"
+        assert not worker.host.clients.has_batches
         assert not worker.journal.take()
 
 

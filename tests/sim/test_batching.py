@@ -18,7 +18,7 @@ A, B, C, D, E, F = keys_of_all_shards(6)
 
 
 def stats(world):
-    return sum((worker.host.batcher.stats for worker in world.workers), Counter())
+    return sum((Counter(worker.host.batcher.stats) for worker in world.workers), Counter())
 
 
 def direct(world, command, key, *args):
@@ -58,7 +58,7 @@ def rest(world):
 def test_members_of_a_batch_see_the_writes_of_earlier_members():
     world = calm_world(1, CALM)
     direct(world, "RPUSH", A, "x", "y")
-    world.workers[0].host.rehearsals.found_data(E)
+    world.workers[0].host.batcher.hints.found_data(E)
     found = together(
         world,
         ("LMOVE", A, B, "LEFT", "LEFT"),
@@ -93,7 +93,7 @@ def test_nothing_is_popped_for_a_client_that_left_while_its_batch_waited():
     world = calm_world(1, CALM)
     executor = world.shards[0].executor
     ticket = executor.lock_keys({A: True}, None)
-    world.workers[0].host.rehearsals.found_data(A)
+    world.workers[0].host.batcher.hints.found_data(A)
     (gone,) = together(world, ("BLPOP", A, B, 0))
     gone.session.closed_by_driver()
     direct(world, "RPUSH", A, "x")
@@ -189,7 +189,7 @@ def test_hot_execs_are_batched_and_stay_atomic(options, stall_seconds, monkeypat
     totals = Counter()
 
     def run(seed):
-        world, seen = calm_world(seed, options), []
+        world, seen = calm_world(seed, replace(options, logged=True)), []
 
         def heard(call, reply):
             if call == ("EXEC",):

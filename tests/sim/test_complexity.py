@@ -136,7 +136,7 @@ def test_a_large_operand_stays_on_its_shard(form):
                 restore = ("RESTORE", key, 0, reference.dump_of(*value), "REPLACE")
                 reference.run(*restore)
                 direct(world, *restore)
-            world.workers[0].host.rehearsals.slots_moved()  # no backoff from the last case
+            world.workers[0].host.batcher.hints.backoff.clear()  # no backoff from the last case
             expected = reference.run(*args)
             assert not expected.startswith(b"-"), line
             assert world.ask(*FORMS[form](args, keys)).endswith(expected), (line, keys)

@@ -13,7 +13,6 @@ from typing import Any
 
 import pytest
 
-from actors.ipc.boot import Topology
 from protocol.slots import key_slot
 from tests.sim.sharers import (
     Call,
@@ -247,7 +246,7 @@ def test_nobody_sees_half_a_command(options: Options, count: int, kind: type[Row
 class ForgetfulWorld(World):
     """Nobody knows what a dead worker has sent."""
 
-    def adopt(self, shard: SimShard, sent: list[tuple[int, bytes]]) -> None:
+    def adopt(self, shard: SimShard, sent: list[tuple[int, int, bytes]]) -> None:
         pass
 
 
@@ -257,7 +256,7 @@ def test_without_the_journal_of_a_dead_worker_halves_stay(monkeypatch: Any) -> N
     torn = 0
     for seed in seeds(20):
         try:
-            run(seed, replace(DEADLY, workers=1))
+            run(seed, replace(DEADLY, workers=1, logged=False))
         except Torn:
             torn += 1
     assert torn > 3
@@ -316,21 +315,13 @@ def test_what_one_client_does_is_seen_in_its_order(options: Options) -> None:
     assert looked > 1000
 
 
-class UnlockedWorld(World):
-    """Each worker skips the locks, as if it were the only one."""
-
-    def topology(self) -> Topology:
-        return replace(super().topology(), workers=[(0, 1)])
-
-
-def test_without_locks_halves_are_seen(monkeypatch: Any) -> None:
+def test_without_one_order_halves_are_seen(monkeypatch: Any) -> None:
     """Else the tests above show nothing."""
-    monkeypatch.setattr("tests.sim.sharers.World", UnlockedWorld)
     monkeypatch.setattr(SimShard, "join_order", lambda _: None)
     torn = 0
     for seed in seeds(10):
         try:
-            run(seed, CALM)
+            run(seed, replace(CALM, logged=False))
         except Torn:
             torn += 1
     assert torn > 5

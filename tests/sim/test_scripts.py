@@ -14,10 +14,8 @@ from typing import Any
 
 import pytest
 
-from protocol.replies import replies as cut_up
-from router.worker.batching.members import Member
-from router.worker.batching.rehearsals import Rehearsals
 from tests.sim.sharers import Call, Sharer, calm_world, each_seed, keys_of_all_shards, live, trouble
+from tests.sim.test_batching import stats
 from tests.sim.world import Options, World, seeds
 from tests.support.resp_client import parse
 
@@ -153,21 +151,10 @@ def test_a_script_is_whole_or_absent(options: Options, count: int) -> None:
     each_seed(count, lambda seed: world_of(seed, options))
 
 
-def test_scripts_are_rehearsed_together(monkeypatch: Any) -> None:
+def test_scripts_are_rehearsed_together() -> None:
     """Else the test above shows less than it says."""
-    sizes: list[int] = []
-    run = Rehearsals.run
-
-    async def noted(self: Rehearsals, batch: Any) -> bytes:
-        replies = await run(self, batch)
-        sizes.append(len(cut_up(replies)))
-        return replies
-
-    monkeypatch.setattr(Rehearsals, "run", noted)
-    for seed in seeds(5):
-        world_of(seed, replace(CALM, workers=1))
-    assert sum(sizes) > 100
-    assert max(sizes) > 1
+    seen = sum((stats(world_of(seed, replace(CALM, workers=1))) for seed in seeds(5)), Counter())
+    assert seen["batched"] > max(100, seen["batches"])
 
 
 @pytest.mark.parametrize(
@@ -184,8 +171,8 @@ def test_scripts_beyond_the_limits_run_all_the_same(
     limits: dict[str, int], monkeypatch: Any
 ) -> None:
     for name, value in limits.items():
-        module = "batching.batcher" if name == "COMMANDS_MAX" else "batching.rehearsals"
-        monkeypatch.setattr(f"router.worker.{module}.{name}", value)
+        module = "batcher" if name in ("COMMANDS_MAX", "CLIENT_SCRIPTS_MAX") else "batch"
+        monkeypatch.setattr(f"router.worker.batching.{module}.{name}", value)
     each_seed(1, lambda seed: world_of(seed, CALM))
 
 
@@ -286,17 +273,9 @@ class Alternating(Ordered):
 
 
 @pytest.mark.parametrize("workers", [1, 2])
-def test_scripts_for_one_shard_after_another_keep_their_order(
-    workers: int, monkeypatch: Any
-) -> None:
+def test_scripts_for_one_shard_after_another_keep_their_order(workers: int) -> None:
     """They are rehearsed together, with those that need several; some can't be."""
-    had_shards: list[bool] = []
-
-    def noted(*args: Any) -> Member:
-        had_shards.append(args[4])
-        return Member(*args)
-
-    monkeypatch.setattr("router.worker.batching.batcher.Member", noted)
+    totals = Counter()
 
     def run(seed: int) -> None:
         world = calm_world(seed, replace(CALM, workers=workers))
@@ -304,6 +283,7 @@ def test_scripts_for_one_shard_after_another_keep_their_order(
         sharers = pipelining(world, clients)
         live(world, sharers)
         assert sum(client.heard_all for client in clients) == 6 * 40
+        totals.update(stats(world))
 
     each_seed(8, run)
-    assert sum(had_shards) > 20
+    assert totals["batched"] > 20

@@ -187,6 +187,7 @@ def test_a_verdict_that_forgets_who_committed_is_noticed(monkeypatch: Any) -> No
         return [], sorted({id for report in reports for id in report})
 
     monkeypatch.setattr("tests.sim.world.verdict", drop_all)
+    monkeypatch.setattr("tests.sim.world.JOURNAL_BYTES", 256)  # no commit fits
     found = 0
     for seed in range(60):
         try:

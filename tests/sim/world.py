@@ -59,6 +59,7 @@ class Options:
     transactions_max: int | None = None  # open at once in a worker; None: its own
     bulk_bytes_max: int | None = None  # of a client's argument; None: the dispatcher's own
     part_bytes_max: int | None = None  # of what the coordinator sends to one shard; likewise
+    logged: bool | None = None  # commit as with the AOF on; None: with every other seed
     worker_deaths: int = 0  # spread over `span_us`
     stops: int = 0  # of processes, which go on later
     span_us: int = 60_000  # in which deaths happen
@@ -149,9 +150,11 @@ class SimHost(Host):
         loop = VirtualLoop(worker.world.clock, worker.wake)  # type: ignore[abstract]
         super().__init__(TABLE, SHARDS, {"databases": 16}, loop)
         self.coordinator.incarnation = coordinator(worker.index, worker.epoch)
-        self.coordinator.journal = worker.journal
+        self.dispatcher.journal = worker.journal
         self.coordinator.clock = worker.world.clock.now_ms
         options = worker.world.options
+        is_odd = bool(worker.world.seed % 2)
+        self.coordinator.logged = is_odd if options.logged is None else options.logged
         if options.transactions_max is not None:
             self.transactions.semaphore = asyncio.Semaphore(options.transactions_max)
             self.coordinator.open_max = options.transactions_max
@@ -169,7 +172,7 @@ class SimHost(Host):
             self.dispatcher.read_bytes_min = unread // 2
 
     def fail_barrier(self, session, command, args, error) -> None:
-        if isinstance(error, ShardLost) and asyncio.current_task() in self.clients.batch_tasks:
+        if isinstance(error, ShardLost) and asyncio.current_task(self.loop) is None:
             self.lost_batches.add(session)
         super().fail_barrier(session, command, args, error)
 
@@ -387,7 +390,7 @@ class World:
         self.workers_lost += 1
         shards = [shard for shard in self.shards if shard.alive]
         reports: list[Report] = []
-        sent = worker.journal.take()
+        sent = worker.journal.take(self.rounds.last_of(worker.index))
         fenced_us = max(0, worker.fenced_us - self.clock.now_us)
         for shard in shards:
             delay = self.random.randrange(10, 3000)
@@ -427,7 +430,7 @@ class World:
         shard: SimShard,
         reports: list[Report],
         shards: list[SimShard],
-        sent: list[tuple[int, bytes]],
+        sent: list[tuple[int, int, bytes]],
     ) -> None:
         """As the shard process does it when the router asks (router/control/supervisor/fence)."""
         report: Report = {}
@@ -435,10 +438,10 @@ class World:
             known = worker.links.get((shard.index, shard.epoch))
             if known is not None:
                 shard.executor.catch_up()
+                self.adopt(shard, sent)
                 shard.wake()
                 for link in shard.executor.remove_links(known[2]):
                     link.close()
-            self.adopt(shard, sent)
             report = shard.executor.open_transactions(coordinator(worker.index, worker.epoch))
         reports.append(report)
         if len(reports) < len(shards):
@@ -464,9 +467,9 @@ class World:
         for one in shards:
             self.clock.after(self.random.randrange(10, 3000), partial(complete, one))
 
-    def adopt(self, shard: SimShard, sent: list[tuple[int, bytes]]) -> None:
+    def adopt(self, shard: SimShard, sent: list[tuple[int, int, bytes]]) -> None:
         """Tell a shard what a dead worker may have sent it without locks."""
-        shard.executor.adopt([run for index, run in sent if index == shard.index])
+        shard.executor.adopt([entry[1:] for entry in sent if entry[0] == shard.index])
 
     def stop_one(self) -> None:
         """A process stops for a while, between any two of its steps."""

@@ -6,9 +6,8 @@ holds locks for, and whether it has executed its part. A part executed anywhere 
 to be; every participant holds its part by then (router/worker/transactions/transactions.py).
 Without one, nobody has seen anything, and all is dropped.
 
-A worker that is the only one sends some parts without locks (router/worker/dispatch/coordinator).
-What it may have sent of these is in its journal, and goes to the participants with the question:
-they lock the keys, and report these transactions with the others.
+Parts that were sent without PREPARE are in the worker's journal, and go to the participants with
+the question. They execute those that they have not received.
 
 Until all have executed what is to be, participants keep what is locked: then nobody has seen
 anything of a transaction whose part is lost with a shard. That happens if a shard dies as well as
@@ -62,15 +61,15 @@ def ask_participants(
     participants: Mapping[int, Participant],
     worker: int,
     epoch: int,
-    sent: Iterable[tuple[int, bytes]] = (),
+    sent: Iterable[tuple[int, int, bytes]] = (),
 ) -> list[asyncio.Future[Any]]:
     """Ask shards, given by their indexes, what a dead worker has left; `sent` is from its journal.
 
     They must be told before they can hear of its successor.
     """
-    parts: dict[int, list[bytes]] = {}
-    for shard, run in sent:
-        parts.setdefault(shard, []).append(run)
+    parts: dict[int, list[tuple[int, bytes]]] = {}
+    for shard, position, run in sent:
+        parts.setdefault(shard, []).append((position, run))
     question = {"op": "fence", "worker": worker, "epoch": epoch}
     return [
         one.start_request({**question, "parts": parts.get(shard, [])})

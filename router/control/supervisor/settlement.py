@@ -57,8 +57,7 @@ class Settlement:
         self._has_logs = has_logs
         self._on_doubt = on_doubt
         self._debts: dict[int, Debts] = {}  # by worker
-        # Only a worker without others writes without locks: it is the first one.
-        self._journal = Journal(JOURNAL_BYTES)
+        self._journals: dict[int, Journal] = {}  # by worker
         self._left: dict[int, Owed] = {}  # by shard, what dead workers had noted
         self._concerned: dict[int, set[Child]] = {}  # by dead shard: workers that may commit there
         self._under_way: set[asyncio.Task[None]] = set()
@@ -69,9 +68,11 @@ class Settlement:
             self._debts[worker] = Debts()
         return self._debts[worker]
 
-    def journal_of(self, worker: int) -> Journal | None:
-        """Where the worker that may be alone notes what it sends without locks."""
-        return self._journal if worker == 0 else None
+    def journal_of(self, worker: int) -> Journal:
+        """Where a worker notes what it commits without PREPARE; the same for its successors."""
+        if worker not in self._journals:
+            self._journals[worker] = Journal(JOURNAL_BYTES)
+        return self._journals[worker]
 
     def shard_died(self, shard: Child) -> None:
         """Have the workers end their commits. They must have been told of the death."""
@@ -90,7 +91,7 @@ class Settlement:
         for debts in self._debts.values():
             debts.note_paid(index)
 
-    def worker_died(self, worker: Child, epoch: int) -> None:
+    def worker_died(self, worker: Child, epoch: int, last_round: int) -> None:
         """Settle what it has left; to be called before the shards hear of a successor."""
         shards = self._shards
         debts = self.debts_of(worker.index)
@@ -100,10 +101,9 @@ class Settlement:
         )
         debts.clear()
         links = {shard.index: shard.link for shard in shards if shard.link is not None}
-        journal = self.journal_of(worker.index)
-        sent = journal.take() if journal is not None else []
+        sent = self.journal_of(worker.index).take(last_round)
         # One that has died as well has nothing left to complete, and may be loading.
-        sent = [(index, run) for index, run in sent if shards[index].ready]
+        sent = [entry for entry in sent if shards[entry[0]].ready]
         answers = ask_participants(links, worker.index, epoch, sent)
         lost = any(worker in concerned for concerned in self._concerned.values())
         for concerned in self._concerned.values():
@@ -116,7 +116,8 @@ class Settlement:
         self._concerned.clear()
         for debts in self._debts.values():
             debts.clear()
-        self._journal.take()
+        for journal in self._journals.values():
+            journal.take()
 
     async def over(self) -> None:
         """Return when all that has died by now is settled."""

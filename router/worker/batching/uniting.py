@@ -14,8 +14,6 @@ from typing import Final
 
 from protocol.slots import key_slot
 
-SAMPLED: Final = 7
-"""One in so many commands is counted; prime, so that a repeating sequence is seen whole."""
 KEYS_MAX: Final = 24
 WINDOW_SECONDS: Final = 10.0
 WINDOW_SAMPLES_MAX: Final = 1024

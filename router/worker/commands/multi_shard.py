@@ -136,7 +136,7 @@ async def wait_for_keys(shards: Shards, command: Command, args: list[bytes]) -> 
     """
     run = TRANSACTIONS[command.name]
     keys = shards.keys(command, args) or ()
-    moves, reads = run is move_element, run is read_streams
+    moves, reads = run in (move_element, read_group), run is read_streams
     wait = shards.wait = Wait(
         shards.services.blocked, shards.session, args, moves=moves, reads=reads, keys=keys
     )

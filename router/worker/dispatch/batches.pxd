@@ -7,9 +7,11 @@ order in which they are appended.
 from libc.stdint cimport int32_t, uint16_t, uint32_t, uint64_t
 
 from actors.ipc.page cimport SHARED_BUSY, atomic_load, page_shared
+from persistence.commit.journal cimport Journal
 from protocol.buffer cimport Buffer
 from protocol.envelope cimport CommandHeader, RunHeader, TransactionHeader
 from router.worker.dispatch.group_commit cimport GroupCommit
+from sessions.buffers.queue cimport CommandQueue
 from sessions.core.dispatcher cimport Dispatcher
 from sessions.core.session cimport Session
 
@@ -43,6 +45,8 @@ cdef class Batches(Dispatcher):
     cdef public uint64_t shard_bytes_max    # with more under way to a shard, its clients wait
     cdef uint32_t order                 # of the next run
     cdef bint coupled                   # the batches share a client or a transaction, so they form one round
+    cdef public Journal journal         # or None: every commit needs a PREPARE
+    cdef size_t last_run_size
     cdef list full                      # (session, shard with too much in flight for which it waits)
     # The error for a command that needs a shard with a script that runs for too long, else None.
     cdef bytes busy(self, int32_t shard)
@@ -53,7 +57,12 @@ cdef class Batches(Dispatcher):
     # Append a run; `label` is read if its flags say that it is of a transaction.
     cdef int append(self, int32_t shard, const RunHeader *run, const TransactionHeader *label,
                     const CommandHeader *headers, const char *raw) except -1
+    # Copy the run that was just appended to the journal, which must have room; where it is.
+    cdef uint64_t journal_last_run(self, int32_t shard) noexcept
     cdef void _hold_back(self, Session session, int32_t shard)
+
+# Append an internal command to a queue, or to a new one if it is None. key_at: its first key's index, or 0.
+cdef CommandQueue add_command(CommandQueue queue, Batches dispatcher, list args, int key_at)
 
 # Whether scripts run for too long somewhere.
 cdef inline bint some_are_busy(Batches batches) noexcept:

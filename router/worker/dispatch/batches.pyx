@@ -3,24 +3,28 @@
 from protocol.errors import BUSY
 from protocol.errors import LOADING as LOADING_ERROR
 
-from libc.stdint cimport int32_t, int64_t, uint16_t, uint32_t
+from libc.stdint cimport int32_t, int64_t, uint16_t, uint32_t, uint64_t
 from libc.stdlib cimport calloc, free
 from libc.string cimport memcpy, memset
 
 from actors.ipc.page cimport (
     PROCESS_SCRIPT, SCRIPT_RUNS, SHARDS_MAX, atomic_load, page_shard, page_worker, page_workers,
 )
-from protocol.buffer cimport buffer_append, buffer_free, buffer_reserve
+from protocol.buffer cimport Buffer, buffer_append, buffer_free, buffer_reserve
 from protocol.envelope cimport (
     RUN_INTERNAL, RUN_TRANSACTION, CommandHeader, RequestHeader, RunHeader, TransactionHeader, run_head, run_size,
 )
 from protocol.native cimport likely, unlikely
+from protocol.reply cimport reply_bulk, reply_header
+from protocol.slots cimport key_slot
 from protocol.table cimport NativeTable
+from sessions.buffers.queue cimport CommandQueue
 from sessions.core.dispatcher cimport Dispatcher
 from sessions.core.session cimport ATTENTION_MULTI, STATE_SHARD_FULL, Session
 
 cdef enum:
     SHARD_BYTES_IN_FLIGHT_MAX = 64 << 20
+    COMMAND_BYTES_FIRST = 512
 
 cdef bytes LOADING = LOADING_ERROR
 cdef bytes BUSY_SCRIPT = BUSY % b"SCRIPT"
@@ -33,6 +37,30 @@ cdef bytes busy_with(const int64_t *figures):
     if state == 0:
         return None
     return BUSY_SCRIPT if state & SCRIPT_RUNS else BUSY_FUNCTION
+
+
+cdef CommandQueue add_command(CommandQueue queue, Batches dispatcher, list args, int key_at):
+    cdef CommandHeader header
+    cdef bytes arg = args[0]
+    cdef int i
+    if queue is None:
+        queue = CommandQueue.__new__(CommandQueue)
+    cdef size_t start = queue.raw.used
+    memset(&header, 0, sizeof(header))
+    header.id = <uint16_t>dispatcher.table.find(arg, len(arg))
+    buffer_reserve(&queue.raw, COMMAND_BYTES_FIRST)
+    reply_header(&queue.raw, c"*", len(args))
+    for i in range(len(args)):
+        arg = args[i]
+        reply_bulk(&queue.raw, arg, len(arg))
+        if key_at and i == key_at:
+            header.key_length = <uint32_t>len(arg)
+            header.key_offset = <uint32_t>(queue.raw.used - start) - header.key_length - 2
+            header.slot = <uint16_t>key_slot(arg, len(arg))
+    header.length = <uint32_t>(queue.raw.used - start)
+    buffer_append(&queue.headers, &header, sizeof(header))
+    queue.count += 1
+    return queue
 
 
 cdef class Batches(Dispatcher):
@@ -144,10 +172,15 @@ cdef class Batches(Dispatcher):
         if run.bytes:
             memcpy(place + run.commands * sizeof(CommandHeader), raw, run.bytes)
         state.batch.used += size
+        self.last_run_size = size
         state.runs += 1
         state.commands += run.commands
         state.bytes_in_flight += run.bytes
         return 0
+
+    cdef uint64_t journal_last_run(self, int32_t shard) noexcept:
+        cdef const Buffer *batch = &self.shards[shard].batch
+        return self.journal.add(shard, batch.data + batch.used - self.last_run_size, self.last_run_size)
 
     cdef void _hold_back(self, Session session, int32_t shard):
         """Let a client wait for room. Never us: what a client waits for may be ours to end."""

@@ -16,15 +16,11 @@ Contract
    Messages have no keys, so an EXEC that publishes does wait.
 3. All its lock requests leave in one round, and all shards admit rounds in the same order. It can therefore
    wait in all shards at once without deadlock (docs/decisions/one-order-for-all-shards.md).
-4. `orders_all`: nobody else sends commands at all, neither another worker nor clients at the shards' own
-   ports. Then what this worker sends is executed as if in the order in which it is sent: to each shard in that
-   order, and what a lock keeps back keeps back what is after it on its keys. All that is sent in one moment
-   happens in one moment, so reads need no locks.
-5. Nor do writes need locks then, each shard executing its part whole, while nobody else relies on locks who
-   takes them one after the other, or lets a shard take them (`holders`), and while there is no log: a log
-   can't tell what was built upon a part that another one lacks. The parts are in the `journal` until all are
-   answered. Should this process die, the supervisor finds those there that may have come to one shard and
-   not to the other; the shards lock their keys before they hear the successor, and agree (router/control/supervisor/fence).
+4. `orders_all`: every command has a position in the global order, as there are no shard ports. Commands that share
+   a key execute by position, so reads need no locks.
+5. Nor do writes then, each shard executing its part whole, while there is neither an AOF nor replication: these
+   can't tell what was built upon a part that another shard lacks. The parts are in the journal until all are
+   answered. Should this process die, the shards get the missing ones from there (router/control/supervisor/fence).
 6. A shard that dies before the first COMMIT has left: LOADING to the client, the others let go. After it: the
    others commit, as they hold their parts, and the client is left without a reply, as by a redis-server that
    died. The dead one's part is kept until it serves again: if its log lacks it, it runs it then.
@@ -41,7 +37,6 @@ Contract
 
 from libc.stdint cimport int32_t, int64_t, uint8_t, uint16_t, uint32_t, uint64_t
 
-from persistence.commit.journal cimport Journal
 from protocol.buffer cimport Buffer
 from protocol.envelope cimport CommandHeader, PartHeader
 from protocol.table cimport CommandSpec
@@ -160,10 +155,9 @@ cdef class Coordinator:
     cdef public uint64_t reply_bytes_max
     cdef uint64_t reply_bytes           # what values that are asked for may be expected to take
     cdef object waiting                 # deque of sessions that may not begin one
-    cdef public bint orders_all         # all that this server executes comes from here
+    cdef public bint orders_all         # see 4
     cdef public bint logged             # shards write logs
-    cdef public uint32_t holders        # transactions of the host that have locks, and clients that wait for keys
-    cdef public Journal journal         # or None: writes always need locks
+    cdef public bint replicated         # the server is a primary with replicas, or a replica
     cdef public object debts            # actors.debts.Debts; None: dead shards have no logs
     cdef public object clock            # the time in ms; None: the machine's
     cdef public uint64_t incarnation    # actors.boot.coordinator
@@ -190,6 +184,8 @@ cdef class Coordinator:
     # Let clients go on that wait to begin one; whether there were any.
     cdef bint wake(self) except -1
 
+    # Whether a write may be built upon before every shard has executed its part: see 5.
+    cdef bint is_volatile(self) noexcept
     cdef uint64_t _next_id(self) noexcept
     cdef uint64_t _next_number(self, uint32_t participants) noexcept
     cdef bint _may_begin(self, uint8_t policy) noexcept

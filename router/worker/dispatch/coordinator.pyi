@@ -2,7 +2,6 @@ from collections.abc import Callable
 from typing import final
 
 from persistence.commit.debts import Debts
-from persistence.commit.journal import Journal
 from sessions.core.dispatcher import Dispatcher
 
 class EnvelopeError(Exception):
@@ -12,10 +11,9 @@ class EnvelopeError(Exception):
 class Coordinator:
     """Drives the transactions of a worker whose parts are known beforehand."""
 
-    orders_all: bool  # all that this server executes comes from here
+    orders_all: bool  # every command has a position in the global order
     logged: bool  # shards write logs
-    holders: int  # transactions of the host that have locks, and clients that wait for keys
-    journal: Journal | None
+    replicated: bool
     debts: Debts | None  # None: shards that have died have no logs
     clock: Callable[[], int] | None  # the time in ms; None: the machine's
     incarnation: int  # actors.boot.coordinator

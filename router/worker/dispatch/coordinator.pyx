@@ -17,7 +17,7 @@ from protocol.buffer cimport Buffer, buffer_append, buffer_free, buffer_reserve
 from protocol.envelope cimport (
     BULK_BYTES_MIN, PART_BULK, PART_DONE, RUN_AT_ONCE, RUN_COMMIT, RUN_INTERNAL, RUN_KEYS, RUN_LOCKS, RUN_MULTI, RUN_NO_TOUCH,
     RUN_PREPARE, RUN_RELEASE, RUN_TRANSACTION, RUN_WAIT, TRANSACTION_COUNTER_BITS, CommandHeader, PartHeader,
-    RunHeader, TransactionHeader, run_size,
+    RunHeader, TransactionHeader,
 )
 from protocol.native cimport (
     CLOCK_MONOTONIC, CLOCK_REALTIME, clock_ns, likely, out_of_memory, prefetch, unlikely,
@@ -387,12 +387,15 @@ cdef class Coordinator:
             use.id = self.incarnation << TRANSACTION_COUNTER_BITS | (self.begun + 1)
         return hot
 
+    cdef bint is_volatile(self) noexcept:
+        return not self.logged and not self.replicated
+
     cdef int _choose_phase(self, Transaction *transaction) noexcept:
         """Whether it needs locks: contracts 4 and 5."""
         cdef size_t head = sizeof(RunHeader) + sizeof(TransactionHeader)
         transaction.noted = (
-            transaction.writes and self.journal is not None and self.orders_all and self.holders == 0
-            and not self.logged and self.journal.has_room(
+            transaction.writes and self.batches.journal is not None and self.orders_all
+            and self.is_volatile() and self.batches.journal.has_room(
                 transaction.parts.used + transaction.headers.used + transaction.count * head, transaction.count)
         )
         if transaction.noted or (self.orders_all and not transaction.writes):
@@ -756,8 +759,6 @@ cdef class Coordinator:
         cdef TransactionHeader label
         cdef const CommandHeader *header
         cdef const char *raw
-        cdef const Buffer *batch
-        cdef size_t size
         memset(&run, 0, sizeof(run))
         run.client = transaction.slot
         run.sequence = transaction.serial << HOP_BITS | <uint32_t>hop
@@ -795,11 +796,8 @@ cdef class Coordinator:
             header = &self.release_header
             raw = RELEASE_RAW
         self.batches.append(participant.shard, &run, &label, header, raw)
-        if transaction.noted:           # as it is in the message, which leaves later
-            batch = &self.batches.shards[participant.shard].batch
-            size = run_size(&run)
-            participant.noted_at = self.journal.add(
-                participant.shard, batch.data + batch.used - size, size)
+        if transaction.noted:
+            participant.noted_at = self.batches.journal_last_run(participant.shard)
         if hop == HOP_RELEASE:
             participant.releases += 1
             transaction.releases += 1
@@ -1019,7 +1017,7 @@ cdef class Coordinator:
         for i in range(transaction.count):
             self._release(transaction, &transaction.participants[i])
             if transaction.noted:
-                self.journal.end(transaction.participants[i].noted_at)
+                batches.journal.end(transaction.participants[i].noted_at)
         transaction.noted = False
         transaction.phase = PHASE_ENDING
         if unlikely(unknown):

@@ -23,6 +23,7 @@ cdef class WorkerDispatcher(Batches):
     cdef const char *run_start          # in the session's input
     cdef const char *run_end
     cdef bint run_writes
+    cdef object on_flush                # called first, and may append runs; or None
     cdef Rounds sequencer
     cdef Outbox *outbox                 # this worker's, in `sequencer`
     cdef bint _keeps(self, ShardState *state) except -1
@@ -55,6 +56,7 @@ cdef class WorkerDispatcher(Batches):
                          const char *raw, size_t bytes, uint16_t flags, uint32_t bulk) except -1
     cdef int _send_watch(self, Session session, int32_t shard, list args, bint muted) except -1
     cdef int32_t _exec_shard(self, Session session) except? -3
+    cdef dict parts_of(self, bytes headers, bytes raw)
     cdef size_t _argument_bytes(self) noexcept
     cdef int _append_queue(self, Session session, int32_t shard, CommandQueue queue, uint16_t flags,
                            uint32_t replies) except -1

@@ -3,9 +3,9 @@ from typing import Any
 
 from actors.ipc.mailbox import Link
 from actors.ipc.rounds import Rounds
+from persistence.commit.journal import Journal
 from protocol.table import NativeTable
 from router.worker.dispatch.coordinator import Coordinator
-from sessions.buffers.queue import CommandQueue
 from sessions.core.dispatcher import Dispatcher
 from sessions.core.session import Session
 
@@ -20,6 +20,7 @@ class WorkerDispatcher(Dispatcher):
     read_bytes_min: int  # a shard is told that so much has been read
     clock: Callable[[], int] | None  # nanoseconds; None: the machine's
     open_slots: dict[int, int] | None  # slot -> who takes it over key by key; None: none is
+    journal: Journal | None
     strict_order: bool  # pipeline-order strict
     def __init__(self, table: NativeTable, shard_count: int) -> None: ...
     @property
@@ -34,8 +35,6 @@ class WorkerDispatcher(Dispatcher):
     def is_full(self) -> bool: ...  # commands that need memory are refused
     # Topology
     def send_run(self, session: Session, commands: list[Sequence[bytes]]) -> None: ...
-    def send_queue(self, session: Session, queue: CommandQueue) -> None: ...
-    def parts_of(self, headers: bytes, raw: bytes) -> dict[int, CommandQueue]: ...
     def set_slots(self, ranges: Sequence[tuple[int, int, int]]) -> None: ...
     def shard_of(self, slot: int) -> int: ...
     def is_up(self, shard: int) -> bool: ...

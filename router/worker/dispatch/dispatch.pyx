@@ -11,7 +11,6 @@ import logging
 from protocol.commands import F, Place
 from protocol.errors import LOADING as LOADING_ERROR
 from protocol.errors import OUT_OF_MEMORY
-from protocol.requests import encode
 from router.worker.dispatch.coordinator import EnvelopeError
 from sessions.push.subscriptions import subscribe_message
 
@@ -40,7 +39,7 @@ from protocol.reply cimport reply_error
 from protocol.resp cimport SCAN_COMMAND, Progress, Span, scan
 from protocol.slots cimport SLOTS, key_slot
 from protocol.table cimport EXTRACT_MIGRATE, KEYS_DECLARED, KEYS_RANGE, CommandSpec, NativeTable
-from router.worker.dispatch.batches cimport Batches, ShardState, some_are_busy
+from router.worker.dispatch.batches cimport Batches, ShardState, add_command, some_are_busy
 from router.worker.dispatch.coordinator cimport Coordinator
 from router.worker.dispatch.group_commit cimport group_answered, group_waits
 from sessions.buffers.output cimport Block, Output, block_free, block_new, output_append_block
@@ -514,26 +513,34 @@ cdef class WorkerDispatcher(Batches):
         """Watch each key in its shard, without locks. The session stops until all shards have answered."""
         cdef dict homes = {}, watched = {}
         cdef bytes key
+        cdef char digits[24]
+        cdef int32_t shard
+        cdef uint32_t slot
         if not ring_is_empty(&session.ring):
             return HOLD
-        args = split_command(raw)
+        cdef list args = split_command(raw)
+        cdef bytes id = digits[:format_int64(digits, <int64_t>session.id)]
         for key in args[1:]:
             slot = key_slot(key, len(key))
             watched[session.database, key] = self.owner[slot]
             if unlikely(self.open_slots is not None) and slot in self.open_slots:
                 watched[ALSO, key] = self.open_slots[slot]
         for (_, key), shard in watched.items():
-            homes.setdefault(shard, []).append(key)
-        absence = self.absence_of(homes, False)
-        if absence is not None:
-            session._fail(spec.id, absence)
-            return TAKEN
-        id = b"%d" % session.id
-        for number, (shard, keys) in enumerate(homes.items(), 1):
-            if (session.id, shard) in self.unwatches:
+            absence = self.own_absence(shard)
+            if absence is not None:
+                session._fail(spec.id, absence)
+                return TAKEN
+            if shard in homes:
+                (<list>homes[shard]).append(key)
+            else:
+                homes[shard] = [b"SHARDIS.WATCH", id, key]
+        cdef Py_ssize_t left = len(homes)
+        for shard, words in homes.items():
+            if self.unwatches and (session.id, shard) in self.unwatches:
                 self.unwatches.remove((session.id, shard))
                 self._send_watch(session, shard, [b"SHARDIS.UNWATCH", id], True)
-            self._send_watch(session, shard, [b"SHARDIS.WATCH", id, *keys], number < len(homes))
+            left -= 1
+            self._send_watch(session, shard, words, left > 0)
         if session.watched and any([session.watched.get(name, home) != home for name, home in watched.items()]):
             watched.update(LOST_WATCH)      # a key has moved since it was first watched
         session.note_watched(watched)
@@ -543,19 +550,13 @@ cdef class WorkerDispatcher(Batches):
         return TAKEN
 
     cdef int _send_watch(self, Session session, int32_t shard, list args, bint muted) except -1:
-        cdef CommandQueue queue = CommandQueue.__new__(CommandQueue)
-        cdef CommandHeader header
-        cdef bytes raw = encode(args)
-        memset(&header, 0, sizeof(header))
-        header.id = self.table.lookup_list(args)
-        header.length = <uint32_t>len(raw)
-        queue.add(&header, raw, 0, 0)
+        cdef CommandQueue queue = add_command(None, self, args, 0)
         self._append_queue(
             session, shard, queue, session.run_flags | RUN_INTERNAL | (RUN_REPLY_OFF if muted else 0), 1)
         ring_last(&session.ring).muted |= muted
         return 0
 
-    def parts_of(self, bytes headers not None, bytes raw not None):
+    cdef dict parts_of(self, bytes headers, bytes raw):
         """Commands, each with all of its keys in one shard, as a shard notes them: {shard: CommandQueue}. O(bytes)"""
         cdef const char *data = PyBytes_AS_STRING(raw)
         cdef const char *end = data + len(raw)
@@ -574,17 +575,6 @@ cdef class WorkerDispatcher(Batches):
             queue.add(&header, data, self.table.specs[header.id].flags, 0)
             data += header.length
         return parts
-
-    def send_queue(self, Session session not None, CommandQueue queue not None):
-        """Send a part that is less than a bulk message, for an internal session."""
-        cdef int32_t shard = session.pinned
-        cdef uint32_t i
-        if self.shards[shard].up:
-            self._append_queue(session, shard, queue, session.run_flags, queue.count)
-            return
-        self.unreachable += 1
-        for i in range(queue.count):
-            session._refuse(queue.header(i).id, LOADING)
 
     def send_run(self, Session session not None, list commands not None):
         """Send commands of an internal session as one run, however many and large they are.
@@ -935,6 +925,8 @@ cdef class WorkerDispatcher(Batches):
         cdef bint due = False, leaves = False
         cdef int32_t i
         cdef ShardState *state
+        if self.on_flush is not None:
+            self.on_flush()
         for i in range(self.shard_count):
             state = &self.shards[i]
             state.leaves = state.batch.used != 0 and not self._keeps(state)
@@ -977,8 +969,13 @@ cdef class WorkerDispatcher(Batches):
                 header.runs = state.runs
                 header.first = self.order - span
                 self.sequencer.add(self.outbox, i, state.epoch, state.batch.data, state.batch.used)
+        if self.journal is not None:
+            self.journal.seal()
         self.sequencer.seal(self.outbox, span)
-        return self.sequencer.number(self.outbox)
+        cdef int64_t position = self.sequencer.number(self.outbox)
+        if self.journal is not None:
+            self.journal.stamp(position)
+        return position
 
     cdef bint _send_round(self) except -1:
         cdef int64_t position = self._number_round()

@@ -34,8 +34,6 @@ class TransactionContext:
         self.semaphore = asyncio.Semaphore(TRANSACTIONS_MAX)
         self.asking: set[LockRequester] = set()
         self.commits: set[asyncio.Future[None]] = set()  # in flight
-        self.workers = 1  # in the whole server
-        self.moving = 0  # blocked commands and scripts that rule out lock-free reads
 
     @contextmanager
     def committing(self) -> Iterator[None]:
@@ -61,21 +59,3 @@ class TransactionContext:
         for transaction in list(self.asking):
             transaction.give_up()
         self.host.schedule_flush()
-
-    def set_order(self) -> None:
-        """Whether all that is executed is ordered by this process alone.
-
-        A shard locks keys by itself for a client that waits. Where such a client will change two
-        shards, others must not read these without locks.
-        """
-        self.dispatcher.hears_all = self.workers == 1 and self.dispatcher.cluster is None
-        self.host.reactor.stamps = not self.dispatcher.hears_all
-        self.coordinator.orders_all = self.dispatcher.hears_all and not self.moving
-
-    def begin_moving(self) -> None:
-        self.moving += 1
-        self.set_order()
-
-    def end_moving(self) -> None:
-        self.moving -= 1
-        self.set_order()

@@ -17,12 +17,11 @@ from protocol.run_flags import (
 )
 from protocol.slots import key_slot
 from router.worker.dispatch.dispatch import WorkerDispatcher
-from sessions.buffers.queue import CommandQueue
 from sessions.core.session import Session
 from sessions.host.barriers import Barriers, Unanswerable
 
 Command = Sequence[bytes]
-Commands = Sequence[Command] | CommandQueue
+Commands = Sequence[Command]
 Run = tuple[int, Commands]
 """The flags of a run, and its commands."""
 Client = tuple[int, bool]
@@ -156,9 +155,7 @@ class Line:
         session.transaction = label
         for flags, commands in runs:
             session.run_flags = flags
-            if isinstance(commands, CommandQueue):
-                self.dispatcher.send_queue(session, commands)
-            elif len(commands) == 1:
+            if len(commands) == 1:
                 session.push(encode(commands[0]))
             else:
                 self.dispatcher.send_run(session, list(commands))

@@ -44,9 +44,11 @@ from collections.abc import (
     Sequence,
 )
 from contextlib import contextmanager
+from itertools import permutations
 from typing import Any, Final, Protocol
 
 from protocol.errors import LOADING, CommandError
+from protocol.replies import elements
 from protocol.replies import replies as cut_up
 from protocol.requests import encode
 from protocol.run_flags import (
@@ -101,6 +103,7 @@ class Waiter(Protocol):
 
     id: int  # shared by all of its attempts
     session: Session
+    moves: bool
 
     @property
     def registered(self) -> bool:
@@ -175,8 +178,6 @@ class Transaction:
     def line(self, shard: int) -> Line:
         line = self.lines.get(shard)
         if line is None:
-            if not self.lines:
-                self.context.coordinator.holders += 1
             self.epochs[shard] = self.shard_client.epochs[shard]
             line = self.lines[shard] = self.shard_client.open_line(
                 shard, self.database, self.resp, self.user, self.client
@@ -254,10 +255,12 @@ class Transaction:
                 if not too_many
             ]
             how = b"wait" if waits else b"try"
-            lock, looks = [b"SHARDIS.LOCK", how, self.mode, *keys], quiet.get(shard, ())
-            runs: list[Run] = [(LOCKS | QUIET | NO_TOUCH, [lock, *looks])]
+            lock, looks = [[b"SHARDIS.LOCK", how, self.mode, *keys]], quiet.get(shard, ())
+            if self.wait is not None and self.wait.moves:
+                lock.append([b"SHARDIS.ORDER", b"all", *self.groups[shard]])
+            runs: list[Run] = [(LOCKS | QUIET | NO_TOUCH, [*lock, *looks])]
             if shard in apart:
-                runs = [(LOCKS | QUIET | NO_TOUCH, [lock]), (QUIET | NO_TOUCH, looks)]
+                runs = [(LOCKS | QUIET | NO_TOUCH, lock), (QUIET | NO_TOUCH, looks)]
             if shard in reads:
                 runs.append((self.flags, reads[shard]))
             if shard in parts:
@@ -268,27 +271,8 @@ class Transaction:
         self.prepared = dict(parts)
         return answers
 
-    async def lock_named(
-        self, named: Mapping[int, Commands], parts: Mapping[int, Commands] | None = None
-    ) -> dict[int, list[bytes]]:
-        """Lock the keys that these commands name, run them without a trace, return their answers.
-
-        parts: prepared in the same hop. Raises CommandError if a shard is unavailable.
-        """
-        parts = parts or {}
-
-        def ask(shard: int, waits: bool) -> list[Run]:
-            runs: list[Run] = [(LOCK_NAMED | (WAIT if waits else PLAIN), named[shard])]
-            if shard in parts:
-                runs.append((PREPARE | self.flags, parts[shard]))
-            return runs
-
-        answers = await self._grant(sorted(named), ask)
-        self.prepared = dict(parts)
-        return answers
-
     async def lock_more(self, named: Mapping[int, Commands]) -> dict[int, list[bytes]] | None:
-        """Like `lock_named`, while holding locks already; None if that would have to wait."""
+        """Lock the keys of these commands and run them quietly; None if that would have to wait."""
         with self._asking(named):
             answers = await self._ask_all(
                 sorted(named), lambda shard, _: [(LOCK_NAMED, named[shard])], False
@@ -347,9 +331,12 @@ class Transaction:
         Raises CommandError if the shard is not there.
         """
         run = (LOCKS | KEYS | self.flags | (WAIT if waits else PLAIN), commands)
+        # A cross-shard write that waits in an earlier shard may already have run in this one.
+        check = (QUIET, [[b"SHARDIS.ORDER", b"cross"]])
         with self._asking((shard,)):
-            answer = await self.hop(shard, run)
-        if answer[0] == REFUSED and not waits:
+            earlier = [self.hop(other, check) for other in self.lines]
+            answer, *orders = await self.together([self.hop(shard, run), *earlier])
+        if not waits and (answer[0] == REFUSED or any(order_of(one)[0] for (one,) in orders)):
             return []
         self._require_grant(answer)
         return answer[1:]
@@ -392,7 +379,8 @@ class Transaction:
         # blocked command, for which a shard may already have taken locks.
         waits = self.wait is None or not self.wait.registered
         answers = await self._ask_all(shards, ask, waits)
-        if any(answer[0] == REFUSED for answer in answers.values()) and not waits:
+        overtaken = self._is_overtaken(answers)
+        if not waits and (overtaken or any(answer[0] == REFUSED for answer in answers.values())):
             granted = [shard for shard, answer in answers.items() if answer[0] != REFUSED]
             if self.wait is not None:
                 self.wait.pause(self, granted)
@@ -400,7 +388,22 @@ class Transaction:
             self.last_words.clear()
             self.lookups.clear()
             answers = await self._ask_all(shards, ask, True)
+            self._is_overtaken(answers)
         return answers
+
+    def _is_overtaken(self, answers: dict[int, list[bytes]]) -> bool:
+        """Remove the replies to SHARDIS.ORDER; whether they rule out the locks just granted.
+
+        A woken command comes before the requests that wait behind its reserved keys. It cannot
+        also come after them, or after later ones, in another shard.
+        """
+        if self.wait is None or not self.wait.moves:
+            return False
+        orders = [order_of(answer.pop(1)) for answer in answers.values()]
+        slack = len(self.shard_client.epochs)  # between the positions of one request's parts
+        return any(
+            0 < waiting <= used + slack for (waiting, _), (_, used) in permutations(orders, 2)
+        )
 
     async def _ask_all(
         self, shards: Sequence[int], ask: Callable[[int, bool], list[Run]], waits: bool
@@ -445,13 +448,6 @@ class Transaction:
             (answer,) = await self.hop(to, (PLAIN, [[b"SHARDIS.BORROW", key, piece]]))
             if answer != OK:
                 raise CommandError(LOADING)
-
-    async def prepare(self, parts: Mapping[int, Commands]) -> None:
-        """Have each of these shards hold its part, for `commit`, if that is known only now."""
-        await self.together(
-            self.hop(shard, (PREPARE | self.flags, part)) for shard, part in parts.items()
-        )
-        self.prepared = dict(parts)
 
     async def commit(
         self,
@@ -584,14 +580,17 @@ class Transaction:
             self.wait.before_release(self)
         if not self.in_doubt:  # else all shards are about to load their logs
             self.let_go()
-        if self.lines:
-            self.context.coordinator.holders -= 1
         for line in self.lines.values():
             line.close()
 
     def usage_in(self, shard: int) -> list[bytes]:
         pairs = zip(self.usage[::2], self.usage[1::2], strict=True)
         return [word for pair in pairs if self.shard_of(pair[0]) == shard for word in pair]
+
+
+def order_of(reply: bytes) -> list[int]:
+    """The two positions in a reply to SHARDIS.ORDER; zeros if it was refused."""
+    return [0, 0] if is_error(reply) else [integer(item) for item in elements(reply) or ()]
 
 
 def size_of(commands: Commands) -> int:

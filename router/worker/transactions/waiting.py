@@ -69,7 +69,7 @@ class Wait:
         self.loop = blocked.host.loop
         self.session = session
         self.args = args
-        self.moves = moves  # something from one shard to another
+        self.moves = moves  # it changes more than one shard
         self.reads = reads  # and takes nothing: its turns lock nothing
         self.id = self.context.coordinator.next_id()
         self.shards: list[int] = []  # where it has places
@@ -92,9 +92,6 @@ class Wait:
         self.task = task
         self.asked: list[tuple[bytes, asyncio.Future[bool]]] = []  # by CLIENT UNBLOCK
         blocked.waits[self.id] = blocked.waits_by_slot[session.slot] = self
-        self.context.coordinator.holders += 1
-        if moves:  # already now: a wake-up overtakes reads that queued behind the first attempt
-            self.context.begin_moving()
 
     @property
     def registered(self) -> bool:
@@ -259,10 +256,7 @@ class Wait:
 
     def end(self) -> None:
         """It waits no more: leave the queues, and any turn."""
-        if self.blocked.waits.pop(self.id, None) is not None:
-            self.context.coordinator.holders -= 1
-            if self.moves:
-                self.context.end_moving()
+        self.blocked.waits.pop(self.id, None)
         self.blocked.waits_by_slot.pop(self.session.slot, None)
         if self.timer is not None:
             self.timer.cancel()

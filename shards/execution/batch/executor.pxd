@@ -19,7 +19,9 @@ cdef class Executor:
     cdef int64_t round_position         # of the message being executed
     cdef int64_t round_last             # of its latest run
     cdef uint32_t round_first           # its RequestHeader.first
+    cdef list orphans                   # (position, run) of dead workers, not admitted yet; in order
 
+    cdef int _admit_orphans(self, int64_t before) except -1
     cdef int _serve(self) except -1
     cdef int _reply(self, uint32_t link, uint16_t answered) except -1
     cdef bint _take(self, uint32_t link, const char *data, size_t n, int64_t position) except -1

@@ -12,15 +12,17 @@ While a worker is stalled (answers.pxd) its clients' runs are parked. The worker
 still execute: others may wait for what only they can end.
 """
 
+from operator import itemgetter
+
 cimport cython
 from cpython.bytes cimport PyBytes_FromStringAndSize
-from libc.stdint cimport int64_t, uint8_t, uint16_t, uint32_t, uint64_t
+from libc.stdint cimport INT64_MAX, int64_t, uint8_t, uint16_t, uint32_t, uint64_t
 from libc.string cimport memcpy
 
 from actors.ipc.mailbox cimport Link
 from actors.ipc.rounds cimport Rounds
 from protocol.envelope cimport (
-    MESSAGE_CANCEL, MESSAGE_READ, MESSAGE_RUNS, MESSAGE_SUBSCRIBE, MESSAGE_TURN, PART_DONE, RUN_ATOMIC, RUN_BULK, RUN_TRANSACTION, CommandHeader,
+    MESSAGE_CANCEL, MESSAGE_READ, MESSAGE_RUNS, MESSAGE_SUBSCRIBE, MESSAGE_TURN, PART_DONE, RUN_AT_ONCE, RUN_ATOMIC, RUN_BULK, RUN_TRANSACTION, CommandHeader,
     ReadHeader, RequestHeader, RunHeader, SubscribeHeader, SubscriptionEntry, TO_PATTERN, TURN_END, TurnHeader,
     run_head, run_size,
 )
@@ -65,6 +67,7 @@ cdef class Executor:
         self.answers = Answers(runner, epoch)
         self.parked = ParkedRuns(self.answers)
         self.inbox = Inbox()
+        self.orphans = []
         self.awaited = set()
 
     def join(self, Rounds rounds not None, int shard):
@@ -137,12 +140,24 @@ cdef class Executor:
         return self.parked.open_transactions(coordinator)
 
     def adopt(self, list runs not None):
-        """Take over runs AT ONCE that a dead worker may have sent, after its links are gone.
+        """Take over the (position, run) pairs in a dead worker's journal. `remove_links` follows.
 
-        Each becomes a transaction of that worker, whose keys are locked until `resolve`: committed if it has
-        been executed here; else this shard has its part, as if it had been told to PREPARE.
+        A COMMIT is executed now. A one-phase write that has not arrived takes its place in the order.
         """
-        self.parked.adopt(runs)
+        cdef bytes run
+        for position, run in runs:
+            if (<const RunHeader *><char *>run).flags & RUN_AT_ONCE != RUN_AT_ONCE:
+                self.parked.adopt_commit(run)
+            elif position > max(self.round_position, self.inbox.started):
+                self.orphans.append((position, run))
+        self.orphans.sort(key=itemgetter(0))
+
+    cdef int _admit_orphans(self, int64_t before) except -1:
+        while self.orphans and self.orphans[0][0] < before:
+            position, run = self.orphans.pop(0)
+            self.store.position = max(self.store.position, <int64_t>position)
+            self.parked.adopt_write(run)
+        return 0
 
     def complete(self, transactions):
         """Execute what is held of transactions whose coordinator has died, given as (id, number).
@@ -326,10 +341,13 @@ cdef class Executor:
         cdef Source source
         while True:
             source = self.inbox.next() if total < SERVICE_MESSAGES_MAX else None
-            if taken and (source is None or source.number != link or taken == MESSAGES_MAX):
+            if taken and (source is None or source.number != link or taken == MESSAGES_MAX or self.orphans):
                 self._reply(link, answered)
                 taken = answered = 0
                 continue
+            if unlikely(len(self.orphans) > 0):
+                self._admit_orphans(
+                    source.position if source is not None else 0 if self.inbox.horizon else INT64_MAX)
             if source is None:
                 self.parked.has_more |= total >= SERVICE_MESSAGES_MAX
                 return total

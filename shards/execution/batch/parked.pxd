@@ -31,8 +31,6 @@ cdef struct ParkedCounts:       # of a worker's runs
     uint32_t runs
     uint32_t *by_client         # owned: by the worker's slot for the client
     uint32_t size
-    uint64_t *ran               # owned: by the slot of a transaction, the id of the last run AT ONCE
-    uint32_t ran_size
 
 cdef class ParkedRuns(TicketOffice):
     cdef Answers answers
@@ -45,6 +43,7 @@ cdef class ParkedRuns(TicketOffice):
     cdef readonly Locks locks
     cdef readonly dict transactions     # id -> Transaction whose locks were granted
     cdef dict runs                      # (link, client) -> deque of ParkedRun
+    cdef list spare                     # empty deques, which are expensive to create
     cdef ParkedCounts *counts           # owned, by link
     cdef uint32_t counts_size
     cdef dict arrived                   # (link, bulk number) -> BulkMessage
@@ -71,7 +70,8 @@ cdef class ParkedRuns(TicketOffice):
     cdef int release(self, Ticket ticket) except -1
     cdef int run_granted(self) except -1
     # Transactions whose coordinator has died.
-    cdef int adopt(self, list runs) except -1
+    cdef int adopt_commit(self, bytes data) except -1
+    cdef int adopt_write(self, bytes data) except -1
     cdef dict open_transactions(self, uint64_t coordinator)
     cdef int complete(self, transactions) except -1
     cdef int end_transactions(self, ids) except -1
@@ -80,9 +80,6 @@ cdef class ParkedRuns(TicketOffice):
     cdef bint _ready(self, ParkedRun parked) except -1
     cdef int _end_transaction(self, Transaction transaction) except -1
     cdef int _park(self, ParkedRun parked, uint32_t client) except -1
-    cdef int _run_at_once(self, uint32_t link, const RunHeader *run, const char *data, const char *headers,
-                          const char *raw) except -1
-    cdef bint _has_run(self, uint32_t client, uint64_t id) noexcept
     cdef bint _settle(self, uint32_t link, const RunHeader *run, const char *data) except -1
     cdef bint _commit_part(self, const RunHeader *run, Transaction transaction, int64_t time_ms) except -1
     cdef Ticket _ticket_of_few(self, ParkedRun parked, const RunHeader *run, const char *headers,

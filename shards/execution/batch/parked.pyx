@@ -1,6 +1,7 @@
 """Park runs, lock keys, and take part in transactions; see parked.pxd."""
 
 from collections import deque
+from functools import partial
 
 from protocol.commands import F
 
@@ -35,6 +36,7 @@ from shards.lane.handler cimport Argv
 
 cdef enum:
     LOCKED_KEYS_AT = 3                  # the first argument of SHARDIS.LOCK that is a key
+    SPARE_MAX = 64
     FEW_KEYS = 32                       # a power of two: for the locks of more, memory is allocated
     RELEASE_BYTES = 26                  # of SHARDIS.RELEASE without arguments
 
@@ -145,8 +147,12 @@ cdef int end_wait(ParkedRuns parks, uint32_t link, uint32_t client) except -1:
 cdef Ticket ticket_of_command(ParkedRuns parks, const CommandHeader *header, const char *raw, ParkedRun parked):
     cdef const CommandSpec *spec = &parks.table.specs[header.id]
     cdef Want want
+    cdef RunHeader run
     if spec.key_mode != KEYS_RANGE or spec.key_first != spec.key_last or header.key_offset == 0:
-        return parks.ticket_of(header.id, parks.answers.arguments(header, raw), parked)
+        memset(&run, 0, sizeof(run))
+        run.commands = 1
+        return parks._ticket_of_few(parked, &run, <const char *>header, raw) or parks.ticket_of(
+            header.id, parks.answers.arguments(header, raw), parked)
     memset(&want, 0, sizeof(Want))
     want.hash = store_hash(parks.store, raw + header.key_offset, header.key_length)
     want.slot = header.slot
@@ -194,6 +200,16 @@ cdef int leave_queues(ParkedRuns parks, ParkedRun parked) except -1:
     return 0
 
 
+cdef inline const TransactionHeader *label_of(const char *run) noexcept:
+    return <const TransactionHeader *>(run + sizeof(RunHeader))
+
+
+cdef int orphan(ParkedRuns parks, ParkedRun parked) except -1:
+    """Let a one-phase write outlive its worker: other shards may have executed their parts."""
+    parked.ticket.owner = partial(parks._run_orphan, parked)
+    return 0
+
+
 @cython.final
 @cython.no_gc_clear     # the keyspace has to outlive what hangs on it
 cdef class ParkedRuns(TicketOffice):
@@ -207,6 +223,7 @@ cdef class ParkedRuns(TicketOffice):
         self.store = self.keyspace.store
         self.epoch = answers.epoch
         self.runs = {}
+        self.spare = []
         self.arrived = {}
         self.bulk_received = []
         self.locks = Locks(self.keyspace)
@@ -228,7 +245,6 @@ cdef class ParkedRuns(TicketOffice):
             self.store.locked = NULL
         for i in range(self.counts_size):
             free(self.counts[i].by_client)
-            free(self.counts[i].ran)
         free(self.counts)
 
     cdef int add_links(self, uint32_t link) except -1:
@@ -242,7 +258,6 @@ cdef class ParkedRuns(TicketOffice):
             self.bulk_received.append(0)
         else:
             free(self.counts[link].by_client)
-            free(self.counts[link].ran)
             self.bulk_received[link] = 0
         memset(&self.counts[link], 0, sizeof(ParkedCounts))
         return 0
@@ -255,8 +270,11 @@ cdef class ParkedRuns(TicketOffice):
         cdef ParkedRun parked
         for key in [key for key in self.runs if key[0] == link]:
             for parked in self.runs.pop(key):
-                leave_queues(self, parked)
-        # `by_client` may be looked at while a run of this link goes on: add_links frees it. So may `ran`, by `adopt`.
+                if (<const RunHeader *>PyBytes_AS_STRING(parked.data)).flags & RUN_AT_ONCE == RUN_AT_ONCE:
+                    orphan(self, parked)
+                else:
+                    leave_queues(self, parked)
+        # `by_client` may be looked at while a run of this link goes on: add_links frees it.
         self.counts[link].runs = 0
         self.serving.forget_link(link)
         for key in [key for key in self.arrived if key[0] == link]:
@@ -276,38 +294,38 @@ cdef class ParkedRuns(TicketOffice):
             if id >> TRANSACTION_COUNTER_BITS == coordinator
         }
 
-    cdef int adopt(self, list runs) except -1:
-        """See Executor.adopt. O(bytes)"""
-        cdef Transaction transaction
-        cdef TransactionHeader label
-        cdef RunHeader run
-        cdef ParkedRun parked
-        cdef const char *data
-        for held_data in runs:
-            parked = ParkedRun.__new__(ParkedRun)
-            parked.data = held_data
-            data = PyBytes_AS_STRING(parked.data)
-            memcpy(&run, data, sizeof(RunHeader))
-            memcpy(&label, data + sizeof(RunHeader), sizeof(TransactionHeader))
-            transaction = Transaction.__new__(Transaction)
-            transaction.id = label.id
-            transaction.number = label.number
-            transaction.committed = self._has_run(run.client, label.id)
-            if not transaction.committed:
-                transaction.part = parked
-            transaction.ticket = self._ticket_of_run(
-                parked, &run, data + run_head(&run) + <size_t>run.commands * sizeof(CommandHeader))
-            self.locks.request(transaction.ticket)
-            self.transactions[transaction.id] = transaction
-        return 0
+    cdef int adopt_commit(self, bytes data) except -1:
+        """Execute a COMMIT run, unless it has arrived. The keys stay locked."""
+        cdef const TransactionHeader *label = label_of(data)
+        cdef Transaction transaction = self.transactions.get(label.id)
+        if transaction is None or transaction.committed:
+            return 0
+        if (<const CommandHeader *>(label + 1)).id != self.commit_id:
+            transaction.part = ParkedRun.__new__(ParkedRun)
+            transaction.part.data = data
+        return self.complete([(label.id, label.number)])
 
-    cdef bint _has_run(self, uint32_t client, uint64_t id) noexcept:
-        """Whether a run AT ONCE was executed, which was the last one of its slot. O(links)"""
-        cdef uint32_t i
-        for i in range(self.counts_size):
-            if client < self.counts[i].ran_size and self.counts[i].ran[client] == id:
-                return True
-        return False
+    cdef int adopt_write(self, bytes data) except -1:
+        """Execute a one-phase write once its keys are free."""
+        cdef const RunHeader *run = <const RunHeader *>PyBytes_AS_STRING(data)
+        cdef ParkedRun parked = ParkedRun.__new__(ParkedRun)
+        parked.data = data
+        parked.ticket = self._ticket_of_run(
+            parked, run, <const char *>(<const CommandHeader *>(label_of(data) + 1) + run.commands))
+        orphan(self, parked)
+        if self.locks.request(parked.ticket):
+            self.granted.append(parked.ticket)
+        return self.run_granted()
+
+    def _run_orphan(self, ParkedRun parked, Ticket ticket):
+        cdef Transaction transaction = Transaction.__new__(Transaction)
+        transaction.number = label_of(parked.data).number
+        transaction.part = parked
+        transaction.ticket = ticket
+        parked.ticket = None
+        self._commit_alone(transaction)
+        self._end_transaction(transaction)
+        self.answers.send()
 
     cdef int complete(self, transactions) except -1:
         """Execute what is held of these, given as (id, number); it stays locked. O(parts)"""
@@ -480,6 +498,8 @@ cdef class ParkedRuns(TicketOffice):
             counts.runs -= 1
             if not waiting:
                 del self.runs[key]
+                if len(self.spare) < SPARE_MAX:
+                    self.spare.append(waiting)
         return 0
 
     cdef bint _ready(self, ParkedRun parked) except -1:
@@ -511,7 +531,7 @@ cdef class ParkedRuns(TicketOffice):
         key = parked.link, client
         waiting = self.runs.get(key)
         if waiting is None:
-            waiting = self.runs[key] = deque()
+            waiting = self.runs[key] = self.spare.pop() if self.spare else deque()
         # Not ahead of an earlier run that has yet to queue: the two could deadlock.
         if not waiting or (<ParkedRun>waiting[len(waiting) - 1]).later is not None:
             queue_on_keys(self, parked)
@@ -526,8 +546,8 @@ cdef class ParkedRuns(TicketOffice):
         if run.flags & RUN_AT_ONCE == RUN_AT_ONCE:
             if likely(self.locks.tickets == 0 and not self.has_parked(link, run.client)):
                 headers = data + run_head(&run)
-                return self._run_at_once(
-                    link, &run, data, headers, headers + <size_t>run.commands * sizeof(CommandHeader))
+                return self.answers.execute_all(
+                    &run, headers, headers + <size_t>run.commands * sizeof(CommandHeader), label_of(data))
         elif run.flags & (RUN_COMMIT | RUN_RELEASE) and self._settle(link, &run, data):
             return 0
         elif run.flags & RUN_RELEASE and self.has_parked(link, run.client):
@@ -536,23 +556,6 @@ cdef class ParkedRuns(TicketOffice):
             link, data, n, 0, data + run_head(&run) + <size_t>run.commands * sizeof(CommandHeader)
         )
         return 0
-
-    cdef int _run_at_once(self, uint32_t link, const RunHeader *run, const char *data, const char *headers,
-                          const char *raw) except -1:
-        """Run a whole part of a transaction, and remember that."""
-        cdef ParkedCounts *counts = &self.counts[link]
-        cdef TransactionHeader label
-        cdef uint32_t size = counts.ran_size
-        memcpy(&label, data + sizeof(RunHeader), sizeof(TransactionHeader))
-        if unlikely(run.client >= size):
-            size = max(2 * size, run.client + 64)
-            counts.ran = <uint64_t *>realloc(counts.ran, size * sizeof(uint64_t))
-            if counts.ran == NULL:
-                out_of_memory(size * sizeof(uint64_t))
-            memset(counts.ran + counts.ran_size, 0, (size - counts.ran_size) * sizeof(uint64_t))
-            counts.ran_size = size
-        counts.ran[run.client] = label.id
-        return self.answers.execute_all(run, headers, raw, &label)
 
     cdef bint _settle(self, uint32_t link, const RunHeader *run, const char *data) except -1:
         """Run a COMMIT of the part that is kept, or a RELEASE with nothing to tell; else False."""
@@ -712,10 +715,8 @@ cdef class ParkedRuns(TicketOffice):
             ticket = None
         parked.ticket = None
         self.answers.running = ticket
-        if run.flags & RUN_TRANSACTION:
-            self._run_at_once(parked.link, run, PyBytes_AS_STRING(parked.data), headers, raw)
-        else:
-            self.answers.execute_all(run, headers, raw, NULL)
+        self.answers.execute_all(
+            run, headers, raw, label_of(parked.data) if run.flags & RUN_TRANSACTION else NULL)
         self.answers.running = None
         if ticket is not None:
             self.release(ticket)
@@ -950,7 +951,7 @@ cdef class ParkedRuns(TicketOffice):
         cdef const char *headers = PyBytes_AS_STRING(parked.data) + run_head(run)
         cdef uint32_t i
         cdef list commands
-        cdef Ticket ticket = None if run.watches else self._ticket_of_few(parked, run, headers, raw)
+        cdef Ticket ticket = self._ticket_of_few(parked, run, headers, raw)
         if ticket is not None:
             return ticket
         commands = []
@@ -974,11 +975,15 @@ cdef class ParkedRuns(TicketOffice):
         cdef uint32_t i, at
         cdef int32_t last
         cdef bint writes, changes = False
+        cdef bytes key
         wants.wants = few
         wants.places = few_places
         wants.size = FEW_KEYS
         wants.count = 0
         memset(few_places, 0, sizeof(few_places))
+        if run.watches:
+            for key in self.answers.watches.keys_of(run.client_id):
+                add_want(&wants, store_hash(self.store, key, len(key)), <uint16_t>key_slot(key, len(key)), False)
         for i in range(run.commands):
             memcpy(&header, headers + <size_t>i * sizeof(CommandHeader), sizeof(CommandHeader))
             spec = &self.table.specs[header.id]
@@ -1045,13 +1050,16 @@ cdef class ParkedRuns(TicketOffice):
         """
         cdef Ticket ticket
         cdef RunHeader run
+        cdef Link link
         cdef bint unsent = False
         while self.granted:
             ticket = self.granted.popleft()
             if isinstance(ticket.owner, ParkedRun):
                 memcpy(&run, PyBytes_AS_STRING((<ParkedRun>ticket.owner).data), sizeof(RunHeader))
                 self._go_on(((<ParkedRun>ticket.owner).link, run.client))
-                self.has_more = unsent = True
+                link = self.answers.links[(<ParkedRun>ticket.owner).link]
+                self.has_more |= link is None or not link.wakes
+                unsent = True
             else:
                 if unsent:
                     self.answers.send()

@@ -78,7 +78,7 @@ cdef class Runner:
     cdef uint32_t tracker               # of the outermost command
     cdef readonly object gate           # sessions.cluster.gate.Gate, with GUARD_CLUSTER
     cdef uint8_t cluster                # ClusterFlag of the last Python handler's call
-    cdef LastUse last_use               # None until `used_after` is first asked
+    cdef LastUse last_use               # None until `last_used` is first asked
     cdef int64_t script_position        # of the running script, if it has waited for locks; else 0
     cdef Survey survey                  # None: nobody asks for one
     cdef list waiting                   # RAN_BLOCKED: its arguments while it waits; None: as they came
@@ -115,7 +115,7 @@ cdef class Runner:
     cdef bint refused(self, const Call *call, Buffer *out) except -1
     cdef bint foreign(self, const Call *call) noexcept
     cdef bint is_foreign(self, const char *key, size_t n, uint32_t slot)
-    cdef bint used_after(self, uint64_t hash, int64_t position) except -1
+    cdef int64_t last_used(self, uint64_t hash) except -1
     cdef int note_use(self, const Call *call) except -1
     cdef int track(self, const Call *call) except -1
     cdef int track_key(self, const char *key, size_t n, uint32_t tracker) except -1

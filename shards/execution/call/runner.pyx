@@ -375,12 +375,12 @@ cdef class Runner:
             self.tracker = call.tracker
         return False
 
-    cdef bint used_after(self, uint64_t hash, int64_t position) except -1:
-        """Whether a later request may have used a key. The first call starts the recording."""
+    cdef int64_t last_used(self, uint64_t hash) except -1:
+        """The latest position that may have used a key. The first call starts the recording."""
         if self.last_use is None:
             self.last_use = LastUse(self.shard.store.position)
             self.guards |= GUARD_LAST_USE
-        return self.last_use.is_after(hash, position)
+        return self.last_use.of(hash)
 
     cdef int note_use(self, const Call *call) except -1:
         cdef const CommandSpec *spec = &self.table.specs[call.id]

@@ -3,8 +3,9 @@
 The batch runs on this shard's keys and on copies of others, and is rolled back (`rehearse` in
 scripts.pyx). Its writes (writes.pxd) are valid only if every key that it used was locked.
 
-A script that reaches an undeclared key carries on, so that one attempt finds as many of them as
-possible. A remote key is taken to be absent. Such an attempt yields nothing but `lacking`.
+An undeclared key of this shard is locked on the spot if it is free. After any other one the script
+carries on, so that one attempt finds as many of them as possible. A remote key is taken to be
+absent. Such an attempt yields nothing but `lacking`.
 """
 
 from libc.stdint cimport int64_t, uint32_t
@@ -29,7 +30,8 @@ cdef class Rehearsal:
     cdef uint32_t database              # logical
     cdef Writes writes
     cdef bint explores                  # else an undeclared key makes its request unfit
-    cdef dict lacking                   # undeclared keys
+    cdef dict lacking                   # undeclared keys that the worker has to lock
+    cdef dict found                     # those of this shard that were free
     cdef list guessed                   # the remote ones among them, to be deleted afterwards
     cdef set large                      # locked keys that were not copied
     cdef bytes needed                   # the one that a command has asked for; or None
@@ -43,6 +45,7 @@ cdef class Rehearsal:
     cdef bint note(self, const Call *call, const char *reply, size_t n) except -1
     # Both, around a command that a client has sent. `call` has its id and arguments.
     cdef bint run(self, Call *call, const CommandHeader *header, const char *raw, Buffer *out) except -1
+    cdef int lock_found(self) except -1
     # Whether the running script should move to its worker, where it does not block a shard.
     cdef bint is_slow(self, int64_t busy_ms) noexcept
 

@@ -5,7 +5,7 @@ from protocol.probes import AWAITED, LARGE
 
 cimport cython
 from cpython.bytes cimport PyBytes_FromStringAndSize
-from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
+from libc.stdint cimport int32_t, int64_t, uint8_t, uint32_t, uint64_t
 from libc.stdlib cimport calloc, free
 
 from persistence.migration.parcel cimport parcel_is_large
@@ -14,24 +14,24 @@ from protocol.envelope cimport CommandHeader
 from protocol.native cimport likely, unlikely
 from protocol.table cimport KEYS_RANGE, CommandSpec
 from sessions.buffers.queue cimport split_command
+from shards.execution.batch.parked cimport WRITES
 from shards.execution.call.runner cimport RAN_BLOB, Call, Runner, owns_slot
 from shards.execution.call.serving cimport Serving
-from shards.execution.scripts.writes cimport Writes
+from shards.execution.scripts.writes cimport FILTERS_ELEMENTS, IS_SPECIAL, SPLITS, Writes
 from shards.execution.state.blocking cimport blocking_queue_of
-from shards.execution.state.locks cimport Locks, Ticket
+from shards.execution.state.locks cimport MODE_CHANGES, Ticket
 from shards.keyspace.keyspace cimport Entry, Key, Store, blob_release, store_find, store_hash
+from shards.lane.handler cimport key_at
 
 cdef enum:
     SLOW_NS = 5_000_000             # a script may run this long,
     CALL_NS = 100_000               # plus what each of its calls would cost from a worker,
     SCRIPT_NS_MAX = 1_000_000_000   # up to this
     LACKING_MAX = 1 << 17
+    FOUND_MAX = 512
     WRITES_BYTES_MAX = 32 << 20
     COPIED_BYTES_MAX = 16 << 20     # per shard and request; further keys count as large
     COPIED_AT_ONCE = 128            # keys
-
-# Their replies describe the stored structure, which differs in a copy.
-cdef frozenset NEEDS_ORIGINAL = frozenset({"HSCAN", "SSCAN", "ZSCAN", "MEMORY|USAGE"})
 
 
 cdef bytes probe_keys(Runner runner, Serving serving, list keys, bint copies):
@@ -62,18 +62,19 @@ cdef bytes probe_keys(Runner runner, Serving serving, list keys, bint copies):
 
 @cython.final
 cdef class Rehearsal:
-    def __cinit__(self, Runner runner not None, Locks locks not None, Ticket ticket not None,
+    def __cinit__(self, Runner runner not None, Serving serving not None, Ticket ticket not None,
                   dict flags not None, bint explores):
         self.runner = runner
-        self.locks = locks
+        self.locks = serving.locks
         self.ticket = ticket
         self.database = runner.shard.database
         self.explores = explores
         self.lacking = {}
+        self.found = {}
         self.guessed = []
         self.blocked = []
         self.large = {key for key, flag in flags.items() if flag & LARGE}
-        self.writes = Writes(runner, ticket.wants[0].slot if ticket.count else 0)
+        self.writes = Writes(runner, serving, ticket.wants[0].slot if ticket.count else 0)
         self.writes.awaited.update([key for key, flag in flags.items() if flag & AWAITED])
         index_locks(self)
 
@@ -83,31 +84,32 @@ cdef class Rehearsal:
     cdef bint admits(self, const Call *call) except -1:
         cdef Runner runner = self.runner
         cdef const CommandSpec *spec = &runner.table.specs[call.id]
-        cdef bint ours = True, alike = True
-        cdef Key key
-        cdef str name = runner.table.table.by_id[call.id].name
+        cdef unsigned char traits = self.writes.traits[call.id]
         if unlikely(call.database != self.database or (spec.incomplete and call.argv.argc > 2)):
             return False                # it may need keys that it does not name
-        if unlikely(name == "MOVE" or (name == "COPY" and call.argv.argc > 4)):
-            return False                # nothing was copied from other databases
+        self.local = True
+        self.writes.begin()
         if unlikely(not call.keyed):
-            if name != "PUBLISH":
-                return False
-        elif unlikely(name in NEEDS_ORIGINAL) and not owns_slot(runner, call.argv.key.slot):
-            return False
-        elif likely(spec.key_mode == KEYS_RANGE and spec.key_first == spec.key_last):
+            return runner.table.table.by_id[call.id].name == "PUBLISH"
+        if likely(spec.key_mode == KEYS_RANGE and spec.key_first == spec.key_last):
             if not reach(self, &call.argv.key):
                 return False
-        else:
-            args = split_command(call.argv.raw)
-            for at in runner.table.keys(call.id, args):
-                key = runner.keyspace.key(args[at], self.database)
-                if not reach(self, &key):
-                    return False
-                ours = ours and owns_slot(runner, key.slot)
-                alike = alike and key.slot == call.argv.key.slot
-        self.local = ours or alike
-        return self.writes.begin(call, self.local)
+        elif not reach_all(self, call, spec.flags & WRITES and not traits & (SPLITS | FILTERS_ELEMENTS)):
+            return False
+        if likely(not traits & IS_SPECIAL):
+            return True
+        name = runner.table.table.by_id[call.id].name
+        if name in ("MOVE", "COPY"):    # nothing was copied from other databases
+            return name == "COPY" and call.argv.argc <= 4
+        if name == "XREADGROUP":
+            return self.local
+        return owns_slot(runner, call.argv.key.slot)    # the reply describes the stored structure
+
+    cdef int lock_found(self) except -1:
+        if self.found and not self.locks.extend(
+                self.ticket, self.locks.ticket(self.found, MODE_CHANGES, None)):
+            self.lacking.update(self.found)
+        return 0
 
     cdef bint note(self, const Call *call, const char *reply, size_t n) except -1:
         if self.lacking:
@@ -175,6 +177,33 @@ cdef bint has_locked(Rehearsal rehearsal, uint64_t hash) noexcept:
     return False
 
 
+cdef bint reach_all(Rehearsal rehearsal, const Call *call, bint sends_values) except -1:
+    """`reach` for each key of a command; sets `local`. Large values cannot be sent."""
+    cdef Runner runner = rehearsal.runner
+    cdef const CommandSpec *spec = &runner.table.specs[call.id]
+    cdef bint ours = True, alike = True, has_large = False
+    cdef int32_t at = spec.key_first, argc = call.argv.argc
+    cdef int32_t last = min(spec.key_last if spec.key_last >= 0 else argc + spec.key_last, argc - 1)
+    cdef list indexes = []
+    cdef Entry *entry
+    cdef Key key
+    if spec.key_mode != KEYS_RANGE:
+        indexes = runner.table.keys(call.id, split_command(call.argv.raw))
+    while spec.key_mode == KEYS_RANGE and at <= last:
+        indexes.append(at)
+        at += spec.key_step
+    for at in indexes:
+        key_at(&runner.shard, &call.argv.args[at], &key)
+        if not reach(rehearsal, &key):
+            return False
+        ours = ours and owns_slot(runner, key.slot)
+        alike = alike and key.slot == call.argv.key.slot
+        entry = store_find(runner.shard.store, &key) if sends_values else NULL
+        has_large |= entry != NULL and parcel_is_large(runner.shard.store, entry)
+    rehearsal.local = ours or alike
+    return rehearsal.local or not has_large
+
+
 cdef bint reach(Rehearsal rehearsal, const Key *key) except -1:
     """Whether a command may use this key. An undeclared one is added to `lacking`."""
     cdef Runner runner = rehearsal.runner
@@ -182,11 +211,15 @@ cdef bint reach(Rehearsal rehearsal, const Key *key) except -1:
     if ours and has_locked(rehearsal, key.hash):
         return True
     name = PyBytes_FromStringAndSize(key.data, key.length)
-    if name in runner.lent:
+    if name in runner.lent or name in rehearsal.found:
         return True
     if name in rehearsal.large:
         rehearsal.needed = name
         return False
+    if (ours and len(rehearsal.found) < FOUND_MAX and not rehearsal.locks.concerns(key.hash)
+            and rehearsal.explores and runner.last_used(key.hash) <= rehearsal.ticket.position):
+        rehearsal.found[name] = True
+        return True
     if not rehearsal.explores or len(rehearsal.lacking) == LACKING_MAX:
         return False
     if name not in rehearsal.lacking:

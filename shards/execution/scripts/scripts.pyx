@@ -25,7 +25,7 @@ from lua.scripts cimport (
     EVALUATE_DIGEST, EVALUATE_FUNCTION, EVALUATE_READ_ONLY, Scripts,
 )
 from protocol.buffer cimport Buffer, buffer_append, buffer_free
-from protocol.envelope cimport RUN_NO_TOUCH, CommandHeader
+from protocol.envelope cimport RUN_INTERNAL, RUN_NO_TOUCH, CommandHeader, RunHeader
 from protocol.native cimport likely, out_of_memory, ticks, unlikely
 from protocol.reply cimport Reply, reply_error
 from protocol.resp cimport SCAN_COMMAND, Limits, Progress, scan, scan_free, scan_init
@@ -40,7 +40,7 @@ from shards.execution.call.runner cimport (
     CALL_PORT, GUARD_MEMORY, GUARD_SLOTS, RAN_BLOB, Call, Runner, owns_slot,
 )
 from shards.execution.undo.undo cimport Undo, deferred_for, is_tentative
-from shards.execution.batch.waiting cimport Transaction
+from shards.execution.batch.waiting cimport ParkedRun, Transaction
 from sessions.cluster.gate cimport NO_SLOT, Gate, gate_serves
 from shards.keyspace.keyspace cimport blob_release, store_hash
 from sessions.stats.feed cimport Feed
@@ -187,9 +187,26 @@ cdef class ShardScripts(Caller):
         cdef bytes key
         (<Transaction>runner.context.transaction).ticket.position = position
         for key in keys:
-            if runner.used_after(store_hash(runner.shard.store, key, len(key)), position):
+            if runner.last_used(store_hash(runner.shard.store, key, len(key))) > position:
                 return False
         return True
+
+    def order(self, bint counts_all, list keys not None):
+        """See SHARDIS.ORDER."""
+        cdef Runner runner = self.runner
+        cdef Transaction transaction = runner.context.transaction
+        cdef int64_t used = 0
+        cdef list waiting = []
+        cdef Ticket ticket
+        cdef bytes key
+        if not counts_all or transaction.claimed is not None:
+            for ticket in self.parked.locks.waiting:
+                if counts_all or not isinstance(ticket.owner, ParkedRun) or (
+                        <const RunHeader *><char *>(<ParkedRun>ticket.owner).data).flags & RUN_INTERNAL:
+                    waiting.append(ticket.position)
+        for key in keys:
+            used = max(used, runner.last_used(store_hash(runner.shard.store, key, len(key))))
+        return min(waiting, default=0), used
 
     def rehearse(self, bytes headers not None, bytes raw not None, bytes roles not None,
                  dict flags not None, bint explores, list parcels not None, Reply reply not None):
@@ -198,13 +215,14 @@ cdef class ShardScripts(Caller):
         cdef Context context = runner.context
         cdef int database = context.database
         cdef Rehearsal rehearsal = Rehearsal(
-            runner, self.parked.locks, (<Transaction>context.transaction).ticket, flags, explores)
+            runner, self.parked.serving, (<Transaction>context.transaction).ticket, flags, explores)
         cdef Writes writes = rehearsal.writes
         cdef Buffer replies
         cdef uint32_t ran = 0
         cdef list lent = [], large = []
         cdef dict aside = {}
         memset(&replies, 0, sizeof(replies))
+        runner.freeze_time(runner.shard.store.now_ms)
         counts = runner.counts()
         self.is_unknown = False
         try:
@@ -224,6 +242,7 @@ cdef class ShardScripts(Caller):
             finally:
                 self.rehearsal = None
                 effects_detach(runner.shard.store, &writes.consumer)
+                rehearsal.lock_found()
                 self._settle_denials(rehearsal.lacking)
                 self._end_counting(True)    # of one that has not come to its end
                 self.undo.put_back()
@@ -243,13 +262,16 @@ cdef class ShardScripts(Caller):
             buffer_free(&replies)
         if ran and not rehearsal.lacking:
             writes.prepare(context.transaction, &self.parked.answers.run)
-            reply.array(6)
+            reply.array(7)
             reply.integer(DONE)
             reply.bulk(answers)
             reply.bulk(PyBytes_FromStringAndSize(writes.headers.data, writes.headers.used))
             reply.bulk(PyBytes_FromStringAndSize(writes.raw.data, writes.raw.used))
             reply.bulks(used)
-            reply.bulks(rehearsal.blocked)
+            reply.array(len(rehearsal.blocked))
+            for index in rehearsal.blocked:
+                reply.integer(index)
+            reply.integer(runner.shard.store.now_ms)
             return
         runner.take_back_counts(counts)
         if rehearsal.lacking:
@@ -343,7 +365,7 @@ cdef class ShardScripts(Caller):
             if (fits and role[i] == standalone and runner.table.specs[call.id].flags & FLAG_BLOCKING
                     and runner.shard.store.changes == changes and out.data[start] != c"-"):
                 out.used = start
-                rehearsal.blocked.append(b"%d" % i)
+                rehearsal.blocked.append(i)
             ran += 1
             self._end_counting(False)
             while counted:
@@ -805,7 +827,7 @@ cdef bint is_overtaken(ShardScripts scripts, const Call *call) except -1:
             if ticket.wants[i].hash == hash:
                 break
         else:
-            if scripts.runner.used_after(hash, ticket.position):
+            if scripts.runner.last_used(hash) > ticket.position:
                 return True
     return False
 

@@ -15,24 +15,32 @@ from protocol.buffer cimport Buffer
 from protocol.envelope cimport RunHeader
 from shards.execution.batch.waiting cimport Transaction
 from shards.execution.call.runner cimport Call, Runner
+from shards.execution.call.serving cimport Serving
 from shards.lane.effects cimport Consumer
+
+cdef enum Trait:                        # of a command
+    SPLITS = 1                          # into an equivalent command per key
+    FILTERS_ELEMENTS = 2                # its result may be small although an operand is large
+    IS_RANDOM = 4
+    IS_SPECIAL = 8                      # `Rehearsal.admits` has to look at its name
 
 cdef class Writes:
     cdef Runner runner
+    cdef Serving serving
+    cdef bytes traits                   # by command id
     cdef Consumer consumer              # attached by the owner; it fills `events`
     cdef Buffer events                  # of the running command
     cdef Buffer headers                 # a CommandHeader per write
     cdef Buffer raw                     # the writes in RESP
     cdef uint16_t home_slot             # routes messages to this shard
     cdef uint32_t announced             # EventClass bits to publish; 0: writes publish their own
-    cdef set awaited                    # keys that clients are blocked on
-    cdef bint wakes                     # one of them has changed
+    cdef set awaited                    # remote keys that clients are blocked on
+    cdef bint wakes                     # a key with blocked clients has changed
     cdef uint64_t hits                  # the store's counters before the running command
     cdef uint64_t misses
 
-    # Before each command. local: its keys are in one shard. False: it cannot be translated.
-    cdef bint begin(self, const Call *call, bint local) except -1
-    # After it. False: its result is too large to send.
+    cdef void begin(self) noexcept      # before each command
+    # After it. local: its keys are in one shard. False: its result is too large to send.
     cdef bint end(self, const Call *call, bint local, const char *reply, size_t n) except -1
     # Keep this shard's writes as its part, as if they had come back in a PREPARE like `run`.
     cdef int prepare(self, Transaction transaction, const RunHeader *run) except -1

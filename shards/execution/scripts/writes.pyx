@@ -1,6 +1,7 @@
 """The writes of a rehearsal; see writes.pxd."""
 
-from persistence.migration.parcel import pack
+from functools import lru_cache
+
 from protocol.commands import F
 from protocol.probes import FILTERS
 from protocol.replies import elements
@@ -8,18 +9,21 @@ from protocol.replies import elements
 cimport cython
 from cpython.bytes cimport PyBytes_FromStringAndSize
 from libc.stdint cimport int64_t, uint16_t, uint32_t
-from libc.string cimport memset
+from libc.string cimport memchr, memset
 
-from persistence.migration.parcel cimport parcel_is_large
+from persistence.migration.parcel cimport parcel_is_large, parcel_write
 from protocol.buffer cimport Buffer, buffer_append, buffer_free
 from protocol.envelope cimport RUN_BULK, RUN_PREPARE, CommandHeader, RunHeader, TransactionHeader
 from protocol.native cimport likely, unlikely
+from protocol.numbers cimport format_int64
 from protocol.reply cimport reply_bulk, reply_header
 from protocol.slots cimport key_slot
 from sessions.buffers.queue cimport split_command
 from shards.execution.batch.waiting cimport ParkedRun, Transaction
 from shards.execution.call.runner cimport Call, Runner, owns_slot
-from shards.keyspace.keyspace cimport Entry, Key, Store, store_find
+from shards.execution.call.serving cimport Serving
+from shards.execution.state.blocking cimport blocking_queue_of
+from shards.keyspace.keyspace cimport Entry, Key, Store, store_find, store_is_expired
 from shards.keyspace.store cimport LISTEN_CHANGED, LISTEN_LENT
 from shards.lane.effects cimport event_class, event_name
 from shards.lane.events cimport CLASS_EVICTED, CLASS_EXPIRED, EVENT_EXPIRED, EVENT_KEY_MISS, Event
@@ -30,6 +34,18 @@ cdef frozenset POPS = frozenset({
     "BLPOP", "BRPOP", "BZPOPMIN", "BZPOPMAX", "LMPOP", "BLMPOP", "ZMPOP", "BZMPOP"})
 cdef frozenset MOVES = frozenset({"LMOVE", "BLMOVE", "RPOPLPUSH", "BRPOPLPUSH"})
 cdef frozenset SPLIT = POPS | MOVES | {"DEL", "UNLINK", "MSET", "SMOVE", "SPOP"}
+cdef dict TRAITS = {
+    SPLITS: SPLIT,
+    FILTERS_ELEMENTS: FILTERS,
+    IS_RANDOM: {"SPOP"},
+    IS_SPECIAL: {"MOVE", "COPY", "XREADGROUP", "HSCAN", "SSCAN", "ZSCAN", "MEMORY|USAGE"},
+}
+
+
+@lru_cache(maxsize=1)
+def traits_of(table):
+    return bytes([sum([trait for trait, names in TRAITS.items() if command.name in names])
+                  for command in table.table.by_id])
 
 
 cdef packed struct Raised:      # an event, followed by its key
@@ -50,9 +66,11 @@ cdef void on_changed(void *events, Store *store, const Key *key, Event event,
 
 @cython.final
 cdef class Writes:
-    def __cinit__(self, Runner runner not None, uint16_t home_slot):
+    def __cinit__(self, Runner runner not None, Serving serving not None, uint16_t home_slot):
         cdef KeyspaceEvents events = runner.context.keyspace_events
         self.runner = runner
+        self.serving = serving
+        self.traits = traits_of(runner.table)
         self.home_slot = home_slot
         self.awaited = set()
         self.consumer.owner = &self.events
@@ -66,41 +84,31 @@ cdef class Writes:
         buffer_free(&self.headers)
         buffer_free(&self.raw)
 
-    cdef bint begin(self, const Call *call, bint local) except -1:
+    cdef void begin(self) noexcept:
         self.events.used = 0
         self.hits = self.runner.shard.store.hits
         self.misses = self.runner.shard.store.misses
-        if likely(local) or not self.runner.table.specs[call.id].flags & FLAG_WRITE:
-            return True
-        name = self.runner.table.table.by_id[call.id].name
-        if name in SPLIT or name in FILTERS:
-            return True
-        args = split_command(call.argv.raw)
-        return name != "XREADGROUP" and not any_large(
-            self, [args[at] for at in self.runner.table.keys(call.id, args)], call.database)
 
     cdef bint end(self, const Call *call, bint local, const char *reply, size_t n) except -1:
         cdef Runner runner = self.runner
         cdef bint writes = runner.table.specs[call.id].flags & FLAG_WRITE or not call.keyed
+        cdef unsigned char traits = self.traits[call.id]
         if self.events.used == 0 and not writes:
             return True
-        cdef dict changed = take_events(self)
-        if not changed and (not writes or not local or reply[0] == c"-"):
+        cdef dict changed = None if local and not traits & IS_RANDOM else {}
+        if not take_events(self, changed) and (not writes or not local or reply[0] == c"-"):
             return True
-        command = runner.table.table.by_id[call.id]
-        name = command.name
-        if likely(local and name != "SPOP"):
+        if likely(changed is None):
             runner.shard.store.hits = self.hits     # the lookups count where it is repeated
             runner.shard.store.misses = self.misses
             repeat(self, call)
-        elif name not in SPLIT:
-            if any_large(self, list(changed), call.database):
-                return False
+        elif not traits & SPLITS:
             for key, count in changed.items():
-                parcel = pack(runner.context, key, call.database)
-                add(self, [b"SHARDIS.PUT", key, parcel, b"%d" % count], 1)
+                if not put(self, key, call.database, count):
+                    return False
         elif changed:
-            split(self, command, split_command(call.argv.raw), list(changed), reply[:n])
+            split(self, runner.table.table.by_id[call.id], split_command(call.argv.raw),
+                  list(changed), reply[:n])
         return True
 
     cdef int prepare(self, Transaction transaction, const RunHeader *run) except -1:
@@ -138,39 +146,58 @@ cdef class Writes:
         return 0
 
 
-cdef dict take_events(Writes writes):
-    """Add the last command's expiries and events; return its number of changes per key."""
+cdef bint take_events(Writes writes, dict changed) except -1:
+    """Add the last command's expiries and events; whether it has changed anything.
+
+    changed: gets the number of changes per key, unless it is None.
+    """
+    cdef Runner runner = writes.runner
     cdef const Raised *raised
     cdef size_t at = 0
-    cdef dict changed = {}
     cdef uint16_t slot = writes.home_slot
+    cdef bint has_changed = False, is_change
+    cdef bint has_waiters = len(writes.awaited) or writes.serving.table.key_count
     cdef bytes key
+    cdef Key native
     while at < writes.events.used:
         raised = <const Raised *>(writes.events.data + at)
         at += sizeof(Raised) + raised.length
+        is_change = raised.event != EVENT_EXPIRED and raised.event != EVENT_KEY_MISS
+        has_changed |= is_change
+        if likely(raised.event != EVENT_EXPIRED and changed is None
+                  and not (has_waiters or writes.announced)):
+            continue
         key = PyBytes_FromStringAndSize(<const char *>(raised + 1), raised.length)
         if raised.event == EVENT_EXPIRED:
             add(writes, [b"SHARDIS.MEET", key], 1)
-        elif raised.event != EVENT_KEY_MISS:
+        if is_change and changed is not None:
             changed[key] = changed.get(key, 0) + raised.changes
-            writes.wakes |= key in writes.awaited
+        if is_change and has_waiters:
+            native = runner.keyspace.key(key, runner.shard.database)
+            writes.wakes |= key in writes.awaited or blocking_queue_of(
+                writes.serving.table, runner.shard.database, &native) != NULL
         if unlikely(writes.announced & event_class(raised.event)):
-            if writes.runner.context.settings.cluster_enabled:
+            if runner.context.settings.cluster_enabled:
                 slot = <uint16_t>key_slot(key, len(key))    # a shard port announces its own keys
             append(writes, [b"SHARDIS.ANNOUNCE", key, <bytes>event_name(raised.event)], 0, slot)
-    return changed
+    return has_changed
 
 
-cdef bint any_large(Writes writes, list keys, uint32_t database) except -1:
+cdef bint put(Writes writes, bytes name, uint32_t database, int64_t changes) except -1:
+    """Add the new value of a key; False if it is large."""
     cdef Store *store = writes.runner.shard.store
-    cdef Entry *entry
-    cdef Key key
-    for name in keys:
-        key = writes.runner.keyspace.key(name, database)
-        entry = store_find(store, &key)
-        if entry != NULL and parcel_is_large(store, entry):
-            return True
-    return False
+    cdef Key key = writes.runner.keyspace.key(name, database)
+    cdef Entry *entry = store_find(store, &key)
+    cdef Buffer *parcel = &writes.events    # which have been taken
+    cdef char digits[24]
+    cdef size_t n = format_int64(digits, changes)
+    parcel.used = 0
+    if entry != NULL and not store_is_expired(store, entry):
+        if parcel_is_large(store, entry):
+            return False
+        parcel_write(parcel, entry)
+    add(writes, [b"SHARDIS.PUT", name, parcel.data[:parcel.used], digits[:n]], 1)
+    return True
 
 
 cdef int split(Writes writes, command, list args, list changed, bytes reply) except -1:
@@ -178,9 +205,10 @@ cdef int split(Writes writes, command, list args, list changed, bytes reply) exc
     cdef str name = command.name
     cdef Py_ssize_t at
     if name in MOVES:
-        source, target = (b"RIGHT", b"LEFT") if name.endswith("RPOPLPUSH") else args[3:5]
-        add(writes, [target[:1].upper() + b"PUSH", args[2], payload(reply)], 1)
-        add(writes, [b"SHARDIS.POP", args[1], source.upper()], 1)
+        # The sides are valid, so their lengths tell them apart.
+        source, target = (b"RIGHT", b"LEFT") if len(args) < 5 else args[3:5]
+        add(writes, [b"LPUSH" if len(target) == 4 else b"RPUSH", args[2], payload(reply)], 1)
+        add(writes, [b"SHARDIS.POP", args[1], b"LEFT" if len(source) == 4 else b"RIGHT"], 1)
     elif name in POPS:
         at = command.keys[0].count_at
         if at:
@@ -203,7 +231,8 @@ cdef int split(Writes writes, command, list args, list changed, bytes reply) exc
 
 
 cdef bytes payload(bytes bulk):
-    return bulk[bulk.index(b"\n") + 1:len(bulk) - 2]
+    cdef const char *data = bulk
+    return data[<const char *>memchr(data, c"\n", len(bulk)) + 1 - data:len(bulk) - 2]
 
 
 cdef int repeat(Writes writes, const Call *call) except -1:
@@ -248,7 +277,8 @@ cdef int append(Writes writes, list args, Py_ssize_t key_at, uint16_t slot) exce
             header.key_length = <uint32_t>len(arg)
             header.key_offset = <uint32_t>(writes.raw.used - start) - header.key_length - 2
     header.slot = slot
-    header.id = <uint16_t>writes.runner.table.lookup_list(args)
+    arg = args[0]
+    header.id = <uint16_t>writes.runner.table.find(arg, len(arg))
     header.length = <uint32_t>(writes.raw.used - start)
     buffer_append(&writes.headers, &header, sizeof(header))
     return 0

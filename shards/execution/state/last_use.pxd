@@ -21,4 +21,4 @@ cdef class LastUse:
     cdef int64_t start          # uses up to this position were not recorded
 
     cpdef void note(self, uint64_t hash, int64_t position) noexcept
-    cpdef bint is_after(self, uint64_t hash, int64_t position) noexcept
+    cpdef int64_t of(self, uint64_t hash) noexcept

@@ -19,7 +19,7 @@ cdef class LastUse:
             use.hash = hash
             use.position = position
 
-    cpdef bint is_after(self, uint64_t hash, int64_t position) noexcept:
-        """Whether the key may have been used at a later position. O(1)"""
+    cpdef int64_t of(self, uint64_t hash) noexcept:
+        """The latest position at which the key may have been used. O(1)"""
         cdef const Use *use = &self.uses[hash & (USES - 1)]
-        return max(self.start, use.others, use.position if use.hash == hash else 0) > position
+        return max(self.start, use.others, use.position if use.hash == hash else 0)

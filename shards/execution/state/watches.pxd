@@ -31,6 +31,7 @@ cdef class Watched:
     cdef Watcher watcher
     cdef int database           # logical
     cdef bytes key
+    cdef uint16_t *count        # its place in the filter
     cdef bint expired           # it had, when it was watched
 
 cdef class Watcher:
@@ -50,6 +51,7 @@ cdef class Watches:
     cdef uint16_t *filter       # owned: how many watched keys have this low part of their hash; saturates
     cdef public uint32_t link   # of whom the next `watch` is for
 
+    cpdef watch(self, uint64_t client_id, int database, bytes key)
     cdef int touch(self, int database, bytes key, bint by_expiry) except -1
     cdef int make_dirty(self, Watched watched) except -1
     cdef list in_databases(self, int first, int second)

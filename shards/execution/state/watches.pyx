@@ -3,7 +3,7 @@
 cimport cython
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
 from libc.stdint cimport int64_t, uint16_t, uint32_t, uint64_t
-from libc.stdlib cimport calloc, free
+from libc.stdlib cimport calloc, free, strtoull
 from libc.string cimport memset
 
 from protocol.slots cimport key_slot
@@ -111,11 +111,13 @@ cdef int set_expired(Store *store, Watched watched, bint expired) except -1:
 
 
 @cython.final
+@cython.freelist(128)
 cdef class Watched:
     pass
 
 
 @cython.final
+@cython.freelist(64)
 cdef class Watcher:
     def __cinit__(self):
         self.keys = {}
@@ -146,7 +148,13 @@ cdef class Watches:
             effects_detach(self.keyspace.store, &self.consumer)
         free(self.filter)
 
-    def watch(self, uint64_t client_id, int database, bytes key not None):
+    def watch_all(self, int database, list args not None):
+        """See SHARDIS.WATCH."""
+        cdef uint64_t client_id = strtoull(args[1], NULL, 10)
+        for key in args[2:]:
+            self.watch(client_id, database, key)
+
+    cpdef watch(self, uint64_t client_id, int database, bytes key):
         """Let a client know whether a key changes from now on. O(1)"""
         cdef Watcher watcher = self.watchers.get(client_id)
         cdef Watched watched
@@ -155,16 +163,17 @@ cdef class Watches:
             watcher = self.watchers[client_id] = Watcher.__new__(Watcher)
             watcher.id = client_id
             watcher.link = self.link
-        if watcher.dirty or (database, key) in watcher.keys:
+        name = database, key
+        if watcher.dirty or name in watcher.keys:
             return
         watched = Watched.__new__(Watched)
         watched.watcher = watcher
         watched.database = database
         watched.key = key
         watched.expired = self.state(database, key) == EXPIRED
-        watcher.keys[database, key] = watched
-        self.by_key.setdefault((database, key), set()).add(watched)
-        count = self.place(key)
+        watcher.keys[name] = watched
+        (<set>self.by_key.setdefault(name, set())).add(watched)
+        count = watched.count = self.place(key)
         if count[0] < COUNT_MAX:
             count[0] += 1
         if not self.attached:
@@ -237,12 +246,13 @@ cdef class Watches:
     cdef int forget(self, Watcher watcher) except -1:
         cdef Watched watched
         cdef uint16_t *count
-        for watched in watcher.keys.values():
-            others = self.by_key[watched.database, watched.key]
-            others.discard(watched)
-            if not others:
-                del self.by_key[watched.database, watched.key]
-            count = self.place(watched.key)
+        cdef set others
+        for name, watched in watcher.keys.items():
+            others = self.by_key.pop(name)
+            if len(others) > 1:
+                others.discard(watched)
+                self.by_key[name] = others
+            count = watched.count
             if count[0] < COUNT_MAX:
                 count[0] -= 1
         watcher.keys.clear()

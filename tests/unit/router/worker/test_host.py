@@ -25,7 +25,7 @@ class PlayedHost(Host):
     def __init__(self) -> None:
         self.virtual = VirtualLoop()  # type: ignore[abstract]
         super().__init__(TABLE, 3, {"databases": 16}, self.virtual)
-        self.rehearsals.commands.clear()  # batches are tested in tests/sim/test_batching.py
+        self.batcher.is_enabled = False  # batches are tested in tests/sim/test_batching.py
         self.played: dict[int, Shard] = {}
         self.version = 0
         self.topology({0: 1, 1: 1, 2: 1})
@@ -43,6 +43,7 @@ class PlayedHost(Host):
         slots = [(0, 5460, 0), (5461, 10922, 1), (10923, 16383, 2)]
         shards = [(shard, epochs.get(shard, 9), shard in epochs) for shard in range(3)]
         self.install(Topology(self.version, shards, [(0, 1), (1, 1)], slots))
+        self.coordinator.orders_all = False  # as with shard ports, so that reads take locks
 
     def tick(self) -> None:
         self.dispatcher.collect()

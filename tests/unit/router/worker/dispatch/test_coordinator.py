@@ -133,10 +133,10 @@ def test_a_read_needs_no_locks_where_everything_is_ordered_here(rig: Rig) -> Non
 
 
 def order_all(rig: Rig) -> Journal:
-    """This is the only worker: what it notes before it sends."""
+    """There are no shard ports: what the worker notes before it sends."""
     journal = Journal(1 << 12)
     rig.dispatcher.coordinator.orders_all = True
-    rig.dispatcher.coordinator.journal = journal
+    rig.dispatcher.journal = journal
     return journal
 
 
@@ -146,14 +146,14 @@ def test_nor_does_a_write_whose_parts_are_noted_until_all_have_run(rig: Rig) -> 
     rig.send(client, ["MSET", rig.key(0), "1", rig.key(1), "2"])
     first, second = (take(rig, shard, AT_ONCE) for shard in (0, 1))
     assert first.transaction == second.transaction
-    assert [shard for shard, _ in journal.take()] == [0, 1]
+    assert [shard for shard, _, _ in journal.take()] == [0, 1]
     rig.send(client, ["DEL", rig.key(1), rig.key(2)])
     third, fourth = (take(rig, shard, AT_ONCE) for shard in (1, 2))
     rig.shards[0].answer(reply_to(first, OK))
     rig.shards[1].answer(reply_to(second, OK), reply_to(third, b":1\r\n"))
     rig.tick()
     assert client.take() == OK
-    ((shard, noted), (other, _)) = journal.take()
+    ((shard, _, noted), (other, _, _)) = journal.take()
     assert (shard, other) == (1, 2)
     assert read_run(noted, 0)[0] == third
     rig.shards[2].answer(reply_to(fourth, b":0\r\n"))
@@ -164,15 +164,15 @@ def test_nor_does_a_write_whose_parts_are_noted_until_all_have_run(rig: Rig) -> 
     assert rig.in_flight(1) == 0
 
 
-@pytest.mark.parametrize("why", ["a log", "others that lock", "no room"])
+@pytest.mark.parametrize("why", ["a log", "replicas", "no room"])
 def test_but_it_locks_beside_what_relies_on_locks(rig: Rig, why: str) -> None:
     journal = order_all(rig)
     client = rig.client()
     value = "1"
     if why == "a log":
         rig.dispatcher.coordinator.logged = True
-    elif why == "others that lock":
-        rig.dispatcher.coordinator.holders = 1
+    elif why == "replicas":
+        rig.dispatcher.coordinator.replicated = True
     else:
         value = "1" * 2000
     rig.send(client, ["MSET", rig.key(0), value, rig.key(1), "2"])

@@ -368,24 +368,22 @@ def test_a_part_at_once_waits_for_all_its_keys_and_leaves_nothing_locked() -> No
     assert not shard.executor.locks.tickets
 
 
-def test_what_a_dead_worker_may_have_sent_is_locked_until_all_know_what_has_run() -> None:
+def test_one_phase_writes_of_a_dead_worker_run_once_and_in_order() -> None:
     shard = Shard()
-    came, lost, void = (
-        part_at_once(number, ["INCR", "k"], ["INCR", f"n{number}"]) for number in (1, 2, 3)
-    )
+    came, parked, lost = (part_at_once(number, ["APPEND", "k", number]) for number in (1, 2, 3))
     shard.send(came)
-    assert [part.data for part in shard.parts()] == [b":1\r\n:1\r\n"]
+    assert len(shard.parts()) == 1
+    ticket = shard.executor.lock_keys({b"k": True}, None)
+    shard.send(parked)
+    assert shard.parts() == []
+    shard.executor.adopt([(0, came.packed()), (0, parked.packed()), (5, lost.packed())])
     shard.executor.remove_links(0)
-    shard.executor.adopt([part.packed() for part in (came, lost, void)])
-    assert shard.executor.open_transactions(0) == {1: 1 << 12 | 2, 2: 0, 3: 0}
-    assert shard.executor.locks.is_locked(b"k")
-    shard.executor.complete([(1, 1 << 12 | 2), (2, 2 << 12 | 2)])
-    assert shard.executor.locks.is_locked(b"k")
-    shard.executor.end_transactions([1, 2, 3])
+    shard.executor.service()
+    assert shard.keyspace.read_string(0, b"k") == b"1"
+    shard.executor.unlock(ticket)
+    assert shard.keyspace.read_string(0, b"k") == b"123"
     assert not shard.executor.transactions
     assert not shard.executor.locks.tickets
-    assert shard.keyspace.read_string(0, b"k") == b"2"
-    assert [shard.keyspace.read_string(0, b"n%d" % n) for n in (1, 2, 3)] == [b"1", b"1", None]
 
 
 def test_a_borrowed_key_that_can_t_be_unpacked_leaves_nothing_behind() -> None:

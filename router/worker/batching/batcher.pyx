@@ -1,0 +1,435 @@
+"""Forms batches: whatever arrives while one batch is in flight becomes the next.
+
+A lone client gets a batch of one at once. Batches advance whenever the dispatcher is about to
+flush, so their requests share its messages. Batches on a hot key run one at a time in the whole
+server, so their size decides the throughput: the next one waits briefly for clients to come back.
+
+Members are strangers to each other, and must not suffer for long from each other's keys or shards.
+A batch that takes longer than STALL_SECONDS stops holding up its queue. If it is still waiting for
+locks, or one of its shards is unavailable, it is split into independent groups.
+"""
+
+from protocol.commands import F, Place
+from protocol.errors import LOADING, CommandError
+from protocol.requests import encode
+from router.worker.batching.hints import Hints
+from router.worker.batching.sampling import DENSE
+
+cimport cython
+from cpython.dict cimport PyDict_Values
+from libc.stdint cimport int64_t, uint32_t, uint64_t
+
+from protocol.envelope cimport RUN_NO_TOUCH, RUN_REPLY_OFF
+from protocol.native cimport CLOCK_MONOTONIC, clock_ns
+from router.worker.batching.batch cimport Batch
+from router.worker.batching.members cimport BYTES_MAX, KEY_BYTES_MAX, Member, independent_groups
+from router.worker.batching.transaction cimport Caller, Pool
+from router.worker.dispatch.dispatch cimport WorkerDispatcher
+from sessions.buffers.queue cimport MANY_SHARDS, CommandQueue
+from sessions.core.session cimport Session
+
+COMMANDS_MAX = 512
+CLIENT_SCRIPTS_MAX = 64         # consecutive scripts of a pipeline that join one batch
+STALL_SECONDS = 0.05
+LINGER_CLIENTS_MIN = 8
+LINGER_SHARE = 0.85             # of the clients seen during the last batch, that end the wait
+LINGER_SECONDS = 0.002
+NEVER_BATCHED = {"SORT", "SORT_RO", "XREAD", "XREADGROUP", "MGET", "EXISTS", "TOUCH"}
+INDEPENDENT = {"DEL", "UNLINK", "MSET"}
+
+cdef enum:
+    IN_FLIGHT_MAX = 2           # batches per queue, when more members wait than fit into one
+    REVIEW_EVERY = 17           # batches with undeclared keys
+
+cdef enum Handling:             # of a command that needs more than one shard
+    IGNORED = 0
+    COUNTED = 1
+    BATCHED_FOR_EVENTS = 2      # only to keep keyspace events in order
+    BATCHED = 3
+
+cdef uint32_t FLAG_BLOCKING = F.BLOCKING
+cdef uint32_t FLAG_SCRIPT = F.NO_MANDATORY_KEYS
+cdef uint32_t FLAG_PUBSUB = F.PUBSUB
+cdef uint32_t FLAG_WRITE = F.WRITE
+
+
+def orders_events(settings):
+    """Whether cross-shard writes raise keyspace events that one shard should publish in order."""
+    letters = set(settings["notify-keyspace-events"])
+    return bool(letters & set("KE") and letters - set("KExe")) and not settings["cluster-enabled"]
+
+
+cdef int handling_of(command) except -1:
+    if command.name == "EXEC":
+        return BATCHED
+    if command.place is not Place.SHARD or command.name == "MIGRATE":
+        return IGNORED
+    if not command.keys or F.PUBSUB in command.flags or command.name in NEVER_BATCHED:
+        return COUNTED
+    return BATCHED_FOR_EVENTS if command.name in INDEPENDENT else BATCHED
+
+
+@cython.final
+cdef class Queue:
+    """Members that can share a batch."""
+
+    cdef tuple kind
+    cdef Caller caller
+    cdef bint is_independent
+    cdef list members
+    cdef int in_flight
+    cdef object linger          # the timer that ends the wait for `expected` members; or None
+    cdef Py_ssize_t expected
+
+
+@cython.final
+cdef class Flight:
+    """A batch in flight."""
+
+    cdef Batch batch
+    cdef Queue queue
+    cdef bint holds_queue
+    cdef bint is_full           # more members were waiting
+    cdef bint is_split          # from another batch
+    cdef int age                # timer ticks
+    cdef int64_t started_ns
+    cdef object error           # ends its wait for locks; or None
+
+
+@cython.final
+cdef class Batcher:
+    """The batch queues of one worker."""
+
+    cdef public bint is_enabled
+    cdef readonly object hints
+    cdef WorkerDispatcher dispatcher
+    cdef object host
+    cdef object clients
+    cdef object sampler
+    cdef bytes handling         # by command id
+    cdef list arrived
+    cdef dict queues            # by kind
+    cdef list flights
+    cdef Pool pool
+    cdef bint has_timer
+    cdef int until_sample
+    cdef uint64_t dependent, batches, batched, batch_ns, with_undeclared
+
+    def __init__(self, host, sampler):
+        self.is_enabled = True
+        self.hints = Hints()
+        self.dispatcher = host.dispatcher
+        self.host = host
+        self.clients = host.clients
+        self.sampler = sampler
+        self.handling = bytes([handling_of(command) for command in host.table.by_id])
+        self.arrived = []
+        self.queues = {}
+        self.flights = []
+        self.pool = Pool()
+        self.until_sample = sampler.interval
+
+    @property
+    def stats(self):
+        return {"dependent": self.dependent, "batches": self.batches, "batched": self.batched,
+                "batch_us": self.batch_ns // 1000}
+
+    def reset_stats(self):
+        self.dependent = self.batches = self.batched = self.batch_ns = 0
+
+    def take(self, Session session not None, list args not None):
+        """Take over the command that a session waits for; False if it is never batched."""
+        cdef WorkerDispatcher dispatcher = self.dispatcher
+        cdef int id = session.last_command
+        cdef bint is_exec = id == dispatcher.exec_id
+        cdef Member member
+        if self.handling[id] != IGNORED and dispatcher.shard_count > 1:
+            self.dependent += 1
+            dispatcher.coordinator.commands += session.waiting.count + 2 if is_exec else 1
+            self.until_sample -= 1
+            if self.until_sample == 0:
+                self.sampler.note(session.waiting if is_exec else [args])
+                self.until_sample = self.sampler.interval
+        if self.handling[id] < BATCHED_FOR_EVENTS or not self.is_enabled:
+            return False
+        member = Member.__new__(Member)
+        member.dispatcher = dispatcher
+        member.session = session
+        member.id = id
+        member.args = args
+        member.is_exec = is_exec
+        # It has to be able to return to the session's input without a trace.
+        member.has_shard = (
+            session.gathers_scripts and dispatcher.table.specs[id].flags & FLAG_SCRIPT
+            and not (dispatcher.renames or session.debugs or session.tracker is not None
+                     or session.run_flags & RUN_REPLY_OFF or dispatcher.feed.on))
+        session.gathers_scripts = False
+        self.arrived.append(member)     # for later: the session is still using the shared scanner
+        if dispatcher.on_flush is None:
+            dispatcher.on_flush = self._advance
+            self.clients.has_batches = True
+        return True
+
+    def give_up(self):
+        """Stop waiting for the locks of shards that are busy or stuck."""
+        cdef Flight flight
+        for flight in self.flights:
+            if flight.batch.is_locking:
+                absence = self.dispatcher.absence_of(flight.batch.transaction.participants)
+                if absence is not None:
+                    flight.error = CommandError(absence)
+
+    def shard_down(self, int shard):
+        """Call this before the dispatcher settles the shard's requests."""
+        cdef Flight flight
+        for flight in self.flights:
+            if flight.batch.transaction is not None:
+                flight.batch.transaction.shard_down(shard)
+
+    def _advance(self):
+        cdef Flight flight
+        cdef bint again = True
+        while again:
+            again = False
+            while self.arrived:
+                self._enqueue()
+            for queue in PyDict_Values(self.queues):
+                self._launch_from(queue)
+            for flight in self.flights[:]:
+                again |= self._step(flight)
+            again |= len(self.arrived) > 0
+        if not self.flights and not self.queues:
+            self.dispatcher.on_flush = None
+            self.clients.has_batches = False
+
+    cdef int _enqueue(self) except -1:
+        cdef WorkerDispatcher dispatcher = self.dispatcher
+        cdef list arrived = self.arrived
+        cdef Member member
+        cdef Session session
+        cdef Queue queue
+        cdef uint64_t client
+        cdef bint splits
+        # A pause or a slot migration needs the batches in flight to end.
+        cdef bint is_off = (dispatcher.feed.on or dispatcher.open_slots is not None
+                            or self.clients.released is not None or self.clients.settling)
+        skips = self.hints.skips if self.hints.backoff else None
+        self.arrived = []
+        for member in arrived:
+            session = member.session
+            splits = member.is_exec and not (
+                session.waiting.mixed or dispatcher.coordinator.orders_events)
+            if is_off or not self._admit(member, splits, skips):
+                self._unbatch(member)
+                continue
+            # A script's calls are checked in the shard, which has to know whom it denies.
+            client = session.id if (session.permissions.limited and member.has_scripts) or (
+                member.is_exec and session.watched) else 0
+            kind = splits, session.database, session.resp, session.permissions.number, client
+            queue = self.queues.get(kind)
+            if queue is None:
+                queue = self.queues[kind] = Queue.__new__(Queue)
+                queue.kind = kind
+                queue.is_independent = splits
+                queue.caller = Caller(
+                    session.database, session.resp, session.permissions.number, client)
+                queue.members = []
+            queue.members.append(member)
+        return 0
+
+    cdef bint _admit(self, Member member, bint splits, skips) except -1:
+        """Load the member's commands; False if it has to run on its own."""
+        cdef Session session = member.session
+        cdef CommandQueue queued = session.waiting
+        if session.debugs or session.tracker is not None or session.run_flags & RUN_NO_TOUCH:
+            return False
+        if splits and (
+                session.watched or queued.shard != MANY_SHARDS or queued.raw.used > BYTES_MAX
+                or queued.flags & (FLAG_WRITE | FLAG_SCRIPT | FLAG_PUBSUB) != FLAG_WRITE):
+            return False
+        if member.is_exec:
+            return member.watches_are_in_place() and member.take_exec()
+        if self.handling[member.id] != BATCHED and not self.dispatcher.coordinator.orders_events:
+            return False
+        if not member.take_command() or member.name is None or (skips and skips(member.name)):
+            return False
+        if member.has_scripts:
+            member.take_scripts(CLIENT_SCRIPTS_MAX, skips)
+            return True
+        if session.running_bytes == 0:      # a shard gave it back
+            return False
+        # A detour through a batch could cost a client its place among the blocked ones.
+        return (not self.dispatcher.table.specs[member.id].flags & FLAG_BLOCKING
+                or hash(member.name) in self.hints.ready)
+
+    def _unbatch(self, Member member):
+        cdef Session session = member.session
+        session.gathers_scripts = False
+        if not member.has_shard:
+            member.put_back(1)
+            self.host.run_alone(session, self.host.table.by_id[member.id], member.args)
+            return
+        if member.count:
+            member.put_back(0)
+        else:
+            session.put_back(encode(member.args))
+        session.complete_barrier(b"")       # the session parses it again, for its shard
+
+    cdef int _launch_from(self, Queue queue) except -1:
+        cdef size_t count, size, key_bytes, count_max = COMMANDS_MAX
+        cdef Py_ssize_t taken
+        cdef Member member
+        if queue.linger is not None:
+            if len(queue.members) < queue.expected:
+                return 0
+            queue.linger.cancel()
+            queue.linger = None
+        while queue.members and queue.in_flight < IN_FLIGHT_MAX:
+            taken = count = size = key_bytes = 0
+            for member in queue.members:
+                count += member.count
+                size += member.raw.used
+                key_bytes += member.key_bytes
+                if taken and (count > count_max or size > BYTES_MAX or key_bytes > KEY_BYTES_MAX):
+                    break
+                taken += 1
+            if queue.in_flight and taken == len(queue.members):
+                return 0
+            queue.in_flight += 1
+            self._launch(queue, queue.members[:taken], False)
+            del queue.members[:taken]
+        if queue.in_flight == 0:
+            del self.queues[queue.kind]
+        return 0
+
+    cdef int _launch(self, Queue queue, list members, bint is_split) except -1:
+        cdef Flight flight = Flight.__new__(Flight)
+        cdef Batch batch = Batch.__new__(Batch)
+        batch.dispatcher = self.dispatcher
+        batch.caller = queue.caller
+        batch.pool = self.pool
+        batch.hints = self.hints
+        batch.unbatch = self._unbatch
+        batch.members = members
+        batch.start(queue.is_independent)
+        flight.batch = batch
+        flight.queue = queue
+        flight.is_full = len(members) < len(queue.members)
+        flight.is_split = is_split
+        flight.holds_queue = not is_split
+        flight.started_ns = clock_ns(CLOCK_MONOTONIC)
+        self.flights.append(flight)
+        if not self.has_timer:
+            self.has_timer = True
+            self.host.loop.call_later(STALL_SECONDS / 2, self._tick)
+        return 0
+
+    cdef int _linger(self, Queue queue, list members) except -1:
+        """Wait for these members' clients to return, if the first and last one share a key."""
+        cdef Py_ssize_t clients = len(members) + len(queue.members)
+        cdef Member first = members[0], last = members[len(members) - 1]
+        if clients < LINGER_CLIENTS_MIN or first is last or queue.in_flight:
+            return 0
+        for key in first.keys:
+            if key in last.keys:
+                queue.expected = min(int(clients * LINGER_SHARE), COMMANDS_MAX // first.count)
+                queue.linger = self.host.loop.call_later(LINGER_SECONDS, self._end_linger, queue)
+                break
+        return 0
+
+    def _end_linger(self, Queue queue):
+        queue.linger = None
+        self.host.schedule_flush()
+
+    def _tick(self):
+        """Take stalled batches out of their queues."""
+        cdef Flight flight
+        self.has_timer = False
+        for flight in self.flights:
+            flight.age += 1
+            if flight.holds_queue and flight.age > 2:
+                flight.holds_queue = False
+                flight.queue.in_flight -= 1
+                if flight.batch.is_locking and len(independent_groups(flight.batch.members)) > 1:
+                    flight.error = CommandError(LOADING)
+                self.host.schedule_flush()
+            self.has_timer |= flight.holds_queue
+        if self.has_timer:
+            self.host.loop.call_later(STALL_SECONDS / 2, self._tick)
+        else:
+            self.pool.close()
+            self.pool = Pool()
+
+    cdef bint _step(self, Flight flight) except -1:
+        """Advance a batch as far as its shards have answered; whether it has ended."""
+        cdef Batch batch = flight.batch
+        cdef Member member
+        failure = flight.error
+        try:
+            while failure is None:
+                if batch.transaction is not None and not batch.transaction.is_answered():
+                    return False
+                if next(batch.steps, True):
+                    break
+        except Exception as error:
+            failure = error
+        batch.steps = None
+        batch.release()
+        self.flights.remove(flight)
+        flight.queue.in_flight -= flight.holds_queue
+        if failure is None:
+            members = batch.members[:]
+            self._answer(batch, clock_ns(CLOCK_MONOTONIC) - flight.started_ns)
+            if members and flight.holds_queue and not batch.members and not flight.is_full:
+                self._linger(flight.queue, members)
+        elif not isinstance(failure, CommandError):
+            for member in batch.members:
+                member.put_back(1)
+                if member.is_exec:
+                    member.session.discard()
+                self.host.fail_barrier(
+                    member.session, self.host.table.by_id[member.id], member.args, failure)
+            return True
+        elif flight.is_split:
+            batch.expel(batch.members, False)       # each gets its own error
+        if failure is None and flight.holds_queue:
+            flight.queue.members[:0] = batch.members
+        elif batch.members:
+            for group in independent_groups(batch.members):
+                self._launch(flight.queue, group, True)
+        return True
+
+    cdef int _answer(self, Batch batch, uint64_t elapsed_ns) except -1:
+        """Answer the members that have run, and remove them."""
+        cdef size_t at = 0, size = len(batch.replies), count = 0
+        cdef Py_ssize_t answered = 0
+        cdef Member member
+        if batch.undeclared and size:
+            self._learn(batch)
+        for member in batch.members:
+            count += member.count
+        for member in batch.members:
+            if at == size:
+                break
+            at = member.answer(batch.replies, size, at, elapsed_ns // count)
+            answered += 1
+        del batch.members[:answered]
+        self.batches += 1
+        self.batched += answered
+        self.batch_ns += elapsed_ns
+        return 0
+
+    cdef int _learn(self, Batch batch) except -1:
+        """Scripts have used undeclared keys, and their clients' next ones probably will too."""
+        self.with_undeclared += 1
+        cdef bint reviews = self.with_undeclared % REVIEW_EVERY == 0
+        cdef Member member = batch.members[self.with_undeclared % len(batch.members)]
+        if reviews or self.sampler.interval == DENSE:
+            if member.has_scripts and not member.is_exec:
+                self.hints.learn(
+                    member.args, batch.undeclared, len(batch.members) == member.count == 1)
+            self.sampler.uniting.note([*member.keys, *batch.undeclared])
+        for member in batch.members:
+            # Skip the attempt on a single shard, except now and then.
+            member.session.gathers_scripts = member.has_scripts and not (member.is_exec or reviews)
+        return 0

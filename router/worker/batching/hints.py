@@ -1,0 +1,52 @@
+"""What a worker has learned from earlier batches. A wrong hint only costs time."""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from typing import Final, TypeVar
+
+from router.worker.batching.key_names import Wanted
+
+REMEMBERED_MAX: Final = 10_000
+BACKOFF_RUNS: Final = 31
+
+V = TypeVar("V")
+
+
+def remember(notes: OrderedDict[int, V], name: bytes, value: V) -> None:
+    """Store a value, evicting the oldest beyond REMEMBERED_MAX."""
+    notes[hash(name)] = value
+    notes.move_to_end(hash(name))
+    if len(notes) > REMEMBERED_MAX:
+        notes.popitem(last=False)
+
+
+class Hints:
+    """Indexed by the hash of a request's name: its script, or else its first key."""
+
+    def __init__(self) -> None:
+        self.backoff: OrderedDict[int, int] = OrderedDict()  # runs left outside batches
+        self.ready: OrderedDict[int, None] = OrderedDict()  # blocking commands that found data
+        self.wanted: OrderedDict[int, Wanted] = OrderedDict()
+
+    def found_data(self, first_key: bytes) -> None:
+        """A blocking command did not have to block, so the next one probably will not either."""
+        remember(self.ready, first_key, None)
+
+    def back_off(self, name: bytes) -> None:
+        """A request could not run in a batch. Spare the next ones the attempt."""
+        remember(self.backoff, name, BACKOFF_RUNS)
+        self.ready.pop(hash(name), None)
+
+    def skips(self, name: bytes) -> bool:
+        """Whether to skip this attempt, which counts it."""
+        left = self.backoff.pop(hash(name), 0)
+        if left > 1:
+            self.backoff[hash(name)] = left - 1
+        return left > 0
+
+    def learn(self, args: list[bytes], undeclared: list[bytes], alone: bool) -> None:
+        """A script's batch has used these undeclared keys."""
+        wanted = self.wanted.get(hash(args[1])) or Wanted()
+        remember(self.wanted, args[1], wanted)
+        wanted.learn(args, undeclared, alone=alone)

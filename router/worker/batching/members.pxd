@@ -1,0 +1,48 @@
+"""One client's share of a batch: a command, an EXEC, or consecutive scripts of a pipeline."""
+
+from libc.stdint cimport int32_t, uint16_t, uint32_t, uint64_t
+
+from protocol.buffer cimport Buffer
+from router.worker.dispatch.batches cimport Batches
+from sessions.core.session cimport Session
+
+cdef enum:
+    BYTES_MAX = 48 << 10        # of a batch's commands, which then fit on the main link
+    KEY_BYTES_MAX = 16 << 10
+
+cdef class Member:
+    cdef Batches dispatcher
+    cdef Session session
+    cdef uint16_t id            # of the command that the session waits for
+    cdef list args
+    cdef bint is_exec           # the commands are the session's MULTI queue
+    cdef bint has_shard         # a script that one shard could run
+    cdef bint has_scripts
+    cdef bytes name             # what similar requests share: the script, or else the first key
+    cdef dict keys              # key -> shard
+    cdef size_t key_bytes
+    cdef uint32_t count         # of commands
+    cdef Buffer headers         # a CommandHeader per command
+    cdef Buffer raw             # the commands in RESP
+
+    # These two return False if the request exceeds a limit, or one of its shards is down.
+    cdef bint take_command(self) except -1
+    cdef bint take_exec(self) except -1
+    # Also take the scripts that come next in the session's input, until `skips` names one.
+    cdef int take_scripts(self, uint32_t count_max, skips) except -1
+    # False if a watched key has moved or its shard has restarted.
+    cdef bint watches_are_in_place(self) except -1
+    cdef list calls(self)
+    # Return the scripts after the first `done` to the session's input.
+    cdef int put_back(self, uint32_t done) except -1
+    # Give the client its replies, which begin at `at`; return where they end.
+    cdef size_t answer(self, const char *replies, size_t n, size_t at,
+                       uint64_t nanoseconds) except? 0
+    cdef bint _scan(self, const char *raw, size_t n) noexcept
+    cdef bytes _argument(self, const char *raw, uint32_t at)
+    cdef bint _add(self, int32_t id, const char *raw) except -1
+
+# The headers, the RESP and the roles (protocol/probes) of all their commands.
+cdef list joined(list members)
+# Group members that need the same shards and share keys, directly or through others.
+cdef list independent_groups(list members)

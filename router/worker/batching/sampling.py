@@ -1,0 +1,63 @@
+"""Samples the keys of dependent cross-shard requests, for INFO crosskeys and auto-unite."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Iterable, Iterator
+from itertools import islice
+from typing import Final
+
+from protocol.table import NativeTable
+from router.worker.batching.uniting import KEYS_MAX, Uniting
+
+DENSE: Final = 7
+SPARSE: Final = 127
+"""Requests per sample; primes, so that a repeating sequence is seen whole."""
+DENSE_SAMPLES_MAX: Final = 96
+"""Per second, which bounds the CPU time that sampling takes."""
+TRACKED_MAX: Final = 1024
+REPORTED_MAX: Final = 32
+KEY_BYTES_MAX: Final = 256
+"""Longer names are truncated."""
+
+
+class Sampler:
+    """Approximate counts in bounded memory: when the table is full, its rarer half is dropped."""
+
+    def __init__(self, table: NativeTable, uniting: Uniting, clock: Callable[[], float]) -> None:
+        self.uniting = uniting
+        self.interval = DENSE
+        self._table = table
+        self._clock = clock
+        self._second = 0
+        self._samples = 0  # in that second
+        self._counts: Counter[bytes] = Counter()  # of samples
+        self._requests: Counter[bytes] = Counter()  # that they stand for
+
+    def note(self, commands: Iterable[list[bytes]]) -> None:
+        """Count the keys of one request. The next sample is due after `interval` requests."""
+        keys = list(islice(self._keys_of(commands), KEYS_MAX))
+        self.uniting.note(keys)
+        for key in {key[:KEY_BYTES_MAX] for key in keys}:
+            self._counts[key] += 1
+            self._requests[key] += self.interval
+        if len(self._counts) > TRACKED_MAX:
+            for key, _ in self._counts.most_common()[TRACKED_MAX // 2 :]:
+                del self._counts[key], self._requests[key]
+        second, self._second = self._second, int(self._clock())
+        self._samples = self._samples + 1 if second == self._second else 0
+        self.interval = DENSE if self._samples < DENSE_SAMPLES_MAX else SPARSE
+
+    def _keys_of(self, commands: Iterable[list[bytes]]) -> Iterator[bytes]:
+        for args in commands:
+            for at in self._table.keys(self._table.lookup(args), args) or ():
+                yield args[at]
+
+    def top(self) -> list[tuple[bytes, int]]:
+        """Keys that were sampled more than once, with their estimated number of requests."""
+        counts = self._counts.most_common(REPORTED_MAX)
+        return [(key, self._requests[key]) for key, count in counts if count > 1]
+
+    def clear(self) -> None:
+        self._counts.clear()
+        self._requests.clear()

@@ -1,0 +1,236 @@
+"""See transaction.pxd."""
+
+from protocol.errors import LOADING, CommandError
+from router.worker.transactions.shard_client import ShardLost
+
+cimport cython
+from libc.stdint cimport int32_t, uint16_t, uint32_t
+from libc.stdlib cimport strtoll
+from libc.string cimport memchr
+
+from persistence.commit.journal cimport Journal
+from protocol.envelope cimport (
+    BULK_BYTES_MIN, RUN_COMMIT, RUN_MULTI, RUN_NO_TOUCH, RUN_PREPARE, RUN_RELEASE, RUN_REPLY_OFF,
+)
+from protocol.replies cimport skip
+from router.worker.dispatch.batches cimport add_command
+from router.worker.dispatch.dispatch cimport WorkerDispatcher
+from sessions.buffers.output cimport Block
+from sessions.buffers.queue cimport CommandQueue
+from sessions.buffers.ring cimport ring_is_empty
+from sessions.core.session cimport STATE_CLOSED, Session
+
+cdef enum:
+    RUN_OVERHEAD = 128          # bytes of a run's headers and of SHARDIS.COMMIT, at most
+
+cdef bytes REFUSED = b"-REFUSED\r\n"
+
+
+cdef object decode(const char **cursor, const char *end):
+    """The next of well-formed replies: an integer, bytes, a list, or None for anything else."""
+    cdef const char *start = cursor[0]
+    cdef long long number = strtoll(start + 1, NULL, 10)
+    cdef const char *body = <const char *>memchr(start, c"\n", end - start) + 1
+    if start[0] == c"*":
+        cursor[0] = body
+        return [decode(cursor, end) for _ in range(number)]
+    cursor[0] += skip(start, end - start, 0)
+    if start[0] == c":":
+        return number
+    return body[:cursor[0] - 2 - body] if start[0] == c"$" and number >= 0 else None
+
+
+cdef bint has_answered(Session session) noexcept:
+    cdef const Block *block = session.output.first
+    while block != NULL and block.ready:
+        block = block.next
+    return session.state & STATE_CLOSED or (block == NULL and ring_is_empty(&session.ring))
+
+
+cdef int recycle(Participant participant) except -1:
+    """Return a released participant to the pool once its shard has answered."""
+    cdef Pool pool = participant.pool
+    cdef Session session = participant.session
+    if pool is None or not has_answered(session) or session.state & STATE_CLOSED:
+        return 0
+    participant.pool = participant.link = participant.used = None
+    participant.is_prepared = participant.is_committing = False
+    if pool.idle is not None and not (session.output.tail.used or session.output.first):
+        pool.idle.append(participant)
+    else:
+        session.abort()
+    return 0
+
+
+@cython.final
+cdef class Pool:
+    """Internal sessions for reuse, at most as many as were in use at once."""
+
+    def __cinit__(self):
+        self.idle = []
+
+    cdef int close(self) except -1:
+        for participant in self.idle:
+            (<Participant>participant).session.abort()
+        self.idle = None
+        return 0
+
+
+@cython.final
+cdef class Participant:
+    """One shard of a transaction, and the driver of its session."""
+
+    def flush_session(self, session):
+        recycle(self)
+
+    def close_session(self, session):
+        session.closed_by_driver()
+
+
+@cython.final
+cdef class Transaction:
+    cdef Participant participant(self, int32_t shard):
+        cdef Participant participant = self.participants.get(shard)
+        cdef Session session
+        if participant is not None:
+            return participant
+        if self.pool.idle:
+            participant = self.pool.idle.pop()
+        else:
+            participant = Participant.__new__(Participant)
+            participant.session = self.dispatcher.open_session(0)
+            participant.session.driver = participant
+        participant.link = self.dispatcher.links[shard]
+        session = participant.session
+        session.pinned = shard
+        session.database = self.caller.database
+        session.resp = self.caller.resp
+        session.run_user = self.caller.user
+        session.behalf = self.caller.client
+        self.participants[shard] = participant
+        return participant
+
+    cdef int send(self, int32_t shard, uint16_t flags, CommandQueue commands) except -1:
+        cdef Participant participant = self.participant(shard)
+        cdef uint32_t replies = commands.count
+        if participant.link is None or participant.link is not self.dispatcher.links[shard]:
+            return 0
+        if flags & RUN_COMMIT:
+            replies = (<CommandQueue>self.parts[shard]).count
+        participant.session.transaction = self.id, self.number, self.time_ms
+        return self.dispatcher._append_queue(participant.session, shard, commands, flags, replies)
+
+    cdef bint is_answered(self) except -1:
+        for participant in self.participants.values():
+            if not has_answered((<Participant>participant).session):
+                return False
+        return True
+
+    cdef int _require_all(self) except -1:
+        cdef Participant participant
+        for shard, participant in self.participants.items():
+            if participant.link is None or participant.link is not self.dispatcher.links[shard]:
+                raise CommandError(LOADING)
+        return 0
+
+    cdef list answers(self, int32_t shard):
+        cdef bytes raw = self.participant(shard).session.take_output()
+        cdef const char *cursor = raw
+        cdef const char *end = cursor + len(raw)
+        cdef list found = []
+        self._require_all()
+        while cursor < end:
+            if skip(cursor, end - cursor, 0) < 0:
+                raise ValueError("malformed reply from a shard")
+            found.append(decode(&cursor, end))
+        return found
+
+    cdef int set_writes(self, bytes headers, bytes raw) except -1:
+        self.headers = headers
+        self.raw = raw
+        self.parts = self.dispatcher.parts_of(headers, raw)
+        return 0
+
+    cdef bint can_commit(self) except -1:
+        cdef Journal journal = self.dispatcher.journal
+        cdef uint32_t count = <uint32_t>len(self.parts)
+        return count == 1 or (
+            journal is not None and len(self.raw) <= BULK_BYTES_MIN
+            and journal.has_room(len(self.headers) + len(self.raw) + count * RUN_OVERHEAD, count))
+
+    cdef int prepare(self) except -1:
+        for shard, part in self.parts.items():
+            if not self.participant(shard).is_prepared:
+                self.participant(shard).is_prepared = True
+                self.send(shard, RUN_PREPARE | RUN_MULTI, part)
+        return 0
+
+    cdef int commit(self) except -1:
+        cdef WorkerDispatcher dispatcher = self.dispatcher
+        cdef Participant participant
+        cdef bint is_alone = len(self.parts) == 1
+        cdef bint journals = not is_alone and self.can_commit()
+        self._require_all()
+        self.number = dispatcher.coordinator._next_number(<uint32_t>len(self.parts))
+        self.journaled = []
+        for shard, part in self.parts.items():
+            participant = self.participant(shard)
+            participant.is_committing = True
+            if participant.is_prepared:
+                part = add_command(None, dispatcher, [b"SHARDIS.COMMIT"], 0)
+            self.send(shard, RUN_COMMIT | RUN_MULTI, part)
+            if journals:
+                self.journaled.append(dispatcher.journal_last_run(shard))
+        if (journals or is_alone) and dispatcher.coordinator.is_volatile():
+            self._unlock()
+        return 0
+
+    cdef dict outcome(self):
+        cdef Participant participant
+        cdef dict replies = {}
+        for shard in self.parts:
+            participant = self.participant(shard)
+            replies[shard] = participant.session.take_output()
+            if not participant.is_committing or (<bytes>replies[shard]).startswith(REFUSED):
+                raise ShardLost
+        return replies
+
+    cdef int shard_down(self, int32_t shard) except -1:
+        """Note what the shard's successor has to redo."""
+        cdef Participant participant = self.participants.get(shard)
+        cdef CommandQueue part
+        if participant is None or not participant.is_committing:
+            return 0
+        if has_answered(participant.session):
+            return 0
+        participant.is_committing = False
+        debts = self.dispatcher.coordinator.debts
+        if debts is not None and self.dispatcher.coordinator.logged:
+            part = self.dispatcher.parts_of(self.headers, self.raw)[shard]
+            debts.owe(shard, self.number, self.time_ms, self.caller.database,
+                      part.raw.data[:part.raw.used])
+        return 0
+
+    cdef int _unlock(self) except -1:
+        cdef Participant participant
+        cdef CommandQueue commands
+        self.is_released = True
+        for shard, participant in self.participants.items():
+            commands = None
+            if participant.used:
+                commands = add_command(
+                    None, self.dispatcher, [b"SHARDIS.USED", participant.used], 0)
+            commands = add_command(commands, self.dispatcher, [b"SHARDIS.RELEASE"], 0)
+            self.send(shard, RUN_RELEASE | RUN_NO_TOUCH | RUN_REPLY_OFF, commands)
+        return 0
+
+    cdef int release(self) except -1:
+        cdef Participant participant
+        if not self.is_released:
+            self._unlock()
+        for at in self.journaled or ():
+            self.dispatcher.journal.end(at)
+        for participant in self.participants.values():
+            participant.pool = self.pool
+            recycle(participant)
+        return 0

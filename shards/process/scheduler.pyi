@@ -1,0 +1,19 @@
+import asyncio
+from collections.abc import Callable
+from typing import final
+
+from shards.execution.batch.executor import Executor
+from shards.port.hearing import Hearing
+
+@final
+class Scheduler:
+    hearing: Hearing | None
+    commands_at_once: int
+
+    def __init__(self, loop: asyncio.AbstractEventLoop, executor: Executor) -> None: ...
+    @property
+    def executor(self) -> Executor: ...
+    def serve(self, serve: Callable[[int], object], link: int) -> None: ...
+    def serve_all(self) -> None: ...
+    def serve_more(self) -> None: ...
+    def serve_rest(self) -> None: ...
