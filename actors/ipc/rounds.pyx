@@ -85,10 +85,10 @@ cdef class Rounds:
         if not 0 <= worker < <int>WORKERS_MAX:
             raise ValueError(f"invalid worker index {worker}")
         cdef Outbox *outbox = &self.outboxes[worker]
+        store(&outbox.epoch, epoch)     # first: a shard that sees the rounds forgotten sees this too
         if self.joined[worker]:
             for shard in range(<int>SHARDS_MAX):
                 self.forget(outbox, shard)
-        store(&outbox.epoch, epoch)
         self.joined[worker] = True
         atomic_add(self.joins, 1)
         return outbox

@@ -51,7 +51,7 @@ cdef class Journal:
         mapping = mmap(NULL, self.mapped, PROT_READ | PROT_WRITE,
                        MAP_SHARED | MAP_ANONYMOUS, -1, 0)
         if mapping == MAP_FAILED:
-            raise MemoryError("cannot map shared memory for the intent log")
+            raise MemoryError("cannot map shared memory for the journal")
         self.mapping = <char *>mapping
         self.head = <uint64_t *>self.mapping
         self.sealed = self.head + 1

@@ -271,13 +271,13 @@ def backdate(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command("SHARDIS.ORDER", arity=-2, flags=F.READONLY | F.INTERNAL)
 def order(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Return the position of the first request that waits for a lock, and of these keys' last use.
+    """Return two positions: of the first request behind the transaction, and of keys' last use.
 
-    The keys follow `cross` (count cross-shard requests) or `all` (count any request, if keys are
-    reserved here for the transaction). O(keys + waiting requests)
+    Arguments: the number of shards, then the keys. A single-shard request counts only if it waits
+    behind a woken command. 0 means none. O(keys + waiting requests)
     """
     reply.array(2)
-    for position in ctx.scripts.order(args[1] == b"all", args[2:]):
+    for position in ctx.scripts.order(int(args[1]), args[2:]):
         reply.integer(position)
 
 

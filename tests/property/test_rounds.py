@@ -140,6 +140,18 @@ def test_a_round_that_is_too_large_to_copy_is_awaited_until_its_worker_is_fenced
     assert rig.executed(1) == [1]
 
 
+def test_a_successor_does_not_hide_a_missing_round_before_the_fence():
+    rig = interrupted_rig()
+    rig.flush(1)
+    WorkerDispatcher(TABLE, len(KEYS)).join(rig.rounds, 0, 2)
+    rig.deliver(1, 1)
+    rig.shards[1].catch_up()
+    assert rig.executed(1) == []
+    rig.shards[1].remove_links(rig.numbers[0, 1])
+    rig.shards[1].service()
+    assert rig.executed(1) == [1]
+
+
 def test_a_worker_that_the_shard_has_not_heard_of_keeps_its_place():
     rig = Rig(1)
     rig.workers.append(rig.start(1, announced=False))

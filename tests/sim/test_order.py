@@ -103,7 +103,7 @@ def test_pipelines_are_strictly_serializable_in_their_order(name):
     each_seed(20, lambda seed: require_order(seed, WORLDS[name]))
 
 
-@pytest.mark.parametrize("name", ["calm", "one worker"])
+@pytest.mark.parametrize("name", ["calm", "one worker", "killed workers"])
 def test_scripts_with_undeclared_keys_keep_the_order(name, monkeypatch):
     monkeypatch.setattr(Appender, "scripted", 0.7)
     each_seed(20, lambda seed: require_order(seed, WORLDS[name]))
@@ -135,6 +135,8 @@ def test_the_checker_finds_shards_that_ignore_the_order(monkeypatch):
 
 
 @pytest.mark.slow
-def test_a_thousand_seeds():
-    for seed, options in zip(range(1000), itertools.cycle(WORLDS.values())):
-        require_order(seed, options)
+def test_a_thousand_seeds(monkeypatch):
+    cases = itertools.product(WORLDS.values(), (False, True), (0.0, 0.5))
+    for seed, (options, logged, scripted) in zip(range(1000), itertools.cycle(cases)):
+        monkeypatch.setattr(Appender, "scripted", scripted)
+        require_order(seed, replace(options, logged=logged))

@@ -180,14 +180,18 @@ def test_a_thousand_seeds() -> None:
                 raise AssertionError(f"seed {seed}, {options}") from error
 
 
-def test_a_verdict_that_forgets_who_committed_is_noticed(monkeypatch: Any) -> None:
+@pytest.mark.parametrize("broken", ["verdict", "journal"])
+def test_recovery_that_forgets_a_commit_is_noticed(broken: str, monkeypatch: Any) -> None:
     """Halves of transactions stay when all is dropped that a dead worker has left."""
 
     def drop_all(reports: list[dict[int, bool]]) -> tuple[list[int], list[int]]:
         return [], sorted({id for report in reports for id in report})
 
-    monkeypatch.setattr("tests.sim.world.verdict", drop_all)
-    monkeypatch.setattr("tests.sim.world.JOURNAL_BYTES", 256)  # no commit fits
+    if broken == "verdict":
+        monkeypatch.setattr("tests.sim.world.verdict", drop_all)
+        monkeypatch.setattr("tests.sim.world.JOURNAL_BYTES", 256)  # no commit fits
+    else:
+        monkeypatch.setattr("tests.sim.world.World.adopt", lambda *_: None)
     found = 0
     for seed in range(60):
         try:

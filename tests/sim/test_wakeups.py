@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 
 from tests.sim.sharers import Sharer, calm_world, each_seed, live
-from tests.sim.test_batching import CALM, A, B, C, Connection, direct, rest, together
+from tests.sim.test_batching import CALM, A, B, C, Connection, D, direct, rest, together
 
 PUSH = "return redis.call('RPUSH', KEYS[1], 'x')"
 POP = "return redis.call('LPOP', KEYS[1])"
@@ -82,3 +82,45 @@ def test_an_element_in_a_chain_of_moves_is_always_in_one_list(workers):
         live(world, sharers)
 
     each_seed(24, run)
+
+
+@pytest.mark.parametrize("in_multi", [False, True])
+def test_a_reader_behind_a_woken_move_finds_the_element_in_one_list(in_multi):
+    reads = [("LLEN", A), ("LLEN", B)]
+
+    def run(seed):
+        world = calm_world(seed, CALM)
+        (waiter,) = together(world, ("BRPOPLPUSH", A, B, 0))
+        calls = [("MULTI",), *reads, ("EXEC",)] if in_multi else reads
+        reader = Connection(world, 9).send(("RPUSH", A, "x"), *calls)
+        live(world, [])
+        assert waiter.replies == b"$1\r\nx\r\n"
+        assert sorted(reader.replies.split()[-2:]) == [b":0", b":1"]
+
+    each_seed(4, run)
+
+
+def test_an_unrelated_lock_does_not_cost_a_woken_move_its_turn():
+    world = calm_world(0, CALM)
+    (waiter,) = together(world, ("BRPOPLPUSH", A, B, 0))
+    executor = world.shards[0].executor
+    ticket = executor.lock_keys({D: True}, None)
+    together(world, ("GET", D), ("LLEN", B))
+    Connection(world, 9).send(("RPUSH", A, "x"), ("LPOP", A))
+    rest(world)
+    executor.unlock(ticket)
+    live(world, [])
+    assert waiter.replies == b"$1\r\nx\r\n"
+
+
+def test_a_woken_group_reader_never_gets_half_of_a_transaction():
+    world = calm_world(0, CALM)
+    for key in (A, B):
+        together(world, ("XGROUP", "CREATE", key, "g", "$", "MKSTREAM"))
+    read = "XREADGROUP", "GROUP", "g", "c", "BLOCK", 0, "STREAMS", A, B, ">", ">"
+    (waiter,) = together(world, read)
+    both = [("XADD", key, "2-0", "f", "both") for key in (A, B)]
+    Connection(world, 9).send(("XADD", A, "1-0", "f", "first"), ("MULTI",), *both, ("EXEC",))
+    live(world, [])
+    assert b"first" in waiter.replies
+    assert waiter.replies.count(b"both") in (0, 2)

@@ -1,8 +1,8 @@
 """Holds all shards at one point in time, with no transaction half done.
 
 Writes pause in the workers first, as with CLIENT PAUSE, until no transaction is in flight.
-Otherwise the barrier could deadlock with a transaction of a single worker, which waits for its
-locks in all shards at once. One shard needs no pause.
+Otherwise the barrier could deadlock with a transaction, which waits for its locks in all shards
+at once. One shard needs no pause.
 """
 
 from __future__ import annotations

@@ -1103,6 +1103,16 @@ cdef class WorkerDispatcher(Batches):
         self.trimmed_bytes += self.coordinator.trim()
         super().trim_idle()
 
+    def send_kept(self):
+        """Send the batches that `flush` is holding back."""
+        cdef bint leaves = False
+        cdef int32_t i
+        for i in range(self.shard_count):
+            self.shards[i].leaves = self.shards[i].batch.used != 0
+            leaves |= self.shards[i].leaves
+        if leaves:
+            self._send_round()
+
     def post(self):
         """`flush`, for drivers in Python."""
         self.flush()

@@ -257,7 +257,7 @@ class Transaction:
             how = b"wait" if waits else b"try"
             lock, looks = [[b"SHARDIS.LOCK", how, self.mode, *keys]], quiet.get(shard, ())
             if self.wait is not None and self.wait.moves:
-                lock.append([b"SHARDIS.ORDER", b"all", *self.groups[shard]])
+                lock.append(self._order(self.groups[shard]))
             runs: list[Run] = [(LOCKS | QUIET | NO_TOUCH, [*lock, *looks])]
             if shard in apart:
                 runs = [(LOCKS | QUIET | NO_TOUCH, lock), (QUIET | NO_TOUCH, looks)]
@@ -332,7 +332,7 @@ class Transaction:
         """
         run = (LOCKS | KEYS | self.flags | (WAIT if waits else PLAIN), commands)
         # A cross-shard write that waits in an earlier shard may already have run in this one.
-        check = (QUIET, [[b"SHARDIS.ORDER", b"cross"]])
+        check = (QUIET, [self._order()])
         with self._asking((shard,)):
             earlier = [self.hop(other, check) for other in self.lines]
             answer, *orders = await self.together([self.hop(shard, run), *earlier])
@@ -400,10 +400,10 @@ class Transaction:
         if self.wait is None or not self.wait.moves:
             return False
         orders = [order_of(answer.pop(1)) for answer in answers.values()]
-        slack = len(self.shard_client.epochs)  # between the positions of one request's parts
-        return any(
-            0 < waiting <= used + slack for (waiting, _), (_, used) in permutations(orders, 2)
-        )
+        return any(0 < waiting <= used for (waiting, _), (_, used) in permutations(orders, 2))
+
+    def _order(self, keys: Iterable[bytes] = ()) -> list[bytes]:
+        return [b"SHARDIS.ORDER", b"%d" % len(self.shard_client.epochs), *keys]
 
     async def _ask_all(
         self, shards: Sequence[int], ask: Callable[[int, bool], list[Run]], waits: bool

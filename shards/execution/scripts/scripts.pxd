@@ -7,7 +7,7 @@ that it has made is served after it. Its clock stands still.
 With other shards beside this one, a script may come to need a key that is there, or one that is locked for a
 transaction. Then all it has done is put back (shards/execution/undo/undo), and its worker runs it (router/worker/scripts/scripts).
 
-`rehearse` executes a batch speculatively and rolls it back (router/worker/batching/rehearsals).
+`rehearse` executes a batch speculatively and rolls it back (router/worker/batching/batch).
 """
 
 from libc.stdint cimport int32_t, uint8_t, uint16_t, uint32_t, uint64_t

@@ -25,7 +25,7 @@ from lua.scripts cimport (
     EVALUATE_DIGEST, EVALUATE_FUNCTION, EVALUATE_READ_ONLY, Scripts,
 )
 from protocol.buffer cimport Buffer, buffer_append, buffer_free
-from protocol.envelope cimport RUN_INTERNAL, RUN_NO_TOUCH, CommandHeader, RunHeader
+from protocol.envelope cimport RUN_NO_TOUCH, CommandHeader
 from protocol.native cimport likely, out_of_memory, ticks, unlikely
 from protocol.reply cimport Reply, reply_error
 from protocol.resp cimport SCAN_COMMAND, Limits, Progress, scan, scan_free, scan_init
@@ -33,6 +33,7 @@ from protocol.slots cimport key_slot
 from protocol.table cimport EXTRACT_MIGRATE, KEYS_DECLARED, KEYS_RANGE, CommandSpec
 from shards.execution.batch.executor cimport Executor
 from shards.execution.state.locks cimport Locks, Ticket
+from shards.execution.batch.late_locks cimport backdate, order_of
 from shards.execution.batch.parked cimport ParkedRuns, is_untouched
 from shards.execution.scripts.rehearsals cimport Rehearsal, probe_keys, spent_ns
 from shards.execution.scripts.writes cimport Writes
@@ -40,7 +41,7 @@ from shards.execution.call.runner cimport (
     CALL_PORT, GUARD_MEMORY, GUARD_SLOTS, RAN_BLOB, Call, Runner, owns_slot,
 )
 from shards.execution.undo.undo cimport Undo, deferred_for, is_tentative
-from shards.execution.batch.waiting cimport ParkedRun, Transaction
+from shards.execution.batch.waiting cimport Transaction
 from sessions.cluster.gate cimport NO_SLOT, Gate, gate_serves
 from shards.keyspace.keyspace cimport blob_release, store_hash
 from sessions.stats.feed cimport Feed
@@ -183,30 +184,11 @@ cdef class ShardScripts(Caller):
 
     def backdate(self, int64_t position, list keys not None):
         """See SHARDIS.BACKDATE."""
-        cdef Runner runner = self.runner
-        cdef bytes key
-        (<Transaction>runner.context.transaction).ticket.position = position
-        for key in keys:
-            if runner.last_used(store_hash(runner.shard.store, key, len(key))) > position:
-                return False
-        return True
+        return backdate(self.runner, position, keys)
 
-    def order(self, bint counts_all, list keys not None):
+    def order(self, int shards, list keys not None):
         """See SHARDIS.ORDER."""
-        cdef Runner runner = self.runner
-        cdef Transaction transaction = runner.context.transaction
-        cdef int64_t used = 0
-        cdef list waiting = []
-        cdef Ticket ticket
-        cdef bytes key
-        if not counts_all or transaction.claimed is not None:
-            for ticket in self.parked.locks.waiting:
-                if counts_all or not isinstance(ticket.owner, ParkedRun) or (
-                        <const RunHeader *><char *>(<ParkedRun>ticket.owner).data).flags & RUN_INTERNAL:
-                    waiting.append(ticket.position)
-        for key in keys:
-            used = max(used, runner.last_used(store_hash(runner.shard.store, key, len(key))))
-        return min(waiting, default=0), used
+        return order_of(self.runner, self.parked.locks, shards, keys)
 
     def rehearse(self, bytes headers not None, bytes raw not None, bytes roles not None,
                  dict flags not None, bint explores, list parcels not None, Reply reply not None):
