@@ -30,7 +30,9 @@ cdef class Batch:
     cdef Transaction transaction
     cdef bint is_locking
     cdef bytes replies          # of the first members; the rest have not run
+    cdef set scripts            # their hashes
     cdef list undeclared        # keys
+    cdef list lacking           # those of them that were not expected
     cdef list homes             # that large keys have demanded so far
     # Of the current transaction:
     cdef int32_t home           # -1: not chosen yet

@@ -32,16 +32,30 @@ cdef inline int32_t shard_of(Batch batch, bytes key) noexcept:
 
 
 cdef list expected_keys(Batch batch):
-    """The undeclared keys whose names follow from the scripts' arguments."""
-    cdef list keys = []
+    """The undeclared keys whose names follow from the scripts' arguments or earlier batches."""
     cdef Member member
     known = batch.hints.wanted
-    for member in batch.members if known else ():
-        for args in member.calls() if member.has_scripts else ():
-            wanted = known.get(hash(args[1]))
-            if wanted is not None and wanted.templates:
-                keys += [key for key in wanted.keys(args)
-                         if batch.dispatcher.shards[shard_of(batch, key)].up]
+    if not known:
+        return []
+    batch.scripts = {hash(member.name) for member in batch.members if member.has_scripts}
+    cdef list keys = batch.hints.sequences.predict(batch.scripts)
+    if any([script in known and known[script].templates for script in batch.scripts]):
+        for member in batch.members:
+            for args in member.calls() if member.has_scripts else ():
+                wanted = known.get(hash(args[1]))
+                if wanted is not None:
+                    keys += wanted.keys(args)
+    return [key for key in keys if batch.dispatcher.absence(shard_of(batch, key)) is None]
+
+
+cdef list first_keys(bytes headers, bytes raw):
+    cdef const CommandHeader *header = <const CommandHeader *><char *>headers
+    cdef list keys = []
+    cdef size_t i, start, at = 0
+    for i in range(len(headers) // sizeof(CommandHeader)):
+        start = at + header[i].key_offset
+        keys.append(raw[start:start + header[i].key_length])
+        at += header[i].length
     return keys
 
 
@@ -153,6 +167,7 @@ def attempt(Batch batch, bint explores):
             return True
         _, lacking, position = outcome
         batch.undeclared += lacking
+        batch.lacking += lacking
         if len(lacking) > MORE_KEYS_MAX:
             return False
         keys = batch._by_shard(lacking, [])
@@ -169,6 +184,7 @@ cdef class Batch:
     cdef int start(self, bint is_independent) except -1:
         self.replies = b""
         self.undeclared = []
+        self.lacking = []
         self.homes = []
         self.steps = run_independent(self) if is_independent else run_dependent(self)
         return 0
@@ -323,6 +339,8 @@ cdef class Batch:
         for shard in self.copies:
             self.transaction.participant(shard).used = usages.pop(0)
         self.replies = replies
+        if self.undeclared and self.scripts:
+            self.hints.sequences.learn(self.scripts, self.lacking, first_keys(headers, raw))
         self.expel(blocked, True)
         if not raw:
             return False

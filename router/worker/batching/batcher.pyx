@@ -425,9 +425,9 @@ cdef class Batcher:
         cdef bint reviews = self.with_undeclared % REVIEW_EVERY == 0
         cdef Member member = batch.members[self.with_undeclared % len(batch.members)]
         if reviews or self.sampler.interval == DENSE:
-            if member.has_scripts and not member.is_exec:
+            if batch.lacking and member.has_scripts and not member.is_exec:
                 self.hints.learn(
-                    member.args, batch.undeclared, len(batch.members) == member.count == 1)
+                    member.args, batch.lacking, len(batch.members) == member.count == 1)
             self.sampler.uniting.note([*member.keys, *batch.undeclared])
         for member in batch.members:
             # Skip the attempt on a single shard, except now and then.

@@ -6,6 +6,7 @@ from collections import OrderedDict
 from typing import Final, TypeVar
 
 from router.worker.batching.key_names import Wanted
+from router.worker.batching.sequences import Sequences
 
 REMEMBERED_MAX: Final = 10_000
 BACKOFF_RUNS: Final = 31
@@ -28,6 +29,7 @@ class Hints:
         self.backoff: OrderedDict[int, int] = OrderedDict()  # runs left outside batches
         self.ready: OrderedDict[int, None] = OrderedDict()  # blocking commands that found data
         self.wanted: OrderedDict[int, Wanted] = OrderedDict()
+        self.sequences = Sequences()
 
     def found_data(self, first_key: bytes) -> None:
         """A blocking command did not have to block, so the next one probably will not either."""

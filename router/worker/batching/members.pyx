@@ -132,10 +132,10 @@ cdef class Member:
                 header.slot = slot
                 header.key_offset = <uint32_t>dispatcher.scan.spans[indexes[0]].offset
                 header.key_length = <uint32_t>len(key)
-                self.name = key
+                self.name = self.name if self.has_scripts else key
         if dispatcher.table.specs[id].flags & FLAG_SCRIPT:
             self.has_scripts = True
-            self.name = self.args[0 if self.is_exec else 1]
+            self.name = self._argument(raw, 1) if self.is_exec else self.args[1]
         header.id = <uint16_t>id
         header.length = <uint32_t>dispatcher.scan.length
         buffer_append(&self.headers, &header, sizeof(header))

@@ -1,0 +1,6 @@
+from typing import final
+
+@final
+class Sequences:
+    def learn(self, scripts: set[int], lacking: list[bytes], written: list[bytes]) -> None: ...
+    def predict(self, scripts: set[int]) -> list[bytes]: ...

@@ -1,0 +1,38 @@
+"""Predicting the keys that a counter numbers."""
+
+import pytest
+
+from router.worker.batching.sequences import Sequences
+
+
+def after(*batches, pattern=b"q1:%d:lock"):
+    sequences = Sequences()
+    for numbers in batches:
+        keys = [pattern % number for number in numbers]
+        sequences.learn({1}, keys[:1], [b"wait", b"declared:%d" % len(keys), *keys])
+    assert sequences.predict({2}) == []
+    return sorted(sequences.predict({1}))
+
+
+def test_a_sequence_is_continued_with_a_margin():
+    assert after([1, 2], [3, 4]) == [b"q1:5:lock", b"q1:6:lock", b"q1:7:lock"]
+
+
+def test_both_ends_of_a_long_queue_are_followed():
+    assert after([1, 9000], [2, 9001]) == [b"q1:3:lock", b"q1:9002:lock"]
+
+
+@pytest.mark.parametrize(
+    "batches",
+    [
+        [[1]],
+        [[5], [5]],
+        [[9], [8]],
+        [[1], [90_000]],
+        [[1], [2], []],
+        [range(0, 20, 2), range(20, 40, 2)],
+        [[2**63 - 2], [2**63 - 1]],
+    ],
+)
+def test_other_numbers_predict_nothing(batches):
+    assert after(*batches) == []
