@@ -238,10 +238,10 @@ class Host(Barriers):
 
     def run_barrier(self, session: Session, command: Command, args: list[bytes]) -> None:
         """Start a command that needs more than this process and one shard."""
+        if self.batcher.take(session, args):
+            return
         if command.name == "WAIT":
             self.begin_wait(session, command, args)
-            return
-        if self.batcher.take(session, args):
             return
         tells_all = F.PUBSUB in command.flags or command.name == "CLIENT|TRACKING"
         busy = self.dispatcher.some_busy() if tells_all else None

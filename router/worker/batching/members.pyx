@@ -6,7 +6,7 @@ from protocol.probes import ENDS_EXEC, IN_EXEC, STANDALONE
 cimport cython
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
 from libc.stdint cimport int32_t, int64_t, uint16_t, uint32_t, uint64_t
-from libc.string cimport memcpy, memset
+from libc.string cimport memcpy, memmove, memset
 
 from protocol.buffer cimport Buffer, buffer_append, buffer_free, buffer_reserve
 from protocol.envelope cimport CommandHeader
@@ -40,22 +40,18 @@ cdef class Member:
         buffer_free(&self.raw)
 
     cdef bint take_command(self) except -1:
-        cdef Buffer raw
         cdef bytes arg
         cdef size_t size = 0
         for arg in self.args:
             size += PyBytes_GET_SIZE(arg)
         if size > (<size_t>BYTES_MAX if self.has_shard else <size_t>REQUEST_BYTES_MAX):
             return False
-        memset(&raw, 0, sizeof(raw))
-        buffer_reserve(&raw, size + 16 * len(self.args))
-        try:
-            reply_header(&raw, c"*", len(self.args))
-            for arg in self.args:
-                reply_bulk(&raw, PyBytes_AS_STRING(arg), PyBytes_GET_SIZE(arg))
-            return self._scan(raw.data, raw.used) and self._add(self.id, raw.data)
-        finally:
-            buffer_free(&raw)
+        buffer_reserve(&self.raw, size + 16 * len(self.args))
+        reply_header(&self.raw, c"*", len(self.args))
+        for arg in self.args:
+            reply_bulk(&self.raw, PyBytes_AS_STRING(arg), PyBytes_GET_SIZE(arg))
+        size, self.raw.used = self.raw.used, 0      # `_add` takes it where it is
+        return self._scan(self.raw.data, size) and self._add(self.id, self.raw.data)
 
     cdef int take_scripts(self, uint32_t count_max, skips) except -1:
         cdef Batches dispatcher = self.dispatcher
@@ -139,7 +135,8 @@ cdef class Member:
         header.id = <uint16_t>id
         header.length = <uint32_t>dispatcher.scan.length
         buffer_append(&self.headers, &header, sizeof(header))
-        buffer_append(&self.raw, raw, header.length)
+        memmove(buffer_reserve(&self.raw, header.length), raw, header.length)
+        self.raw.used += header.length
         self.count += 1
         return True
 

@@ -213,15 +213,13 @@ cdef class Transaction:
 
     cdef int _unlock(self) except -1:
         cdef Participant participant
-        cdef CommandQueue commands
+        cdef CommandQueue release = add_command(None, self.dispatcher, [b"SHARDIS.RELEASE"], 0)
         self.is_released = True
         for shard, participant in self.participants.items():
-            commands = None
             if participant.used:
-                commands = add_command(
-                    None, self.dispatcher, [b"SHARDIS.USED", participant.used], 0)
-            commands = add_command(commands, self.dispatcher, [b"SHARDIS.RELEASE"], 0)
-            self.send(shard, RUN_RELEASE | RUN_NO_TOUCH | RUN_REPLY_OFF, commands)
+                self.send(shard, RUN_NO_TOUCH | RUN_REPLY_OFF, add_command(
+                    None, self.dispatcher, [b"SHARDIS.USED", participant.used], 0))
+            self.send(shard, RUN_RELEASE | RUN_NO_TOUCH | RUN_REPLY_OFF, release)
         return 0
 
     cdef int release(self) except -1:

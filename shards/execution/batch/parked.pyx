@@ -8,7 +8,7 @@ from protocol.commands import F
 cimport cython
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
 from libc.stdint cimport int32_t, int64_t, uint16_t, uint32_t, uint64_t
-from libc.stdlib cimport calloc, free, malloc, realloc
+from libc.stdlib cimport atoi, calloc, free, malloc, realloc
 from libc.string cimport memcpy, memset
 
 from actors.ipc.mailbox cimport Link
@@ -974,7 +974,7 @@ cdef class ParkedRuns(TicketOffice):
         cdef Ticket ticket = None
         cdef uint32_t i, at
         cdef int32_t last
-        cdef bint writes, changes = False
+        cdef bint writes, is_script, changes = False
         cdef bytes key
         wants.wants = few
         wants.places = few_places
@@ -990,20 +990,23 @@ cdef class ParkedRuns(TicketOffice):
             if spec.flags & FLAG_PUBSUB:
                 raw += header.length    # it looks at no key
                 continue
-            if spec.key_mode != KEYS_RANGE:
+            is_script = spec.flags & FLAG_SCRIPT and not needs_all(self, spec, parked)
+            if spec.key_mode != KEYS_RANGE and not (is_script and header.key_offset):
                 break
             self.answers.parse(raw, &header, &argv)
             raw += header.length
-            writes = spec.flags & FLAG_WRITE != 0
+            writes = not spec.flags & FLAG_READONLY if is_script else spec.flags & FLAG_WRITE != 0
             changes |= writes
             last = spec.key_last if spec.key_last >= 0 else <int32_t>argv.argc + spec.key_last
             at = spec.key_first
+            if is_script:       # the worker has found a key, so numkeys is valid
+                at, last = 3, 2 + atoi(argv.args[2].data)
             if at >= argv.argc:
                 break
             while <int32_t>at <= last and at < argv.argc:
                 add_want(&wants, store_hash(self.store, argv.args[at].data, argv.args[at].length),
                          <uint16_t>key_slot(argv.args[at].data, argv.args[at].length), writes)
-                at += spec.key_step
+                at += 1 if is_script else spec.key_step
         else:
             ticket = self.locks.ticket_for(
                 wants.wants, wants.count, MODE_CHANGES if changes else MODE_SHARES, parked)
