@@ -321,6 +321,8 @@ class Host(Barriers):
         reply = await run_multi_shard(shards, command, args)
         if shards.wait is not None and session not in self.blocked_ns:
             self.batcher.hints.found_data(args[next(iter(shards.wait.keys))])
+        elif shards.wait is not None:
+            self.batcher.hints.streak = 0
         return reply
 
     # Clients that wait for keys of several shards

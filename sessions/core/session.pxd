@@ -251,7 +251,6 @@ cdef class Session:
     cdef int feed(self, const char *data, size_t n) except -1
     cdef int _consume(self, const char *data, size_t n, size_t *consumed) except -1
     cdef int _drain_input(self) except -1
-    cdef const char *next_script(self, size_t bytes_max, int32_t *id) except? NULL
     cdef bint _waits_for_script(self, int32_t id, const char *raw) except -1
     # Commands that a shard has not run: they are parsed again once all else is answered.
     cdef void take_back(self, const char *data, size_t n) noexcept

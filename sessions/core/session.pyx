@@ -963,31 +963,6 @@ cdef class Session:
         self.state |= STATE_BARRIER
         return True
 
-    cdef const char *next_script(self, size_t bytes_max, int32_t *id) except? NULL:
-        """The next command of the input, which was scanned, if that is a script, and whole; else NULL.
-
-        For a host that runs a script of this session, and can run others with it (sessions/buffers/input).
-        """
-        cdef DispatcherBase dispatcher = self.dispatcher
-        cdef Scan *found = &dispatcher.scan
-        cdef Progress progress
-        cdef const char *raw = input_data(&self.input)
-        cdef const CommandSpec *spec
-        if self.attention or self.state != STATE_BARRIER or self.input.buffer.used == self.input.start \
-                or dispatcher.renames is not None:
-            return NULL
-        memset(&progress, 0, sizeof(progress))
-        if scan(found, &progress, &dispatcher.limits, raw, input_size(&self.input)) != SCAN_COMMAND \
-                or found.is_inline or found.argc == 0 or found.length > bytes_max:
-            return NULL
-        id[0] = dispatcher.table.lookup(raw, found.spans, found.argc)
-        if id[0] < 0:
-            return NULL
-        spec = &dispatcher.table.specs[id[0]]
-        if not spec.flags & FLAG_SCRIPT or not takes(spec, found.argc):
-            return NULL
-        return raw
-
     def put_back(self, bytes data not None):
         """Parse these commands before the rest of the input."""
         if not self.state & STATE_CLOSED:

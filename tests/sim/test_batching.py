@@ -235,3 +235,31 @@ def test_batches_that_stall_and_split_lose_no_element(workers, monkeypatch):
         assert sorted(left) == list(range(12))
 
     each_seed(5, run)
+
+
+def test_a_pipeline_joins_one_batch_with_the_plain_commands_in_between():
+    world = calm_world(1, CALM)
+    direct(world, "RPUSH", A, *range(10))
+    client = Connection(world, 1).send(*[("RPOPLPUSH", A, B), ("LLEN", B), ("DEL", B)] * 10)
+    live(world, [])
+    assert client.replies == b"".join(b"$1\r\n%d\r\n:1\r\n:1\r\n" % n for n in range(9, -1, -1))
+    assert stats(world)["batches"] == 1
+
+
+@pytest.mark.parametrize(
+    ("between", "reply"),
+    [
+        (("SHARDIS.POP", B, "LEFT"), b"-ERR unknown command"),
+        (("LLEN",), b"-ERR wrong number"),
+        (("BLPOP", C, "0.001"), b"*-1"),
+        (("SORT", B, "GET", b"*"), b"*1\r\n$-1"),
+        (("MOVE", D, 1), b":0"),
+    ],
+)
+def test_a_pipeline_is_cut_where_a_command_cannot_join(between, reply):
+    world = calm_world(1, CALM)
+    direct(world, "RPUSH", A, 7)
+    client = Connection(world, 1).send(("RENAME", A, B), between, ("RPOPLPUSH", B, A))
+    live(world, [])
+    assert client.replies.startswith(b"+OK\r\n" + reply)
+    assert client.replies.endswith(b"\r\n$1\r\n7\r\n")

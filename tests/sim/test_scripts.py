@@ -163,7 +163,7 @@ def test_scripts_are_rehearsed_together() -> None:
         {"ATTEMPTS_MAX": 1},
         {"ROUNDS_MAX": 1, "ATTEMPTS_MAX": 9},
         {"UNDECLARED_BYTES_MAX": 20},
-        {"COMMANDS_MAX": 2, "CLIENT_SCRIPTS_MAX": 1, "MORE_KEYS_MAX": 0},
+        {"COMMANDS_MAX": 2, "PIPELINED_MAX": 1, "MORE_KEYS_MAX": 0},
     ],
     ids=lambda limits: "-".join(limits),
 )
@@ -171,7 +171,7 @@ def test_scripts_beyond_the_limits_run_all_the_same(
     limits: dict[str, int], monkeypatch: Any
 ) -> None:
     for name, value in limits.items():
-        module = "batcher" if name in ("COMMANDS_MAX", "CLIENT_SCRIPTS_MAX") else "batch"
+        module = "batcher" if name in ("COMMANDS_MAX", "PIPELINED_MAX") else "batch"
         monkeypatch.setattr(f"router.worker.batching.{module}.{name}", value)
     each_seed(1, lambda seed: world_of(seed, CALM))
 

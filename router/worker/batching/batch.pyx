@@ -1,11 +1,10 @@
 """See batch.pxd."""
 
-from protocol.commands import F
 from protocol.errors import LOADING, CommandError
 from protocol.probes import AWAITED, DONE, LACKS_KEYS, LARGE, NEEDS_LARGE, UNKNOWN_SCRIPT
 
 cimport cython
-from libc.stdint cimport int32_t, int64_t, uint32_t
+from libc.stdint cimport int32_t, int64_t
 
 from protocol.envelope cimport (
     RUN_KEYS, RUN_LOCKS, RUN_MULTI, RUN_NO_TOUCH, RUN_QUIET, RUN_WAIT, CommandHeader,
@@ -23,8 +22,6 @@ ATTEMPTS_MAX = 6                # transactions per batch
 MORE_KEYS_MAX = 512             # added to a running transaction; for more, starting over is cheaper
 UNDECLARED_BYTES_MAX = 4 << 20
 BACKOFF_EXECS = 256
-
-cdef uint32_t FLAG_BLOCKING = F.BLOCKING
 
 
 cdef inline int32_t shard_of(Batch batch, bytes key) noexcept:
@@ -292,7 +289,9 @@ cdef class Batch:
             now = []
             for member in self.members:
                 homes = [large[key] for key in member.keys if key in large]
-                if len(set(homes)) > 1 and not member.has_scripts:  # which may not use them all
+                # A script may not use them all, and a pipeline can be cut.
+                needs_all = not member.has_scripts and (member.is_exec or member.count == 1)
+                if len(set(homes)) > 1 and needs_all:
                     unfit.append(member)
                 elif now and homes and self.home >= 0 and self.home not in homes:
                     later.append(member)
@@ -324,7 +323,7 @@ cdef class Batch:
         cdef Member member
         _, replies, headers, raw, usages, indexes, self.transaction.time_ms = outcome
         for member in members:
-            if self.dispatcher.table.specs[member.id].flags & FLAG_BLOCKING:
+            if member.may_block:
                 if member.session.state & STATE_CLOSED:     # nothing may be popped for it
                     gone.append(member)
                 elif indexes and at in indexes:

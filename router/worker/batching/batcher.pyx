@@ -29,16 +29,18 @@ from sessions.buffers.queue cimport MANY_SHARDS, CommandQueue
 from sessions.core.session cimport Session
 
 COMMANDS_MAX = 512
-CLIENT_SCRIPTS_MAX = 64         # consecutive scripts of a pipeline that join one batch
+PIPELINED_MAX = 64              # consecutive commands of a client that join one batch
 STALL_SECONDS = 0.05
 LINGER_CLIENTS_MIN = 8
 LINGER_SHARE = 0.85             # of the clients seen during the last batch, that end the wait
 LINGER_SECONDS = 0.002
-NEVER_BATCHED = {"SORT", "SORT_RO", "XREAD", "XREADGROUP", "MGET", "EXISTS", "TOUCH"}
+NEVER_BATCHED = {"XREADGROUP", "MGET", "EXISTS", "TOUCH"}
 INDEPENDENT = {"DEL", "UNLINK", "MSET"}
 
 cdef enum:
     IN_FLIGHT_MAX = 2           # batches per queue, when more members wait than fit into one
+    READY_STREAK_MIN = 32
+    COPIED_BYTES_MAX = 8 << 10  # per command; with more, pipelines join in shorter stretches
     REVIEW_EVERY = 17           # batches with undeclared keys
 
 cdef enum Handling:             # of a command that needs more than one shard
@@ -47,7 +49,6 @@ cdef enum Handling:             # of a command that needs more than one shard
     BATCHED_FOR_EVENTS = 2      # only to keep keyspace events in order
     BATCHED = 3
 
-cdef uint32_t FLAG_BLOCKING = F.BLOCKING
 cdef uint32_t FLAG_SCRIPT = F.NO_MANDATORY_KEYS
 cdef uint32_t FLAG_PUBSUB = F.PUBSUB
 cdef uint32_t FLAG_WRITE = F.WRITE
@@ -113,6 +114,7 @@ cdef class Batcher:
     cdef Pool pool
     cdef bint has_timer
     cdef int until_sample
+    cdef uint32_t lookahead     # up to PIPELINED_MAX; lower while long stretches do not pay
     cdef uint64_t dependent, batches, batched, batch_ns, with_undeclared
 
     def __init__(self, host, sampler):
@@ -126,6 +128,7 @@ cdef class Batcher:
         self.arrived = []
         self.queues = {}
         self.flights = []
+        self.lookahead = PIPELINED_MAX
         self.pool = Pool()
         self.until_sample = sampler.interval
 
@@ -253,14 +256,14 @@ cdef class Batcher:
             return False
         if not member.take_command() or member.name is None or (skips and skips(member.name)):
             return False
-        if member.has_scripts:
-            member.take_scripts(CLIENT_SCRIPTS_MAX, skips)
-            return True
-        if session.running_bytes == 0:      # a shard gave it back
+        if session.running_bytes == 0 and not member.has_scripts:   # a shard gave it back
             return False
-        # A detour through a batch could cost a client its place among the blocked ones.
-        return (not self.dispatcher.table.specs[member.id].flags & FLAG_BLOCKING
-                or hash(member.name) in self.hints.ready)
+        if member.may_block:
+            # A detour through a batch could cost a client its place among the blocked ones.
+            return self.dispatcher.table.specs[member.id].flags & FLAG_WRITE and (
+                hash(member.name) in self.hints.ready or self.hints.streak > READY_STREAK_MIN)
+        member.take_pipeline(self.lookahead, skips)
+        return True
 
     def _unbatch(self, Member member):
         cdef Session session = member.session
@@ -401,7 +404,7 @@ cdef class Batcher:
 
     cdef int _answer(self, Batch batch, uint64_t elapsed_ns) except -1:
         """Answer the members that have run, and remove them."""
-        cdef size_t at = 0, size = len(batch.replies), count = 0
+        cdef size_t at = 0, size = len(batch.replies), count = 0, done = 0, copied = 0
         cdef Py_ssize_t answered = 0
         cdef Member member
         if batch.undeclared and size:
@@ -413,6 +416,15 @@ cdef class Batcher:
                 break
             at = member.answer(batch.replies, size, at, elapsed_ns // count)
             answered += 1
+            done += member.count
+            if not member.is_exec:
+                self.dispatcher.coordinator.commands += member.count - 1
+        for copies in batch.copies.values():
+            copied += len(copies)
+        if 2 * done < count or copied > count * COPIED_BYTES_MAX:
+            self.lookahead = max(self.lookahead // 2, 1)
+        elif self.lookahead < PIPELINED_MAX:
+            self.lookahead += 1
         del batch.members[:answered]
         self.batches += 1
         self.batched += answered

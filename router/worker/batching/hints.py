@@ -28,17 +28,20 @@ class Hints:
     def __init__(self) -> None:
         self.backoff: OrderedDict[int, int] = OrderedDict()  # runs left outside batches
         self.ready: OrderedDict[int, None] = OrderedDict()  # blocking commands that found data
+        self.streak = 0  # of such commands, on any keys
         self.wanted: OrderedDict[int, Wanted] = OrderedDict()
         self.sequences = Sequences()
 
     def found_data(self, first_key: bytes) -> None:
         """A blocking command did not have to block, so the next one probably will not either."""
         remember(self.ready, first_key, None)
+        self.streak += 1
 
     def back_off(self, name: bytes) -> None:
         """A request could not run in a batch. Spare the next ones the attempt."""
         remember(self.backoff, name, BACKOFF_RUNS)
         self.ready.pop(hash(name), None)
+        self.streak = 0
 
     def skips(self, name: bytes) -> bool:
         """Whether to skip this attempt, which counts it."""

@@ -1,4 +1,4 @@
-"""One client's share of a batch: a command, an EXEC, or consecutive scripts of a pipeline."""
+"""One client's share of a batch: an EXEC, or consecutive commands of a pipeline."""
 
 from libc.stdint cimport int32_t, uint16_t, uint32_t, uint64_t
 
@@ -18,6 +18,7 @@ cdef class Member:
     cdef bint is_exec           # the commands are the session's MULTI queue
     cdef bint has_shard         # a script that one shard could run
     cdef bint has_scripts
+    cdef bint may_block
     cdef bytes name             # what similar requests share: the script, or else the first key
     cdef dict keys              # key -> shard
     cdef size_t key_bytes
@@ -28,16 +29,18 @@ cdef class Member:
     # These two return False if the request exceeds a limit, or one of its shards is down.
     cdef bint take_command(self) except -1
     cdef bint take_exec(self) except -1
-    # Also take the scripts that come next in the session's input, until `skips` names one.
-    cdef int take_scripts(self, uint32_t count_max, skips) except -1
+    # Also take the session's next commands, up to the last that needs a batch or is a script.
+    # skips: tells by a script's text, digest or name that it cannot be batched; or None.
+    cdef int take_pipeline(self, uint32_t count_max, skips) except -1
     # False if a watched key has moved or its shard has restarted.
     cdef bint watches_are_in_place(self) except -1
     cdef list calls(self)
-    # Return the scripts after the first `done` to the session's input.
+    # Return the commands after the first `done` to the session's input.
     cdef int put_back(self, uint32_t done) except -1
     # Give the client its replies, which begin at `at`; return where they end.
     cdef size_t answer(self, const char *replies, size_t n, size_t at,
                        uint64_t nanoseconds) except? 0
+    cdef int32_t _scan_input(self, size_t at, size_t bytes_max) except -2
     cdef bint _scan(self, const char *raw, size_t n) noexcept
     cdef bytes _argument(self, const char *raw, uint32_t at)
     cdef bint _add(self, int32_t id, const char *raw) except -1

@@ -6,27 +6,48 @@ from protocol.probes import ENDS_EXEC, IN_EXEC, STANDALONE
 cimport cython
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
 from libc.stdint cimport int32_t, int64_t, uint16_t, uint32_t, uint64_t
-from libc.string cimport memcpy, memmove, memset
+from libc.string cimport memchr, memcpy, memmove, memset
 
 from protocol.buffer cimport Buffer, buffer_append, buffer_free, buffer_reserve
 from protocol.envelope cimport CommandHeader
 from protocol.native cimport unlikely
 from protocol.replies cimport skip
 from protocol.reply cimport reply_bulk, reply_header
-from protocol.resp cimport SCAN_COMMAND, Progress, scan
+from protocol.resp cimport SCAN_COMMAND, Progress, Scan, Span, scan
 from protocol.slots cimport key_slot
-from protocol.table cimport CommandSpec
+from protocol.table cimport KEYS_NONE, CommandSpec, takes
 from router.worker.dispatch.batches cimport Batches
-from sessions.buffers.input cimport input_skip
+from sessions.buffers.input cimport input_data, input_size, input_skip
 from sessions.buffers.queue cimport CommandQueue, split_command
+from sessions.core.session cimport STATE_BARRIER, Session
 
 cdef enum:
     KEYS_MAX = 4096                 # of one command
+    PLAIN_COMMANDS_MAX = 8          # in a row, between two of a pipeline that need a batch
     REQUEST_BYTES_MAX = 4 << 20     # of a command or EXEC, which then fills a batch by itself
 
 cdef uint32_t FLAG_SCRIPT = F.NO_MANDATORY_KEYS
 cdef uint32_t FLAGS_KEYLESS = F.NO_MANDATORY_KEYS | F.PUBSUB
+cdef uint32_t FLAG_BLOCKING = F.BLOCKING
+cdef uint32_t FLAG_DENYOOM = F.DENYOOM
+cdef uint32_t FLAGS_NOT_PIPELINED = F.BLOCKING | F.PUBSUB | F.INTERNAL
 cdef int PLACE_SHARD = Place.SHARD.value
+
+
+cdef bint spans_shards(Batches dispatcher, int32_t id, const char *raw) noexcept:
+    """Whether the scanned command has keys on several shards."""
+    cdef uint32_t indexes[KEYS_MAX]
+    cdef const Span *key
+    cdef int32_t i, shard, first = 0
+    cdef int32_t count = dispatcher.table.key_indexes(
+        id, raw, dispatcher.scan.spans, dispatcher.scan.argc, indexes, KEYS_MAX)
+    for i in range(count if 1 < count <= <int32_t>KEYS_MAX else 0):
+        key = &dispatcher.scan.spans[indexes[i]]
+        shard = dispatcher.owner[key_slot(raw + key.offset, key.length)]
+        if i and shard != first:
+            return True
+        first = shard
+    return False
 
 
 @cython.final
@@ -51,21 +72,68 @@ cdef class Member:
         for arg in self.args:
             reply_bulk(&self.raw, PyBytes_AS_STRING(arg), PyBytes_GET_SIZE(arg))
         size, self.raw.used = self.raw.used, 0      # `_add` takes it where it is
-        return self._scan(self.raw.data, size) and self._add(self.id, self.raw.data)
+        if not self._scan(self.raw.data, size):
+            return False
+        cdef const CommandSpec *spec = &self.dispatcher.table.specs[self.id]
+        if spec.incomplete and memchr(self.raw.data + 1, c"*", size - 1):
+            return False                            # a SORT pattern
+        if spec.flags & FLAG_BLOCKING:
+            self.may_block = self.dispatcher.may_block(spec, self.raw.data)
+        return self._add(self.id, self.raw.data)
 
-    cdef int take_scripts(self, uint32_t count_max, skips) except -1:
+    cdef int take_pipeline(self, uint32_t count_max, skips) except -1:
         cdef Batches dispatcher = self.dispatcher
+        cdef Session session = self.session
         cdef const char *raw
-        cdef int32_t id = -1
-        while (self.count < count_max and self.raw.used < BYTES_MAX
-               and self.key_bytes < KEY_BYTES_MAX):
-            raw = self.session.next_script(BYTES_MAX - self.raw.used, &id)
-            if raw == NULL or (skips is not None and skips(self._argument(raw, 1))):
+        cdef size_t at = 0
+        cdef uint32_t seen = 0, wanted = 0
+        cdef int32_t id
+        if (session.attention or session.state != STATE_BARRIER or dispatcher.renames is not None
+                or self.raw.used >= BYTES_MAX):
+            return 0
+        while self.count + seen < count_max and seen - wanted <= PLAIN_COMMANDS_MAX:
+            id = self._scan_input(at, BYTES_MAX - self.raw.used)
+            if id < 0:
                 break
-            if not self._add(id, raw):
+            raw = input_data(&session.input) + at
+            at += dispatcher.scan.length
+            seen += 1
+            if dispatcher.table.specs[id].flags & FLAG_SCRIPT:
+                if skips is not None and skips(self._argument(raw, 1)):
+                    break
+                wanted = seen
+            elif spans_shards(dispatcher, id, raw):
+                wanted = seen
+        while wanted and self.key_bytes < KEY_BYTES_MAX:
+            id = self._scan_input(0, at)
+            if id < 0 or not self._add(id, input_data(&session.input)):
                 break
-            input_skip(&self.session.input, dispatcher.scan.length)
+            input_skip(&session.input, dispatcher.scan.length)
+            wanted -= 1
         return 0
+
+    cdef int32_t _scan_input(self, size_t at, size_t bytes_max) except -2:
+        """The command at this offset of the input; -1 unless it is whole and may join a batch."""
+        cdef Batches dispatcher = self.dispatcher
+        cdef size_t size = min(input_size(&self.session.input), bytes_max)
+        cdef Scan *found = &dispatcher.scan
+        cdef Progress progress
+        if at >= size:
+            return -1
+        cdef const char *raw = input_data(&self.session.input) + at
+        memset(&progress, 0, sizeof(progress))
+        if (raw[0] != c"*" or scan(found, &progress, &dispatcher.limits, raw, size - at)
+                != SCAN_COMMAND or found.argc == 0):
+            return -1
+        cdef int32_t id = dispatcher.table.lookup(raw, found.spans, found.argc)
+        if id < 0:
+            return -1
+        cdef const CommandSpec *spec = &dispatcher.table.specs[id]
+        if (spec.place != PLACE_SHARD or spec.key_mode == KEYS_NONE or spec.incomplete
+                or spec.flags & FLAGS_NOT_PIPELINED or not takes(spec, found.argc)
+                or (spec.flags & FLAG_DENYOOM and dispatcher.memory_full())):
+            return -1
+        return id
 
     cdef bint watches_are_in_place(self) except -1:
         cdef bytes key
@@ -128,10 +196,11 @@ cdef class Member:
                 header.slot = slot
                 header.key_offset = <uint32_t>dispatcher.scan.spans[indexes[0]].offset
                 header.key_length = <uint32_t>len(key)
-                self.name = self.name if self.has_scripts else key
+                self.name = key if self.name is None else self.name
         if dispatcher.table.specs[id].flags & FLAG_SCRIPT:
             self.has_scripts = True
-            self.name = self._argument(raw, 1) if self.is_exec else self.args[1]
+            if self.is_exec or self.count == 0:
+                self.name = self._argument(raw, 1) if self.is_exec else self.args[1]
         header.id = <uint16_t>id
         header.length = <uint32_t>dispatcher.scan.length
         buffer_append(&self.headers, &header, sizeof(header))

@@ -17,7 +17,7 @@ from sessions.push.subscriptions import subscribe_message
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize
 from libc.stdint cimport int32_t, int64_t, uint8_t, uint16_t, uint32_t, uint64_t, uintptr_t
 from libc.stdlib cimport calloc, free, malloc
-from libc.string cimport memcpy, memset
+from libc.string cimport memchr, memcpy, memset
 
 from actors.ipc.mailbox cimport (
     Link, Message, message_move_zmq, message_release, release_memory, zmq_message_close,
@@ -301,8 +301,9 @@ cdef class WorkerDispatcher(Batches):
         if unlikely(self.gate is not None):
             return shard                # the gate admits one slot only
         if spec.key_mode == KEYS_DECLARED:
-            if spec.incomplete and argc > 2:
-                return SEVERAL_SHARDS
+            for index in range(2, argc if spec.incomplete else 0):
+                if memchr(raw + self.scan.spans[index].offset, c"*", self.scan.spans[index].length):
+                    return SEVERAL_SHARDS   # a SORT pattern
             for i in range(1, found):
                 index = indexes[i]
                 if self.owner[key_slot(raw + self.scan.spans[index].offset, self.scan.spans[index].length)] != shard:

@@ -7,12 +7,13 @@ cimport cython
 from cpython.bytes cimport PyBytes_FromStringAndSize
 from libc.stdint cimport int32_t, int64_t, uint8_t, uint32_t, uint64_t
 from libc.stdlib cimport calloc, free
+from libc.string cimport memchr
 
 from persistence.migration.parcel cimport parcel_is_large
 from protocol.buffer cimport Buffer, buffer_append
 from protocol.envelope cimport CommandHeader
 from protocol.native cimport likely, unlikely
-from protocol.table cimport KEYS_RANGE, CommandSpec
+from protocol.table cimport EXTRACT_SORT, KEYS_RANGE, CommandSpec
 from sessions.buffers.queue cimport split_command
 from shards.execution.batch.parked cimport WRITES
 from shards.execution.call.runner cimport RAN_BLOB, Call, Runner, owns_slot
@@ -85,7 +86,8 @@ cdef class Rehearsal:
         cdef Runner runner = self.runner
         cdef const CommandSpec *spec = &runner.table.specs[call.id]
         cdef unsigned char traits = self.writes.traits[call.id]
-        if unlikely(call.database != self.database or (spec.incomplete and call.argv.argc > 2)):
+        if unlikely(call.database != self.database or (spec.incomplete and (
+                spec.extractor != EXTRACT_SORT or memchr(call.argv.raw + 1, c"*", call.argv.raw_length - 1)))):
             return False                # it may need keys that it does not name
         self.local = True
         self.writes.begin()

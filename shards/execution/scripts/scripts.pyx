@@ -69,7 +69,7 @@ cdef dict HOW = {
 cdef uint32_t FLAG_WRITE = F.WRITE
 cdef uint32_t FLAG_ARBITRARY_KEYS = F.TOUCHES_ARBITRARY_KEYS
 cdef uint32_t FLAG_SCRIPT = F.NO_MANDATORY_KEYS
-cdef uint32_t FLAG_BLOCKING = F.BLOCKING
+cdef uint32_t FLAGS_POP = F.BLOCKING | F.WRITE
 cdef uint32_t FLAG_PUBSUB = F.PUBSUB
 cdef uint32_t NO_WRITES = ScriptFlags.NO_WRITES
 cdef uint8_t PLACE_SHARD = Place.SHARD.value
@@ -344,7 +344,7 @@ cdef class ShardScripts(Caller):
                 break
             if role[i] == in_exec and out.used <= REPLIES_BYTES_MAX:
                 continue
-            if (fits and role[i] == standalone and runner.table.specs[call.id].flags & FLAG_BLOCKING
+            if (fits and role[i] == standalone and runner.table.specs[call.id].flags & FLAGS_POP == FLAGS_POP
                     and runner.shard.store.changes == changes and out.data[start] != c"-"):
                 out.used = start
                 rehearsal.blocked.append(i)
