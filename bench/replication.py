@@ -1,7 +1,7 @@
 """Replication benchmarks, each beside Redis 7.2 in the same role.
 
 python -m bench.replication                  everything; needs about 8 GB of memory
-python -m bench.replication --quick          about two minutes
+python -m bench.replication --quick          under two minutes
 python -m bench.replication keep-up sync     some scenarios
 python -m bench.replication set --before DIR also another built tree, with replication off
 """
@@ -12,9 +12,9 @@ import argparse
 import statistics
 import tempfile
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
@@ -58,6 +58,11 @@ class Plan:
                 drive(workload.background, BACKGROUND_CLIENTS, 1)
             operations, seconds, p50_ms, _ = foreground.result()
         return operations / seconds, p50_ms
+
+    def medians(self, names: Collection[str], measure: Callable[[str], float]) -> dict[str, float]:
+        """The servers take turns, so that changes in machine speed affect them equally."""
+        rounds = [{name: measure(name) for name in names} for _ in range(self.rounds)]
+        return {name: statistics.median(one[name] for one in rounds) for name in names}
 
 
 @contextmanager
@@ -125,17 +130,20 @@ def pipelined_set(plan: Plan) -> None:
     if plan.before is not None:
         starts["before"] = partial(start_shardis, 0, 0, tree=plan.before)
         starts["before 2+2"] = partial(start_shardis, 2, 2, tree=plan.before)
-    alone, replicated = {}, {}
-    for name, start in starts.items():
-        with running(start) as primary:
-            alone[name] = statistics.median(plan.run(primary, SET)[0] for _ in range(plan.rounds))
-            if name in SERVERS:
-                with replica_of(primary, REDIS) as replica:
-                    rates = []
-                    for _ in range(plan.rounds):
-                        rates.append(plan.run(primary, SET)[0])
-                        catch_up(primary, replica)
-                replicated[name] = statistics.median(rates)
+    replicas: dict[str, Server] = {}
+
+    def rate(name: str) -> float:
+        per_second, _ = plan.run(primaries[name], SET)
+        if replicas:
+            catch_up(primaries[name], replicas[name])
+        return per_second
+
+    with ExitStack() as stack:
+        primaries = {name: stack.enter_context(running(start)) for name, start in starts.items()}
+        alone = plan.medians(primaries, rate)
+        for name in SERVERS:
+            replicas[name] = stack.enter_context(replica_of(primaries[name], REDIS))
+        replicated = plan.medians(replicas, rate)
     show("Pipelined SET per second", {"replication off": alone, "one Redis replica": replicated})
 
 
@@ -182,7 +190,10 @@ def full_sync(plan: Plan) -> None:
                 call(primary, f"DEBUG POPULATE {keys} key {len(VALUE)}")
                 sending[name], growth[name] = sync_once(primary, REDIS)
                 if name == REDIS:
-                    receiving = {other: sync_once(primary, other)[0] for other in SERVERS}
+                    receiving = {
+                        other: sending[REDIS] if other == REDIS else sync_once(primary, other)[0]
+                        for other in SERVERS
+                    }
         rows = {
             "seconds, to a Redis replica": sending,
             "seconds, from a Redis primary": receiving,
@@ -192,13 +203,17 @@ def full_sync(plan: Plan) -> None:
 
 
 def wait_latency(plan: Plan) -> None:
-    def p50_us(primary_name: str, replica_name: str) -> float:
-        with running(SERVERS[primary_name]) as primary, replica_of(primary, replica_name):
-            return 1e3 * plan.run(primary, SET_WAIT, clients=1)[1]
+    def p50_us(pairs: dict[str, tuple[str, str]]) -> dict[str, float]:
+        primaries = {}
+        with ExitStack() as stack:
+            for name, (primary, replica) in pairs.items():
+                primaries[name] = stack.enter_context(running(SERVERS[primary]))
+                stack.enter_context(replica_of(primaries[name], replica))
+            return plan.medians(pairs, lambda name: 1e3 * plan.run(primaries[name], SET_WAIT, 1)[1])
 
     rows = {
-        "as primary": {name: p50_us(name, REDIS) for name in SERVERS},
-        "as replica": {name: p50_us(REDIS, name) for name in SERVERS},
+        "as primary": p50_us({name: (name, REDIS) for name in SERVERS}),
+        "as replica": p50_us({name: (REDIS, name) for name in SERVERS}),
     }
     show("SET + WAIT with Redis at the other end, p50 in µs", rows)
 
@@ -221,7 +236,7 @@ def main() -> None:
     with tempfile.TemporaryDirectory() as folder:
         plan = Plan(
             compiled("scripted_load.c", Path(folder)),
-            options.seconds or (0.8 if options.quick else 5.0),
+            options.seconds or (0.5 if options.quick else 5.0),
             3 if options.quick else 5,
             options.sync_keys or [2_000_000, 20_000_000][: 1 if options.quick else 2],
             options.before and options.before.resolve(),
