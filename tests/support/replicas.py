@@ -103,6 +103,7 @@ class ManualReplica:
         assert self._client.call("REPLCONF", "capa", "psync2", *options) == OK
         self._input = self._client.socket.makefile("rb")
         self.replid, self.offset = "?", -2
+        self.after_psync = b""  # sent in the same packet
 
     def __enter__(self) -> ManualReplica:
         return self
@@ -116,7 +117,7 @@ class ManualReplica:
 
     def psync(self, replid: str = "?", offset: int = -2) -> str:
         """The first word of the answer."""
-        self.send(encode("PSYNC", replid, offset + 1))
+        self.send(encode("PSYNC", replid, offset + 1) + self.after_psync)
         word, *rest = self._line().decode().split()
         self.replid = rest[0]
         self.offset = int(rest[1]) if word == "+FULLRESYNC" else offset

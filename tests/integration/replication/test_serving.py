@@ -132,6 +132,39 @@ def test_wait_covers_the_writes_pipelined_before_it(
     until(lambda: writer.pipeline([["MULTI"], ["WAIT", 2, 0], ["EXEC"]])[2] == b"*1\r\n:1\r\n")
 
 
+def test_a_wait_can_be_unblocked_or_abandoned(primary: Shardis, replica: ManualReplica) -> None:
+    with primary.client(PATIENCE_SECONDS) as client:
+        number = int(client.call("CLIENT", "ID")[1:])
+        for mode, reply in (("TIMEOUT", b":0\r\n"), ("ERROR", b"-UNBLOCKED"), ("", b"")):
+            assert client.call("SET", "a", 1) == OK
+            client.send(encode("WAIT", 1, 0) + encode("INCR", "a"))
+            replica.read_through(b"REPLCONF")
+            await_info(primary, "clients", blocked_clients=1)
+            if mode:
+                assert call(primary, "CLIENT", "UNBLOCK", number, mode) == b":1\r\n"
+                assert client.read_reply().startswith(reply)
+                assert client.read_reply() == b":2\r\n"
+    await_info(primary, "clients", blocked_clients=0)
+    assert call(primary, "GET", "a") == b"$1\r\n1\r\n"
+
+
+@pytest.mark.parametrize("early", [b"", b"\n"], ids=["socket passed", "relayed"])
+def test_a_replica_is_counted_and_killed_like_a_client(
+    primary: Shardis, writer: RespClient, early: bytes
+) -> None:
+    """A worker that has already read past PSYNC relays the connection, as it does with TLS."""
+    with ManualReplica(primary) as replica:
+        replica.after_psync = early
+        replica.sync()
+        writer.call("SET", "large", MEGABYTE * 2)
+        replica.read_through(b"SET")
+        replica.ack()
+        assert writer.call("WAIT", 1, 0) == b":1\r\n"
+        assert int(info(primary, "stats")["total_net_output_bytes"]) // len(MEGABYTE) == 2
+        assert writer.call("CLIENT", "KILL", "TYPE", "replica") == b":1\r\n"
+        replica.await_close()
+
+
 def test_waitaof_counts_only_fsynced_offsets(
     primary: Shardis, replica: ManualReplica, writer: RespClient
 ) -> None:
