@@ -117,9 +117,10 @@ SANITIZED = env PYTHONPATH=$(CURDIR)/build/asan PYTHONMALLOC=malloc \
 ASAN_UNIT ?= tests/property $(addprefix tests/unit/,protocol sessions lua persistence router/worker \
     actors/ipc/test_mailbox.py actors/ipc/test_zmtp.py \
     $(addprefix shards/,types execution inspect keyspace process migration durability port test_*.py))
-ASAN_SERVER ?= $(addprefix tests/integration/,test_pipelines.py test_multi_shard.py test_multi.py \
-    test_scripts.py test_dump.py test_released.py) \
-    $(addprefix tests/differential/,test_differential.py test_rdb_files.py)
+# Longest first, so that no core idles at the end.
+ASAN_SERVER ?= tests/differential/test_differential.py \
+    $(addprefix tests/integration/,test_pipelines.py test_multi_shard.py test_scripts.py \
+    test_multi.py test_dump.py test_released.py) tests/differential/test_rdb_files.py
 
 asan: asan-unit asan-server
 
@@ -131,7 +132,7 @@ asan-unit: build-asan .stamps/test oracles
 # greenlet copies raw stack memory, which ASan tolerates only with its red zones on a fake stack.
 asan-server: build-asan $(BUILT) .stamps/test oracles
 	@SHARDIS_TEST_WRAPPER="$(SANITIZED) ASAN_OPTIONS=detect_leaks=0:detect_stack_use_after_return=1" \
-	    $(PY) -m pytest $(SHARED) -q -p no:cacheprovider \
+	    $(PY) -m pytest $(SHARED) --no-loadscope-reorder -q -p no:cacheprovider \
 	    -k "not lookups" $(ASAN_SERVER) $(ARGS)
 
 # In a debug build, a shard aborts when a command breaks the contract of effects, or when a native

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import contextlib
 import filecmp
+import gc
 import hashlib
 import os
 import platform
@@ -135,6 +136,7 @@ class CachedBuild(build_ext):
         """Replace each extension's source by the C file that Cython generates from it."""
         from Cython.Build import cythonize
 
+        gc.set_threshold(100_000)  # the default spends a tenth of the time scanning syntax trees
         translated = cythonize(
             extensions,
             nthreads=self.jobs if len(extensions) > 1 else 0,

@@ -103,6 +103,12 @@ def pytest_configure(config: pytest.Config) -> None:
     signal.signal(signal.SIGINT, signal.default_int_handler)
 
 
+def pytest_collection_finish() -> None:
+    """Keep modules and collected tests out of garbage collection, which NativeBlocks runs often."""
+    gc.collect()
+    gc.freeze()
+
+
 @pytest.fixture(scope="session")
 def oracle_server() -> Iterator[Oracle]:
     """The running redis-server, with whatever data earlier tests left in it."""

@@ -10,6 +10,7 @@ from __future__ import annotations
 import ast
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping
+from functools import cache
 from graphlib import CycleError, TopologicalSorter
 from itertools import pairwise
 from pathlib import Path
@@ -111,6 +112,7 @@ def module_of(path: Path) -> str:
     return ".".join(path.with_suffix("").parts).removesuffix(".__init__")
 
 
+@cache
 def imports(path: Path, text: str) -> list[str]:
     read = python_imports if path.suffix in (".py", ".pyi") else cython_imports
     return sorted(set(read(text, module_of(path), path.stem == "__init__")))

@@ -16,6 +16,7 @@ from tests.serializability.checker import check
 from tests.serializability.history import Append, Operation, Outcome, Read, Transaction
 from tests.serializability.registers import Access, violations
 from tests.support import timings
+from tests.support.soak import scaled
 
 LARGE = 100_000
 
@@ -282,7 +283,7 @@ def test_a_hundred_thousand_transactions_are_checked_in_seconds() -> None:
     timings.record("checking 100,000 transactions, CPU s", took)
 
 
-@pytest.mark.parametrize("seed", range(6))
+@pytest.mark.parametrize("seed", range(scaled(2, 6)))
 def test_one_stale_read_among_thousands_is_found(seed: int) -> None:
     history = serial_history(10_000, seed)
     draw = random.Random(seed)

@@ -21,6 +21,7 @@ from tests.sim.router import Control, MovingWorld
 from tests.sim.sharers import Call, Sharer, each_seed, keys_of_all_shards, live, trouble
 from tests.sim.world import Options, SimShard, SimWorker, seeds
 from tests.support.slots import slot
+from tests.support.soak import scaled
 
 CALM = Options(deaths=0, hang_ups=0)
 KEYS = keys_of_all_shards(9)
@@ -28,7 +29,7 @@ KEYS = keys_of_all_shards(9)
 
 @pytest.mark.parametrize("deaths", [0, 3])
 def test_every_client_gets_what_the_model_says(deaths: int, tmp_path: Path) -> None:
-    for seed in seeds(20):
+    for seed in seeds(scaled(6, 20)):
         world = MovingWorld(seed, Options(deaths=deaths), tmp_path)
         world.run()
         assert all(job.state == "done" for job in world.jobs), seed
@@ -38,7 +39,7 @@ def test_what_always_changes_moves_while_nobody_may_write(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     monkeypatch.setattr(cutover, "PAUSE_BYTES_MAX", -1)  # whatever is left is too much
-    for seed in seeds(10):
+    for seed in seeds(scaled(4, 10)):
         world = MovingWorld(seed, CALM, tmp_path)
         world.run()
         assert all(job.state == "done" for job in world.jobs), seed

@@ -56,9 +56,13 @@ def test_every_client_gets_what_the_model_says_for_long(options: Options) -> Non
 
 def test_the_runs_reach_what_they_are_for() -> None:
     """Otherwise they would prove little: deaths, disconnects, LOADING, large values all occur."""
-    trace = "\n".join(line for seed in range(20) for line in World(seed, ROUGH).run().trace)
-    for sign in ("dies", "lives again", "is disconnected", "hangs up", "-LOADING", "...", "+OK"):
-        assert sign in trace, sign
+    missing = {"dies", "lives again", "is disconnected", "hangs up", "-LOADING", "...", "+OK"}
+    for seed in range(20):
+        trace = "\n".join(World(seed, ROUGH).run().trace)
+        missing = {sign for sign in missing if sign not in trace}
+        if not missing:
+            break
+    assert not missing
 
 
 def test_a_seed_decides_the_whole_run() -> None:

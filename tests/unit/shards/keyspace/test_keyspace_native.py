@@ -29,7 +29,9 @@ def native(tmp_path_factory: pytest.TempPathFactory) -> ModuleType:
     extensions = cythonize(  # type: ignore[no-untyped-call]
         [
             Extension(
-                "keyspace_native", [source], extra_compile_args=["-O1", "-fno-strict-aliasing"]
+                "keyspace_native",
+                [source],
+                extra_compile_args=["-O0", "-g0", "-fno-strict-aliasing"],
             )
         ],
         include_path=[str(ROOT)],

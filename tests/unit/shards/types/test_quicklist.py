@@ -41,10 +41,12 @@ def test_the_nodes_are_those_of_redis_server(oracle: Oracle, fill: int, depth: i
         client.call(b"CONFIG", b"SET", b"list-max-listpack-size", b"%d" % fill)
         client.call(b"CONFIG", b"SET", b"list-compress-depth", b"%d" % depth)
         probe = QuicklistProbe(fill, depth)
+        pushes = []
         for word in WORDS:
             at_tail = random.random() < 0.7
             probe.push(word, at_tail)
-            client.call(b"RPUSH" if at_tail else b"LPUSH", b"list", word)
+            pushes.append((b"RPUSH" if at_tail else b"LPUSH", b"list", word))
+        client.pipeline(pushes)
         assert nodes(dump(client, b"list")) == layout(probe)
         for n in range(600):
             index = random.randrange(len(probe))
