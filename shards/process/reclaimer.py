@@ -35,8 +35,8 @@ PASSES_MAX: Final = 16
 WASTE_SHARE_MIN: Final = 1 / 32
 PROGRESS_MIN: Final = 0.05
 """Defragmentation ends when gaps are below this share of the data, or shrink by less in a pass."""
-DEFRAG_REST: Final = 4
-"""Defragmentation then rests this many times as long as it took, which bounds its CPU share."""
+CPU_SHARE_MAX: Final = 0.05
+"""Defragmentation then rests until it has averaged this share of a core."""
 CHUNK_HEADER_BYTES: Final = 8
 
 
@@ -52,6 +52,7 @@ class Reclaimer:
         self.checks = 0  # consecutive ones that found excess
         self.needs_defrag = False  # slack has grown since the last defragmentation
         self.defrag_at = 0.0  # not before
+        self.cpu_seconds = 0.0  # spent in slices
 
     def check(self) -> None:
         """Start a sweep if one is due. Reschedules itself."""
@@ -71,9 +72,10 @@ class Reclaimer:
             self.loop.call_later(CHECK_SECONDS, self.check)
 
     def _run(self, steps: Iterator[bool]) -> None:
-        until = time.monotonic() + SLICE_SECONDS
+        until, cpu_before = time.monotonic() + SLICE_SECONDS, time.thread_time()
         for _ in steps:
             if time.monotonic() >= until:
+                self.cpu_seconds += time.thread_time() - cpu_before
                 self.loop.call_later(PAUSE_SECONDS, self._run, steps)
                 return
         self.loop.call_later(CHECK_SECONDS, self.check)
@@ -88,17 +90,20 @@ class Reclaimer:
         self.baseline = self._slack() - max(0, used - self.keyspace.used_memory)
 
     def _defrag(self) -> Iterator[bool]:
-        started, wasted = time.monotonic(), 0
+        keyspace = self.keyspace
+        started, cpu_before, changes = time.monotonic(), self.cpu_seconds, keyspace.changes
+        wasted = 0
         for number in range(1, PASSES_MAX + 1):
-            defrag = DefragPass(self.keyspace)
+            defrag = DefragPass(keyspace)
             yield from iter(defrag.step, False)
-            is_stalled = number > PASSES_MIN and defrag.wasted > wasted * (1 - PROGRESS_MIN)
-            if is_stalled or defrag.wasted <= self.keyspace.used_memory * WASTE_SHARE_MIN:
+            is_done = defrag.wasted <= keyspace.used_memory * WASTE_SHARE_MIN
+            if is_done or (number > PASSES_MIN and defrag.wasted > wasted * (1 - PROGRESS_MIN)):
                 break
             wasted = defrag.wasted
-        ended = time.monotonic()
-        self.defrag_at = ended + (ended - started) * DEFRAG_REST
-        self.needs_defrag = False
+        self.defrag_at = started + (self.cpu_seconds - cpu_before) / CPU_SHARE_MAX
+        # Writes may have opened gaps as fast as the passes closed them.
+        was_busy = keyspace.changes - changes > keyspace.total_size * WASTE_SHARE_MIN
+        self.needs_defrag = was_busy and not is_done
 
     def _may_defrag(self) -> bool:
         return self.needs_defrag and time.monotonic() >= self.defrag_at
