@@ -11,4 +11,6 @@ class DefragPass:
     @property
     def moved(self) -> int: ...  # blocks
     @property
+    def pinned(self) -> int: ...  # keys whose value could not move at the time
+    @property
     def wasted(self) -> int: ...  # resident bytes in the gaps that were found

@@ -67,6 +67,7 @@ cdef class DefragPass:
     cdef uint32_t slot
     cdef size_t bucket
     cdef readonly uint64_t moved    # blocks
+    cdef readonly uint64_t pinned   # keys whose value could not move at the time
     cdef readonly uint64_t wasted   # resident bytes in the gaps that were found
 
     def __cinit__(self, Keyspace keyspace not None, bint force=False):
@@ -117,8 +118,10 @@ cdef class DefragPass:
             table[0] = <Table *>self._move(pool, table[0], size)
 
     cdef void _visit_value(self, Database *database, Entry *entry) noexcept:
+        # Snapshots, slot migrations and undo logs refer to values by address.
         if self.keyspace.store.listening & LISTEN_BEFORE:
-            return      # snapshots, slot migrations and undo logs refer to values by address
+            self.pinned += 1
+            return
         cdef size_t size = compact_value_bytes(entry)
         cdef void *value = entry_pointer(entry) if size else NULL
         cdef Key key

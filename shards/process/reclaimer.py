@@ -103,7 +103,7 @@ class Reclaimer:
         self.defrag_at = started + (self.cpu_seconds - cpu_before) / CPU_SHARE_MAX
         # Writes may have opened gaps as fast as the passes closed them.
         was_busy = keyspace.changes - changes > keyspace.total_size * WASTE_SHARE_MIN
-        self.needs_defrag = was_busy and not is_done
+        self.needs_defrag = (was_busy and not is_done) or defrag.pinned > keyspace.total_size // 2
 
     def _may_defrag(self) -> bool:
         return self.needs_defrag and time.monotonic() >= self.defrag_at

@@ -47,7 +47,7 @@ def test_flushed_memory_is_returned_and_live_keys_are_intact(
 
 @without_asan
 def test_gaps_between_live_keys_are_returned(own_server: Callable[..., Shardis]) -> None:
-    server = own_server(shards=2, workers=1, extra=("--appendonly", "yes"))
+    server = own_server(shards=2, workers=1)
     with server.client(60) as client:
         idle = kernel_bytes(server, "Anonymous")
         for first in range(0, 20_000, 100):
