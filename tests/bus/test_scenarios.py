@@ -189,3 +189,19 @@ def test_only_the_link_that_overflows_is_closed(world: CheckedWorld) -> None:
         world.run(10)
     assert b"links_buffer_limit_exceeded:1\r\n" in sender.command("INFO")
     assert [len(member.messages) for member in world.members] == [0, 2, 2, 2, 2, 0]
+
+
+def test_a_demoted_node_is_listed_only_while_it_has_its_primarys_data() -> None:
+    world = CheckedWorld(1, 0)
+    primary, spare = world.members[0], world.add()
+    spare.command("MEET", primary.ip, 6379)
+    world.until(world.has_converged)
+    spare.command("REPLICATE", primary.id)
+    spare.offset = 0
+    for _ in range(300):
+        world.run(1)
+        assert spare.id.encode() not in primary.command("SLOTS")
+    for offset in (5, 0):
+        spare.offset = offset
+        world.run(110)  # one tick, so sooner than the next ping
+        assert (spare.id.encode() in primary.command("SLOTS")) == bool(offset)

@@ -137,7 +137,7 @@ def _endpoint(state: State, node: Node) -> str | None:
 
 
 def _offset(state: State, node: Node) -> int:
-    return state.server.offset if node is state.myself else node.offset
+    return state.offset if node is state.myself else node.offset
 
 
 def _health(state: State, node: Node) -> str:

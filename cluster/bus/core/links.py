@@ -58,7 +58,7 @@ def send(state: State, links: Iterable[Link | None], kind: Kind, body: Body = No
         myself.primary.id if myself.primary else "",
         state.table.current_epoch,
         myself.leader.config_epoch,
-        state.server.offset,
+        state.offset,
         myself.leader.slots,
         cluster_down=not state.ok,
         paused=handover is not None and handover.pause_until == state.server.paused_until,

@@ -49,11 +49,11 @@ def tick(state: State) -> None:
 
 
 def report(state: State, status: ServerStatus) -> None:
-    before, state.server = state.server, status
+    had_offset, before, state.server = bool(state.offset), state.server, status
     if status.paused_until != before.paused_until:
         manual.report_offset(state)
-    if status.is_replica and status.offset and not before.offset:
-        state.must_announce = True  # CLUSTER SLOTS lists a replica only once it has an offset
+    if status.is_replica and bool(status.offset) != had_offset:
+        state.must_announce = True  # CLUSTER SLOTS lists a replica only while it has an offset
 
 
 def connected(state: State, link: Link) -> None:

@@ -119,6 +119,11 @@ class State:
         """Also true during a promotion, which is announced only once the server accepts writes."""
         return not self.is_healthy or (self.server.is_replica and self.myself.is_primary)
 
+    @property
+    def offset(self) -> int:
+        """As advertised. A demoted node's own offset would make it look like a synced replica."""
+        return 0 if self.myself.is_replica and not self.server.is_replica else self.server.offset
+
     def changed(self) -> None:
         self.dirty = True
         self.version += 1
