@@ -33,7 +33,7 @@ DISRUPTIVE = {
     "^WAITAOF local if AOFRW was postponed": NO_FORK,
     "^Don't rehash if redis has child process": NO_FORK,
     "^AOF multiple rewrite failures|^AOF rewrite doesn't open new aof": NO_FORK,
-    "^AOF will trigger limit when AOFRW fails": NO_FORK,
+    "^AOF will (trigger limit when|open a temporary INCR)|^AOF enable during BGSAVE": NO_FORK,
     r"^AOF\+(LMPOP|ZMPOP)": FILE_LAYOUT,
     "^Server is able to evacuate enough keys": TRACKING_LIMIT,
     "^Tracking invalidation message of eviction keys should be before response": (
