@@ -147,12 +147,8 @@ cdef class Batcher:
         cdef bint is_exec = id == dispatcher.exec_id
         cdef Member member
         if self.handling[id] != IGNORED and dispatcher.shard_count > 1:
-            self.dependent += 1
-            dispatcher.coordinator.commands += session.waiting.count + 2 if is_exec else 1
-            self.until_sample -= 1
-            if self.until_sample == 0:
+            if self._count(session.waiting.count + 2 if is_exec else 1):
                 self.sampler.note(session.waiting if is_exec else [args])
-                self.until_sample = self.sampler.interval
         if self.handling[id] < BATCHED_FOR_EVENTS or not self.is_enabled:
             return False
         member = Member.__new__(Member)
@@ -171,6 +167,16 @@ cdef class Batcher:
         if dispatcher.on_flush is None:
             dispatcher.on_flush = self._advance
             self.clients.has_batches = True
+        return True
+
+    cdef bint _count(self, uint32_t commands) except -1:
+        """Count a dependent request; whether to sample it."""
+        self.dependent += 1
+        self.dispatcher.coordinator.commands += commands
+        self.until_sample -= 1
+        if self.until_sample:
+            return False
+        self.until_sample = self.sampler.interval
         return True
 
     def give_up(self):
@@ -417,8 +423,11 @@ cdef class Batcher:
             at = member.answer(batch.replies, size, at, elapsed_ns // count)
             answered += 1
             done += member.count
-            if not member.is_exec:
-                self.dispatcher.coordinator.commands += member.count - 1
+            for index in member.spanning or ():
+                if index < member.count:
+                    self.batched += 1
+                    if self._count(1):
+                        self.sampler.note([member.calls()[index]])
         for copies in batch.copies.values():
             copied += len(copies)
         if 2 * done < count or copied > count * COPIED_BYTES_MAX:

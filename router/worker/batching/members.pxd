@@ -23,6 +23,7 @@ cdef class Member:
     cdef dict keys              # key -> shard
     cdef size_t key_bytes
     cdef uint32_t count         # of commands
+    cdef list spanning          # indexes of the later commands that span shards; or None
     cdef Buffer headers         # a CommandHeader per command
     cdef Buffer raw             # the commands in RESP
 

@@ -102,8 +102,10 @@ cdef class Member:
                 if skips is not None and skips(self._argument(raw, 1)):
                     break
                 wanted = seen
-            elif spans_shards(dispatcher, id, raw):
+            if spans_shards(dispatcher, id, raw):
                 wanted = seen
+                self.spanning = self.spanning or []
+                self.spanning.append(seen)
         while wanted and self.key_bytes < KEY_BYTES_MAX:
             id = self._scan_input(0, at)
             if id < 0 or not self._add(id, input_data(&session.input)):

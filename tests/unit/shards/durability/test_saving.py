@@ -106,7 +106,7 @@ def test_the_save_delay_covers_every_key(tmp_path: Path, monkeypatch: pytest.Mon
 
     async def record(seconds: float) -> None:
         delays.append(int(seconds))
-        await sleep(seconds % 1)
+        await sleep(0)
 
     async def scenario() -> None:
         links.shard.call("MSET", *range(20))
