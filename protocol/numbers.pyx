@@ -507,3 +507,15 @@ globals().update(
     format_double=_format_double,
     format_int64=_format_int64,
 )
+
+
+def double_digits(double value) -> bytes:
+    """As in replies, but large whole numbers get only their significant digits too."""
+    cdef char digits[24]
+    cdef char out[128]
+    cdef int decimal = 0, sign = value < 0
+    if value == 0 or isinf(value) or isnan(value):
+        return out[:format_double(out, value)]
+    cdef int n = grisu(-value if sign else value, digits, &decimal)
+    out[0] = c"-"
+    return out[:sign + lay_out(out + sign, digits, n, decimal, sign)]
