@@ -13,4 +13,5 @@ def add_long_doubles(value: bytes | None, increment: bytes) -> bytes:
 
     Raises CommandError when either is no float, and when the sum is not finite.
     """
+
 def double_digits(value: float) -> bytes: ...

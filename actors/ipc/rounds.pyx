@@ -85,7 +85,7 @@ cdef class Rounds:
         if not 0 <= worker < <int>WORKERS_MAX:
             raise ValueError(f"invalid worker index {worker}")
         cdef Outbox *outbox = &self.outboxes[worker]
-        store(&outbox.epoch, epoch)     # first: a shard that sees the rounds forgotten sees this too
+        store(&outbox.epoch, epoch)     # first: a shard that misses the old rounds sees this
         if self.joined[worker]:
             for shard in range(<int>SHARDS_MAX):
                 self.forget(outbox, shard)

@@ -55,7 +55,7 @@ cdef class Splitter:
     cdef int32_t multi_id, exec_id, select_id, restore_id
     cdef bytearray shapes       # whether seen before, by command id and number of arguments
     cdef set new_shapes         # in the last round
-    cdef readonly bint may_fail # the last round must be able to roll back
+    cdef readonly bint may_fail  # the last round must be able to roll back
     # How far an incomplete first unit has been scanned, so that a large one takes linear time.
     cdef size_t resume_at
     cdef Progress resume

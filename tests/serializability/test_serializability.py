@@ -36,6 +36,7 @@ from tests.support.soak import scaled
 SECONDS = scaled(0.5, 1.0)
 SOAK_SECONDS = float(os.environ.get("SHARDIS_SOAK_SECONDS", "600"))
 SEED = int(os.environ.get("SHARDIS_SOAK_SEED", "1"))
+MOVE_CHANCE = 0.1
 CLIENTS = 24
 DONE_MIN = 50  # transactions in a run that means anything, on however slow a machine
 Kind = Callable[..., Workload]
@@ -93,7 +94,7 @@ def test_without_multi_the_checker_finds_what_is_wrong(server_pool: ServerPool) 
 
 
 class Troublemaker:
-    """Stops and continues processes of a server, and kills its workers, at random."""
+    """Stops and continues processes of a server, kills its workers and moves slots, at random."""
 
     def __init__(self, server: Shardis, seed: int) -> None:
         self.server = server
@@ -102,6 +103,7 @@ class Troublemaker:
         self.next = time.monotonic()
         self.stops = 0
         self.kills = 0
+        self.moves = 0
 
     def __call__(self) -> None:
         now = time.monotonic()
@@ -112,6 +114,8 @@ class Troublemaker:
         if now < self.next:
             return
         self.next = now + self.draw.random() * QUIET_SECONDS_MAX
+        if not self.stopped and self.draw.random() < MOVE_CHANCE:
+            self._move_slots()
         workers, shards = self._processes("worker"), self._processes("shard")
         if workers and self.draw.random() < KILL_CHANCE:
             self._signal(self.draw.choice(workers), signal.SIGKILL)
@@ -128,6 +132,12 @@ class Troublemaker:
             self._signal(pid, signal.SIGCONT)
         self.stopped.clear()
 
+    def _move_slots(self) -> None:
+        first, shard = self.draw.randrange(14_000), self.draw.randrange(SOAK_SHARDS)
+        with contextlib.suppress(OSError), self.server.client(1) as client:
+            reply = client.call("SHARDIS", "MOVE", shard, f"{first}-{first + 2000}")
+            self.moves += reply.startswith(b":")
+
     def _processes(self, role: str) -> list[int]:
         """By name: INFO would come from processes that may be stopped."""
         found = map(processes.process, self.server.pids())
@@ -141,11 +151,11 @@ class Troublemaker:
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("ours_only")
-@pytest.mark.parametrize("workers", [2, 1])  # a worker without others writes without locks
+@pytest.mark.parametrize("appendonly", ["no", "yes"])  # only the AOF makes writes take locks
 def test_soak_with_processes_stopped_and_killed(
-    workers: int, own_server: Callable[..., Shardis]
+    appendonly: str, own_server: Callable[..., Shardis]
 ) -> None:
-    server = own_server(shards=SOAK_SHARDS, workers=workers)
+    server = own_server(shards=SOAK_SHARDS, workers=2, extra=("--appendonly", appendonly))
     trouble = Troublemaker(server, SEED)
     ends = time.monotonic() + SOAK_SECONDS
     turn = 0
@@ -158,7 +168,8 @@ def test_soak_with_processes_stopped_and_killed(
         )
         print(
             f"{name_of((kind, multi))} seed {SEED + turn}: {workload.done} done,"
-            f" {workload.lost} lost, {trouble.stops} stops, {trouble.kills} kills"
+            f" {workload.lost} lost, {trouble.stops} stops, {trouble.kills} kills,"
+            f" {trouble.moves} moves"
         )
         assert not problems, "\n".join(problems)
         assert workload.done > DONE_MIN
@@ -166,3 +177,4 @@ def test_soak_with_processes_stopped_and_killed(
         turn += 1
     assert trouble.stops
     assert trouble.kills
+    assert trouble.moves

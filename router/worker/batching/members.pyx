@@ -8,7 +8,7 @@ from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes
 from libc.stdint cimport int32_t, int64_t, uint16_t, uint32_t, uint64_t
 from libc.string cimport memchr, memcpy, memmove, memset
 
-from protocol.buffer cimport Buffer, buffer_append, buffer_free, buffer_reserve
+from protocol.buffer cimport buffer_append, buffer_free, buffer_reserve
 from protocol.envelope cimport CommandHeader
 from protocol.native cimport unlikely
 from protocol.replies cimport skip

@@ -134,7 +134,7 @@ cdef class Inbox:
                 continue
             finding = self.rounds.look(
                 source.outbox, self.shard, self.epoch, source.seen, before, &position)
-            if unlikely(source.epoch and source.outbox.epoch > source.epoch + (source.link is None)):
+            if source.epoch and source.outbox.epoch > source.epoch + (source.link is None):
                 # A successor has reset the outbox. The fence will bring the dead worker's rounds.
                 return outcome or MISSING
             if finding == NOTHING:
