@@ -526,7 +526,8 @@ cdef int32_t sort_keys(const char *command, const Span *spans, uint32_t argc, ui
         elif argument_is(command, spans, i, b"GET", 3) or argument_is(command, spans, i, b"BY", 2):
             i += 1
         elif i + 1 < argc and argument_is(command, spans, i, b"STORE", 5):
-            target = i + 1
+            i += 1              # the key may look like an option
+            target = i
         i += 1
     if target:
         put(indexes, size, &found, target)

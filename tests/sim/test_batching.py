@@ -263,3 +263,11 @@ def test_a_pipeline_is_cut_where_a_command_cannot_join(between, reply):
     live(world, [])
     assert client.replies.startswith(b"+OK\r\n" + reply)
     assert client.replies.endswith(b"\r\n$1\r\n7\r\n")
+
+
+@pytest.mark.parametrize("source", [A, B, C])
+def test_sort_stores_into_a_key_that_looks_like_an_option(source):
+    world = calm_world(1, CALM)
+    direct(world, "RPUSH", source, 1, 2)
+    together(world, ("SORT", source, "STORE", "store", "DESC"))
+    assert direct(world, "LINDEX", b"store", 0) == b"2"
