@@ -11,6 +11,7 @@ from replication.replica.loading import ask_router
 from replication.replica.rounds import NotStarted, RoundRunner, failures_in, is_dependent
 from replication.replica.routing import Routing
 from replication.replica.splitter import Splitter
+from replication.replica.tasks import uninterrupted
 from router.worker.transactions.shard_client import ShardLost
 
 cimport cython
@@ -57,7 +58,7 @@ cdef class Applier:
     cdef bytes _reply           # what has arrived on it
     cdef bytes _source          # for MONITOR
     cdef set _logged            # names of commands that have failed
-    cdef bint _awaits_disk, _is_sleeping
+    cdef bint _awaits_disk, _is_sleeping, _is_torn
     cdef double _hurry_until
     cdef Round _running
     cdef object _round_ended    # an event, while anybody waits for that
@@ -86,6 +87,8 @@ cdef class Applier:
             await self._stopped
         except asyncio.CancelledError:
             await self.between_rounds()
+            if self._is_torn:
+                await uninterrupted(ask_router(self._host, {"op": "resync", "step": "damage"}))
             raise
         finally:
             self._session.closed_by_driver()
@@ -242,6 +245,7 @@ cdef class Applier:
         self._resume()
 
     def _stop(self, error):
+        self._is_torn |= isinstance(error, PartlyApplied)
         if not self._stopped.done():
             self._stopped.set_exception(error)
 

@@ -105,7 +105,8 @@ class FullSync:
             with tempfile.TemporaryFile(dir=settings["dir"]) as unnamed:
                 yield unnamed, ""
             return
-        path = Path(settings["dir"], f"temp-sync-{os.getppid()}.rdb")
+        # Named after the port, so that the next sync replaces what a killed server left behind.
+        path = Path(settings["dir"], f"temp-sync-{settings['port'] or os.getppid()}.rdb")
         try:
             with path.open("w+b") as file:
                 yield file, str(path)

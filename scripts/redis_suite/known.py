@@ -58,6 +58,10 @@ FAILURES = {
         "The test sends `BLPOP` and `INFO` on two connections without waiting in between. With "
         "several workers, either can run first."
     ),
+    "does not affect WATCH|when blocking against empty list|UNSUBSCRIBE without arguments": (
+        "The test sends commands on two connections without waiting in between. With several "
+        "workers, either can run first."
+    ),
     r'(appendonly|dump\.rdb)\S*": no such file': FILE_LAYOUT,
     "^unit/(querybuf|replybufsize)|evict clients in right order": BUFFERS,
     "eviction due to .* client eviction: false|eviction feedback loop": (

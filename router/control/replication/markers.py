@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import json
+import math
 import os
+import time
 from pathlib import Path
 from typing import Final
 
@@ -14,6 +16,7 @@ from router.common.log import logger
 from router.config import Config
 
 DAMAGE_FILE: Final = "shardis-damaged"
+RETRY_SECONDS: Final = 10.0
 REPLICATED_FILE: Final = "shardis-replicated"
 POSITION_FILE: Final = "shardis-replication.json"
 
@@ -55,13 +58,16 @@ class Replicated:
     """Whether other servers may come to this one for their data, also after a restart."""
 
     def __init__(self, config: Config) -> None:
+        self._config = config
         self._path = Path(config["dir"]) / REPLICATED_FILE
+        self._retry_at = math.inf
         self.is_set = os.path.exists(self._path)
 
     def update(self, is_set: bool) -> None:
-        if is_set == self.is_set:
+        path = Path(self._config["dir"]) / REPLICATED_FILE
+        if (is_set, path) == (self.is_set, self._path) and time.monotonic() < self._retry_at:
             return
-        self.is_set = is_set
+        self.is_set, self._path, self._retry_at = is_set, path, math.inf
         try:
             if is_set:
                 durable.replace_file(self._path, "")
@@ -69,6 +75,7 @@ class Replicated:
                 _remove(self._path)
         except OSError as error:
             logger.warning("Cannot update %s: %s", self._path, error)
+            self._retry_at = time.monotonic() + RETRY_SECONDS
 
 
 def write_position(directory: Path, config: Config, position: Position) -> None:
