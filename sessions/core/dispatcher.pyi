@@ -31,6 +31,7 @@ class Dispatcher(DispatcherBase):
         data: bytes = b"",
         ping: bytes = b"",
         loads_async: bool = False,
+        loads_briefly: bool = False,
     ) -> None:
         """Refuse most commands while data are loaded, and writes with this error; b"": not."""
     def set_output_limits(self, limits: Iterable[Sequence[int]]) -> None: ...

@@ -253,7 +253,7 @@ cdef class Dispatcher(DispatcherBase):
         return False
 
     def set_refusals(self, bint loading, bytes writes not None, bytes data not None=b"",
-                     bytes ping not None=b"", bint loads_async=False):
+                     bytes ping not None=b"", bint loads_async=False, bint loads_briefly=False):
         """Refuse most commands while data are loaded, and others with these errors; b"": not.
 
         `data` is for commands without the STALE flag. O(clients)
@@ -270,6 +270,10 @@ cdef class Dispatcher(DispatcherBase):
         for session in self.sessions:
             if session is not None and session.id:
                 session.attention = session.attention & ~ATTENTION_REFUSE | refuse
+        if self.loads_briefly != loads_briefly:
+            self.loads_briefly = loads_briefly
+            self.retry_paused()
+            self.host.schedule_flush()
 
     def set_feed(self, bint on):
         """Note in the feed what clients run from here on, or no longer. O(clients)"""

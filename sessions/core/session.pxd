@@ -146,6 +146,7 @@ cdef class DispatcherBase:
     cdef bytes refused_writes               # the error that writes get; b"": none
     cdef bytes refused_data                 # likewise for commands without the STALE flag
     cdef bytes refused_ping                 # and for PING
+    cdef bint loads_briefly                 # commands wait instead of getting LOADING
     cdef bint loads_async                   # NO_ASYNC_LOADING commands get LOADING
     cdef int64_t now_ms                     # monotonic; of this tick
     cdef uint64_t output_hard[OUTPUT_CLASSES]   # bytes; 0: none

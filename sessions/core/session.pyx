@@ -1054,6 +1054,10 @@ cdef class Session:
             self._refuse(spec.id, SUBSCRIBED_ONLY % name)
             return REFUSED
         if unlikely(self.attention & ATTENTION_REFUSE):
+            if self.dispatcher.loads_briefly and not flags & FLAG_LOADING:
+                self.state |= STATE_PAUSED
+                self.dispatcher.paused.append(self)
+                return POSTPONED
             if (self.attention & ATTENTION_MULTI and self.dispatcher.refused_writes
                     and queues_writing_script(self, spec, raw)):
                 flags |= FLAG_WRITE

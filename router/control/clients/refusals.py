@@ -47,6 +47,7 @@ class Refusals:
         self.supervisor: Supervisor | None = None
         self.restrictions = Restrictions()
         self._loading = self._loads_async = False  # a snapshot from the primary
+        self._loads_briefly = False
 
     @property
     def state(self) -> dict[str, Any]:
@@ -59,6 +60,7 @@ class Refusals:
             "data": restrictions.data,
             "ping": restrictions.ping or disk_error,  # so that monitors notice
             "loads_async": self._loads_async,
+            "loads_briefly": self._loads_briefly,
         }
 
     @property
@@ -73,8 +75,11 @@ class Refusals:
                 everyone = [*self.supervisor.workers, *self.supervisor.shards]
                 self.supervisor.notify(everyone, {"op": "refuse", **self.state})
 
-    async def set_loading(self, loading: bool, *, serves_reads: bool = False) -> None:
-        """A replica loads its primary's snapshot, or has finished."""
+    async def set_loading(
+        self, loading: bool, *, serves_reads: bool = False, briefly: bool = False
+    ) -> None:
+        """A replica loads its primary's snapshot, or has finished. briefly: commands wait."""
+        self._loads_briefly = briefly and not serves_reads
         self._loading, self._loads_async = loading and not serves_reads, loading and serves_reads
         await self.tell()
 

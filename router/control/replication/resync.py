@@ -28,6 +28,8 @@ if TYPE_CHECKING:
     from router.control.supervisor.supervisor import Supervisor
 
 POLL_SECONDS: Final = 0.05
+BRIEF_SECONDS: Final = 1.0
+"""Commands wait this long before they get LOADING, which Redis never answers for a small sync."""
 SHUTTING_DOWN: Final = "the server is shutting down"
 
 _log = logging.getLogger("shardis")
@@ -131,7 +133,8 @@ class Resync:
         self._epochs = self._barrier.epochs
         self.progress.update(started=time.time(), total_bytes=0, loaded_bytes=0)
         self._watch = asyncio.create_task(self._end_if_abandoned(replicator, epoch))
-        await self._refusals.set_loading(True, serves_reads=self.serves_reads)
+        briefly = not self._config["key-load-delay"]
+        await self._refusals.set_loading(True, serves_reads=self.serves_reads, briefly=briefly)
         await self._barrier.ask_all(_step("begin"), to_the_end=True)
 
     async def _take_turn(self) -> None:
@@ -143,7 +146,10 @@ class Resync:
 
     async def _end_if_abandoned(self, replicator: Child, epoch: int) -> None:
         """The replicator may die, and a shutdown needs `Saver.busy` to save the old dataset."""
+        refuses_at = time.monotonic() + BRIEF_SECONDS
         while replicator.epoch == epoch:
+            if time.monotonic() > refuses_at:
+                await self._refusals.set_loading(True, serves_reads=self.serves_reads)
             if self._saver.is_ending and not self._saver.is_flushed_for_sync:
                 break
             await asyncio.sleep(POLL_SECONDS)

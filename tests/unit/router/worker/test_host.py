@@ -394,3 +394,13 @@ def test_who_joins_others_that_wait_locks_them_out_of_nothing(host: PlayedHost) 
             assert answered(host, shard, OK) == [[b"SHARDIS.WAIT", b"list", b"KEYS", key]]
         for shard, key in enumerate(keys):
             assert answered(host, shard, OK * 2) == [[b"SHARDIS.MEET", key], [b"SHARDIS.RELEASE"]]
+
+
+@pytest.mark.parametrize(("still_loading", "reply"), [(False, b"+PONG\r\n"), (True, LOADING)])
+def test_commands_wait_during_a_brief_load(host, still_loading, reply):
+    host.dispatcher.set_refusals(True, b"", loads_briefly=True)
+    client = client_of(host, ["PING"])
+    assert client.take() == b""
+    host.dispatcher.set_refusals(still_loading, b"")
+    host.tick()
+    assert client.take() == reply
