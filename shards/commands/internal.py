@@ -240,14 +240,18 @@ def probe(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command(
     "SHARDIS.PUT",
-    arity=4,
+    arity=-4,
     flags=F.WRITE | F.INTERNAL,
     keys=Keys(1, flags="OW UPDATE"),
 )
 def put(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Store a rehearsed command's result: key, parcel (empty: delete), number of changes. O(N)"""
-    _, key, parcel, changes = args
-    ctx.clear(key)
+    """Store a rehearsed command's result: key, parcel (empty: delete), number of changes. O(N)
+
+    With OVERWRITE the key does not count as new, so blocked clients are not woken, as in Redis.
+    """
+    _, key, parcel, changes, *overwrites = args
+    if not overwrites:
+        ctx.clear(key)
     unpack(ctx, key, parcel)
     if ctx.logs:
         ctx.propagate(as_restore(ctx, key))

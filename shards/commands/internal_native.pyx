@@ -26,7 +26,8 @@ cdef int put(Shard *shard, const Argv *argv, Buffer *out) noexcept:
         shard_log(shard, 2, b"DEL", 3)
         shard_log_arg(shard, &argv.args[1])
     parse_int64(argv.args[3].data, argv.args[3].length, &changes)
-    store_clear(shard.store, &argv.key)
+    if argv.argc == 4:      # without OVERWRITE
+        store_clear(shard.store, &argv.key)
     parcel_put(shard.store, &argv.key, <const uint8_t *>parcel.data, parcel.length)
     effects_changed(shard.store, &argv.key, EVENT_NONE, changes)
     buffer_append(out, b"+OK\r\n", 5)

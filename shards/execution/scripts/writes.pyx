@@ -26,7 +26,9 @@ from shards.execution.state.blocking cimport blocking_queue_of
 from shards.keyspace.keyspace cimport Entry, Key, Store, store_find, store_is_expired
 from shards.keyspace.store cimport LISTEN_CHANGED, LISTEN_LENT
 from shards.lane.effects cimport event_class, event_name
-from shards.lane.events cimport CLASS_EVICTED, CLASS_EXPIRED, EVENT_EXPIRED, EVENT_KEY_MISS, Event
+from shards.lane.events cimport (
+    CLASS_EVICTED, CLASS_EXPIRED, EVENT_EXPIRED, EVENT_KEY_MISS, EVENT_NEW, Event,
+)
 from shards.lane.keyspace_events cimport KeyspaceEvents
 
 cdef uint32_t FLAG_WRITE = F.WRITE
@@ -96,7 +98,8 @@ cdef class Writes:
         if self.events.used == 0 and not writes:
             return True
         cdef dict changed = None if local and not traits & IS_RANDOM else {}
-        if not take_events(self, changed) and (not writes or not local or reply[0] == c"-"):
+        cdef list created = None if changed is None else []
+        if not take_events(self, changed, created) and not (writes and local and reply[0] != c"-"):
             return True
         if likely(changed is None):
             runner.shard.store.hits = self.hits     # the lookups count where it is repeated
@@ -104,7 +107,7 @@ cdef class Writes:
             repeat(self, call)
         elif not traits & SPLITS:
             for key, count in changed.items():
-                if not put(self, key, call.database, count):
+                if not put(self, key, call.database, count, key in created):
                     return False
         elif changed:
             split(self, runner.table.table.by_id[call.id], split_command(call.argv.raw),
@@ -146,10 +149,10 @@ cdef class Writes:
         return 0
 
 
-cdef bint take_events(Writes writes, dict changed) except -1:
+cdef bint take_events(Writes writes, dict changed, list created) except -1:
     """Add the last command's expiries and events; whether it has changed anything.
 
-    changed: gets the number of changes per key, unless it is None.
+    Unless they are None, `changed` gets the number of changes per key, and `created` the new keys.
     """
     cdef Runner runner = writes.runner
     cdef const Raised *raised
@@ -172,6 +175,8 @@ cdef bint take_events(Writes writes, dict changed) except -1:
             add(writes, [b"SHARDIS.MEET", key], 1)
         if is_change and changed is not None:
             changed[key] = changed.get(key, 0) + raised.changes
+            if raised.event == EVENT_NEW:
+                created.append(key)
         if is_change and has_waiters:
             native = runner.keyspace.key(key, runner.shard.database)
             writes.wakes |= key in writes.awaited or blocking_queue_of(
@@ -183,7 +188,7 @@ cdef bint take_events(Writes writes, dict changed) except -1:
     return has_changed
 
 
-cdef bint put(Writes writes, bytes name, uint32_t database, int64_t changes) except -1:
+cdef bint put(Writes writes, bytes name, uint32_t database, int64_t changes, bint is_new) except -1:
     """Add the new value of a key; False if it is large."""
     cdef Store *store = writes.runner.shard.store
     cdef Key key = writes.runner.keyspace.key(name, database)
@@ -196,7 +201,10 @@ cdef bint put(Writes writes, bytes name, uint32_t database, int64_t changes) exc
         if parcel_is_large(store, entry):
             return False
         parcel_write(parcel, entry)
-    add(writes, [b"SHARDIS.PUT", name, parcel.data[:parcel.used], digits[:n]], 1)
+    cdef list args = [b"SHARDIS.PUT", name, parcel.data[:parcel.used], digits[:n]]
+    if parcel.used and not is_new:
+        args.append(b"OVERWRITE")
+    add(writes, args, 1)
     return True
 
 
