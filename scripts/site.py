@@ -47,7 +47,10 @@ CHAPTERS = {
         *("topologies", "replication", "sentinel", "cluster-nodes"),
         *("operations", "deploy", "shardctl", "dashboard"),
     ),
-    "Reference": ("commands", "directives", "formats", "benchmarks", "compatibility", "glossary"),
+    "Reference": (
+        *("commands", "directives", "formats"),
+        *("benchmarks", "compatibility", "cluster-results", "glossary"),
+    ),
     "Development": ("architecture", "testing", "dependencies", "decisions/README"),
 }
 

@@ -246,7 +246,8 @@ def test_a_client_is_disconnected_behind_a_question(
 def test_the_cross_shard_tab_names_keys_as_text(page: Page, server: tuple[Shardis, int]) -> None:
     with server[0].client() as client:
         client.call("AUTH", PASSWORD)
-        client.pipeline([("SINTER", "a", "b", MARKUP + "!")] * 30)
+        for _ in range(30):
+            client.call("SINTER", "a", "b", MARKUP + "!")
     sign_in(page)
     page.get_by_role("tab", name="Cross-shard").click()
     expect(page.locator("#panel")).to_contain_text(MARKUP)

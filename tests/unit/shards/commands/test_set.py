@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -293,6 +294,7 @@ class Recorder:
     def __init__(self) -> None:
         self.keyspace = Keyspace()
         self.database = 0
+        self.settings = SimpleNamespace(lazyfree_lazy_server_del=False)
         self.told: list[tuple[Any, ...]] = []
 
     def meet(self, key: bytes) -> None:
