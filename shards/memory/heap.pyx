@@ -75,9 +75,12 @@ def allocator_figures() -> dict[str, int]:
 
 
 def heap_start() -> int:
-    """The lowest address of the heap."""
-    with open("/proc/self/stat", "rb") as file:
-        return int(file.read().rpartition(b")")[2].split()[START_BRK_FIELD])
+    """The lowest address of the heap. If /proc cannot be read, its end, so nothing is reclaimed."""
+    try:
+        with open("/proc/self/stat", "rb") as file:
+            return int(file.read().rpartition(b")")[2].split()[START_BRK_FIELD])
+    except OSError:     # such as EMFILE
+        return <uintptr_t>sbrk(0)
 
 
 @cython.final
