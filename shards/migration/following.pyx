@@ -47,7 +47,7 @@ from shards.keyspace.store cimport (
     Store, store_find,
 )
 from shards.lane.effects cimport (
-    Consumer, EffectsState, Record, effects_attach, effects_detach, logical_database,
+    AUDIENCE_AOF, Consumer, EffectsState, Record, effects_attach, effects_detach, logical_database,
 )
 from shards.lane.events cimport EVENT_GROUP_STATE, EVENT_XGROUP_CREATECONSUMER, Event
 from shards.types.list cimport List, list_count, list_peek
@@ -111,7 +111,8 @@ cdef void on_swapped(void *owner, Store *store, uint32_t first, uint32_t second)
 
 cdef void on_changed(void *owner, Store *store, const Key *key, Event event,
                      int64_t count) noexcept nogil:
-    if (<const EffectsState *>store.hooks.effects).excluded and (<Hook *>owner).slots[key.slot]:
+    if (<const EffectsState *>store.hooks.effects).excluded & AUDIENCE_AOF and (
+            (<Hook *>owner).slots[key.slot]):
         lose((<Hook *>owner).following, store, key)     # redis.set_repl: there may be no record
     elif (event == EVENT_GROUP_STATE or event == EVENT_XGROUP_CREATECONSUMER) and (
             (<Hook *>owner).slots[key.slot]):

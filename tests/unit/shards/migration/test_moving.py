@@ -353,6 +353,15 @@ def test_a_large_key_that_is_locked_is_copied_later(pair: Pair) -> None:
     assert pair.target.call("LLEN", "large") == b":3999\r\n"
 
 
+def test_half_of_a_list_move_does_not_restart_the_copy(pair: Pair) -> None:
+    """It is hidden from replicas, but it has a record that the target can follow."""
+    pair.source.call("RPUSH", "large", *("z" * 500 for _ in range(4000)))
+    pair.begin()
+    pair.copy()
+    pair.source.call("SHARDIS.HALF", "SHARDIS.POP", "large", "RIGHT", "RPOPLPUSH", "large", "o")
+    assert pair.source.read(seals=True)["sealed"]
+
+
 def begin_large(pair: Pair) -> None:
     """A first piece of `large` has come."""
     pair.source.call("RPUSH", "large", *("z" * 500 for _ in range(4000)))
