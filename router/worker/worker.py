@@ -235,7 +235,7 @@ class Worker(Host):
             case "pause-cron":
                 self.cron_paused = bool(message["paused"])
             case "drain":
-                return drain(self.connections, message["grace"], alone=message["alone"])
+                return self._drain(message["grace"], alone=message["alone"])
             case "shutdown":
                 return self._shut_down(message.get("at_once", False))
             case accounts.OPERATION:
@@ -291,8 +291,12 @@ class Worker(Host):
         deadline = time.monotonic() + seconds
         while has_clients(self.connections) and time.monotonic() < deadline:  # noqa: ASYNC110
             await asyncio.sleep(LEAVE_POLL_SECONDS)
-        await drain(self.connections, LEAVE_GRACE_SECONDS, alone=False)
+        await self._drain(LEAVE_GRACE_SECONDS, alone=False)
         await self._shut_down(at_once=False)
+
+    async def _drain(self, seconds: float, *, alone: bool) -> dict[str, float]:
+        pipelining = self.batcher.pipelining
+        return await drain(self.connections, seconds, alone=alone, pipelining=pipelining)
 
     def _has_unanswered(self) -> bool:
         return bool(self.barriers or self.clients.has_batches) or any(

@@ -16,6 +16,7 @@ import fcntl
 import struct
 import termios
 import time
+from collections.abc import Callable, Container
 from typing import TYPE_CHECKING, Final
 
 from sessions.host.clients import sessions_of
@@ -33,13 +34,20 @@ FAREWELL_SECONDS: Final = 1.0
 """For clients that do not read their last replies."""
 
 
-async def drain(connections: Connections, grace_seconds: float, *, alone: bool) -> dict[str, float]:
+async def drain(
+    connections: Connections,
+    grace_seconds: float,
+    *,
+    alone: bool,
+    pipelining: Callable[[], Container[Session]] = set,
+) -> dict[str, float]:
     """Accept nobody any more, and return when no client is left.
 
     "since" is when that began (time.monotonic), "late" how many clients did not end in time.
 
     alone: whoever wants to connect waits for this process's successor. So it goes on accepting
     while clients that wait or listen have their grace time.
+    pipelining: returns the sessions that have unanswered commands outside their input buffer.
     """
     dispatcher = connections.dispatcher
     deadline = time.monotonic() + grace_seconds
@@ -54,8 +62,9 @@ async def drain(connections: Connections, grace_seconds: float, *, alone: bool) 
     late = 0
     while (now := time.monotonic()) < deadline + FAREWELL_SECONDS:
         left = [one for one in sessions_of(dispatcher) if not one.closing and not one.is_link]
+        unfinished = pipelining()
         for session in left:
-            if _is_between(session):
+            if _is_between(session) and session not in unfinished:
                 if session.unanswered or now >= min(quiet, deadline):
                     session.close_after_reply()
             elif now >= (lasting_until if _lasts(session) else deadline):

@@ -421,13 +421,19 @@ def half_of_move(ctx: Context, args: list[bytes], reply: Reply) -> None:
 @command(
     "SHARDIS.MEET",
     arity=-2,
-    flags=F.READONLY | F.INTERNAL,
+    flags=F.READONLY | F.NOSCRIPT | F.INTERNAL,  # NOSCRIPT: it does not count as a tracked read
     keys=Keys(1, -1, flags="RO ACCESS"),
 )
 def meet(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Look keys up for nothing but that expired ones go by it. O(keys)"""
     for key in args[1:]:
         ctx.meet(key)
+    reply.ok()
+
+
+@command("SHARDIS.READ", arity=2, flags=F.READONLY | F.INTERNAL, keys=Keys(1, flags="RO ACCESS"))
+def note_read(ctx: Context, args: list[bytes], reply: Reply) -> None:
+    """Track a key for the run's client, as any read would. O(1)"""
     reply.ok()
 
 

@@ -43,6 +43,15 @@ SCRIPTS: dict[str, Script] = {
         ON, "MGET a b c", ">MSET a 1 b 2 d 3", ">SET c 1", "EXISTS a b", "DEL b a", "SINTER s t",
         ">SADD t 1", ">SADD s 1", "SUNIONSTORE u s t", ">SADD s 2", "PFCOUNT h i", ">PFADD h 1",
     ),
+    "several shards": between(
+        ON, "MULTI", "GET a", "GET b", "SINTER s t", "COPY a c", "EXEC", ">SET c 1", ">SET a 1",
+        ">SADD t 1", "RENAME a b", ">SET b 2", "MULTI", "GET c", "RENAME b c", "GET b", "EXEC",
+        ">SET c 3", ">SET b 3", "GET a", "CLIENT TRACKING ON NOLOOP", "RENAME b a", ">SADD s 1",
+    ),
+    "several shards, opting in": between(
+        f"{ON} OPTIN", "SINTER s t", ">SADD s 1", "CLIENT CACHING YES", "SINTER s t", "SINTER a b",
+        ">SADD a 1", ">SADD t 1", ">SADD s 2",
+    ),
     "types": between(
         ON, "HGETALL h", ">HSET h a 1", "HGET h a", ">HDEL h a", "LRANGE l 0 -1", ">RPUSH l 1",
         "ZRANGE z 0 -1", ">ZADD z 1 a", "XRANGE x - +", ">XADD x 1-1 a 1",

@@ -62,6 +62,18 @@ def test_clients_that_retry_once_see_no_error(
     server.stop()
 
 
+def test_a_pipeline_that_a_batch_cuts_is_answered_before_the_restart(own_server) -> None:
+    server = own_server(shards=2, workers=1)
+    move = encode("RPOPLPUSH", "a", "b")
+    with server.client() as client, server.client() as slow:
+        client.call("RPUSH", "a", 1, 2, 3)
+        slow.send(encode("EVAL", "for i = 1, 5e7 do end", 1, "a"))
+        client.send(move + encode("MOVE", "none", 1) + move + move)
+        begin(server, 30, "worker 0")
+        replies = [client.read_reply() for _ in range(4)]
+    assert replies == [b"$1\r\n3\r\n", b":0\r\n", b"$1\r\n2\r\n", b"$1\r\n1\r\n"]
+
+
 def test_clients_of_a_worker_have_time_to_end_what_they_have_begun(own_server) -> None:
     server = own_server(shards=2, workers=1)
     with (

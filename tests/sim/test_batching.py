@@ -119,12 +119,13 @@ def test_a_locked_key_delays_only_the_members_that_need_it(workers):
 def test_an_unbatched_command_whose_keys_have_come_together_still_runs(call):
     world = calm_world(1, CALM)
     direct(world, "SADD", A, "x")
-    client = Connection(world, 1).send(("CLIENT", "NO-TOUCH", "ON"), call)
+    world.workers[0].host.batcher.is_enabled = False
+    client = Connection(world, 1).send(call)
     world.owners[key_slot(B)] = 0  # after the command was routed
     world.shards[0].executor.runner.set_slots(bytes(owner == 0 for owner in world.owners))
     world.workers[0].host.install(world.topology())
     live(world, [])
-    assert client.replies == b"+OK\r\n:1\r\n"
+    assert client.replies == b":1\r\n"
     assert [direct(world, "SCARD", key) for key in (A, B)] == [b"0", b"1"]
 
 
@@ -271,3 +272,39 @@ def test_sort_stores_into_a_key_that_looks_like_an_option(source):
     direct(world, "RPUSH", source, 1, 2)
     together(world, ("SORT", source, "STORE", "store", "DESC"))
     assert direct(world, "LINDEX", b"store", 0) == b"2"
+
+
+def test_a_batch_releases_its_keys_when_home_gets_stuck_before_the_rehearsal():
+    world = calm_world(1, CALM)
+    world.network.delay_us = lambda: 50
+    host, home = world.workers[0].host, world.shards[world.owners[key_slot(A)]]
+    direct(world, "SET", A, "x" * 1000)
+    client = Connection(world, 1).send(("RENAME", A, B))
+    while not home.executor.transactions:
+        world.clock.step()
+    home.stop(world.clock.now_us + 1_000_000)
+    reader = Connection(world, 2).send(("GET", B))
+
+    def give_up():
+        assert client.replies == reader.replies == b""
+        host.dispatcher.set_stuck([home.index])
+        host.transactions.give_up()
+        world.workers[0].wake()
+
+    seen = []
+    world.clock.after(10_000, give_up)
+    world.clock.after(20_000, lambda: seen.extend([client.replies[:8], reader.replies]))
+    live(world, [])
+    assert seen == [b"-LOADING", b"$-1\r\n"]
+    assert direct(world, "STRLEN", A) == b"1000"
+
+
+@pytest.mark.parametrize("mode", ["NO-TOUCH", "TRACKING"])
+def test_a_long_exec_is_one_batch_whatever_the_client_mode(mode):
+    world = calm_world(1, CALM)
+    direct(world, "SET", A, 1)
+    client = Connection(world, 1).send(("HELLO", 3), ("CLIENT", mode, "ON"), ("MULTI",))
+    client.send(*[("COPY", A, B), ("UNLINK", B)] * 100, ("EXEC",))
+    live(world, [])
+    assert client.replies.endswith(b"*200\r\n" + b":1\r\n" * 200)
+    assert stats(world)["batches"] == 1

@@ -28,7 +28,7 @@ cdef class Batch:
     cdef list members           # that wait for a reply, in order of arrival
     cdef object steps
     cdef Transaction transaction
-    cdef bint is_locking
+    cdef bint is_committed      # until then, it can be aborted without a trace
     cdef bytes replies          # of the first members; the rest have not run
     cdef set scripts            # their hashes
     cdef list undeclared        # keys

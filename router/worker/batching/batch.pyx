@@ -28,6 +28,14 @@ cdef inline int32_t shard_of(Batch batch, bytes key) noexcept:
     return batch.dispatcher.owner[key_slot(key, len(key))]
 
 
+cdef int require(Batch batch, int32_t shard) except -1:
+    """Raise CommandError if a shard is down, busy or stuck."""
+    absence = batch.dispatcher.absence(shard)
+    if absence is not None:
+        raise CommandError(absence)
+    return 0
+
+
 cdef list expected_keys(Batch batch):
     """The undeclared keys whose names follow from the scripts' arguments or earlier batches."""
     cdef Member member
@@ -96,6 +104,7 @@ def run_independent(Batch batch):
                 [one for one in batch.members if not awaited.isdisjoint((<Member>one).keys)], False)
             return
     batch.transaction.commit()
+    batch.is_committed = True
     yield
     batch.replies = in_command_order(batch, batch.transaction.outcome())
 
@@ -153,6 +162,7 @@ def attempt(Batch batch, bint explores):
                     batch.transaction.prepare()
                     yield
                 batch.transaction.commit()
+                batch.is_committed = True
                 yield
                 batch.transaction.outcome()
             return True
@@ -190,7 +200,6 @@ cdef class Batch:
         if self.transaction is not None:
             self.transaction.release()
             self.transaction = None
-        self.is_locking = False
         return 0
 
     cdef int expel(self, list members, bint backs_off) except -1:
@@ -240,9 +249,7 @@ cdef class Batch:
         cdef CommandQueue commands
         cdef int32_t shard
         for shard in keys:
-            absence = self.dispatcher.absence(shard)
-            if absence is not None:
-                raise CommandError(absence)
+            require(self, shard)
         for shard, some in keys.items():
             commands = None
             if position:
@@ -253,7 +260,6 @@ cdef class Batch:
                 shard,
                 RUN_LOCKS | RUN_KEYS | RUN_QUIET | RUN_NO_TOUCH | (0 if position else RUN_WAIT),
                 add_command(commands, self.dispatcher, [name, *some], 1))
-        self.is_locking = True
         return 0
 
     cdef list _take_grants(self, dict keys, bint is_late):
@@ -261,7 +267,6 @@ cdef class Batch:
         cdef list rest = [], answers, some
         cdef bytes found
         cdef Py_ssize_t i
-        self.is_locking = False
         for shard, some in keys.items():
             answers = self.transaction.answers(shard)
             if is_late and (len(answers) < 2 or not answers.pop(1)):
@@ -309,6 +314,7 @@ cdef class Batch:
         return now
 
     cdef int _rehearse(self, list members, bint explores) except -1:
+        require(self, self.home)
         cdef list args = [b"SHARDIS.REHEARSE", *joined(members), b"1" if explores else b"0"]
         args += [bytes(self.flags.values()), *self.flags] if self.flags else [b""]
         for copies in self.copies.values():

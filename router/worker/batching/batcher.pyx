@@ -5,8 +5,8 @@ flush, so their requests share its messages. Batches on a hot key run one at a t
 server, so their size decides the throughput: the next one waits briefly for clients to come back.
 
 Members are strangers to each other, and must not suffer for long from each other's keys or shards.
-A batch that takes longer than STALL_SECONDS stops holding up its queue. If it is still waiting for
-locks, or one of its shards is unavailable, it is split into independent groups.
+A batch that takes longer than STALL_SECONDS stops holding up its queue. If it has not committed
+yet, or one of its shards is unavailable, it is split into independent groups.
 """
 
 from protocol.commands import F, Place
@@ -17,7 +17,7 @@ from router.worker.batching.sampling import DENSE
 
 cimport cython
 from cpython.dict cimport PyDict_Values
-from libc.stdint cimport int64_t, uint32_t, uint64_t
+from libc.stdint cimport int64_t, uint16_t, uint32_t, uint64_t
 
 from protocol.envelope cimport RUN_NO_TOUCH, RUN_REPLY_OFF
 from protocol.native cimport CLOCK_MONOTONIC, clock_ns
@@ -94,7 +94,7 @@ cdef class Flight:
     cdef bint is_split          # from another batch
     cdef int age                # timer ticks
     cdef int64_t started_ns
-    cdef object error           # ends its wait for locks; or None
+    cdef object error           # aborts it; or None
 
 
 @cython.final
@@ -180,13 +180,20 @@ cdef class Batcher:
         return True
 
     def give_up(self):
-        """Stop waiting for the locks of shards that are busy or stuck."""
+        """Abort the uncommitted batches that need a busy or stuck shard."""
         cdef Flight flight
         for flight in self.flights:
-            if flight.batch.is_locking:
+            if not flight.batch.is_committed:
                 absence = self.dispatcher.absence_of(flight.batch.transaction.participants)
                 if absence is not None:
                     flight.error = CommandError(absence)
+
+    def pipelining(self):
+        """The sessions whose later commands are in a batch, and may return to their input."""
+        cdef list groups = [(<Queue>queue).members for queue in self.queues.values()]
+        groups += [(<Flight>flight).batch.members for flight in self.flights]
+        return {(<Member>one).session for members in groups for one in members
+                if (<Member>one).count > 1 and not (<Member>one).is_exec}
 
     def shard_down(self, int shard):
         """Call this before the dispatcher settles the shard's requests."""
@@ -218,6 +225,7 @@ cdef class Batcher:
         cdef Session session
         cdef Queue queue
         cdef uint64_t client
+        cdef uint16_t flags
         cdef bint splits
         # A pause or a slot migration needs the batches in flight to end.
         cdef bint is_off = (dispatcher.feed.on or dispatcher.open_slots is not None
@@ -233,15 +241,18 @@ cdef class Batcher:
                 continue
             # A script's calls are checked in the shard, which has to know whom it denies.
             client = session.id if (session.permissions.limited and member.has_scripts) or (
-                member.is_exec and session.watched) else 0
-            kind = splits, session.database, session.resp, session.permissions.number, client
+                member.is_exec and session.watched) or session.tracking else 0
+            flags = session.run_flags & RUN_NO_TOUCH
+            kind = (splits, session.database, session.resp, session.permissions.number, client,
+                    flags, session.tracks)
             queue = self.queues.get(kind)
             if queue is None:
                 queue = self.queues[kind] = Queue.__new__(Queue)
                 queue.kind = kind
                 queue.is_independent = splits
                 queue.caller = Caller(
-                    session.database, session.resp, session.permissions.number, client)
+                    session.database, session.resp, session.permissions.number, client, flags,
+                    session.tracks)
                 queue.members = []
             queue.members.append(member)
         return 0
@@ -250,7 +261,7 @@ cdef class Batcher:
         """Load the member's commands; False if it has to run on its own."""
         cdef Session session = member.session
         cdef CommandQueue queued = session.waiting
-        if session.debugs or session.tracker is not None or session.run_flags & RUN_NO_TOUCH:
+        if session.debugs:
             return False
         if splits and (
                 session.watched or queued.shard != MANY_SHARDS or queued.raw.used > BYTES_MAX
@@ -268,7 +279,8 @@ cdef class Batcher:
             # A detour through a batch could cost a client its place among the blocked ones.
             return self.dispatcher.table.specs[member.id].flags & FLAG_WRITE and (
                 hash(member.name) in self.hints.ready or self.hints.streak > READY_STREAK_MIN)
-        member.take_pipeline(self.lookahead, skips)
+        if not session.tracking:    # an invalidation follows the reply of the command that caused it
+            member.take_pipeline(self.lookahead, skips)
         return True
 
     def _unbatch(self, Member member):
@@ -353,13 +365,15 @@ cdef class Batcher:
     def _tick(self):
         """Take stalled batches out of their queues."""
         cdef Flight flight
+        cdef Batch batch
         self.has_timer = False
         for flight in self.flights:
             flight.age += 1
             if flight.holds_queue and flight.age > 2:
                 flight.holds_queue = False
                 flight.queue.in_flight -= 1
-                if flight.batch.is_locking and len(independent_groups(flight.batch.members)) > 1:
+                batch = flight.batch
+                if not batch.is_committed and len(independent_groups(batch.members)) > 1:
                     flight.error = CommandError(LOADING)
                 self.host.schedule_flush()
             self.has_timer |= flight.holds_queue
@@ -393,7 +407,10 @@ cdef class Batcher:
                 self._linger(flight.queue, members)
         elif not isinstance(failure, CommandError):
             for member in batch.members:
-                member.put_back(1)
+                if batch.is_committed:      # its commands must not run again
+                    member.session.abort()
+                else:
+                    member.put_back(1)
                 if member.is_exec:
                     member.session.discard()
                 self.host.fail_barrier(

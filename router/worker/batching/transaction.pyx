@@ -107,6 +107,7 @@ cdef class Transaction:
         session.resp = self.caller.resp
         session.run_user = self.caller.user
         session.behalf = self.caller.client
+        session.tracks = self.caller.tracks
         self.participants[shard] = participant
         return participant
 
@@ -118,7 +119,8 @@ cdef class Transaction:
         if flags & RUN_COMMIT:
             replies = (<CommandQueue>self.parts[shard]).count
         participant.session.transaction = self.id, self.number, self.time_ms
-        return self.dispatcher._append_queue(participant.session, shard, commands, flags, replies)
+        return self.dispatcher._append_queue(
+            participant.session, shard, commands, flags | self.caller.flags, replies)
 
     cdef bint is_answered(self) except -1:
         for participant in self.participants.values():

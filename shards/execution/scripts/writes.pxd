@@ -4,6 +4,7 @@
     DEL, MSET, pops and moves   an equivalent command per key
     anything else               the new value of each changed key
     a key found expired         a lookup, which expires it on its shard too
+    a tracking client's read    a note for the key's shard, which will invalidate it
 
 While keyspace events have subscribers, the writes are applied silently. One shard publishes the
 events that the handlers raised instead, so they arrive in Redis's order.

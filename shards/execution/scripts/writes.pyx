@@ -32,6 +32,7 @@ from shards.lane.events cimport (
 from shards.lane.keyspace_events cimport KeyspaceEvents
 
 cdef uint32_t FLAG_WRITE = F.WRITE
+cdef uint32_t FLAG_READONLY = F.READONLY
 cdef frozenset POPS = frozenset({
     "BLPOP", "BRPOP", "BZPOPMIN", "BZPOPMAX", "LMPOP", "BLMPOP", "ZMPOP", "BZMPOP"})
 cdef frozenset MOVES = frozenset({"LMOVE", "BLMOVE", "RPOPLPUSH", "BRPOPLPUSH"})
@@ -92,26 +93,12 @@ cdef class Writes:
         self.misses = self.runner.shard.store.misses
 
     cdef bint end(self, const Call *call, bint local, const char *reply, size_t n) except -1:
-        cdef Runner runner = self.runner
-        cdef bint writes = runner.table.specs[call.id].flags & FLAG_WRITE or not call.keyed
-        cdef unsigned char traits = self.traits[call.id]
-        if self.events.used == 0 and not writes:
-            return True
-        cdef dict changed = None if local and not traits & IS_RANDOM else {}
-        cdef list created = None if changed is None else []
-        if not take_events(self, changed, created) and not (writes and local and reply[0] != c"-"):
-            return True
-        if likely(changed is None):
-            runner.shard.store.hits = self.hits     # the lookups count where it is repeated
-            runner.shard.store.misses = self.misses
-            repeat(self, call)
-        elif not traits & SPLITS:
-            for key, count in changed.items():
-                if not put(self, key, call.database, count, key in created):
-                    return False
-        elif changed:
-            split(self, runner.table.table.by_id[call.id], split_command(call.argv.raw),
-                  list(changed), reply[:n])
+        if not add_changes(self, call, local, reply, n):
+            return False
+        if unlikely(call.tracker) and self.runner.table.specs[call.id].flags & FLAG_READONLY:
+            args = split_command(call.argv.raw)
+            for at in self.runner.table.keys(call.id, args) or ():
+                add(self, [b"SHARDIS.READ", args[at]], 1)
         return True
 
     cdef int prepare(self, Transaction transaction, const RunHeader *run) except -1:
@@ -147,6 +134,31 @@ cdef class Writes:
         finally:
             buffer_free(&data)
         return 0
+
+
+cdef bint add_changes(Writes writes, const Call *call, bint local, const char *reply,
+                      size_t n) except -1:
+    cdef Runner runner = writes.runner
+    cdef bint is_write = runner.table.specs[call.id].flags & FLAG_WRITE or not call.keyed
+    cdef unsigned char traits = writes.traits[call.id]
+    if writes.events.used == 0 and not is_write:
+        return True
+    cdef dict changed = None if local and not traits & IS_RANDOM else {}
+    cdef list created = None if changed is None else []
+    if not take_events(writes, changed, created) and not (is_write and local and reply[0] != c"-"):
+        return True
+    if likely(changed is None):
+        runner.shard.store.hits = writes.hits     # the lookups count where it is repeated
+        runner.shard.store.misses = writes.misses
+        repeat(writes, call)
+    elif not traits & SPLITS:
+        for key, count in changed.items():
+            if not put(writes, key, call.database, count, key in created):
+                return False
+    elif changed:
+        split(writes, runner.table.table.by_id[call.id], split_command(call.argv.raw),
+              list(changed), reply[:n])
+    return True
 
 
 cdef bint take_events(Writes writes, dict changed, list created) except -1:
