@@ -19,6 +19,9 @@ cdef class Replica:
     cdef readonly double connected_at
     cdef double acked_at
     cdef readonly object full_since     # when the socket took no more, or None
+    cdef int64_t written_bytes          # to the transport
+    cdef int64_t flushed_bytes          # to the socket, as of `flushed_at`
+    cdef double flushed_at
     cdef public object over_soft_since
 
     cpdef send(self, bytes data)

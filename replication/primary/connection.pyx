@@ -65,6 +65,15 @@ cdef class Replica:
     def buffered_bytes(self):
         return self._transport.get_write_buffer_size()
 
+    def stalled_seconds(self, double now):
+        """How long the socket has taken nothing. Progress is sampled, so call this regularly."""
+        if self.full_since is None:
+            return 0.0
+        cdef int64_t flushed = self.written_bytes - self.buffered_bytes
+        if flushed != self.flushed_bytes:
+            self.flushed_bytes, self.flushed_at = flushed, now
+        return now - max(self.full_since, self.flushed_at)
+
     def status(self):
         return ReplicaStatus(
             client=self.request.client,
@@ -82,6 +91,7 @@ cdef class Replica:
     cpdef send(self, bytes data):
         if not self._transport.is_closing():
             self._transport.write(data)
+            self.written_bytes += len(data)
             stats = self._owner.stats
             stats.output_bytes += len(data)
             if self._worker is not None:

@@ -1,7 +1,8 @@
 """One snapshot, sent to all the replicas that were waiting for it.
 
 It goes at the pace of the slowest replica. One that stops reading holds the others up for
-STALL_SECONDS; after that its share is buffered, until it exceeds its output limit.
+STALL_SECONDS; after that its share is buffered, until it exceeds its output limit or times out.
+It does not count as online while its share is still buffered.
 """
 
 from __future__ import annotations
@@ -69,7 +70,7 @@ class FullSync:
             for replica in self.replicas:
                 replica.drop()
         else:
-            self._end(marker)
+            await self._end(marker)
 
     async def _announce(self) -> Position:
         position = await self._position()
@@ -105,14 +106,28 @@ class FullSync:
                 async with asyncio.timeout(STALL_SECONDS):
                     await self.changed.wait()
 
-    def _end(self, marker: bytes) -> None:
+    async def _end(self, marker: bytes) -> None:
+        """Complete each replica's sync when its socket has room. The shards are done by now."""
+        sending = self.replicas
+        for replica in sending:
+            replica.state = "send_bulk"  # so that the next snapshot can begin
+            replica.send(marker)
+        while stalled := [one for one in sending if one.full_since is not None and not one.closed]:
+            self.changed.clear()
+            self._complete([one for one in sending if one not in stalled], marker)
+            sending = stalled
+            await self.changed.wait()
         if marker:
             _log.info(
                 "Diskless rdb transfer, done reading from pipe, %d replicas still up.",
                 len(self.replicas),
             )
-        for replica in self.replicas:
-            replica.send(marker)
+        self._complete(sending, marker)
+
+    def _complete(self, replicas: list[Replica], marker: bytes) -> None:
+        for replica in replicas:
+            if replica.closed:
+                continue
             if replica.request.handshake.rdb_only:
                 _log.info(
                     "RDB transfer completed, rdb only replica (%s) should be disconnected asap",

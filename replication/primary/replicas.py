@@ -256,19 +256,19 @@ class Replicas:
 
     def every_second(self) -> None:
         """Keep waiting replicas alive, and drop those that are silent or too far behind."""
-        deadline = time.monotonic() - self._settings["repl-timeout"]
+        now, timeout = time.monotonic(), self._settings["repl-timeout"]
         for replica in self.all:
-            replica.report_activity(time.monotonic() - 1)
+            replica.report_activity(now - 1)
             self._enforce_limit(replica)
         for replica in self.all:
             if replica.state == "online":
-                if replica.acknowledges and replica.lag_seconds > self._settings["repl-timeout"]:
+                if replica.acknowledges and replica.lag_seconds > timeout:
                     _log.warning(
                         "Disconnecting timedout replica (streaming sync): %s", replica.name
                     )
                     replica.drop()
             elif not replica.receives_rdb:
                 replica.send(b"\n")
-            elif replica.full_since is not None and replica.full_since < deadline:
+            elif replica.stalled_seconds(now) > timeout:
                 _log.warning("Disconnecting timedout replica (full sync): %s", replica.name)
                 replica.drop()

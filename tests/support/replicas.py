@@ -117,16 +117,32 @@ class ManualReplica:
 
     def psync(self, replid: str = "?", offset: int = -2) -> str:
         """The first word of the answer."""
+        self.request_psync(replid, offset)
+        return self.read_psync_reply()
+
+    def request_psync(self, replid: str = "?", offset: int = -2) -> None:
+        self.offset = offset
         self.send(encode("PSYNC", replid, offset + 1) + self.after_psync)
+
+    def read_psync_reply(self) -> str:
         word, *rest = self._line().decode().split()
         self.replid = rest[0]
-        self.offset = int(rest[1]) if word == "+FULLRESYNC" else offset
+        if word == "+FULLRESYNC":
+            self.offset = int(rest[1])
         return word
 
     def sync(self) -> ManualReplica:
         assert self.psync() == "+FULLRESYNC"
         assert self._input.read(int(self._line()[1:])).startswith(b"REDIS00")
         return self
+
+    def read_diskless_rdb(self) -> None:
+        """Read up to the end marker, which must be the last thing that the server has sent."""
+        marker, tail = self._line().removeprefix(b"$EOF:").strip(), b""
+        while not tail.endswith(marker):
+            data = self._input.read1()
+            assert data, "the server closed the connection"
+            tail = tail[-len(marker) :] + data
 
     def read_through(self, name: bytes) -> list[list[bytes]]:
         """The commands up to the next one of this name."""

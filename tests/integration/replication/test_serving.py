@@ -327,6 +327,47 @@ def test_redis_cli_downloads_an_rdb_that_redis_loads(primary: Shardis, tmp_path:
         redis.kill()
 
 
+@pytest.fixture
+def left_behind(primary: Shardis) -> Iterator[ManualReplica]:
+    """A replica that has read none of a snapshot that another one has received in full."""
+    call(primary, "DEBUG", "POPULATE", 32, "key", len(MEGABYTE))
+    call(primary, "CONFIG", "SET", "repl-diskless-sync-delay", 600)
+    call(primary, "CONFIG", "SET", "repl-diskless-sync-max-replicas", 2)
+    with ManualReplica(primary, "capa", "eof", "listening-port", 1) as stalled:
+        with ManualReplica(primary, "capa", "eof") as reading:
+            stalled.request_psync()
+            assert reading.psync() == stalled.read_psync_reply() == "+FULLRESYNC"
+            reading.read_diskless_rdb()
+        await_info(primary, connected_slaves=1)
+        yield stalled
+
+
+def test_a_replica_is_not_online_until_its_snapshot_is_sent(
+    primary: Shardis, left_behind: ManualReplica
+) -> None:
+    assert ",state=send_bulk," in info(primary)["slave0"]
+    assert info(primary, "persistence")["rdb_bgsave_in_progress"] == "1"
+    call(primary, "CONFIG", "SET", "min-replicas-to-write", 1)
+    assert call(primary, "SET", "a", 1).startswith(b"-NOREPLICAS")
+    with ManualReplica(primary) as later:
+        later.sync()
+        until(lambda: call(primary, "SET", "a", 2) == OK)
+    left_behind.read_diskless_rdb()
+    until(lambda: ",state=online," in info(primary)["slave0"])
+    left_behind.ack()
+    assert left_behind.read_through(b"SET")[-1] == [b"SET", b"a", b"2"]
+    await_info(primary, "persistence", rdb_bgsave_in_progress=0)
+
+
+def test_a_replica_that_stalls_in_a_shared_snapshot_times_out_in_its_full_sync(
+    primary: Shardis, left_behind: ManualReplica
+) -> None:
+    call(primary, "CONFIG", "SET", "repl-timeout", 1)
+    await_info(primary, connected_slaves=0)
+    await_info(primary, "persistence", rdb_bgsave_in_progress=0)
+    assert "Disconnecting timedout replica (full sync): 127.0.0.1:1\n" in primary.log() + "\n"
+
+
 @pytest.mark.slow
 def test_a_stalled_replica_does_not_hold_up_a_shared_snapshot(
     primary: Shardis, tmp_path: Path
