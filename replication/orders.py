@@ -51,6 +51,7 @@ class Follow(Order):
     host: str
     port: int
     failover: bool
+    was_primary: bool = False
 
 
 @dataclass(frozen=True)

@@ -152,6 +152,8 @@ class Replicator(Worker):
                 await self.stream.stop()
                 self.waits.fail_all()
                 self.history.database = -1  # a promoted server begins with SELECT
+            if primary.was_primary and not self.history.resumable:
+                self.history.change_id()  # the link offers it, and nobody may accept it
             self._start_link(primary)
 
     async def _promote(self) -> None:
@@ -182,16 +184,16 @@ class Replicator(Worker):
             await self.stream.stop()
             self.history.invalidate()  # a sync that was in flight may have finished meanwhile
             if primary is not None:
-                self._start_link(replace(primary, failover=False))
+                self._start_link(replace(primary, failover=False, was_primary=False))
 
     def _start_link(self, primary: orders.Follow) -> None:
-
         self._primary = primary
         self.link = PrimaryLink(
             self,
             self.history,
             (primary.host, primary.port),
             failover=primary.failover,
+            was_primary=primary.was_primary,
             on_change=self._link_changed,
         )
         self.link.start()

@@ -33,7 +33,11 @@ logger = logging.getLogger("shardis")
 
 
 class PrimaryLink:
-    """Follows one address. `on_change` is called when the state or the failover answer changes."""
+    """Follows one address. `on_change` is called when the state or the failover answer changes.
+
+    As in Redis, a server that `was_primary` offers its own ID in its first PSYNC, even without a
+    backlog. Its new primary then counts the full sync in `sync_partial_err`.
+    """
 
     def __init__(
         self,
@@ -42,12 +46,14 @@ class PrimaryLink:
         address: tuple[str, int],
         *,
         failover: bool,
+        was_primary: bool,
         on_change: Callable[[], None],
     ) -> None:
         self._host = host
         self._history = history
         self._address = address
         self._failover = failover
+        self._was_primary = was_primary
         self._on_change = on_change
         self.status = LinkStatus(read_offset=history.offset)
         self.asleep_until = 0.0  # it does not reconnect during DEBUG SLEEP
@@ -145,8 +151,9 @@ class PrimaryLink:
                 return result
 
     async def _psync(self) -> handshake.Resync:
-        position = self._history.position if self._history.resumable else None
-        failover, self._failover = self._failover, False
+        offers_id = self._history.resumable or self._was_primary
+        position = self._history.position if offers_id else None
+        failover, self._failover, self._was_primary = self._failover, False, False
         try:
             resync = await self._converse(handshake.psync(position, failover=failover))
         except LinkError:

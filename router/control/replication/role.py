@@ -218,13 +218,14 @@ class Replication:
             await self.replicator.order(orders.Promote())
             await self._announce_role(None)
             return
-        if self._in_force is None:
+        was_primary = self._in_force is None
+        if was_primary:
             await self._finish_writes()
         if self._in_force != primary:
             await self._supervisor.ask(self._supervisor.client_holders, {"op": "demoted"})
         await self._announce_role(primary)
         failover, self._is_failover = self._is_failover, False
-        await self.replicator.order(orders.Follow(*primary, failover))
+        await self.replicator.order(orders.Follow(*primary, failover, was_primary))
 
     async def _announce_role(self, primary: Address | None) -> None:
         if self._in_force != primary:

@@ -99,6 +99,20 @@ def test_replicaof_works_inside_a_transaction_that_holds_keys(ours: Shardis, red
     assert full_syncs(ours) == 0
 
 
+@pytest.mark.parametrize("was_primary", [True, False])
+def test_only_a_former_primary_tries_a_partial_resync_first(
+    redis: Server, was_primary: bool
+) -> None:
+    options = () if was_primary else ("--replicaof", "127.0.0.1", str(redis.port))
+    write(redis)
+    with running(*options) as server:
+        if was_primary:
+            assert call(server, "REPLICAOF", "127.0.0.1", redis.port) == OK
+        await_sync(redis, server)
+        stats = info(redis, "stats")
+        assert (stats["sync_full"], stats["sync_partial_err"]) == ("1", str(int(was_primary)))
+
+
 def test_demotion_disconnects_blocked_clients(ours: Shardis, redis: Server) -> None:
     commands = ["BLPOP", "a", 0], ["BLPOP", *"abcdefgh", 0], ["WAIT", 1, 0]
     with contextlib.ExitStack() as stack:
