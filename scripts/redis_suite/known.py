@@ -54,6 +54,10 @@ FAILURES = {
         "The test waits for Redis's software watchdog to interrupt a blocking read. shardis loads "
         "without blocking, and `watchdog-period` has no effect."
     ),
+    "WAITAOF replica copy before fsync.*Expected '1 1'": (
+        "The test does not wait for the full sync, so its write can be part of the snapshot. The "
+        "replica may then fsync that snapshot, and confirm it, before the expected timeout."
+    ),
     "MONITOR log blocked command only once": (
         "The test sends `BLPOP` and `INFO` on two connections without waiting in between. With "
         "several workers, either can run first."
