@@ -29,7 +29,12 @@ from tests.support.soak import scaled
 from tests.support.workload import next_commands
 
 pytestmark = pytest.mark.usefixtures("ours_only")
-OPTIONS = ("--repl-diskless-sync-delay", "0", "--repl-backlog-size", "256mb")
+OPTIONS = (
+    *("--repl-diskless-sync-delay", "0", "--repl-backlog-size", "256mb"),
+    # A full sync can turn a skiplist into a listpack, which stores a score of -0 as 0. Two Redis
+    # servers diverge that way too.
+    *("--zset-max-listpack-entries", "0"),
+)
 WRITERS = scaled(1, 3)
 PIPELINES = scaled(40, 100)  # by each writer, around one fault
 
@@ -86,9 +91,15 @@ FAULTS: dict[str, Callable[[Server, Random], None]] = {
 }
 
 
-def random_writes(draw: Draw) -> Iterator[list[Args]]:
+def redis_replicates(args: Args) -> bool:
+    """A BITFIELD that fails on overflow still grows its key, which Redis 7.2 does not propagate."""
+    return not {b"BITFIELD", b"FAIL"} <= {arg.upper() for arg in args}
+
+
+def random_writes(draw: Draw, primary: Server) -> Iterator[list[Args]]:
     for _ in range(PIPELINES):
-        yield [args for _ in range(6) for args in next_commands(draw)]
+        commands = [args for _ in range(6) for args in next_commands(draw)]
+        yield [args for args in commands if isinstance(primary, Shardis) or redis_replicates(args)]
 
 
 def counting(done: threading.Event) -> Iterator[list[Args]]:
@@ -160,9 +171,11 @@ class Chain:
 
     def write_during(self, action: Callable[[], object], random: Random) -> None:
         began, done = threading.Event(), threading.Event()
-        loads = [counting(done), *(random_writes(Draw(random.random())) for _ in range(WRITERS))]
+        primary = self.servers[self.head]
+        loads = [random_writes(Draw(random.random()), primary) for _ in range(WRITERS)]
+        loads.append(counting(done))
         with ThreadPoolExecutor(len(loads)) as pool:
-            writers = [pool.submit(write, self.servers[self.head], load, began) for load in loads]
+            writers = [pool.submit(write, primary, load, began) for load in loads]
             try:
                 assert began.wait(PATIENCE_SECONDS)
                 action()
