@@ -174,8 +174,6 @@ class Resync:
         """Drop whatever is still staged, and bring the files in line with the dataset."""
         if not self.is_active or (self._saver.is_flushed_for_sync and self._saver.is_ending):
             return
-        if self._watch is not None:
-            self._watch.cancel()
         if self._dropped_keys:
             self._dropped_keys = False
             self._on_loss("a full sync failed after the old data was flushed")
@@ -193,5 +191,7 @@ class Resync:
                 _log.warning("Failed enabling the AOF after the full sync, will retry: %s", error)
         elif changed and self._config["save"]:
             self._saver.scheduled = True
+        if self._watch is not None:  # only now: it ends the clients' wait if the above stalls
+            self._watch.cancel()
         await self._refusals.set_loading(False)
         self.is_active = False
