@@ -308,3 +308,20 @@ def test_a_long_exec_is_one_batch_whatever_the_client_mode(mode):
     live(world, [])
     assert client.replies.endswith(b"*200\r\n" + b":1\r\n" * 200)
     assert stats(world)["batches"] == 1
+
+
+def test_the_next_batch_requests_its_locks_while_this_one_commits():
+    def finished_us(second):
+        world = calm_world(1, CALM)
+        world.network.delay_us = lambda: 1000
+        direct(world, "SET", A, 1)
+        direct(world, "SET", D, 1)
+        clients = [Connection(world, 1).send(("RENAME", A, B))]
+        if second:
+            world.clock.after(500, lambda: clients.append(Connection(world, 2).send(second)))
+        start = world.clock.now_us
+        while len(clients) < 1 + bool(second) or not clients[-1].replies:
+            assert world.clock.step()
+        return world.clock.now_us - start
+
+    assert finished_us(("RENAME", D, E)) < 1.8 * finished_us(None)  # five round trips, not six

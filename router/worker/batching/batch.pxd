@@ -29,6 +29,7 @@ cdef class Batch:
     cdef object steps
     cdef Transaction transaction
     cdef bint is_committed      # until then, it can be aborted without a trace
+    cdef bint is_cut            # some members have not run
     cdef bytes replies          # of the first members; the rest have not run
     cdef set scripts            # their hashes
     cdef list undeclared        # keys

@@ -325,7 +325,7 @@ cdef class Batch:
     cdef bint _accept(self, list members, list outcome) except -1:
         """Take the result of a rehearsal; whether there are writes to commit."""
         cdef list gone = [], blocked = [], usages, indexes
-        cdef Py_ssize_t at = 0
+        cdef Py_ssize_t at = 0, unanswered = 0
         cdef Member member
         _, replies, headers, raw, usages, indexes, self.transaction.time_ms = outcome
         for member in members:
@@ -341,6 +341,10 @@ cdef class Batch:
         at = 0
         while at < len(replies):        # a malformed reply must fail before the commit
             at = reply_end(replies, at)
+            unanswered -= 1
+        for member in self.members:
+            unanswered += member.count
+        self.is_cut = unanswered != 0
         for shard in self.copies:
             self.transaction.participant(shard).used = usages.pop(0)
         self.replies = replies

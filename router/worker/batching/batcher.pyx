@@ -97,6 +97,26 @@ cdef class Flight:
     cdef object error           # aborts it; or None
 
 
+cdef bint is_hot(Queue queue, list members) except -1:
+    """Whether a queue has many clients, and a batch's first and last member share a key."""
+    cdef Member first = members[0], last = members[len(members) - 1]
+    if len(members) + len(queue.members) < LINGER_CLIENTS_MIN or first is last:
+        return False
+    return not first.keys.keys().isdisjoint(last.keys)
+
+
+cdef bint make_way(Flight flight) except -1:
+    """Let the next batch request its locks in the messages that commit this one; whether it may."""
+    cdef Batch batch = flight.batch
+    if not (batch.is_committed and flight.holds_queue and flight.queue.members):
+        return False
+    if batch.is_cut or is_hot(flight.queue, batch.members):
+        return False
+    flight.holds_queue = False
+    flight.queue.in_flight -= 1
+    return True
+
+
 @cython.final
 cdef class Batcher:
     """The batch queues of one worker."""
@@ -346,16 +366,12 @@ cdef class Batcher:
         return 0
 
     cdef int _linger(self, Queue queue, list members) except -1:
-        """Wait for these members' clients to return, if the first and last one share a key."""
+        """Wait for these members' clients to return, if they share a hot key."""
         cdef Py_ssize_t clients = len(members) + len(queue.members)
-        cdef Member first = members[0], last = members[len(members) - 1]
-        if clients < LINGER_CLIENTS_MIN or first is last or queue.in_flight:
-            return 0
-        for key in first.keys:
-            if key in last.keys:
-                queue.expected = min(int(clients * LINGER_SHARE), COMMANDS_MAX // first.count)
-                queue.linger = self.host.loop.call_later(LINGER_SECONDS, self._end_linger, queue)
-                break
+        if not queue.in_flight and is_hot(queue, members):
+            queue.expected = min(
+                int(clients * LINGER_SHARE), COMMANDS_MAX // (<Member>members[0]).count)
+            queue.linger = self.host.loop.call_later(LINGER_SECONDS, self._end_linger, queue)
         return 0
 
     def _end_linger(self, Queue queue):
@@ -384,14 +400,14 @@ cdef class Batcher:
             self.pool = Pool()
 
     cdef bint _step(self, Flight flight) except -1:
-        """Advance a batch as far as its shards have answered; whether it has ended."""
+        """Advance a batch as far as its shards have answered; whether its queue may proceed."""
         cdef Batch batch = flight.batch
         cdef Member member
         failure = flight.error
         try:
             while failure is None:
                 if batch.transaction is not None and not batch.transaction.is_answered():
-                    return False
+                    return make_way(flight)
                 if next(batch.steps, True):
                     break
         except Exception as error:

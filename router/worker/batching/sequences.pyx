@@ -67,7 +67,7 @@ cdef class Sequences:
         for script in scripts:
             before = self.runs.get(script, {})
             self.runs[script] = {
-                pattern: {end: step_to(end, before.get(pattern, ())) for end in last}
+                pattern: {end: step_to(end, before.get(pattern, {})) for end in last}
                 for pattern, last in ends.items() if len(last) <= RUNS_MAX}
 
     def predict(self, set scripts not None):
@@ -86,10 +86,14 @@ cdef class Sequences:
                 for (prefix, suffix), some in numbers.items() for number in some]
 
 
-cdef int64_t step_to(int64_t end, earlier_ends) except -1:
-    """How far a run has advanced, at most; 0 if it continues none."""
-    cdef int64_t earlier, step = 0
-    for earlier in earlier_ends:
-        if step < end - earlier <= STEP_MAX:
-            step = end - earlier
+cdef int64_t step_to(int64_t end, dict earlier_runs) except -1:
+    """How far a run has advanced per batch lately, at most; 0 if it continues none.
+
+    Batches vary in size, and a missing key costs far more than a spare one. So a long step fades
+    slowly.
+    """
+    cdef int64_t earlier, earlier_step, step = 0
+    for earlier, earlier_step in earlier_runs.items():
+        if 0 < end - earlier <= STEP_MAX:
+            step = max(step, end - earlier, earlier_step * 7 // 8)
     return step

@@ -18,6 +18,10 @@ def test_a_sequence_is_continued_with_a_margin():
     assert after([1, 2], [3, 4]) == [b"q1:5:lock", b"q1:6:lock", b"q1:7:lock"]
 
 
+def test_one_small_batch_does_not_shrink_the_next_prediction_to_its_size():
+    assert len(after([1], range(2, 18), [18])) == 21
+
+
 def test_both_ends_of_a_long_queue_are_followed():
     assert after([1, 9000], [2, 9001]) == [b"q1:3:lock", b"q1:9002:lock"]
 
