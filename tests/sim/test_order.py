@@ -129,6 +129,20 @@ def test_a_script_that_waited_does_not_see_half_of_a_later_pipeline(declared, la
         assert [int(item.value or -1) for item in parse(reader.replies).value] == [value, value]
 
 
+def test_a_consumer_finds_the_job_that_was_stored_before_it_was_queued():
+    world = calm_world(1, CALM)
+    job = b"{%b}job" % A
+    executor = world.shards[0].executor
+    ticket = executor.lock_keys({A: True}, None)  # as a slow EXEC does
+    consumer = Connection(world, 1).send(("BLPOP", B, 0), ("HGET", job, "f"))
+    rest(world)
+    Connection(world, 2).send(("INCR", A), ("HSET", job, "f", "v"), ("LPUSH", B, job))
+    rest(world)
+    executor.unlock(ticket)
+    live(world, [])
+    assert consumer.replies.endswith(b"%b\r\n$1\r\nv\r\n" % job)
+
+
 def test_the_checker_finds_shards_that_ignore_the_order(monkeypatch):
     monkeypatch.setattr("tests.sim.world.SimShard.join_order", lambda _: None)
     assert all(anomalies(seed, CALM, multi=0) for seed in range(3))

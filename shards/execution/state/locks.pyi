@@ -35,8 +35,6 @@ class Locks:
     def is_locked(self, key: bytes) -> bool: ...
     @property
     def has_whole(self) -> bool: ...  # a ticket has the whole shard, alone or against changes
-    @property
-    def wants_alone(self) -> bool: ...  # a ticket waits until it has the whole shard alone
     def concerns_slots(
         self, slots: Iterable[int]
     ) -> bool: ...  # a ticket holds or wants a key of one

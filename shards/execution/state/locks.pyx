@@ -444,11 +444,6 @@ cdef class Locks:
             store_hash(self.keyspace.store, PyBytes_AS_STRING(key), PyBytes_GET_SIZE(key)))
 
     @property
-    def wants_alone(self) -> bool:
-        """Whether a ticket waits until it has the whole shard alone."""
-        return self.wanting[MODE_ALONE] != 0
-
-    @property
     def has_whole(self) -> bool:
         """Whether a ticket has the whole shard, alone or against changes."""
         return self.holding[MODE_ALONE] != 0 or self.holding[MODE_READS_ALL] != 0
