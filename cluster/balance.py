@@ -11,7 +11,9 @@ from dataclasses import dataclass
 from typing import Final
 
 STRIPE_SLOTS: Final = 16
-"""A cluster node deals its slots out to shards in blocks of this size."""
+"""A cluster node assigns its slots to shards in blocks of this size."""
+GAP_SLOTS_MAX: Final = 64
+"""The longest run of empty slots that moves along with a loaded slot."""
 GOLDEN_RATIO: Final = (5**0.5 - 1) / 2
 
 
@@ -41,36 +43,49 @@ def make_plan(
 
     They are taken from the end of what a shard has, and go to one shard until that has its share,
     so that ranges stay whole where they can. A slot that is heavier than what is to be moved stays.
+    Empty slots move only to fill a short gap before a loaded slot that moves, and only if that
+    evens out the slot counts too. A shard with weight 0 loses all its slots.
 
     striped: take blocks from all over the slot space instead, so that every range stays balanced.
     """
     total, parts = sum(loads), sum(weights)
     wanted = [total * weight / parts for weight in weights]
     now = [0.0] * len(weights)
+    spare_slots = [-len(owners) * weight / parts for weight in weights]
     for owner, load in zip(owners, loads, strict=True):
         now[owner] += load
+        spare_slots[owner] += 1
     before = list(now)
     found: dict[tuple[int, int], list[int]] = {}
     targets: dict[int, int] = {}  # by source, the last one
+    recipients = [shard for shard, weight in enumerate(weights) if weight]
     order = list(reversed(range(len(owners))))
     if striped:
         order.sort(key=lambda slot: slot // STRIPE_SLOTS * GOLDEN_RATIO % 1)
-    # Without this, a shard just above its share would give away all its empty slots.
-    lightest = min((load for load in loads if load), default=0.0)
+    gaps: dict[int, list[int]] = {}  # by source, the empty slots since its last loaded one
     for slot in order:
         source, load = owners[slot], loads[slot]
         empties = weights[source] == 0
-        if now[source] - (load or lightest) / 2 < wanted[source] and not empties:
+        if not load and not empties:
+            gaps.setdefault(source, []).append(slot)
+            continue
+        gap = gaps.pop(source, [])
+        if now[source] - load / 2 < wanted[source] and not empties:
             continue
         target = targets.get(source, source)
         if target == source or now[target] + load / 2 > wanted[target]:
-            target = max(range(len(now)), key=lambda shard: wanted[shard] - now[shard])
+            target = max(recipients, key=lambda shard: wanted[shard] - now[shard])
             targets[source] = target
         if source == target:
             continue
-        if now[target] + load / 2 > wanted[target] and not empties:
+        excess, deficit = now[source] - wanted[source], wanted[target] - now[target]
+        if (load / 2 > deficit or load >= excess + deficit) and not empties:
             continue
-        found.setdefault((source, target), []).append(slot)
+        if len(gap) > min(GAP_SLOTS_MAX, spare_slots[source] - 1, -spare_slots[target] - 1):
+            gap = []
+        found.setdefault((source, target), []).extend([*gap, slot])
+        spare_slots[source] -= len(gap) + 1
+        spare_slots[target] += len(gap) + 1
         now[source] -= load
         now[target] += load
     moves = [(sorted(slots), source, target) for (source, target), slots in found.items()]

@@ -211,7 +211,7 @@ def report(found: Sequence[Job], as_json: bool) -> None:
     else:
         pause = max((job["pause_ms_max"] for job in found), default=0.0)
         click.echo(
-            f"{sum(job['slots_moved'] for job in found)} slots moved with "
+            f"{render.slot_count(sum(job['slots_moved'] for job in found))} moved with "
             f"{render.number(sum(job['keys'] for job in found))} keys, "
             f"{render.human(sum(job['bytes'] for job in found))}, in "
             f"{sum(job['seconds'] for job in found):.1f} s; longest pause {pause} ms"

@@ -81,12 +81,17 @@ def take_plan(
     status = take_status(client)
     owners = owners_of([(one["first"], one["last"], one["shard"]) for one in status.slots])
     loads = take_loads(client, by)
-    plan = make_plan(
-        owners, loads, parse_weights(weights, len(status.shards)), striped=is_node(client)
-    )
-    if plan.skew(plan.before) <= 1 + threshold / 100:
-        plan.moves.clear()
+    shares = parse_weights(weights, len(status.shards))
+    plan = make_plan(owners, loads, shares, striped=is_node(client))
+    _apply_threshold(plan, shares, threshold)
     return plan
+
+
+def _apply_threshold(plan: Plan, shares: Sequence[float], threshold: float) -> None:
+    """Drop the moves if the imbalance is within the threshold, unless they drain an owner."""
+    drains = any(shares[source] == 0 for _, source, _ in plan.moves)
+    if not drains and plan.skew(plan.before) <= 1 + threshold / 100:
+        plan.moves.clear()
 
 
 def take_cluster_plan(
@@ -111,10 +116,11 @@ def take_cluster_plan(
         by_node = list(pool.map(measure, primaries.clients))
     owners = primaries.owners
     loads = [by_node[owner][slot] for slot, owner in enumerate(owners)]
-    plan = make_plan(owners, loads if any(loads) else [EMPTY_SLOT_LOAD] * SLOTS, shares)
-    drains = any(shares[source] == 0 for _, source, _ in plan.moves)
-    if not drains and plan.skew(plan.before) <= 1 + threshold / 100:
-        plan.moves.clear()
+    # An idle cluster may well hold data, so it is not treated as an empty one.
+    if not any(loads) and (by != "operations" or 0 in shares):
+        loads = [EMPTY_SLOT_LOAD] * SLOTS
+    plan = make_plan(owners, loads, shares)
+    _apply_threshold(plan, shares, threshold)
     if plan.moves:
         plan.before = [round(load, 1) for load in plan.before]
         plan.after = [round(load, 1) for load in plan.after]
@@ -174,7 +180,7 @@ def rebalance(
     def approved(plan: Plan, nodes: Sequence[str] = ()) -> bool:
         runs = bool(plan.moves) and not dry_run
         if not (runs and as_json):
-            _show(plan, by, as_json, nodes)
+            _show(plan, by, threshold, as_json, nodes)
         return runs and (yes or click.confirm("Move these slots?", abort=True, err=True))
 
     if across_nodes:
@@ -193,7 +199,7 @@ def rebalance(
     report(found, as_json)
 
 
-def _show(plan: Plan, by: str, as_json: bool, nodes: Sequence[str]) -> None:
+def _show(plan: Plan, by: str, threshold: float, as_json: bool, nodes: Sequence[str]) -> None:
     unit = "node" if nodes else "shard"
     if as_json:
         print_json(
@@ -211,10 +217,10 @@ def _show(plan: Plan, by: str, as_json: bool, nodes: Sequence[str]) -> None:
     elif plan.moves:
         render.show(_table(plan, by, nodes))
     else:
-        click.echo(
-            f"Already balanced by {by}: the most loaded {unit} has {plan.skew(plan.before):.2f} "
-            "times its share"
-        )
+        skew = plan.skew(plan.before)
+        is_balanced = skew <= 1 + threshold / 100
+        verdict = "Already balanced" if is_balanced else "No move would improve the balance"
+        click.echo(f"{verdict} by {by}: the most loaded {unit} has {skew:.2f} times its share")
 
 
 def _table(plan: Plan, by: str, nodes: Sequence[str]) -> Any:
@@ -222,7 +228,7 @@ def _table(plan: Plan, by: str, nodes: Sequence[str]) -> Any:
     for shard, (before, after) in enumerate(zip(plan.before, plan.after, strict=True)):
         gives = sum(len(slots) for slots, source, _ in plan.moves if source == shard)
         gets = sum(len(slots) for slots, _, to in plan.moves if to == shard)
-        slots = (f"{count} slots" if count else "" for count in (gives, gets))
+        slots = (render.slot_count(count) if count else "" for count in (gives, gets))
         name = nodes[shard] if nodes else shard
         rows.append([name, render.number(before), render.number(after), *slots])
     first = "node" if nodes else "shard >"

@@ -241,3 +241,7 @@ def show(*parts: RenderableType) -> None:
         console = Console(highlight=False, emoji=False, width=PIPE_COLUMNS)
     for part in parts:
         console.print(part)
+
+
+def slot_count(count: int) -> str:
+    return "1 slot" if count == 1 else f"{count} slots"

@@ -7,6 +7,7 @@ import { allow, ask, confirm, field, session } from "./session.js";
 const REFRESH_SECONDS = 5;
 const REFRESH_BUSY_SECONDS = 0.5;
 const BY = { keys: "keys", slots: "slots", memory: "memory", operations: "operations per second" };
+const slotCount = (slots) => (slots ? `${count(slots)} ${slots === 1 ? "slot" : "slots"}` : "");
 
 export const isUnderWay = (job) => job.state === "moving" || job.state === "waiting";
 
@@ -51,8 +52,8 @@ const PLAN = [
   { title: "Shard", left: true, text: (row) => `Shard ${row.shard}` },
   { title: "Before", text: (row) => short(row.before) },
   { title: "After", text: (row) => short(row.after) },
-  { title: "Outgoing", text: (row) => (row.gives ? `${count(row.gives)} slots` : "") },
-  { title: "Incoming", text: (row) => (row.gets ? `${count(row.gets)} slots` : "") },
+  { title: "Outgoing", text: (row) => slotCount(row.gives) },
+  { title: "Incoming", text: (row) => slotCount(row.gets) },
 ];
 
 /** Show what would give each shard its share, and do it if that is wanted. */

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 from random import Random
 from types import SimpleNamespace
+from typing import Any
 
 import click
 import pytest
@@ -95,3 +96,64 @@ def test_empty_slots_stay_once_the_keys_are_balanced() -> None:
     plan = make_plan(owners, keys, [1, 0.8, 1])
     assert plan.skew(plan.after) < 1.01
     assert sum(len(slots) for slots, _, _ in plan.moves) < 1000
+
+
+@pytest.mark.parametrize("shards", [2, 3])
+@pytest.mark.parametrize("striped", [False, True])
+def test_a_single_key_moves_nothing(shards: int, striped: bool) -> None:
+    owners = [slot * shards // SLOTS for slot in range(SLOTS)]
+    keys = [float(slot == 12714) for slot in range(SLOTS)]
+    assert not make_plan(owners, keys, [1.0] * shards, striped=striped).moves
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_a_small_correction_moves_few_slots(seed: int) -> None:
+    owners = [0 if slot < 5461 + 383 else slot * 3 // SLOTS for slot in range(SLOTS)]
+    keys = [0.0] * SLOTS
+    for slot in Random(seed).choices(range(SLOTS), k=3001):
+        keys[slot] += 1
+    plan = make_plan(owners, keys, [1.0] * 3)
+    assert plan.skew(plan.after) < 1.002
+    assert sum(len(slots) for slots, _, _ in plan.moves) < 500
+
+
+def test_a_long_run_of_empty_slots_stays() -> None:
+    keys = [float(slot < 2) for slot in range(SLOTS)]
+    assert make_plan([0] * SLOTS, keys, [1.0, 1.0]).moves == [([1], 0, 1)]
+
+
+def test_sparse_keys_move_as_one_range_to_a_shard_without_slots() -> None:
+    keys = [float(slot % 8 == 0) for slot in range(SLOTS)]
+    ((slots, _, _),) = make_plan([0] * SLOTS, keys, [1.0, 1.0]).moves
+    assert named(slots) == "8192-16383"
+
+
+def test_an_idle_cluster_is_balanced_by_operations(monkeypatch: pytest.MonkeyPatch) -> None:
+    primaries: Any = SimpleNamespace(
+        nodes=[None] * 2,
+        clients=[SimpleNamespace(call=lambda *_: "shardis_version")] * 2,
+        owners=[int(slot > 100) for slot in range(SLOTS)],
+    )
+    monkeypatch.setattr(rebalance, "take_loads", lambda client, by: [0.0] * SLOTS)
+    assert not rebalance.take_cluster_plan(primaries, "operations", (), 5).moves
+
+
+@pytest.mark.parametrize(
+    ("keys", "options", "shown"),
+    [
+        (0, ["--weight", "0=0"], "8192 slots"),
+        (1, [], "No move would improve the balance by keys"),
+        (2, [], "1 slot "),
+    ],
+)
+def test_the_plan_is_reported(
+    monkeypatch: pytest.MonkeyPatch, keys: int, options: list[str], shown: str
+) -> None:
+    halves = [{"first": at * 8192, "last": at * 8192 + 8191, "shard": at} for at in (0, 1)]
+    status = SimpleNamespace(slots=halves, shards=[{}, {}])
+    loads = [float(slot < keys) for slot in range(SLOTS)]
+    monkeypatch.setattr(rebalance, "Client", lambda target: contextlib.nullcontext())
+    monkeypatch.setattr(rebalance, "take_status", lambda client: status)
+    monkeypatch.setattr(rebalance, "is_node", lambda client: False)
+    monkeypatch.setattr(rebalance, "take_loads", lambda client, by: loads)
+    assert shown in CliRunner().invoke(rebalance.rebalance, ["--dry-run", *options]).output
