@@ -384,6 +384,8 @@ class Pages:
             if process["kind"] != "replicator"  # clients are served without it
             if process["state"] not in SERVING
         ]
+        if look.status.replication.damaged:
+            return JSONResponse({"status": "damaged", "down": down}, 503)
         if not down:
             return JSONResponse({"status": "ok", "down": []})
         if look.loaded_percent is not None:

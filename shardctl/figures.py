@@ -48,7 +48,8 @@ class Status:
 
     @property
     def healthy(self) -> bool:
-        return all(process["state"] in SERVING for process in self.processes)
+        is_up = all(process["state"] in SERVING for process in self.processes)
+        return is_up and not self.replication.damaged
 
     @property
     def owned(self) -> int:

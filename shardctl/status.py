@@ -36,7 +36,7 @@ def as_json_object(status: Status) -> dict[str, Any]:
 def status(target: Target, as_json: bool, sample_seconds: float) -> None:
     """Show the state and resource usage of each process, and the replication links.
 
-    Exits with 1 if any process is down.
+    Exits with 1 if any process is down or the server is damaged.
     """
     with Client(target) as client:
         found = take_status(client)

@@ -80,7 +80,8 @@ def top(target: Target, as_json: bool, interval_seconds: float, count: int) -> N
     """Show a live view of processes and the busiest commands.
 
     With --json, prints one line per refresh. Ctrl-C exits with 0. With --count, the exit code
-    reflects the last refresh: 1 if a process is down, 3 if the server is unreachable.
+    reflects the last refresh: 1 if a process is down or the server is damaged, 3 if the server
+    is unreachable.
     """
     code = 0
     with contextlib.suppress(KeyboardInterrupt):

@@ -57,9 +57,9 @@ spec:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
             capabilities: {drop: [ALL]}
-          # Allow up to 30 minutes to load the dataset.
+          # Allow up to 30 minutes to load the dataset. A damaged server passes, but is not ready.
           startupProbe:
-            exec: {command: [answers]}
+            exec: {command: [answers, --started]}
             periodSeconds: 2
             failureThreshold: 900
           # Route traffic only while the server is serving.

@@ -6,11 +6,14 @@ import asyncio
 import re
 import socket
 from array import array
+from types import SimpleNamespace
 from typing import Any
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
 from dashboard.alerts import RULES, Facts, alerts
+from dashboard.app import Pages
 from dashboard.connection import Target
 from dashboard.figures import Look, grown, merged, percentile, shown, skews, slot_columns
 from dashboard.history import POINTS_MAX, STEP_SECONDS, History, SlotHistory
@@ -213,3 +216,10 @@ def test_bytes_that_are_no_text_stay_readable() -> None:
     assert readable("<b>é</b>".encode()) == "<b>é</b>"
     assert readable(b"\xff\x00") == "\\xff\\x00"
     assert readable(b"x" * 500).endswith("... (100 more)")
+
+
+def test_the_health_check_fails_on_a_damaged_server() -> None:
+    damaged = Look.of(INFO.format(**QUIET) + "damaged:1\r\ndamaged_reason:shard-1\r\n")
+    app: Any = SimpleNamespace(sampler=SimpleNamespace(look=damaged, refresh=AsyncMock()))
+    response = asyncio.run(Pages.health(app, Mock()))
+    assert (response.status_code, response.body) == (503, b'{"status":"damaged","down":[]}')

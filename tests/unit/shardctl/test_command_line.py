@@ -17,7 +17,7 @@ from click.testing import CliRunner, Result
 from shardctl.client import Client, ProtocolError, Target
 from shardctl.main import main
 from tests.support.resp_client import ReplySplitter, parse
-from tests.support.servers import free_port
+from tests.support.servers import ROOT, free_port
 from tests.unit.shardctl.test_figures import info
 
 Answer = Callable[[list[str]], bytes]
@@ -416,3 +416,19 @@ def test_names_of_directives_are_completed() -> None:
         main, [], prog_name="shardctl", env={**environment, "_SHARDCTL_COMPLETE": "bash_complete"}
     )
     assert "plain,maxmemory-policy" in result.stdout.splitlines()
+
+
+def test_a_damaged_server_is_unhealthy(play: Callable[..., Played]) -> None:
+    server = play(lambda words: bulk(info() + "damaged:1\r\ndamaged_reason:shard-1\r\n"))
+    result = run("status", "--json", "--sample", "0", port=server.port)
+    assert (result.exit_code, json.loads(result.stdout)["healthy"]) == (1, False)
+
+
+@pytest.mark.parametrize(("options", "code"), [([], 1), (["--started"], 0)])
+def test_a_damaged_container_has_started_but_is_not_ready(options: list[str], code: int) -> None:
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        listener.settimeout(10)
+        script = [ROOT / "deploy/docker/answers", *options, str(listener.getsockname()[1])]
+        with subprocess.Popen(script) as probe, listener.accept()[0] as connection:
+            connection.sendall(b"-DAMAGED A shard has lost its data.\r\n")
+            assert probe.wait(10) == code
