@@ -34,6 +34,7 @@ UNEVEN_FACTOR: Final = 2
 UNEVEN_BYTES_MIN: Final = 64 << 20
 WASTED_RATIO: Final = 1.5
 WASTED_BYTES_MIN: Final = 256 << 20
+FIELD_TTL_COMMANDS: Final = ("hexpire", "hexpireat", "hpexpire", "hpexpireat", "hgetex", "hsetex")
 
 
 @dataclass(frozen=True, slots=True)
@@ -187,7 +188,9 @@ def replicas(facts: Facts) -> Iterator[Finding]:
         if one.state != "online":
             yield risk(
                 f"Replica {address(one)} is in a full sync ({one.state}).",
-                "If this recurs, raise repl-backlog-size and the replica output buffer limit.",
+                "If this recurs, check the replica's log for an unsupported RDB version."
+                if _uses_field_ttls(facts)
+                else "If this recurs, raise repl-backlog-size and the replica output buffer limit.",
             )
         elif behind >= LAG_BYTES_HIGH or silent >= LAG_SECONDS_HIGH:
             yield risk(
@@ -200,6 +203,26 @@ def replicas(facts: Facts) -> Iterator[Finding]:
         yield risk(
             "This primary has no persistence. If it restarts empty, it empties its replicas too.",
             "Enable the AOF, or do not restart the server automatically.",
+        )
+
+
+def _uses_field_ttls(facts: Facts) -> bool:
+    """Judged by the statistics, because INFO does not count the fields that have a TTL."""
+    used = (facts.status.commands.get(name, {}) for name in FIELD_TTL_COMMANDS)
+    return bool(facts.count("expired_subkeys")) or any(
+        one.get("calls", 0) > one.get("failed_calls", 0) for one in used
+    )
+
+
+def field_ttls(facts: Facts) -> Iterator[Finding]:
+    # A replica that rejects the RDB is disconnected between its attempts.
+    is_replicated = facts.status.replication.replicas or facts.count("sync_full")
+    if is_replicated and _uses_field_ttls(facts):
+        yield risk(
+            "Hash field TTLs are in use, and replicas may not support them. Redis 7.2 skips these "
+            "writes, and both it and Valkey fail every full sync on RDB version 12.",
+            "Use only shardis or Redis 8 replicas. Otherwise stop using HEXPIRE, HSETEX and "
+            "HGETEX, remove the TTLs with HPERSIST, and force a full sync.",
         )
 
 
@@ -361,6 +384,7 @@ CHECKS: Final[tuple[Callable[[Facts], Iterator[Finding]], ...]] = (
     unloaded_data,
     disk,
     primary_link,
+    field_ttls,
     replicas,
     cluster_nodes,
     memory,

@@ -91,3 +91,19 @@ def test_lines_are_bounded_and_a_reused_one_starts_empty() -> None:
     history.add(2, parsed(primary(0, 99)))
     assert (history.peers[1], len(history.peers)) == ("h:99", LINES_MAX)
     assert history.timelines[300].export()["values"]["lag"][:2] == [[600, 600], [None, 600]]
+
+
+@pytest.mark.parametrize(
+    ("fields", "warns"),
+    [
+        (f"{primary(7)} cmdstat_hsetex:calls=1,failed_calls=0", True),
+        (f"{primary(7, state='send_bulk')} cmdstat_hexpire:calls=1,failed_calls=0", True),
+        ("sync_full:9 expired_subkeys:1", True),
+        (f"{primary(7)} cmdstat_hsetex:calls=1,failed_calls=1", False),
+        ("cmdstat_hsetex:calls=1,failed_calls=0", False),
+    ],
+)
+def test_doctor_warns_of_field_ttls_with_replicas(fields: str, warns: bool) -> None:
+    found = findings(figures=fields)
+    assert any("field TTLs" in one.what for one in found) == warns
+    assert not any("repl-backlog-size" in one.remedy for one in found)
