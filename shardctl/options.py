@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import functools
 import json
+import re
 import sys
 from collections.abc import Callable
 from typing import Any, Final, NoReturn, TypeVar
@@ -132,11 +133,20 @@ def with_connection(function: Command) -> Command:
     return remember  # type: ignore[return-value]
 
 
+def _explain(error: Exception) -> str:
+    """The error without its errno, and with a hint if the cause is usually a missing option."""
+    if isinstance(error, ConnectionRefusedError):
+        return "Connection refused. Check that the server is running, and the -h, -p or -s option."
+    if isinstance(error, ServerError) and str(error).startswith("NOAUTH"):
+        return f"{error} Pass the password with -a, or set SHARDCTL_PASSWORD."
+    return re.sub(r"^\[Errno -?\d+\] ", "", str(error))
+
+
 def _fail(target: Target, as_json: bool, error: Exception, code: int) -> None:
     if as_json:
         print_json({"error": str(error), "exit_code": code})
     else:
-        click.echo(printable(f"{target}: {error}"), err=True)
+        click.echo(printable(f"{target}: {_explain(error)}"), err=True)
     click.get_current_context().exit(code)
 
 

@@ -432,3 +432,10 @@ def test_a_damaged_container_has_started_but_is_not_ready(options: list[str], co
         with subprocess.Popen(script) as probe, listener.accept()[0] as connection:
             connection.sendall(b"-DAMAGED A shard has lost its data.\r\n")
             assert probe.wait(10) == code
+
+
+def test_connection_errors_name_the_option_to_check(play: Callable[..., Played]) -> None:
+    assert " -a" in run("status", port=play(lambda words: NO_AUTH).port).stderr
+    refused = run("status", port=free_port()).stderr
+    assert " -p" in refused
+    assert "Errno" not in refused
