@@ -43,7 +43,10 @@ Examples:
        {PROGRAM} /etc/shardis.conf --client-output-buffer-limit "pubsub 32mb 8mb 60" -
 """
 NO_MEMORY_TEST: Final = f"{PROGRAM} has no memory test. Use memtest86 to test the whole machine.\n"
-NO_SENTINEL: Final = f"To start a sentinel, run shardis-sentinel or {PROGRAM} --sentinel.\n"
+NO_SENTINEL: Final = (
+    "To start a sentinel, run 'shardis-sentinel FILE', or 'python -m sentinel FILE' in a source "
+    "tree.\n"
+)
 
 
 class Finished(Exception):

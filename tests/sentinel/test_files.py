@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 import os
+import subprocess
+import sys
 from pathlib import Path
 
 import pytest
 
+from router import command_line as server_command_line
 from router.command_line import Finished
 from router.config import ConfigError
 from sentinel.command_line import read_command_line
@@ -118,3 +121,10 @@ def test_the_command_line() -> None:
     for line in ("", "--sentinel", "--port 1", "f -"):
         with pytest.raises(Finished, match="needs a config file"):
             read_command_line(line.split())
+
+
+def test_the_advice_for_a_source_tree_works() -> None:
+    with pytest.raises(Finished, match="python -m sentinel"):
+        server_command_line.read_command_line(["s.conf", "--sentinel"])
+    command = [sys.executable, "-m", "sentinel", "--version"]
+    assert subprocess.check_output(command, cwd=ROOT, timeout=30).startswith(b"Shardis sentinel")
