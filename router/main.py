@@ -99,6 +99,11 @@ def run(config: Config, load: Callable[[Config], Program]) -> int:
     kept = keep_crash_reports(config["logfile"])
     apply_diagnosis(config.values)
     log_startup(config)
+    if config["cluster-member"] == "server" and not config["cluster-enabled"]:
+        logger.warning(
+            "Ignoring 'cluster-member server' and running standalone. Set 'cluster-enabled yes' "
+            "to run as a cluster node."
+        )
     predecessor = Predecessor.found()
     try:
         inherited = _inherit(config, load, predecessor) if predecessor.lives else None

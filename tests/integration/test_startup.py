@@ -76,3 +76,8 @@ def test_sigint_ends_it_cleanly_too(own_server: Callable[..., Shardis]) -> None:
     server.process.send_signal(2)
     assert server.process.wait(15) == 0
     assert processes.wait_gone(pids, 2.0) == []
+
+
+def test_cluster_member_without_cluster_mode_warns(own_server: Callable[..., Shardis]) -> None:
+    server = own_server(shards=1, workers=1, extra=("--cluster-member", "server"))
+    assert "Ignoring 'cluster-member server'" in server.log()
