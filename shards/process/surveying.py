@@ -5,6 +5,7 @@ from __future__ import annotations
 import time
 from typing import Any, Final
 
+from protocol.slots import key_slot
 from shards.execution.call.runner import Runner
 from shards.inspect.survey import Survey
 
@@ -52,8 +53,13 @@ class Surveying:
             "slots": self._survey.slot_lines() if slots else b"",
             "largest": self._survey.largest_keys(),
             "longest": self._survey.longest_keys(),
-            "busiest": self._survey.busiest_keys(),
+            "busiest": self._owned(self._survey.busiest_keys()),
         }
+
+    def _owned(self, busiest: list[tuple[float, int, bytes]]) -> list[tuple[float, int, bytes]]:
+        """Drop other shards' keys: copies that a batch ran on, and keys whose slot has moved."""
+        owned = self._runner.context.own_slots
+        return [entry for entry in busiest if owned is None or owned[key_slot(entry[2])]]
 
     def cron(self) -> None:
         """Go on with it; due a few times a second."""
