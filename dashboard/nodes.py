@@ -33,4 +33,8 @@ async def cluster_nodes(request: Request, visitor: Visitor) -> Response:
         }
         for node in cluster.nodes
     ]
-    return JSONResponse({"state": cluster.state, "summary": cluster.summary, "nodes": rows})
+    owner = next((node.primary or node.id for node in cluster.nodes if node.myself), "")
+    served = next((node.slots for node in cluster.nodes if node.id == owner), [])
+    return JSONResponse(
+        {"state": cluster.state, "summary": cluster.summary, "nodes": rows, "served": served}
+    )

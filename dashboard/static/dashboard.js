@@ -24,6 +24,7 @@ function update(frame) {
   const { server } = frame;
   say(find("#server"), `port ${server.port}${server.cluster ? ", cluster" : ""} · ${frame.replication.role} · version ${server.version} (Redis ${server.redis}) · up ${duration(server.uptime)}`);
   document.title = `${frame.alerts.length ? `(${frame.alerts.length}) ` : ""}shardis ${server.port}`;
+  nodes.restrict(frame);
   tiles.update(frame);
   processes.update(frame);
   nodes.update(frame);

@@ -4,6 +4,7 @@ import { element, fill, find, say } from "./dom.js";
 import { count } from "./format.js";
 import { ask } from "./session.js";
 
+const SLOTS = 16384;
 const LEVELS = { online: "good", failed: "critical" };
 const COLUMNS = [
   { title: "Node", left: true, text: (row) => [row.address, row.hostname, row.myself && "(this server)"].filter(Boolean).join(" ") },
@@ -17,17 +18,38 @@ const COLUMNS = [
 const panel = find("#nodes");
 const table = find("#nodes table");
 let asking = false;
+let served = []; // this node's slot ranges, or its primary's; null if the user may not see them
 
 function mark(place, level, text) {
   place.dataset.level = level;
   say(place, text);
 }
 
+/** The shards of a node divide all 16,384 slots among them. Keep only those that the node serves. */
+export function restrict(frame) {
+  if (!frame.server.cluster_node || !served) return;
+  const isServed = new Uint8Array(SLOTS);
+  for (const [first, last] of served) isServed.fill(1, first, last + 1);
+  const ranges = [];
+  for (const shard of frame.shards) shard.slots = 0;
+  for (const [first, last, shard] of frame.owners) {
+    for (let slot = first; slot <= last; slot += 1) {
+      if (!isServed[slot]) continue;
+      if (slot > first && isServed[slot - 1]) ranges.at(-1)[1] = slot;
+      else ranges.push([slot, slot, shard]);
+      frame.shards[shard].slots += 1;
+    }
+  }
+  frame.owners = ranges;
+}
+
 export async function update(frame) {
   panel.hidden = !frame.server.cluster_node;
   if (panel.hidden || asking) return;
   asking = true;
-  const { state, summary, nodes } = await ask("nodes").catch((error) => ({ summary: error.message, nodes: [] }));
+  const answer = await ask("nodes").catch((error) => ({ summary: error.message, nodes: [], served: null }));
+  const { state, summary, nodes } = answer;
+  served = answer.served;
   asking = false;
   const online = state === "ok" && nodes.every((row) => row.health === "online");
   mark(find("#nodes-summary"), state === "fail" ? "critical" : online ? "good" : "warning", summary);

@@ -5,22 +5,24 @@ import { bytes, clock, count, known, microseconds, percent, short } from "./form
 
 const POINTS = 360;
 const rate = (value) => `${bytes(value)}/s`;
+const keyCount = ({ keys }) => `${short(keys)} ${keys === 1 ? "key" : "keys"}`;
 
 const TILES = [
   {
     title: "Operations per second", series: ["ops"], format: short,
     value: (totals) => count(totals.ops),
-    more: (totals) => (known(totals.hits) ? `${percent(totals.hits)} hit rate` : `${short(totals.keys)} keys`),
+    more: (totals) => (known(totals.hits) ? `${percent(totals.hits)} hit rate` : keyCount(totals)),
   },
   {
-    title: "Latency (p99)", series: ["p99"], format: microseconds,
+    title: "In-shard latency (p99)", series: ["p99"], format: microseconds,
+    hint: "Execution time inside a shard. For the total time of cross-shard commands, see Busiest commands.",
     value: (totals) => microseconds(totals.p99),
     more: (totals) => (known(totals.p50) ? `p50 ${microseconds(totals.p50)}` : "no commands"),
   },
   {
     title: "Data memory", series: ["memory"], format: bytes,
     value: (totals) => bytes(totals.memory),
-    more: (totals) => (totals.memory_limit ? `of ${bytes(totals.memory_limit)}` : `${short(totals.keys)} keys`),
+    more: (totals) => (totals.memory_limit ? `of ${bytes(totals.memory_limit)}` : keyCount(totals)),
   },
   {
     title: "Clients", series: ["clients"], format: count,
@@ -44,7 +46,7 @@ let totals = null;
 const made = TILES.map((tile) => {
   const figure = element("output");
   const chart = element("div", { class: "chart" });
-  const box = element("article", { class: "tile" }, element("h2", {}, tile.title), figure, chart);
+  const box = element("article", { class: "tile" }, element("h2", tile.hint ? { title: tile.hint } : {}, tile.title), figure, chart);
   find("#tiles").append(box);
   return { ...tile, figure, chart, plot: null };
 });

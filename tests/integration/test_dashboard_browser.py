@@ -387,3 +387,28 @@ def test_a_replica_appears_with_its_lag_history(page: Page, server: tuple[Shardi
     finally:
         replica.kill()
     expect(panel.get_by_text("No replicas are connected.")).to_be_visible()
+
+
+def test_a_phone_shows_every_process_in_full(page: Page) -> None:
+    page.set_viewport_size({"width": 390, "height": 600})
+    sign_in(page)
+    expect(page.locator("#processes").get_by_text("Router")).to_be_visible()
+    hidden = "(one) => one.scrollHeight - one.clientHeight"
+    assert page.locator("#processes .scroll").evaluate(hidden) == 0
+    expect(page.get_by_role("heading", name="In-shard latency (p99)")).to_be_visible()
+
+
+def test_a_cluster_node_counts_only_its_own_slots(
+    page: Page, request: pytest.FixtureRequest
+) -> None:
+    port = free_port()
+    member = ("--cluster-enabled", "yes", "--cluster-member", "server")
+    ports = ("--cluster-port", str(free_port()), "--dashboard-port", str(port))
+    node = Shardis(Configuration(shards=2, workers=1, extra=(*member, *ports)))
+    request.addfinalizer(node.kill)
+    node.start(wait=False)  # the wait expects a port for each shard
+    Requests(port).wait()
+    with node.client() as client:
+        assert client.call("CLUSTER", "ADDSLOTSRANGE", 0, 39) == b"+OK\r\n"
+    page.goto(f"http://127.0.0.1:{port}/")
+    expect(page.locator('#processes td[data-title="Slots"]')).to_contain_text(["24", "16"])
