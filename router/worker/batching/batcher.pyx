@@ -299,7 +299,7 @@ cdef class Batcher:
             # A detour through a batch could cost a client its place among the blocked ones.
             return self.dispatcher.table.specs[member.id].flags & FLAG_WRITE and (
                 hash(member.name) in self.hints.ready or self.hints.streak > READY_STREAK_MIN)
-        if not session.tracking:    # an invalidation follows the reply of the command that caused it
+        if not session.tracking:    # invalidations must follow the reply that caused them
             member.take_pipeline(self.lookahead, skips)
         return True
 
