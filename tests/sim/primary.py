@@ -8,6 +8,7 @@ from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
+from actors.ipc.boot import REPLICATOR, Topology
 from persistence.rdb.loader import RdbLoader
 from replication.stream.merger import Merger
 from replication.stream.producer import Producer
@@ -71,6 +72,12 @@ class Primary(MovingWorld):
         self.stream: list[list[bytes]] = []
         self.on_applied: Callable[[], object] = int
         self.full_sync()
+
+    def topology(self) -> Topology:
+        """With a replicator, cross-shard writes take locks, which the merger relies on."""
+        topology = super().topology()
+        topology.workers.append((REPLICATOR, 1))
+        return topology
 
     def full_sync(self) -> None:
         """Replace the replica with a snapshot. No transaction may be in flight."""
