@@ -2,6 +2,7 @@
 
 from protocol.errors import LOADING, CommandError
 from protocol.probes import AWAITED, DONE, LACKS_KEYS, LARGE, NEEDS_LARGE, UNKNOWN_SCRIPT
+from router.worker.batching.sequences import successors
 
 cimport cython
 from libc.stdint cimport int32_t, int64_t
@@ -20,6 +21,7 @@ from sessions.core.session cimport STATE_CLOSED
 ROUNDS_MAX = 16                 # rehearsals per transaction
 ATTEMPTS_MAX = 6                # transactions per batch
 MORE_KEYS_MAX = 512             # added to a running transaction; for more, starting over is cheaper
+SUCCESSORS_MIN = 64
 UNDECLARED_BYTES_MAX = 4 << 20
 BACKOFF_EXECS = 256
 
@@ -181,6 +183,8 @@ def attempt(Batch batch, bint explores):
         batch._lock(keys, True, position)
         yield
         if batch._take_grants(keys, True) is None:
+            # Other workers' batches go first now. If the keys follow a counter, they advance it.
+            batch.undeclared += successors(lacking, SUCCESSORS_MIN + len(batch.undeclared))
             return False
         left -= 1
     return True

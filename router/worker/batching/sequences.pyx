@@ -86,6 +86,22 @@ cdef class Sequences:
                 for (prefix, suffix), some in numbers.items() for number in some]
 
 
+def successors(list keys not None, int64_t count):
+    """Up to `count` numbered keys after the lowest and the highest of each pattern in `keys`."""
+    cdef dict numbers = {}
+    cdef int64_t number = 0
+    cdef list found = []
+    for key in keys:
+        pattern = pattern_of(key, &number)
+        if pattern is not None:
+            numbers.setdefault(pattern, []).append(number)
+    for (prefix, suffix), some in numbers.items():
+        count = min(count, PREDICTED_MAX // (2 * len(numbers)))
+        following = {end + step for end in (min(some), max(some)) for step in range(1, count + 1)}
+        found += [b"%b%d%b" % (prefix, one, suffix) for one in sorted(following)]
+    return found
+
+
 cdef int64_t step_to(int64_t end, dict earlier_runs) except -1:
     """How far a run has advanced per batch lately, at most; 0 if it continues none.
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from router.worker.batching.sequences import Sequences
+from router.worker.batching.sequences import Sequences, successors
 
 
 def after(*batches, pattern=b"q1:%d:lock"):
@@ -40,3 +40,12 @@ def test_both_ends_of_a_long_queue_are_followed():
 )
 def test_other_numbers_predict_nothing(batches):
     assert after(*batches) == []
+
+
+def test_successors_follow_both_ends_of_each_pattern():
+    keys = [b"job:7", b"meta", b"job:20", b"job:9", b"job:7:lock"]
+    assert successors(keys, 1) == [b"job:8", b"job:21", b"job:8:lock"]
+
+
+def test_successors_are_bounded():
+    assert len(successors([b"job:1", b"job:1000000"], 10**6)) == 1024
