@@ -154,9 +154,14 @@ def play(
                 steps.append([b""] * len(clients))
                 continue
             clients[number].send(f"{call.replace('%', target)}\r\n".encode())
+            reply = b""
+            if expected is None and not SILENT.search(call):
+                # Others hear of the command only once it has run, which a slow machine delays.
+                deadline = time.monotonic() + 0.3
+                while not reply and time.monotonic() < deadline:
+                    reply = clients[number].read_until_quiet(0.001)
             got = [client.read_until_quiet(0.001 if expected else 0.01) for client in clients]
-            if expected is None and not got[number] and not SILENT.search(call):
-                got[number] = clients[number].read_until_quiet(0.1)  # a slow machine
+            got[number] = reply + got[number]
             if expected is not None:
                 for client, theirs in enumerate(expected[at]):
                     deadline = time.monotonic() + 2
