@@ -11,6 +11,7 @@ from collections.abc import Callable
 import pytest
 
 from tests.support.conversation import Script, listen, repeat
+from tests.support.fake_server import eventually
 from tests.support.processes import stopped
 from tests.support.resp_client import ReplySplitter, RespClient, encode, parse
 from tests.support.servers import Configuration, Oracle, ServerPool, Shardis
@@ -261,9 +262,15 @@ def test_a_node_tells_of_its_own_keys_only(server_pool: ServerPool) -> None:
             for key in keys:
                 client.call("SET", key, "1")
             assert len(everywhere.read_replies(30)) == 30
-            heard = [listener.read_until_quiet(0.1) for listener in nodes]
-            assert all(heard)
-            assert b"".join(heard).count(b"message") == 30
+            heard = [listener.read_through(b"message") for listener in nodes]
+
+            def count_messages():
+                for index, listener in enumerate(nodes):
+                    heard[index] += listener.read_until_quiet(0.05)
+                return b"".join(heard).count(b"message")
+
+            eventually(lambda: count_messages() >= 30)
+            assert count_messages() == 30
         finally:
             client.call("CONFIG", "SET", "notify-keyspace-events", "")
 
@@ -277,6 +284,13 @@ def shout(client: RespClient, message: str) -> int:
             return int(reply[1:])
         time.sleep(0.01)
     raise TimeoutError
+
+
+def answers_ping(client):
+    try:
+        return b"pong" in client.call("PING")
+    except ConnectionError:
+        return False
 
 
 @pytest.mark.usefixtures("ours_only")
@@ -298,9 +312,7 @@ def test_subscriptions_outlive_a_shard_and_end_with_their_worker(
         for listener in listeners:
             assert [parse(listener.read_reply()).value[2].value for _ in sent] == sent
         os.kill(ours.worker_pids()[0], signal.SIGKILL)
-        lost = sum(
-            listener.read_until_quiet(0.2) == b"" and listener.closed for listener in listeners
-        )
+        lost = sum(not answers_ping(listener) for listener in listeners)
         with ours.client() as client:
             deadline = time.monotonic() + 10
             while shout(client, "left") != 12 - lost:  # until the shards know of the death
@@ -337,7 +349,7 @@ def test_a_message_is_not_missed_because_a_subscription_is_slow(
                 client.send(encode("PSUBSCRIBE", f"{number}.?", "other"))
                 assert quick.call("PUBLISH", f"{number}.a", "late") == b":0\r\n"
         for number, client in enumerate(slow):
-            heard = client.read_until_quiet(0.2)
+            heard = client.read_through(b"late\r\n") + client.read_until_quiet(0.05)
             pattern = b"$%d\r\n%d.?\r\n" % (len(f"{number}.?"), number)
             assert heard.endswith(
                 b"4\r\n$8\r\npmessage\r\n"
@@ -359,7 +371,7 @@ def test_a_client_does_not_hear_what_it_said_before_it_subscribed(
             queued = [("MULTI",), ("PUBLISH", name, "x"), ("EXEC",)] if number % 2 else []
             calls = [("PUBLISH", name, "x"), *queued, ("SUBSCRIBE", name), ("UNSUBSCRIBE", name)]
             client.send(b"".join(encode(*call) for call in calls))
-            heard = client.read_until_quiet(0.02)
+            heard = client.read_through(b"$11\r\nunsubscribe")
             assert b"$11\r\nunsubscribe" in heard
             assert b"message" not in heard
 
@@ -386,7 +398,7 @@ def test_each_of_several_subscriptions_counts_from_its_own_time(
                     quick.send(encode("PUBLISH", name, "late") + encode("PUBLISH", names[-1], "x"))
                     assert quick.read_replies(2) == [b":0\r\n"] * 2
                 seconds = time.monotonic() - begun
-            heard = mine.read_until_quiet(0.1)
+            heard = mine.read_through(names[-1].encode()) + mine.read_until_quiet(0.1)
             if seconds < 0.03:
                 break
         assert heard.count(b"late") == 3
@@ -407,7 +419,7 @@ def test_a_subscriber_that_does_not_read_is_closed_and_holds_up_nobody(ours: Sha
                 if reply == b":1\r\n":
                     break
             assert reply == b":1\r\n"
-            slow.read_until_quiet(0.1)
+            slow.read_to_end()
             assert slow.closed
         finally:
             client.call("CONFIG", "SET", "client-output-buffer-limit", "pubsub 32mb 8mb 60")

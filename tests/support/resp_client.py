@@ -298,8 +298,16 @@ class RespClient:
         """All bytes until the server closes (see `closed`), or nothing came for that long."""
         received = bytearray(self.splitter.drain())
         with contextlib.suppress(TimeoutError):
-            while not self.closed:
-                received += self._receive_bytes(time.monotonic() + seconds)
+            while not self.closed and self._poll(seconds)[0]:
+                received += self._receive_bytes(time.monotonic() + max(seconds, 0.1))
+        return bytes(received)
+
+    def read_through(self, marker: bytes) -> bytes:
+        """All bytes received until `marker` is among them. Raises TimeoutError if it never is."""
+        deadline = time.monotonic() + self.timeout
+        received = bytearray(self.splitter.drain())
+        while marker not in received and not self.closed:
+            received += self._receive_bytes(deadline)
         return bytes(received)
 
     def call(self, *args: bytes | str | int, timeout: float | None = None) -> bytes:
