@@ -183,7 +183,15 @@ async def serve(config: Config, program: Program, acl: Acl, startup: Startup) ->
         node_data = NodeData(supervisor, moves)
         admin.bus = Bus(config, supervisor, NodeRole(node_data, replication))
     requests: Requests = Requests(admin, recovery, refusals, uniting, node_data)
-    admin.resync = Resync(config, supervisor, saver, rewriter, refusals, replication.data_lost)
+    admin.resync = Resync(
+        config,
+        supervisor,
+        saver,
+        rewriter,
+        refusals,
+        replication.data_lost,
+        replication.data_replaced,
+    )
     admin.replication, admin.failover = replication, Failover(replication)
     if members.file is not None:
         admin.claims.keep_in(members.file)

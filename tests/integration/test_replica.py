@@ -400,7 +400,8 @@ def test_a_round_that_cannot_be_rolled_back_damages_the_replica(replica, scripte
         block = [("MULTI",), ("INCR", "a"), ("SET", "b", 1, option), ("EXEC",)]
         scripted.link.sendall(b"".join(encode(*args) for args in block))
     assert "syntax error" in stop_reason(replica)
-    until(lambda: call(replica, "GET", "a").startswith(b"-DAMAGED"))
+    assert call(replica, "GET", "a").startswith(b"-DAMAGED")
+    assert info(replica)["damaged"] == "1"
     assert call(replica, "REPLICAOF", *scripted.listener.getsockname()) == OK
     scripted.full_sync(rdb_with())
     until(lambda: call(replica, "GET", "k") == bulk(b"new"))

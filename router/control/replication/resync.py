@@ -40,7 +40,8 @@ def _step(step: str, libraries: Sequence[bytes] = ()) -> Message:
 
 
 class Resync:
-    """`on_loss` is called if a failed sync or round leaves the dataset incomplete."""
+    """`on_loss` is called if a failed sync or round leaves the dataset incomplete, and
+    `on_replaced` once a sync has replaced it."""
 
     def __init__(
         self,
@@ -50,6 +51,7 @@ class Resync:
         rewriter: Rewriter,
         refusals: Refusals,
         on_loss: Callable[[str], None],
+        on_replaced: Callable[[], None],
     ) -> None:
         self._config = config
         self._supervisor = supervisor
@@ -58,6 +60,7 @@ class Resync:
         self._rewriter = rewriter
         self._refusals = refusals
         self._on_loss = on_loss
+        self._on_replaced = on_replaced
         self._in_order = asyncio.Lock()
         self._epochs: list[int] = []  # of the shards at the beginning
         self._waiting: asyncio.Task[None] | None = None  # for `Saver.busy`
@@ -123,6 +126,9 @@ class Resync:
                 if request["path"]:
                     self._saver.adopt(Path(request["path"]))
                 await self._end()
+                if self._barrier.epochs == self._epochs:
+                    self._on_replaced()
+                    await self._refusals.tell()  # before the replica's first ACK
 
     async def _begin(self, replicator: Child, epoch: int) -> None:
         waiting = self._waiting = asyncio.create_task(self._take_turn())

@@ -325,9 +325,6 @@ class Replication:
     def _status_changed(self) -> None:
         status = self.replicator.status
         self._has_served |= any(replica.acknowledges for replica in status.replicas)
-        if self.damaged and self.is_link_up and self.position_of(status) is not None:
-            logger.warning("The full sync has replaced the damaged dataset")
-            self.damage.clear()
         self.update_refusals()
 
     # Crashes
@@ -370,6 +367,12 @@ class Replication:
         if self.is_replicated and self._config["shard-loss-policy"] == "stop":
             self.damage.set(reason)
             self.log_damage()
+            self.update_refusals()
+
+    def data_replaced(self) -> None:
+        if self.damaged:
+            logger.warning("The full sync has replaced the damaged dataset")
+            self.damage.clear()
             self.update_refusals()
 
     def log_damage(self) -> None:
