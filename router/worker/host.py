@@ -160,10 +160,6 @@ class Host(Barriers):
         self.settings["has-replicator"] = REPLICATOR in dict(topology.workers)
         self.coordinator.orders_all = self.dispatcher.cluster is None
         self.coordinator.replicated = self.settings["has-replicator"]
-        self.dispatcher.hears_all = len(topology.workers) == 1 and self.dispatcher.cluster is None
-        # Arrival times order SUBSCRIBE against a PUBLISH that another process has read.
-        has_shard_ports = self.dispatcher.cluster is not None and self.dispatcher.gate is None
-        self.reactor.stamps = len(topology.workers) != 1 or has_shard_ports
         if self.dispatcher.cluster is not None and topology.nodes:
             now_ms = time.time_ns() // 1_000_000
             self.dispatcher.cluster.set_nodes(topology.nodes)

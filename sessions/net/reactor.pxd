@@ -21,8 +21,6 @@ cdef class Reactor:
     cdef Py_ssize_t told        # how many of them have been
     cdef list later_hearers     # those that come after them
     cdef public int hearers_max # written to in a turn
-    # note when input comes (sessions/buffers/arrival): others have clients, too
-    cdef public bint stamps
     cdef list lingering         # sessions with replies that wait for more; may name one twice
     cdef bint pumping           # events of epoll are being served; they name sessions by address
     cdef list closed_meanwhile  # sessions that must outlive these events

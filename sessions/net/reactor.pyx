@@ -239,8 +239,7 @@ cdef class Reactor:
                 connection.setblocking(False)
                 if connection.family != _socket.AF_UNIX:
                     connection.setsockopt(_socket.IPPROTO_TCP, _socket.TCP_NODELAY, 1)
-                    if self.stamps:
-                        stamp_arrivals(connection.fileno())
+                    stamp_arrivals(connection.fileno())
                 if take is not None:
                     take(connection, peer)
                     continue
@@ -302,12 +301,9 @@ cdef class Reactor:
             # The rest of a large value goes straight after what is there of it.
             size = session.wanted if session.wanted < LARGE_READ_BYTES_MAX else LARGE_READ_BYTES_MAX
             target = buffer_reserve(&session.input.buffer, size)
-        if unlikely(self.stamps):
-            if unlikely(session.attention & ATTENTION_SUBSCRIBED) and not direct:
-                return self._read_apart(session)
-            n = receive_stamped(session.fd, target, size, &session.arrived_ns)
-        else:
-            n = c_recv(session.fd, target, size, 0)
+        elif unlikely(session.attention & ATTENTION_SUBSCRIBED):
+            return self._read_apart(session)
+        n = receive_stamped(session.fd, target, size, &session.arrived_ns)
         return self._take(session, target, n, direct)
 
     cdef int _read_apart(self, Session session) except -1:

@@ -61,10 +61,10 @@ cdef class Subscriptions:
     cdef int deliver(self) except -1
     cdef int _entry(self, int32_t shard, const ForwardEntry *entry, const char *body) except -1
     cdef int _catch_up(self, Change change, const ForwardEntry *entry, const char *body) except -1
-    cdef int64_t publish(self, uint8_t kind, const char *channel, size_t n, const char *message,
-                         size_t m, int32_t shard) except -1
+    cdef int publish(self, uint8_t kind, const char *channel, size_t n, const char *message,
+                     size_t m, int32_t shard) except -1
     cdef int _find_audience(self, uint8_t kind, const char *channel, size_t n) except -1
-    cdef int64_t _push(self, dict receivers, int32_t shard, Buffer *forms) except -1
+    cdef int _push(self, dict receivers, int32_t shard, Buffer *forms) except -1
     cdef bint _gather(self, dict receivers) except -1
     cdef bint _all_listen(self) except -1
     cdef int release(self) except -1

@@ -403,14 +403,13 @@ cdef class Subscriptions:
         for session in sessions:
             session.abort()
 
-    cdef int64_t publish(self, uint8_t kind, const char *channel, size_t n, const char *message,
-                         size_t m, int32_t shard) except -1:
-        """Push a message to those who hear it; how many.
+    cdef int publish(self, uint8_t kind, const char *channel, size_t n, const char *message,
+                     size_t m, int32_t shard) except -1:
+        """Push a message to its subscribers.
 
         O(receivers), and O(patterns) for another channel than the last one.
         """
         cdef Buffer *out = &self.forms[0]
-        cdef int64_t count = 0
         cdef bytes head
         cdef dict receivers
         if (
@@ -424,14 +423,13 @@ cdef class Subscriptions:
             buffer_append(out, PyBytes_AS_STRING(head), PyBytes_GET_SIZE(head))
             reply_bulk(out, message, m)
             if len(receivers) >= GATHERED_MIN and self.gathers and self._gather(receivers):
-                count += len(receivers)
                 continue
             self.release()
-            count += self._push(receivers, shard, self.forms)
+            self._push(receivers, shard, self.forms)
         if unlikely(out.size > MESSAGE_KEEP_BYTES):
             buffer_free(&self.forms[0])
             buffer_free(&self.forms[1])
-        return count
+        return 0
 
     cdef bint _gather(self, dict receivers) except -1:
         """Keep the message for all of these, unless something else is to be sent to one. O(1)"""
@@ -502,8 +500,8 @@ cdef class Subscriptions:
         self.channel_kind = kind
         return 0
 
-    cdef int64_t _push(self, dict receivers, int32_t shard, Buffer *forms) except -1:
-        """Put this into the outputs of those that hear the shard; how many.
+    cdef int _push(self, dict receivers, int32_t shard, Buffer *forms) except -1:
+        """Put this into the outputs of the subscribers that the shard knows of.
 
         The second form is made when somebody wants it, unless it is there.
         """
@@ -513,7 +511,6 @@ cdef class Subscriptions:
         cdef Session session
         cdef Output *output
         cdef Buffer *form
-        cdef int64_t count = 0
         cdef size_t shared_min = GATHERED_SHARED_MIN if forms == self.gathered else SHARED_BYTES_MIN
         cdef bint large = forms[0].used >= shared_min and len(receivers) > 1
         cdef Shared *shared[2]
@@ -522,7 +519,6 @@ cdef class Subscriptions:
         while PyDict_Next(receivers, &position, &key, &value):
             if unlikely(value != <PyObject *>None) and not (<Change>value).hears(shard):
                 continue
-            count += 1
             session = <Session>key
             if unlikely(session.state & STATE_CLOSED):
                 continue
@@ -550,7 +546,7 @@ cdef class Subscriptions:
                 shared[i].users -= 1
                 if shared[i].users == 0:
                     free(shared[i])
-        return count
+        return 0
 
     # -- for tests
 

@@ -40,7 +40,7 @@ cdef class Channels:
     cdef bint due                       # one of them is
     cdef public bint has_bus            # messages also go to the cluster bus, and not to replicas
     cdef uint32_t bus                   # the member that stands for the bus
-    cdef readonly Recent recent         # what was published; None: all clients are in one process
+    cdef readonly Recent recent         # what was published
     cdef uint64_t version               # counts changes of who hears what; never 0
     # Names that keyspace events may have, by key and by event.
     cdef uint32_t key_names

@@ -61,6 +61,7 @@ cdef class Channels:
         self.by_kind = [{}, {}, {}]
         self.patterns = self.by_kind[<int>TO_PATTERN]
         self.version = 1
+        self.recent = Recent()
 
     def __dealloc__(self):
         cdef uint32_t i
@@ -131,7 +132,7 @@ cdef class Channels:
         """A client that had asked for these names then gets what was published since. O(that)"""
         cdef Member *found = self._member(member)
         cdef size_t before = found.out.used
-        if self.recent is not None and not found.overrun:
+        if not found.overrun:
             self.recent.find(names, since, number, &found.out)
             if found.out.used > before:
                 found.due = True
@@ -190,7 +191,7 @@ cdef class Channels:
         cdef int64_t clients = self.find_receivers(kind, channel, n)
         cdef uint32_t i
         cdef ForwardEntry entry
-        if unlikely(self.recent is not None) and not event:
+        if not event:
             memset(&entry, 0, sizeof(entry))
             entry.time_ns = clock_ns(CLOCK_MONOTONIC)
             entry.channel = <uint32_t>n
@@ -228,10 +229,7 @@ cdef class Channels:
 
     cdef list mark(self):
         """How much was published so far, and is to be sent to each member. O(members)"""
-        return [
-            0 if self.recent is None else self.recent.mark(),
-            *[self.members[i].out.used for i in range(self.count)],
-        ]
+        return [self.recent.mark(), *[self.members[i].out.used for i in range(self.count)]]
 
     cdef list take_since(self, list mark):
         """What was published since `mark` is not sent: each member with its entries. O(these)"""
@@ -239,7 +237,7 @@ cdef class Channels:
         cdef uint32_t i
         cdef size_t before
         cdef list taken = []
-        if self.recent is not None and self.recent.mark() > <uint64_t>mark[0]:
+        if self.recent.mark() > <uint64_t>mark[0]:
             taken.append((NO_MEMBER, self.recent.take_since(mark[0])))
         for i in range(self.count):
             member = &self.members[i]
@@ -257,8 +255,7 @@ cdef class Channels:
         cdef bytes entries
         for number, entries in taken:
             if number == NO_MEMBER:
-                if self.recent is not None:
-                    self.recent.put(entries)
+                self.recent.put(entries)
                 continue
             member = self._member(number)
             if not member.overrun:
@@ -288,13 +285,6 @@ cdef class Channels:
                 self.send(channel, message, sharded)
         finally:
             self.has_bus = has_bus
-
-    def set_alone(self, bint alone):
-        """Whether all clients are in one process."""
-        if alone:
-            self.recent = None
-        elif self.recent is None:
-            self.recent = Recent()
 
     def send(self, bytes channel not None, bytes message not None, bint sharded=False):
         """Publish a message; how many clients receive it. O(patterns + processes)"""

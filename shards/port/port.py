@@ -108,7 +108,6 @@ class ShardPort(Barriers):
         )
         self.reactor = Reactor(self.dispatcher, admission.accept)
         self.reactor.rounds_max = ROUNDS_MAX
-        self.reactor.stamps = True
         self.connections = Connections(
             self.dispatcher,
             self.reactor,

@@ -85,8 +85,6 @@ class ShardLinks:
             for shard, epoch, _ in topology.shards:
                 if shard != self.boot.index:
                     self._link(PORTS + shard, epoch)
-        alone = len(topology.workers) == 1 and self.port is None
-        self.runner.context.channels.set_alone(alone)
 
     def link_port(self, hearing: Hearing) -> None:
         """Let the clients of our own port hear what is published, here and in other shards."""

@@ -43,7 +43,7 @@ SOAK_COMMANDS = int(os.environ.get("SHARDIS_SOAK_COMMANDS", "200000"))
 ORACLE_ENDS_MAX = 3  # crashes of redis-server that a run passes over
 SEED = os.environ.get("SHARDIS_DIFF_SEED", "1")
 LANES = (True, False)
-SHAPES = ((1, 2), (2, 1), (4, 2))  # shards, workers; a single worker takes its own code paths
+SHAPES = ((1, 2), (2, 1), (4, 2))  # shards, workers
 # A command whose accounts are compared costs an INFO of each server.
 ACCOUNTED_COMMANDS = COMMANDS // scaled(10, 5)
 CONFIGURATIONS = [

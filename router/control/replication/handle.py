@@ -38,7 +38,7 @@ class ReplicatorHandle:
         await self.ready.wait()
 
     async def stop_if_unused(self) -> None:
-        """Give a single worker its lock-free paths back."""
+        """Stop the replicator, so that cross-shard writes need no locks again."""
         async with self._starting:
             if self.ready.is_set() and (await self.refresh()).is_unused:
                 self.ready.clear()

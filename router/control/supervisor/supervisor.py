@@ -318,7 +318,7 @@ class Supervisor:
         self._beginning.add(self.replicator or self._new_replicator())
 
     async def begin_replicator(self) -> None:
-        """Start it beside running workers. A single worker first ends its lock-free commands."""
+        """Start it beside running workers. They first finish their lock-free writes."""
         child = self._new_replicator()
         self.broadcast_topology()
         await self.all_informed()

@@ -46,7 +46,6 @@ cdef class WorkerDispatcher(Batches):
     cdef dict early_bulks               # (shard, bulk number) -> bulk that came before its part
     cdef int32_t scan_id
     cdef int32_t publish_id
-    cdef public bint hears_all          # all clients of the server are in this process
     cdef int passes                     # over all shards since a published message came
     cdef Py_ssize_t messages_found      # before the last of these
     cdef readonly uint64_t unreachable  # commands refused because their shard was not up
@@ -88,5 +87,4 @@ cdef class WorkerDispatcher(Batches):
     cdef int _take_forwards(self, int32_t shard, const char *data, size_t n) except -1
     cdef bint _deliver(self) except -1
     cdef int _publish(self, Session session) except -2
-    cdef int _publish_here(self, Session session, const CommandSpec *spec, const char *raw) except -1
     cdef int _report_read(self) except -1

@@ -45,7 +45,6 @@ class WorkerDispatcher(Dispatcher):
     def join(self, rounds: Rounds, worker: int, epoch: int) -> None: ...
     def shard_up(self, shard: int, epoch: int, link: Link, bulk_link: Link) -> None: ...
     def shard_down(self, shard: int) -> tuple[Any, Any]: ...  # its links, to be closed
-    hears_all: bool  # all clients of the server are in this process
     def hearing_shards(self) -> list[int]: ...  # those that know what clients subscribe to
     def send_subscriptions(
         self, shard: int, number: int, entries: bytes, since_ns: int = 0

@@ -29,14 +29,14 @@ from protocol.envelope cimport (
     BULK_BYTES_MIN, FORWARDS, INVALIDATIONS, CANCEL_ENDED, CANCEL_ERROR, CANCEL_GONE, CANCEL_TIMEOUT, MESSAGE_CANCEL, MESSAGE_CLAIM, MESSAGE_FORWARD,
     MESSAGE_READ, MESSAGE_REPLIES, MESSAGE_RUNS, MESSAGE_TURN, PART_BLOCKED,
     PART_BULK, PART_DONE, PART_ELSEWHERE, PART_SLOW, PART_UNBLOCKED, READ_BYTES_MIN, RUN_ATOMIC, RUN_BULK,
-    RUN_INTERNAL, RUN_LOCKS, RUN_PREPARE, RUN_REPLY_OFF, RUN_TRANSACTION, TO_CHANNEL, TURN_END, TURN_PAUSE, CancelHeader, ClaimHeader,
+    RUN_INTERNAL, RUN_LOCKS, RUN_PREPARE, RUN_REPLY_OFF, RUN_TRANSACTION, TURN_END, TURN_PAUSE, CancelHeader, ClaimHeader,
     CommandHeader, ForwardHeader, PartHeader, ReadHeader, ReplyHeader, RequestHeader, RunHeader,
     TransactionHeader, TurnHeader, bulk_counted,
 )
 from protocol.native cimport CLOCK_MONOTONIC, clock_ns, likely, out_of_memory, unlikely
 from protocol.numbers cimport format_int64
 from protocol.reply cimport reply_error
-from protocol.resp cimport SCAN_COMMAND, Progress, Span, scan
+from protocol.resp cimport SCAN_COMMAND, Progress, scan
 from protocol.slots cimport SLOTS, key_slot
 from protocol.table cimport EXTRACT_MIGRATE, KEYS_DECLARED, KEYS_RANGE, CommandSpec, NativeTable
 from router.worker.dispatch.batches cimport Batches, ShardState, add_command, some_are_busy
@@ -283,7 +283,7 @@ cdef class WorkerDispatcher(Batches):
             if spec.flags & FLAG_PUBSUB:
                 return self.owner[key_slot(raw + self.scan.spans[1].offset, self.scan.spans[1].length)]
             return SEVERAL_SHARDS       # the host decides, by the arguments
-        elif spec.id == <uint32_t>self.publish_id and (self.hears_all or self.shard_count > 1):
+        elif spec.id == <uint32_t>self.publish_id and self.shard_count > 1:
             return PUBLISHES
         else:
             return ANY_SHARD
@@ -337,8 +337,6 @@ cdef class WorkerDispatcher(Batches):
                     or length > BULK_BYTES_MIN):
             self.finish(session)
             if unlikely(shard == PUBLISHES):
-                if self.hears_all and ring_is_empty(&session.ring):
-                    return self._publish_here(session, spec, raw)
                 shard = self._publish(session)
                 if shard < 0:
                     return WAIT
@@ -399,32 +397,6 @@ cdef class WorkerDispatcher(Batches):
                 return -1
             found = shard
         return found if found >= 0 else ANY_SHARD
-
-    cdef int _publish_here(self, Session session, const CommandSpec *spec, const char *raw) except -1:
-        """Publish to the clients of this process, as there are no others."""
-        cdef const Span *spans = self.scan.spans
-        cdef int64_t started = clock_ns(CLOCK_MONOTONIC)
-        cdef int64_t nanoseconds, receivers
-        cdef char reply[24]
-        cdef size_t n
-        if unlikely(session.subscribed is not None) and session.subscribed.after_reply is None:
-            session.subscribed.after_reply = []        # its own message comes after the reply
-        receivers = (<Subscriptions>self.subscriptions).publish(
-            TO_CHANNEL, raw + spans[1].offset, spans[1].length, raw + spans[2].offset, spans[2].length, -1)
-        reply[0] = c":"
-        n = 1 + <size_t>format_int64(reply + 1, receivers)
-        reply[n] = c"\r"
-        reply[n + 1] = c"\n"
-        session.reply_here(reply, n + 2)
-        if unlikely(session.subscribed is not None):
-            session._release_pushes()
-            session.mark_dirty()
-        nanoseconds = clock_ns(CLOCK_MONOTONIC) - started
-        self.counts.count_call(spec.id, nanoseconds)
-        if unlikely(nanoseconds // 1000 >= self.slow_us):
-            self.note_slow(session, spec.id, session._arguments(raw), nanoseconds // 1000)
-            session.argument_bytes = 0
-        return TAKEN
 
     # -- MULTI
 

@@ -26,7 +26,6 @@ from shards.memory.allocation cimport Pool
 
 cdef enum:
     SEGMENTS = 4096             # a power of two
-    NO_TRACKER = 0
     LIMITED_AT_ONCE = 100       # keys given up after a command, as in Redis
 
 cdef struct TrackedKey:         # then the clients' places, uint32_t[size], then the key
