@@ -14,6 +14,8 @@ AWAITED: Final = 2
 STANDALONE: Final = 0
 IN_EXEC: Final = 1
 ENDS_EXEC: Final = 2
+MAY_BLOCK: Final = 3
+"""Standalone, and a null reply means that it would block."""
 
 # The first element of its reply.
 DONE: Final = 0

@@ -27,7 +27,7 @@ from router.worker.batching.uniting import Uniting
 from router.worker.commands.exec import execute
 from router.worker.commands.multi_shard import run_multi_shard
 from router.worker.commands.open_slots import names_keys, run_where_keys_are
-from router.worker.dispatch.dispatch import LOST_WATCH, WorkerDispatcher
+from router.worker.dispatch.dispatch import WorkerDispatcher
 from router.worker.scripts.debugging import debug, is_debugged
 from router.worker.scripts.scripts import ScriptHost
 from router.worker.transactions.context import TransactionContext
@@ -219,10 +219,6 @@ class Host(Barriers):
     def closed(self, session: Session) -> None:
         self.input_ended(session)
         if session.pinned < 0:
-            was_watching = session.in_multi and bool(session.watched)
-            session.unwatch()
-            if was_watching and session.watched is not None:
-                session.watched.update(LOST_WATCH)  # a pending EXEC must not run unwatched
             self.connection_closed(session)
 
     async def tell_wanted(self) -> None:

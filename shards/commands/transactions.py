@@ -9,16 +9,24 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from protocol.commands import F, command
+from protocol.commands import F, Keys, command
 
 if TYPE_CHECKING:
     from protocol.reply import Reply
     from shards.lane.context import Context
 
 
-@command("SHARDIS.WATCH", arity=-3, flags=F.READONLY | F.INTERNAL)
+@command(
+    "SHARDIS.WATCH",
+    arity=-3,
+    flags=F.READONLY | F.NOSCRIPT | F.INTERNAL,  # NOSCRIPT: it does not count as a tracked read
+    keys=Keys(2, -1, flags="RO"),
+)
 def watch(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Watch keys for a client: CLIENT ID, keys. O(keys)"""
+    """Watch keys for a client: CLIENT ID, keys. O(keys)
+
+    It waits for their locks like a read, so an earlier write cannot land after it.
+    """
     ctx.watches.watch_all(ctx.database, args)
     reply.ok()
 

@@ -325,3 +325,72 @@ def test_the_next_batch_requests_its_locks_while_this_one_commits():
         return world.clock.now_us - start
 
     assert finished_us(("RENAME", D, E)) < 1.8 * finished_us(None)  # five round trips, not six
+
+
+def test_a_watch_waits_for_an_earlier_write_that_is_parked():
+    world = calm_world(1, replace(CALM, logged=False))
+    executor = world.shards[0].executor
+    ticket = executor.lock_keys({D: True}, None)
+    together(world, ("MSET", A, 1, D, 1, B, 1))
+    client = Connection(world, 9).send(("GET", B), ("WATCH", A), ("MULTI",), ("INCR", A), ("EXEC",))
+    rest(world)
+    executor.unlock(ticket)
+    live(world, [])
+    assert client.replies == b"$1\r\n1\r\n+OK\r\n+OK\r\n+QUEUED\r\n*1\r\n:2\r\n"
+
+
+def test_a_client_that_leaves_while_its_watch_waits_leaves_no_watch_behind():
+    world = calm_world(1, CALM)
+    executor = world.shards[0].executor
+    ticket = executor.lock_keys({A: True}, None)
+    (gone,) = together(world, ("WATCH", A, B))
+    gone.session.closed_by_driver()
+    gone.worker.wake()
+    rest(world)
+    executor.unlock(ticket)
+    live(world, [])
+    assert all(shard.executor.watches.figures == (0, 0) for shard in world.shards)
+
+
+def watched_msets(world, pairs, meanwhile=()):
+    """Each client watches two keys and then sets both to its number; whether each EXEC ran."""
+    clients = [Connection(world, 10 + n).send(("WATCH", *pair)) for n, pair in enumerate(pairs)]
+    rest(world)
+    together(world, *meanwhile)
+    for number, (client, (first, second)) in enumerate(zip(clients, pairs, strict=True)):
+        client.send(("MULTI",), ("MSET", first, number, second, number), ("EXEC",))
+    live(world, [])
+    assert all(shard.executor.watches.figures == (0, 0) for shard in world.shards)
+    return [not client.replies.endswith(b"*-1\r\n") for client in clients]
+
+
+def test_watched_execs_share_a_batch_and_fail_one_by_one():
+    world = calm_world(1, CALM)
+    ran = watched_msets(world, [(A, B), (C, D), (E, F)], [("SET", D, "theirs")])
+    assert ran == [True, False, True]
+    assert [direct(world, "GET", key) for key in (B, C, D, F)] == [b"0", None, b"theirs", b"2"]
+    assert (stats(world)["batches"], stats(world)["batched"]) == (1, 2)
+
+
+def test_only_one_of_two_execs_that_watch_and_write_a_key_runs():
+    world = calm_world(1, CALM)
+    assert watched_msets(world, [(A, B), (C, A)]) == [True, False]
+    assert [direct(world, "GET", key) for key in (A, C)] == [b"0", None]
+
+
+def test_stream_reads_that_find_entries_run_in_a_batch_and_the_others_block():
+    world = calm_world(1, CALM)
+    for key in (A, B):
+        together(world, ("XGROUP", "CREATE", key, "g", "$", "MKSTREAM"))
+        direct(world, "XADD", key, "1-1", "f", "v")
+        direct(world, "XADD", key, "2-1", "f", "v")
+    world.workers[0].host.batcher.hints.found_data(A)
+    read = ("XREADGROUP", "GROUP", "g", "c", "COUNT", 1, "BLOCK", 0, "STREAMS", A, B, ">", ">")
+    tail = ("XREAD", "BLOCK", 0, "STREAMS", A, B)
+    found = together(world, read, read, (*tail, "1-1", "2-1"), read, (*tail, "$", "$"))
+    counts = [(one.replies.count(b"1-1"), one.replies.count(b"2-1")) for one in found]
+    assert counts == [(2, 0), (0, 2), (0, 1), (0, 0), (0, 0)]
+    assert (stats(world)["batches"], stats(world)["batched"]) == (1, 3)
+    assert [direct(world, "XPENDING", key, "g")[0].value for key in (A, B)] == [b"2", b"2"]
+    together(world, ("XADD", B, "3-1", "f", "v"))
+    assert all(b"3-1" in one.replies for one in found[3:])

@@ -5,10 +5,10 @@ from protocol.probes import AWAITED, DONE, LACKS_KEYS, LARGE, NEEDS_LARGE, UNKNO
 from router.worker.batching.sequences import successors
 
 cimport cython
-from libc.stdint cimport int32_t, int64_t
+from libc.stdint cimport int32_t, int64_t, uint16_t
 
 from protocol.envelope cimport (
-    RUN_KEYS, RUN_LOCKS, RUN_MULTI, RUN_NO_TOUCH, RUN_QUIET, RUN_WAIT, CommandHeader,
+    RUN_KEYS, RUN_LOCKS, RUN_MULTI, RUN_NO_TOUCH, RUN_QUIET, RUN_REPLY_OFF, RUN_WAIT, CommandHeader,
 )
 from protocol.replies cimport skip
 from protocol.slots cimport key_slot
@@ -88,6 +88,23 @@ cdef bytes in_command_order(Batch batch, dict replies):
     return b"".join(ordered)
 
 
+cdef list send_to_watches(Batch batch, list members, bytes name, uint16_t flags):
+    """Send a command for each member to the shards of its watches; whom each answer is about."""
+    cdef list asked = []
+    cdef CommandQueue commands
+    cdef Member member
+    for shard in batch.transaction.participants:
+        commands = None
+        for member in members:
+            if shard in member.session.watched.values():
+                args = [name, b"%d" % member.session.id]
+                commands = add_command(commands, batch.dispatcher, args, 0)
+                asked.append(member)
+        if commands is not None:
+            batch.transaction.send(shard, flags, commands)
+    return asked
+
+
 def run_independent(Batch batch):
     cdef dict keys = batch._by_shard([], batch.members)
     batch._begin()
@@ -124,9 +141,8 @@ def run_dependent(Batch batch):
 
 def attempt(Batch batch, bint explores):
     """One transaction; False if another one is needed."""
-    cdef Member first = batch.members[0]
-    cdef bint watches = first.is_exec and bool(first.session.watched)
-    cdef list members = batch.members, answers, outcome
+    cdef bint watches = (<Member>batch.members[0]).watches
+    cdef list members = batch.members, answers, outcome, asked
     cdef int left = ROUNDS_MAX - 1
     batch._begin()
     # Any name gives keyless scripts a home.
@@ -138,16 +154,15 @@ def attempt(Batch batch, bint explores):
         batch.home = batch.homes[len(batch.homes) - 1]
     batch._lock(keys, True, 0)
     if watches:
-        for shard in keys.keys() & first.session.watched.values():
-            batch.transaction.send(shard, RUN_MULTI, add_command(
-                None, batch.dispatcher, [b"SHARDIS.UNCHANGED", b"%d" % first.session.id], 0))
+        asked = send_to_watches(batch, members, b"SHARDIS.UNCHANGED", RUN_MULTI)
     elif len(keys) == 1:
         batch._rehearse(members, explores and left > 0)
     yield
     answers = batch._take_grants(keys, False)
-    if watches and not (all(answers) and first.watches_are_in_place()):
-        batch.expel(members, False)
-        return True
+    if watches:
+        failed = {member for member, unchanged in zip(asked, answers) if not unchanged}
+        batch.expel([one for one in members
+                     if one in failed or not (<Member>one).watches_are_in_place()], False)
     if watches or len(keys) > 1:
         members, answers = batch._choose_home(), []
     while members:
@@ -328,7 +343,7 @@ cdef class Batch:
 
     cdef bint _accept(self, list members, list outcome) except -1:
         """Take the result of a rehearsal; whether there are writes to commit."""
-        cdef list gone = [], blocked = [], usages, indexes
+        cdef list gone = [], blocked = [], watching = [], usages, indexes
         cdef Py_ssize_t at = 0, unanswered = 0
         cdef Member member
         _, replies, headers, raw, usages, indexes, self.transaction.time_ms = outcome
@@ -348,7 +363,11 @@ cdef class Batch:
             unanswered -= 1
         for member in self.members:
             unanswered += member.count
+            if member.watches and unanswered <= 0:
+                watching.append(member)
         self.is_cut = unanswered != 0
+        if watching:
+            send_to_watches(self, watching, b"SHARDIS.UNWATCH", RUN_REPLY_OFF)
         for shard in self.copies:
             self.transaction.participant(shard).used = usages.pop(0)
         self.replies = replies

@@ -34,7 +34,7 @@ STALL_SECONDS = 0.05
 LINGER_CLIENTS_MIN = 8
 LINGER_SHARE = 0.85             # of the clients seen during the last batch, that end the wait
 LINGER_SECONDS = 0.002
-NEVER_BATCHED = {"XREADGROUP", "MGET", "EXISTS", "TOUCH"}
+NEVER_BATCHED = {"MGET", "EXISTS", "TOUCH"}
 INDEPENDENT = {"DEL", "UNLINK", "MSET"}
 
 cdef enum:
@@ -177,6 +177,7 @@ cdef class Batcher:
         member.id = id
         member.args = args
         member.is_exec = is_exec
+        member.watches = is_exec and bool(session.watched)
         # It has to be able to return to the session's input without a trace.
         member.has_shard = (
             session.gathers_scripts and dispatcher.table.specs[id].flags & FLAG_SCRIPT
@@ -259,12 +260,13 @@ cdef class Batcher:
             if is_off or not self._admit(member, splits, skips):
                 self._unbatch(member)
                 continue
-            # A script's calls are checked in the shard, which has to know whom it denies.
-            client = session.id if (session.permissions.limited and member.has_scripts) or (
-                member.is_exec and session.watched) or session.tracking else 0
+            # A script's calls are checked in the shard, which has to know whom it denies. They
+            # could also write a key that another member watches.
+            client = session.id if session.tracking or (
+                member.has_scripts and (session.permissions.limited or member.watches)) else 0
             flags = session.run_flags & RUN_NO_TOUCH
-            kind = (splits, session.database, session.resp, session.permissions.number, client,
-                    flags, session.tracks)
+            kind = (splits, member.watches, session.database, session.resp,
+                    session.permissions.number, client, flags, session.tracks)
             queue = self.queues.get(kind)
             if queue is None:
                 queue = self.queues[kind] = Queue.__new__(Queue)
@@ -297,8 +299,7 @@ cdef class Batcher:
             return False
         if member.may_block:
             # A detour through a batch could cost a client its place among the blocked ones.
-            return self.dispatcher.table.specs[member.id].flags & FLAG_WRITE and (
-                hash(member.name) in self.hints.ready or self.hints.streak > READY_STREAK_MIN)
+            return hash(member.name) in self.hints.ready or self.hints.streak > READY_STREAK_MIN
         if not session.tracking:    # invalidations must follow the reply that caused them
             member.take_pipeline(self.lookahead, skips)
         return True
@@ -327,7 +328,12 @@ cdef class Batcher:
             queue.linger = None
         while queue.members and queue.in_flight < IN_FLIGHT_MAX:
             taken = count = size = key_bytes = 0
+            keys = set()
             for member in queue.members:
+                if member.watches:      # all watches are checked before any member runs
+                    if not keys.isdisjoint(member.keys):
+                        break
+                    keys.update(member.keys)
                 count += member.count
                 size += member.raw.used
                 key_bytes += member.key_bytes

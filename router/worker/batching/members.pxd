@@ -16,6 +16,7 @@ cdef class Member:
     cdef uint16_t id            # of the command that the session waits for
     cdef list args
     cdef bint is_exec           # the commands are the session's MULTI queue
+    cdef bint watches           # an EXEC after WATCH
     cdef bint has_shard         # a script that one shard could run
     cdef bint has_scripts
     cdef bint may_block

@@ -1,7 +1,7 @@
 """See members.pxd."""
 
 from protocol.commands import F, Place
-from protocol.probes import ENDS_EXEC, IN_EXEC, STANDALONE
+from protocol.probes import ENDS_EXEC, IN_EXEC, MAY_BLOCK, STANDALONE
 
 cimport cython
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
@@ -265,7 +265,9 @@ cdef class Member:
         if self.is_exec:
             reply = b"*%d\r\n%b" % (done, reply)
             dispatcher.counts.count_call(dispatcher.exec_id, nanoseconds * done)
-            self.session.discard()
+            self.session.end_multi()
+            if self.watches:
+                self.session.end_watches()      # the batch has told the shards
         elif done < self.count:
             self.put_back(done)
         self.session.complete_barrier(reply)
@@ -291,6 +293,8 @@ cdef list joined(list members):
         size += one.raw.used
         if one.is_exec:
             (<char *>roles)[count - 1] = ends_exec
+        elif one.may_block:
+            (<char *>roles)[count - 1] = MAY_BLOCK
     return [headers, raw, roles]
 
 

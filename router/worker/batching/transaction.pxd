@@ -19,7 +19,7 @@ cdef struct Caller:             # what the members of a batch have in common
     uint16_t database
     uint16_t resp
     uint32_t user
-    uint64_t client             # 0 unless it watches or tracks keys, or ACL LOG may have to name it
+    uint64_t client             # 0 unless the batch is for a single client
     uint16_t flags              # RUN_NO_TOUCH or 0
     bint tracks                 # the keys that it reads are remembered for invalidation
 

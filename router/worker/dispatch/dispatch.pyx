@@ -483,7 +483,7 @@ cdef class WorkerDispatcher(Batches):
         return shard
 
     cdef int submit_watch(self, Session session, const CommandSpec *spec, const char *raw) except -1:
-        """Watch each key in its shard, without locks. The session stops until all shards have answered."""
+        """Watch each key in its shard. The session stops until all shards have answered."""
         cdef dict homes = {}, watched = {}
         cdef bytes key
         cdef char digits[24]
@@ -759,6 +759,7 @@ cdef class WorkerDispatcher(Batches):
         return 0
 
     cdef int remove(self, Session session) except -1:
+        session.unwatch()       # only now: a WATCH or an EXEC may have been in flight
         self.scripts.pop(session.slot, None)
         self.lone_scripts.pop(session.slot, None)
         return Batches.remove(self, session)

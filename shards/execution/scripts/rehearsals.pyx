@@ -103,8 +103,6 @@ cdef class Rehearsal:
         name = runner.table.table.by_id[call.id].name
         if name in ("MOVE", "COPY"):    # nothing was copied from other databases
             return name == "COPY" and call.argv.argc <= 4
-        if name == "XREADGROUP":
-            return self.local
         return owns_slot(runner, call.argv.key.slot)    # the reply describes the stored structure
 
     cdef int lock_found(self) except -1:

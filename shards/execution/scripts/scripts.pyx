@@ -7,7 +7,7 @@ from lua.session import ScriptSession
 from persistence.migration.parcel import end_small, unpack, unpack_small
 from protocol.commands import F, Place
 from protocol.errors import INTERNAL_ERROR, CommandError
-from protocol.probes import DONE, IN_EXEC, LACKS_KEYS, NEEDS_LARGE, STANDALONE, UNFIT, UNKNOWN_SCRIPT
+from protocol.probes import DONE, IN_EXEC, LACKS_KEYS, MAY_BLOCK, NEEDS_LARGE, UNFIT, UNKNOWN_SCRIPT
 from sessions.cluster.routes import script_error
 from shards.lane.context import NeedKeys
 
@@ -69,7 +69,6 @@ cdef dict HOW = {
 cdef uint32_t FLAG_WRITE = F.WRITE
 cdef uint32_t FLAG_ARBITRARY_KEYS = F.TOUCHES_ARBITRARY_KEYS
 cdef uint32_t FLAG_SCRIPT = F.NO_MANDATORY_KEYS
-cdef uint32_t FLAGS_POP = F.BLOCKING | F.WRITE
 cdef uint32_t FLAG_PUBSUB = F.PUBSUB
 cdef uint32_t NO_WRITES = ScriptFlags.NO_WRITES
 cdef uint8_t PLACE_SHARD = Place.SHARD.value
@@ -304,10 +303,10 @@ cdef class ShardScripts(Caller):
         cdef const CommandHeader *header = <const CommandHeader *>PyBytes_AS_STRING(headers)
         cdef const char *data = PyBytes_AS_STRING(raw)
         cdef const char *role = PyBytes_AS_STRING(roles)
-        cdef char in_exec = IN_EXEC, standalone = STANDALONE
+        cdef char in_exec = IN_EXEC, may_block = MAY_BLOCK
         cdef int64_t first_ns = spent_ns()
         cdef size_t start, out_used = 0, headers_used = 0, raw_used = 0
-        cdef uint64_t hits = runner.shard.store.hits, misses = runner.shard.store.misses, changes
+        cdef uint64_t hits = runner.shard.store.hits, misses = runner.shard.store.misses
         cdef uint32_t i, ran = 0
         cdef list counted = []      # errors of scripts, which their worker counts
         cdef Call call
@@ -324,7 +323,6 @@ cdef class ShardScripts(Caller):
         denials = len(held)
         for i in range(<uint32_t>PyBytes_GET_SIZE(roles)):
             start = out.used
-            changes = runner.shard.store.changes
             call.id = header[i].id
             call.argv.argc = self._split(data, header[i].length)
             call.argv.args = self.words
@@ -344,9 +342,9 @@ cdef class ShardScripts(Caller):
                 break
             if role[i] == in_exec and out.used <= REPLIES_BYTES_MAX:
                 continue
-            if (fits and role[i] == standalone and runner.table.specs[call.id].flags & FLAGS_POP == FLAGS_POP
-                    and runner.shard.store.changes == changes and out.data[start] != c"-"):
+            if fits and role[i] == may_block and (out.data[start] == c"_" or out.data[start + 1] == c"-"):
                 out.used = start
+                runner.shard.store.hits, runner.shard.store.misses = hits, misses
                 rehearsal.blocked.append(i)
             ran += 1
             self._end_counting(False)

@@ -1,7 +1,7 @@
 """Turns speculatively executed commands into writes that each touch a single shard.
 
     all keys in one shard       the command itself
-    DEL, MSET, pops and moves   an equivalent command per key
+    DEL, MSET, pops and moves   an equivalent command per key; XREADGROUP too
     anything else               the new value of each changed key
     a key found expired         a lookup, which expires it on its shard too
     a tracking client's read    a note for the key's shard, which will invalidate it
@@ -24,6 +24,7 @@ cdef enum Trait:                        # of a command
     FILTERS_ELEMENTS = 2                # its result may be small although an operand is large
     IS_RANDOM = 4
     IS_SPECIAL = 8                      # `Rehearsal.admits` has to look at its name
+    REPEATS_PER_KEY = 16                # it also changes keys without raising events
 
 cdef class Writes:
     cdef Runner runner

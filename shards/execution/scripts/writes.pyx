@@ -36,12 +36,13 @@ cdef uint32_t FLAG_READONLY = F.READONLY
 cdef frozenset POPS = frozenset({
     "BLPOP", "BRPOP", "BZPOPMIN", "BZPOPMAX", "LMPOP", "BLMPOP", "ZMPOP", "BZMPOP"})
 cdef frozenset MOVES = frozenset({"LMOVE", "BLMOVE", "RPOPLPUSH", "BRPOPLPUSH"})
-cdef frozenset SPLIT = POPS | MOVES | {"DEL", "UNLINK", "MSET", "SMOVE", "SPOP"}
+cdef frozenset SPLIT = POPS | MOVES | {"DEL", "UNLINK", "MSET", "SMOVE", "SPOP", "XREADGROUP"}
 cdef dict TRAITS = {
     SPLITS: SPLIT,
     FILTERS_ELEMENTS: FILTERS,
     IS_RANDOM: {"SPOP"},
-    IS_SPECIAL: {"MOVE", "COPY", "XREADGROUP", "HSCAN", "SSCAN", "ZSCAN", "MEMORY|USAGE"},
+    REPEATS_PER_KEY: {"XREADGROUP"},
+    IS_SPECIAL: {"MOVE", "COPY", "HSCAN", "SSCAN", "ZSCAN", "MEMORY|USAGE"},
 }
 
 
@@ -143,14 +144,19 @@ cdef bint add_changes(Writes writes, const Call *call, bint local, const char *r
     cdef unsigned char traits = writes.traits[call.id]
     if writes.events.used == 0 and not is_write:
         return True
-    cdef dict changed = None if local and not traits & IS_RANDOM else {}
+    cdef bint repeats = local or traits & REPEATS_PER_KEY
+    cdef dict changed = None if repeats and not traits & IS_RANDOM else {}
     cdef list created = None if changed is None else []
-    if not take_events(writes, changed, created) and not (is_write and local and reply[0] != c"-"):
+    if not take_events(writes, changed, created) and not (
+            is_write and repeats and reply[0] != c"-"):
         return True
     if likely(changed is None):
         runner.shard.store.hits = writes.hits     # the lookups count where it is repeated
         runner.shard.store.misses = writes.misses
-        repeat(writes, call)
+        if likely(local):
+            repeat(writes, call)
+        else:
+            repeat_per_stream(writes, call)
     elif not traits & SPLITS:
         for key, count in changed.items():
             if not put(writes, key, call.database, count, key in created):
@@ -271,6 +277,15 @@ cdef int repeat(Writes writes, const Call *call) except -1:
                 writes, [b"SHARDIS.SILENT", *split_command(call.argv.raw)], 0, header.slot)
     buffer_append(&writes.headers, &header, sizeof(header))
     buffer_append(&writes.raw, call.argv.raw, call.argv.raw_length)
+    return 0
+
+
+cdef int repeat_per_stream(Writes writes, const Call *call) except -1:
+    """Add an XREADGROUP once for each of its streams."""
+    cdef list args = split_command(call.argv.raw)
+    cdef list keys = writes.runner.table.keys(call.id, args)
+    for at in keys:
+        add(writes, [*args[:keys[0]], args[at], args[at + len(keys)]], keys[0])
     return 0
 
 
