@@ -32,6 +32,8 @@ cdef class Batch:
     cdef bint is_cut            # some members have not run
     cdef bytes replies          # of the first members; the rest have not run
     cdef set scripts            # their hashes
+    cdef int64_t calls          # commands of the members that have scripts
+    cdef bint has_lost          # a late lock has failed
     cdef list undeclared        # keys
     cdef list lacking           # those of them that were not expected
     cdef list homes             # that large keys have demanded so far

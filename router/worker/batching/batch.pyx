@@ -2,7 +2,6 @@
 
 from protocol.errors import LOADING, CommandError
 from protocol.probes import AWAITED, DONE, LACKS_KEYS, LARGE, NEEDS_LARGE, UNKNOWN_SCRIPT
-from router.worker.batching.sequences import successors
 
 cimport cython
 from libc.stdint cimport int32_t, int64_t, uint16_t
@@ -21,7 +20,6 @@ from sessions.core.session cimport STATE_CLOSED
 ROUNDS_MAX = 16                 # rehearsals per transaction
 ATTEMPTS_MAX = 6                # transactions per batch
 MORE_KEYS_MAX = 512             # added to a running transaction; for more, starting over is cheaper
-SUCCESSORS_MIN = 64
 UNDECLARED_BYTES_MAX = 4 << 20
 BACKOFF_EXECS = 256
 
@@ -44,8 +42,12 @@ cdef list expected_keys(Batch batch):
     known = batch.hints.wanted
     if not known:
         return []
-    batch.scripts = {hash(member.name) for member in batch.members if member.has_scripts}
-    cdef list keys = batch.hints.sequences.predict(batch.scripts)
+    batch.scripts = set()
+    for member in batch.members:
+        if member.has_scripts:
+            batch.scripts.add(hash(member.name))
+            batch.calls += member.count
+    cdef list keys = batch.hints.sequences.predict(batch.scripts, batch.calls)
     if any([script in known and known[script].templates for script in batch.scripts]):
         for member in batch.members:
             for args in member.calls() if member.has_scripts else ():
@@ -55,13 +57,14 @@ cdef list expected_keys(Batch batch):
     return [key for key in keys if batch.dispatcher.absence(shard_of(batch, key)) is None]
 
 
-cdef list first_keys(bytes headers, bytes raw):
+cdef list written_keys(bytes headers, bytes raw):
+    """The first key and the id of each command."""
     cdef const CommandHeader *header = <const CommandHeader *><char *>headers
     cdef list keys = []
     cdef size_t i, start, at = 0
     for i in range(len(headers) // sizeof(CommandHeader)):
         start = at + header[i].key_offset
-        keys.append(raw[start:start + header[i].key_length])
+        keys.append((raw[start:start + header[i].key_length], header[i].id))
         at += header[i].length
     return keys
 
@@ -198,8 +201,11 @@ def attempt(Batch batch, bint explores):
         batch._lock(keys, True, position)
         yield
         if batch._take_grants(keys, True) is None:
-            # Other workers' batches go first now. If the keys follow a counter, they advance it.
-            batch.undeclared += successors(lacking, SUCCESSORS_MIN + len(batch.undeclared))
+            # Other workers' batches go first now. If the keys follow a counter, they need these
+            # very keys, and would fail in turn if the retry held them.
+            if not batch.has_lost:
+                batch.undeclared.clear()
+            batch.has_lost = True
             return False
         left -= 1
     return True
@@ -372,7 +378,8 @@ cdef class Batch:
             self.transaction.participant(shard).used = usages.pop(0)
         self.replies = replies
         if self.undeclared and self.scripts:
-            self.hints.sequences.learn(self.scripts, self.lacking, first_keys(headers, raw))
+            self.hints.sequences.learn(
+                self.scripts, self.calls, self.lacking, written_keys(headers, raw))
         self.expel(blocked, True)
         if not raw:
             return False
