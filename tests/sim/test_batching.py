@@ -42,6 +42,9 @@ class Connection:
     def flush_session(self, session):
         self.replies += session.take_output()
 
+    def lost(self):
+        pass
+
 
 def together(world, *calls):
     """Send each call on its own connection in one instant, and let the world come to rest."""
@@ -394,3 +397,37 @@ def test_stream_reads_that_find_entries_run_in_a_batch_and_the_others_block():
     assert [direct(world, "XPENDING", key, "g")[0].value for key in (A, B)] == [b"2", b"2"]
     together(world, ("XADD", B, "3-1", "f", "v"))
     assert all(b"3-1" in one.replies for one in found[3:])
+
+
+def round_trips(logged, *call):
+    world = calm_world(1, replace(CALM, logged=logged))
+    world.network.delay_us = lambda: 1000
+    direct(world, "SET", A, 1)
+    together(world, *[("SCRIPT", "LOAD", call[1])] * (call[0] == "EVAL"))
+    client, start = Connection(world, 2).send(call), world.clock.now_us
+    while not client.replies:
+        assert world.clock.step()
+    return round((world.clock.now_us - start) / 2000)
+
+
+def test_a_reply_waits_for_the_commit_only_if_it_is_logged_or_publishes():
+    publish = "redis.call('rename', KEYS[1], KEYS[2]) return redis.call('publish', 'c', 'm')"
+    assert round_trips(False, "RENAME", A, B) == 2
+    assert round_trips(True, "RENAME", A, B) == 3
+    assert round_trips(False, "EVAL", publish, 2, A, B) == 3
+
+
+@pytest.mark.parametrize("call", [("RENAME", A, B), ("COPY", A, B)])
+def test_an_answered_write_survives_its_worker(call):
+    def run(seed):
+        world = calm_world(seed, replace(CALM, workers=1, logged=False))
+        direct(world, "SET", A, "x")
+        client = Connection(world, 1).send(call)
+        busy = [Sharer(world, client.worker, 2, lambda: ("GET", E), lambda *_: None)]
+        while not client.replies:
+            assert world.clock.step()
+        world.kill_worker()
+        live(world, busy)
+        assert direct(world, "GET", B) == b"x"
+
+    each_seed(40, run)

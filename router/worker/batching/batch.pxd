@@ -10,6 +10,10 @@ Large values stay put: their shard is home. If scripts turn out to use undeclare
 shards, those are locked too and the batch is rehearsed again. EXECs that split by shard skip the
 rehearsal, as their commands are the writes.
 
+Without the AOF or replication, the replies leave with the COMMIT: it reaches the shards even if
+this worker dies, and later commands come after it in the order. Messages and invalidations have no
+such order, so a batch that publishes, or is for a tracking client, waits for the acknowledgements.
+
 `steps` is a generator that yields until `transaction` is answered. It raises CommandError if
 nothing has run, and ShardLost if the outcome is unknown.
 """
@@ -29,6 +33,7 @@ cdef class Batch:
     cdef object steps
     cdef Transaction transaction
     cdef bint is_committed      # until then, it can be aborted without a trace
+    cdef bint may_answer        # before the shards acknowledge the commit
     cdef bint is_cut            # some members have not run
     cdef bytes replies          # of the first members; the rest have not run
     cdef set scripts            # their hashes

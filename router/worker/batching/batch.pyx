@@ -69,6 +69,15 @@ cdef list written_keys(bytes headers, bytes raw):
     return keys
 
 
+cdef bint all_have_keys(bytes headers) noexcept:
+    cdef const CommandHeader *header = <const CommandHeader *><char *>headers
+    cdef size_t i
+    for i in range(len(headers) // sizeof(CommandHeader)):
+        if not header[i].key_offset:
+            return False
+    return True
+
+
 cdef Py_ssize_t reply_end(bytes replies, Py_ssize_t at) except -1:
     at = skip(replies, len(replies), at)
     if at < 0:
@@ -183,6 +192,8 @@ def attempt(Batch batch, bint explores):
                     yield
                 batch.transaction.commit()
                 batch.is_committed = True
+                batch.may_answer = (batch.transaction.is_released and not batch.caller.client
+                                    and all_have_keys(batch.transaction.headers))
                 yield
                 batch.transaction.outcome()
             return True

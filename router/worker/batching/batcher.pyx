@@ -90,6 +90,7 @@ cdef class Flight:
     cdef Batch batch
     cdef Queue queue
     cdef bint holds_queue
+    cdef bint is_finished       # it has no members left, and waits only for its shards
     cdef bint is_full           # more members were waiting
     cdef bint is_split          # from another batch
     cdef int age                # timer ticks
@@ -413,7 +414,7 @@ cdef class Batcher:
         try:
             while failure is None:
                 if batch.transaction is not None and not batch.transaction.is_answered():
-                    return make_way(flight)
+                    return self._finish(flight) if batch.may_answer else make_way(flight)
                 if next(batch.steps, True):
                     break
         except Exception as error:
@@ -421,13 +422,10 @@ cdef class Batcher:
         batch.steps = None
         batch.release()
         self.flights.remove(flight)
-        flight.queue.in_flight -= flight.holds_queue
         if failure is None:
-            members = batch.members[:]
-            self._answer(batch, clock_ns(CLOCK_MONOTONIC) - flight.started_ns)
-            if members and flight.holds_queue and not batch.members and not flight.is_full:
-                self._linger(flight.queue, members)
-        elif not isinstance(failure, CommandError):
+            return flight.is_finished or self._finish(flight)
+        flight.queue.in_flight -= flight.holds_queue
+        if not isinstance(failure, CommandError):
             for member in batch.members:
                 if batch.is_committed:      # its commands must not run again
                     member.session.abort()
@@ -438,13 +436,29 @@ cdef class Batcher:
                 self.host.fail_barrier(
                     member.session, self.host.table.by_id[member.id], member.args, failure)
             return True
-        elif flight.is_split:
+        if flight.is_split:
             batch.expel(batch.members, False)       # each gets its own error
-        if failure is None and flight.holds_queue:
-            flight.queue.members[:0] = batch.members
-        elif batch.members:
+        for group in independent_groups(batch.members):
+            self._launch(flight.queue, group, True)
+        return True
+
+    cdef bint _finish(self, Flight flight) except -1:
+        """Answer the members that have run, and hand the others to the next batch."""
+        cdef Batch batch = flight.batch
+        cdef list members = batch.members[:]
+        self.dispatcher.is_urgent |= batch.may_answer
+        flight.queue.in_flight -= flight.holds_queue
+        self._answer(batch, clock_ns(CLOCK_MONOTONIC) - flight.started_ns)
+        if not flight.holds_queue:
             for group in independent_groups(batch.members):
                 self._launch(flight.queue, group, True)
+        elif batch.members:
+            flight.queue.members[:0] = batch.members
+        elif members and not flight.is_full:
+            self._linger(flight.queue, members)
+        batch.members = []
+        batch.may_answer = flight.holds_queue = False
+        flight.is_finished = True
         return True
 
     cdef int _answer(self, Batch batch, uint64_t elapsed_ns) except -1:

@@ -63,5 +63,6 @@ cdef class Transaction:
     cdef dict outcome(self)
     cdef int shard_down(self, int32_t shard) except -1
     cdef int release(self) except -1
+    cdef bint _fits_journal(self) except -1
     cdef int _unlock(self) except -1
     cdef int _require_all(self) except -1

@@ -154,9 +154,12 @@ cdef class Transaction:
         return 0
 
     cdef bint can_commit(self) except -1:
+        return len(self.parts) == 1 or self._fits_journal()
+
+    cdef bint _fits_journal(self) except -1:
         cdef Journal journal = self.dispatcher.journal
         cdef uint32_t count = <uint32_t>len(self.parts)
-        return count == 1 or (
+        return (
             journal is not None and len(self.raw) <= BULK_BYTES_MIN
             and journal.has_room(len(self.headers) + len(self.raw) + count * RUN_OVERHEAD, count))
 
@@ -170,8 +173,7 @@ cdef class Transaction:
     cdef int commit(self) except -1:
         cdef WorkerDispatcher dispatcher = self.dispatcher
         cdef Participant participant
-        cdef bint is_alone = len(self.parts) == 1
-        cdef bint journals = not is_alone and self.can_commit()
+        cdef bint journals = self._fits_journal()
         self._require_all()
         self.number = dispatcher.coordinator._next_number(<uint32_t>len(self.parts))
         self.journaled = []
@@ -183,7 +185,7 @@ cdef class Transaction:
             self.send(shard, RUN_COMMIT | RUN_MULTI, part)
             if journals:
                 self.journaled.append(dispatcher.journal_last_run(shard))
-        if (journals or is_alone) and dispatcher.coordinator.is_volatile():
+        if journals and dispatcher.coordinator.is_volatile():
             self._unlock()
         return 0
 

@@ -24,6 +24,7 @@ cdef class WorkerDispatcher(Batches):
     cdef const char *run_end
     cdef bint run_writes
     cdef object on_flush                # called first, and may append runs; or None
+    cdef bint is_urgent                 # the next flush holds no batch back
     cdef Rounds sequencer
     cdef Outbox *outbox                 # this worker's, in `sequencer`
     cdef bint _keeps(self, ShardState *state) except -1

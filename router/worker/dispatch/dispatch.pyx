@@ -903,8 +903,9 @@ cdef class WorkerDispatcher(Batches):
             self.on_flush()
         for i in range(self.shard_count):
             state = &self.shards[i]
-            state.leaves = state.batch.used != 0 and not self._keeps(state)
+            state.leaves = state.batch.used != 0 and (self.is_urgent or not self._keeps(state))
             leaves |= state.leaves
+        self.is_urgent = False
         if leaves:
             due = self._send_round()
         for i in range(self.shard_count):
