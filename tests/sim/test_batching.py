@@ -431,3 +431,16 @@ def test_an_answered_write_survives_its_worker(call):
         assert direct(world, "GET", B) == b"x"
 
     each_seed(40, run)
+
+
+def test_an_unbatched_exec_needs_no_round_trip_per_command():
+    world = calm_world(1, CALM)
+    world.network.delay_us = lambda: 1000
+    calls = [call for key in (A, B, C) * 100 for call in (("INCR", key), ("GET", key))]
+    start = world.clock.now_us
+    client = Connection(world, 1).send(("MULTI",), ("SELECT", 1), ("FLUSHDB",), *calls, ("EXEC",))
+    while b"*602" not in client.replies:
+        assert world.clock.step()
+    assert world.clock.now_us - start < 10 * 2000
+    expected = b"".join(b":%d\r\n$%d\r\n%d\r\n" % (n, len(str(n)), n) * 3 for n in range(1, 101))
+    assert client.replies.endswith(expected)

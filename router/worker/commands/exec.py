@@ -6,7 +6,7 @@ the watched ones among them:
 
 - If each command lies in one shard, each shard's commands are its part: all hold theirs before the
   first is executed, so that whoever dies, all or none of them are.
-- Else (SELECT, CONFIG, DBSIZE, an MSET over shards, ...) the commands run one after the other, with
+- Else (SELECT, CONFIG, DBSIZE, an MSET over shards, ...) the commands run in stretches, with
   everything locked. A command over shards runs as it would alone, inside of the transaction
   (`Inside`). The shards can put back what has run, and do so when this process or one of them dies
   in the middle. What CONFIG SET and its like have changed stays.
@@ -55,6 +55,8 @@ ANYWHERE: Final = -1
 """Any shard can publish."""
 
 Queued = tuple[Command, list[bytes]]
+Placed = tuple[int | None, Queued]
+"""A command with its shard, if it has a single one."""
 Call = tuple[int, int, list[bytes], bytes]
 """A command that has run: its id, the nanoseconds that it took, its words, its raw reply."""
 
@@ -214,8 +216,8 @@ async def attempt(
             if plan.writes:
                 transaction.begin_undoable()
             replies: list[bytes] = []
-            for home, row in rows(plan.homes, commands):
-                replies += await inside.run_row(home, row)
+            for row in rows(shards, plan.homes, commands):
+                replies += await inside.run_row(row)
             if plan.writes:
                 await transaction.keep()
             for call in inside.calls:
@@ -248,13 +250,19 @@ async def run_parts(
     return replies
 
 
-def rows(
-    homes: list[int | None], commands: list[Queued]
-) -> Iterator[tuple[int | None, list[Queued]]]:
-    """Commands that follow each other in one shard, and either all write or all only read."""
-    found = zip(homes, commands, strict=True)
-    for (home, _), row in groupby(found, lambda one: (one[0], F.READONLY in one[1][0].flags)):
-        yield home, [queued for _, queued in row]
+def rows(shards: Shards, homes: list[int | None], commands: list[Queued]) -> Iterator[list[Placed]]:
+    """Split a block into stretches in which each shard can run its commands in one request.
+
+    A tracking client's reads go separately, and ordered keyspace events need one shard at a time.
+    """
+    by_shard, tracks = shards.context.coordinator.orders_events, shards.session.tracks
+
+    def kind(placed: Placed) -> tuple[int | None, bool]:
+        home, (command, _) = placed
+        return home if by_shard else home is None, tracks and F.READONLY in command.flags
+
+    for _, row in groupby(zip(homes, commands, strict=True), kind):
+        yield list(row)
 
 
 class Inside(Shards):
@@ -324,28 +332,34 @@ class Inside(Shards):
         for answer in await nested.together(hops):
             nested.require(answer)
 
-    async def run_row(self, home: int | None, row: list[Queued]) -> list[bytes]:
-        """The replies of commands that follow each other. Raises ShardLost."""
+    async def run_row(self, row: list[Placed]) -> list[bytes]:
+        """The replies of a stretch from `rows`. Raises ShardLost."""
         denied = self.session.denial_in_exec
         one_by_one = self.dispatcher.open_slots is not None or self.session.permissions.limited
-        if home is None or one_by_one:
+        parts: dict[int, list[list[bytes]]] = {}
+        for home, (_, args) in row:
+            if home is not None:
+                parts.setdefault(home, []).append(args)
+        if not parts or one_by_one:
             return [
                 await self.run_command(home, command, args)
                 if (denial := denied(command.id, args)) is None
                 else b"-%b\r\n" % denial
-                for command, args in row
+                for home, (command, args) in row
             ]
-        self.reads = F.READONLY in row[0][0].flags
+        commands = [queued for _, queued in row]
+        self.reads = F.READONLY in commands[0][0].flags
         note = self.host.monitors.note
         self.notes += [
-            partial(note, self.session, one.id, self.database, args) for one, args in row
+            partial(note, self.session, one.id, self.database, args) for one, args in commands
         ]
         started = time.perf_counter_ns()
-        replies = cut_up(await self.run_locked(home, [args for _, args in row]))
+        answers = {home: iter(cut_up(await self.run_locked(home, parts[home]))) for home in parts}
+        replies = [next(answers[home]) for home, _ in row if home is not None]
         share = (time.perf_counter_ns() - started) // len(row)
         self.calls += [
             (command.id, share, args, reply)
-            for (command, args), reply in zip(row, replies, strict=True)
+            for (command, args), reply in zip(commands, replies, strict=True)
         ]
         return replies
 
