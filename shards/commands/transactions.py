@@ -31,6 +31,12 @@ def watch(ctx: Context, args: list[bytes], reply: Reply) -> None:
     reply.ok()
 
 
+@command("SHARDIS.WATCHNOW", arity=-3, flags=F.READONLY | F.INTERNAL)
+def watch_now(ctx: Context, args: list[bytes], reply: Reply) -> None:
+    """WATCH without waiting for key locks, which a busy script may hold forever. O(keys)"""
+    watch(ctx, args, reply)
+
+
 @command("SHARDIS.UNCHANGED", arity=2, flags=F.READONLY | F.INTERNAL)
 def unchanged(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Say whether nothing that a client watches has changed: CLIENT ID. O(keys)"""

@@ -274,6 +274,7 @@ def test_a_long_script_over_several_shards_keeps_nobody_from_other_keys(
         until(server, b"-BUSY", "DBSIZE")
         early.send(encode("FLUSHALL"))
         assert early.read_reply().startswith(b"-BUSY")
+        assert early.call("WATCH", key_in(0)) == b"+OK\r\n"
         for name in names:
             assert client.call("SET", name, 1) == b"+OK\r\n"
         assert client.call("SCRIPT", "KILL") == b"+OK\r\n"

@@ -444,3 +444,37 @@ def test_an_unbatched_exec_needs_no_round_trip_per_command():
     assert world.clock.now_us - start < 10 * 2000
     expected = b"".join(b":%d\r\n$%d\r\n%d\r\n" % (n, len(str(n)), n) * 3 for n in range(1, 101))
     assert client.replies.endswith(expected)
+
+
+def test_execs_that_watch_a_locked_key_do_not_hold_up_other_watchers():
+    world = calm_world(1, CALM)
+    pairs = [(A, B)] * 40 + [(C, E)]
+    clients = [Connection(world, 10 + n).send(("WATCH", *pair)) for n, pair in enumerate(pairs)]
+    rest(world)
+    executor, start = world.shards[0].executor, world.clock.now_us
+    ticket = executor.lock_keys({A: True}, None)
+    for client, pair in zip(clients, pairs, strict=True):
+        client.send(("MULTI",), ("COPY", *pair), ("EXEC",))
+    while b"*1" not in clients[-1].replies:
+        assert world.clock.step()
+    assert world.clock.now_us - start < 200_000
+    executor.unlock(ticket)
+    live(world, [])
+
+
+def test_a_batch_that_stalls_before_its_commit_keeps_its_watches():
+    world = calm_world(1, CALM)
+    world.network.delay_us = lambda: 50
+    clients = []
+    for source in (A, D):
+        direct(world, "SET", source, "x" * 40_000)
+        clients.append(Connection(world, len(clients) + 1).send(("WATCH", source)))
+        rest(world)
+    for client, (source, target) in zip(clients, ((A, B), (D, E)), strict=True):
+        copies = [("COPY", source, target, "REPLACE")] * 2
+        client.send(("MULTI",), *copies, ("DEL", source), ("EXEC",))
+    while not world.shards[1].executor.transactions:
+        world.clock.step()
+    world.clock.after(60, lambda: world.shards[1].stop(world.clock.now_us + 200_000))
+    live(world, [])
+    assert all(client.replies.endswith(b"*3\r\n" + b":1\r\n" * 3) for client in clients)

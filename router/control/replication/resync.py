@@ -125,10 +125,9 @@ class Resync:
                 self._dropped_keys = False
                 if request["path"]:
                     self._saver.adopt(Path(request["path"]))
-                await self._end()
                 if self._barrier.epochs == self._epochs:
                     self._on_replaced()
-                    await self._refusals.tell()  # before the replica's first ACK
+                await self._end()
 
     async def _begin(self, replicator: Child, epoch: int) -> None:
         waiting = self._waiting = asyncio.create_task(self._take_turn())

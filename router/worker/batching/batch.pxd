@@ -36,6 +36,7 @@ cdef class Batch:
     cdef bint may_answer        # before the shards acknowledge the commit
     cdef bint is_cut            # some members have not run
     cdef bytes replies          # of the first members; the rest have not run
+    cdef list watching          # those of the first members that have watches
     cdef set scripts            # their hashes
     cdef int64_t calls          # commands of the members that have scripts
     cdef bint has_lost          # a late lock has failed

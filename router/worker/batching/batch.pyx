@@ -186,10 +186,14 @@ def attempt(Batch batch, bint explores):
         if outcome is None:
             raise CommandError(LOADING)
         if outcome[0] == DONE:
-            if batch._accept(members, outcome):
-                if not batch.transaction.can_commit():
-                    batch.transaction.prepare()
-                    yield
+            has_writes = batch._accept(members, outcome)
+            if has_writes and not batch.transaction.can_commit():
+                batch.transaction.prepare()
+                yield
+            if batch.watching:
+                batch.transaction._require_all()    # from here on it cannot be retried
+                send_to_watches(batch, batch.watching, b"SHARDIS.UNWATCH", RUN_REPLY_OFF)
+            if has_writes:
                 batch.transaction.commit()
                 batch.is_committed = True
                 batch.may_answer = (batch.transaction.is_released and not batch.caller.client
@@ -229,6 +233,7 @@ cdef class Batch:
         self.undeclared = []
         self.lacking = []
         self.homes = []
+        self.watching = []
         self.steps = run_independent(self) if is_independent else run_dependent(self)
         return 0
 
@@ -360,7 +365,7 @@ cdef class Batch:
 
     cdef bint _accept(self, list members, list outcome) except -1:
         """Take the result of a rehearsal; whether there are writes to commit."""
-        cdef list gone = [], blocked = [], watching = [], usages, indexes
+        cdef list gone = [], blocked = [], usages, indexes
         cdef Py_ssize_t at = 0, unanswered = 0
         cdef Member member
         _, replies, headers, raw, usages, indexes, self.transaction.time_ms = outcome
@@ -381,10 +386,8 @@ cdef class Batch:
         for member in self.members:
             unanswered += member.count
             if member.watches and unanswered <= 0:
-                watching.append(member)
+                self.watching.append(member)
         self.is_cut = unanswered != 0
-        if watching:
-            send_to_watches(self, watching, b"SHARDIS.UNWATCH", RUN_REPLY_OFF)
         for shard in self.copies:
             self.transaction.participant(shard).used = usages.pop(0)
         self.replies = replies

@@ -106,6 +106,26 @@ cdef bint is_hot(Queue queue, list members) except -1:
     return not first.keys.keys().isdisjoint(last.keys)
 
 
+cdef list compatible(Queue queue):
+    """The members that may share a batch, which are moved to the front of their queue.
+
+    All watches are checked before any member runs, so members that watch must not share keys.
+    """
+    cdef list now = [], later = []
+    cdef set keys = set()
+    cdef Member member = queue.members[0]
+    if not member.watches:
+        return queue.members
+    for member in queue.members:
+        if keys.isdisjoint(member.keys):
+            keys.update(member.keys)
+            now.append(member)
+        else:
+            later.append(member)
+    queue.members = now + later
+    return now
+
+
 cdef bint make_way(Flight flight) except -1:
     """Let the next batch request its locks in the messages that commit this one; whether it may."""
     cdef Batch batch = flight.batch
@@ -329,12 +349,7 @@ cdef class Batcher:
             queue.linger = None
         while queue.members and queue.in_flight < IN_FLIGHT_MAX:
             taken = count = size = key_bytes = 0
-            keys = set()
-            for member in queue.members:
-                if member.watches:      # all watches are checked before any member runs
-                    if not keys.isdisjoint(member.keys):
-                        break
-                    keys.update(member.keys)
+            for member in compatible(queue):
                 count += member.count
                 size += member.raw.used
                 key_bytes += member.key_bytes

@@ -506,7 +506,8 @@ cdef class WorkerDispatcher(Batches):
             if shard in homes:
                 (<list>homes[shard]).append(key)
             else:
-                homes[shard] = [b"SHARDIS.WATCH", id, key]
+                homes[shard] = [
+                    b"SHARDIS.WATCHNOW" if some_are_busy(self) else b"SHARDIS.WATCH", id, key]
         cdef Py_ssize_t left = len(homes)
         for shard, words in homes.items():
             if self.unwatches and (session.id, shard) in self.unwatches:

@@ -345,6 +345,8 @@ cdef class ShardScripts(Caller):
             if fits and role[i] == may_block and (out.data[start] == c"_" or out.data[start + 1] == c"-"):
                 out.used = start
                 runner.shard.store.hits, runner.shard.store.misses = hits, misses
+                if not runner.table.specs[call.id].flags & FLAG_WRITE:      # its keymiss events
+                    writes.headers.used, writes.raw.used = headers_used, raw_used
                 rehearsal.blocked.append(i)
             ran += 1
             self._end_counting(False)
