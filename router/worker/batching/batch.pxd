@@ -39,7 +39,6 @@ cdef class Batch:
     cdef list watching          # those of the first members that have watches
     cdef set scripts            # their hashes
     cdef int64_t calls          # commands of the members that have scripts
-    cdef bint has_lost          # a late lock has failed
     cdef list undeclared        # keys
     cdef list lacking           # those of them that were not expected
     cdef list homes             # that large keys have demanded so far

@@ -2,6 +2,7 @@
 
 from protocol.errors import LOADING, CommandError
 from protocol.probes import AWAITED, DONE, LACKS_KEYS, LARGE, NEEDS_LARGE, UNKNOWN_SCRIPT
+from router.worker.batching.sequences import successors
 
 cimport cython
 from libc.stdint cimport int32_t, int64_t, uint16_t
@@ -20,6 +21,7 @@ from sessions.core.session cimport STATE_CLOSED
 ROUNDS_MAX = 16                 # rehearsals per transaction
 ATTEMPTS_MAX = 6                # transactions per batch
 MORE_KEYS_MAX = 512             # added to a running transaction; for more, starting over is cheaper
+SUCCESSORS_MIN = 64
 UNDECLARED_BYTES_MAX = 4 << 20
 BACKOFF_EXECS = 256
 
@@ -54,6 +56,8 @@ cdef list expected_keys(Batch batch):
                 wanted = known.get(hash(args[1]))
                 if wanted is not None:
                     keys += wanted.keys(args)
+    if batch.dispatcher.absence_of(range(batch.dispatcher.shard_count)) is None:
+        return keys
     return [key for key in keys if batch.dispatcher.absence(shard_of(batch, key)) is None]
 
 
@@ -216,11 +220,8 @@ def attempt(Batch batch, bint explores):
         batch._lock(keys, True, position)
         yield
         if batch._take_grants(keys, True) is None:
-            # Other workers' batches go first now. If the keys follow a counter, they need these
-            # very keys, and would fail in turn if the retry held them.
-            if not batch.has_lost:
-                batch.undeclared.clear()
-            batch.has_lost = True
+            # Other workers' batches go first now. If the keys follow a counter, they advance it.
+            batch.undeclared += successors(lacking, SUCCESSORS_MIN + len(batch.undeclared))
             return False
         left -= 1
     return True

@@ -3,8 +3,7 @@
 If a script wrote job:10 to job:19 in its last batch, and job:0 to job:9 in the one before, its next
 batch locks job:20 and the following keys up front. That saves a round trip and a rehearsal.
 
-A run that does not continue an earlier one without a gap predicts nothing. A gap means that other
-workers advance the counter too. Their batches would find their keys locked in vain, and retry.
+Numbers that do not continue an earlier run predict nothing.
 """
 
 cimport cython
@@ -18,6 +17,7 @@ cdef enum:
     PATTERNS_MAX = 256
     SCRIPTS_MAX = 256
     RUNS_MAX = 4                # of one pattern and command; with more, it is not a sequence
+    GAP_MAX = 512               # between two batches
     PREDICTED_MAX = 1024        # keys per batch
 
 
@@ -42,7 +42,7 @@ cdef class Sequences:
     """Scripts are given by their hashes. A full table is emptied."""
 
     cdef set patterns
-    cdef dict runs              # script -> (pattern, command) -> a run's last number -> its step
+    cdef dict runs              # script -> (pattern, command) -> a run's last number -> its pace
 
     def __cinit__(self):
         self.patterns = set()
@@ -73,19 +73,20 @@ cdef class Sequences:
         for script in scripts:
             before = self.runs.get(script, {})
             self.runs[script] = {
-                kind: {end: step_to(start, end, before.get(kind, {}), calls) for start, end in runs}
+                kind: {end: pace_of(start, end, before.get(kind, {}), calls) for start, end in runs}
                 for kind, runs in found.items()}
 
     def predict(self, set scripts not None, int64_t calls):
         """The keys that a batch with so many calls of these scripts will probably use."""
         cdef dict ranges = {}
         cdef list keys = []
-        cdef int64_t end, step, number, first, last
+        cdef int64_t end, step, gap, number, first, last
         cdef char digits[24]
         for script in scripts:
             for (pattern, _), runs in self.runs.get(script, {}).items():
-                for end, step in runs.items():
-                    ranges.setdefault(pattern, set()).add((end + 1, end + step * calls))
+                for end, (step, gap) in runs.items():
+                    last = end + gap + gap // 2 + step * calls
+                    ranges.setdefault(pattern, set()).add((end + 1, last))
         for (prefix, suffix), some in ranges.items():
             number = 0
             for first, last in sorted(some):
@@ -96,10 +97,30 @@ cdef class Sequences:
         return keys
 
 
-cdef int64_t step_to(int64_t start, int64_t end, dict earlier_runs, int64_t calls) except -1:
-    """How far a run has advanced per call, rounded up; 0 if it continues none."""
-    cdef int64_t earlier
-    for earlier in reversed(earlier_runs):
-        if start - 1 <= earlier < end:
-            return (end - earlier + calls - 1) // calls
-    return 0
+def successors(list keys not None, int64_t count):
+    """Up to `count` numbered keys after the lowest and the highest of each pattern in `keys`."""
+    cdef dict numbers = {}
+    cdef int64_t number = 0
+    cdef list found = []
+    for key in keys:
+        pattern = pattern_of(key, &number)
+        if pattern is not None:
+            numbers.setdefault(pattern, []).append(number)
+    for (prefix, suffix), some in numbers.items():
+        count = min(count, PREDICTED_MAX // (2 * len(numbers)))
+        following = {end + step for end in (min(some), max(some)) for step in range(1, count + 1)}
+        found += [b"%b%d%b" % (prefix, one, suffix) for one in sorted(following)]
+    return found
+
+
+cdef tuple pace_of(int64_t start, int64_t end, dict earlier_runs, int64_t calls):
+    """A run's numbers per call, and the most that other workers took between two batches lately.
+
+    A missing key costs far more than a spare one, so a wide gap fades slowly.
+    """
+    cdef int64_t earlier, gap
+    for earlier, (_, gap) in reversed(earlier_runs.items()):
+        if earlier < end and start - earlier <= GAP_MAX:
+            return ((end - max(earlier, start - 1) + calls - 1) // calls,
+                    max(start - 1 - earlier, gap * 7 // 8))
+    return 0, 0
