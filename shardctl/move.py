@@ -144,6 +144,9 @@ def watch(
     """
     try:
         return _watch(client, numbers, quiet)
+    except ConnectionError as error:
+        hint = "The move may still be running; check 'shardctl moves'"
+        raise ConnectionError(f"{error.strerror or error}. {hint}") from error
     except KeyboardInterrupt:
         for number in numbers()[0]:
             call_admin(client, "CANCEL-MOVE", str(number))
