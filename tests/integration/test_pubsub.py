@@ -263,10 +263,11 @@ def test_a_node_tells_of_its_own_keys_only(server_pool: ServerPool) -> None:
                 client.call("SET", key, "1")
             assert len(everywhere.read_replies(30)) == 30
             heard = [listener.read_through(b"message") for listener in nodes]
+            assert all(heard)
 
             def count_messages():
                 for index, listener in enumerate(nodes):
-                    heard[index] += listener.read_until_quiet(0.05)
+                    heard[index] += listener.read_until_quiet(0.1)
                 return b"".join(heard).count(b"message")
 
             eventually(lambda: count_messages() >= 30)
@@ -349,7 +350,7 @@ def test_a_message_is_not_missed_because_a_subscription_is_slow(
                 client.send(encode("PSUBSCRIBE", f"{number}.?", "other"))
                 assert quick.call("PUBLISH", f"{number}.a", "late") == b":0\r\n"
         for number, client in enumerate(slow):
-            heard = client.read_through(b"late\r\n") + client.read_until_quiet(0.05)
+            heard = client.read_through(b"late\r\n") + client.read_until_quiet(0.2)
             pattern = b"$%d\r\n%d.?\r\n" % (len(f"{number}.?"), number)
             assert heard.endswith(
                 b"4\r\n$8\r\npmessage\r\n"
@@ -371,7 +372,7 @@ def test_a_client_does_not_hear_what_it_said_before_it_subscribed(
             queued = [("MULTI",), ("PUBLISH", name, "x"), ("EXEC",)] if number % 2 else []
             calls = [("PUBLISH", name, "x"), *queued, ("SUBSCRIBE", name), ("UNSUBSCRIBE", name)]
             client.send(b"".join(encode(*call) for call in calls))
-            heard = client.read_through(b"$11\r\nunsubscribe")
+            heard = client.read_through(b"$11\r\nunsubscribe") + client.read_until_quiet(0.02)
             assert b"$11\r\nunsubscribe" in heard
             assert b"message" not in heard
 
