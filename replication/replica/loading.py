@@ -72,7 +72,7 @@ class Loading:
             for shard, file in files.items():
                 if start < len(file):
                     stage = [b"SHARDIS.STAGE", file[start:end], b"%d" % (end >= len(file))]
-                    self._in_flight.append(self._host.shard_client.call(shard, [stage], 0, 2))
+                    self._in_flight.append(self._host.shard_client.call(shard, stage))
         await asyncio.sleep(0)
         await self._report()
         await self._delay(self.rdb.loaded - before)

@@ -10,8 +10,9 @@ from protocol.replies import elements, replies
 from protocol.requests import encode
 from replication.replica.round import Round
 from router.worker.transactions.context import TransactionContext
-from router.worker.transactions.shard_client import Command, ShardLost
-from router.worker.transactions.transactions import Transaction, bulk
+from router.worker.transactions.merge import bulk
+from router.worker.transactions.shard_client import ShardLost
+from router.worker.transactions.transactions import EXCLUSIVE, Step, Transaction
 
 APPLY: Final = b"SHARDIS.APPLY"
 
@@ -58,48 +59,41 @@ class RoundRunner:
 
         Raises NotStarted, BadData after a rollback, or ShardLost if the outcome is unknown.
         """
-        transaction = Transaction(self._context, {}, 0, 2)
-        transaction.lock_shards(self._round.shards, alone=True)
-        try:
-            await self._run_transaction(transaction)
-        except CommandError:
-            raise ShardLost from None
-        finally:
-            transaction.release()
+        locks: dict[int, dict[bytes, bool]] = {shard: {} for shard in self._round.shards}
+        with Transaction(self._context, locks, EXCLUSIVE) as transaction:
+            try:
+                await self._run_transaction(transaction)
+            except CommandError:
+                raise (ShardLost if transaction.is_granted else NotStarted) from None
         return self.failures
 
-    def _parts(self, wave: int) -> dict[int, list[Command]]:
-        return {shard: [[APPLY, part]] for shard, part in self._round.parts(wave).items()}
-
-    def _record(self, wave: int, shard: int, reply: bytes) -> None:
-        exported, *failures = _strings(reply)
-        self._round.answered(wave, shard, replies(exported))
-        self.failures += zip(failures[::2], failures[1::2], strict=True)
+    async def _run_wave(self, transaction: Transaction, wave: int) -> None:
+        steps: list[Step] = [(at, [APPLY, part]) for at, part in self._round.parts(wave).items()]
+        run = transaction.run if self._is_undoable else transaction.write
+        for (shard, _), reply in zip(steps, await run(steps), strict=True):
+            exported, *failures = _strings(reply)
+            self._round.answered(wave, shard, replies(exported))
+            self.failures += zip(failures[::2], failures[1::2], strict=True)
 
     async def _run_transaction(self, transaction: Transaction) -> None:
-        try:
-            await transaction.lock(parts=None if self._is_undoable else self._parts(0))
-        except (CommandError, ShardLost):
-            raise NotStarted from None
         if not self._is_undoable:
-            for shard, (reply,) in (await transaction.commit()).items():
-                self._record(0, shard, reply)
+            await self._run_wave(transaction, 0)
             return
-        transaction.begin_undoable()
+        await transaction.look()
+        transaction.begin_undo()
         for wave in range(self._round.waves):
-            for shard, reply in (await _send(transaction, self._parts(wave))).items():
-                self._record(wave, shard, reply)
+            await self._run_wave(transaction, wave)
             if wave in self._round.sorts:
                 await self._sort(transaction, *self._round.sorts[wave])
         self._check(self.failures)
         self.failures = []
-        await transaction.keep()
+        await transaction.commit()
 
     async def _sort(
         self, transaction: Transaction, home: int, database: int, args: list[bytes]
     ) -> None:
         """Run a SORT where it stores, fetching the keys of BY and GET as it asks for them."""
-        shard_of = transaction.shard_of
+        shard_of = self._context.shard_client.shard_of
         copies: dict[bytes, bytes] = {}
         needed = [args[1]] if shard_of(args[1]) != home else []
         while True:
@@ -117,19 +111,12 @@ class RoundRunner:
             needed = _strings(reply)
 
 
-async def _send(transaction: Transaction, parts: dict[int, list[Command]]) -> dict[int, bytes]:
-    answers = await transaction.together(
-        transaction.hop(shard, (transaction.flags, part)) for shard, part in parts.items()
-    )
-    return {shard: answer[0] for shard, answer in zip(parts, answers, strict=True)}
-
-
 async def _evaluate(
     transaction: Transaction, shard: int, database: int, commands: list[list[bytes]]
 ) -> list[bytes]:
     """The raw replies of commands that see the data as the primary's do: with expired keys."""
     part = b"#>\n".join(map(encode, [[b"SELECT", b"%d" % database], *commands]))
-    reply = (await _send(transaction, {shard: [[APPLY, part]]}))[shard]
+    (reply,) = await transaction.run([(shard, [APPLY, part])])
     return replies(_strings(reply)[0])
 
 

@@ -26,15 +26,12 @@ from router.worker.batching.sampling import Sampler
 from router.worker.batching.uniting import Uniting
 from router.worker.commands.exec import execute
 from router.worker.commands.multi_shard import run_multi_shard
-from router.worker.commands.open_slots import names_keys, run_where_keys_are
 from router.worker.dispatch.dispatch import WorkerDispatcher
 from router.worker.scripts.debugging import debug, is_debugged
 from router.worker.scripts.scripts import ScriptHost
 from router.worker.transactions.context import TransactionContext
 from router.worker.transactions.scope import Services, Shards
-from router.worker.transactions.shard_client import (
-    ShardClient,
-)
+from router.worker.transactions.shard_client import ShardClient
 from router.worker.transactions.tracking import TrackingSync
 from router.worker.transactions.waiting import BlockedClients
 from sessions.core.session import Session
@@ -109,7 +106,6 @@ class Host(Barriers):
             host=self,
             native_table=table,
             settings=self.settings,
-            databases=self.databases,
             context=self.transactions,
             blocked=self.blocked,
             tracking=self.tracking,
@@ -306,15 +302,12 @@ class Host(Barriers):
             return await execute(shards, args)
         if is_debugged(session, command):
             return await debug(shards, command, args, self.new_interpreter)
-        has_open_slots = self.dispatcher.open_slots is not None
-        if has_open_slots and names_keys(command) and shards.keys(command, args):
-            return await run_where_keys_are(shards, command, args)
         if self.settings.get("has-replicator") and len(self.barriers) == 1:
             # No hint for a lone client: outside a batch, its BLMOVE is replicated as one command.
             return await run_multi_shard(shards, command, args)
         reply = await run_multi_shard(shards, command, args)
         if shards.wait is not None and session not in self.blocked_ns:
-            self.batcher.hints.found_data(args[next(iter(shards.wait.keys))])
+            self.batcher.hints.found_data(shards.wait.keys[0])
         elif shards.wait is not None:
             self.batcher.hints.streak = 0
         return reply

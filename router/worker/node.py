@@ -10,8 +10,9 @@ from actors.ipc.page import SharedPage
 from protocol.errors import CommandError
 from protocol.replies import elements
 from router.worker.host import Host
+from router.worker.transactions.merge import bulk
 from router.worker.transactions.shard_client import ShardLost
-from router.worker.transactions.transactions import Transaction, bulk
+from router.worker.transactions.transactions import EXCLUSIVE, Transaction
 from sessions.cluster.cluster import Cluster
 from sessions.cluster.gate import Gate
 from sessions.cluster.messages import DeleteSlots, SetView
@@ -81,18 +82,14 @@ class WorkerNode:
         return len(keys) == DELETE_BATCH_KEYS
 
     async def _call(self, shard: int, args: list[bytes]) -> bytes:
-        reply = await self._host.shard_client.call(shard, [args], 0, 2)
+        reply = await self._host.shard_client.call(shard, args)
         if reply.startswith(b"-"):
             raise CommandError(reply[1:-2])
         return reply
 
     async def _flush(self) -> bool:
         shards = range(self._host.dispatcher.shard_count)
-        transaction = Transaction(self._host.transactions, {}, 0, 2)
-        try:
-            await transaction.execute(
-                {shard: [[b"FLUSHDB", b"ASYNC"]] for shard in shards}, writes=True
-            )
-        finally:
-            transaction.release()
+        locks: dict[int, dict[bytes, bool]] = {shard: {} for shard in shards}
+        with Transaction(self._host.transactions, locks, EXCLUSIVE) as transaction:
+            await transaction.write([(shard, [b"FLUSHDB", b"ASYNC"]) for shard in shards])
         return True

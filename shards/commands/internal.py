@@ -16,6 +16,7 @@ from contextlib import contextmanager
 from typing import TYPE_CHECKING
 
 from persistence.migration.parcel import (
+    Parcel,
     end_small,
     pack_small,
     set_aside,
@@ -123,23 +124,13 @@ def logged_as_values(ctx: Context) -> Iterator[None]:
         ctx.propagate(as_restore(ctx, key, database), database)
 
 
-@command("SHARDIS.WITH", arity=-2, flags=F.WRITE | F.INTERNAL)
+@command("SHARDIS.WITH", arity=-3, flags=F.WRITE | F.INTERNAL)
 def with_keys(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Run a command lent what was borrowed: it may read these keys, not change them.
+    """Run a command with read-only copies: the number of GIVE replies, these, then the command.
 
-    They are put into the keyspace while it runs, in slots that are not ours, so that handlers and
-    views know nothing of this. The answer is [reply, used keys, misses]: (key, usage) of those
-    whose LRU clock or LFU is another by now, and how many lookups were in vain. Or [keys] that the
-    command must be lent, too.
-    """
-    run_lent(ctx, [], args[1:], reply)
-
-
-@command("SHARDIS.WITHMANY", arity=-4, flags=F.WRITE | F.INTERNAL)
-def with_many_keys(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """The same, lent also what GIVE has answered elsewhere: how many answers, these, the command.
-
-    For each of them, the answer has what USED is to be told there. Large keys are asked for again.
+    They and the borrowed keys are put into the keyspace while it runs, in slots that are not ours,
+    so handlers know nothing of this. The answer is [reply, (key, usage) of borrowed keys that were
+    used, keyspace misses, an argument of USED per GIVE reply], or [further keys that it needs].
     """
     at = 2 + int(args[1])
     run_lent(ctx, args[2:at], args[at:], reply)
@@ -152,10 +143,10 @@ def into(ctx: Context, args: list[bytes], reply: Reply) -> None:
     Nothing changes here. The reply is [what LEND says of the result, WITH's reply].
     """
     changes = ctx.keyspace.changes
+    ctx.transaction.borrowed.setdefault(args[1], Parcel())
     reply.array(2)
     run_lent(ctx, [], args[2:], reply, lambda: lend(ctx, args[:2], reply))
     ctx.keyspace.changes = changes
-    ctx.transaction.borrowed.clear()
 
 
 def run_lent(
@@ -191,8 +182,8 @@ def run_lent(
         reply.bulks(needed.keys)
         return
     finally:
-        for key in lent:
-            ctx.delete(key)
+        while lent:
+            ctx.delete(lent.popitem()[0])
         used_elsewhere += [end_small(ctx, parcels) for parcels in given]
         for key, parcel in aside.items():
             unpack(ctx, key, parcel)
@@ -312,10 +303,12 @@ def announce(ctx: Context, args: list[bytes], reply: Reply) -> None:
     reply.ok()
 
 
-@command("SHARDIS.USED", arity=2, flags=F.READONLY | F.INTERNAL)
+@command("SHARDIS.USED", arity=-2, flags=F.READONLY | F.INTERNAL)
 def used(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Take over the LRU clocks or LFU of keys that GIVE has lent. O(keys)"""
+    """Take over the LRU clocks or LFU of copies: packed ones, then (key, usage) pairs. O(keys)"""
     set_usages(ctx, args[1])
+    for at in range(2, len(args), 2):
+        set_usage(ctx, args[at], int(args[at + 1]))
     reply.ok()
 
 
@@ -328,17 +321,11 @@ def used(ctx: Context, args: list[bytes], reply: Reply) -> None:
 def store(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Make a key what a borrowed parcel says, as RENAME's target: key, event. O(N)
 
-    It is the parcel of this name, or else the only one. A third argument is RENAME's source, whose
-    event has to come between those of the target.
+    A third argument is RENAME's source, whose event has to come between those of the target.
     """
-    borrowed = ctx.transaction.borrowed
-    if args[1] in borrowed:
-        parcel = borrowed[args[1]]
-    else:
-        (parcel,) = borrowed.values()
     if args[2] in (b"rename_to", b"restore"):
         ctx.clear(args[1])  # so that the key counts as a new one: somebody may wait for it
-    parcel.put(ctx, args[1])
+    ctx.transaction.borrowed.pop(args[1]).put(ctx, args[1])
     if ctx.logs:  # it costs as much as the value is long
         ctx.propagate(as_restore(ctx, args[1]))
     for source in args[3:]:
@@ -437,29 +424,12 @@ def note_read(ctx: Context, args: list[bytes], reply: Reply) -> None:
     reply.ok()
 
 
-@command(
-    "SHARDIS.GROUP",
-    arity=3,
-    flags=F.READONLY | F.INTERNAL,
-    keys=Keys(1, flags="RO ACCESS"),
-)
-def has_group(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Say OK if a key is a stream that has this group, else an error of no matter. O(1)"""
-    stream = StreamView.open(ctx, args[1])
-    if stream is None or not stream.has_group(args[2]):
-        raise CommandError(NO_SUCH_KEY)
-    reply.ok()
-
-
-@command(
-    "SHARDIS.LASTID",
-    arity=2,
-    flags=F.READONLY | F.INTERNAL,
-    keys=Keys(1, flags="RO ACCESS"),
-)
+@command("SHARDIS.LASTID", arity=-2, flags=F.READONLY | F.INTERNAL, keys=Keys(1, flags="RO ACCESS"))
 def last_id(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Give the last id of a stream: what `$` stands for in XREAD. O(1)"""
+    """Return what `$` stands for in XREAD: key, and a group that it must have, if any. O(1)"""
     stream = StreamView.open(ctx, args[1])
+    if len(args) > 2 and (stream is None or not stream.has_group(args[2])):
+        raise CommandError(NO_SUCH_KEY)
     reply.bulk(shown(LOWEST if stream is None else stream.last_id))
 
 
@@ -525,16 +495,9 @@ def commit(ctx: Context, args: list[bytes], reply: Reply) -> None:
     raise AssertionError("SHARDIS.COMMIT outside of a COMMIT run")
 
 
-@command("SHARDIS.RELEASE", arity=-1, flags=F.READONLY | F.INTERNAL)
+@command("SHARDIS.RELEASE", arity=1, flags=F.READONLY | F.INTERNAL)
 def release(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """End a transaction on this shard: (key, usage) of what was lent and used. O(keys)
-
-    The executor releases the locks when this is done.
-    """
-    for at in range(1, len(args), 2):
-        set_usage(ctx, args[at], int(args[at + 1]))
-    if ctx.transaction is not None:
-        ctx.transaction.borrowed.clear()
+    """End a transaction on this shard. The executor releases the locks."""
     reply.ok()
 
 

@@ -11,7 +11,7 @@ both ends, a key is at the source if that has it, and else at the target. To nob
 both, so what is told to whom follows an order:
 
 - Before the source sends anybody on to the target, no worker writes to the source any more without
-  asking it whether a key is there (router/worker/commands/open_slots.py). A worker answers once all
+  asking it whether a key is there (router/worker/transactions/scope.py). A worker answers once all
   that it has sent before is done.
 - Only such a slot has keys at the target. Before one of the two states ends, they go back to the
   source, while nobody uses the slot. So whatever is said to the nodes, all keys can be found.

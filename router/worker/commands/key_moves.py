@@ -19,21 +19,15 @@ from enum import Enum
 from typing import Any, Final
 
 from protocol.errors import CommandError
-from protocol.replies import elements
 from router.worker.transactions.context import TransactionContext
-from router.worker.transactions.merge import integer
-from router.worker.transactions.shard_client import (
-    ShardLost,
-)
-from router.worker.transactions.transactions import Transaction, bulk
+from router.worker.transactions.merge import bulk, integer, items
+from router.worker.transactions.shard_client import ShardLost
+from router.worker.transactions.transactions import ABSENT, Transaction
 from sessions.cluster.targets import BROKEN, NO_KEY, OK, REFUSED, Migration, Targets
 
 OPERATIONS: Final = frozenset({"move-keys", "gather-slot"})
 KEYS_AT_ONCE: Final = 64
 """In one transaction."""
-DATABASE: Final = 0
-"""The only one that the ports of shards know."""
-NOTHING: Final = b"$0\r\n\r\n"  # the parcel of a key that does not exist
 BUSY: Final = REFUSED + b"BUSYKEY Target key name already exists."
 
 
@@ -43,20 +37,6 @@ class Exists(Enum):
     REFUSE = 0
     REPLACE = 1
     DROP = 2  # the source's: the target's counts
-
-
-class Between(Transaction):
-    """A transaction over keys that are locked in two shards, whoever owns their slots."""
-
-    def __init__(
-        self, context: TransactionContext, keys: Sequence[bytes], source: int, target: int
-    ) -> None:
-        self.ends = source, target
-        locks = dict.fromkeys(keys, True)
-        super().__init__(context, locks, DATABASE, 2, shard_of=lambda key: source)
-
-    def shards_of(self, key: bytes) -> tuple[int, int]:
-        return self.ends
 
 
 async def move_keys(
@@ -83,45 +63,32 @@ async def move_some(
     context: TransactionContext, keys: Sequence[bytes], source: int, target: int, exists: Exists
 ) -> tuple[bool, bool]:
     """Move keys in one transaction: whether there were any, and whether some are refused."""
-    transaction = Between(context, keys, source, target)
-    try:
-        answers = await transaction.lock(
-            quiet={
-                source: [[b"SHARDIS.LEND", key] for key in keys],
-                target: [[b"EXISTS", key] for key in keys],
-            }
-        )
-        found = {
-            key: parcel
-            for key, parcel in zip(keys, answers[source], strict=True)
-            if parcel != NOTHING
-        }
-        there = {key for key, one in zip(keys, answers[target], strict=True) if integer(one)}
+    locks = dict.fromkeys(keys, True)
+    with Transaction(context, {source: locks, target: locks}) as transaction:
+        asks = (source, b"SHARDIS.LEND"), (target, b"EXISTS")
+        replies = await transaction.look([(at, [name, key]) for key in keys for at, name in asks])
+        found = {key: lent for key, lent in zip(keys, replies[::2], strict=True) if lent != ABSENT}
+        there = {key for key, one in zip(keys, replies[1::2], strict=True) if integer(one)}
         refused = there & found.keys() if exists is Exists.REFUSE else set()
         leave = [key for key in found if key not in refused]
         arrive = [key for key in leave if exists is Exists.REPLACE or key not in there]
-        parts = {
-            target: [[b"SHARDIS.IMPORT", key] for key in arrive],
-            source: [[b"SHARDIS.EXPORT", key] for key in leave],
-        }
+        for key in arrive:
+            await transaction.borrow(key, target, found[key], source, key)
         if leave:
-            borrowed = await transaction.bring({key: found[key] for key in arrive}, target)
-            await transaction.commit(
-                {shard: part for shard, part in parts.items() if part}, borrowed={target: borrowed}
+            await transaction.write(
+                [(target, [b"SHARDIS.IMPORT", key]) for key in arrive]
+                + [(source, [b"SHARDIS.EXPORT", key]) for key in leave]
             )
         return bool(leave), bool(refused)
-    finally:
-        transaction.release()
 
 
 async def migrate_inside(
-    context: TransactionContext, targets: Targets, args: list[bytes]
+    context: TransactionContext, targets: Targets, migration: Migration
 ) -> bytes | None:
     """MIGRATE at the endpoint to the target of open slots; None: it is for another server.
 
     Raises CommandError, ShardLost.
     """
-    migration = Migration.parse(args)
     cluster = context.dispatcher.cluster
     takers = {context.shard_client.taker_of(key) for key in migration.keys}
     if migration.copy or cluster is None or len(takers) > 1 or None in takers:
@@ -146,10 +113,10 @@ async def gather_slot(
     moved = 0
     while most is None or moved < most:
         command = [b"CLUSTER", b"GETKEYSINSLOT", b"%d" % slot, b"%d" % KEYS_AT_ONCE]
-        answer = await context.shard_client.call(source, [command], DATABASE, 2)
+        answer = await context.shard_client.call(source, command)
         if not answer.startswith(b"*"):
             raise CommandError(answer[1:-2])
-        keys = [bulk(one) for one in elements(answer) or ()]
+        keys = [bulk(one) for one in items(answer)]
         if not keys:
             return
         await move_keys(context, keys, source, target, Exists.DROP)

@@ -22,6 +22,7 @@ from lua.debugger import Debugger
 from protocol.commands import Command
 from protocol.errors import CommandError
 from router.worker.scripts.scripts import NO_SCRIPT, READ_ONLY, Attempt
+from router.worker.transactions.needs import Needs
 from router.worker.transactions.scope import Shards
 
 if TYPE_CHECKING:
@@ -111,7 +112,7 @@ class DebuggedAttempt(Attempt):
     """One run of a script that is debugged."""
 
     def __init__(self, shards: Shards, scripts: HostedScripts, conversation: Conversation) -> None:
-        super().__init__(shards, None, scripts)
+        super().__init__(shards, scripts)
         self.conversation = conversation
         self.keeps = shards.session.debugs == KEEPS
 
@@ -160,7 +161,11 @@ async def debug(
     conversation = Conversation(shards)
     try:
         how = READ_ONLY if command.name.endswith("_RO") else 0
-        return await DebuggedAttempt(shards, scripts, conversation).run(args, how)
+        needs = Needs()
+        needs.add_server(exclusive=True)
+        return await shards.transact(
+            needs, lambda: DebuggedAttempt(shards, scripts, conversation).run(args, how)
+        )
     finally:
         console.show(b"<endsession>")
         conversation.show(console.take())

@@ -27,17 +27,13 @@ from lua.session import ScriptSession
 from protocol.commands import Command, Place
 from protocol.errors import CommandError
 from protocol.reply import Reply
-from protocol.run_flags import (
-    MULTI,
-)
-from router.worker.commands.exec import Inside, MoreKeys
-from router.worker.commands.multi_shard import SPECIAL
-from router.worker.transactions.merge import is_null
+from router.worker.commands.multi_shard import run_nested
+from router.worker.transactions.merge import bulk, is_null
+from router.worker.transactions.needs import Needs, names_all_keys
 from router.worker.transactions.routing import LockedRoute
 from router.worker.transactions.scope import Shards
-from router.worker.transactions.shard_client import (
-    ShardClient,
-)
+from router.worker.transactions.shard_client import ShardClient
+from router.worker.transactions.transactions import EXCLUSIVE
 
 NO_SCRIPT: Final = b"NOSCRIPT No matching script. Please use EVAL."
 DIGEST: Final = 1
@@ -86,10 +82,9 @@ class ScriptHost:
         else:
             digest = hashlib.sha1(args[1]).hexdigest().encode()
             how |= TEXT
-        positions = shards.keys(command, args)
-        keys = {args[at]: True for at in positions or ()}
-        # Inside of an EXEC it has all locks, for which those wait that have the places.
-        async with contextlib.nullcontext() if isinstance(shards, Inside) else self.places:
+        in_exec = shards.transaction.is_block
+        # An EXEC holds locks that the scripts with the interpreters may be waiting for.
+        async with contextlib.nullcontext() if in_exec else self.places:
             if not self.idle:
                 self.idle.append(self.new_interpreter())
                 self.interpreters.append(self.idle[-1])
@@ -103,16 +98,18 @@ class ScriptHost:
             try:
                 if library:
                     scripts.require_library(library, args[1])
-                if isinstance(shards, Inside) and shards.locked is not None:
-                    return await Attempt(shards, keys, scripts).run(args, how)  # EXEC retries
-                if keys and digest not in self.needs and not isinstance(shards, Inside):
-                    try:
-                        return await Attempt(shards, keys, scripts).run(args, how)
-                    except MoreKeys:
-                        self.needs[digest] = None
-                        if len(self.needs) > NEEDS_MAX:
-                            self.needs.popitem(last=False)
-                return await Attempt(shards, None, scripts).run(args, how)
+                if in_exec:
+                    return await Attempt(shards, scripts).run(args, how)
+                needs = Needs()
+                needs.add(command, [] if digest in self.needs else shards.keys(command, args))
+                reply = await shards.transact(
+                    needs, lambda: Attempt(shards, scripts).run(args, how)
+                )
+                if needs.keys and needs.mode == EXCLUSIVE:
+                    self.needs[digest] = None
+                    if len(self.needs) > NEEDS_MAX:
+                        self.needs.popitem(last=False)
+                return reply
             finally:
                 if scripts.used > IDLE_BYTES_MAX:
                     scripts.flush()
@@ -123,9 +120,8 @@ class ScriptHost:
         shards = self.shard_client
         answers = await asyncio.gather(
             *(
-                shards.call(shard, [[b"SHARDIS.READS", how, name]], 0, 2)
+                shards.call(shard, [b"SHARDIS.READS", how, name])
                 for shard in range(len(shards.epochs))
-                if shards.dispatcher.is_up(shard)
             ),
             return_exceptions=True,
         )
@@ -139,7 +135,7 @@ class ScriptHost:
         known = [answer for answer in answers if answer.startswith(b"$") and not is_null(answer)]
         if not known:
             raise CommandError(NO_SCRIPT)
-        text = known[0].partition(b"\r\n")[2][:-2]
+        text = bulk(known[0])
         load = [b"SCRIPT", b"LOAD", text]
         await asyncio.gather(
             *(shards.run(shard, load) for shard in range(shards.count) if is_null(answers[shard]))
@@ -151,24 +147,16 @@ class ScriptHost:
         answer = await shards.run(0, [b"SHARDIS.LIBRARY", function])
         if not answer.startswith(b"$") or is_null(answer):
             raise CommandError(b"ERR Function not found")
-        return answer.partition(b"\r\n")[2][:-2]
+        return bulk(answer)
 
 
 class Attempt:
-    """One run of a script with these keys locked, or everything."""
+    """One run of a script in the current transaction of `shards`."""
 
-    def __init__(
-        self, shards: Shards, keys: dict[bytes, bool] | None, scripts: HostedScripts
-    ) -> None:
+    def __init__(self, shards: Shards, scripts: HostedScripts) -> None:
         self.shards = shards
-        self.keys = keys
         self.scripts = scripts
-        self.transaction = shards.transaction(keys or {})
-        self.transaction.flags |= MULTI
-        if keys is None:
-            self.transaction.lock_shards(range(shards.count), alone=True)
-        self.inside = Inside(shards, self.transaction)
-        self.undoable = not isinstance(shards, Inside)  # inside of an EXEC that puts back
+        self.in_exec = shards.transaction.is_block
         self.keeps = True  # what it changes; else that is put back at the end
         self.table = shards.services.native_table.table
         self.session = ScriptSession(self.table, shards.databases, shards.settings)
@@ -179,41 +167,38 @@ class Attempt:
         self.called: list[tuple[int, int, list[bytes]]] = []  # for MONITOR
 
     async def run(self, args: list[bytes], how: int) -> bytes:
-        """The script's reply. Raises MoreKeys when nothing of it has happened; CommandError."""
-        transaction = self.transaction
+        """The script's reply. Raises NeedsMore, CommandError, ShardLost."""
+        shards, transaction = self.shards, self.shards.transaction
+        transaction.begin_block()
+        # One shard has to cache the text: whoever looks for a digest asks all.
+        load = (min(transaction.locks), [b"SCRIPT", b"LOAD", args[1]])
+        await transaction.look([load] if how & TEXT else [])
+        if (gate := shards.dispatcher.gate) is not None:
+            self.session.come_by(shards.session)
+            self.route = LockedRoute(gate, shards)
+            id = shards.services.native_table.lookup(args)
+            await self.route.admit_script(id, args, in_exec=self.in_exec)
+        if not self.in_exec:
+            transaction.begin_undo()
+        database, resp = shards.database, shards.resp
         try:
-            if how & TEXT:  # one shard has to know it: who looks for a digest asks all
-                load = [b"SCRIPT", b"LOAD", args[1]]
-                await transaction.lock(quiet={min(transaction.groups): [load]})
-            else:
-                await transaction.lock()
-            if (gate := self.shards.dispatcher.gate) is not None:
-                self.session.come_by(self.shards.session)
-                self.route = LockedRoute(gate, self.shards.session, transaction)
-                id = self.shards.services.native_table.lookup(args)
-                await self.route.admit_script(id, args, in_exec=isinstance(self.shards, Inside))
-            if self.undoable:
-                transaction.begin_undoable()
             reply = await self._converse(args, how & ~TEXT)
-            await self._set_audience(REPL_ALL)
-            if self.undoable and self.keeps:
-                await transaction.keep()
-            self.shards.host.monitors.note_script(self.called)
-            self._count(reply)
-            return reply
         finally:
-            transaction.release()
+            shards.database, shards.resp = database, resp
+        await self._set_audience(REPL_ALL)
+        if not self.in_exec:
+            if self.keeps:
+                await transaction.commit()
+            self._count(reply)
+        shards.host.monitors.note_script(self.called)
+        return reply
 
     def _count(self, reply: bytes) -> None:
         """Count what was called. An error that the script ends with is counted as its own."""
-        if isinstance(self.shards, Inside):
-            self.shards.calls += self.inside.calls
-            return
         code = reply.partition(b" ")[0] if self.scripts.counted else b""
-        count_call = self.shards.dispatcher.count_call
-        for call in reversed(self.inside.calls):
+        for call in reversed(self.shards.calls):
             is_own = code.startswith(b"-") and call[-1].startswith(code)
-            count_call(self.shards.session, *call, counted=is_own)
+            self.shards.dispatcher.count_call(self.shards.session, *call, counted=is_own)
             if is_own:
                 code = b""
 
@@ -243,31 +228,25 @@ class Attempt:
     async def _run(self, command: Command, args: list[bytes], resp: int) -> bytes:
         if command.place is Place.SESSION:
             return self._run_here(command, args, resp)
-        inside, shards = self.inside, self.shards
-        inside.database = self.session.database
-        inside.resp = resp
-        keys = [args[at] for at in shards.keys(command, args) or ()]
-        names_all = command.place is Place.SHARD and not (
-            len(args) > 2 and any(not spec.first and not spec.keyword for spec in command.keys)
-        )
-        if self.keys is not None and not (keys and names_all and self.keys.keys() >= {*keys}):
-            raise MoreKeys
+        shards = self.shards
+        shards.database, shards.resp = self.session.database, resp
+        keys = shards.keys(command, args)
+        is_locked = all(shards.needs.keys.get(key) for key in keys)
+        if not (keys and is_locked and names_all_keys(command, args)):
+            shards.needs.require(None)
         if self.route is not None:
             crosses = self.scripts.crosses_slots
             if refusal := await self.route.refuse_call(command, args, crosses_slots=crosses):
                 return refusal
-        homes = {shards.of(key) for key in keys}
-        is_one_shards = len(homes) == 1 and names_all and command.name not in SPECIAL
-        home = homes.pop() if is_one_shards else None
         await self._set_audience(self.scripts.audience)
-        return await inside.run_command(home, command, args)
+        return await run_nested(shards, command, args)
 
     async def _set_audience(self, audience: int) -> None:
         """Pass redis.set_repl on to the shards."""
         if audience != self.audience:
             self.audience = audience
-            for shard in filter(self.transaction.holds, range(self.shards.count)):
-                await self.inside.run_locked(shard, [[b"SHARDIS.AUDIENCE", b"%d" % audience]])
+            transaction, command = self.shards.transaction, [b"SHARDIS.AUDIENCE", b"%d" % audience]
+            await transaction.run([(shard, command) for shard in transaction.locks])
 
     def _run_here(self, command: Command, args: list[bytes], resp: int) -> bytes:
         """A command that concerns no key: PING, SELECT, TIME."""
@@ -281,5 +260,5 @@ class Attempt:
             reply.take()
             reply.error(error.message)
         answer = reply.take()
-        self.inside.calls.append((command.id, time.perf_counter_ns() - started, args, answer))
+        self.shards.calls.append((command.id, time.perf_counter_ns() - started, args, answer))
         return answer

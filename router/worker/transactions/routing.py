@@ -10,25 +10,23 @@ from collections.abc import Iterable
 
 from protocol.commands import Command
 from protocol.errors import TRY_AGAIN
-from protocol.run_flags import MULTI, NO_TOUCH, QUIET
 from protocol.slots import key_slot
 from router.worker.transactions.merge import integer
-from router.worker.transactions.transactions import Transaction
+from router.worker.transactions.scope import Shards
 from sessions.cluster.gate import Gate
 from sessions.cluster.routes import SCRIPT_CROSS_SLOT, Request, script_error
-from sessions.core.session import Session
 from sessions.host.barriers import Rejected
 
 
 class LockedRoute:
     """Create it after locking. It keeps that moment's view, so a script cannot fail halfway."""
 
-    def __init__(self, gate: Gate, session: Session, transaction: Transaction) -> None:
+    def __init__(self, gate: Gate, shards: Shards) -> None:
         self._gate = gate
         self._routes = gate.routes
         self._leased = gate.check_lease()
-        self._client = session.cluster_flags
-        self._transaction = transaction
+        self._client = shards.session.cluster_flags
+        self._shards = shards
         self._script_slot: int | None = None
 
     async def admit_exec(
@@ -78,16 +76,8 @@ class LockedRoute:
         return routes.refusal(request, self._leased, existing.__contains__)
 
     async def _existing(self, keys: Iterable[bytes]) -> set[bytes]:
-        transaction = self._transaction
-        groups: dict[int, list[bytes]] = {}
-        for key in keys:
-            groups.setdefault(transaction.shard_of(key), []).append(key)
-        found: set[bytes] = set()
-        for shard, group in groups.items():
-            if not transaction.holds(shard):  # shard channels are not locked
-                continue
-            probes = [[b"EXISTS", key] for key in group]
-            replies = await transaction.hop(shard, (QUIET | NO_TOUCH | MULTI, probes))
-            transaction.require(replies)
-            found.update(key for key, reply in zip(group, replies, strict=True) if integer(reply))
-        return found
+        shards = self._shards
+        # Shard channels are not locked.
+        locked = [key for key in keys if shards.of(key) in shards.transaction.locks]
+        replies = await shards.look(*([b"EXISTS", key] for key in locked))
+        return {key for key, reply in zip(locked, replies, strict=True) if integer(reply)}

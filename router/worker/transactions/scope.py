@@ -1,29 +1,33 @@
-"""The scope of one cross-shard command: its session, and access to the shards on its behalf."""
+"""The scope of one cross-shard request: its session, and access to the shards on its behalf."""
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
+from contextlib import nullcontext
 from dataclasses import dataclass, field
 from random import Random
 from typing import Any, Final
 
-from protocol.commands import Command, Keys
-from protocol.key_specs import key_positions
-from protocol.slots import SLOTS, key_slot
+from protocol.commands import Command, F, Response
+from protocol.run_flags import NO_TOUCH, PLAIN
+from protocol.slots import SLOTS
 from protocol.table import NativeTable
 from router.worker.transactions.context import TransactionContext
-from router.worker.transactions.merge import all_succeeded
-from router.worker.transactions.shard_client import (
-    Client,
-)
+from router.worker.transactions.merge import integer, merge
+from router.worker.transactions.needs import Needs, NeedsMore
+from router.worker.transactions.shard_client import Caller
 from router.worker.transactions.tracking import TrackingSync
-from router.worker.transactions.transactions import Transaction
+from router.worker.transactions.transactions import Step, Transaction
 from router.worker.transactions.waiting import BlockedClients, Wait
 from sessions.core.session import Session
 from sessions.host.barriers import Barriers, Rejected
 
-ANY_USE: Final = Keys(1, flags="RW")  # of a key whose use nothing says
+RETRIES_MAX: Final = 4
+"""With more keys each time. After that the whole server is locked."""
+
+Call = tuple[int, int, list[bytes], bytes]
+"""A command that has run: its id, the nanoseconds that it took, its arguments, its raw reply."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -33,7 +37,6 @@ class Services:
     host: Barriers
     native_table: NativeTable
     settings: dict[str, Any]
-    databases: int
     context: TransactionContext
     blocked: BlockedClients
     tracking: TrackingSync
@@ -44,67 +47,131 @@ class Services:
     chance: Random = field(default_factory=Random)  # for RANDOMKEY
 
 
-class Shards:
-    """The shards as one session's command sees them."""
+class Shards(Caller):
+    """The shards as one session's request sees them."""
 
     def __init__(self, services: Services, session: Session) -> None:
         self.services = services
         self.host = services.host
+        self.settings = services.settings
         self.context = services.context
         self.shard_client = services.context.shard_client
         self.dispatcher = services.context.dispatcher
         self.session = session
         self.database = session.database
         self.resp = session.resp
+        self.user = session.permissions.number
+        self.client_id = session.id
+        self.flags = NO_TOUCH if session.no_touch else PLAIN
         self.count = len(self.shard_client.epochs)
-        self.databases = services.databases
+        self.databases = int(self.settings["databases"])
         self.wait: Wait | None = None  # of a command that blocks
-        self.reads = True  # no more than that, so what it reads may be remembered for the client
+        self.begin(Needs())
 
-    @property
-    def client(self) -> Client:
-        return self.session.id, self.session.tracks and self.reads
+    # Transactions
+
+    def begin(self, needs: Needs) -> Transaction:
+        """Start a transaction, which the caller must release."""
+        self.needs = needs
+        self.calls: list[Call] = []  # of an EXEC or a script, to be counted after the commit
+        self._homes: dict[tuple[int, bytes], int] = {}  # by database and key; see `locate`
+        locks = needs.by_shard(self.shard_client)
+        self.transaction = Transaction(self.context, locks, needs.mode, self, self.wait)
+        return self.transaction
+
+    async def transact(self, needs: Needs, body: Callable[[], Awaitable[bytes]]) -> bytes:
+        """Run `body` in a transaction, and again with more locks while it raises NeedsMore."""
+        # Others wait for the keys that are reserved for a woken command, so it must not queue.
+        is_woken = self.wait is not None and self.wait.shards
+        async with nullcontext() if is_woken else self.context.semaphore:
+            for retries_left in reversed(range(RETRIES_MAX + 1)):
+                try:
+                    with self.begin(needs):
+                        return await body()
+                except NeedsMore as more:
+                    needs.add_keys(more.keys or {})
+                    if more.keys is None or retries_left == 1:
+                        needs.add_server(exclusive=True)
+        raise AssertionError("a command needs more than the whole server")
+
+    def act_for(self, command: Command) -> None:
+        """Only the keys of read-only commands are tracked for the client."""
+        self.tracks = self.session.tracks and F.READONLY in command.flags
+
+    # Keys
+
+    def positions(self, command: Command, args: list[bytes]) -> list[int]:
+        """Where a command has its keys, as the hot path finds them."""
+        return self.services.native_table.keys(command.id, args) or []
+
+    def keys(self, command: Command, args: list[bytes]) -> list[bytes]:
+        return [args[at] for at in self.positions(command, args)]
 
     def of(self, key: bytes) -> int:
-        return self.dispatcher.shard_of(key_slot(key))
+        home = self._homes.get((self.database, key))
+        return self.shard_client.shard_of(key) if home is None else home
 
-    def run(self, shard: int, *commands: Sequence[bytes]) -> asyncio.Future[bytes]:
-        """The raw replies of commands on one shard, in one run; an error reply is a reply."""
-        return self.shard_client.call(
-            shard,
-            commands,
-            self.database,
-            self.resp,
-            no_touch=self.session.no_touch,
-            client=self.client,
-            user=self.session.permissions.number,
-        )
+    async def locate(self, keys: Iterable[bytes]) -> None:
+        """Let `of` find locked keys of migrating slots (router/control/topology/open_slots).
 
-    def transaction(self, keys: dict[bytes, bool]) -> Transaction:
-        """A transaction over these keys, each locked alone (True) or shared."""
-        return Transaction(
-            self.context,
-            keys,
-            self.database,
-            self.resp,
-            no_touch=self.session.no_touch,
-            user=self.session.permissions.number,
-            wait=self.wait,
-            client=self.client,
-        )
+        Such a key is at the source if that has it, and otherwise at the target.
+        """
+        unknown = {
+            key: target
+            for key in (keys if self.dispatcher.open_slots else ())
+            if (target := self.shard_client.taker_of(key)) is not None
+            and (self.database, key) not in self._homes
+        }
+        if unknown:
+            found = await self.look(*([b"SHARDIS.HOME", key] for key in unknown))
+            for (key, target), is_there in zip(unknown.items(), found, strict=True):
+                self._homes[self.database, key] = self.of(key) if integer(is_there) else target
 
-    def keys(self, command: Command, args: list[bytes]) -> list[int] | None:
-        """The positions of a command's keys, as the hot path finds them."""
-        return self.services.native_table.keys(command.id, args)
+    # Commands that go to the shard of their first key; see Transaction
 
-    def uses(self, command: Command, args: list[bytes]) -> list[tuple[int, Keys]]:
-        """The same with their specs: those say what a key is used for, not which are keys."""
-        specs = dict(key_positions(command, args) or ())
-        return [(at, specs.get(at, ANY_USE)) for at in self.keys(command, args) or ()]
+    def _steps(self, commands: Iterable[list[bytes]]) -> list[Step]:
+        table = self.services.native_table
+        firsts = [(args, table.keys(table.lookup(args), args) or [1]) for args in commands]
+        return [(self.of(args[positions[0]]), args) for args, positions in firsts]
 
-    def require(self, shards: Iterable[int]) -> None:
-        """Refuse a command whole before a part of it runs. Raises CommandError."""
-        self.shard_client.require(shards)
+    async def look(self, *commands: list[bytes]) -> list[bytes]:
+        return await self.transaction.look(self._steps(commands))
+
+    async def write(self, *commands: list[bytes]) -> list[bytes]:
+        return await self.transaction.write(self._steps(commands))
+
+    def touch(self, name: bytes, keys: Iterable[bytes]) -> None:
+        """Repeat the side effects of Redis's lookups, which `look` has avoided, with a command."""
+        self.transaction.tell([(self.of(key), [name, key]) for key in keys])
+
+    def expire(self, keys: Iterable[bytes]) -> None:
+        """Remove those of these keys that have expired."""
+        self.touch(b"SHARDIS.MEET", keys)
+
+    # Commands for given shards
+
+    async def execute(self, command: Command, steps: Sequence[Step]) -> list[bytes]:
+        """Run the subtransactions of a command."""
+        transaction = self.transaction
+        return await (transaction.write if F.WRITE in command.flags else transaction.run)(steps)
+
+    async def run(self, shard: int, args: Sequence[bytes]) -> bytes:
+        """The raw reply of one command, inside the transaction if that holds the shard."""
+        if self.transaction.is_granted and shard in self.transaction.locks:
+            return (await self.transaction.run([(shard, args)]))[0]
+        return await self.shard_client.call(shard, args, self)
+
+    async def everywhere(self, args: Sequence[Sequence[bytes]]) -> bytes:
+        """Run a command on each shard; the first error, or the first reply. Raises CommandError."""
+        self.shard_client.require(range(self.count))
+        replies = await asyncio.gather(*(self.run(shard, one) for shard, one in enumerate(args)))
+        return merge(Response.ALL_SUCCEEDED, replies)
+
+    def slots_of(self, shard: int) -> bytes:
+        """A byte for each slot, 1 if it is this shard's; b"": all are."""
+        if self.count == 1:
+            return b""
+        return bytes(self.dispatcher.shard_of(slot) == shard for slot in range(SLOTS))
 
     def check_acl(self, args: list[bytes]) -> None:
         """Raise Rejected if the user has lost the right to a command while it was blocked."""
@@ -114,46 +181,9 @@ class Shards:
             if denial is not None:
                 raise Rejected(denial)
 
-    async def execute(
-        self,
-        parts: Mapping[int, Sequence[Sequence[bytes]]],
-        *,
-        writes: bool,
-        keys: Collection[bytes] = (),
-    ) -> dict[int, list[bytes]]:
-        """Run commands as one transaction over the keys, or whole shards, that they name.
-
-        The replies of each shard. Raises CommandError, ShardLost.
-        """
-        transaction = self.transaction({})
-        try:
-            return await transaction.execute(parts, writes=writes, keys=keys)
-        finally:
-            transaction.release()
-
-    async def on_all(self, *commands: Sequence[bytes], writes: bool = False) -> list[list[bytes]]:
-        """Run commands on each shard as one transaction; the replies by shard, then command."""
-        answers = await self.execute(dict.fromkeys(range(self.count), commands), writes=writes)
-        return [answers[shard] for shard in range(self.count)]
-
-    async def everywhere(self, args: Sequence[Sequence[bytes]]) -> bytes:
-        """Run a command on each shard; the first error, or the first reply. Raises CommandError."""
-        self.require(range(self.count))
-        return all_succeeded(
-            await asyncio.gather(*(self.run(shard, one) for shard, one in enumerate(args)))
-        )
-
-    def slots_of(self, shard: int) -> bytes:
-        """A byte for each slot, 1 if it is this shard's; b"": all are."""
-        if self.count == 1:
-            return b""
-        return bytes(self.dispatcher.shard_of(slot) == shard for slot in range(SLOTS))
-
-    @property
-    def settings(self) -> dict[str, Any]:
-        return self.services.settings
-
     async def ask_router(self, args: list[bytes]) -> bytes:
+        if self.transaction.is_block:
+            return await self.host.ask_router(self.session, args, in_exec=True, resp=self.resp)
         # The router may wait for all that works on shards: not for who has asked it.
         task = asyncio.current_task()
         assert task is not None

@@ -9,12 +9,7 @@ from typing import Final
 from protocol.errors import CommandError
 from protocol.replies import replies as cut_up
 from protocol.requests import encode
-from protocol.run_flags import (
-    KEYS,
-    NO_TOUCH,
-    PLAIN,
-    PREPARE,
-)
+from protocol.run_flags import KEYS, PLAIN, PREPARE
 from protocol.slots import key_slot
 from router.worker.dispatch.dispatch import WorkerDispatcher
 from sessions.core.session import Session
@@ -22,11 +17,6 @@ from sessions.host.barriers import Barriers, Unanswerable
 
 Command = Sequence[bytes]
 Commands = Sequence[Command]
-Run = tuple[int, Commands]
-"""The flags of a run, and its commands."""
-Client = tuple[int, bool]
-"""For whom commands run: its id, and whether the keys that they read are remembered for it."""
-NOBODY: Final[Client] = (0, False)
 
 
 class ShardLost(Unanswerable):
@@ -35,6 +25,20 @@ class ShardLost(Unanswerable):
 
 class ShardAbsent(CommandError):
     """A shard that is needed can take part in nothing now: it is down, busy or stuck."""
+
+
+class Caller:
+    """On whose behalf internal commands run. The defaults stand for the worker itself."""
+
+    database = 0
+    resp = 2
+    user = 0
+    client_id = 0
+    tracks = False  # the keys that it reads are remembered for invalidation
+    flags = PLAIN
+
+
+WORKER: Final = Caller()
 
 
 class ShardClient:
@@ -51,8 +55,7 @@ class ShardClient:
         return self.dispatcher.shard_of(key_slot(key))
 
     def taker_of(self, key: bytes) -> int | None:
-        """The shard that a key may be in as well, as its slot is open; see
-        router/worker/commands/open_slots.py."""
+        """The shard that is importing a key's slot, and so may have the key instead."""
         open_slots = self.dispatcher.open_slots
         return None if open_slots is None else open_slots.get(key_slot(key))
 
@@ -62,32 +65,10 @@ class ShardClient:
         if absence is not None:
             raise ShardAbsent(absence)
 
-    def open_line(
-        self, shard: int, database: int, resp: int, user: int = 0, client: Client = NOBODY
-    ) -> Line:
-        """A new internal session for one shard; `user` is the number of whom it works for."""
-        line = Line(self.host, self.dispatcher, shard, database, resp, user)
-        line.session.behalf, line.session.tracks = client
-        return line
-
-    def call(
-        self,
-        shard: int,
-        commands: Commands,
-        database: int,
-        resp: int,
-        *,
-        no_touch: bool = False,
-        client: Client = NOBODY,
-        user: int = 0,
-    ) -> asyncio.Future[bytes]:
-        """Run commands on one shard, in order and in one run; the raw replies, one after another.
-
-        An unanswered read on a dying shard gives its LOADING error as the reply; a write raises
-        ShardLost.
-        """
-        line = self.open_line(shard, database, resp, user, client)
-        future = line.send(None, [(NO_TOUCH if no_touch else PLAIN, commands)])
+    def call(self, shard: int, command: Command, caller: Caller = WORKER) -> asyncio.Future[bytes]:
+        """Run a command on one shard; the raw reply, as `Line` gives it."""
+        line = Line(self, shard)
+        future = line.send(caller, None, caller.flags, [command])
         line.close()
         return future
 
@@ -104,61 +85,48 @@ class ShardClient:
         if (client_id, shard) not in self.dispatcher.unwatches:
             return  # it was sent ahead of the client's next WATCH
         self.dispatcher.unwatches.remove((client_id, shard))
-        if self.dispatcher.is_up(shard):
-            self.call(shard, [[b"SHARDIS.UNWATCH", b"%d" % client_id]], 0, 2).add_done_callback(
-                asyncio.Future.exception
-            )
+        self.call(shard, [b"SHARDIS.UNWATCH", b"%d" % client_id])
 
 
 class Line:
-    """An internal session: commands of this worker itself for one shard, a hop at a time.
+    """An internal connection to one incarnation of a shard, and the driver of its session.
 
-    It drives its session itself. What is under way when the shard dies gets LOADING errors for
-    replies if it only reads, and else ShardLost.
+    If the shard dies, reads in flight get LOADING errors for replies, and writes raise ShardLost.
     """
 
-    def __init__(
-        self,
-        host: Barriers,
-        dispatcher: WorkerDispatcher,
-        shard: int,
-        database: int,
-        resp: int,
-        user: int,
-    ) -> None:
-        self.host = host
-        self.dispatcher = dispatcher
-        self.session = dispatcher.open_session(0)
+    def __init__(self, shards: ShardClient, shard: int) -> None:
+        self.host = shards.host
+        self.dispatcher = shards.dispatcher
+        self.epoch = shards.epochs[shard]
+        self.session = self.dispatcher.open_session(0)
         self.session.driver = self
         self.session.pinned = shard
-        self.session.database = database
-        self.session.resp = resp
-        self.session.run_user = user
         self.parts: list[bytes] = []
         self.waiting: list[tuple[asyncio.Future[bytes], int]] = []  # and how many replies it gets
         self.ends = False
 
     def send(
-        self, label: tuple[int, int, int] | None, runs: Sequence[Run]
+        self, caller: Caller, label: tuple[int, int, int] | None, flags: int, commands: Commands
     ) -> asyncio.Future[bytes]:
-        """Send runs, given as flags and commands; the raw replies, when all are here.
+        """Send commands as one run; their raw replies, which need not be awaited.
 
         `label` is the transaction's id, number and time.
         """
         future: asyncio.Future[bytes] = self.host.loop.create_future()
         session = self.session
+        # A prepared command has no reply yet. KEYS adds the shard's clock.
+        self.waiting.append((future, 0 if flags & PREPARE else len(commands) + bool(flags & KEYS)))
         if session.closed:
-            lose(future, ShardLost())
+            self.fail(ShardLost())
             return future
-        replies = sum(replies_of(run) for run in runs)
-        self.waiting.append((future, replies))
+        session.database, session.resp = caller.database, caller.resp
+        session.run_user, session.run_flags = caller.user, flags
+        session.behalf, session.tracks = caller.client_id, caller.tracks
         session.transaction = label
-        for flags, commands in runs:
-            session.run_flags = flags
-            if len(commands) == 1:
-                session.push(encode(commands[0]))
-            else:
-                self.dispatcher.send_run(session, list(commands))
+        if len(commands) == 1:
+            session.push(encode(commands[0]))
+        else:
+            self.dispatcher.send_run(session, list(commands))
         self.host.schedule_flush()
         return future
 
@@ -188,22 +156,11 @@ class Line:
 
     def close_session(self, session: Session) -> None:
         session.closed_by_driver()
-        self.give_up(ShardLost())
+        self.fail(ShardLost())
 
-    def give_up(self, why: Exception) -> None:
-        """Wait no longer for what is under way, though the shard may answer yet."""
+    def fail(self, error: Exception) -> None:
+        """Stop waiting for the requests in flight, though the shard may still answer them."""
         for future, _ in self.waiting:
             if not future.done():
-                lose(future, why)
-
-
-def lose(future: asyncio.Future[bytes], why: Exception) -> None:
-    """There will be no answer. Whoever has asked may have gone meanwhile."""
-    future.set_exception(why)
-    future.exception()
-
-
-def replies_of(run: Run) -> int:
-    """How many replies a run gets: one for each command that it executes, and its clock."""
-    flags, commands = run
-    return (0 if flags & PREPARE else len(commands)) + (flags & KEYS != 0)
+                future.set_exception(error)
+                future.exception()  # nobody may be waiting for it

@@ -5,10 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 
-from router.worker.transactions.shard_client import (
-    ShardClient,
-    ShardLost,
-)
+from router.worker.transactions.shard_client import ShardClient, ShardLost
 from sessions.host.barriers import Barriers
 
 
@@ -30,7 +27,7 @@ class TrackingSync:
         if self.dispatcher.is_up(shard):
             listen, told_inside = self.listen_command, self.told_inside
             with contextlib.suppress(ShardLost):
-                await self.shard_client.call(shard, [listen], 0, 2)
+                await self.shard_client.call(shard, listen)
             if self.told_inside != told_inside and self.listen_command != listen:
                 # An EXEC has told it more, and held up this, which has made the shard forget that.
                 await self._tell_anew(shard)
@@ -58,7 +55,4 @@ class TrackingSync:
         if wanted:
             self.host.spawn(self.tell_wanted())
         for shard in range(len(self.shard_client.epochs)) if gone else ():
-            if self.dispatcher.is_up(shard):
-                self.shard_client.call(
-                    shard, [[b"SHARDIS.UNTRACK", b"%d" % gone]], 0, 2
-                ).add_done_callback(asyncio.Future.exception)
+            self.shard_client.call(shard, [b"SHARDIS.UNTRACK", b"%d" % gone])

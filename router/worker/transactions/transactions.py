@@ -1,97 +1,61 @@
-"""One transaction over several shards, as its coordinator drives it (a worker).
+"""A cross-shard transaction that a task drives step by step (docs/internals/transactions.md).
 
-    transaction = Transaction(context, {key: alone, ...}, database, resp)
-    try:
-        answers = await transaction.lock(quiet=..., reads=..., parts=...)
-        replies = await transaction.commit({shard: [command, ...]}, borrowed=...)
-    finally:
-        transaction.release()
+    with Transaction(context, {shard: {key: exclusive}}) as transaction:
+        replies = await transaction.look([(shard, command), ...])
+        replies = await transaction.write([(shard, command), ...])
 
-Each shard that has a key of it is a participant and is spoken to through one line. A hop is one
-message to a participant and its answer:
+The first request takes the locks. `write` commits, so a transaction has at most one. To write more
+than once, call `begin_undo` first and `commit` last; leaving the block before that rolls back.
 
-    LOCK      on all shards at once. The same hop brings what is to be looked at under the
-              locks, and the shard's part, where that is known beforehand.
-    PREPARE   brings the part to a shard that must have it before others are committed.
-    COMMIT    executes the parts. At most one shard gets its part only now: that goes first, alone,
-              and decides. Every other one holds its part by then, so that whoever outlives the
-              coordinator can finish (router/control/supervisor/fence): a part executed anywhere
-              means that all are.
-    RELEASE   lets go. Nobody waits for it.
-
-Where the parts are not known beforehand (router/worker/commands/exec.py), commands run at once
-instead, hop by hop, in undo mode (`begin_undoable`): a shard puts back what they have changed when
-it lets go, or when the coordinator has died, unless all have run and `keep` has said so
-(shards/execution/undo/undo).
-
-Nothing refuses after the decision: what can be refused is looked at under the locks, before it.
-
-Nobody else waits for a shard that runs a script for too long, or is stuck: whoever asks it for
-locks is refused, and so is who waits for them already, whose other locks go.
+Every shard has its commands before any shard commits. So a transaction that has committed anywhere
+can be completed everywhere, even if this worker dies (router/control/supervisor/fence).
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections import deque
-from collections.abc import (
-    Callable,
-    Collection,
-    Coroutine,
-    Iterable,
-    Iterator,
-    Mapping,
-    Sequence,
-)
+from collections import Counter
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from itertools import permutations
-from typing import Any, Final, Protocol
+from typing import Final, Protocol, Self
 
-from protocol.errors import LOADING, CommandError
-from protocol.replies import elements
+from protocol.errors import LOADING
 from protocol.replies import replies as cut_up
 from protocol.requests import encode
-from protocol.run_flags import (
-    COMMIT,
-    KEYS,
-    LOCKS,
-    NO_TOUCH,
-    PLAIN,
-    PREPARE,
-    QUIET,
-    RELEASE,
-    UNDO,
-    WAIT,
-)
+from protocol.run_flags import COMMIT, KEYS, LOCKS, MULTI, NO_TOUCH, PREPARE, QUIET, RELEASE, UNDO
 from router.worker.transactions.context import TransactionContext
-from router.worker.transactions.merge import integer, is_error
+from router.worker.transactions.merge import bulk, integer, is_error, items
 from router.worker.transactions.shard_client import (
-    NOBODY,
-    Client,
+    WORKER,
+    Caller,
     Command,
     Commands,
     Line,
-    Run,
     ShardAbsent,
     ShardLost,
-    replies_of,
 )
 from sessions.core.session import Session
 from sessions.host.barriers import Unanswerable
 
-LOCK_NAMED: Final = LOCKS | KEYS | QUIET | NO_TOUCH
-OK: Final = b"+OK\r\n"
-REFUSED: Final = (
-    b"-REFUSED\r\n"  # by a shard that does not know the transaction, or has not granted it
-)
+Step = tuple[int, Command]
+"""A command and its shard."""
+Replies = dict[int, list[bytes]]
+"""By shard."""
+
+KEYS_ONLY, SHARED, EXCLUSIVE = b"keys", b"reads", b"alone"
+"""How each participant is locked as a whole: not at all, against writes, or against everything."""
+REFUSED: Final = b"-REFUSED\r\n"
+"""By a shard that has not granted the locks, or does not know the transaction."""
+ABSENT: Final = b"$0\r\n\r\n"
+"""SHARDIS.LEND's reply for a missing key."""
+FAILURES: Final = REFUSED, b"-%b\r\n" % LOADING
 UNREPEATABLE: Final = frozenset({b"SPOP", b"EVAL", b"EVALSHA", b"FCALL"})
 """Commands that change something else when they run again."""
-LOCKING_BYTES_MAX: Final = 32 << 10
-"""Of the words that a request for locks brings along: others wait behind it, on the main link."""
 KEY_BYTES_MAX: Final = 16 << 10
-"""The same for the keys that it names; with more, whole shards are locked."""
-OWED_BYTES_MAX: Final = 64 << 20
-"""Of the commands of a part that is noted to be run again."""
+"""In a lock request, which holds up the main link. With more, whole shards are locked."""
+REDO_BYTES_MAX: Final = 64 << 20
+"""Of the commands that are kept for a shard, in case it crashes during the commit."""
 
 
 class ClientGone(Unanswerable):
@@ -104,10 +68,7 @@ class Waiter(Protocol):
     id: int  # shared by all of its attempts
     session: Session
     moves: bool
-
-    @property
-    def registered(self) -> bool:
-        """Whether it is in the wait queues of its keys."""
+    shards: list[int]  # in whose wait queues it is
 
     def pause(self, transaction: Transaction, granted: Iterable[int]) -> None:
         """Suspend wake-ups, which take locks, while the transaction waits for locks."""
@@ -117,234 +78,175 @@ class Waiter(Protocol):
 
 
 class Transaction:
-    """See the module. `keys` are locked alone (True) or shared."""
+    """Requests raise ShardAbsent if a shard is unavailable and nothing has happened.
+
+    They raise ShardLost during the commit, and in a block (`begin_block`), whose commands may have
+    had effects outside the shards.
+    """
 
     def __init__(
         self,
         context: TransactionContext,
-        keys: Mapping[bytes, bool],
-        database: int,
-        resp: int,
-        *,
-        no_touch: bool = False,
-        user: int = 0,
+        locks: Mapping[int, Mapping[bytes, bool]],
+        mode: bytes = KEYS_ONLY,
+        caller: Caller = WORKER,
         wait: Waiter | None = None,
-        client: Client = NOBODY,
-        shard_of: Callable[[bytes], int] | None = None,
     ) -> None:
         self.context = context
-        self.shard_client = context.shard_client
-        self.shard_of = shard_of or self.shard_client.shard_of
-        self.client = client
-        self.user = user  # the number of whom it works for
-        self.wait = wait  # of a command that waits for its keys, and tries again under one id
-        self.database = database
-        self.resp = resp
-        self.flags = NO_TOUCH if no_touch else PLAIN
-        self.id = context.coordinator.next_id() if wait is None else wait.id
-        self.number = 0
-        self.time_ms = 0
-        self.groups: dict[int, dict[bytes, bool]] = {}
-        for key, alone in keys.items():
-            for shard in self.shards_of(key):
-                self.groups.setdefault(shard, {})[key] = alone
-        # Of the shards as a whole: or `reads`, `alone`.
-        self.mode = b"keys"
+        self.locks = locks
+        self.mode = mode
+        self.caller = caller
+        self.wait = wait
+        self.flags = caller.flags
+        self.is_granted = False
         self.lines: dict[int, Line] = {}
-        self.epochs: dict[int, int] = {}  # of the shards that it has lines to
-        self.in_doubt = False  # a shard has died, and its part can't be run again
-        self.prepared: dict[int, Commands] = {}  # the parts that shards hold
-        self.ran: dict[int, list[Command]] = {}  # by shard, in undo mode
-        self.lookups: dict[int, list[Command]] = {}  # run before the release, as a client's
-        self.last_words: dict[int, list[Command]] = {}  # run with the release
-        self.usage: list[bytes] = []  # (key, usage) of keys that were lent
+        self._id = context.coordinator.next_id() if wait is None else wait.id
+        self._number = self._time_ms = 0
+        self._borrowers: set[int] = set()
+        self._writers: set[int] = set()  # in undo mode
+        self._redo: dict[int, list[Command]] = {}
+        self._redo_bytes: Counter[int] = Counter()
+        self._is_in_doubt = False  # a shard has crashed, and its commands cannot be repeated
 
-    def shards_of(self, key: bytes) -> Iterable[int]:
-        """Where to lock a key: in two shards while its slot is open
-        (router/worker/commands/open_slots.py)."""
-        target = self.shard_client.taker_of(key)
-        return (self.shard_of(key),) if target is None else (self.shard_of(key), target)
+    def __enter__(self) -> Self:
+        return self
 
-    def holds(self, shard: int) -> bool:
-        """Whether it has locked something in a shard."""
-        return shard in self.groups
+    def __exit__(self, *error: object) -> None:
+        self.release()
 
-    def lock_shards(self, shards: Iterable[int], *, alone: bool) -> None:
-        """Have these shards locked as a whole: against changes, or alone."""
-        self.mode = b"alone" if alone else b"reads"
-        for shard in shards:
-            self.groups.setdefault(shard, {})
+    @property
+    def is_block(self) -> bool:
+        return bool(self.flags & MULTI)
 
-    def line(self, shard: int) -> Line:
-        line = self.lines.get(shard)
-        if line is None:
-            self.epochs[shard] = self.shard_client.epochs[shard]
-            line = self.lines[shard] = self.shard_client.open_line(
-                shard, self.database, self.resp, self.user, self.client
-            )
-        return line
+    def begin_block(self) -> None:
+        """Run all further commands at one timestamp, as those of an EXEC or a script."""
+        self.flags |= MULTI
 
-    def send(self, shard: int, *runs: Run) -> asyncio.Future[bytes]:
-        """Send runs to a participant; the future of their raw replies."""
+    def begin_undo(self) -> None:
+        self.flags |= UNDO
+
+    # Requests
+
+    async def look(self, steps: Sequence[Step] = ()) -> list[bytes]:
+        """Read without side effects: no stats, no LRU update, no expiry."""
+        flags = QUIET | NO_TOUCH | self.flags & MULTI
+        return in_order(steps, await self._request(by_shard(steps), flags))
+
+    async def run(self, steps: Sequence[Step], flags: int = 0) -> list[bytes]:
+        """Run reads, or in undo mode any commands."""
+        return in_order(steps, await self._request(by_shard(steps), self.flags | flags))
+
+    def tell(self, steps: Sequence[Step]) -> None:
+        """Send commands that are not part of the commit, and ignore their replies."""
+        for shard, commands in by_shard(steps).items():
+            self._send(shard, self.flags & ~UNDO, commands)
+
+    async def borrow(self, key: bytes, to: int, lent: bytes, source: int, name: bytes) -> None:
+        """Give a shard a value that `source` has under `name`. lent: its reply to SHARDIS.LEND.
+
+        A large value goes piece by piece, so that other clients are served in between.
+        """
+        self._borrowers.add(to)
+        if not lent.startswith(b":"):
+            self._give(to, key, bulk(lent))
+            return
+        while piece := bulk(*await self.look([(source, [b"SHARDIS.PIECE", name])])):
+            await asyncio.wait([self._give(to, key, piece)])  # a failure shows in the next request
+
+    def _give(self, shard: int, key: bytes, piece: bytes) -> asyncio.Future[bytes]:
+        command = [b"SHARDIS.BORROW", key, piece]
         if self.flags & UNDO:
-            ran = self.ran.setdefault(shard, [])
-            ran.append([b"SELECT", b"%d" % self.database])
-            ran += [
-                command
-                for flags, commands in runs
-                if (flags & UNDO and not flags & COMMIT) or commands[0][0] == b"SHARDIS.BORROW"
-                for command in commands
-            ]
-        return self.line(shard).send((self.id, self.number, self.time_ms), runs)
+            self._keep_for_redo(shard, [command])
+        return self._send(shard, NO_TOUCH, [command])
 
-    def hop(self, shard: int, *runs: Run) -> Coroutine[Any, Any, list[bytes]]:
-        """Send runs to a participant now; awaited, the replies of all their commands but PREPARE's.
+    def _send(self, shard: int, flags: int, commands: Commands) -> asyncio.Future[bytes]:
+        if shard not in self.lines:
+            self.lines[shard] = Line(self.context.shard_client, shard)
+        if flags & (UNDO | PREPARE) and not flags & COMMIT:
+            self._writers.add(shard)
+            self._keep_for_redo(shard, commands)
+        label = self._id, self._number, self._time_ms
+        return self.lines[shard].send(self.caller, label, flags, commands)
 
-        That raises ShardLost, or CommandError if the shard has died before it kept a part.
-        """
-        return self.answer(self.send(shard, *runs), runs)
+    def _send_all(
+        self, parts: Mapping[int, Commands], flags: int
+    ) -> dict[int, asyncio.Future[bytes]]:
+        return {shard: self._send(shard, flags, commands) for shard, commands in parts.items()}
 
-    async def answer(self, sent: asyncio.Future[bytes], runs: Iterable[Run]) -> list[bytes]:
-        """The replies of runs that were sent. Raises as `hop` does."""
-        replies = cut_up(await sent)
-        if len(replies) > sum(replies_of(run) for run in runs):
-            raise CommandError(LOADING)  # of commands that should only have been kept
-        return replies
-
-    async def together(self, hops: Iterable[Coroutine[Any, Any, list[bytes]]]) -> list[list[bytes]]:
-        """What several participants answer to hops that were sent; all end, whatever one raises."""
-        waiting = deque(hops)
-        answers: list[list[bytes]] = []
-        problem: Exception | None = None
+    async def _request(self, parts: Mapping[int, Commands], flags: int) -> Replies:
+        in_block = self.is_granted and self.is_block
         try:
-            while waiting:
-                try:
-                    answers.append(await waiting.popleft())
-                except Exception as error:
-                    problem = problem or error
-        finally:
-            for hop in waiting:  # this was cancelled
-                hop.close()
-        if problem is not None:
-            raise problem
-        return answers
+            if not self.is_granted:
+                return await self._acquire(parts, flags)
+            return checked(await replies_to(self._send_all(parts, flags)))
+        except ShardLost:
+            if in_block:
+                raise
+            raise ShardAbsent(LOADING) from None
 
-    async def lock(
-        self,
-        *,
-        quiet: Mapping[int, Commands] | None = None,
-        reads: Mapping[int, Commands] | None = None,
-        parts: Mapping[int, Commands] | None = None,
-    ) -> dict[int, list[bytes]]:
-        """Hold all keys; what each shard answers to `quiet` and then to `reads`.
+    # Locks
 
-        Quiet commands read and leave no trace. Raises CommandError if a shard is not there.
+    async def _acquire(self, parts: Mapping[int, Commands], flags: int) -> Replies:
+        """Request all locks, with these commands right behind them.
+
+        Shards see all requests in one order, so waiting cannot deadlock. The exception is a woken
+        command, for which a shard has taken locks already. It waits only after releasing them.
         """
-        quiet, reads, parts = quiet or {}, reads or {}, parts or {}
-        too_many = sum(len(key) for keys in self.groups.values() for key in keys) > KEY_BYTES_MAX
-        if too_many and self.mode in (b"keys", b"reads"):  # the whole shards, then
-            changes = any(alone for keys in self.groups.values() for alone in keys.values())
-            self.mode = b"alone" if changes else b"reads"
-        apart = {shard for shard, looks in quiet.items() if size_of(looks) > LOCKING_BYTES_MAX}
+        wait = self.wait
+        waits = wait is None or not wait.shards
+        with self._asking(self.locks):
+            while True:
+                asked = self._send_all(self._lock_requests(waits), LOCKS | QUIET | NO_TOUCH)
+                sent = self._send_all(parts, flags)
+                grants = await replies_to(asked)
+                granted = [shard for shard, grant in grants.items() if grant[0] != REFUSED]
+                if wait is None or waits or (granted == [*grants] and not is_overtaken(grants)):
+                    break
+                wait.pause(self, granted)
+                self._unlock(granted)
+                waits = True
+        self._take_clocks(grants)
+        self.is_granted = True
+        return checked(await replies_to(sent))
 
-        def ask(shard: int, waits: bool) -> list[Run]:
-            keys = [
-                word
-                for key, alone in self.groups[shard].items()
-                for word in (key, b"w" if alone else b"r")
-                if not too_many
-            ]
-            how = b"wait" if waits else b"try"
-            lock, looks = [[b"SHARDIS.LOCK", how, self.mode, *keys]], quiet.get(shard, ())
-            if self.wait is not None and self.wait.moves:
-                lock.append(self._order(self.groups[shard]))
-            runs: list[Run] = [(LOCKS | QUIET | NO_TOUCH, [*lock, *looks])]
-            if shard in apart:
-                runs = [(LOCKS | QUIET | NO_TOUCH, lock), (QUIET | NO_TOUCH, looks)]
-            if shard in reads:
-                runs.append((self.flags, reads[shard]))
-            if shard in parts:
-                runs.append((PREPARE | self.flags, parts[shard]))
-            return runs
+    def _lock_requests(self, waits: bool) -> dict[int, Commands]:
+        locks, mode = self.locks, self.mode
+        if sum(len(key) for keys in locks.values() for key in keys) > KEY_BYTES_MAX:
+            writes = any(any(keys.values()) for keys in locks.values())
+            locks = {shard: {} for shard in locks}
+            mode = EXCLUSIVE if writes or mode == EXCLUSIVE else SHARED
+        requests: dict[int, Commands] = {}
+        for shard, keys in sorted(locks.items()):
+            lock = [b"SHARDIS.LOCK", b"wait" if waits else b"try", mode]
+            for key, is_exclusive in keys.items():
+                lock += key, b"w" if is_exclusive else b"r"
+            moves = self.wait is not None and self.wait.moves
+            requests[shard] = [lock, self.order_query(self.locks[shard])] if moves else [lock]
+        return requests
 
-        answers = await self._grant(sorted(self.groups), ask)
-        self.prepared = dict(parts)
-        return answers
-
-    async def lock_more(self, named: Mapping[int, Commands]) -> dict[int, list[bytes]] | None:
-        """Lock the keys of these commands and run them quietly; None if that would have to wait."""
-        with self._asking(named):
-            answers = await self._ask_all(
-                sorted(named), lambda shard, _: [(LOCK_NAMED, named[shard])], False
-            )
-        if any(answer[0] == REFUSED for answer in answers.values()):
+    async def lock_more(self, steps: Sequence[Step], flags: int) -> list[bytes] | None:
+        """Lock what these commands need, and run them; None if that would have to wait."""
+        parts = by_shard(steps)
+        with self._asking(parts):
+            grants = await replies_to(self._send_all(parts, LOCKS | KEYS | flags))
+        if any(grant[0] == REFUSED for grant in grants.values()):
             return None
-        for answer in answers.values():
-            self._require_grant(answer)
-        return {shard: answer[1:] for shard, answer in answers.items()}
+        self._take_clocks(grants)
+        return in_order(steps, {shard: grant[1:] for shard, grant in grants.items()})
 
-    async def execute(
-        self,
-        parts: Mapping[int, Commands],
-        *,
-        writes: bool,
-        keys: Collection[bytes] = (),
-    ) -> dict[int, list[bytes]]:
-        """Run a part in each shard, with the keys of its commands locked in all; their replies.
+    def order_query(self, keys: Iterable[bytes] = ()) -> Command:
+        return [b"SHARDIS.ORDER", b"%d" % len(self.context.shard_client.epochs), *keys]
 
-        A command without keys has the whole shard locked: against changes, or alone if it writes.
-        keys: all of them, if there are any. Raises CommandError if a shard is not there, or
-        ShardLost as `commit` does.
-        """
-        if any(size_of(commands) > LOCKING_BYTES_MAX for commands in parts.values()):
-            return await self._execute_large(parts, writes, keys)
-        kind = LOCKS | KEYS | self.flags | (PREPARE if writes else PLAIN)
-
-        def ask(shard: int, waits: bool) -> list[Run]:
-            return [(kind | (WAIT if waits else PLAIN), parts[shard])]
-
-        answers = await self._grant(sorted(parts), ask)
-        if not writes:
-            return answers
-        self.prepared = dict(parts)
-        return await self.commit()
-
-    async def _execute_large(
-        self, parts: Mapping[int, Commands], writes: bool, keys: Collection[bytes]
-    ) -> dict[int, list[bytes]]:
-        """The same for parts that may come late, by the bulk link: the locks are asked for before.
-
-        Otherwise shards would see requests in different orders, and wait for one another.
-        """
-        for key in keys:
-            self.groups.setdefault(self.shard_of(key), {})[key] = writes
-        if not keys:
-            self.lock_shards(parts, alone=writes)
-        if not writes:
-            return await self.lock(reads=parts)
-        await self.lock(parts=parts)
-        return await self.commit()
-
-    async def read_beside(self, shard: int, commands: Commands, *, waits: bool) -> list[bytes]:
-        """Run reads in one more shard, as `execute` does; nothing if it has to wait, but may not.
-
-        Raises CommandError if the shard is not there.
-        """
-        run = (LOCKS | KEYS | self.flags | (WAIT if waits else PLAIN), commands)
-        # A cross-shard write that waits in an earlier shard may already have run in this one.
-        check = (QUIET, [self._order()])
-        with self._asking((shard,)):
-            earlier = [self.hop(other, check) for other in self.lines]
-            answer, *orders = await self.together([self.hop(shard, run), *earlier])
-        if not waits and (answer[0] == REFUSED or any(order_of(one)[0] for (one,) in orders)):
-            return []
-        self._require_grant(answer)
-        return answer[1:]
+    def _take_clocks(self, grants: Replies) -> None:
+        for clock, *_ in grants.values():
+            if is_error(clock):
+                raise ShardAbsent(LOADING)
+            self._time_ms = max(self._time_ms, integer(clock))
 
     @contextmanager
     def _asking(self, shards: Iterable[int]) -> Iterator[None]:
-        """While these are asked for locks. Raises CommandError if one can't take part, then too."""
-        self.shard_client.require(shards)
+        """Fail if a shard is or becomes unavailable: others may be waiting for our locks."""
+        self.context.shard_client.require(shards)
         self.context.asking.add(self)
         try:
             yield
@@ -352,259 +254,129 @@ class Transaction:
             self.context.asking.discard(self)
 
     def give_up(self) -> None:
-        """Have whoever waits for a shard that can't take part now hear of that."""
         absence = self.context.dispatcher.absence_of(self.lines)
         if absence is not None:
             for line in self.lines.values():
-                line.give_up(ShardAbsent(absence))
+                line.fail(ShardAbsent(absence))
 
-    async def _grant(
-        self, shards: Sequence[int], ask: Callable[[int, bool], list[Run]]
-    ) -> dict[int, list[bytes]]:
-        """Acquire all locks.
-
-        The answers of each but for its clock. Raises CommandError if a shard is not there.
-        """
-        with self._asking(shards):
-            answers = await self._ask_in_turn(shards, ask)
-        for answer in answers.values():
-            self._require_grant(answer)
-        return {shard: answer[1:] for shard, answer in answers.items()}
-
-    async def _ask_in_turn(
-        self, shards: Sequence[int], ask: Callable[[int, bool], list[Run]]
-    ) -> dict[int, list[bytes]]:
-        """All answers of each, the clock first, or what refuses."""
-        # Shards see all requests in one order, so waiting cannot deadlock. The exception is a
-        # blocked command, for which a shard may already have taken locks.
-        waits = self.wait is None or not self.wait.registered
-        answers = await self._ask_all(shards, ask, waits)
-        overtaken = self._is_overtaken(answers)
-        if not waits and (overtaken or any(answer[0] == REFUSED for answer in answers.values())):
-            granted = [shard for shard, answer in answers.items() if answer[0] != REFUSED]
-            if self.wait is not None:
-                self.wait.pause(self, granted)
-            self.let_go(granted)
-            self.last_words.clear()
-            self.lookups.clear()
-            answers = await self._ask_all(shards, ask, True)
-            self._is_overtaken(answers)
-        return answers
-
-    def _is_overtaken(self, answers: dict[int, list[bytes]]) -> bool:
-        """Remove the replies to SHARDIS.ORDER; whether they rule out the locks just granted.
-
-        A woken command comes before the requests that wait behind its reserved keys. It cannot
-        also come after them, or after later ones, in another shard.
-        """
-        if self.wait is None or not self.wait.moves:
-            return False
-        orders = [order_of(answer.pop(1)) for answer in answers.values()]
-        return any(0 < waiting <= used for (waiting, _), (_, used) in permutations(orders, 2))
-
-    def _order(self, keys: Iterable[bytes] = ()) -> list[bytes]:
-        return [b"SHARDIS.ORDER", b"%d" % len(self.shard_client.epochs), *keys]
-
-    async def _ask_all(
-        self, shards: Sequence[int], ask: Callable[[int, bool], list[Run]], waits: bool
-    ) -> dict[int, list[bytes]]:
-        """Ask all of them at once; their answers."""
-        asked = {shard: ask(shard, waits) for shard in shards}
-        sent = [(self.send(shard, *runs), runs) for shard, runs in asked.items()]
-        answers = await self.together(self.answer(*one) for one in sent)
-        return dict(zip(shards, answers, strict=True))
-
-    def _require_grant(self, answer: list[bytes]) -> None:
-        """Take the clock of a shard that grants its locks. Raises CommandError if it does not."""
-        if answer[0] == REFUSED:  # the shard is another incarnation by now
-            raise CommandError(LOADING)
-        if is_error(answer[0]):
-            raise CommandError(answer[0][1:-2])
-        self.time_ms = max(self.time_ms, integer(answer[0]))
-
-    async def bring(
-        self, lent: Mapping[bytes, bytes], to: int, origin: tuple[int, bytes] | None = None
-    ) -> dict[bytes, bytes]:
-        """Bring lent keys, given by LEND's answers, to a participant; the small ones, for `commit`.
-
-        Large ones go there now, piece by piece, and others have their turns in between. Raises
-        CommandError if a shard is not there any more.
-        origin: the shard and name under which a computed value was lent.
-        """
-        small = {}
-        for key, answer in lent.items():
-            if answer.startswith(b":"):
-                await self._bring_large(key, to, *(origin or (self.shard_of(key), key)))
-            else:
-                small[key] = bulk(answer)
-        return small
-
-    async def _bring_large(self, key: bytes, to: int, source: int, name: bytes) -> None:
-        while True:
-            (answer,) = await self.hop(source, (PLAIN, [[b"SHARDIS.PIECE", name]]))
-            piece = bulk(answer)
-            if not piece:
-                return
-            (answer,) = await self.hop(to, (PLAIN, [[b"SHARDIS.BORROW", key, piece]]))
-            if answer != OK:
-                raise CommandError(LOADING)
-
-    async def commit(
-        self,
-        parts: Mapping[int, Commands] | None = None,
-        *,
-        borrowed: Mapping[int, Mapping[bytes, bytes]] | None = None,
-    ) -> dict[int, list[bytes]]:
-        """Execute the parts: these, and those that came with the locks. The replies of each.
-
-        `borrowed` are the parcels that a part needs of other shards' keys. Raises ShardLost if it
-        is unknown whether the transaction has happened, or what all of its parts have answered.
-        """
-        parts, borrowed = parts or {}, borrowed or {}
-        if self.wait is not None and self.wait.session.closed:
-            raise ClientGone
-        self._require_participants()
-        with self.context.committing():
-            return await self._execute_parts(parts, borrowed)
-
-    def _require_participants(self) -> None:
-        """Raises CommandError if a shard has died since it was first spoken to."""
-        if any(self.shard_client.epochs[shard] != epoch for shard, epoch in self.epochs.items()):
-            raise CommandError(LOADING)
-
-    async def _execute_parts(
-        self,
-        parts: Mapping[int, Commands],
-        borrowed: Mapping[int, Mapping[bytes, bytes]],
-    ) -> dict[int, list[bytes]]:
-        self.number = self.context.coordinator.next_number(len({*parts, *self.prepared}))
-        agent = next(iter(parts), None)
-        others = [shard for shard in parts if shard != agent]
-        if others:
-            await self.together(
-                self.hop(
-                    shard, *loan(borrowed.get(shard, {})), (PREPARE | self.flags, parts[shard])
-                )
-                for shard in others
-            )
-        replies: dict[int, list[bytes]] = {}
-        if agent is not None:
-            loans = loan(borrowed.get(agent, {}))
-            try:
-                answer = await self.hop(agent, *loans, (COMMIT | self.flags, parts[agent]))
-                replies[agent] = answer[sum(len(run[1]) for run in loans) :]
-                self.require(replies[agent])
-            except (ShardLost, CommandError):
-                if self.context.coordinator.debts is not None:
-                    self.context.coordinator.debts.disown(agent, self.number)
-                raise
-        rest = {**self.prepared, **{shard: parts[shard] for shard in others}}
-        lent = {shard: [run[1][0] for run in loan(keys)] for shard, keys in borrowed.items()}
-        # As many COMMITs as each part has commands: all are answered.
-        answers = await self.together(
-            self._execute(
-                shard,
-                (COMMIT | self.flags, [[b"SHARDIS.COMMIT"]] * len(commands)),
-                [*lent[shard], *commands] if shard in lent else commands,
-            )
-            for shard, commands in rest.items()
-        )
-        return {**replies, **dict(zip(rest, answers, strict=True))}
-
-    def _execute(
-        self, shard: int, run: Run, commands: Commands
-    ) -> Coroutine[Any, Any, list[bytes]]:
-        """Send COMMIT to a shard; awaited, its answer.
-
-        That raises ShardLost; then the shard executes these commands when it is back.
-        """
-        return self._executed(self.send(shard, run), shard, run, commands)
-
-    async def _executed(
-        self, sent: asyncio.Future[bytes], shard: int, run: Run, commands: Commands
-    ) -> list[bytes]:
-        try:
-            answer = await self.answer(sent, [run])
-            self.require(answer)
-        except (ShardLost, CommandError):
-            self._owe(shard, commands)
-            raise
-        return answer
-
-    def begin_undoable(self) -> None:
-        """Run commands one by one from now on, each of which can be put back until `keep`."""
-        self.flags |= UNDO
-
-    async def keep(self) -> None:
-        """Commit what has run in undo mode, in all shards. Raises ShardLost if one has died."""
-        self._require_participants()
-        self.number = self.context.coordinator.next_number(len(self.lines))
-        with self.context.committing():
-            keep: Run = (COMMIT | UNDO | NO_TOUCH, [[b"SHARDIS.COMMIT"]])
-            await self.together(
-                self._execute(shard, keep, self.ran.get(shard, [])) for shard in self.lines
-            )
-
-    def _owe(self, shard: int, commands: Commands) -> None:
-        """A shard has died that was to execute these: it does so before it serves again."""
-        coordinator = self.context.coordinator
-        if coordinator.debts is None or not coordinator.logged:
-            return
-        if size_of(commands) > OWED_BYTES_MAX or any(
-            command[0].upper() in UNREPEATABLE for command in commands
-        ):
-            self.in_doubt = True
-            coordinator.debts.doubt(shard, self.number)
-        else:
-            raw = b"".join(map(encode, commands))
-            coordinator.debts.owe(shard, self.number, self.time_ms, self.database, raw)
-
-    def require(self, answer: list[bytes]) -> None:
-        """A shard that has died meanwhile, or forgotten the transaction, can't have executed it."""
-        if answer and (answer[0] == REFUSED or answer[0] == b"-%b\r\n" % LOADING):
-            raise ShardLost
-
-    def let_go(self, shards: object = None) -> None:
-        """Send RELEASE to these participants without waiting; what comes after finds it done."""
-        for shard in list(self.lines) if shards is None else shards:  # type: ignore[attr-defined]
-            words = [*self.last_words.get(shard, ()), [b"SHARDIS.RELEASE", *self.usage_in(shard)]]
-            label = (self.id, self.number, self.time_ms)
-            runs = [(RELEASE | NO_TOUCH, words)]
-            if shard in self.lookups:
-                runs.insert(0, (self.flags, self.lookups[shard]))
-            self.lines[shard].send(label, runs).add_done_callback(asyncio.Future.exception)
+    def _unlock(self, shards: Iterable[int]) -> None:
+        self._send_all(dict.fromkeys(shards, ((b"SHARDIS.RELEASE",),)), RELEASE | NO_TOUCH)
 
     def release(self) -> None:
-        """Let everything go. Lines end when that has been answered."""
+        """Release the locks without waiting; whatever is sent later finds them gone."""
         if self.wait is not None:
             self.wait.before_release(self)
-        if not self.in_doubt:  # else all shards are about to load their logs
-            self.let_go()
+        if not self._is_in_doubt:  # else all shards are about to reload their AOFs
+            self._unlock(self.lines)
         for line in self.lines.values():
             line.close()
+        self.lines, self.is_granted = {}, False
 
-    def usage_in(self, shard: int) -> list[bytes]:
-        pairs = zip(self.usage[::2], self.usage[1::2], strict=True)
-        return [word for pair in pairs if self.shard_of(pair[0]) == shard for word in pair]
+    # The commit
+
+    async def write(self, steps: Sequence[Step]) -> list[bytes]:
+        """Run commands atomically. In undo mode they take effect at `commit`.
+
+        The first shard goes ahead if its keyspace events must come first, or if it has borrowed a
+        value, which could not be redone after a crash. Its commit then decides.
+        """
+        rest = by_shard(steps)
+        first = next(iter(rest), -1)
+        leads = len(rest) == 1 or first in self._borrowers or self.context.coordinator.orders_events
+        lead = {first: rest.pop(first)} if rest and leads else {}
+        if self.flags & UNDO:
+            replies = await self._request(lead, self.flags)
+            return in_order(steps, replies | await self._request(rest, self.flags))
+        await self._request(rest, PREPARE | self.flags)
+        with self._committing(len(lead) + len(rest)):
+            replies = await self._commit(lead, self.flags)
+            held = {shard: [[b"SHARDIS.COMMIT"]] * len(part) for shard, part in rest.items()}
+            return in_order(steps, replies | await self._commit(held, self.flags))
+
+    async def commit(self) -> None:
+        """Make what has run in undo mode permanent."""
+        if self.flags & UNDO:
+            with self._committing(len(self._writers)):
+                keep = dict.fromkeys(sorted(self._writers), ((b"SHARDIS.COMMIT",),))
+                await self._commit(keep, UNDO | NO_TOUCH)
+
+    @contextmanager
+    def _committing(self, participants: int) -> Iterator[None]:
+        if self.wait is not None and self.wait.session.closed:
+            raise ClientGone
+        epochs, is_up = self.context.shard_client.epochs, self.context.dispatcher.is_up
+        if any(line.epoch != epochs[at] or not is_up(at) for at, line in self.lines.items()):
+            raise ShardAbsent(LOADING)
+        self._number = self.context.coordinator.next_number(participants)
+        with self.context.committing():
+            yield
+
+    async def _commit(self, parts: Mapping[int, Commands], flags: int) -> Replies:
+        replies: Replies = {}
+        for shard, sent in self._send_all(parts, COMMIT | flags).items():
+            try:
+                replies |= checked({shard: cut_up(await sent)})
+            except ShardLost:
+                self._note_outcome(shard)
+        if len(replies) < len(parts):
+            raise ShardLost
+        return replies
+
+    def _keep_for_redo(self, shard: int, commands: Commands) -> None:
+        self._redo_bytes[shard] += sum(len(word) for command in commands for word in command)
+        redo = self._redo.setdefault(shard, [])
+        if self._redo_bytes[shard] <= REDO_BYTES_MAX:
+            redo += [b"SELECT", b"%d" % self.caller.database], *commands
+
+    def _note_outcome(self, shard: int) -> None:
+        """Tell the successor of a shard that crashed during the commit what to do."""
+        debts, redo = self.context.coordinator.debts, self._redo.get(shard)
+        if debts is None or not self.context.coordinator.logged:
+            return
+        if redo is None:  # it went ahead, so no other shard has committed
+            debts.disown(shard, self._number)
+        elif self._redo_bytes[shard] > REDO_BYTES_MAX or any(
+            command[0].upper() in UNREPEATABLE for command in redo
+        ):
+            self._is_in_doubt = True
+            debts.doubt(shard, self._number)
+        else:
+            debts.owe(shard, self._number, self._time_ms, 0, b"".join(map(encode, redo)))
+
+
+def by_shard(steps: Iterable[Step]) -> dict[int, list[Command]]:
+    parts: dict[int, list[Command]] = {}
+    for shard, command in steps:
+        parts.setdefault(shard, []).append(command)
+    return parts
+
+
+def in_order(steps: Iterable[Step], replies: Replies) -> list[bytes]:
+    remaining = {shard: iter(some) for shard, some in replies.items()}
+    return [next(remaining[shard]) for shard, _ in steps]
+
+
+async def replies_to(sent: Mapping[int, asyncio.Future[bytes]]) -> Replies:
+    return {shard: cut_up(await future) for shard, future in sent.items()}
+
+
+def checked(replies: Replies) -> Replies:
+    """Raises ShardLost if a shard has died, or forgotten the transaction."""
+    if any(some and some[-1] in FAILURES for some in replies.values()):
+        raise ShardLost
+    return replies
 
 
 def order_of(reply: bytes) -> list[int]:
     """The two positions in a reply to SHARDIS.ORDER; zeros if it was refused."""
-    return [0, 0] if is_error(reply) else [integer(item) for item in elements(reply) or ()]
+    return [0, 0] if is_error(reply) else [integer(item) for item in items(reply)]
 
 
-def size_of(commands: Commands) -> int:
-    """The bytes of all their words."""
-    return sum(len(word) for command in commands for word in command)
+def is_overtaken(grants: Replies) -> bool:
+    """Whether the global order rules out the locks that a woken command was just granted.
 
-
-def loan(parcels: Mapping[bytes, bytes]) -> list[Run]:
-    """The runs that hand small parcels over."""
-    return [(PLAIN, [[b"SHARDIS.BORROW", key, parcel]]) for key, parcel in parcels.items()]
-
-
-def bulk(answer: bytes) -> bytes:
-    """What a bulk string holds. Raises CommandError if a shard has died instead of giving one."""
-    if not answer.startswith(b"$"):
-        raise CommandError(LOADING)
-    return answer[answer.index(b"\r\n") + 2 : -2]
+    It comes before the requests that wait behind its reserved keys. It cannot also come after
+    them, or after later ones, in another shard.
+    """
+    orders = [order_of(grant[1]) for grant in grants.values() if len(grant) > 1]
+    return any(0 < waiting <= used for (waiting, _), (_, used) in permutations(orders, 2))

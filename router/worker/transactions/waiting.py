@@ -22,47 +22,40 @@ import asyncio
 import time
 from collections import Counter
 from collections.abc import Iterable
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 from weakref import WeakValueDictionary
 
 from protocol.errors import UNBLOCKED
-from protocol.run_flags import (
-    NO_TOUCH,
-    RELEASE,
-)
+from protocol.run_flags import NO_TOUCH, RELEASE
 from protocol.slots import key_slot
 from router.worker.transactions.context import TransactionContext
-from router.worker.transactions.shard_client import (
-    ShardLost,
-)
+from router.worker.transactions.merge import null
+from router.worker.transactions.shard_client import WORKER, Line, ShardLost
 from router.worker.transactions.transactions import Transaction
+from sessions.core.session import Session
 from sessions.host.barriers import Barriers
-
-if TYPE_CHECKING:
-    from sessions.core.session import Session
-
 
 WOKEN_READERS_MAX: Final = 16
 """Clients whose XREAD is tried again at once, of those who wait for the same keys: a writer has its
 turn after them, not after all."""
 ABSENCE_SECONDS: Final = 0.1
 """Between two looks for a shard that can't take part now."""
+POLL_SECONDS: Final = 0.02
+"""Between attempts while slots are migrating, when a key can appear in either of two shards."""
 
 
 class Wait:
-    """`args` are the command's, with what they stand for while it waits; `keys` says where its keys
-    are among them, also those that it does not wait for.
-    """
+    """`args` are the command's, with what they stand for while it waits."""
 
     def __init__(
         self,
         blocked: BlockedClients,
         session: Session,
         args: list[bytes],
+        keys: list[bytes],
         *,
         moves: bool,
-        reads: bool = False,
-        keys: Iterable[int] = (),
+        reads: bool,
     ) -> None:
         self.blocked = blocked
         self.context = blocked.context
@@ -80,10 +73,8 @@ class Wait:
         self.since_ns = 0  # when its client was last blocked
         self.has_turn = False  # a shard has told so, and it has not been tried since
         self.woken_by: int | None = None  # the shard that told so last
-        self.is_put_off = False  # it has no places, and is tried again soon
         self.answer: bytes | None = None  # why it waits no longer
         self.lost = False  # one of the shards
-        self.in_vain = null(session.resp)  # the reply when its time is up
         self.is_barrier = False  # a pause has to wait for its task when that does not wait
         self.changed: asyncio.Future[None] | None = None
         self.timer: asyncio.TimerHandle | None = None
@@ -93,11 +84,6 @@ class Wait:
         self.asked: list[tuple[bytes, asyncio.Future[bool]]] = []  # by CLIENT UNBLOCK
         blocked.waits[self.id] = blocked.waits_by_slot[session.slot] = self
 
-    @property
-    def registered(self) -> bool:
-        """Whether it has places in queues."""
-        return bool(self.shards)
-
     def joins(self, keys: Iterable[bytes]) -> bool:
         """Whether it comes anew, and others of this worker wait for the same keys."""
         return not self.shards and self.blocked.queues[self.session.database, *keys] > 0
@@ -105,47 +91,31 @@ class Wait:
     # The transaction that tries
 
     async def register(
-        self,
-        transaction: Transaction,
-        wanted: bytes,
-        keys: Iterable[bytes],
-        timeout_ms: int,
-        *,
-        group: bytes | None = None,
+        self, transaction: Transaction, wanted: list[bytes], keys: list[bytes], timeout_ms: int
     ) -> None:
-        """Leave places in queues, the first time, before the transaction lets its locks go.
-
-        group: XREADGROUP's, which is told as well when a key goes.
-        """
+        """Join the wait queues of these keys, if it has not, while the transaction holds them."""
         if self.shards:
             return
-        groups: dict[int, list[bytes]] = {}
+        self.slots = frozenset(map(key_slot, self.keys))
+        if timeout_ms and self.timer is None:
+            self.timer = self.loop.call_later(timeout_ms / 1000, self.stop, null(self.session.resp))
+        if self.context.dispatcher.open_slots is not None:
+            self.put_off(POLL_SECONDS)
+            return
+        waits: dict[int, list[bytes]] = {}
         for key in dict.fromkeys(keys):
-            groups.setdefault(self.context.shard_client.shard_of(key), []).append(key)
-        self.slots = frozenset(key_slot(self.args[at]) for at in self.keys)
-        if self.timer is None:  # else it has had places before, in other shards
-            self.limit(timeout_ms, self.in_vain)
-        self.shards = sorted(groups)
-        self.queue = (transaction.database, *keys)
+            shard = self.context.shard_client.shard_of(key)
+            waits.setdefault(shard, [b"SHARDIS.WAIT", *wanted, b"KEYS"]).append(key)
+        self.shards = sorted(waits)
+        self.queue = (self.session.database, *keys)
         self.blocked.queues[self.queue] += 1
-        readers = [] if group is None else [b"GROUP", group]
-        await transaction.together(
-            transaction.hop(shard, (0, [[b"SHARDIS.WAIT", wanted, *readers, b"KEYS", *names]]))
-            for shard, names in groups.items()
-        )
-
-    def limit(self, timeout_ms: int, in_vain: bytes) -> None:
-        """Wait for so long, 0: for ever, and then be answered this."""
-        self.in_vain = in_vain
-        if timeout_ms:
-            self.timer = self.loop.call_later(timeout_ms / 1000, self.stop, in_vain)
+        await transaction.run(list(waits.items()))
 
     def pause(self, transaction: Transaction, granted: Iterable[int]) -> None:
         """It will wait for locks, and so must not be given turns, which are locks, elsewhere."""
         for shard in self.shards:
             if shard in granted:
-                words = [b"SHARDIS.TURN", b"PAUSE"]
-                transaction.last_words.setdefault(shard, []).append(words)
+                transaction.tell([(shard, [b"SHARDIS.TURN", b"PAUSE"])])
             else:
                 self.context.dispatcher.send_turn(shard, self.id, False)
         self.paused = bool(self.shards)
@@ -154,8 +124,7 @@ class Wait:
         """An attempt has ended: with it the pause, so that what came meanwhile counts."""
         if self.paused:
             self.paused = False
-            for shard in self.shards:
-                transaction.last_words.setdefault(shard, []).append([b"SHARDIS.TURN", b"RESUME"])
+            transaction.tell([(shard, [b"SHARDIS.TURN", b"RESUME"]) for shard in self.shards])
 
     # What happens meanwhile
 
@@ -177,7 +146,7 @@ class Wait:
                 if self.has_turn:
                     if self.reads:
                         self.leave()  # it tries like one that comes anew
-                    self.has_turn = self.is_put_off = False
+                    self.has_turn = False
                     return None
                 self.changed = self.loop.create_future()
                 await self.changed
@@ -220,11 +189,10 @@ class Wait:
         self.woken_by = None
         self.paused = self.has_turn = False
 
-    def put_off(self) -> None:
-        """A shard that it needs can take part in nothing now: try again a little later."""
+    def put_off(self, seconds: float = ABSENCE_SECONDS) -> None:
+        """Leave the queues, and try again a little later."""
         self.leave()
-        self.is_put_off = True
-        self.loop.call_later(ABSENCE_SECONDS, self.claimed)
+        self.loop.call_later(seconds, self.claimed)
 
     def as_reader(self) -> asyncio.Semaphore:
         """To be held while it reads again: the places of those who wait for the same keys."""
@@ -250,7 +218,7 @@ class Wait:
     def unblock(self, error: bool) -> asyncio.Future[bool]:
         """CLIENT UNBLOCK: whether that was what has ended it."""
         future: asyncio.Future[bool] = self.loop.create_future()
-        self.asked.append((b"-%b\r\n" % UNBLOCKED if error else self.in_vain, future))
+        self.asked.append((b"-%b\r\n" % UNBLOCKED if error else null(self.session.resp), future))
         self._change()
         return future
 
@@ -321,11 +289,11 @@ class BlockedClients:
         """Wake the command this shard reserved keys for. If it is gone, release the locks."""
         wait = self.waits.get(id)
         if wait is not None:
-            wait.woken_by = shard if wait.registered else None
+            wait.woken_by = shard if wait.shards else None
             wait.claimed()
             return
-        line = self.context.shard_client.open_line(shard, 0, 2)
-        line.send((id, 0, 0), [(RELEASE | NO_TOUCH, [[b"SHARDIS.RELEASE"]])])
+        line = Line(self.context.shard_client, shard)
+        line.send(WORKER, (id, 0, 0), RELEASE | NO_TOUCH, [[b"SHARDIS.RELEASE"]])
         line.close()
 
     def hold(self, slots: bytes | None) -> None:
@@ -341,7 +309,3 @@ class BlockedClients:
         """Fail the commands that are blocked on a shard that has died."""
         for wait in list(self.waits.values()):
             wait.lose(shard)
-
-
-def null(resp: int) -> bytes:
-    return b"*-1\r\n" if resp == 2 else b"_\r\n"

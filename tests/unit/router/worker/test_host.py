@@ -91,8 +91,10 @@ def test_a_split_command_is_refused_whole_when_one_shard_is_down(host: PlayedHos
 def test_nothing_behind_a_lost_write_is_executed(host: PlayedHost) -> None:
     """The pipeline went on before its client was disconnected."""
     client = client_of(host, ["RENAME", host.key(1), host.key(0)], ["SET", host.key(2), "v"])
-    hop(host, 0, CLOCK + b":0\r\n")
-    hop(host, 1, CLOCK + b"$6\r\nparcel\r\n", b"")
+    hop(host, 0, CLOCK, b":0\r\n")
+    hop(host, 1, CLOCK, b"$6\r\nparcel\r\n")
+    hop(host, 0, OK)
+    hop(host, 1, b"")
     host.topology({1: 1, 2: 1})
     host.tick()
     assert client.closed
@@ -143,21 +145,19 @@ def hop(host: PlayedHost, shard: int, *data: bytes) -> list[list[list[bytes]]]:
     return [words(run.raw) for run in runs]
 
 
+def lock(key: bytes, how: bytes = b"w") -> list[list[bytes]]:
+    return [[b"SHARDIS.LOCK", b"wait", b"keys", key, how]]
+
+
 def test_a_value_is_moved_by_the_target_first_and_then_by_the_source(host: PlayedHost) -> None:
     source, target = host.key(0), host.key(1)
     client = client_of(host, ["RENAMENX", source, target])
-    assert hop(host, 0, CLOCK + b"$6\r\nparcel\r\n", b"") == [
-        [[b"SHARDIS.LOCK", b"wait", b"keys", source, b"w"], [b"SHARDIS.LEND", source]],
-        [[b"SHARDIS.DROP", source, b"rename_from"]],
-    ]
-    assert answered(host, 1, CLOCK + b":0\r\n") == [
-        [b"SHARDIS.LOCK", b"wait", b"keys", target, b"w"],
-        [b"EXISTS", target],
-    ]
-    assert hop(host, 1, OK, OK) == [
-        [[b"SHARDIS.BORROW", source, b"parcel"]],
-        [[b"SHARDIS.STORE", target, b"rename_to"]],
-    ]
+    assert hop(host, 0, CLOCK, b"$6\r\nparcel\r\n") == [lock(source), [[b"SHARDIS.LEND", source]]]
+    assert hop(host, 1, CLOCK, b":0\r\n") == [lock(target), [[b"EXISTS", target]]]
+    assert answered(host, 1, OK) == [[b"SHARDIS.BORROW", target, b"parcel"]]
+    assert answered(host, 0, b"") == [[b"SHARDIS.DROP", source, b"rename_from"]]
+    assert host.runs(0) == []
+    assert answered(host, 1, OK) == [[b"SHARDIS.STORE", target, b"rename_to"]]
     assert client.take() == b""
     assert answered(host, 0, OK) == [[b"SHARDIS.COMMIT"]]
     assert client.take() == b":1\r\n"
@@ -169,32 +169,35 @@ def test_a_value_is_moved_by_the_target_first_and_then_by_the_source(host: Playe
 def test_nothing_is_committed_when_a_lock_shows_that_it_can_not_be(host: PlayedHost) -> None:
     source, target = host.key(0), host.key(1)
     client = client_of(host, ["LMOVE", source, target, "LEFT", "RIGHT"])
-    hop(host, 0, CLOCK + b"$1\r\nx\r\n", b"")
-    hop(host, 1, CLOCK + b"+string\r\n")
+    hop(host, 0, CLOCK, b"$1\r\nx\r\n")
+    hop(host, 1, CLOCK, b"+string\r\n")
     assert client.take().startswith(b"-WRONGTYPE")
     for shard in (0, 1):
         assert answered(host, shard, OK) == [[b"SHARDIS.RELEASE"]]
 
 
 def test_keys_that_are_only_read_are_shared_and_told_of_their_use(host: PlayedHost) -> None:
-    source, target = host.key(0), host.key(1)
-    client = client_of(host, ["SUNIONSTORE", target, source])
-    assert answered(host, 0, CLOCK + b"$6\r\nparcel\r\n") == [
-        [b"SHARDIS.LOCK", b"wait", b"keys", source, b"r"],
-        [b"SHARDIS.LEND", source],
+    first, second = host.key(1), host.key(0)
+    client = client_of(host, ["SUNION", first, second])
+    assert hop(host, 0, CLOCK, b"$6\r\nparcel\r\n") == [
+        lock(second, b"r"),
+        [[b"SHARDIS.LEND", second]],
     ]
-    hop(host, 1, CLOCK)
-    assert hop(host, 1, OK, with_reply(b":1\r\n", array(bulk(source), bulk(b"12345")))) == [
-        [[b"SHARDIS.BORROW", source, b"parcel"]],
-        [[b"SHARDIS.WITH", b"SUNIONSTORE", target, source]],
+    hop(host, 1, CLOCK, b":1\r\n")
+    assert hop(host, 1, OK, with_reply(array(), array(bulk(second), bulk(b"12345")))) == [
+        [[b"SHARDIS.BORROW", second, b"parcel"]],
+        [[b"SHARDIS.WITH", b"0", b"SUNION", first, second]],
     ]
-    assert client.take() == b":1\r\n"
-    assert answered(host, 0, OK) == [[b"SHARDIS.RELEASE", source, b"12345"]]
+    assert client.take() == array()
+    assert hop(host, 0, OK, OK) == [
+        [[b"SHARDIS.USED", b"", second, b"12345"]],
+        [[b"SHARDIS.RELEASE"]],
+    ]
 
 
 def short_keys(host: PlayedHost, count: int) -> list[bytes]:
     """Keys of the first shard, whose names take less room than what is around them in RESP."""
-    keys = (b"%d" % i for i in itertools.count())
+    keys = (i.to_bytes(2) for i in itertools.count())
     return list(
         itertools.islice((key for key in keys if host.shard_client.shard_of(key) == 0), count)
     )
@@ -202,22 +205,20 @@ def short_keys(host: PlayedHost, count: int) -> list[bytes]:
 
 def test_a_request_for_locks_never_goes_by_the_bulk_link(host: PlayedHost) -> None:
     """It came late there, shards saw requests in different orders, and waited for one another."""
-    pairs = [word for key in [host.key(1), *short_keys(host, 3000)] for word in (key, "1")]
+    pairs = [word for key in [host.key(1), *short_keys(host, 6000)] for word in (key, "1")]
     client_of(host, ["MSETNX", *pairs])
-    client_of(host, ["SCRIPT", "EXISTS", *["x"] * 10_000])
-    msetnx, part, exists = host.runs(0)
-    for lock in (msetnx, exists):
-        assert lock.flags & RUN_LOCKS
-        assert len(lock.raw) > BULK_BYTES_MIN
-    assert not part.flags & RUN_LOCKS
+    request, looks = host.runs(0)
+    assert request.flags & (RUN_LOCKS | RUN_BULK) == RUN_LOCKS
+    assert len(request.raw) > BULK_BYTES_MIN
+    assert not looks.flags & RUN_LOCKS
 
 
 def test_what_is_looked_at_under_the_locks_may_come_after_them(host: PlayedHost) -> None:
     keys = short_keys(host, 3000)
     client_of(host, ["SUNIONSTORE", host.key(1), *keys])
-    lock, looks = host.runs(0)
-    assert lock.flags & RUN_LOCKS
-    assert [args[0] for args in words(lock.raw)] == [b"SHARDIS.LOCK"]
+    request, looks = host.runs(0)
+    assert request.flags & RUN_LOCKS
+    assert [args[0] for args in words(request.raw)] == [b"SHARDIS.LOCK"]
     assert looks.flags & (RUN_LOCKS | RUN_BULK) == RUN_BULK
     assert len(looks.commands) == len(keys)
 
@@ -228,13 +229,13 @@ def test_keys_with_too_long_names_are_locked_by_whole_shards(
 ) -> None:
     long = b"{%b}%b" % (host.key(0), b"x" * (1 << 20))
     client_of(host, [name, long, host.key(1)])
-    lock, _ = host.runs(1)
-    assert words(lock.raw) == [[b"SHARDIS.LOCK", b"wait", mode]]
+    request, _ = host.runs(1)
+    assert words(request.raw) == [[b"SHARDIS.LOCK", b"wait", mode]]
 
 
 def test_keys_are_let_go_when_a_shard_dies_that_holds_others(host: PlayedHost) -> None:
     client = client_of(host, ["RENAMENX", host.key(0), host.key(1)], ["PING"])
-    hop(host, 1, CLOCK + b":0\r\n")
+    hop(host, 1, CLOCK, b":0\r\n")
     host.topology({1: 1, 2: 1})
     host.tick()
     assert client.take() == LOADING + b"+PONG\r\n"
@@ -245,9 +246,9 @@ def test_keys_are_let_go_when_a_shard_dies_that_holds_others(host: PlayedHost) -
 def test_shards_are_let_go_when_another_one_does_not_turn(host: PlayedHost) -> None:
     """They were locked until it did, for a client that may have gone."""
     client = client_of(host, ["DBSIZE"], ["PING"])
-    (asked,) = host.runs(0)
+    asked, counted = host.runs(0)
     for shard in (1, 2):
-        answered(host, shard, CLOCK + b":0\r\n")
+        hop(host, shard, CLOCK, b":0\r\n")
     host.dispatcher.set_stuck([0])
     host.transactions.give_up()
     host.tick()
@@ -259,15 +260,18 @@ def test_shards_are_let_go_when_another_one_does_not_turn(host: PlayedHost) -> N
     host.tick()
     assert client.take() == LOADING
     assert host.runs(1) == []
-    host.played[0].answer(reply_to(asked, CLOCK + b":0\r\n"))  # it turns again
+    host.played[0].answer(reply_to(asked, CLOCK))  # it turns again
+    host.played[0].answer(reply_to(counted, b":0\r\n"))
     host.tick()
     assert answered(host, 0, OK) == [[b"SHARDIS.RELEASE"]]
 
 
 def test_a_client_gets_no_reply_when_the_deciding_shard_dies(host: PlayedHost) -> None:
     client = client_of(host, ["RENAME", host.key(0), host.key(1)], ["PING"])
-    hop(host, 0, CLOCK + b"$6\r\nparcel\r\n", b"")
-    hop(host, 1, CLOCK + b":0\r\n")
+    hop(host, 0, CLOCK, b"$6\r\nparcel\r\n")
+    hop(host, 1, CLOCK, b":0\r\n")
+    hop(host, 1, OK)
+    hop(host, 0, b"")
     host.topology({0: 1, 2: 1})
     host.tick()
     assert client.closed
@@ -279,22 +283,26 @@ def test_a_command_that_asks_for_more_keys_is_run_again(host: PlayedHost) -> Non
     """Each of them was lent with a command of its own, while all shards stood still."""
     source, wanted = host.key(0), host.key(1)
     client = client_of(host, ["SORT", source, "BY", "w_*"])
-    hop(host, 0, CLOCK + b":1\r\n")
-    asked = answered(host, 0, array(array(bulk(wanted))))
-    assert asked == [[b"SHARDIS.WITH", b"SORT", source, b"BY", b"w_*"]]
-    assert hop(host, 0, OK, CLOCK + b":1\r\n") == [
+    hop(host, 0, CLOCK, b":1\r\n")
+    sort = [b"SORT", source, b"BY", b"w_*"]
+    assert answered(host, 0, array(array(bulk(wanted)))) == [[b"SHARDIS.WITH", b"0", *sort]]
+    assert hop(host, 0, OK, CLOCK, b":1\r\n") == [
         [[b"SHARDIS.RELEASE"]],
-        [[b"SHARDIS.LOCK", b"wait", b"keys", source, b"r"], [b"EXISTS", source]],
+        lock(source),
+        [[b"EXISTS", source]],
     ]
-    assert answered(host, 1, CLOCK) == [[b"SHARDIS.LOCK", b"wait", b"keys", wanted, b"r"]]
-    assert answered(host, 1, bulk(b"parcels")) == [[b"SHARDIS.GIVE", wanted]]
+    assert hop(host, 1, CLOCK, bulk(b"parcels") + bulk(b"\0")) == [
+        lock(wanted, b"r"),
+        [[b"SHARDIS.GIVE", wanted], [b"SHARDIS.PROBE", wanted]],
+    ]
     assert answered(host, 0, with_reply(b"*0\r\n", b"*0\r\n", b"used")) == [
-        [b"SHARDIS.WITHMANY", b"1", b"parcels", b"SORT", source, b"BY", b"w_*"]
+        [b"SHARDIS.WITH", b"1", b"parcels", *sort]
     ]
     assert client.take() == b"*0\r\n"
-    assert answered(host, 1, OK * 3) == [
-        [b"SHARDIS.USED", b"used"], [b"SHARDIS.MEET", wanted], [b"SHARDIS.RELEASE"],
-    ]  # fmt: skip
+    assert hop(host, 1, OK * 2, OK) == [
+        [[b"SHARDIS.USED", b"used"], [b"SHARDIS.MEET", wanted]],
+        [[b"SHARDIS.RELEASE"]],
+    ]
 
 
 def test_a_client_that_leaves_is_forgotten_when_its_command_ends(host: PlayedHost) -> None:
@@ -382,18 +390,17 @@ def test_a_watched_key_that_has_moved_is_not_watched_by_the_next_watch(host: Pla
 def test_who_joins_others_that_wait_locks_them_out_of_nothing(host: PlayedHost) -> None:
     """All who came to wait had the keys alone, one after the other, and pushes waited for them."""
     keys = [host.key(0), host.key(1)]
-    there = CLOCK + b"+none\r\n"
     for how, command in ((b"w", "BLPOP"), (b"r", "BRPOP")):
         client_of(host, [command, *keys, 0])
         for shard, key in enumerate(keys):
-            assert answered(host, shard, there) == [
-                [b"SHARDIS.LOCK", b"wait", b"keys", key, how],
-                [b"TYPE", key],
+            assert hop(host, shard, CLOCK, b"+none\r\n") == [lock(key, how), [[b"TYPE", key]]]
+        for shard, key in enumerate(keys):
+            assert hop(host, shard, OK, OK) == [
+                [[b"SHARDIS.MEET", key]],
+                [[b"SHARDIS.WAIT", b"list", b"KEYS", key]],
             ]
-        for shard, key in enumerate(keys):
-            assert answered(host, shard, OK) == [[b"SHARDIS.WAIT", b"list", b"KEYS", key]]
-        for shard, key in enumerate(keys):
-            assert answered(host, shard, OK * 2) == [[b"SHARDIS.MEET", key], [b"SHARDIS.RELEASE"]]
+        for shard in (0, 1):
+            assert answered(host, shard, OK) == [[b"SHARDIS.RELEASE"]]
 
 
 @pytest.mark.parametrize(("still_loading", "reply"), [(False, b"+PONG\r\n"), (True, LOADING)])

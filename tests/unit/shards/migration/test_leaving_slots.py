@@ -94,7 +94,7 @@ def test_a_copy_that_has_come_already_outlives_a_loan_of_its_key() -> None:
     for command, flags in (
         (["SHARDIS.LOCK", "try", "alone"], RUN_TRANSACTION | RUN_LOCKS),
         (["SHARDIS.BORROW", "lent", parcel], RUN_TRANSACTION),
-        (["SHARDIS.WITH", "GET", "lent"], RUN_TRANSACTION),
+        (["SHARDIS.WITH", "0", "GET", "lent"], RUN_TRANSACTION),
         (["SHARDIS.RELEASE"], RUN_TRANSACTION | RUN_RELEASE),
     ):
         shard.send(run([command], flags=flags, transaction=transaction))

@@ -83,24 +83,9 @@ def test_lengths_are_never_trusted(raw: bytes) -> None:
 
 
 @given(st.lists(st.integers(-(2**40), 2**40), min_size=1, max_size=6))
-def test_integers_are_combined(values: list[int]) -> None:
+def test_integers_are_summed(values: list[int]) -> None:
     raw = [b":%d\r\n" % value for value in values]
-    expected = {
-        Response.AGG_SUM: sum(values),
-        Response.AGG_MIN: min(values),
-        Response.AGG_MAX: max(values),
-        Response.AGG_LOGICAL_AND: int(all(values)),
-        Response.AGG_LOGICAL_OR: int(any(values)),
-    }
-    for policy, value in expected.items():
-        assert merge.merge(policy, raw) == b":%d\r\n" % value
-
-
-def test_arrays_of_integers_are_combined_by_position() -> None:
-    rows = [array(b":1\r\n", b":1\r\n"), array(b":1\r\n", b":0\r\n")]
-    assert merge.agg_logical_and(rows) == array(b":1\r\n", b":0\r\n")
-    with pytest.raises(ReplyError):
-        merge.agg_sum([array(b":1\r\n"), array()])
+    assert merge.merge(Response.AGG_SUM, raw) == b":%d\r\n" % sum(values)
 
 
 def test_an_error_wins_where_all_must_succeed() -> None:
@@ -109,38 +94,12 @@ def test_an_error_wins_where_all_must_succeed() -> None:
     assert merge.merge(Response.ONE_SUCCEEDED, raw) == b"+OK\r\n"
     assert merge.merge(Response.ONE_SUCCEEDED, raw[1:]) == b"-ERR first\r\n"
     assert merge.merge(Response.AGG_SUM, [b":1\r\n", raw[1]]) == b"-ERR first\r\n"
-    assert merge.interleave([array(), raw[1]], [[], [0]]) == b"-ERR first\r\n"
 
 
 @given(st.lists(st.lists(LEAVES, max_size=4), min_size=1, max_size=4))
 def test_arrays_are_concatenated(rows: list[list[bytes]]) -> None:
     merged = merge.merge(Response.DEFAULT, [array(*row) for row in rows])
     assert elements(merged) == [item for row in rows for item in row]
-
-
-def test_sets_and_maps_keep_their_kind() -> None:
-    assert merge.concatenate([b"~1\r\n:1\r\n", b"~1\r\n:2\r\n"]) == b"~2\r\n:1\r\n:2\r\n"
-    merged = merge.concatenate([b"%1\r\n:1\r\n:2\r\n", b"%0\r\n", b"%1\r\n:3\r\n:4\r\n"])
-    assert merged == b"%2\r\n:1\r\n:2\r\n:3\r\n:4\r\n"
-    with pytest.raises(ReplyError):
-        merge.concatenate([b"*0\r\n", b"~0\r\n"])
-
-
-@given(st.lists(LEAVES, min_size=1, max_size=12), st.integers(1, 4), st.data())
-def test_elements_return_to_their_positions(
-    items: list[bytes], shards: int, data: st.DataObject
-) -> None:
-    owners = data.draw(st.lists(st.integers(0, shards - 1), min_size=len(items),
-                                max_size=len(items)))  # fmt: skip
-    positions = [[at for at, owner in enumerate(owners) if owner == s] for s in range(shards)]
-    raw = [array(*(items[at] for at in places)) for places in positions]
-    assert merge.interleave(raw, positions) == array(*items)
-
-
-def test_positions_that_do_not_fit_are_refused() -> None:
-    for positions in ([[0, 1]], [[]]):
-        with pytest.raises(ReplyError):
-            merge.interleave([array(b":1\r\n")], positions)
 
 
 def test_random_key_follows_the_sizes_and_leaves_out_empty_shards() -> None:

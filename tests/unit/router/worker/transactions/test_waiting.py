@@ -25,19 +25,17 @@ def test_it_has_no_turn_while_any_of_its_keys_moves(held: bytes, leaves: int) ->
     turns: list[tuple[int, int, bool]] = []
     context: Any = SimpleNamespace(
         coordinator=SimpleNamespace(next_id=lambda: 7, holders=0),
-        dispatcher=SimpleNamespace(send_turn=lambda *turn: turns.append(turn)),
+        dispatcher=SimpleNamespace(send_turn=lambda *turn: turns.append(turn), open_slots=None),
         shard_client=SimpleNamespace(shard_of=lambda key: 3),
     )
-    transaction: Any = SimpleNamespace(
-        database=0, hop=nothing, together=lambda hops: asyncio.gather(*hops)
-    )
+    transaction: Any = SimpleNamespace(run=nothing)
     session: Any = Mock(resp=2, slot=0)
 
     async def wait_for_it() -> None:
         host = Mock(loop=asyncio.get_running_loop(), blocked_ns={})
         blocked = BlockedClients(host, context, set())
-        wait = Wait(blocked, session, COMMAND, moves=False, keys=(1, 2))
-        await wait.register(transaction, b"list", [b"source"], 0)
+        wait = Wait(blocked, session, COMMAND, COMMAND[1:3], moves=False, reads=False)
+        await wait.register(transaction, [b"list"], [b"source"], 0)
         waiting = asyncio.create_task(wait.turn())
         await asyncio.sleep(0)
         blocked.hold(mask_of([key_slot(held)]))

@@ -395,7 +395,7 @@ def test_a_borrowed_key_that_can_t_be_unpacked_leaves_nothing_behind() -> None:
     parcel = parse(lease.hop(0, ["SHARDIS.LEND", "lent"])).value
     lease = Lease(shard, b"home")
     lease.hop(0, ["SHARDIS.BORROW", "lent", parcel], ["SHARDIS.BORROW", "bad", parcel[:-1]])
-    answer = lease.hop(RUN_COMMIT, ["SHARDIS.WITH", "SUNIONSTORE", "home", "lent", "bad"])
+    answer = lease.hop(RUN_COMMIT, ["SHARDIS.WITH", "0", "SUNIONSTORE", "home", "lent", "bad"])
     assert answer.startswith(b"-ERR")
     lease.release()
     assert shard.call("DBSIZE") == b":0\r\n"
@@ -415,7 +415,7 @@ def test_a_borrowed_key_leaves_the_copy_that_has_come_with_its_slot() -> None:
     parcel = parse(lease.hop(0, ["SHARDIS.LEND", "lent"])).value
     lease = Lease(shard, b"home")
     lease.hop(0, ["SHARDIS.BORROW", "lent", parcel])
-    lease.hop(RUN_COMMIT, ["SHARDIS.WITH", "SUNIONSTORE", "home", "lent"])
+    lease.hop(RUN_COMMIT, ["SHARDIS.WITH", "0", "SUNIONSTORE", "home", "lent"])
     lease.release()
     assert shard.call("SMEMBERS", "home") == b"*1\r\n$1\r\na\r\n"
     assert shard.call("DBSIZE") == b":1\r\n"
@@ -454,7 +454,7 @@ def test_a_large_key_goes_in_pieces(kind: str) -> None:
         assert len(piece) <= PIECE_BYTES
         if not piece:
             break
-        assert goal.hop(0, ["SHARDIS.BORROW", "k", piece]) == b"+OK\r\n"
+        assert goal.hop(0, ["SHARDIS.BORROW", "other", piece]) == b"+OK\r\n"
         pieces += 1
     assert pieces == 1 if kind == "just no blob" else pieces >= 3
     assert goal.hop(RUN_COMMIT, ["SHARDIS.STORE", "other", "rename_to"]) == b"+OK\r\n"

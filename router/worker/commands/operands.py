@@ -1,0 +1,215 @@
+"""Commands that compute one result from several keys, such as SUNIONSTORE, COPY and SORT.
+
+The ordinary handler runs on one shard, *home*, with copies of the other shards' keys. Home has the
+destination, unless the command may read only part of a large source, as SINTER does. Copying that
+would cost more than the command does in Redis, so its shard is home. Other large sets are first
+reduced to the members that can matter, and the result is sent to the destination afterwards.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from protocol.commands import Command, F
+from protocol.errors import CommandError
+from protocol.key_specs import key_positions
+from protocol.probes import FILTERS, LARGE
+from protocol.run_flags import QUIET
+from router.worker.transactions.merge import bulk, integer, is_error, is_null, items
+from router.worker.transactions.scope import Shards
+from router.worker.transactions.transactions import ABSENT
+
+LARGE_BYTES: Final = 64 << 10
+SELECTIVE: Final = FILTERS | {"SINTER", "SINTERCARD", "SDIFF", "ZINTER", "ZINTERCARD", "ZDIFF"}
+EVENTS: Final = {
+    "SORT": b"sortstore",
+    "GEORADIUS": b"georadiusstore",
+    "GEORADIUSBYMEMBER": b"georadiusstore",
+}
+"""The event of the destination, where it is not the command's name."""
+
+
+async def run_with_copies(shards: Shards, command: Command, args: list[bytes]) -> bytes:
+    keys = shards.keys(command, args)
+    sources, target = operands(shards, command, args)
+    if may_skip_elements(command, args) and shards.dispatcher.open_slots is None:
+        sizes = await measure(shards, keys)
+        if max(sizes[key] for key in sources) >= LARGE_BYTES:
+            if command.name != "COPY":
+                return await run_beside_largest(shards, command, args, sources, target, sizes)
+            if sizes[args[2]]:
+                shards.touch(b"TOUCH", args[1:2])
+                return b":0\r\n"
+    home = shards.of(keys[0] if target is None else target)
+    # An earlier attempt may have found the keys that the patterns of a SORT refer to.
+    found = set() if shards.transaction.is_block else shards.needs.keys.keys() - {*keys}
+    while isinstance(reply := await run_at(shards, command, args, home, sources, found), list):
+        shards.needs.require(dict.fromkeys(reply, False))
+        if found.issuperset(reply):
+            raise CommandError(b"TRYAGAIN The set of keys needed by this command keeps changing")
+        found.update(reply)
+    return reply
+
+
+def operands(
+    shards: Shards, command: Command, args: list[bytes]
+) -> tuple[list[bytes], bytes | None]:
+    """The sources, and the destination. Of two destinations the last one counts (GEORADIUS)."""
+    positions = shards.positions(command, args)
+    specs = key_positions(command, args) or ()
+    reads = {at for at, spec in specs if "RO" in spec.flags.upper().split()}
+    writes = [at for at in positions if F.WRITE in command.flags and at not in reads]
+    return [args[at] for at in positions if at not in writes], args[max(writes)] if writes else None
+
+
+async def run_at(
+    shards: Shards,
+    command: Command,
+    args: list[bytes],
+    home: int,
+    sources: list[bytes],
+    found: set[bytes],
+) -> bytes | list[bytes]:
+    """Run a command at home; its reply, or the further keys that it needs."""
+    transaction = shards.transaction
+    await shards.locate(found)
+    named = list(dict.fromkeys(shards.keys(command, args)))
+    groups: dict[int, list[bytes]] = {}  # there can be many, so each shard sends them in one reply
+    for key in found:
+        groups.setdefault(shards.of(key), []).append(key)
+    groups.pop(home, None)
+    replies = await shards.look(
+        *([b"EXISTS" if shards.of(key) == home else b"SHARDIS.LEND", key] for key in named),
+        *(
+            [name, *keys]
+            for keys in groups.values()
+            for name in (b"SHARDIS.GIVE", b"SHARDIS.PROBE")
+        ),
+    )
+    values = dict(zip(named, replies, strict=False))
+    parcels, probes = replies[len(named) :: 2], replies[len(named) + 1 :: 2]
+    for keys, flags in zip(groups.values(), probes, strict=True):
+        for key in [key for key, flag in zip(keys, bulk(flags), strict=True) if flag & LARGE]:
+            (values[key],) = await shards.look([b"SHARDIS.LEND", key])
+    remote = {key: value for key, value in values.items() if shards.of(key) != home}
+    for key, value in remote.items():
+        await transaction.borrow(key, home, value, shards.of(key), key)
+    call = [b"SHARDIS.WITH", b"%d" % len(parcels), *map(bulk, parcels), *args]
+    first, *rest = items(*await shards.execute(command, [(home, call)]))
+    if not rest:
+        return [bulk(key) for key in items(first)]
+    usage, misses, *used = rest
+    pass_usage(shards, usage)
+    for (shard, keys), blob in zip(groups.items(), used, strict=True):
+        transaction.tell(
+            [(shard, [b"SHARDIS.USED", bulk(blob)]), (shard, [b"SHARDIS.MEET", *keys])]
+        )
+    missing = [key for key, value in remote.items() if value == ABSENT]
+    if is_error(bulk(first)):  # it has looked up only some of its sources, in order
+        gone = [
+            key
+            for key in sources
+            if key in missing or (key not in remote and values[key] == b":0\r\n")
+        ]
+        missing = [key for key in gone[: integer(misses)] if key in remote]
+    shards.expire(missing)
+    return bulk(first)
+
+
+def pass_usage(shards: Shards, usage: bytes, but: bytes | None = None) -> None:
+    """Give the originals the LRU clocks or LFU counters of their copies."""
+    words = [bulk(word) for word in items(usage)]
+    pairs = [(key, used) for key, used in zip(words[::2], words[1::2], strict=True) if key != but]
+    shards.transaction.tell([(shards.of(pair[0]), [b"SHARDIS.USED", b"", *pair]) for pair in pairs])
+
+
+def may_skip_elements(command: Command, args: list[bytes]) -> bool:
+    """Whether a command can cost less than the size of its sources."""
+    if command.name == "SORT":
+        return b"STORE" in map(bytes.upper, args[2:]) and not any(b"*" in arg for arg in args[2:])
+    return command.name in SELECTIVE or (command.name == "COPY" and len(args) == 3)
+
+
+async def measure(shards: Shards, keys: list[bytes]) -> dict[bytes, int]:
+    """The memory of each key; 0 if it is absent or has expired."""
+    asks = (b"EXISTS",), (b"MEMORY", b"USAGE")
+    found = await shards.transaction.look(
+        [(shards.of(key), [*ask, key]) for key in keys for ask in asks]
+    )
+    return {
+        key: 0 if is_null(size) else integer(exists) * integer(size)
+        for key, exists, size in zip(keys, found[::2], found[1::2], strict=True)
+    }
+
+
+async def run_beside_largest(
+    shards: Shards,
+    command: Command,
+    args: list[bytes],
+    sources: list[bytes],
+    target: bytes | None,
+    sizes: dict[bytes, int],
+) -> bytes:
+    transaction = shards.transaction
+    largest = max(sources, key=sizes.__getitem__)
+    home = shards.of(largest)
+    # Only members of this source can be in the result.
+    bound = sources[0] if "DIFF" in command.name else min(sources, key=sizes.__getitem__)
+    for key in dict.fromkeys(sources):
+        if shards.of(key) == home:
+            continue
+        is_larger = sizes[key] >= max(LARGE_BYTES, 2 * sizes[bound])
+        # The largest key's name is a scratch name on every other shard.
+        if is_larger and (common := await intersect(shards, command, key, bound, largest)):
+            await transaction.borrow(key, home, common, shards.of(key), largest)
+        else:
+            await copy(shards, key, home)
+    if target is None or shards.of(target) == home:
+        (answer,) = await shards.execute(command, [(home, [b"SHARDIS.WITH", b"0", *args])])
+        pass_usage(shards, items(answer)[1])
+        return bulk(items(answer)[0])
+    result, reply, usage = await compute(shards, home, target, args)
+    pass_usage(shards, usage, but=target)
+    if reply == b":0\r\n":
+        await shards.write([b"DEL", target])
+    elif not is_error(reply):
+        await transaction.borrow(target, shards.of(target), result, home, target)
+        event = EVENTS.get(command.name, command.name.lower().encode())
+        await shards.write([b"SHARDIS.STORE", target, event])
+    return reply
+
+
+async def intersect(
+    shards: Shards, command: Command, key: bytes, bound: bytes, scratch: bytes
+) -> bytes | None:
+    """Lend what a key has in common with `bound` as `scratch`; None after an error.
+
+    Only the command itself can tell which error comes first.
+    """
+    shard = shards.of(key)
+    if shards.of(bound) != shard:
+        await copy(shards, bound, shard)
+    reduce = [b"SINTERSTORE", scratch, bound, key]
+    if command.name.startswith("Z"):
+        # A step of its own: in an intersection, infinity times 0 would erase the key's score.
+        zero = [b"ZUNIONSTORE", scratch, b"1", bound, b"WEIGHTS", b"0"]
+        members, _, _ = await compute(shards, shard, scratch, zero, QUIET)
+        await shards.transaction.borrow(scratch, shard, members, shard, scratch)
+        reduce = [b"ZINTERSTORE", scratch, b"2", scratch, key]
+    result, reply, _ = await compute(shards, shard, scratch, reduce, QUIET)
+    return None if is_error(reply) else result
+
+
+async def copy(shards: Shards, key: bytes, to: int) -> None:
+    (value,) = await shards.look([b"SHARDIS.LEND", key])
+    await shards.transaction.borrow(key, to, value, shards.of(key), key)
+
+
+async def compute(
+    shards: Shards, shard: int, into: bytes, args: list[bytes], flags: int = 0
+) -> tuple[bytes, bytes, bytes]:
+    """Run a command that stores into another shard's key; the lent result, the reply, the usage."""
+    (answer,) = await shards.transaction.run([(shard, [b"SHARDIS.INTO", into, *args])], flags)
+    result, outcome = items(answer)
+    reply, usage, _ = items(outcome)
+    return result, bulk(reply), usage

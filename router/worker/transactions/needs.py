@@ -1,0 +1,73 @@
+"""Works out which locks a transaction needs for its commands."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+
+from protocol.commands import Command, F, Place
+from router.worker.transactions.shard_client import ShardClient
+from router.worker.transactions.transactions import EXCLUSIVE, KEYS_ONLY, SHARED
+
+
+class NeedsMore(Exception):
+    """A command needs more locks: these keys, or if None the whole server.
+
+    Waiting for them could deadlock, so its transaction is rolled back and retried.
+    """
+
+    def __init__(self, keys: Mapping[bytes, bool] | None) -> None:
+        self.keys = keys
+
+
+def is_script(command: Command) -> bool:
+    return F.NO_MANDATORY_KEYS in command.flags
+
+
+def names_all_keys(command: Command, args: list[bytes]) -> bool:
+    """False for scripts and SORT, which find some of their keys only when they run."""
+    complete = len(args) <= 2 or all(spec.first or spec.keyword for spec in command.keys)
+    return complete and not is_script(command)
+
+
+class Needs:
+    """`keys` says of each key whether its lock is exclusive."""
+
+    def __init__(self, keys: Mapping[bytes, bool] | None = None) -> None:
+        self.keys = dict(keys or {})
+        self.mode = KEYS_ONLY  # otherwise all shards take part
+        self.shards: set[int] = set()  # that take part even without a key
+
+    def add(self, command: Command, keys: Sequence[bytes]) -> None:
+        # Even a write's sources: a reader could expire one, and log that DEL before the write.
+        writes = F.WRITE in command.flags or is_script(command)
+        if command.place not in (Place.SHARD, Place.FANOUT) or F.PUBSUB in command.flags:
+            if command.name == "CLIENT|TRACKING":  # of which all shards are told
+                self.add_server(exclusive=False)
+        elif keys:
+            self.add_keys(dict.fromkeys(keys, writes))
+        else:  # it concerns all keys, or its arguments are wrong
+            self.add_server(exclusive=writes or F.PROTECTED in command.flags)
+
+    def add_keys(self, keys: Mapping[bytes, bool]) -> None:
+        for key, is_exclusive in keys.items():
+            self.keys[key] = is_exclusive or self.keys.get(key, False)
+
+    def add_server(self, *, exclusive: bool) -> None:
+        self.mode = EXCLUSIVE if exclusive or self.mode == EXCLUSIVE else SHARED
+
+    def require(self, keys: Mapping[bytes, bool] | None) -> None:
+        """Raise NeedsMore unless these keys, or if None all keys, are among the needs."""
+        if self.mode != EXCLUSIVE and (
+            keys is None or any(self.keys.get(key, -1) < how for key, how in keys.items())
+        ):
+            raise NeedsMore(keys)
+
+    def by_shard(self, client: ShardClient) -> dict[int, dict[bytes, bool]]:
+        """The keys to lock in each shard. A key of a migrating slot may be in either of two."""
+        shards = self.shards if self.mode == KEYS_ONLY else range(len(client.epochs))
+        locks: dict[int, dict[bytes, bool]] = {shard: {} for shard in shards}
+        for key, is_exclusive in self.keys.items():
+            for shard in (client.shard_of(key), client.taker_of(key)):
+                if shard is not None:
+                    locks.setdefault(shard, {})[key] = is_exclusive
+        return locks
