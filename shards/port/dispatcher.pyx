@@ -31,13 +31,16 @@ from sessions.core.session cimport (
 from shards.execution.state.blocking cimport LINK_PORT
 from shards.execution.batch.executor cimport Executor
 from shards.execution.batch.parked cimport is_untouched
-from shards.execution.call.runner cimport CALL_PORT, RAN_BLOB, RAN_BLOCKED, Call, Runner
+from shards.execution.call.runner cimport (
+    CALL_PORT, RAN_BLOB, RAN_BLOCKED, Call, Runner, load_key, parse_command,
+)
 from shards.execution.call.serving cimport Serving, has_notes
 from shards.lane.handler cimport Arg
 from shards.keyspace.keyspace cimport (
     Blob, Database, Entry, Key, Store, blob_release, store_find, store_hash, store_is_expired,
     store_prefetch_bucket, store_prefetch_entry, store_prefetch_table,
 )
+from shards.execution.call.tickets cimport ticket_of_block
 from shards.execution.state.locks cimport Ticket
 from shards.execution.state.watches cimport Watches
 from shards.lane.effects cimport LISTEN_REPLICAS, effects_begin, effects_end
@@ -98,7 +101,7 @@ cdef class LocalDispatcher(Dispatcher):
         self.single = True              # what runs on every shard runs on this one
         self.trackers = Trackers(self, 1)
         self.tracking = &executor.answers.tracking.table
-        executor.on_told = self.tell
+        executor.answers.on_told = self.tell
         self.args_size = ARGS_FIRST
         self.args = <Arg *>malloc(ARGS_FIRST * sizeof(Arg))
         self.indexes_size = INDEXES_FIRST
@@ -351,9 +354,8 @@ cdef class LocalDispatcher(Dispatcher):
         ticket = self.executor.parked.ticket_of(
             spec.id, arguments, lambda granted: self.host.loop.call_soon(self._admit, session, granted)
         )
-        if not self.executor.parked.locks.blocks(ticket):
+        if not self.executor.locks.request_if_blocked(ticket):
             return False
-        self.executor.parked.locks.request(ticket)
         session.state |= STATE_SHARD_FULL
         return True
 
@@ -365,7 +367,7 @@ cdef class LocalDispatcher(Dispatcher):
         session.resume()
         self.running = None
         self.admitted = None
-        self.executor.parked.release(ticket)
+        self.executor.locks.let_go(ticket)
         self.executor.parked.run_granted()
         self.host.schedule_flush()
         if self.on_granted is not None:
@@ -573,12 +575,12 @@ cdef class LocalDispatcher(Dispatcher):
         if self.admitted is session:
             self.admitted = None
             return False
-        ticket = self.executor.parked.ticket_of_all(
-            session.waiting.commands(), self.executor.answers.watches.keys_of(session.id),
+        ticket = ticket_of_block(
+            self.executor.runner, session.waiting.header(0), session.waiting.count,
+            session.waiting.raw.data, self.executor.watches.keys_of(session.id),
             lambda granted: self.host.loop.call_soon(self._admit, session, granted))
-        if not self.executor.parked.locks.blocks(ticket):
+        if not self.executor.locks.request_if_blocked(ticket):
             return False
-        self.executor.parked.locks.request(ticket)
         session.state |= STATE_SHARD_FULL
         return True
 
@@ -619,7 +621,7 @@ cdef class LocalDispatcher(Dispatcher):
                     session.reply_here(PyBytes_AS_STRING(data), PyBytes_GET_SIZE(data))
                 else:
                     memset(&call, 0, sizeof(call))
-                    self.executor.answers.parse(raw, header, &call.argv)
+                    parse_command(&runner.args, raw, header.length, &call.argv)
                     call.id = header.id
                     call.flags = session.run_flags | CALL_PORT | RUN_MULTI
                     call.keyed = header.key_offset != 0
@@ -629,11 +631,7 @@ cdef class LocalDispatcher(Dispatcher):
                     call.tracker = self._tracker_of(session) if unlikely(session.tracks) else 0
                     call.user = session.permissions.number
                     call.session = <void *>session
-                    call.argv.key.data = raw + header.key_offset
-                    call.argv.key.length = header.key_length
-                    call.argv.key.slot = header.slot
-                    call.argv.key.database = store.physical[session.database]
-                    call.argv.key.hash = store_hash(store, call.argv.key.data, call.argv.key.length)
+                    load_key(&call.argv.key, store, call.database, header, raw)
                     runner.shard.adopt = NULL
                     start = out.used
                     ran = runner.run_one(&call, out)
@@ -766,8 +764,9 @@ cdef class LocalDispatcher(Dispatcher):
         """Send what workers' clients were answered because of what has run here."""
         if unlikely(self.gathers):
             return 0                # nobody hears of it before it is logged
-        if unlikely(self.executor.answers.channels.due or len(self.executor.answers.served_links) > 0
-                    or len(self.executor.parked.granted) > 0
+        if unlikely(self.executor.answers.channels.due
+                    or len(self.executor.answers.served_peers) > 0
+                    or len(self.executor.locks.granted) > 0
                     or self.tracking.due or self.tracking.later):
             self.executor.answers.send()
             # Others may have got their turn; they have it from the event loop.

@@ -142,7 +142,7 @@ class ShardProcess:
         self.saving.restore_libraries = functions.restore
         self.appendonly.on_libraries = self.saving.on_libraries
         self.appendonly.cut = self.saving.cut
-        self.appendonly.on_durable = partial(setattr, self.executor, "durable")
+        self.appendonly.on_durable = partial(setattr, self.executor.answers, "durable")
         self.appendonly.slots_of = self._slots_of
         self.appendonly.is_saving = lambda: self.saving.snapshot is not None
         self.moving = Moving(

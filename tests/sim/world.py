@@ -88,8 +88,8 @@ class SimShard:
         ShardScripts(self.executor.runner, SCRIPT_BYTES_MAX).join(self.executor)
         self.executor.serving.on_deadline = self.await_deadline
         if world.options.unread_bytes_max is not None:
-            self.executor.unread_bytes_max = world.options.unread_bytes_max
-            self.executor.out_bytes_max = world.options.unread_bytes_max // 8
+            self.executor.answers.unread_bytes_max = world.options.unread_bytes_max
+            self.executor.answers.out_bytes_max = world.options.unread_bytes_max // 8
 
     def join_order(self) -> None:
         self.executor.join(self.world.rounds, self.index)

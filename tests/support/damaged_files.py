@@ -212,7 +212,7 @@ class Tester:
         self.directory = directory
         self.loop = asyncio.new_event_loop()
         self.shard, self.copy = Shard(), Shard()
-        self.shard.executor.unread_bytes_max = 1 << 62  # as nobody says what has been read
+        self.shard.executor.answers.unread_bytes_max = 1 << 62  # as nobody says what has been read
         self.scripts = ShardScripts(self.shard.executor.runner, LUA_BYTES_MAX)
         self.scripts.join(self.shard.executor)
         self.add_libraries = partial(restore_libraries, self.scripts.functions.restore, b"REPLACE")

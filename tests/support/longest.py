@@ -71,7 +71,7 @@ class Driver(Shard):
     def __init__(self, native_lane: bool) -> None:
         super().__init__(native_lane=native_lane)
         self.keyspace.start_reaper()
-        self.executor.unread_bytes_max = 1 << 62  # it never hears what was read
+        self.executor.answers.unread_bytes_max = 1 << 62  # it never hears what was read
 
     def execute(self, message: bytes, refused: bool = False) -> tuple[int, bytes]:
         """Thread CPU time in nanoseconds, and the first reply message: no error, unless it may be.

@@ -22,23 +22,25 @@ from libc.string cimport memcpy
 from actors.ipc.mailbox cimport Link
 from actors.ipc.rounds cimport Rounds
 from protocol.envelope cimport (
-    MESSAGE_CANCEL, MESSAGE_READ, MESSAGE_RUNS, MESSAGE_SUBSCRIBE, MESSAGE_TURN, PART_DONE, RUN_AT_ONCE, RUN_ATOMIC, RUN_BULK, RUN_TRANSACTION, CommandHeader,
-    ReadHeader, RequestHeader, RunHeader, SubscribeHeader, SubscriptionEntry, TO_PATTERN, TURN_END, TurnHeader,
-    run_head, run_size,
+    MESSAGE_CANCEL, MESSAGE_READ, MESSAGE_RUNS, MESSAGE_SUBSCRIBE, MESSAGE_TURN, PART_DONE,
+    RUN_AT_ONCE, RUN_ATOMIC, RUN_BULK, RUN_TRANSACTION, TO_PATTERN, TRANSACTION_COUNTER_BITS,
+    TURN_END, CancelHeader, CommandHeader, ReadHeader, RequestHeader, RunHeader, SubscribeHeader,
+    SubscriptionEntry, TurnHeader, run_size,
 )
 from protocol.native cimport fatal, likely, prefetch, unlikely
 from protocol.table cimport CommandSpec
-from shards.execution.batch.answers cimport Answers, Unread
+from shards.execution.batch.answers cimport Answers, Peer, peer_of
 from shards.execution.batch.inbox cimport Inbox, Source
 from shards.execution.state.locks cimport (
     MODE_ALONE, MODE_CHANGES, MODE_READS_ALL, MODE_SHARES, Locks, Ticket,
 )
-from shards.execution.batch.parked cimport ParkedRuns, is_untouched
-from shards.execution.call.runner cimport Runner
+from shards.execution.batch.parked cimport ParkedRuns, has_parked, is_untouched
+from shards.execution.batch.waiting cimport commands_of, headers_of
+from shards.execution.call.runner cimport Runner, load_key
 from shards.execution.call.serving cimport has_notes
 from shards.lane.channels cimport Channels
 from shards.keyspace.keyspace cimport (
-    Key, Store, store_hash, store_prefetch_bucket, store_prefetch_entry, store_prefetch_table,
+    Key, store_prefetch_bucket, store_prefetch_entry, store_prefetch_table,
 )
 
 cdef enum:
@@ -49,11 +51,17 @@ cdef enum:
 
 cdef struct Step:
     const char *raw
-    CommandHeader header
+    const CommandHeader *header
     Key key
-    const char *run                     # its run's header
+    const RunHeader *run
     bint first
     uint32_t left                       # commands of its run after it
+
+
+cdef Ticket request(Locks locks, dict keys, uint8_t mode, owner):
+    cdef Ticket ticket = locks.ticket(keys, mode, owner)
+    locks.request(ticket)
+    return ticket
 
 
 @cython.final
@@ -66,6 +74,11 @@ cdef class Executor:
         self.epoch = epoch
         self.answers = Answers(runner, epoch)
         self.parked = ParkedRuns(self.answers)
+        self.serving = self.answers.serving
+        self.watches = self.answers.watches
+        self.tracking = self.answers.tracking
+        self.locks = self.serving.locks
+        self.transactions = self.serving.transactions
         self.inbox = Inbox()
         self.orphans = []
         self.awaited = set()
@@ -81,7 +94,6 @@ cdef class Executor:
         Returns their number, maybe one that has become free.
         """
         cdef uint32_t number = self.answers.add_links(link, bulk_link)
-        self.parked.add_links(number)
         self.inbox.add(number, link, worker, epoch)
         return number
 
@@ -90,13 +102,13 @@ cdef class Executor:
 
         What it had locked stays locked until `resolve`. Returns the links, for closing.
         """
-        links = self.answers.links[link], self.answers.bulk_links[link]
-        self.answers.links[link] = None
-        self.answers.bulk_links[link] = None
+        cdef Peer peer = peer_of(self.answers, link)
+        links = peer.link, peer.bulk_link
+        peer.link = peer.bulk_link = None
         self.inbox.remove(link)
         self.parked.remove_links(link)
-        self.answers.watches.forget_link(link)
-        self.answers.tracking.forget_link(link)
+        self.watches.forget_link(link)
+        self.tracking.forget_link(link)
         self.answers.channels.forget(link)
         self._heard_from(link)
         return links
@@ -106,20 +118,20 @@ cdef class Executor:
 
         A message that was published before that would not reach them. See `serve_all`.
         """
-        cdef uint32_t link
+        cdef Peer peer
         self.awaited = set(links)
-        for link in range(<uint32_t>len(self.answers.links)):
-            self.answers.unread[link].stalled = self.answers.links[link] is not None
+        for peer in self.answers.peers:
+            peer.stalled = peer.link is not None
 
     def serve_all(self):
         """Serve clients, whoever has said nothing. `has_more` is true if anybody waited."""
-        cdef uint32_t link
+        cdef Peer peer
         if not self.awaited:
             return
         self.awaited = set()
-        for link in range(<uint32_t>len(self.answers.links)):
-            if self.answers.links[link] is not None:
-                self.answers.unread[link].stalled = False
+        for link, peer in enumerate(self.answers.peers):
+            if peer.link is not None:
+                peer.stalled = False
                 self.parked.unpark(link)
         self.parked.has_more = True
 
@@ -137,7 +149,11 @@ cdef class Executor:
         """{id: its number if it is committed, else 0} of those that a coordinator's incarnation has
         left here. O(transactions)
         """
-        return self.parked.open_transactions(coordinator)
+        return {
+            id: transaction.number if transaction.committed else 0
+            for id, transaction in self.transactions.items()
+            if id >> TRANSACTION_COUNTER_BITS == coordinator
+        }
 
     def adopt(self, list runs not None):
         """Take over the (position, run) pairs in a dead worker's journal. `remove_links` follows.
@@ -165,66 +181,39 @@ cdef class Executor:
         They stay locked. O(parts)
         """
         self.take_position()
-        self.parked.complete(transactions)
+        for id, number in transactions:
+            self.parked.complete(self.transactions.get(id), number)
 
     def end_transactions(self, ids):
         """Let go of what these have locked; what is held of them is forgotten. O(locks)"""
-        self.parked.end_transactions(ids)
-
-    @property
-    def locks(self):
-        return self.parked.locks
-
-    @property
-    def transactions(self):
-        """id -> Transaction whose locks were granted."""
-        return self.parked.transactions
+        for id in ids:
+            if id in self.transactions:
+                self.serving.end_transaction(self.transactions.pop(id))
+        self.parked.run_granted()
+        self.answers.send()
 
     def lock_alone(self, owner):
-        """Ask for the whole shard; the ticket, whose owner is called with it when it is granted later."""
-        cdef Ticket ticket = self.parked.locks.ticket({}, MODE_ALONE, owner)
-        self.parked.locks.request(ticket)
-        return ticket
+        """Request the whole shard. If the ticket has to wait, `owner` is called with it later."""
+        return request(self.locks, {}, MODE_ALONE, owner)
 
     def lock_reads(self, owner):
         """The same, but others may read beside it."""
-        cdef Ticket ticket = self.parked.locks.ticket({}, MODE_READS_ALL, owner)
-        self.parked.locks.request(ticket)
-        return ticket
+        return request(self.locks, {}, MODE_READS_ALL, owner)
 
     def lock_keys(self, dict keys not None, owner):
         """Ask for keys, each alone (True) or shared, as `lock_alone` does for the whole shard."""
         cdef uint8_t mode = MODE_CHANGES if True in keys.values() else MODE_SHARES
-        cdef Ticket ticket = self.parked.locks.ticket(keys, mode, owner)
-        self.parked.locks.request(ticket)
-        return ticket
+        return request(self.locks, keys, mode, owner)
 
     def unlock(self, Ticket ticket not None):
         """Give a ticket back, granted or not, and let those go on who waited for it."""
-        self.parked.release(ticket)
+        self.locks.let_go(ticket)
         self.parked.run_granted()
-
-    @property
-    def watches(self):
-        return self.answers.watches
-
-    @property
-    def tracking(self):
-        return self.answers.tracking
 
     def sweep_tracking(self):
         """Due a few times a second while somebody tracks keys; see Tracking.sweep."""
-        self.answers.tracking.sweep()
+        self.tracking.sweep()
         self.answers.send()
-
-    @property
-    def on_told(self):
-        """Gets invalidation entries for clients at the shard's own port."""
-        return self.answers.on_told
-
-    @on_told.setter
-    def on_told(self, function):
-        self.answers.on_told = function
 
     @property
     def has_more(self):
@@ -232,62 +221,22 @@ cdef class Executor:
         return self.parked.has_more or self.answers.sent_elsewhere
 
     @property
-    def out_bytes_max(self):
-        """A reply message is sent at this size at the latest."""
-        return self.answers.out_bytes_max
-
-    @out_bytes_max.setter
-    def out_bytes_max(self, size_t n):
-        self.answers.out_bytes_max = n
-
-    @property
-    def part_bytes_max(self):
-        """Replies of commands that are executed whole go on in another part then."""
-        return self.answers.part_bytes_max
-
-    @part_bytes_max.setter
-    def part_bytes_max(self, size_t n):
-        self.answers.part_bytes_max = n
-
-    @property
-    def unread_bytes_max(self):
-        """Sent to a worker and not read: with more, its commands wait."""
-        return self.answers.unread_bytes_max
-
-    @unread_bytes_max.setter
-    def unread_bytes_max(self, uint64_t n):
-        self.answers.unread_bytes_max = n
-
-    @property
-    def durable(self):
-        """How far the log is on disk; 0: there is none."""
-        return self.answers.durable
-
-    @durable.setter
-    def durable(self, uint64_t position):
-        self.answers.durable = position
-
-    @property
     def unfinished(self):
         """How many runs are parked."""
-        return sum(map(len, self.parked.runs.values()))
+        return sum([sum(map(len, (<Peer>peer).runs.values())) for peer in self.answers.peers])
 
     # -- commands that wait
 
-    @property
-    def serving(self):
-        return self.answers.serving
-
     def expire_waiters(self):
         """Answer commands whose time is up; the next deadline, in monotonic ms, or 0."""
-        next_ms = self.answers.serving.expire()
+        next_ms = self.serving.expire()
         self.parked.run_granted()
         self.answers.send()
         return next_ms
 
     def serve_waiters(self):
         """Let commands go on that wait for what was changed outside of commands."""
-        if has_notes(self.answers.serving):
+        if has_notes(self.serving):
             self.runner.start_batch()
             self.answers.serve_waiters()
             self.parked.run_granted()
@@ -303,12 +252,12 @@ cdef class Executor:
         """
         self.parked.has_more = False
         self.answers.sent_elsewhere = False
-        for link in range(len(self.answers.links)):
-            if self.answers.links[link] is not None:
+        for link in range(len(self.answers.peers)):
+            if peer_of(self.answers, link).link is not None:
                 self.parked.receive_bulk(link)
                 self.inbox.wake(link)
         total = self._serve()
-        if len(self.parked.granted) > 0:
+        if len(self.locks.granted) > 0:
             self.parked.run_granted()
             self.answers.send()
         return total
@@ -323,7 +272,7 @@ cdef class Executor:
 
     def serve_bulk(self, uint32_t link):
         """A worker's bulk link has become readable."""
-        if self.answers.bulk_links[link] is not None:
+        if peer_of(self.answers, link).bulk_link is not None:
             self.parked.receive_bulk(link)
             # What was unparked has been answered on the main link, whose wake-up that can have eaten.
             self.serve(link)
@@ -364,7 +313,7 @@ cdef class Executor:
     cdef int _reply(self, uint32_t link, uint16_t answered) except -1:
         self.answers.taken = answered
         self.answers.send()
-        if unlikely(len(self.parked.granted) > 0):
+        if unlikely(len(self.locks.granted) > 0):
             self.parked.run_granted()
         while unlikely(self.answers.bulk_used):
             # Sending can have eaten the wake-up of either link.
@@ -374,19 +323,19 @@ cdef class Executor:
 
     cdef bint _take(self, uint32_t link, const char *data, size_t n, int64_t position) except -1:
         """A message has come. Whether it is one that is answered."""
-        cdef RequestHeader header
-        if unlikely(<uint8_t>data[0] != MESSAGE_RUNS):
-            if <uint8_t>data[0] == MESSAGE_READ:
-                self._note_read(link, data)
-            elif <uint8_t>data[0] == MESSAGE_CANCEL:
-                self.parked.cancel(link, data)
-            elif <uint8_t>data[0] == MESSAGE_TURN:
-                self._take_turn(data)
-            elif <uint8_t>data[0] == MESSAGE_SUBSCRIBE:
-                self._subscribe(link, data, n)
+        cdef const RequestHeader *header = <const RequestHeader *>data
+        cdef const TurnHeader *turn = <const TurnHeader *>data
+        if header.epoch != self.epoch:      # all kinds have it at the same offset
             return False
-        memcpy(&header, data, sizeof(RequestHeader))
-        if header.epoch != self.epoch:
+        if unlikely(header.kind != MESSAGE_RUNS):
+            if header.kind == MESSAGE_READ:
+                self._note_read(link, <const ReadHeader *>data)
+            elif header.kind == MESSAGE_CANCEL:
+                self.parked.cancel(link, <const CancelHeader *>data)
+            elif header.kind == MESSAGE_TURN:
+                self.serving.take_turn(turn.id, turn.action == TURN_END)
+            elif header.kind == MESSAGE_SUBSCRIBE:
+                self._subscribe(link, data, n)
             return False
         self.round_position = position
         self.round_first = header.first
@@ -404,18 +353,14 @@ cdef class Executor:
         if self.inbox.rounds is not None:
             self.store.position = self.inbox.rounds.take()
 
-    cdef int _note_read(self, uint32_t link, const char *data) except -1:
-        cdef ReadHeader header
-        cdef Unread *unread = &self.answers.unread[link]
-        memcpy(&header, data, sizeof(ReadHeader))
-        if header.epoch != self.epoch:
-            return 0
-        unread.bytes -= min(unread.bytes, header.bytes)
-        if unlikely(self.answers.tracking.table.told[link].lost):
-            self.answers.tracking.table.due = True
+    cdef int _note_read(self, uint32_t link, const ReadHeader *header) except -1:
+        cdef Peer peer = peer_of(self.answers, link)
+        peer.unread -= min(peer.unread, header.bytes)
+        if unlikely(self.tracking.table.told[link].lost):
+            self.tracking.table.due = True
         # Not at once: with little room, each parked run would be cut to pieces.
-        if unread.stalled and unread.bytes <= self.answers.unread_bytes_max // 2:
-            unread.stalled = False
+        if peer.stalled and peer.unread <= self.answers.unread_bytes_max // 2:
+            peer.stalled = False
             self.answers.channels.lose(link)
             self.answers.send()     # what is granted by and by may go to others
             self.parked.unpark(link)
@@ -431,8 +376,6 @@ cdef class Executor:
         cdef dict asked = {}        # what its client has asked for a moment ago
         cdef bytes name
         memcpy(&header, data, sizeof(SubscribeHeader))
-        if header.epoch != self.epoch:
-            return 0
         data += sizeof(SubscribeHeader)
         while data < end:
             memcpy(&entry, data, sizeof(SubscriptionEntry))
@@ -453,29 +396,21 @@ cdef class Executor:
             self._heard_from(link)
         return 0
 
-    cdef int _take_turn(self, const char *data) except -1:
-        cdef TurnHeader header
-        memcpy(&header, data, sizeof(TurnHeader))
-        if header.epoch == self.epoch:
-            self.answers.serving.take_turn(header.id, header.action == TURN_END)
-        return 0
-
     cdef int _execute_runs(self, uint32_t link, const char *data, const char *end) except -1:
         """Execute or park each of these runs."""
         cdef Step steps[WINDOW]
         cdef Step *step
         cdef Answers answers = self.answers
-        cdef Locks locks = self.parked.locks
+        cdef Peer peer = peer_of(answers, link)
+        cdef Locks locks = self.locks
         cdef const CommandSpec *specs = self.runner.table.specs
-        cdef RunHeader run
         cdef const char *cursor = data      # of the next run
-        cdef const char *headers = NULL     # of the gathered run: its next command header
+        cdef const RunHeader *run = NULL    # the one being gathered
+        cdef const CommandHeader *header = NULL     # of its next command
         cdef const char *raw = NULL         # and that command's bytes
-        cdef const char *run_at = NULL
         cdef uint32_t left = 0              # commands of it not yet gathered
         cdef uint32_t count, tickets
         cdef uint32_t i
-        cdef uint32_t physical = 0         # as now; a SWAPDB ahead of the command may change it
         cdef bint first = False, stalled
         cdef bint locked = False            # its next command may have to wait
         cdef Key *key
@@ -484,9 +419,8 @@ cdef class Executor:
                 locked = False
                 if answers.part_open:
                     answers.park_part()
-                memcpy(&run, run_at, sizeof(RunHeader))
-                self._reach(&run)
-                self.parked.run_rest_or_park(link, run_at, run_size(&run), run.commands - left, raw)
+                self._reach(run)
+                self.parked.run_rest_or_park(link, run, run.commands - left, raw)
                 left = 0
                 continue
             count = 0
@@ -494,52 +428,37 @@ cdef class Executor:
                 if left == 0:
                     if cursor >= end:
                         break
-                    memcpy(&run, cursor, sizeof(RunHeader))
-                    if unlikely(run.flags & (RUN_BULK | RUN_TRANSACTION | RUN_ATOMIC)) or unlikely(
-                        answers.unread[link].stalled
-                        or (self.parked.counts[link].runs and self.parked.has_parked(link, run.client))
-                    ):
+                    run = <const RunHeader *>cursor
+                    if unlikely(run.flags & (RUN_BULK | RUN_TRANSACTION | RUN_ATOMIC) != 0
+                                or peer.stalled or has_parked(peer, run.client)):
                         if count:
                             break           # what is gathered comes first
-                        self._reach(&run)
-                        if (
-                            run.flags & (RUN_BULK | RUN_ATOMIC) == RUN_ATOMIC and locks.tickets == 0
-                            and not self.parked.has_parked(link, run.client) and not answers.unread[link].stalled
-                        ):
-                            self._execute_all(&run, cursor)
-                        else:
-                            self.parked.run_or_park(link, cursor, run_size(&run))
-                        cursor += run_size(&run)
+                        self._reach(run)
+                        self.parked.run_or_park(link, run)
+                        cursor += run_size(run)
                         continue
-                    run_at = cursor
-                    headers = cursor + sizeof(RunHeader)
-                    raw = headers + <size_t>run.commands * sizeof(CommandHeader)
+                    header = headers_of(run)
+                    raw = commands_of(run)
                     left = run.commands
-                    physical = self.store.physical[run.database]
                     first = True
-                    cursor += run_size(&run)
+                    cursor += run_size(run)
                 step = &steps[count]
-                memcpy(&step.header, headers, sizeof(CommandHeader))
+                step.header = header
                 key = &step.key
-                key.slot = step.header.slot
-                key.database = physical
-                key.data = raw + step.header.key_offset
-                key.length = step.header.key_length
-                if likely(step.header.key_offset != 0):
-                    key.hash = store_hash(self.store, key.data, key.length)
-                    if likely(self.store.databases[physical] != NULL):
-                        prefetch(&self.store.databases[physical].keys[key.slot])
+                load_key(key, self.store, run.database, header, raw)
+                if likely(header.key_offset != 0 and self.store.databases[key.database] != NULL):
+                    prefetch(&self.store.databases[key.database].keys[key.slot])
                 if unlikely(locks.tickets != 0) and not is_untouched(
-                        self.parked, &specs[step.header.id], key):
+                        self.parked, &specs[header.id], key):
                     locked = True
                     break
                 step.raw = raw
-                step.run = run_at
+                step.run = run
                 step.first = first
                 step.left = left - 1
                 first = False
-                headers += sizeof(CommandHeader)
-                raw += step.header.length
+                raw += header.length
+                header += 1
                 left -= 1
                 count += 1
             for i in range(count):
@@ -555,29 +474,23 @@ cdef class Executor:
             for i in range(count):
                 step = &steps[i]
                 if step.first:
-                    self._reach(<const RunHeader *>step.run)
-                    answers.open_part(<const RunHeader *>step.run)
+                    self._reach(step.run)
+                    answers.open_part(step.run)
                 # Looked up again: a SWAPDB may have run since the key was prefetched.
                 step.key.database = self.store.physical[answers.run.database]
-                answers.execute(&step.header, &step.key, step.raw)
+                answers.execute(step.header, &step.key, step.raw)
                 if step.left == 0:
                     answers.close_part(PART_DONE, 0)
-                    stalled = answers.unread[link].stalled
+                    stalled = peer.stalled
                 else:
                     stalled = unlikely(answers.out.used > answers.cut_at) and answers.cut_part()
                 if likely(not stalled and locks.tickets == tickets):
                     continue
                 # The worker is stalled, or a blocked client has locked its keys: drop the window.
-                run_at = step.run
-                cursor = run_at + run_size(<const RunHeader *>run_at)
+                run = step.run
+                cursor = <const char *>run + run_size(run)
                 raw = step.raw + step.header.length
                 left = step.left
                 locked = left != 0
                 break
         return 0
-
-    cdef int _execute_all(self, const RunHeader *run, const char *data) except -1:
-        cdef const char *headers = data + run_head(run)
-        return self.answers.execute_all(
-            run, headers, headers + <size_t>run.commands * sizeof(CommandHeader), NULL
-        )

@@ -2,8 +2,8 @@
 
 from libc.stdint cimport int64_t, uint32_t
 
-from protocol.envelope cimport RUN_INTERNAL, RunHeader
-from shards.execution.batch.waiting cimport ParkedRun, Transaction
+from protocol.envelope cimport RUN_INTERNAL
+from shards.execution.batch.waiting cimport ParkedRun, Transaction, run_of
 from shards.execution.call.runner cimport Runner
 from shards.execution.state.locks cimport Locks, Ticket, Want
 from shards.keyspace.keyspace cimport store_hash
@@ -35,8 +35,7 @@ cdef list waiting_behind(Locks locks, Ticket held):
 
 
 cdef bint may_span_shards(Ticket ticket) except -1:
-    return not isinstance(ticket.owner, ParkedRun) or (
-        <const RunHeader *><char *>(<ParkedRun>ticket.owner).data).flags & RUN_INTERNAL != 0
+    return not isinstance(ticket.owner, ParkedRun) or run_of(ticket.owner).flags & RUN_INTERNAL != 0
 
 
 cdef tuple order_of(Runner runner, Locks locks, int shards, list keys):

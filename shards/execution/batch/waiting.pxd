@@ -9,9 +9,11 @@ is COMMITTED. After that nothing but the release is left to do. What its coordin
 owes it when it dies is settled by the router (router/control/supervisor/fence): COMMITTED anywhere means commit everywhere.
 """
 
+from cpython.bytes cimport PyBytes_AS_STRING
 from libc.stdint cimport uint32_t, uint64_t
 
 from actors.ipc.mailbox cimport Message
+from protocol.envelope cimport CommandHeader, RunHeader, TransactionHeader, run_head
 from shards.execution.state.locks cimport Ticket
 from shards.execution.undo.undo cimport Undo
 
@@ -44,3 +46,21 @@ cdef class Transaction:
     cdef uint32_t database              # of these
     cdef list published                 # by commands that may be undone (`undo`): not sent before COMMIT; or None
     cdef list notes                     # keys that others may wait for, which its commands have made; or None
+
+
+# These take a run in place, in a message or a ParkedRun, and not a copy of its header.
+
+cdef inline const TransactionHeader *label_of(const RunHeader *run) noexcept:
+    return <const TransactionHeader *>(run + 1)
+
+
+cdef inline const CommandHeader *headers_of(const RunHeader *run) noexcept:
+    return <const CommandHeader *>(<const char *>run + run_head(run))
+
+
+cdef inline const char *commands_of(const RunHeader *run) noexcept:
+    return <const char *>(headers_of(run) + run.commands)
+
+
+cdef inline const RunHeader *run_of(ParkedRun parked) noexcept:
+    return <const RunHeader *>PyBytes_AS_STRING(parked.data)

@@ -23,17 +23,22 @@ Contract
 
 from libc.stdint cimport int64_t, uint8_t, uint16_t, uint32_t, uint64_t
 
-from protocol.buffer cimport Buffer
+from protocol.buffer cimport Buffer, buffer_free, buffer_reserve
+from protocol.envelope cimport CommandHeader, RunHeader
 from protocol.histogram cimport Histograms
+from protocol.native cimport fatal, unlikely
 from protocol.reply cimport Reply
-from protocol.table cimport NativeTable
+from protocol.table cimport KEYS_RANGE, CommandSpec, NativeTable
 from shards.execution.state.tracking cimport Tracking
 from shards.execution.state.last_use cimport LastUse
 from shards.execution.state.memory_limit cimport MemoryLimit
 from shards.inspect.survey cimport Survey
-from shards.keyspace.keyspace cimport Keyspace
+from shards.keyspace.keyspace cimport Key, Keyspace, Store, store_hash
 from shards.lane.context cimport Context
-from shards.lane.handler cimport Argv, NativeLane, Shard, native_handler
+from shards.lane.handler cimport Arg, Argv, NativeLane, Shard, native_handler
+
+cdef enum:
+    SCRATCH_KEEP_BYTES = 64 << 10       # a larger argument array is freed when possible
 
 cdef enum CallFlag:             # beside envelope.RunFlag
     CALL_PORT = 1 << 15         # by the shard's own port
@@ -83,6 +88,9 @@ cdef class Runner:
     cdef Survey survey                  # None: nobody asks for one
     cdef list waiting                   # RAN_BLOCKED: its arguments while it waits; None: as they came
     cdef native_handler *natives        # owned, by command id; NULL: Python only
+    cdef Buffer args                    # for `parse_command`
+    cdef Buffer key_scratch
+    cdef uint32_t *key_indexes          # the result of `find_keys`, in `key_scratch`
     cdef public bint native_lane
     cdef Reply reply                    # of the outermost Python handler
     cdef uint32_t depth                 # of commands that run others
@@ -97,7 +105,7 @@ cdef class Runner:
     cdef double ticks_per_ms
     cdef double ns_per_tick
     cdef uint64_t next_ms_ticks         # `tick` is due
-    # statistics by command id
+    # statistics by command id: four arrays in one allocation, which `calls` owns
     cdef uint64_t *calls
     cdef uint64_t *command_ticks
     cdef uint64_t *rejected             # refused before they ran: of no other figure but `errors`
@@ -113,12 +121,14 @@ cdef class Runner:
     cdef int run_one(self, Call *call, Buffer *out) except -1
     cdef void check_declined(self, const Call *call, uint64_t touches, size_t replied) noexcept
     cdef bint refused(self, const Call *call, Buffer *out) except -1
+    # Put the argument indexes of a command's keys into `key_indexes`, and return their number.
+    cdef uint32_t find_keys(self, uint16_t id, const Argv *argv) noexcept
+    cdef void inline_blob(self, Buffer *out) noexcept
     cdef bint foreign(self, const Call *call) noexcept
     cdef bint is_foreign(self, const char *key, size_t n, uint32_t slot)
     cdef int64_t last_used(self, uint64_t hash) except -1
     cdef int note_use(self, const Call *call) except -1
     cdef int track(self, const Call *call) except -1
-    cdef int track_key(self, const char *key, size_t n, uint32_t tracker) except -1
     cdef int refuse_foreign(self, const Call *call, Buffer *out) except -1
     cdef bint run_python(self, const Call *call, Buffer *out) except -1
     cdef int count_error(self, uint16_t id, const char *message, size_t n) except -1
@@ -136,3 +146,65 @@ cdef class Runner:
 
 cdef inline bint owns_slot(Runner runner, uint32_t slot) noexcept:
     return runner.owned[slot >> 3] >> (slot & 7) & 1
+
+
+cdef inline bint has_one_key(const CommandSpec *spec) noexcept:
+    return spec.key_mode == KEYS_RANGE and spec.key_first == spec.key_last
+
+
+cdef inline void *reserve_scratch(Buffer *scratch, size_t n) noexcept:
+    if unlikely(scratch.size > SCRATCH_KEEP_BYTES and n <= SCRATCH_KEEP_BYTES):
+        buffer_free(scratch)
+    return buffer_reserve(scratch, n)
+
+
+cdef inline void parse_command(Buffer *scratch, const char *raw, size_t n, Argv *argv) noexcept:
+    """Split validated RESP into arguments, which are valid until `scratch` is used again."""
+    cdef const char *p = raw + 1
+    cdef uint32_t argc = 0, i
+    cdef size_t length
+    while p[0] != c"\r":
+        argc = argc * 10 + <uint32_t>(p[0] - c"0")
+        p += 1
+    p += 2
+    cdef Arg *args = <Arg *>reserve_scratch(scratch, argc * sizeof(Arg))
+    for i in range(argc):
+        p += 1
+        length = <size_t>(p[0] - c"0")
+        p += 1
+        while p[0] != c"\r":
+            length = length * 10 + <size_t>(p[0] - c"0")
+            p += 1
+        p += 2
+        args[i].data = p
+        args[i].length = length
+        p += length + 2
+        if unlikely(p > raw + n):
+            # Our workers never send this, so nothing in the envelope can be trusted.
+            fatal(b"a command in a worker's message is longer than its header says")
+    argv.args = args
+    argv.argc = argc
+    argv.raw = raw
+    argv.raw_length = n
+
+
+cdef inline void load_key(Key *key, Store *store, uint32_t database, const CommandHeader *header,
+                          const char *raw) noexcept:
+    """Fill in a command's first key. `database` is logical."""
+    key.data = raw + header.key_offset
+    key.length = header.key_length
+    key.slot = header.slot
+    key.database = store.physical[database]
+    key.hash = store_hash(store, key.data, key.length)
+
+
+cdef inline void load_client(Call *call, Runner runner, const RunHeader *run,
+                             uint32_t link) noexcept:
+    """Fill in the fields of a Call that all commands of a run share."""
+    call.database = run.database
+    call.resp = run.resp
+    call.cluster = run.cluster
+    call.flags = run.flags
+    call.user = run.user
+    call.client_id = run.client_id
+    call.tracker = runner.tracking.find(run.client_id, link) if unlikely(run.tracks) else 0

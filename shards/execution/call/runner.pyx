@@ -4,15 +4,16 @@ import logging
 
 from protocol.commands import F
 from protocol.errors import INTERNAL_ERROR, OUT_OF_MEMORY, CommandError
+from protocol.requests import encode
 from shards.lane.context import NeedKeys
 
 cimport cython
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
 from libc.stdint cimport int32_t, int64_t, uint8_t, uint32_t, uint64_t
-from libc.stdlib cimport calloc, free, malloc
+from libc.stdlib cimport calloc, free
 from libc.string cimport memcpy, memset
 
-from protocol.buffer cimport Buffer, buffer_append
+from protocol.buffer cimport Buffer, buffer_append, buffer_free
 from protocol.envelope cimport (
     RUN_ATOMIC, RUN_COMMIT, RUN_INTERNAL, RUN_MULTI, RUN_NO_TOUCH, RUN_QUIET, RUN_TRANSACTION,
 )
@@ -21,8 +22,7 @@ from protocol.native cimport DEBUG, CLOCK_MONOTONIC, CLOCK_REALTIME, clock_ns, f
 from protocol.reply cimport Reply, reply_error
 from protocol.resp cimport Span
 from protocol.slots cimport SLOTS, key_slot
-from protocol.table cimport KEYS_DECLARED, KEYS_NONE, KEYS_RANGE, CommandSpec, NativeTable
-from sessions.buffers.queue cimport split_command
+from protocol.table cimport KEYS_DECLARED, KEYS_RANGE, CommandSpec, NativeTable
 from sessions.cluster.gate cimport Gate, gate_serves
 from sessions.core.session cimport Session
 from shards.execution.state.last_use cimport LastUse
@@ -41,7 +41,6 @@ cdef enum:
     SLOW_ARGUMENTS_MAX = 32             # of a slow command that are handed to the monitor,
     SLOW_ARGUMENT_BYTES_MAX = 256       # and of each so much
     DEPTH_MAX = 4                       # of commands that run others
-    INDEXES_ON_STACK = 256
 
 cdef uint32_t FLAG_READONLY = F.READONLY
 # The keys of PUBSUB commands are channels; of scripts (NOSCRIPT) only what they call has read anything.
@@ -63,6 +62,10 @@ cdef inline bint redirects(Runner runner, const Call *call, Buffer *out) except 
     if error is not None:
         reply_error(out, error, len(error))
     return error is not None
+
+
+cdef void set_guard(Runner runner, uint32_t guard, bint on) noexcept:
+    runner.guards = runner.guards & ~guard | (guard if on else 0)
 
 
 @cython.final
@@ -90,12 +93,12 @@ cdef class Runner:
         self.latency_tracking = True
         self.slow_ticks = <uint64_t>-1
         self.natives = <native_handler *>calloc(n, sizeof(native_handler))
-        self.calls = <uint64_t *>calloc(n, sizeof(uint64_t))
-        self.command_ticks = <uint64_t *>calloc(n, sizeof(uint64_t))
-        self.rejected = <uint64_t *>calloc(n, sizeof(uint64_t))
-        self.failed = <uint64_t *>calloc(n, sizeof(uint64_t))
-        if not (self.natives and self.calls and self.command_ticks and self.rejected and self.failed):
+        self.calls = <uint64_t *>calloc(4 * n, sizeof(uint64_t))
+        if self.natives == NULL or self.calls == NULL:
             raise MemoryError
+        self.failed = self.calls + n
+        self.rejected = self.calls + 2 * n
+        self.command_ticks = self.calls + 3 * n
         for name, address in lane.handlers.items():
             self.natives[table.table[name].id] = <native_handler><void *><size_t>address
         context.runner = self
@@ -105,9 +108,8 @@ cdef class Runner:
     def __dealloc__(self):
         free(self.natives)
         free(self.calls)
-        free(self.command_ticks)
-        free(self.rejected)
-        free(self.failed)
+        buffer_free(&self.args)
+        buffer_free(&self.key_scratch)
 
     def set_limits(self, int64_t bulk_bytes_max):
         """Apply proto-max-bulk-len."""
@@ -122,9 +124,7 @@ cdef class Runner:
 
     def set_memory_limit(self, maximum, slots, policy, samples, tenacity):
         """Apply maxmemory-*; see MemoryLimit.configure."""
-        self.guards &= ~<uint32_t>GUARD_MEMORY
-        if maximum:
-            self.guards |= GUARD_MEMORY
+        set_guard(self, GUARD_MEMORY, maximum)
         self.memory_limit.configure(maximum, slots, policy, samples, tenacity)
 
     # -- slots
@@ -133,11 +133,10 @@ cdef class Runner:
         """Refuse keys of slots that are not ours: a byte for each slot, 1: it is; None: all are."""
         cdef uint32_t slot
         self.context.own_slots = owned
-        self.guards &= ~<uint32_t>GUARD_SLOTS
+        set_guard(self, GUARD_SLOTS, owned is not None)
         memset(self.owned, 0xFF, sizeof(self.owned))
         if owned is None:
             return
-        self.guards |= GUARD_SLOTS
         for slot in range(<uint32_t>SLOTS):
             if not owned[slot]:
                 self.owned[slot >> 3] &= ~<uint8_t>(1 << (slot & 7))
@@ -149,13 +148,7 @@ cdef class Runner:
 
     def has_key(self, bytes name not None):
         """Whether database 0 has the key. Unlike a lookup, this has no side effects."""
-        cdef Key key
-        memset(&key, 0, sizeof(key))
-        key.data = name
-        key.length = len(name)
-        key.slot = key_slot(key.data, key.length)
-        key.database = self.shard.store.physical[0]
-        key.hash = store_hash(self.shard.store, key.data, key.length)
+        cdef Key key = self.keyspace.key(name, 0)
         cdef Entry *entry = store_find(self.shard.store, &key)
         return entry != NULL and not store_is_expired(self.shard.store, entry)
 
@@ -172,51 +165,35 @@ cdef class Runner:
             return False
         return self.lent is None or PyBytes_FromStringAndSize(key, n) not in self.lent
 
+    cdef uint32_t find_keys(self, uint16_t id, const Argv *argv) noexcept:
+        cdef const CommandSpec *spec = &self.table.specs[id]
+        # No spec yields an argument twice, but several specs may overlap.
+        cdef uint32_t i, size = argv.argc * (spec.key_spec_count + 2)
+        cdef Span *spans = <Span *>reserve_scratch(
+            &self.key_scratch, argv.argc * sizeof(Span) + size * sizeof(uint32_t))
+        self.key_indexes = <uint32_t *>(spans + argv.argc)
+        if spec.key_mode == KEYS_DECLARED:      # the other modes only depend on argc
+            for i in range(argv.argc):
+                spans[i].offset = argv.args[i].data - argv.raw
+                spans[i].length = argv.args[i].length
+        return max(0, self.table.key_indexes(
+            id, argv.raw, spans, argv.argc, self.key_indexes, size))
+
     cdef bint foreign(self, const Call *call) noexcept:
         """Whether a command has a key that is neither ours nor lent to us. O(keys)
 
         The first key has been looked at before, and is all that most commands have.
         """
         cdef const CommandSpec *spec = &self.table.specs[call.id]
-        cdef const Argv *argv = &call.argv
-        cdef uint32_t stack[INDEXES_ON_STACK]
-        cdef uint32_t *indexes = stack
-        cdef Span *spans
-        cdef int32_t last, count, i
-        cdef uint32_t at, size
-        cdef bint found = False
-        if spec.key_mode == KEYS_RANGE:
-            if spec.key_first == spec.key_last:
-                return False
-            last = spec.key_last if spec.key_last >= 0 else <int32_t>argv.argc + spec.key_last
-            at = spec.key_first + spec.key_step
-            while <int32_t>at <= last and at < argv.argc:
-                if self.is_foreign(argv.args[at].data, argv.args[at].length,
-                                   key_slot(argv.args[at].data, argv.args[at].length)):
-                    return True
-                at += spec.key_step
+        cdef const Arg *key
+        cdef uint32_t i, first = spec.key_mode == KEYS_RANGE
+        if has_one_key(spec):
             return False
-        if spec.key_mode != KEYS_DECLARED:
-            return False
-        # No spec yields an argument twice, but several specs may overlap.
-        size = argv.argc * (spec.key_spec_count + 2)
-        spans = <Span *>malloc(argv.argc * sizeof(Span) + size * sizeof(uint32_t))
-        if spans == NULL:
-            return True
-        if size > INDEXES_ON_STACK:
-            indexes = <uint32_t *>(spans + argv.argc)
-        for i in range(<int32_t>argv.argc):
-            spans[i].offset = argv.args[i].data - argv.raw
-            spans[i].length = argv.args[i].length
-        count = self.table.key_indexes(call.id, argv.raw, spans, argv.argc, indexes, size)
-        for i in range(count):
-            at = indexes[i]
-            if self.is_foreign(argv.args[at].data, argv.args[at].length,
-                               key_slot(argv.args[at].data, argv.args[at].length)):
-                found = True
-                break
-        free(spans)
-        return found
+        for i in range(first, self.find_keys(call.id, &call.argv)):
+            key = &call.argv.args[self.key_indexes[i]]
+            if self.is_foreign(key.data, key.length, key_slot(key.data, key.length)):
+                return True
+        return False
 
     # -- time
 
@@ -261,21 +238,14 @@ cdef class Runner:
     # -- commands that turn out to run again
 
     cdef tuple counts(self):
-        cdef size_t n = self.table.count * sizeof(uint64_t)
-        return (
-            PyBytes_FromStringAndSize(<const char *>self.calls, n),
-            PyBytes_FromStringAndSize(<const char *>self.failed, n),
-            PyBytes_FromStringAndSize(<const char *>self.rejected, n),
-            self.commands_processed, dict(self.errors), self.shard.store.hits, self.shard.store.misses,
-        )
+        cdef size_t n = 3 * self.table.count * sizeof(uint64_t)     # calls, failed and rejected
+        return ((<const char *>self.calls)[:n], self.commands_processed, dict(self.errors),
+                self.shard.store.hits, self.shard.store.misses)
 
     cdef int take_back_counts(self, tuple counts) except -1:
-        cdef size_t n = self.table.count * sizeof(uint64_t)
-        cdef bytes calls, failed, rejected
-        calls, failed, rejected, self.commands_processed, errors, hits, misses = counts
-        memcpy(self.calls, PyBytes_AS_STRING(calls), n)
-        memcpy(self.failed, PyBytes_AS_STRING(failed), n)
-        memcpy(self.rejected, PyBytes_AS_STRING(rejected), n)
+        cdef bytes arrays
+        arrays, self.commands_processed, errors, hits, misses = counts
+        memcpy(self.calls, <const char *>arrays, len(arrays))
         self.errors.clear()
         self.errors.update(errors)
         self.shard.store.hits = hits
@@ -384,37 +354,31 @@ cdef class Runner:
 
     cdef int note_use(self, const Call *call) except -1:
         cdef const CommandSpec *spec = &self.table.specs[call.id]
-        cdef const Argv *argv = &call.argv
         cdef Store *store = self.shard.store
         cdef int64_t position = self.script_position or store.position
-        cdef int32_t at = spec.key_first + spec.key_step
-        cdef int32_t last = spec.key_last if spec.key_last >= 0 else <int32_t>argv.argc + spec.key_last
+        cdef const Arg *key
+        cdef uint32_t i
         if self.context.transaction is not None:
             position = self.context.transaction.position
-        self.last_use.note(argv.key.hash, position)
-        if likely(spec.key_mode == KEYS_RANGE):
-            while at <= last and at < <int32_t>argv.argc:
-                self.last_use.note(store_hash(store, argv.args[at].data, argv.args[at].length), position)
-                at += spec.key_step
-        elif not spec.flags & FLAG_SCRIPT:
-            for at in self.table.keys(call.id, split_command(argv.raw)):
-                self.last_use.note(store_hash(store, argv.args[at].data, argv.args[at].length), position)
+        self.last_use.note(call.argv.key.hash, position)
+        if not has_one_key(spec) and not spec.flags & FLAG_SCRIPT:
+            for i in range(self.find_keys(call.id, &call.argv)):
+                key = &call.argv.args[self.key_indexes[i]]
+                self.last_use.note(store_hash(store, key.data, key.length), position)
         return 0
 
     def set_paused(self, bint on):
         """CLIENT PAUSE has begun, or is over."""
-        self.guards = self.guards & ~<uint32_t>GUARD_PAUSED | (GUARD_PAUSED if on else 0)
+        set_guard(self, GUARD_PAUSED, on)
 
     def set_survey(self, Survey survey):
         """Show the next commands to a survey, until it has seen enough; None: to none."""
         self.survey = survey
-        self.guards &= ~<uint32_t>GUARD_SAMPLED
-        if survey is not None:
-            self.guards |= GUARD_SAMPLED
+        set_guard(self, GUARD_SAMPLED, survey is not None)
 
     def set_tracking(self, bint on):
         """Tell `tracking` whose commands run, and what they read for clients that track."""
-        self.guards = self.guards & ~<uint32_t>GUARD_TRACKING | (GUARD_TRACKING if on else 0)
+        set_guard(self, GUARD_TRACKING, on)
 
     cdef int track(self, const Call *call) except -1:
         """A command has run: remember what it has read, if its client tracks. O(keys)
@@ -424,36 +388,33 @@ cdef class Runner:
         cdef const CommandSpec *spec = &self.table.specs[call.id]
         cdef const Argv *argv = &call.argv
         cdef TrackingTable *table = &self.tracking.table
-        cdef int32_t last, at
+        cdef const Arg *key
+        cdef uint32_t i
         if self.depth == 0:
             table.current = 0
             self.tracker = 0
-        if call.tracker == 0 or spec.flags & FLAGS_TRACKED != FLAG_READONLY or spec.key_mode == KEYS_NONE:
+        if call.tracker == 0 or spec.flags & FLAGS_TRACKED != FLAG_READONLY:
             return 0
-        if likely(spec.key_mode == KEYS_RANGE):
-            last = spec.key_last if spec.key_last >= 0 else <int32_t>argv.argc + spec.key_last
-            at = spec.key_first
-            if likely(call.keyed and (self.guards & GUARD_SLOTS == 0 or owns_slot(self, argv.key.slot))):
+        # A borrowed key is tracked by the shard that owns it.
+        if likely(call.keyed and has_one_key(spec)):
+            if not self.guards & GUARD_SLOTS or owns_slot(self, argv.key.slot):
                 remember(table, argv.key.hash, argv.key.data, argv.key.length, call.tracker)
-                at += spec.key_step
-            while at <= last and at < <int32_t>argv.argc:
-                self.track_key(argv.args[at].data, argv.args[at].length, call.tracker)
-                at += spec.key_step
         else:
-            names = [PyBytes_FromStringAndSize(argv.args[at].data, argv.args[at].length)
-                     for at in range(<int32_t>argv.argc)]
-            for position in self.table.keys(call.id, names) or ():
-                at = position
-                self.track_key(argv.args[at].data, argv.args[at].length, call.tracker)
+            for i in range(self.find_keys(call.id, argv)):
+                key = &argv.args[self.key_indexes[i]]
+                if not self.guards & GUARD_SLOTS or owns_slot(self, key_slot(key.data, key.length)):
+                    remember(table, store_hash(table.store, key.data, key.length), key.data,
+                             key.length, call.tracker)
         if unlikely(self.tracking.keys_max and table.keys > self.tracking.keys_max):
             self.tracking.limit(LIMITED_AT_ONCE)
         return 0
 
-    cdef int track_key(self, const char *key, size_t n, uint32_t tracker) except -1:
-        # A lent one is remembered in its own shard, which has been asked for it.
-        if likely(not self.guards & GUARD_SLOTS or owns_slot(self, key_slot(key, n))):
-            remember(&self.tracking.table, store_hash(self.shard.store, key, n), key, n, tracker)
-        return 0
+    cdef void inline_blob(self, Buffer *out) noexcept:
+        """Complete a RAN_BLOB reply by copying its payload."""
+        buffer_append(out, self.shard.blob.data, self.shard.blob.length)
+        buffer_append(out, b"\r\n", 2)
+        blob_release(self.shard.blob)
+        self.shard.blob = NULL
 
     cdef void check_declined(self, const Call *call, uint64_t touches, size_t replied) noexcept:
         """A native handler has declined: it must have left no trace (debug builds)."""
@@ -466,43 +427,26 @@ cdef class Runner:
         Raises NeedKeys, for the caller to run again with more keys lent.
         """
         cdef Call call
-        cdef list heads = [b"$%d\r\n" % len(arg) for arg in args]
-        cdef bytes start = b"*%d\r\n" % len(args)
-        cdef bytes raw = start + b"".join(
-            [part for head, arg in zip(heads, args) for part in (head, arg, b"\r\n")])
-        cdef const char *data = PyBytes_AS_STRING(raw) + len(start)
-        cdef uint32_t argc = <uint32_t>len(args), i, first
+        cdef bytes raw = encode(args)
         cdef int32_t id = self.table.lookup_list(args)
-        cdef const CommandSpec *spec
         cdef Shard outer = self.shard
-        cdef Arg *array
+        cdef Buffer scratch = Buffer(NULL, 0, 0)
+        cdef const Arg *first
         if id < 0:
             raise ValueError("unknown command")
         if self.depth >= DEPTH_MAX:
             raise RecursionError("commands are nested too deeply")
-        spec = &self.table.specs[id]
-        positions = self.table.keys(id, args)
         memset(&call, 0, sizeof(call))
-        array = <Arg *>malloc((argc + 1) * sizeof(Arg))
-        if array == NULL:
-            raise MemoryError
-        for i in range(argc):
-            array[i].data = data + PyBytes_GET_SIZE(heads[i])
-            array[i].length = PyBytes_GET_SIZE(args[i])
-            data = array[i].data + array[i].length + 2
-        call.argv.args = array
-        call.argv.argc = argc
-        call.argv.raw = PyBytes_AS_STRING(raw)
-        call.argv.raw_length = PyBytes_GET_SIZE(raw)
+        parse_command(&scratch, raw, len(raw), &call.argv)
         call.argv.key.data = call.argv.raw
-        if positions:
-            first = positions[0]
+        if self.find_keys(<uint16_t>id, &call.argv):
+            first = &call.argv.args[self.key_indexes[0]]
             call.keyed = True
-            call.argv.key.data = array[first].data
-            call.argv.key.length = array[first].length
-            call.argv.key.slot = key_slot(array[first].data, array[first].length)
+            call.argv.key.data = first.data
+            call.argv.key.length = first.length
+            call.argv.key.slot = key_slot(first.data, first.length)
             call.argv.key.database = self.shard.store.physical[self.context.database]
-            call.argv.key.hash = store_hash(self.shard.store, array[first].data, array[first].length)
+            call.argv.key.hash = store_hash(self.shard.store, first.data, first.length)
         call.id = <uint16_t>id
         call.flags = outer.flags | RUN_INTERNAL
         call.tracker = self.tracker
@@ -513,11 +457,9 @@ cdef class Runner:
         self.shard.adopt = NULL
         try:
             if self.run_one(&call, reply.out) & RAN_BLOB:
-                buffer_append(reply.out, self.shard.blob.data, self.shard.blob.length)
-                buffer_append(reply.out, b"\r\n", 2)
-                blob_release(self.shard.blob)
+                self.inline_blob(reply.out)
         finally:
-            free(array)
+            buffer_free(&scratch)
             self.depth -= 1
             self.shard = outer
             self.shard.store.no_touch = outer.flags & RUN_NO_TOUCH != 0
@@ -630,11 +572,7 @@ cdef class Runner:
         return 0
 
     def reset_statistics(self):
-        cdef size_t size = self.table.count * sizeof(uint64_t)
-        memset(self.calls, 0, size)
-        memset(self.command_ticks, 0, size)
-        memset(self.rejected, 0, size)
-        memset(self.failed, 0, size)
+        memset(self.calls, 0, 4 * self.table.count * sizeof(uint64_t))
         self.errors.clear()
         self.histograms.clear()
         self.commands_processed = 0

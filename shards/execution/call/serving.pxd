@@ -24,42 +24,27 @@ What a transaction notes is kept (`mark`, `take_notes`) until it lets its locks 
 from libc.stdint cimport int32_t, int64_t, uint8_t, uint32_t, uint64_t
 
 from protocol.buffer cimport Buffer
-from protocol.envelope cimport CommandHeader, RunHeader
+from protocol.envelope cimport RunHeader
+from shards.execution.batch.waiting cimport Transaction
 from shards.execution.state.blocking cimport (
     Blocking, BlockingTable, KeyQueue, Waiter, blocking_is_due,
 )
 from shards.execution.state.locks cimport Locks, Ticket
 from shards.execution.call.runner cimport Call, Runner
-from shards.keyspace.keyspace cimport Key
-from shards.lane.handler cimport Argv
 
-cdef class Answerer:            # it parses what comes, and answers it: shards/execution/batch/answers
-    cdef void parse_command(self, const char *raw, const CommandHeader *header, Argv *argv) noexcept
+cdef class Answerer:            # sends to workers: shards/execution/batch/answers
     # The reply of a worker's waiter, which may be empty; `ran`: bits of runner.Ran.
     cdef int answer(self, uint32_t link, const RunHeader *run, const Buffer *reply, int ran) except -1
     # Tell a worker that the turn of its waiter `id` has come.
     cdef int claim(self, uint32_t link, uint64_t id) except -1
-
-cdef class TicketOffice:        # it has the locks: shards/execution/batch/parked
-    # The ticket of a command that has to wait for its keys; None: it may run. `owner` is called with it.
-    # `ending`: a ticket that is about to be released, for which nobody has to wait; or None.
-    cdef Ticket wait_for_keys(self, const CommandHeader *header, const Key *key, const char *raw,
-                              object owner, Ticket ending)
-    cdef int release_ticket(self, Ticket ticket) except -1
-    # Lock keys for a worker whose turn has come: whether it has them already; else `owner` is called later.
-    cdef bint lock_for(self, list keys, object owner, Ticket ending) except -1
-    # It has them, as a transaction: tell it. Or it wants no turn: let its keys go, if it has them so.
-    cdef int begin_claim(self, uint64_t id, uint32_t link, uint32_t database, list keys, Ticket ticket) except -1
-    cdef int end_claim(self, uint64_t id) except -1
-    cdef bint has_transaction(self, uint64_t id) except -1
 
 cdef class Serving:
     cdef readonly Blocking blocking
     cdef BlockingTable *table           # the same
     cdef Runner runner
     cdef Answerer answerer
-    cdef TicketOffice office            # or None
-    cdef Locks locks                    # the office's
+    cdef Locks locks
+    cdef dict transactions              # id -> Transaction whose locks were granted
     cdef Call call                      # of the waiter that runs
     cdef Buffer reply
     cdef bint serves
@@ -73,30 +58,27 @@ cdef class Serving:
 
     # The command of `call` waits; `link` and `run` are a worker's, or LINK_PORT and the session's.
     cdef int block(self, const Call *call, const RunHeader *run, uint32_t link) except -1
-    # `ending`: see wait_for_keys.
+    # `ending`: a ticket about to be released, which no waiter has to wait for; or None.
     cdef int serve(self, Ticket ending) except -1
     # Whether others of this queue have to wait.
     cdef int _serve_queue(self, KeyQueue *queue, const Waiter *skipped) except -1
     cdef bint _claim(self, Waiter *waiter) except -1
-    cdef bint _tell(self, Waiter *waiter) except -1
-    cdef int serve_rest(self, uint64_t transaction, uint32_t database, list keys, Ticket ending) except -1
+    cdef int _serve_rest(self, Transaction claim) except -1
     cdef bint _may_run(self, const KeyQueue *queue, const Waiter *waiter) noexcept
     cdef bint _try(self, Waiter *waiter) except -1
     cdef bint _refuse(self, const Call *call) except -1
     cdef int _run(self, Waiter *waiter) except -1
-    cdef void _key_of(self, Waiter *waiter, Key *key) noexcept
-    cdef void _key_named(self, bytes name, Key *key)
-    cdef int _drop(self, Waiter *waiter) except -1
+    cdef int _withdraw(self, Waiter *waiter) except -1
     cdef int32_t _target_in(self, bytes slots, Waiter *waiter) except -2
-    cdef int _leave(self, Waiter *waiter, bytes error) except -1
-    cdef int _answer(self, const Waiter *waiter, int ran) except -1
+    cdef int _leave(self, Waiter *waiter) except -1
+    cdef int _fail(self, Waiter *waiter, bytes error, int ran) except -1
+    cdef int _answer(self, Waiter *waiter, int ran) except -1
     cdef int _end(self, Waiter *waiter, uint8_t why, bint named) except -1
-    cdef int _announce(self) except -1
     # Whether it was waiting, in the run `sequence` (in any, if its client has gone). why: envelope.CancelAction.
     cdef bint unblock(self, uint32_t link, uint32_t client, uint32_t sequence, uint8_t why) except -1
     cdef int take_turn(self, uint64_t id, bint ends) except -1
     cdef list take_notes(self)
-    cdef int put_notes(self, list notes) except -1
+    cdef int end_transaction(self, Transaction transaction) except -1
 
 
 cdef inline bint has_notes(Serving serving) noexcept:

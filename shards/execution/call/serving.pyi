@@ -9,7 +9,6 @@ def with_time_left(args: list[bytes], left_ms: int) -> list[bytes]:
     """A blocking command that waits for so long; 0: for ever."""
 
 class Answerer: ...
-class TicketOffice: ...
 
 @final
 class Serving:

@@ -4,37 +4,39 @@ from protocol.errors import DEMOTED, UNBLOCKED
 from protocol.requests import encode
 
 cimport cython
-from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
 from libc.stdint cimport INT64_MAX, int32_t, int64_t, uint8_t, uint16_t, uint32_t, uint64_t
+from libc.stdlib cimport free
 from libc.string cimport memset
 
 from actors.ipc.mailbox cimport Message
-
 from protocol.buffer cimport Buffer, buffer_append, buffer_free
 from protocol.envelope cimport (
     BULK_BYTES_MIN, CANCEL_DEMOTED, CANCEL_ERROR, CANCEL_GONE, CANCEL_TIMEOUT, RUN_REPLY_OFF,
-    CommandHeader, RunHeader,
+    RunHeader,
 )
 from protocol.native cimport CLOCK_MONOTONIC, clock_ns, unlikely
 from protocol.reply cimport reply_error, reply_null_array
 from protocol.slots cimport key_slot
 from protocol.table cimport CommandSpec
+from sessions.buffers.queue cimport split_command
 from sessions.core.session cimport Session
+from shards.execution.batch.waiting cimport Transaction
+from shards.execution.call.runner cimport (
+    RAN_BLOB, RAN_BLOCKED, RAN_ELSEWHERE, RAN_UNBLOCKED, Call, Runner, load_client, load_key,
+    parse_command,
+)
+from shards.execution.call.tickets cimport ticket_of_command
 from shards.execution.state.blocking cimport (
     LINK_PORT, Blocking, KeyQueue, Place, Waiter, blocking_add, blocking_deadline, blocking_done,
-    blocking_expired, blocking_find, blocking_is_due, blocking_note, blocking_note_all, blocking_pin, blocking_queue,
-    blocking_queue_of, blocking_ready_next,
-    blocking_remove, claim_owner, key_of, places_of, raw_of, waiter_free, waiter_new,
+    blocking_expired, blocking_find, blocking_is_due, blocking_note, blocking_note_all,
+    blocking_owners, blocking_queue, blocking_queue_of, blocking_ready_next, blocking_remove,
+    claim_owner, entry_in, key_of, next_queue, places_of, raw_of, waiter_new, waiter_on,
 )
-from shards.execution.state.locks cimport Locks, Ticket
-from shards.execution.call.runner cimport (
-    RAN_BLOB, RAN_BLOCKED, RAN_ELSEWHERE, RAN_UNBLOCKED, Call, Runner,
-)
+from shards.execution.state.locks cimport MODE_CHANGES, Locks, Ticket
 from shards.keyspace.entry cimport (
     TYPE_LIST, TYPE_STREAM, TYPE_ZSET, Entry, entry_pointer, entry_type,
 )
-from shards.keyspace.keyspace cimport Key, blob_release, store_hash
-from shards.keyspace.store cimport store_find, store_is_expired
+from shards.keyspace.store cimport Key, store_is_expired
 from shards.lane.handler cimport WANTS_LIST, WANTS_STREAM, WANTS_ZSET, Argv
 from shards.types.idtree cimport Id, id_compare
 from shards.types.stream cimport Group, Stream, stream_group, stream_top
@@ -80,34 +82,10 @@ cdef bint has_read_all(const Stream *stream, Waiter *waiter) noexcept nogil:
 
 
 cdef class Answerer:
-    cdef void parse_command(self, const char *raw, const CommandHeader *header, Argv *argv) noexcept:
-        pass
-
     cdef int answer(self, uint32_t link, const RunHeader *run, const Buffer *reply, int ran) except -1:
         raise NotImplementedError
 
     cdef int claim(self, uint32_t link, uint64_t id) except -1:
-        raise NotImplementedError
-
-
-cdef class TicketOffice:
-    cdef Ticket wait_for_keys(self, const CommandHeader *header, const Key *key, const char *raw,
-                              object owner, Ticket ending):
-        raise NotImplementedError
-
-    cdef int release_ticket(self, Ticket ticket) except -1:
-        raise NotImplementedError
-
-    cdef bint lock_for(self, list keys, object owner, Ticket ending) except -1:
-        raise NotImplementedError
-
-    cdef int begin_claim(self, uint64_t id, uint32_t link, uint32_t database, list keys, Ticket ticket) except -1:
-        raise NotImplementedError
-
-    cdef int end_claim(self, uint64_t id) except -1:
-        raise NotImplementedError
-
-    cdef bint has_transaction(self, uint64_t id) except -1:
         raise NotImplementedError
 
 
@@ -118,6 +96,8 @@ cdef class Serving:
         self.answerer = answerer
         self.blocking = Blocking(runner.keyspace)
         self.table = &self.blocking.table
+        self.locks = Locks(runner.keyspace)
+        self.transactions = {}
         self.tickets = {}
         self.answered = []
 
@@ -126,7 +106,6 @@ cdef class Serving:
 
     cdef int block(self, const Call *call, const RunHeader *run, uint32_t link) except -1:
         cdef list args = self.runner.waiting
-        cdef bytes changed
         cdef Waiter *waiter
         cdef Argv argv
         cdef uint32_t i
@@ -136,7 +115,7 @@ cdef class Serving:
             waiter = waiter_new(end - first, call.argv.raw, call.argv.raw_length)
         else:
             changed = encode(args)
-            waiter = waiter_new(end - first, PyBytes_AS_STRING(changed), PyBytes_GET_SIZE(changed))
+            waiter = waiter_new(end - first, changed, len(changed))
         waiter.run = run[0]
         waiter.owner = <uint64_t>link << 32 | run.client
         waiter.link = link
@@ -148,22 +127,19 @@ cdef class Serving:
         waiter.session = call.session if link == LINK_PORT else NULL
         waiter.command.id = call.id
         # A copy may be elsewhere than the arguments that the call has.
-        self.answerer.parse_command(raw_of(waiter), &waiter.command, &argv)
+        parse_command(&self.runner.args, raw_of(waiter), waiter.command.length, &argv)
         waiter.command.key_offset = <uint32_t>(argv.args[first].data - raw_of(waiter))
         waiter.command.key_length = <uint32_t>argv.args[first].length
         waiter.command.slot = <uint16_t>key_slot(argv.args[first].data, argv.args[first].length)
         for i in range(first, end):
             blocking_queue(self.table, waiter, argv.args[i].data, argv.args[i].length)
         blocking_add(self.table, waiter)
-        if waiter.timer == 1:
-            self._announce()
-        return 0
-
-    cdef int _announce(self) except -1:
-        """The earliest deadline is another one: somebody has to wake up for it."""
-        cdef int64_t deadline = blocking_deadline(self.table)
-        if self.on_deadline is not None and (self.announced_ms == 0 or deadline < self.announced_ms):
-            self.announced_ms = deadline
+        if (
+            self.on_deadline is not None and waiter.deadline_ms
+            and waiter.deadline_ms == blocking_deadline(self.table)
+            and (self.announced_ms == 0 or waiter.deadline_ms < self.announced_ms)
+        ):
+            self.announced_ms = waiter.deadline_ms
             self.on_deadline()
         return 0
 
@@ -203,51 +179,40 @@ cdef class Serving:
             place = following
         return 0
 
-    cdef int serve_rest(self, uint64_t transaction, uint32_t database, list keys, Ticket ending) except -1:
-        """A worker lets its keys go: serve who waits for them after it."""
-        cdef Waiter *waiter = blocking_find(self.table, claim_owner(transaction))
+    cdef int _serve_rest(self, Transaction claim) except -1:
+        """A worker is releasing the keys reserved for it: serve the waiters behind it."""
+        cdef Waiter *waiter = blocking_find(self.table, claim_owner(claim.id))
         cdef KeyQueue *queue
         cdef Key key
         cdef bint serves = self.serves
         if waiter != NULL:
             waiter.claimed = False
         self.serves = True
-        self.ending = ending
+        self.ending = claim.ticket
         try:
-            for name in keys:
-                self._key_named(name, &key)
-                queue = blocking_queue_of(self.table, database, &key)
+            for name in claim.claimed:
+                key = self.runner.keyspace.key(name, claim.database)
+                queue = blocking_queue_of(self.table, claim.database, &key)
                 if queue == NULL:
                     continue
-                blocking_pin(queue)
+                queue.pinned += 1
                 try:
                     # One that is paused comes back: those after it wait for that.
-                    waiter = blocking_find(self.table, claim_owner(transaction))
+                    waiter = blocking_find(self.table, claim_owner(claim.id))
                     self._serve_queue(queue, NULL if waiter != NULL and waiter.paused else waiter)
                 finally:
                     blocking_done(self.table, queue)
         finally:
             self.serves = serves
             self.ending = None
-        return self.serve(ending)
-
-    cdef void _key_named(self, bytes name, Key *key):
-        key.data = PyBytes_AS_STRING(name)
-        key.length = PyBytes_GET_SIZE(name)
-        key.hash = store_hash(self.table.store, key.data, key.length)
+        return self.serve(claim.ticket)
 
     cdef bint _may_run(self, const KeyQueue *queue, const Waiter *waiter) noexcept:
         """Whether the key is of the type that is waited for, and a group of a worker's waiter is behind."""
-        cdef Key key
         cdef Entry *entry
         if waiter.on_removal and waiter.transaction == 0:
             return True
-        key.data = key_of(queue)
-        key.length = queue.length
-        key.hash = queue.hash
-        key.slot = key_slot(key.data, key.length)
-        key.database = self.table.store.physical[queue.database]
-        entry = store_find(self.table.store, &key)
+        entry = entry_in(self.table.store, queue, self.table.store.physical[queue.database])
         if entry == NULL or store_is_expired(self.table.store, entry):
             return waiter.on_removal
         if waiter.on_removal:
@@ -258,32 +223,24 @@ cdef class Serving:
             return entry_type(entry) == TYPE_ZSET
         return entry_type(entry) == TYPE_STREAM
 
-    cdef void _key_of(self, Waiter *waiter, Key *key) noexcept:
-        """The first key of a waiter's command."""
-        key.data = raw_of(waiter) + waiter.command.key_offset
-        key.length = waiter.command.key_length
-        key.slot = waiter.command.slot
-        key.database = self.table.store.physical[waiter.run.database]
-        key.hash = store_hash(self.table.store, key.data, key.length)
-
     cdef bint _try(self, Waiter *waiter) except -1:
-        """Run a waiter, now or when it has the keys that are locked; whether that is done."""
-        cdef Key key
+        """Run a waiter, now or once its keys are unlocked. False: those behind it must wait."""
         cdef Ticket ticket
         cdef uint64_t owner = waiter.owner
         if waiter.transaction:
-            return self._tell(waiter) if takes_nothing(waiter) else self._claim(waiter)
+            return self._claim(waiter)
         if unlikely(len(self.tickets) > 0) and owner in self.tickets:
             return False
-        self._key_of(waiter, &key)
-        ticket = self.office.wait_for_keys(
-            &waiter.command, &key, raw_of(waiter), lambda granted: self._granted(owner, granted), self.ending
-        ) if self.locks is not None and unlikely(self.locks.tickets != 0) else None
-        if ticket is None:
-            self._run(waiter)
-            return True
-        self.tickets[owner] = ticket
-        return False
+        if unlikely(self.locks.tickets != 0):
+            ticket = ticket_of_command(self.runner, &waiter.command, raw_of(waiter),
+                                       lambda granted: self._granted(owner, granted))
+            if self.locks.blocks(ticket) and (
+                    self.ending is None or not self.locks.frees(self.ending, ticket)):
+                self.locks.request(ticket)
+                self.tickets[owner] = ticket
+                return False
+        self._run(waiter)
+        return True
 
     def _granted(self, uint64_t owner, Ticket ticket):
         """A waiter holds what it needs."""
@@ -295,42 +252,51 @@ cdef class Serving:
         blocking_note_all(self.table, waiter)       # for those after it
         self._run(waiter)
         self.serve(ticket)
-        self.office.release_ticket(ticket)
-
-    cdef bint _tell(self, Waiter *waiter) except -1:
-        """Tell a worker, once, that it can read: nobody has to wait for that."""
-        if not waiter.claimed:
-            waiter.claimed = True
-            self.answerer.claim(waiter.link, waiter.transaction)
-        return True
+        self.locks.let_go(ticket)
 
     cdef bint _claim(self, Waiter *waiter) except -1:
-        """Lock the keys of a worker's waiter for it; it has its turn once that is done."""
+        """Wake a worker's waiter, once. False: its keys are being reserved for it first."""
         cdef Place *place = places_of(waiter)
-        cdef uint64_t id = waiter.transaction
-        cdef uint32_t link = waiter.link, database = waiter.run.database, i
-        cdef list keys
-        if waiter.paused or waiter.claimed or self.office.has_transaction(id):
+        cdef Transaction claim
+        cdef Ticket ticket
+        cdef uint32_t i
+        if takes_nothing(waiter):
+            if not waiter.claimed:
+                waiter.claimed = True
+                self.answerer.claim(waiter.link, waiter.transaction)
+            return True
+        if waiter.paused or waiter.claimed or waiter.transaction in self.transactions:
             return False
-        keys = [
-            PyBytes_FromStringAndSize(key_of(place[i].queue), place[i].queue.length)
+        waiter.claimed = True
+        claim = Transaction.__new__(Transaction)
+        claim.id = waiter.transaction
+        claim.link = waiter.link
+        claim.database = waiter.run.database
+        claim.claimed = [
+            key_of(place[i].queue)[:place[i].queue.length]
             for i in range(waiter.count) if place[i].queue != NULL
         ]
-        waiter.claimed = True
-        self.office.lock_for(
-            keys, lambda ticket: self._claim_granted(id, link, database, keys, ticket), self.ending
-        )
+        ticket = self.locks.ticket(dict.fromkeys(claim.claimed, True), MODE_CHANGES,
+                                   lambda granted: self._claim_granted(claim, granted))
+        if self.ending is not None and self.locks.frees(self.ending, ticket):
+            self.locks.request_first(ticket)
+        else:
+            self.locks.request(ticket)
+        if ticket.missing == 0:     # possible if `ending` holds none of its keys
+            self.locks.granted.append(ticket)
         return False
 
-    def _claim_granted(self, uint64_t id, uint32_t link, uint32_t database, list keys, Ticket ticket):
-        cdef Waiter *waiter = blocking_find(self.table, claim_owner(id))
-        if waiter == NULL or not waiter.claimed or self.office.has_transaction(id):
-            # It waits no more, or wants no turn now; whoever comes after it has his.
+    def _claim_granted(self, Transaction claim, Ticket ticket):
+        cdef Waiter *waiter = blocking_find(self.table, claim_owner(claim.id))
+        ticket.owner = None         # avoids a reference cycle
+        claim.ticket = ticket
+        if waiter == NULL or not waiter.claimed or claim.id in self.transactions:
+            # The worker no longer wants the reservation, so the next waiter gets its turn.
             self.runner.start_batch()
-            self.serve_rest(id, database, keys, ticket)
-            self.office.release_ticket(ticket)
+            self.end_transaction(claim)
         else:
-            self.office.begin_claim(id, link, database, keys, ticket)
+            self.transactions[claim.id] = claim
+            self.answerer.claim(claim.link, claim.id)
 
     # -- workers that wait for keys on several shards; see shards/commands/internal.py
 
@@ -339,21 +305,13 @@ cdef class Serving:
 
         `group` is XREADGROUP's, which is told as well when a key of it goes; or None.
         """
-        cdef Waiter *waiter = blocking_find(self.table, claim_owner(id))
-        cdef bytes key, name
-        if waiter != NULL:
-            return
-        name = b"" if group is None else group
-        waiter = waiter_new(<uint32_t>len(keys), PyBytes_AS_STRING(name), PyBytes_GET_SIZE(name))
-        waiter.owner = claim_owner(id)
-        waiter.transaction = id
-        waiter.link = link
-        waiter.run.database = database
-        waiter.wants = wants
-        waiter.on_removal = group is not None
-        for key in keys:
-            blocking_queue(self.table, waiter, PyBytes_AS_STRING(key), PyBytes_GET_SIZE(key))
-        blocking_add(self.table, waiter)
+        cdef Waiter *waiter
+        if blocking_find(self.table, claim_owner(id)) == NULL:
+            waiter = waiter_on(self.table, database, keys, wants, group is not None, group or b"")
+            waiter.owner = claim_owner(id)
+            waiter.transaction = id
+            waiter.link = link
+            blocking_add(self.table, waiter)
 
     def pause(self, uint64_t id, bint paused):
         """Give a worker no turn, or turns again, from the end of its transaction on."""
@@ -366,72 +324,59 @@ cdef class Serving:
     cdef int take_turn(self, uint64_t id, bint ends) except -1:
         """A worker wants no turn now, or never again; one that it has ends."""
         cdef Waiter *waiter = blocking_find(self.table, claim_owner(id))
+        cdef Transaction claim = self.transactions.get(id)
         if waiter != NULL:
             waiter.claimed = False
             if ends:
-                self._drop(waiter)
+                self._withdraw(waiter)
+                free(waiter)
             else:
                 waiter.paused = True
-        self.office.end_claim(id)
+        if claim is not None and claim.claimed is not None and not claim.committed:
+            self.end_transaction(self.transactions.pop(id))
         return self.serve(None)
 
     cdef bint _refuse(self, const Call *call) except -1:
         """Whether the user of a command has lost the right to it while it waited; it has its error then."""
         cdef Session session = <Session>call.session if call.session != NULL else None
         cdef bytes message
-        cdef uint32_t i
         if self.accounts is None or call.user == 0 or not self.accounts.limits(call.user):
             return False
-        message = self.accounts.refuse_waiting(call.user, [
-            PyBytes_FromStringAndSize(call.argv.args[i].data, call.argv.args[i].length)
-            for i in range(call.argv.argc)
-        ], call.client_id, session)
+        message = self.accounts.refuse_waiting(
+            call.user, split_command(call.argv.raw), call.client_id, session)
         if message is None:
             return False
-        reply_error(&self.reply, PyBytes_AS_STRING(message), PyBytes_GET_SIZE(message))
+        reply_error(&self.reply, message, len(message))
         self.runner.note_rejected(call.id, &self.reply, 0)
         return True
 
     cdef int _run(self, Waiter *waiter) except -1:
         """Run a waiter's command from its start, and answer it or let it wait anew."""
         cdef Call *call = &self.call
-        cdef Waiter *again
         cdef int ran
         blocking_remove(self.table, waiter)
         memset(call, 0, sizeof(Call))
-        self.answerer.parse_command(raw_of(waiter), &waiter.command, &call.argv)
-        self._key_of(waiter, &call.argv.key)
+        parse_command(&self.runner.args, raw_of(waiter), waiter.command.length, &call.argv)
+        load_client(call, self.runner, &waiter.run, waiter.link)
+        load_key(&call.argv.key, self.table.store, call.database, &waiter.command, raw_of(waiter))
         call.id = waiter.command.id
-        call.flags = waiter.run.flags
         call.keyed = True
         call.may_block = True
-        call.resp = waiter.run.resp
-        call.cluster = waiter.run.cluster
-        call.database = waiter.run.database
-        call.user = waiter.run.user
-        call.client_id = waiter.run.client_id
-        if unlikely(waiter.run.tracks):
-            call.tracker = self.runner.tracking.find(call.client_id, <uint32_t>(waiter.owner >> 32))
         call.session = waiter.session
-        self.reply.used = 0
         ran = 0 if self._refuse(call) else self.runner.run_one(call, &self.reply)
-        if ran & RAN_BLOCKED:
-            self.runner.shard.block.deadline_ms = waiter.deadline_ms
-            self.block(call, &waiter.run, <uint32_t>(waiter.owner >> 32))
-        else:
-            if ran & RAN_BLOB:
-                buffer_append(&self.reply, self.runner.shard.blob.data, self.runner.shard.blob.length)
-                buffer_append(&self.reply, b"\r\n", 2)
-                blob_release(self.runner.shard.blob)
-                self.runner.shard.blob = NULL
-            self._answer(waiter, ran)
-        waiter_free(waiter)
+        if ran & RAN_BLOB:
+            self.runner.inline_blob(&self.reply)
+        if not ran & RAN_BLOCKED:
+            return self._answer(waiter, ran)
+        self.runner.shard.block.deadline_ms = waiter.deadline_ms
+        self.block(call, &waiter.run, waiter.link)
+        free(waiter)
         return 0
 
     # -- answers
 
-    cdef int _answer(self, const Waiter *waiter, int ran) except -1:
-        """Give `reply` to whom a waiter was, who is out of the table."""
+    cdef int _answer(self, Waiter *waiter, int ran) except -1:
+        """Send and clear `reply`, and free the waiter, which has left the table."""
         cdef Session session
         if waiter.session != NULL:
             session = <Session>waiter.session
@@ -443,7 +388,9 @@ cdef class Serving:
                 self.on_answered()
             self.answered.append(session)
         else:
-            self.answerer.answer(<uint32_t>(waiter.owner >> 32), &waiter.run, &self.reply, ran)
+            self.answerer.answer(waiter.link, &waiter.run, &self.reply, ran)
+        free(waiter)
+        self.reply.used = 0
         if self.reply.size > REPLY_KEEP_BYTES:
             buffer_free(&self.reply)
         return 0
@@ -455,25 +402,23 @@ cdef class Serving:
 
     cdef int _end(self, Waiter *waiter, uint8_t why, bint named) except -1:
         """Answer a waiter without another run; `named`: because CLIENT UNBLOCK has named it."""
-        cdef Ticket ticket
-        ticket = self.tickets.pop(waiter.owner, None) if unlikely(len(self.tickets) > 0) else None
-        if ticket is not None:
-            blocking_note_all(self.table, waiter)   # for those after it
-            self.office.release_ticket(ticket)
-        blocking_remove(self.table, waiter)
-        self.reply.used = 0
+        cdef int ran = RAN_UNBLOCKED if why >= CANCEL_TIMEOUT and named else 0
+        if why == CANCEL_ERROR or why == CANCEL_DEMOTED:
+            return self._fail(waiter, UNBLOCKED if why == CANCEL_ERROR else DEMOTED, ran)
+        self._withdraw(waiter)
         if why == CANCEL_TIMEOUT:
             reply_null_array(&self.reply, waiter.run.resp)
-        elif why == CANCEL_ERROR:
-            reply_error(&self.reply, PyBytes_AS_STRING(<bytes>UNBLOCKED), PyBytes_GET_SIZE(<bytes>UNBLOCKED))
-        elif why == CANCEL_DEMOTED:
-            reply_error(&self.reply, PyBytes_AS_STRING(<bytes>DEMOTED), PyBytes_GET_SIZE(<bytes>DEMOTED))
-        if self.reply.used:
             self.runner.note_unblocked(waiter.command.id, &self.reply)
         if waiter.session == NULL or why != CANCEL_GONE:
-            self._answer(waiter, RAN_UNBLOCKED if why >= CANCEL_TIMEOUT and named else 0)
-        waiter_free(waiter)
+            return self._answer(waiter, ran)
+        free(waiter)
         return 0
+
+    cdef int _fail(self, Waiter *waiter, bytes error, int ran) except -1:
+        self._withdraw(waiter)
+        reply_error(&self.reply, error, len(error))
+        self.runner.note_unblocked(waiter.command.id, &self.reply)
+        return self._answer(waiter, ran)
 
     cdef bint unblock(self, uint32_t link, uint32_t client, uint32_t sequence, uint8_t why) except -1:
         cdef Waiter *waiter = blocking_find(self.table, <uint64_t>link << 32 | client)
@@ -498,18 +443,11 @@ cdef class Serving:
 
     def forget_link(self, uint32_t link):
         cdef Waiter *waiter
-        cdef Waiter *following
-        cdef uint32_t i
-        cdef list gone = []
-        for i in range(self.table.owner_size):
-            waiter = self.table.owners[i]
-            while waiter != NULL:
-                if waiter.link == link:
-                    gone.append(waiter.owner)
-                waiter = waiter.chain
-        for owner in gone:
+        for owner in blocking_owners(self.table):
             waiter = blocking_find(self.table, owner)
-            self._drop(waiter)
+            if waiter.link == link:
+                self._withdraw(waiter)
+                free(waiter)
         self.serve(None)
 
     # -- slots that have another shard now
@@ -520,35 +458,28 @@ cdef class Serving:
         A worker gets the command back, with the time that is left, and has it wait elsewhere. Clients at the
         shard's port get the error that `moved(slot, session)` makes; without it they stay. O(keys waited for)
         """
-        cdef KeyQueue *queue
+        cdef KeyQueue *queue = next_queue(self.table, NULL)
         cdef Place *place
         cdef Waiter *waiter
-        cdef uint32_t i
         cdef uint16_t slot
         cdef int32_t other
-        cdef bint leaves
         cdef dict found = {}
-        for i in range(self.table.key_size):
-            queue = self.table.keys[i]
-            while queue != NULL:
-                slot = key_slot(key_of(queue), queue.length)
-                leaves = slots[slot]
-                place = queue.first
-                while place != NULL:
-                    if place.waiter.transaction == 0:
-                        other = slot if leaves else self._target_in(slots, place.waiter)
-                        if other >= 0:
-                            found.setdefault(place.waiter.owner, other)
-                    place = place.next
-                queue = queue.chain
+        while queue != NULL:
+            slot = key_slot(key_of(queue), queue.length)
+            place = queue.first
+            while place != NULL:
+                if place.waiter.transaction == 0:
+                    other = slot if slots[slot] else self._target_in(slots, place.waiter)
+                    if other >= 0:
+                        found.setdefault(place.waiter.owner, other)
+                place = place.next
+            queue = next_queue(self.table, queue)
         for owner, slot in found.items():
             waiter = blocking_find(self.table, owner)
-            if waiter.session != NULL:
-                if moved is None:
-                    continue
-                self._leave(waiter, moved(slot, <Session>waiter.session))
-            else:
-                self._leave(waiter, None)
+            if waiter.session == NULL:
+                self._leave(waiter)
+            elif moved is not None:
+                self._fail(waiter, moved(slot, <Session>waiter.session), 0)
         self.serve(None)
 
     cdef int32_t _target_in(self, bytes slots, Waiter *waiter) except -2:
@@ -560,52 +491,34 @@ cdef class Serving:
         if spec.key_spec_count < 2:
             return -1               # it waits for all its keys
         at = self.runner.table.key_specs[spec.key_spec_first + 1].first
-        self.answerer.parse_command(raw_of(waiter), &waiter.command, &argv)
+        parse_command(&self.runner.args, raw_of(waiter), waiter.command.length, &argv)
         slot = key_slot(argv.args[at].data, argv.args[at].length)
         return slot if slots[slot] else -1
 
-    cdef int _leave(self, Waiter *waiter, bytes error) except -1:
-        cdef Ticket ticket = self.tickets.pop(waiter.owner, None)
-        cdef Argv argv
-        cdef bytes command = b""
-        cdef uint32_t i
-        if ticket is not None:
-            blocking_note_all(self.table, waiter)
-            self.office.release_ticket(ticket)
-        blocking_remove(self.table, waiter)
-        self.reply.used = 0
-        if error is None:
-            self.answerer.parse_command(raw_of(waiter), &waiter.command, &argv)
-            arguments = [PyBytes_FromStringAndSize(argv.args[i].data, argv.args[i].length) for i in range(argv.argc)]
-            left_ms = max(waiter.deadline_ms - monotonic_ms(self.runner), 1) if waiter.deadline_ms else 0
-            command = encode(with_time_left(arguments, left_ms))
-            if len(command) > BULK_BYTES_MIN:
-                error = UNBLOCKED           # so many keys that it would have to go as a large reply
-        if error is not None:
-            reply_error(&self.reply, PyBytes_AS_STRING(error), PyBytes_GET_SIZE(error))
-            self.runner.note_unblocked(waiter.command.id, &self.reply)
-            self._answer(waiter, 0)
-        else:
-            buffer_append(&self.reply, PyBytes_AS_STRING(command), PyBytes_GET_SIZE(command))
-            self._answer(waiter, RAN_ELSEWHERE)
-        waiter_free(waiter)
-        return 0
+    cdef int _leave(self, Waiter *waiter) except -1:
+        """Hand a command back to its worker, with the time that is left."""
+        left_ms = waiter.deadline_ms and max(waiter.deadline_ms - monotonic_ms(self.runner), 1)
+        cdef bytes command = encode(with_time_left(split_command(raw_of(waiter)), left_ms))
+        if len(command) > BULK_BYTES_MIN:       # it would have to go as a large reply
+            return self._fail(waiter, UNBLOCKED, 0)
+        self._withdraw(waiter)
+        buffer_append(&self.reply, <const char *>command, len(command))
+        return self._answer(waiter, RAN_ELSEWHERE)
 
-    cdef int _drop(self, Waiter *waiter) except -1:
-        """Forget a waiter whom nobody can answer any more."""
-        ticket = self.tickets.pop(waiter.owner, None)
+    cdef int _withdraw(self, Waiter *waiter) except -1:
+        """Remove a waiter from the wait queues and the lock queues. The caller frees it."""
+        ticket = self.tickets.pop(waiter.owner, None) if self.tickets else None
         if ticket is not None or waiter.paused:
             blocking_note_all(self.table, waiter)   # for those after it
         if ticket is not None:
-            self.office.release_ticket(ticket)
+            self.locks.let_go(ticket)
         blocking_remove(self.table, waiter)
-        waiter_free(waiter)
         return 0
 
-    # -- notes of transactions
+    # -- transactions
 
     cdef list take_notes(self):
-        """The keys that were noted since nothing was, for `put_notes` later."""
+        """The keys that were noted since nothing was, for `Transaction.notes`."""
         cdef KeyQueue *queue
         cdef list notes = []
         while blocking_is_due(self.table):
@@ -614,10 +527,19 @@ cdef class Serving:
             blocking_done(self.table, queue)
         return notes
 
-    cdef int put_notes(self, list notes) except -1:
-        """Note these keys now."""
+    cdef int end_transaction(self, Transaction transaction) except -1:
+        """Roll back uncommitted changes and release the locks.
+
+        Clients blocked on the transaction's keys are served before those waiting for its locks.
+        """
         cdef Key key
-        for database, name in notes:
-            self._key_named(name, &key)
-            blocking_note(self.table, database, &key, False)
-        return 0
+        if transaction.undo is not None:
+            transaction.undo.put_back()
+        if transaction.notes:
+            for database, name in transaction.notes:
+                key = self.runner.keyspace.key(name, database)
+                blocking_note(self.table, database, &key, False)
+            self.serve(transaction.ticket)
+        if transaction.claimed is not None:
+            self._serve_rest(transaction)
+        return self.locks.let_go(transaction.ticket)

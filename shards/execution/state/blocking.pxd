@@ -17,24 +17,26 @@ Contract
    worker's transaction. It is found by that, and an owner waits once.
 5. Times are monotonic milliseconds. A waiter's time is up once the clock is beyond its deadline, as in Redis.
 
-Adding and removing costs O(keys + log(waiters with a deadline)). Nothing here knows commands.
+Adding and removing costs O(keys + log(waiters)). Nothing here knows commands.
 """
 
-from libc.stdint cimport int64_t, uint8_t, uint16_t, uint32_t, uint64_t
+from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 
 from protocol.envelope cimport CommandHeader, RunHeader
+from shards.keyspace.entry cimport Entry
+from shards.keyspace.keyspace cimport Keyspace
 from shards.keyspace.store cimport Key, Store
 from shards.lane.effects cimport Consumer
+from shards.memory.allocation cimport Pool
+from shards.types.idtree cimport IdTree
 
 cdef enum:
     LINK_PORT = 0xFFFFFFFF      # the `link` of an owner at the shard's own port
 
 cdef struct Waiter:             # one allocation: then its places, and its command's raw bytes
-    Waiter *chain               # in the table of owners
     uint64_t owner              # link << 32 | the client's slot; or claim_owner()
     uint32_t link               # its worker's, or LINK_PORT
     int64_t deadline_ms         # 0: none
-    uint32_t timer              # its place in the heap + 1; 0: it has no deadline
     uint32_t count              # places
     uint8_t wants               # shards.lane.handler.Wanted
     bint on_removal             # it wants to be run as well when a key of it goes
@@ -53,6 +55,7 @@ cdef struct Place:              # of a waiter in the queue of one key
 
 cdef struct KeyQueue:           # one allocation: then the key
     KeyQueue *chain             # in the table of keys
+    KeyQueue *next_ready
     Place *first
     Place *last
     uint32_t waiters
@@ -72,17 +75,13 @@ cdef struct BlockingTable:
     uint32_t key_count          # keys that somebody waits for, and those that are noted
     uint32_t waited_keys        # that somebody waits for
     uint32_t removal_keys       # and of those, for its removal as well
-    Waiter **owners             # owned, owner_size (a power of two) chains
-    uint32_t owner_size
-    uint32_t waiters
-    uint32_t claimants          # of these, those of workers
-    Waiter **heap               # owned; by deadline, the earliest first
-    uint32_t heap_size
-    uint32_t timers             # in the heap
-    KeyQueue **ready            # owned, ready_size; from ready_first on
-    uint32_t ready_size
-    uint32_t ready_first
-    uint32_t ready_end
+    Pool pool                   # of the two trees
+    uint64_t bytes              # the pool's total
+    IdTree owners               # (owner, 0) -> Waiter, owned
+    IdTree timers               # (deadline, owner) -> Waiter
+    uint32_t claimants          # how many of the waiters are workers'
+    KeyQueue *ready_first       # the noted keys, linked by `next_ready`
+    KeyQueue *ready_last
 
 cdef inline uint64_t claim_owner(uint64_t transaction) noexcept nogil:
     """The owner of a worker's waiter: no link has so high a number."""
@@ -101,17 +100,19 @@ cdef inline const char *key_of(const KeyQueue *queue) noexcept nogil:
     return <const char *>(queue + 1)
 
 
-cdef void blocking_init(BlockingTable *table, Store *store) noexcept nogil
-cdef void blocking_free(BlockingTable *table) noexcept nogil
 # A waiter with room for so many keys, and a copy of its command; not in the table yet.
+# Free it with free().
 cdef Waiter *waiter_new(uint32_t keys, const char *raw, size_t n) noexcept nogil
-cdef void waiter_free(Waiter *waiter) noexcept nogil
 # Queue it for one more key, at the end; one that it has been queued for already is passed over.
 cdef void blocking_queue(BlockingTable *table, Waiter *waiter, const char *key, size_t n) noexcept nogil
+# Both steps, for a list of keys.
+cdef Waiter *waiter_on(BlockingTable *table, uint32_t database, list keys, int wants,
+                       bint on_removal, bytes raw) except NULL
 # All its keys are queued: it waits from now on.
 cdef void blocking_add(BlockingTable *table, Waiter *waiter) noexcept nogil
 cdef void blocking_remove(BlockingTable *table, Waiter *waiter) noexcept nogil
 cdef Waiter *blocking_find(const BlockingTable *table, uint64_t owner) noexcept nogil
+cdef list blocking_owners(const BlockingTable *table)
 # The earliest deadline; 0: there is none.
 cdef int64_t blocking_deadline(const BlockingTable *table) noexcept nogil
 cdef Waiter *blocking_expired(const BlockingTable *table, int64_t now_ms) noexcept nogil
@@ -121,20 +122,21 @@ cdef void blocking_note(BlockingTable *table, uint32_t database, const Key *key,
 # The next noted key, which is noted no more, but stays until `blocking_done`; NULL: there is none.
 cdef KeyQueue *blocking_ready_next(BlockingTable *table) noexcept nogil
 cdef void blocking_done(BlockingTable *table, KeyQueue *queue) noexcept nogil
-# The queue of a key, or NULL; let it stay until `blocking_done`.
+# The queue of a key, or NULL. Increment `pinned` to keep it until `blocking_done`.
 cdef KeyQueue *blocking_queue_of(const BlockingTable *table, uint32_t database, const Key *key) noexcept nogil
-cdef void blocking_pin(KeyQueue *queue) noexcept nogil
+# Iterate over all queues, starting from NULL.
+cdef KeyQueue *next_queue(const BlockingTable *table, const KeyQueue *queue) noexcept nogil
+# The entry of a queue's key in a physical database, or NULL.
+cdef Entry *entry_in(Store *store, const KeyQueue *queue, uint32_t physical) noexcept nogil
 # Note all keys that somebody waits for.
 cdef void blocking_note_all(BlockingTable *table, Waiter *waiter) noexcept nogil
-# Nobody waits: stop listening. Due now and then.
-cdef void blocking_rest(BlockingTable *table) noexcept nogil
 
 cdef inline bint blocking_is_due(const BlockingTable *table) noexcept nogil:
     """Whether a key is noted."""
-    return table.ready_first != table.ready_end
+    return table.ready_first != NULL
 
 
 cdef class Blocking:
     """The table of one shard, for its owner and for tests."""
     cdef BlockingTable table
-    cdef object keyspace        # whose store it is
+    cdef Keyspace keyspace      # whose store it is

@@ -2,7 +2,7 @@
 
     ticket = locks.ticket({key: alone, ...}, mode, owner)
     locks.request(ticket)               -> True: it has been granted; else it waits in the queues
-    locks.let_go(ticket, granted)       those that have been granted because of that are appended
+    locks.let_go(ticket)                appends the tickets that this grants to `locks.granted`
 
 Contract
 1. A ticket holds or waits for all of its keys, each of which has one queue in the order of requests.
@@ -25,9 +25,9 @@ Requests and releases cost O(keys of the ticket), whatever waits.
 
 from libc.stdint cimport int64_t, uint8_t, uint16_t, uint32_t, uint64_t
 
-from shards.keyspace.keyspace cimport Keyspace
+from shards.keyspace.keyspace cimport Keyspace, Store
 
-cdef enum:
+cdef enum:                      # modes are bit sets: ALONE is CHANGES | READS_ALL
     MODE_SHARES = 0
     MODE_CHANGES = 1
     MODE_READS_ALL = 2
@@ -52,9 +52,10 @@ cdef struct KeyLock:            # a key that somebody holds or wants
     Want *last
 
 cdef class Ticket:
-    cdef Want *wants                    # `count` of them, each key once; owned unless it is `few`
+    cdef Want *wants                    # owned unless it is `few`; `request` merges duplicates
     cdef Want few[FEW_WANTS]
     cdef readonly uint32_t count
+    cdef uint32_t capacity
     cdef uint8_t mode
     cdef int64_t position               # of its owner in the global order
     cdef bint mode_held
@@ -72,10 +73,10 @@ cdef class Locks:
     cdef uint32_t holding[4]            # tickets by mode
     cdef uint32_t wanting[4]
     cdef set waiting                    # tickets that miss something
+    cdef object granted                 # deque of tickets whose owners have yet to be resumed
     cdef object mode_waiting            # OrderedDict of tickets that wait for their mode
     cdef uint32_t mode_waiters          # how many
 
-    cdef bint mode_admits(self, uint8_t mode) noexcept
     # Whether a command without a ticket has to wait, for its key or for the shard.
     cdef bint mode_blocks(self, bint writes) noexcept
     cdef bint key_blocks(self, uint64_t hash, bint alone) noexcept
@@ -84,21 +85,18 @@ cdef class Locks:
     # Whether a ticket could have all it wants if `ending` were released, before all who wait.
     cdef bint frees(self, Ticket ending, Ticket ticket)
     cpdef Ticket ticket(self, dict keys, uint8_t mode, object owner)
-    cdef Ticket ticket_for(self, const Want *wants, uint32_t count, uint8_t mode, object owner)
     cpdef bint request(self, Ticket ticket) except -1
     # The same for one that `frees` has said could have all; it is before all who wait.
     cdef int request_first(self, Ticket ticket) except -1
-    cdef int let_go(self, Ticket ticket, object granted) except -1
+    cdef bint request_if_blocked(self, Ticket ticket) except -1
+    cdef int let_go(self, Ticket ticket) except -1
     # Let a ticket that has been granted hold what `more` wants, too, if nobody has to be waited for.
     cpdef bint extend(self, Ticket ticket, Ticket more) except -1
-
     cdef KeyLock *find(self, uint64_t hash) noexcept
-    cdef KeyLock *find_or_add(self, uint64_t hash) except NULL
-    cdef void remove(self, KeyLock *lock) noexcept
-    cdef int resize(self, uint32_t size) except -1
-    cdef int allot(self, Ticket ticket, uint32_t count) except -1
-    cdef int got(self, Ticket ticket, object granted) except -1
-    cdef int grant_mode(self, object granted) except -1
+
+# Build a ticket key by key, before requesting it.
+cdef Ticket new_ticket(uint8_t mode, object owner)
+cdef void add_key(Ticket ticket, Store *store, const char *key, size_t n, bint alone) noexcept
 
 
 cdef inline bint slot_is_quiet(Locks locks, uint32_t slot) noexcept:

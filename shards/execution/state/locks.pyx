@@ -1,15 +1,15 @@
 """Queues of tickets by key, and by mode for the shard as a whole; the contract is in locks.pxd."""
 
-from collections import OrderedDict
+from collections import OrderedDict, deque
 
 cimport cython
-from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_GET_SIZE
 from libc.stdint cimport uint8_t, uint16_t, uint32_t, uint64_t
 from libc.stdlib cimport calloc, free, malloc
 from libc.string cimport memcpy, memset
 
+from protocol.native cimport out_of_memory
 from protocol.slots cimport SLOTS, key_slot
-from shards.keyspace.keyspace cimport Keyspace, store_hash
+from shards.keyspace.keyspace cimport Keyspace, Store, store_hash
 
 cdef enum:
     KEYS_SIZE_MIN = 64          # a power of two
@@ -22,11 +22,7 @@ ALONE = MODE_ALONE
 
 
 cdef inline bint modes_agree(uint8_t first, uint8_t second) noexcept:
-    if first == MODE_ALONE or second == MODE_ALONE:
-        return False
-    if first == MODE_READS_ALL:
-        return second != MODE_CHANGES
-    return second != MODE_READS_ALL or first == MODE_SHARES
+    return first | second != MODE_ALONE     # ALONE conflicts with all, CHANGES with READS_ALL
 
 
 @cython.final
@@ -41,6 +37,67 @@ cdef class Ticket:
     @property
     def granted(self):
         return self.requested and self.missing == 0
+
+
+cdef Ticket new_ticket(uint8_t mode, object owner):
+    cdef Ticket ticket = Ticket.__new__(Ticket)
+    ticket.wants = ticket.few
+    ticket.capacity = FEW_WANTS
+    ticket.mode = mode
+    ticket.owner = owner
+    return ticket
+
+
+cdef Want *add_want(Ticket ticket) noexcept:
+    """Append an uninitialized Want. This may move the others, so none may be queued."""
+    cdef Want *wants
+    if ticket.count == ticket.capacity:
+        ticket.capacity *= 4
+        wants = <Want *>malloc(ticket.capacity * sizeof(Want))
+        if wants == NULL:
+            out_of_memory(ticket.capacity * sizeof(Want))
+        memcpy(wants, ticket.wants, ticket.count * sizeof(Want))
+        if ticket.wants != ticket.few:
+            free(ticket.wants)
+        ticket.wants = wants
+    ticket.count += 1
+    return &ticket.wants[ticket.count - 1]
+
+
+cdef void add_key(Ticket ticket, Store *store, const char *key, size_t n, bint alone) noexcept:
+    cdef Want *want = add_want(ticket)
+    memset(want, 0, sizeof(Want))
+    want.hash = store_hash(store, key, n)
+    want.slot = <uint16_t>key_slot(key, n)
+    want.alone = alone
+
+
+cdef void merge_duplicates(Ticket ticket) noexcept:
+    """Keep the first Want of each key, exclusive if any of its duplicates is. O(keys)
+
+    The queue links are still unused, so they form a hash table: `before` heads a bucket, and
+    `after` chains it.
+    """
+    cdef Want *wants = ticket.wants
+    cdef Want **bucket
+    cdef Want *kept
+    cdef uint32_t i, count = ticket.count
+    for i in range(count):
+        wants[i].before = NULL
+    ticket.count = 0
+    for i in range(count):
+        bucket = &wants[<uint32_t>wants[i].hash % count].before
+        kept = bucket[0]
+        while kept != NULL and kept.hash != wants[i].hash:
+            kept = kept.after
+        if kept != NULL:
+            kept.alone |= wants[i].alone
+            continue
+        kept = &wants[ticket.count]
+        ticket.count += 1
+        kept.hash, kept.slot, kept.alone = wants[i].hash, wants[i].slot, wants[i].alone
+        kept.after = bucket[0]
+        bucket[0] = kept
 
 
 # A key's queue
@@ -92,6 +149,87 @@ cdef inline void leave_queue(KeyLock *lock, Want *want) noexcept:
     want.before = want.after = NULL
 
 
+# The table of keys
+
+cdef inline KeyLock *probe(Locks locks, uint64_t hash) noexcept:
+    """Return a key's lock, or the free entry for it. Valid until the table changes. O(1)"""
+    cdef uint32_t mask = locks.keys_size - 1
+    cdef uint32_t at = <uint32_t>(hash & mask)
+    while is_used(&locks.keys[at]) and locks.keys[at].hash != hash:
+        at = (at + 1) & mask
+    return &locks.keys[at]
+
+
+cdef int resize(Locks locks, uint32_t size) except -1:
+    """Rehash the table. O(size)"""
+    cdef KeyLock *before = locks.keys
+    cdef uint32_t i, before_size = locks.keys_size
+    cdef KeyLock *keys = <KeyLock *>calloc(size, sizeof(KeyLock))
+    if keys == NULL:
+        raise MemoryError
+    locks.keys = keys
+    locks.keys_size = size
+    for i in range(before_size):
+        if is_used(&before[i]):
+            probe(locks, before[i].hash)[0] = before[i]
+    free(before)
+    return 0
+
+
+cdef void remove(Locks locks, KeyLock *lock) noexcept:
+    """Remove an unused lock, and close the gap."""
+    cdef uint32_t mask = locks.keys_size - 1
+    cdef uint32_t gap = <uint32_t>(lock - locks.keys)
+    cdef uint32_t at = (gap + 1) & mask
+    locks.keys_used -= 1
+    while is_used(&locks.keys[at]):
+        # It may move into the gap unless its home position is after the gap.
+        if ((at - <uint32_t>(locks.keys[at].hash & mask)) & mask) >= ((at - gap) & mask):
+            locks.keys[gap] = locks.keys[at]
+            gap = at
+        at = (at + 1) & mask
+    memset(&locks.keys[gap], 0, sizeof(KeyLock))
+
+
+# Granting
+
+cdef bint mode_admits(Locks locks, uint8_t mode) noexcept:
+    cdef uint8_t other
+    for other in range(<uint8_t>MODES):
+        if locks.holding[other] and not modes_agree(mode, other):
+            return False
+    return True
+
+
+cdef int note_acquired(Locks locks, Ticket ticket) except -1:
+    """A waiting ticket has acquired one more key, or its mode."""
+    ticket.missing -= 1
+    if ticket.missing == 0:
+        locks.granted.append(ticket)
+        locks.waiting.discard(ticket)
+    return 0
+
+
+cdef int leave_mode_queue(Locks locks, Ticket ticket) except -1:
+    del locks.mode_waiting[ticket]
+    locks.mode_waiters -= 1
+    locks.wanting[ticket.mode] -= 1
+    return 0
+
+
+cdef int grant_modes(Locks locks) except -1:
+    cdef Ticket ticket
+    while locks.mode_waiters:
+        ticket = next(iter(locks.mode_waiting))
+        if not mode_admits(locks, ticket.mode):
+            break
+        leave_mode_queue(locks, ticket)
+        locks.holding[ticket.mode] += 1
+        ticket.mode_held = True
+        note_acquired(locks, ticket)
+    return 0
+
+
 @cython.final
 cdef class Locks:
     """All locks of one shard."""
@@ -99,129 +237,31 @@ cdef class Locks:
     def __cinit__(self, Keyspace keyspace not None):
         self.keyspace = keyspace
         self.waiting = set()
+        self.granted = deque()
         self.mode_waiting = OrderedDict()
         self.by_slot = <uint32_t *>calloc(SLOTS, sizeof(uint32_t))
         if self.by_slot == NULL:
             raise MemoryError
-        self.resize(KEYS_SIZE_MIN)
+        resize(self, KEYS_SIZE_MIN)
 
     def __dealloc__(self):
         free(self.by_slot)
         free(self.keys)
 
-    # -- the table of keys
-
-    cdef int resize(self, uint32_t size) except -1:
-        """Another table with the same locks. O(size)"""
-        cdef KeyLock *before = self.keys
-        cdef uint32_t before_size = self.keys_size
-        cdef uint32_t i, at
-        cdef KeyLock *keys = <KeyLock *>calloc(size, sizeof(KeyLock))
-        if keys == NULL:
-            raise MemoryError
-        self.keys = keys
-        self.keys_size = size
-        for i in range(before_size):
-            if is_used(&before[i]):
-                at = <uint32_t>(before[i].hash & (size - 1))
-                while is_used(&keys[at]):
-                    at = (at + 1) & (size - 1)
-                keys[at] = before[i]
-        free(before)
-        return 0
-
     cdef KeyLock *find(self, uint64_t hash) noexcept:
         """The lock of a key; NULL: nobody is concerned with it. O(1)"""
-        cdef uint32_t mask = self.keys_size - 1
-        cdef uint32_t at = <uint32_t>(hash & mask)
-        while is_used(&self.keys[at]):
-            if self.keys[at].hash == hash:
-                return &self.keys[at]
-            at = (at + 1) & mask
-        return NULL
-
-    cdef KeyLock *find_or_add(self, uint64_t hash) except NULL:
-        """The same, or a new one, which the caller puts to use; valid until the next one is added or removed."""
-        cdef uint32_t mask, at
-        if self.keys_used * 2 >= self.keys_size:
-            self.resize(self.keys_size * 2)
-        mask = self.keys_size - 1
-        at = <uint32_t>(hash & mask)
-        while is_used(&self.keys[at]):
-            if self.keys[at].hash == hash:
-                return &self.keys[at]
-            at = (at + 1) & mask
-        self.keys[at].hash = hash
-        self.keys_used += 1
-        return &self.keys[at]
-
-    cdef void remove(self, KeyLock *lock) noexcept:
-        """Take out a lock that nobody uses any more, and close the gap."""
-        cdef uint32_t mask = self.keys_size - 1
-        cdef uint32_t gap = <uint32_t>(lock - self.keys)
-        cdef uint32_t at = gap
-        self.keys_used -= 1
-        while True:
-            at = (at + 1) & mask
-            if not is_used(&self.keys[at]):
-                break
-            # It may move into the gap unless its own place is behind that.
-            if ((at - <uint32_t>(self.keys[at].hash & mask)) & mask) >= ((at - gap) & mask):
-                self.keys[gap] = self.keys[at]
-                gap = at
-        memset(&self.keys[gap], 0, sizeof(KeyLock))
-
-    # -- making tickets
-
-    cdef int allot(self, Ticket ticket, uint32_t count) except -1:
-        ticket.wants = ticket.few
-        if count > FEW_WANTS:
-            ticket.wants = <Want *>malloc(count * sizeof(Want))
-            if ticket.wants == NULL:
-                raise MemoryError
-        return 0
+        cdef KeyLock *lock = probe(self, hash)
+        return lock if is_used(lock) else NULL
 
     cpdef Ticket ticket(self, dict keys, uint8_t mode, object owner):
         """A ticket for these keys, each alone (True) or shared. O(keys)"""
-        cdef Ticket ticket = Ticket.__new__(Ticket)
-        cdef dict places = {}
+        cdef Ticket ticket = new_ticket(mode, owner)
         cdef bytes key
-        cdef Want *want
-        cdef uint64_t hash
-        ticket.owner = owner
-        ticket.mode = mode
-        self.allot(ticket, <uint32_t>len(keys))
         for key, alone in keys.items():
-            hash = store_hash(self.keyspace.store, PyBytes_AS_STRING(key), PyBytes_GET_SIZE(key))
-            place = places.setdefault(hash, ticket.count)
-            want = &ticket.wants[<uint32_t>place]
-            if place == ticket.count:
-                ticket.count += 1
-                memset(want, 0, sizeof(Want))
-                want.hash = hash
-                want.slot = <uint16_t>key_slot(PyBytes_AS_STRING(key), PyBytes_GET_SIZE(key))
-            if alone:
-                want.alone = True
-        return ticket
-
-    cdef Ticket ticket_for(self, const Want *wants, uint32_t count, uint8_t mode, object owner):
-        """A ticket for keys that are all different. O(keys)"""
-        cdef Ticket ticket = Ticket.__new__(Ticket)
-        ticket.owner = owner
-        ticket.mode = mode
-        self.allot(ticket, count)
-        memcpy(ticket.wants, wants, count * sizeof(Want))
-        ticket.count = count
+            add_key(ticket, self.keyspace.store, key, len(key), alone)
         return ticket
 
     # -- whether something may go ahead
-
-    cdef bint mode_admits(self, uint8_t mode) noexcept:
-        cdef uint8_t other
-        for other in range(<uint8_t>MODES):
-            if self.holding[other] and not modes_agree(mode, other):
-                return False
-        return True
 
     cdef bint mode_blocks(self, bint writes) noexcept:
         if self.holding[MODE_ALONE] or self.wanting[MODE_ALONE]:
@@ -239,7 +279,7 @@ cdef class Locks:
     cdef bint blocks(self, Ticket ticket):
         """Whether a ticket that has not been requested would have to wait. O(keys)"""
         cdef uint32_t i
-        if self.mode_waiters or not self.mode_admits(ticket.mode):
+        if self.mode_waiters or not mode_admits(self, ticket.mode):
             return True
         for i in range(ticket.count):
             if self.key_blocks(ticket.wants[i].hash, ticket.wants[i].alone):
@@ -280,13 +320,14 @@ cdef class Locks:
         cdef Want *want
         cdef uint32_t i
         assert not ticket.requested
+        merge_duplicates(ticket)
         while (self.keys_used + ticket.count) * 2 > self.keys_size:
-            self.resize(self.keys_size * 2)         # nothing fails from here on
+            resize(self, self.keys_size * 2)         # nothing fails from here on
         ticket.requested = True
         ticket.position = self.keyspace.store.position
         ticket.missing = 0
         self.tickets += 1
-        if self.mode_waiters == 0 and self.mode_admits(ticket.mode):
+        if self.mode_waiters == 0 and mode_admits(self, ticket.mode):
             self.holding[ticket.mode] += 1
             ticket.mode_held = True
         else:
@@ -297,7 +338,9 @@ cdef class Locks:
         for i in range(ticket.count):
             want = &ticket.wants[i]
             self.by_slot[want.slot] += 1
-            lock = self.find_or_add(want.hash)
+            lock = probe(self, want.hash)
+            lock.hash = want.hash
+            self.keys_used += not is_used(lock)
             if lock.first == NULL and admits(lock, want.alone):
                 hold(lock, want)
             else:
@@ -308,6 +351,10 @@ cdef class Locks:
             self.waiting.add(ticket)
             return False
         return True
+
+    cdef bint request_if_blocked(self, Ticket ticket) except -1:
+        """Queue a ticket only if it has to wait. False: its command may run without locks."""
+        return self.blocks(ticket) and not self.request(ticket)
 
     cdef int request_first(self, Ticket ticket) except -1:
         cdef KeyLock *lock
@@ -329,12 +376,12 @@ cdef class Locks:
 
         O(keys of one * keys of the other); O(keys) if it holds them all, and they come in the same order.
         """
-        cdef Want *wants
         cdef const Want *held
         cdef uint32_t i, j, at = 0, count = 0
         assert ticket.requested and ticket.missing == 0
         if ticket.mode == MODE_ALONE:
             return True
+        merge_duplicates(more)
         for i in range(more.count):     # what it holds already is asked for no more
             for j in range(ticket.count):
                 held = &ticket.wants[at]
@@ -352,16 +399,8 @@ cdef class Locks:
         if self.blocks(more):
             return False
         self.request(more)
-        wants = <Want *>malloc((ticket.count + count) * sizeof(Want))
-        if wants == NULL:
-            self.let_go(more, [])
-            raise MemoryError
-        memcpy(wants, ticket.wants, ticket.count * sizeof(Want))
-        memcpy(wants + ticket.count, more.wants, count * sizeof(Want))
-        if ticket.wants != ticket.few:
-            free(ticket.wants)
-        ticket.wants = wants
-        ticket.count += count
+        for i in range(count):
+            add_want(ticket)[0] = more.wants[i]
         # Of the two places among the modes the stricter one is kept.
         self.tickets -= 1
         self.holding[min(ticket.mode, more.mode)] -= 1
@@ -372,11 +411,10 @@ cdef class Locks:
 
     def release(self, Ticket ticket not None) -> list:
         """Give back what a ticket holds or waits for; those it lets go on, in their order. O(keys)"""
-        cdef list granted = []
-        self.let_go(ticket, granted)
-        return granted
+        self.let_go(ticket)
+        return [self.granted.popleft() for _ in range(len(self.granted))]
 
-    cdef int let_go(self, Ticket ticket, object granted) except -1:
+    cdef int let_go(self, Ticket ticket) except -1:
         cdef KeyLock *lock
         cdef Want *want
         cdef Want *next_one
@@ -400,48 +438,22 @@ cdef class Locks:
                 next_one = lock.first
                 leave_queue(lock, next_one)
                 hold(lock, next_one)
-                self.got(<Ticket>next_one.ticket, granted)
+                note_acquired(self, <Ticket>next_one.ticket)
             if not is_used(lock):
-                self.remove(lock)
+                remove(self, lock)
         if ticket.mode_held:
             ticket.mode_held = False
             self.holding[ticket.mode] -= 1
         else:
-            del self.mode_waiting[ticket]
-            self.mode_waiters -= 1
-            self.wanting[ticket.mode] -= 1
-        if self.mode_waiters:
-            self.grant_mode(granted)
+            leave_mode_queue(self, ticket)
+        grant_modes(self)
         if self.keys_used == 0 and self.keys_size > KEYS_SIZE_KEPT:
-            self.resize(KEYS_SIZE_MIN)
-        return 0
-
-    cdef int got(self, Ticket ticket, object granted) except -1:
-        """A ticket has one thing more of those that it waits for."""
-        ticket.missing -= 1
-        if ticket.missing == 0:
-            granted.append(ticket)
-            self.waiting.discard(ticket)
-        return 0
-
-    cdef int grant_mode(self, object granted) except -1:
-        cdef Ticket other
-        while self.mode_waiters:
-            other = next(iter(self.mode_waiting))
-            if not self.mode_admits(other.mode):
-                break
-            self.mode_waiting.popitem(last=False)
-            self.mode_waiters -= 1
-            self.wanting[other.mode] -= 1
-            self.holding[other.mode] += 1
-            other.mode_held = True
-            self.got(other, granted)
+            resize(self, KEYS_SIZE_MIN)
         return 0
 
     def is_locked(self, bytes key) -> bool:
         """Whether a ticket holds or wants the key."""
-        return self.concerns(
-            store_hash(self.keyspace.store, PyBytes_AS_STRING(key), PyBytes_GET_SIZE(key)))
+        return self.concerns(store_hash(self.keyspace.store, key, len(key)))
 
     @property
     def has_whole(self) -> bool:

@@ -4,7 +4,7 @@ import struct
 
 cimport cython
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
-from libc.stdint cimport int64_t, uint32_t, uint64_t, uintptr_t
+from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t, uintptr_t
 from libc.string cimport memcmp, memcpy, memset
 
 from protocol.buffer cimport Buffer, buffer_append, buffer_free
@@ -21,9 +21,7 @@ from shards.lane.effects cimport effects_attach, effects_detach
 from shards.lane.events cimport (
     EVENT_EVICTED, EVENT_EXPIRED, EVENT_HEXPIRED, EVENT_NEW, Event, event_signals,
 )
-from shards.memory.allocation cimport (
-    Pool, malloc_usable_size, pool_alloc, pool_free, pool_resize, pool_zeroed,
-)
+from shards.memory.allocation cimport malloc_usable_size, pool_alloc, pool_free, pool_zeroed
 
 cdef enum:
     KEYS_FIRST = 4                      # places of a segment
@@ -187,14 +185,28 @@ cdef inline Told *told_of(TrackingTable *table, uint32_t link) noexcept nogil:
     return &table.port if link == <uint32_t>LINK_PORT else &table.told[link]
 
 
+cdef void add_entry(Buffer *entries, uint8_t kind, uint64_t by, const char *key,
+                    size_t n) noexcept nogil:
+    cdef InvalidationEntry entry
+    memset(&entry, 0, sizeof(entry))
+    entry.kind = kind
+    entry.changed_by = by
+    entry.length = <uint32_t>n
+    buffer_append(entries, &entry, sizeof(entry))
+    buffer_append(entries, key, n)
+
+
+cdef inline InvalidationEntry *entry_at(Told *told, size_t at) noexcept nogil:
+    return <InvalidationEntry *>(told.now.data + at)
+
+
 cdef void tell_trackers(TrackingTable *table, Segment *segment, uint32_t at,
                         uint64_t by) noexcept nogil:
     """Note for all who have read a key that it has changed, and forget it. O(clients)"""
     cdef TrackedKey *key = segment.keys[at]
-    cdef InvalidationEntry entry
     cdef Tracker *tracker
     cdef Told *told
-    cdef uint32_t i, clients
+    cdef uint32_t i
     table.changes += 1
     for i in range(key.count):
         tracker = &table.trackers[clients_of(key)[i]]
@@ -204,15 +216,8 @@ cdef void tell_trackers(TrackingTable *table, Segment *segment, uint32_t at,
         if told.change != table.changes:
             told.change = table.changes
             told.entry_at = told.now.used
-            memset(&entry, 0, sizeof(entry))
-            entry.kind = INVALID_KEY
-            entry.changed_by = by
-            entry.length = key.length
-            buffer_append(&told.now, &entry, sizeof(entry))
-            buffer_append(&told.now, name_of(key), key.length)
-        memcpy(&entry, told.now.data + told.entry_at, sizeof(entry))
-        entry.clients += 1
-        memcpy(told.now.data + told.entry_at, &entry, sizeof(entry))
+            add_entry(&told.now, INVALID_KEY, by, name_of(key), key.length)
+        entry_at(told, told.entry_at).clients += 1
         buffer_append(&told.now, &tracker.id, sizeof(uint64_t))
     table.due = True
     remove(table, segment, at)
@@ -220,15 +225,10 @@ cdef void tell_trackers(TrackingTable *table, Segment *segment, uint32_t at,
 
 cdef void broadcast(TrackingTable *table, const char *key, size_t n, uint64_t by) noexcept nogil:
     """Note a changed key for each process that wants to hear of such. O(prefixes)"""
-    cdef InvalidationEntry entry
     cdef Prefix *prefix
     cdef Told *told
     cdef uint32_t i
     table.changes += 1
-    memset(&entry, 0, sizeof(entry))
-    entry.kind = INVALID_BROADCAST
-    entry.changed_by = by
-    entry.length = <uint32_t>n
     for i in range(table.prefix_count):
         prefix = &table.prefixes[i]
         if prefix.length > n or memcmp(prefix.data, key, prefix.length) != 0:
@@ -237,8 +237,7 @@ cdef void broadcast(TrackingTable *table, const char *key, size_t n, uint64_t by
         if told.change == table.changes:
             continue
         told.change = table.changes
-        buffer_append(&told.later, &entry, sizeof(entry))
-        buffer_append(&told.later, key, n)
+        add_entry(&told.later, INVALID_BROADCAST, by, key, n)
         table.later = True
 
 
@@ -708,21 +707,14 @@ cdef void free_told(Told *told) noexcept nogil:
 
 
 cdef void note_all(Told *told, uint64_t by, uint64_t transaction) noexcept nogil:
-    cdef InvalidationEntry entry
-    memset(&entry, 0, sizeof(entry))
-    entry.kind = INVALID_ALL
-    entry.changed_by = by
-    entry.transaction = transaction
-    buffer_append(&told.now, &entry, sizeof(entry))
+    add_entry(&told.now, INVALID_ALL, by, NULL, 0)
+    entry_at(told, told.now.used - sizeof(InvalidationEntry)).transaction = transaction
 
 
 cdef void note_watcher(TrackingTable *table, uint32_t link, uint64_t id) noexcept nogil:
-    cdef InvalidationEntry entry
     cdef Told *told = told_of(table, link)
-    memset(&entry, 0, sizeof(entry))
-    entry.kind = INVALID_WATCH
-    entry.clients = 1
-    buffer_append(&told.now, &entry, sizeof(entry))
+    add_entry(&told.now, INVALID_WATCH, 0, NULL, 0)
+    entry_at(told, told.now.used - sizeof(InvalidationEntry)).clients = 1
     buffer_append(&told.now, &id, sizeof(id))
     table.due = True
 

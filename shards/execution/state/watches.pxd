@@ -22,10 +22,6 @@ from shards.lane.effects cimport Consumer
 cdef enum:
     FILTER_SIZE = 1 << 16       # a power of two
 
-cdef struct WatchHook:       # what is looked at for each change
-    uint16_t *filter
-    void *watches
-
 cdef class Watched:
     """A key that a client watches."""
     cdef Watcher watcher
@@ -44,7 +40,6 @@ cdef class Watches:
     cdef Keyspace keyspace
     cdef Tracking tracking      # tells clients' processes, for CLIENT LIST; None: nobody does
     cdef Consumer consumer
-    cdef WatchHook hook
     cdef bint attached
     cdef dict watchers          # client id -> Watcher
     cdef dict by_key            # (database, key) -> set of Watched
@@ -52,7 +47,6 @@ cdef class Watches:
     cdef public uint32_t link   # of whom the next `watch` is for
 
     cpdef watch(self, uint64_t client_id, int database, bytes key)
-    cdef int touch(self, int database, bytes key, bint by_expiry) except -1
     cdef int make_dirty(self, Watched watched) except -1
     cdef list in_databases(self, int first, int second)
     cdef uint16_t *place(self, bytes key) noexcept

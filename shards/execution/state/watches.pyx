@@ -1,10 +1,8 @@
 """Watched keys; the contract is in watches.pxd."""
 
 cimport cython
-from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
 from libc.stdint cimport int64_t, uint16_t, uint32_t, uint64_t
 from libc.stdlib cimport calloc, free, strtoull
-from libc.string cimport memset
 
 from protocol.slots cimport key_slot
 from shards.keyspace.keyspace cimport (
@@ -12,7 +10,7 @@ from shards.keyspace.keyspace cimport (
 )
 from shards.execution.state.tracking cimport note_watcher
 from shards.execution.undo.undo cimport deferred_for, is_tentative
-from shards.keyspace.store cimport LISTEN_CHANGED, LISTEN_REMOVED, Key, RemoveReason
+from shards.keyspace.store cimport LISTEN_CHANGED, Key
 from shards.lane.effects cimport effects_attach, effects_detach, logical_database
 from shards.lane.events cimport EVENT_EXPIRED, Event, event_signals
 
@@ -22,24 +20,24 @@ cdef enum:
 
 cdef void on_changed(void *owner, Store *store, const Key *key, Event event,
                      int64_t count) noexcept nogil:
-    if (<WatchHook *>owner).filter[key.hash & (FILTER_SIZE - 1)] == 0:
-        return
-    if event_signals(event):
-        touch((<WatchHook *>owner).watches, store, key, event == EVENT_EXPIRED)
+    if (<Watches>owner).filter[key.hash & (FILTER_SIZE - 1)] and event_signals(event):
+        touch(owner, store, key, event == EVENT_EXPIRED)
 
 
-cdef void touch(void *watches, Store *store, const Key *key, bint by_expiry) noexcept with gil:
-    (<Watches>watches).touch(
-        logical_database(store, key.database), PyBytes_FromStringAndSize(key.data, key.length), by_expiry)
-
-
-cdef void on_removed(void *owner, Store *store, const Key *key, Entry *entry,
-                     RemoveReason reason) noexcept nogil:
-    pass                        # `changed` tells of it, too
+cdef void touch(void *owner, Store *store, const Key *key, bint by_expiry) noexcept with gil:
+    """A key has changed, or was removed since it had expired."""
+    cdef Watches watches = <Watches>owner
+    cdef Watched watched
+    name = logical_database(store, key.database), key.data[:key.length]
+    for watched in list(watches.by_key.get(name, ())):
+        if watched.expired and by_expiry:
+            set_expired(store, watched, False)
+        else:
+            watches.make_dirty(watched)
 
 
 cdef void on_emptied(void *owner, Store *store, uint32_t database) noexcept with gil:
-    cdef Watches watches = <Watches>(<WatchHook *>owner).watches
+    cdef Watches watches = <Watches>owner
     cdef int logical = logical_database(store, database)
     cdef Watched watched
     for watched in watches.in_databases(logical, logical):
@@ -52,7 +50,7 @@ cdef void on_emptied(void *owner, Store *store, uint32_t database) noexcept with
 
 
 cdef void on_swapped(void *owner, Store *store, uint32_t first, uint32_t second) noexcept with gil:
-    cdef Watches watches = <Watches>(<WatchHook *>owner).watches
+    cdef Watches watches = <Watches>owner
     cdef Watched watched
     cdef int before, now
     for watched in watches.in_databases(first, second):
@@ -131,15 +129,12 @@ cdef class Watches:
         self.watchers = {}
         self.by_key = {}
         self.link = LINK_PORT
-        memset(&self.consumer, 0, sizeof(Consumer))
-        self.hook.watches = <void *>self
-        self.consumer.owner = &self.hook
-        self.consumer.wants = LISTEN_CHANGED | LISTEN_REMOVED
+        self.consumer.owner = <void *>self
+        self.consumer.wants = LISTEN_CHANGED
         self.consumer.changed = on_changed
-        self.consumer.removed = on_removed
         self.consumer.emptied = on_emptied
         self.consumer.swapped = on_swapped
-        self.filter = self.hook.filter = <uint16_t *>calloc(FILTER_SIZE, sizeof(uint16_t))
+        self.filter = <uint16_t *>calloc(FILTER_SIZE, sizeof(uint16_t))
         if self.filter == NULL:
             raise MemoryError
 
@@ -203,7 +198,7 @@ cdef class Watches:
         cdef Watched watched
         cdef bytes key
         for database, key in list(self.by_key):
-            if slots[key_slot(PyBytes_AS_STRING(key), PyBytes_GET_SIZE(key))]:
+            if slots[key_slot(key, len(key))]:
                 for watched in list(self.by_key.get((database, key), ())):
                     self.make_dirty(watched)
 
@@ -220,16 +215,6 @@ cdef class Watches:
         return [] if watcher is None else [key for _, key in watcher.keys]
 
     # What the effects tell
-
-    cdef int touch(self, int database, bytes key, bint by_expiry) except -1:
-        """A key has changed, or was removed since it had expired."""
-        cdef Watched watched
-        for watched in list(self.by_key.get((database, key), ())):
-            if watched.expired and by_expiry:
-                set_expired(self.keyspace.store, watched, False)
-            else:
-                self.make_dirty(watched)
-        return 0
 
     cdef int make_dirty(self, Watched watched) except -1:
         cdef Watcher watcher = watched.watcher
@@ -268,8 +253,7 @@ cdef class Watches:
         ]
 
     cdef uint16_t *place(self, bytes key) noexcept:
-        return &self.filter[
-            store_hash(self.keyspace.store, PyBytes_AS_STRING(key), PyBytes_GET_SIZE(key)) & (FILTER_SIZE - 1)]
+        return &self.filter[store_hash(self.keyspace.store, key, len(key)) & (FILTER_SIZE - 1)]
 
     cdef int state(self, int database, bytes key) except -1:
         cdef Key native = self.keyspace.key(key, database)

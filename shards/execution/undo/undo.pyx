@@ -246,11 +246,6 @@ cdef class Undo:
         self._clear()
 
     @property
-    def count(self):
-        """How much is kept: keys, databases that were emptied, and swaps."""
-        return self.log.count
-
-    @property
     def kept_bytes(self):
         """The memory of all that is kept in this shard."""
         return self.keyspace.store.kept.bytes

@@ -183,7 +183,8 @@ def test_bulks_of_different_clients_do_not_wait_for_one_another() -> None:
 def test_both_halves_of_a_large_reply_travel_in_one_message(count: int) -> None:
     """A shard's death between them left the client with half a reply and an error after it."""
     shard = Shard()
-    shard.executor.out_bytes_max = 390_108  # what the inline part of such a message comes near to
+    # What the inline part of such a message comes near to.
+    shard.executor.answers.out_bytes_max = 390_108
     value = b"x" * 65_000
     shard.call("SET", "small", value)
     shard.keyspace.set_string(0, b"blob", b"y" * 100_000)
@@ -565,7 +566,7 @@ def read(shard: Shard, size: int, worker: int = 0) -> None:
 
 def test_a_run_with_much_to_answer_is_answered_bit_by_bit() -> None:
     shard = Shard()
-    shard.executor.unread_bytes_max = 1 << 40
+    shard.executor.answers.unread_bytes_max = 1 << 40
     value = b"x" * 60_000
     shard.call("SET", "k", value)
     shard.send(run([["GET", "k"]] * 1000, client=3, sequence=9))
@@ -581,7 +582,7 @@ def test_a_run_with_much_to_answer_is_answered_bit_by_bit() -> None:
 def test_replies_on_the_bulk_link_are_announced_soon() -> None:
     """The worker counts nothing as its client's before it knows whose it is."""
     shard = Shard()
-    shard.executor.unread_bytes_max = 1 << 40
+    shard.executor.answers.unread_bytes_max = 1 << 40
     shard.keyspace.set_string(0, b"blob", b"y" * 100_000)
     for i in range(20):
         shard.call("RPUSH", "list", b"%d" % i * 5000)
@@ -607,8 +608,8 @@ def test_what_is_not_wanted_is_not_gathered() -> None:
 def test_a_worker_that_does_not_read_is_not_executed_for(native_lane: bool) -> None:
     """What comes meanwhile is held, in order, wherever in a message or run execution stopped."""
     shard = Shard(workers=2, native_lane=native_lane)
-    shard.executor.unread_bytes_max = 200_000
-    shard.executor.out_bytes_max = 20_000
+    shard.executor.answers.unread_bytes_max = 200_000
+    shard.executor.answers.out_bytes_max = 20_000
     shard.call("SET", "k", b"x" * 3000)
     expected: dict[tuple[int, int], bytes] = {}
     for i in range(40):
@@ -669,8 +670,8 @@ def test_a_very_large_reply_leaves_room_for_those_of_others() -> None:
 
 def test_each_message_is_taken_once_however_often_it_was_cut() -> None:
     shard = Shard()
-    shard.executor.unread_bytes_max = 10_000
-    shard.executor.out_bytes_max = 2000
+    shard.executor.answers.unread_bytes_max = 10_000
+    shard.executor.answers.out_bytes_max = 2000
     shard.call("SET", "k", b"x" * 3000)
     read(shard, 100)
     for i in range(5):
@@ -687,8 +688,8 @@ def test_each_message_is_taken_once_however_often_it_was_cut() -> None:
 
 def test_runs_behind_a_large_command_wait_for_the_worker_too() -> None:
     shard = Shard()
-    shard.executor.unread_bytes_max = 50_000
-    shard.executor.out_bytes_max = 5000
+    shard.executor.answers.unread_bytes_max = 50_000
+    shard.executor.answers.out_bytes_max = 5000
     shard.call("SET", "k", b"x" * 3000)
     value = b"v" * 70_000
     shard.send(large(["SET", "large", value], 1, sequence=0))
@@ -718,8 +719,8 @@ def test_runs_behind_a_large_command_wait_for_the_worker_too() -> None:
 
 def test_a_worker_that_has_gone_leaves_nothing_held() -> None:
     shard = Shard()
-    shard.executor.unread_bytes_max = 10_000
-    shard.executor.out_bytes_max = 2000
+    shard.executor.answers.unread_bytes_max = 10_000
+    shard.executor.answers.out_bytes_max = 2000
     shard.call("SET", "k", b"x" * 3000)
     shard.send(run([["GET", "k"]] * 20))
     shard.send(run([["GET", "k"]] * 20))
@@ -926,7 +927,7 @@ def test_large_replies_inside_an_exec_go_by_the_bulk_link_and_count_once() -> No
 def test_the_replies_of_an_exec_go_on_in_another_part() -> None:
     """A part's length has 32 bits: what was beyond was taken for something else."""
     shard = Shard()
-    shard.executor.part_bytes_max = 1000
+    shard.executor.answers.part_bytes_max = 1000
     shard.keyspace.set_string(0, b"k", b"x" * 600)
     shard.send(atomic([["GET", "k"]] * 5))
     parts = shard.parts()
@@ -939,8 +940,8 @@ def test_the_replies_of_an_exec_go_on_in_another_part() -> None:
 def test_an_exec_is_deferred_whole_while_its_worker_does_not_read() -> None:
     shard = Shard()
     shard.keyspace.set_string(0, b"value", b"x" * 60_000)
-    shard.executor.unread_bytes_max = 100_000
-    shard.executor.out_bytes_max = 50_000
+    shard.executor.answers.unread_bytes_max = 100_000
+    shard.executor.answers.out_bytes_max = 50_000
     shard.send(*(atomic([["GET", "value"], ["INCR", "n"]], client=n) for n in range(4)))
     assert len(shard.parts()) == 2
     assert shard.keyspace.read_string(0, b"n") == b"2"
