@@ -282,7 +282,6 @@ def rehearse(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
     Arguments: the commands' headers, RESP and roles; 1 if undeclared keys can still be locked;
     PROBE's nonzero flags; a key for each flag; the copies from other shards.
-    If the batch succeeds, this shard's own writes are left prepared.
     """
     headers, raw, roles, explores, flags = args[1:6]
     flagged = dict(zip(args[6:], flags, strict=False))
@@ -497,8 +496,8 @@ def commit(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command("SHARDIS.RELEASE", arity=1, flags=F.READONLY | F.INTERNAL)
 def release(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """End a transaction on this shard. The executor releases the locks."""
-    reply.ok()
+    """Stand for the end of a transaction, whose locks the executor releases."""
+    raise AssertionError("SHARDIS.RELEASE outside of a RELEASE run")
 
 
 @command(

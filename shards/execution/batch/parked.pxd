@@ -37,7 +37,6 @@ cdef class ParkedRuns:
     cdef dict transactions
     cdef list spare                     # empty deques, which are expensive to create
     cdef int32_t commit_id              # of SHARDIS.COMMIT; -1 where the table has no such command
-    cdef int32_t release_id             # of SHARDIS.RELEASE
     cdef bint has_more                  # `run_granted` may have eaten the wake-up of a link
 
     cdef int run_or_park(self, uint32_t link, const RunHeader *run) except -1

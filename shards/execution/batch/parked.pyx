@@ -33,7 +33,6 @@ from shards.lane.effects cimport LISTEN_REPLICAS, effects_begin, effects_end
 cdef enum:
     LOCKED_KEYS_AT = 3                  # the first argument of SHARDIS.LOCK that is a key
     SPARE_MAX = 64
-    RELEASE_BYTES = 26                  # of SHARDIS.RELEASE without arguments
 
 cdef dict LOCK_MODES = {b"reads": MODE_READS_ALL, b"alone": MODE_ALONE}
 assert F.WRITE == WRITES
@@ -336,7 +335,6 @@ cdef bint execute_step(ParkedRuns parks, ParkedRun parked) except -1:
     """Execute a run of a transaction: lock, prepare, commit, plain commands, or release."""
     cdef Answers answers = parks.answers
     cdef const RunHeader *run = run_of(parked)
-    cdef const CommandHeader *first = headers_of(run)
     cdef object id = label_of(run).id
     cdef Transaction transaction = parks.transactions.get(id)
     cdef bint opened = False, changed
@@ -360,16 +358,13 @@ cdef bint execute_step(ParkedRuns parks, ParkedRun parked) except -1:
     transaction.number = label_of(run).number
     if run.flags & RUN_COMMIT:
         return commit(parks, parked, transaction)
-    if run.commands == 1 and first.id == parks.release_id and first.length == RELEASE_BYTES:
-        answer(parks, run, b"+OK\r\n", 1)   # without arguments its handler has nothing to do
-    else:
-        if run.flags & RUN_MULTI and label_of(run).time_ms:
-            parks.runner.freeze_time(label_of(run).time_ms)
-        if not execute_commands(parks, parked, transaction, opened):
-            return False
     if run.flags & RUN_RELEASE:
+        answer(parks, run, b"+OK\r\n", 1)
         parks.serving.end_transaction(parks.transactions.pop(id))
-    return True
+        return True
+    if run.flags & RUN_MULTI and label_of(run).time_ms:
+        parks.runner.freeze_time(label_of(run).time_ms)
+    return execute_commands(parks, parked, transaction, opened)
 
 
 cdef Transaction acquire_locks(ParkedRuns parks, ParkedRun parked, Transaction transaction):
@@ -419,7 +414,7 @@ cdef bint commit(ParkedRuns parks, ParkedRun parked, Transaction transaction) ex
     cdef const RunHeader *run = run_of(parked)
     if transaction.committed:
         return refuse(parks, run)
-    if run.flags & RUN_UNDO:
+    if transaction.undo is not None:
         commit_undoable(parks, transaction)
         return answer(parks, run, b"+OK\r\n", 1)
     if headers_of(run).id != parks.commit_id:
@@ -445,12 +440,7 @@ cdef int commit_undoable(ParkedRuns parks, Transaction transaction) except -1:
     transaction.committed = True
     if transaction.published is not None:
         parks.answers.channels.put(transaction.published)
-    if transaction.undo is not None:
-        transaction.undo.forget(transaction.number)
-    else:                       # it has only read here: its record is empty
-        effects_begin(parks.store, 0, NULL, 0, 0, transaction.number)
-        effects_end(parks.store)
-    return 0
+    return transaction.undo.forget(transaction.number)
 
 
 cdef int execute_part(ParkedRuns parks, Transaction transaction) except -1:
@@ -529,7 +519,6 @@ cdef class ParkedRuns:
         self.spare = []
         table = self.runner.table.table
         self.commit_id = table["SHARDIS.COMMIT"].id if "SHARDIS.COMMIT" in table else -1
-        self.release_id = table["SHARDIS.RELEASE"].id if "SHARDIS.RELEASE" in table else -1
         self.store.locked = key_is_locked
         self.store.locks = <void *>self
 

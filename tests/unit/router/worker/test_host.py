@@ -387,6 +387,21 @@ def test_a_watched_key_that_has_moved_is_not_watched_by_the_next_watch(host: Pla
     assert is_changed(host, client)
 
 
+def test_a_shard_that_only_holds_locks_takes_no_part_in_the_commit(host: PlayedHost) -> None:
+    """After a worker crash it logs nothing, so recovery must not wait for its record."""
+    client = client_of(host)
+    watch(host, client, 1)
+    commands = ["MULTI"], ["SELECT", 1], ["SET", host.key(0), "v"], ["EXEC"]
+    client.session.push(b"".join(encode(*command) for command in commands))
+    host.tick()
+    hop(host, 0, CLOCK)
+    hop(host, 1, CLOCK, b":1\r\n")
+    assert answered(host, 0, OK) == [[b"SET", host.key(0), b"v"]]
+    assert host.runs(1) == []
+    assert answered(host, 0, OK) == [[b"SHARDIS.COMMIT"]]
+    assert client.take().endswith(array(OK, OK))
+
+
 def test_who_joins_others_that_wait_locks_them_out_of_nothing(host: PlayedHost) -> None:
     """All who came to wait had the keys alone, one after the other, and pushes waited for them."""
     keys = [host.key(0), host.key(1)]
