@@ -2,6 +2,7 @@
 
 from protocol.errors import LOADING, CommandError
 from protocol.probes import AWAITED, DONE, LACKS_KEYS, LARGE, NEEDS_LARGE, UNKNOWN_SCRIPT
+from protocol.replies import replies
 from router.worker.batching.sequences import successors
 
 cimport cython
@@ -10,12 +11,11 @@ from libc.stdint cimport int32_t, int64_t, uint16_t
 from protocol.envelope cimport (
     RUN_KEYS, RUN_LOCKS, RUN_MULTI, RUN_NO_TOUCH, RUN_QUIET, RUN_REPLY_OFF, RUN_WAIT, CommandHeader,
 )
-from protocol.replies cimport skip
 from protocol.slots cimport key_slot
-from router.worker.batching.members cimport Member, joined
+from router.worker.batching.members cimport Command, Member, commands_of, joined
 from router.worker.batching.transaction cimport Transaction
 from router.worker.dispatch.batches cimport add_command
-from sessions.buffers.queue cimport CommandQueue
+from sessions.buffers.queue cimport CommandQueue, split_command
 from sessions.core.session cimport STATE_CLOSED
 
 ROUNDS_MAX = 16                 # rehearsals per transaction
@@ -40,22 +40,18 @@ cdef int require(Batch batch, int32_t shard) except -1:
 
 cdef list expected_keys(Batch batch):
     """The undeclared keys whose names follow from the scripts' arguments or earlier batches."""
-    cdef Member member
+    cdef Command command
+    cdef list keys = []
     known = batch.hints.wanted
     if not known:
-        return []
-    batch.scripts = set()
-    for member in batch.members:
-        if member.has_scripts:
-            batch.scripts.add(hash(member.name))
-            batch.calls += member.count
-    cdef list keys = batch.hints.sequences.predict(batch.scripts, batch.calls)
-    if any([script in known and known[script].templates for script in batch.scripts]):
-        for member in batch.members:
-            for args in member.calls() if member.has_scripts else ():
-                wanted = known.get(hash(args[1]))
-                if wanted is not None:
-                    keys += wanted.keys(args)
+        return keys
+    for command in commands_of(batch.members):
+        if command.script is not None:
+            batch.scripts.append(hash(command.script))
+            wanted = known.get(hash(command.script))
+            if wanted is not None and wanted.templates:
+                keys += wanted.keys(split_command(command.raw))
+    keys += batch.hints.sequences.predict(set(batch.scripts), len(batch.scripts))
     if batch.dispatcher.absence_of(range(batch.dispatcher.shard_count)) is None:
         return keys
     return [key for key in keys if batch.dispatcher.absence(shard_of(batch, key)) is None]
@@ -82,34 +78,12 @@ cdef bint all_have_keys(bytes headers) noexcept:
     return True
 
 
-cdef Py_ssize_t reply_end(bytes replies, Py_ssize_t at) except -1:
-    at = skip(replies, len(replies), at)
-    if at < 0:
-        raise ValueError("malformed reply from a shard")
-    return at
-
-
-cdef bytes in_command_order(Batch batch, dict replies):
-    """Merge the replies that each shard gave to its share of the commands."""
-    cdef bytes headers = batch.transaction.headers
-    cdef dict cursors = dict.fromkeys(replies, 0)
-    cdef list ordered = []
-    cdef Py_ssize_t at, end
-    cdef size_t i
-    for i in range(len(headers) // sizeof(CommandHeader)):
-        shard = batch.dispatcher.owner[(<const CommandHeader *><char *>headers)[i].slot]
-        at = cursors[shard]
-        cursors[shard] = end = reply_end(replies[shard], at)
-        ordered.append((<bytes>replies[shard])[at:end])
-    return b"".join(ordered)
-
-
 cdef list send_to_watches(Batch batch, list members, bytes name, uint16_t flags):
     """Send a command for each member to the shards of its watches; whom each answer is about."""
     cdef list asked = []
     cdef CommandQueue commands
     cdef Member member
-    for shard in batch.transaction.participants:
+    for shard in batch.participants:
         commands = None
         for member in members:
             if shard in member.session.watched.values():
@@ -117,19 +91,116 @@ cdef list send_to_watches(Batch batch, list members, bytes name, uint16_t flags)
                 commands = add_command(commands, batch.dispatcher, args, 0)
                 asked.append(member)
         if commands is not None:
-            batch.transaction.send(shard, flags, commands)
+            batch.send(shard, flags, commands)
     return asked
 
 
+cdef dict by_shard(Batch batch, list more, list members):
+    """These keys and those of these members, each once."""
+    cdef dict keys = {}, groups = {}
+    for member in members:
+        keys.update((<Member>member).keys)
+    for key in more:
+        keys[key] = shard_of(batch, key)
+    for key, shard in keys.items():
+        if shard not in groups:
+            groups[shard] = []
+        (<list>groups[shard]).append(key)
+    return groups
+
+
+cdef int lock(Batch batch, dict keys, int64_t position) except -1:
+    """Request locks. A dependent batch also gets copies from all shards but home.
+
+    position: the transaction's, if it holds locks already. Then a request fails if a key is
+    locked, since waiting could deadlock, or if a later request has used one.
+    """
+    cdef CommandQueue commands
+    cdef int32_t shard
+    for shard in keys:
+        require(batch, shard)
+    for shard, some in keys.items():
+        commands = None
+        if position:
+            commands = add_command(
+                None, batch.dispatcher, [b"SHARDIS.BACKDATE", b"%d" % position, *some], 2)
+        stays = batch.caller.is_independent or shard == batch.home
+        name = b"SHARDIS.PROBE" if stays else b"SHARDIS.COPIES"
+        batch.send(
+            shard, RUN_LOCKS | RUN_KEYS | RUN_QUIET | RUN_NO_TOUCH | (0 if position else RUN_WAIT),
+            add_command(commands, batch.dispatcher, [name, *some], 1))
+    return 0
+
+
+cdef list take_grants(Batch batch, dict keys, bint is_late):
+    """The answers to whatever was sent after `lock`; None if a late lock has failed."""
+    cdef list rest = [], answers, some
+    cdef bytes found
+    cdef Py_ssize_t i
+    for shard, some in keys.items():
+        answers = batch.answers(shard)
+        if is_late and (len(answers) < 2 or not answers.pop(1)):
+            return None
+        if len(answers) < 2 or answers[1] is None or len(answers[1]) < len(some):
+            raise CommandError(LOADING)
+        batch.time_ms = max(batch.time_ms, <int64_t>answers[0])
+        found = answers[1]
+        for i in range(len(some)):
+            if found[i]:
+                batch.flags[some[i]] = found[i]
+        if len(found) > len(some):
+            batch.copies[shard] = batch.copies.get(shard, b"") + found[len(some):]
+        rest += answers[2:]
+    return rest
+
+
+cdef list choose_home(Batch batch):
+    """Choose the shard that needs the least copying; the members that can run there."""
+    cdef dict large = {
+        key: shard_of(batch, key) for key, flags in batch.flags.items() if flags & LARGE}
+    cdef list now = batch.members, later = [], unfit = []
+    cdef Py_ssize_t most = -1
+    cdef Member member
+    if len(large) > 1 and len(set(large.values())) > 1:
+        now = []
+        for member in batch.members:
+            homes = [large[key] for key in member.keys if key in large]
+            # A script may not use them all, and a pipeline can be cut.
+            needs_all = not member.has_scripts and (member.is_exec or len(member.commands) == 1)
+            if len(set(homes)) > 1 and needs_all:
+                unfit.append(member)
+            elif now and homes and batch.home >= 0 and batch.home not in homes:
+                later.append(member)
+            else:
+                now.append(member)
+                if homes and batch.home < 0:
+                    batch.home = homes[0]
+        batch.expel(unfit, True)
+        batch.members = now + later
+    if batch.home < 0:
+        for shard in large.values() if large else batch.copies:
+            if len(batch.copies[shard]) > most:
+                batch.home, most = shard, len(batch.copies[shard])
+    batch.copies.pop(batch.home, None)
+    return now
+
+
+cdef int rehearse(Batch batch, list members, bint explores) except -1:
+    require(batch, batch.home)
+    cdef list args = [b"SHARDIS.REHEARSE", *joined(members), b"1" if explores else b"0",
+                      bytes(batch.flags.values()), *batch.flags, *batch.copies.values()]
+    return batch.send(batch.home, RUN_MULTI, add_command(None, batch.dispatcher, args, 0))
+
+
 def run_independent(Batch batch):
-    cdef dict keys = batch._by_shard([], batch.members)
-    batch._begin()
-    batch._lock(keys, False, 0)
+    cdef dict keys = by_shard(batch, [], batch.members)
+    batch.begin()
+    lock(batch, keys, 0)
     headers, raw, _ = joined(batch.members)
-    batch.transaction.set_writes(headers, raw)
-    batch.transaction.prepare()
+    batch.set_writes(headers, raw)
+    batch.prepare()
     yield
-    batch._take_grants(keys, False)
+    take_grants(batch, keys, False)
     # Blocked clients are served when the locks are released, which must be after each EXEC.
     awaited = {key for key, flags in batch.flags.items() if flags & AWAITED}
     if awaited:
@@ -138,10 +209,11 @@ def run_independent(Batch batch):
             batch.expel(
                 [one for one in batch.members if not awaited.isdisjoint((<Member>one).keys)], False)
             return
-    batch.transaction.commit()
-    batch.is_committed = True
+    batch.commit()
     yield
-    batch.replies = in_command_order(batch, batch.transaction.outcome())
+    outcome = batch.outcome()
+    batch.replies = [next(outcome[batch.dispatcher.owner[(<Command>one).header.slot]])
+                     for one in commands_of(batch.members)]
 
 
 def run_dependent(Batch batch):
@@ -152,58 +224,45 @@ def run_dependent(Batch batch):
             return
         if sum(map(len, batch.undeclared)) > UNDECLARED_BYTES_MAX:
             break
+        batch.flags, batch.copies, batch.home = {}, {}, -1
     batch.expel(batch.members[:1], True)
 
 
 def attempt(Batch batch, bint explores):
     """One transaction; False if another one is needed."""
-    cdef bint watches = (<Member>batch.members[0]).watches
     cdef list members = batch.members, answers, outcome, asked
     cdef int left = ROUNDS_MAX - 1
-    batch._begin()
+    batch.begin()
     # Any name gives keyless scripts a home.
-    cdef dict keys = batch._by_shard(batch.undeclared, members) or batch._by_shard(
-        [b"%d" % batch.transaction.id], [])
+    cdef dict keys = (by_shard(batch, batch.undeclared, members)
+                      or by_shard(batch, [b"%d" % batch.id], []))
     if len(keys) == 1:
         batch.home = next(iter(keys))
     elif batch.homes and batch.homes[len(batch.homes) - 1] in keys:
         batch.home = batch.homes[len(batch.homes) - 1]
-    batch._lock(keys, True, 0)
-    if watches:
+    lock(batch, keys, 0)
+    if batch.caller.watches:
         asked = send_to_watches(batch, members, b"SHARDIS.UNCHANGED", RUN_MULTI)
     elif len(keys) == 1:
-        batch._rehearse(members, explores and left > 0)
+        rehearse(batch, members, explores and left > 0)
     yield
-    answers = batch._take_grants(keys, False)
-    if watches:
+    answers = take_grants(batch, keys, False)
+    if batch.caller.watches:
         failed = {member for member, unchanged in zip(asked, answers) if not unchanged}
         batch.expel([one for one in members
                      if one in failed or not (<Member>one).watches_are_in_place()], False)
-    if watches or len(keys) > 1:
-        members, answers = batch._choose_home(), []
+    if batch.caller.watches or len(keys) > 1:
+        members, answers = choose_home(batch), []
     while members:
         if not answers:
-            batch._rehearse(members, explores and left > 0)
+            rehearse(batch, members, explores and left > 0)
             yield
-            answers = batch.transaction.answers(batch.home)
+            answers = batch.answers(batch.home)
         outcome = answers.pop()
         if outcome is None:
             raise CommandError(LOADING)
         if outcome[0] == DONE:
-            has_writes = batch._accept(members, outcome)
-            if has_writes and not batch.transaction.can_commit():
-                batch.transaction.prepare()
-                yield
-            if batch.watching:
-                batch.transaction._require_all()    # from here on it cannot be retried
-                send_to_watches(batch, batch.watching, b"SHARDIS.UNWATCH", RUN_REPLY_OFF)
-            if has_writes:
-                batch.transaction.commit()
-                batch.is_committed = True
-                batch.may_answer = (batch.transaction.is_released and not batch.caller.client
-                                    and all_have_keys(batch.transaction.headers))
-                yield
-                batch.transaction.outcome()
+            yield from commit(batch, members, outcome)
             return True
         if outcome[0] == NEEDS_LARGE and shard_of(batch, outcome[1]) not in batch.homes:
             batch.homes += [batch.home, shard_of(batch, outcome[1])]
@@ -216,10 +275,10 @@ def attempt(Batch batch, bint explores):
         batch.lacking += lacking
         if len(lacking) > MORE_KEYS_MAX:
             return False
-        keys = batch._by_shard(lacking, [])
-        batch._lock(keys, True, position)
+        keys = by_shard(batch, lacking, [])
+        lock(batch, keys, position)
         yield
-        if batch._take_grants(keys, True) is None:
+        if take_grants(batch, keys, True) is None:
             # Other workers' batches go first now. If the keys follow a counter, they advance it.
             batch.undeclared += successors(lacking, SUCCESSORS_MIN + len(batch.undeclared))
             return False
@@ -227,22 +286,54 @@ def attempt(Batch batch, bint explores):
     return True
 
 
+def commit(Batch batch, list members, list outcome):
+    """Commit the writes of a successful rehearsal."""
+    cdef Member member
+    _, (answers, headers, raw), usages, blocked, ran, batch.time_ms = outcome
+    # Nothing may be popped for a client that has disconnected.
+    gone = [member for member in members
+            if member.may_block and member.session.state & STATE_CLOSED]
+    if gone:
+        batch.expel(gone, False)
+        return
+    batch.replies = replies(answers)        # a malformed reply must fail before the commit
+    batch.is_cut = len(batch.replies) != len(commands_of(batch.members))
+    for shard, used in zip(batch.copies, usages):
+        batch.participant(shard).used = used
+    if batch.undeclared and batch.scripts:
+        batch.hints.sequences.learn(
+            set(batch.scripts), len(batch.scripts), batch.lacking, written_keys(headers, raw))
+    if blocked:
+        owners = [member for member in members for _ in member.commands]
+        batch.expel([owners[index] for index in blocked], True)
+    if raw:
+        batch.set_writes(headers, raw)
+        batch.participant(batch.home).is_prepared = True
+        if not batch.can_commit():
+            batch.prepare()
+            yield
+    if batch.caller.watches:
+        batch.require_all()                 # from here on it cannot be retried
+        send_to_watches(batch, members[:ran], b"SHARDIS.UNWATCH", RUN_REPLY_OFF)
+    if raw:
+        batch.commit()
+        batch.may_answer = batch.is_released and not batch.caller.client and all_have_keys(headers)
+        yield
+        batch.outcome()
+
+
 @cython.final
-cdef class Batch:
-    cdef int start(self, bint is_independent) except -1:
-        self.replies = b""
+cdef class Batch(Transaction):
+    def __cinit__(self, list members not None):
+        self.members = members
+        self.caller = (<Member>members[0]).caller
+        self.replies = []
+        self.scripts = []
         self.undeclared = []
         self.lacking = []
         self.homes = []
-        self.watching = []
-        self.steps = run_independent(self) if is_independent else run_dependent(self)
-        return 0
-
-    cdef int release(self) except -1:
-        if self.transaction is not None:
-            self.transaction.release()
-            self.transaction = None
-        return 0
+        self.flags, self.copies, self.home = {}, {}, -1
+        self.steps = run_independent(self) if self.caller.is_independent else run_dependent(self)
 
     cdef int expel(self, list members, bint backs_off) except -1:
         """Have these members run on their own, and with `backs_off` the next ones like them."""
@@ -253,151 +344,3 @@ cdef class Batch:
             self.members.remove(member)
             self.unbatch(member)
         return 0
-
-    cdef int _begin(self) except -1:
-        cdef Transaction transaction = Transaction.__new__(Transaction)
-        transaction.dispatcher = self.dispatcher
-        transaction.caller = self.caller
-        transaction.pool = self.pool
-        transaction.participants = {}
-        transaction.id = self.dispatcher.coordinator._next_id()
-        self.release()
-        self.transaction = transaction
-        self.home = -1
-        self.flags = {}
-        self.copies = {}
-        return 0
-
-    cdef dict _by_shard(self, list more, list members):
-        """These keys and those of these members, each once."""
-        cdef dict keys = {}, groups = {}
-        for member in members:
-            for key, shard in (<Member>member).keys.items():
-                keys[key] = shard
-        for key in more:
-            keys[key] = shard_of(self, key)
-        for key, shard in keys.items():
-            if shard not in groups:
-                groups[shard] = []
-            (<list>groups[shard]).append(key)
-        return groups
-
-    cdef int _lock(self, dict keys, bint copies, int64_t position) except -1:
-        """Request locks, and copies from all shards but home.
-
-        position: the transaction's, if it holds locks already. Then a request fails if a key is
-        locked, since waiting could deadlock, or if a later request has used one.
-        """
-        cdef CommandQueue commands
-        cdef int32_t shard
-        for shard in keys:
-            require(self, shard)
-        for shard, some in keys.items():
-            commands = None
-            if position:
-                commands = add_command(
-                    None, self.dispatcher, [b"SHARDIS.BACKDATE", b"%d" % position, *some], 2)
-            name = b"SHARDIS.COPIES" if copies and shard != self.home else b"SHARDIS.PROBE"
-            self.transaction.send(
-                shard,
-                RUN_LOCKS | RUN_KEYS | RUN_QUIET | RUN_NO_TOUCH | (0 if position else RUN_WAIT),
-                add_command(commands, self.dispatcher, [name, *some], 1))
-        return 0
-
-    cdef list _take_grants(self, dict keys, bint is_late):
-        """The answers to whatever was sent after `_lock`; None if a late lock has failed."""
-        cdef list rest = [], answers, some
-        cdef bytes found
-        cdef Py_ssize_t i
-        for shard, some in keys.items():
-            answers = self.transaction.answers(shard)
-            if is_late and (len(answers) < 2 or not answers.pop(1)):
-                return None
-            if len(answers) < 2 or answers[1] is None or len(answers[1]) < len(some):
-                raise CommandError(LOADING)
-            self.transaction.time_ms = max(self.transaction.time_ms, <int64_t>answers[0])
-            found = answers[1]
-            for i in range(len(some)):
-                if found[i]:
-                    self.flags[some[i]] = found[i]
-            if len(found) > len(some):
-                self.copies[shard] = self.copies.get(shard, b"") + found[len(some):]
-            rest += answers[2:]
-        return rest
-
-    cdef list _choose_home(self):
-        """Choose the shard that needs the least copying; the members that can run there."""
-        cdef dict large = {
-            key: shard_of(self, key) for key, flags in self.flags.items() if flags & LARGE}
-        cdef list now = self.members, later = [], unfit = []
-        cdef Py_ssize_t most = -1
-        cdef Member member
-        if len(large) > 1 and len(set(large.values())) > 1:
-            now = []
-            for member in self.members:
-                homes = [large[key] for key in member.keys if key in large]
-                # A script may not use them all, and a pipeline can be cut.
-                needs_all = not member.has_scripts and (member.is_exec or member.count == 1)
-                if len(set(homes)) > 1 and needs_all:
-                    unfit.append(member)
-                elif now and homes and self.home >= 0 and self.home not in homes:
-                    later.append(member)
-                else:
-                    now.append(member)
-                    if homes and self.home < 0:
-                        self.home = homes[0]
-            self.expel(unfit, True)
-            self.members = now + later
-        if self.home < 0:
-            for shard in large.values() if large else self.copies:
-                if len(self.copies[shard]) > most:
-                    self.home, most = shard, len(self.copies[shard])
-        self.copies.pop(self.home, None)
-        return now
-
-    cdef int _rehearse(self, list members, bint explores) except -1:
-        require(self, self.home)
-        cdef list args = [b"SHARDIS.REHEARSE", *joined(members), b"1" if explores else b"0"]
-        args += [bytes(self.flags.values()), *self.flags] if self.flags else [b""]
-        for copies in self.copies.values():
-            args.append(copies)
-        return self.transaction.send(
-            self.home, RUN_MULTI, add_command(None, self.dispatcher, args, 0))
-
-    cdef bint _accept(self, list members, list outcome) except -1:
-        """Take the result of a rehearsal; whether there are writes to commit."""
-        cdef list gone = [], blocked = [], usages, indexes
-        cdef Py_ssize_t at = 0, unanswered = 0
-        cdef Member member
-        _, replies, headers, raw, usages, indexes, self.transaction.time_ms = outcome
-        for member in members:
-            if member.may_block:
-                if member.session.state & STATE_CLOSED:     # nothing may be popped for it
-                    gone.append(member)
-                elif indexes and at in indexes:
-                    blocked.append(member)
-            at += member.count
-        if gone:
-            self.expel(gone, False)
-            return False
-        at = 0
-        while at < len(replies):        # a malformed reply must fail before the commit
-            at = reply_end(replies, at)
-            unanswered -= 1
-        for member in self.members:
-            unanswered += member.count
-            if member.watches and unanswered <= 0:
-                self.watching.append(member)
-        self.is_cut = unanswered != 0
-        for shard in self.copies:
-            self.transaction.participant(shard).used = usages.pop(0)
-        self.replies = replies
-        if self.undeclared and self.scripts:
-            self.hints.sequences.learn(
-                self.scripts, self.calls, self.lacking, written_keys(headers, raw))
-        self.expel(blocked, True)
-        if not raw:
-            return False
-        self.transaction.set_writes(headers, raw)
-        self.transaction.participant(self.home).is_prepared = True
-        return True

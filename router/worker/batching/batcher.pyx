@@ -17,15 +17,17 @@ from router.worker.batching.sampling import DENSE
 
 cimport cython
 from cpython.dict cimport PyDict_Values
-from libc.stdint cimport int64_t, uint16_t, uint32_t, uint64_t
+from libc.stdint cimport uint32_t, uint64_t
 
 from protocol.envelope cimport RUN_NO_TOUCH, RUN_REPLY_OFF
 from protocol.native cimport CLOCK_MONOTONIC, clock_ns
 from router.worker.batching.batch cimport Batch
-from router.worker.batching.members cimport BYTES_MAX, KEY_BYTES_MAX, Member, independent_groups
+from router.worker.batching.members cimport (
+    BYTES_MAX, KEY_BYTES_MAX, Command, Member, commands_of, independent_groups,
+)
 from router.worker.batching.transaction cimport Caller, Pool
 from router.worker.dispatch.dispatch cimport WorkerDispatcher
-from sessions.buffers.queue cimport MANY_SHARDS, CommandQueue
+from sessions.buffers.queue cimport MANY_SHARDS, CommandQueue, split_command
 from sessions.core.session cimport Session
 
 COMMANDS_MAX = 512
@@ -74,28 +76,20 @@ cdef int handling_of(command) except -1:
 cdef class Queue:
     """Members that can share a batch."""
 
-    cdef tuple kind
-    cdef Caller caller
-    cdef bint is_independent
+    cdef bytes kind             # their Caller
     cdef list members
     cdef int in_flight
     cdef object linger          # the timer that ends the wait for `expected` members; or None
     cdef Py_ssize_t expected
 
 
-@cython.final
-cdef class Flight:
-    """A batch in flight."""
-
-    cdef Batch batch
-    cdef Queue queue
-    cdef bint holds_queue
-    cdef bint is_finished       # it has no members left, and waits only for its shards
-    cdef bint is_full           # more members were waiting
-    cdef bint is_split          # from another batch
-    cdef int age                # timer ticks
-    cdef int64_t started_ns
-    cdef object error           # aborts it; or None
+cdef Queue leave_queue(Batch batch):
+    """Stop holding up the batch's queue; return it, or None if it held none."""
+    cdef Queue queue = batch.queue
+    if queue is not None:
+        queue.in_flight -= 1
+        batch.queue = None
+    return queue
 
 
 cdef bint is_hot(Queue queue, list members) except -1:
@@ -126,15 +120,14 @@ cdef list compatible(Queue queue):
     return now
 
 
-cdef bint make_way(Flight flight) except -1:
+cdef bint make_way(Batch batch) except -1:
     """Let the next batch request its locks in the messages that commit this one; whether it may."""
-    cdef Batch batch = flight.batch
-    if not (batch.is_committed and flight.holds_queue and flight.queue.members):
+    cdef Queue queue = batch.queue
+    if not (batch.is_committed and queue is not None and queue.members):
         return False
-    if batch.is_cut or is_hot(flight.queue, batch.members):
+    if batch.is_cut or is_hot(queue, batch.members):
         return False
-    flight.holds_queue = False
-    flight.queue.in_flight -= 1
+    leave_queue(batch)
     return True
 
 
@@ -151,7 +144,7 @@ cdef class Batcher:
     cdef bytes handling         # by command id
     cdef list arrived
     cdef dict queues            # by kind
-    cdef list flights
+    cdef list running           # batches
     cdef Pool pool
     cdef bint has_timer
     cdef int until_sample
@@ -168,7 +161,7 @@ cdef class Batcher:
         self.handling = bytes([handling_of(command) for command in host.table.by_id])
         self.arrived = []
         self.queues = {}
-        self.flights = []
+        self.running = []
         self.lookahead = PIPELINED_MAX
         self.pool = Pool()
         self.until_sample = sampler.interval
@@ -223,29 +216,25 @@ cdef class Batcher:
 
     def give_up(self):
         """Abort the uncommitted batches that need a busy or stuck shard."""
-        cdef Flight flight
-        for flight in self.flights:
-            if not flight.batch.is_committed:
-                absence = self.dispatcher.absence_of(flight.batch.transaction.participants)
-                if absence is not None:
-                    flight.error = CommandError(absence)
+        cdef Batch batch
+        for batch in self.running:
+            absence = self.dispatcher.absence_of(batch.participants)
+            if absence is not None and not batch.is_committed:
+                batch.error = CommandError(absence)
 
     def pipelining(self):
         """The sessions whose later commands are in a batch, and may return to their input."""
         cdef list groups = [(<Queue>queue).members for queue in self.queues.values()]
-        groups += [(<Flight>flight).batch.members for flight in self.flights]
+        groups += [(<Batch>batch).members for batch in self.running]
         return {(<Member>one).session for members in groups for one in members
-                if (<Member>one).count > 1 and not (<Member>one).is_exec}
+                if len((<Member>one).commands) > 1 and not (<Member>one).is_exec}
 
     def shard_down(self, int shard):
         """Call this before the dispatcher settles the shard's requests."""
-        cdef Flight flight
-        for flight in self.flights:
-            if flight.batch.transaction is not None:
-                flight.batch.transaction.shard_down(shard)
+        for batch in self.running:
+            (<Batch>batch).shard_down(shard)
 
     def _advance(self):
-        cdef Flight flight
         cdef bint again = True
         while again:
             again = False
@@ -253,10 +242,10 @@ cdef class Batcher:
                 self._enqueue()
             for queue in PyDict_Values(self.queues):
                 self._launch_from(queue)
-            for flight in self.flights[:]:
-                again |= self._step(flight)
+            for batch in self.running[:]:
+                again |= self._step(batch)
             again |= len(self.arrived) > 0
-        if not self.flights and not self.queues:
+        if not self.running and not self.queues:
             self.dispatcher.on_flush = None
             self.clients.has_batches = False
 
@@ -267,7 +256,6 @@ cdef class Batcher:
         cdef Session session
         cdef Queue queue
         cdef uint64_t client
-        cdef uint16_t flags
         cdef bint splits
         # A pause or a slot migration needs the batches in flight to end.
         cdef bint is_off = (dispatcher.feed.on or dispatcher.open_slots is not None
@@ -285,17 +273,14 @@ cdef class Batcher:
             # could also write a key that another member watches.
             client = session.id if session.tracking or (
                 member.has_scripts and (session.permissions.limited or member.watches)) else 0
-            flags = session.run_flags & RUN_NO_TOUCH
-            kind = (splits, member.watches, session.database, session.resp,
-                    session.permissions.number, client, flags, session.tracks)
+            member.caller = Caller(
+                splits, member.watches, session.database, session.resp, session.permissions.number,
+                client, session.run_flags & RUN_NO_TOUCH, session.tracks)
+            kind = (<char *>&member.caller)[:sizeof(Caller)]
             queue = self.queues.get(kind)
             if queue is None:
                 queue = self.queues[kind] = Queue.__new__(Queue)
                 queue.kind = kind
-                queue.is_independent = splits
-                queue.caller = Caller(
-                    session.database, session.resp, session.permissions.number, client, flags,
-                    session.tracks)
                 queue.members = []
             queue.members.append(member)
         return 0
@@ -328,15 +313,12 @@ cdef class Batcher:
     def _unbatch(self, Member member):
         cdef Session session = member.session
         session.gathers_scripts = False
-        if not member.has_shard:
-            member.put_back(1)
-            self.host.run_alone(session, self.host.table.by_id[member.id], member.args)
-            return
-        if member.count:
-            member.put_back(0)
-        else:
+        member.put_back(1)
+        if member.has_shard:
             session.put_back(encode(member.args))
-        session.complete_barrier(b"")       # the session parses it again, for its shard
+            session.complete_barrier(b"")       # the session parses it again, for its shard
+        else:
+            self.host.run_alone(session, self.host.table.by_id[member.id], member.args)
 
     cdef int _launch_from(self, Queue queue) except -1:
         cdef size_t count, size, key_bytes, count_max = COMMANDS_MAX
@@ -350,8 +332,8 @@ cdef class Batcher:
         while queue.members and queue.in_flight < IN_FLIGHT_MAX:
             taken = count = size = key_bytes = 0
             for member in compatible(queue):
-                count += member.count
-                size += member.raw.used
+                count += len(member.commands)
+                size += member.size
                 key_bytes += member.key_bytes
                 if taken and (count > count_max or size > BYTES_MAX or key_bytes > KEY_BYTES_MAX):
                     break
@@ -359,29 +341,24 @@ cdef class Batcher:
             if queue.in_flight and taken == len(queue.members):
                 return 0
             queue.in_flight += 1
-            self._launch(queue, queue.members[:taken], False)
+            self._launch(queue.members[:taken], queue)
             del queue.members[:taken]
         if queue.in_flight == 0:
             del self.queues[queue.kind]
         return 0
 
-    cdef int _launch(self, Queue queue, list members, bint is_split) except -1:
-        cdef Flight flight = Flight.__new__(Flight)
-        cdef Batch batch = Batch.__new__(Batch)
+    cdef int _launch(self, list members, Queue queue) except -1:
+        """Start a batch. Without a queue, it is split from another one."""
+        cdef Batch batch = Batch.__new__(Batch, members)
         batch.dispatcher = self.dispatcher
-        batch.caller = queue.caller
         batch.pool = self.pool
         batch.hints = self.hints
         batch.unbatch = self._unbatch
-        batch.members = members
-        batch.start(queue.is_independent)
-        flight.batch = batch
-        flight.queue = queue
-        flight.is_full = len(members) < len(queue.members)
-        flight.is_split = is_split
-        flight.holds_queue = not is_split
-        flight.started_ns = clock_ns(CLOCK_MONOTONIC)
-        self.flights.append(flight)
+        batch.queue = queue
+        batch.is_split = queue is None
+        batch.is_full = queue is not None and len(members) < len(queue.members)
+        batch.started_ns = clock_ns(CLOCK_MONOTONIC)
+        self.running.append(batch)
         if not self.has_timer:
             self.has_timer = True
             self.host.loop.call_later(STALL_SECONDS / 2, self._tick)
@@ -392,7 +369,7 @@ cdef class Batcher:
         cdef Py_ssize_t clients = len(members) + len(queue.members)
         if not queue.in_flight and is_hot(queue, members):
             queue.expected = min(
-                int(clients * LINGER_SHARE), COMMANDS_MAX // (<Member>members[0]).count)
+                int(clients * LINGER_SHARE), COMMANDS_MAX // len((<Member>members[0]).commands))
             queue.linger = self.host.loop.call_later(LINGER_SECONDS, self._end_linger, queue)
         return 0
 
@@ -402,44 +379,39 @@ cdef class Batcher:
 
     def _tick(self):
         """Take stalled batches out of their queues."""
-        cdef Flight flight
         cdef Batch batch
         self.has_timer = False
-        for flight in self.flights:
-            flight.age += 1
-            if flight.holds_queue and flight.age > 2:
-                flight.holds_queue = False
-                flight.queue.in_flight -= 1
-                batch = flight.batch
+        for batch in self.running:
+            batch.age += 1
+            if batch.age > 2 and leave_queue(batch) is not None:
                 if not batch.is_committed and len(independent_groups(batch.members)) > 1:
-                    flight.error = CommandError(LOADING)
+                    batch.error = CommandError(LOADING)
                 self.host.schedule_flush()
-            self.has_timer |= flight.holds_queue
+            self.has_timer |= batch.queue is not None
         if self.has_timer:
             self.host.loop.call_later(STALL_SECONDS / 2, self._tick)
         else:
             self.pool.close()
             self.pool = Pool()
 
-    cdef bint _step(self, Flight flight) except -1:
+    cdef bint _step(self, Batch batch) except -1:
         """Advance a batch as far as its shards have answered; whether its queue may proceed."""
-        cdef Batch batch = flight.batch
         cdef Member member
-        failure = flight.error
+        failure = batch.error
         try:
             while failure is None:
-                if batch.transaction is not None and not batch.transaction.is_answered():
-                    return self._finish(flight) if batch.may_answer else make_way(flight)
+                if not batch.is_answered():
+                    return self._finish(batch) if batch.may_answer else make_way(batch)
                 if next(batch.steps, True):
                     break
         except Exception as error:
             failure = error
         batch.steps = None
         batch.release()
-        self.flights.remove(flight)
+        self.running.remove(batch)
         if failure is None:
-            return flight.is_finished or self._finish(flight)
-        flight.queue.in_flight -= flight.holds_queue
+            return batch.is_finished or self._finish(batch)
+        leave_queue(batch)
         if not isinstance(failure, CommandError):
             for member in batch.members:
                 if batch.is_committed:      # its commands must not run again
@@ -451,51 +423,47 @@ cdef class Batcher:
                 self.host.fail_barrier(
                     member.session, self.host.table.by_id[member.id], member.args, failure)
             return True
-        if flight.is_split:
+        if batch.is_split:
             batch.expel(batch.members, False)       # each gets its own error
         for group in independent_groups(batch.members):
-            self._launch(flight.queue, group, True)
+            self._launch(group, None)
         return True
 
-    cdef bint _finish(self, Flight flight) except -1:
+    cdef bint _finish(self, Batch batch) except -1:
         """Answer the members that have run, and hand the others to the next batch."""
-        cdef Batch batch = flight.batch
         cdef list members = batch.members[:]
+        cdef Queue queue = leave_queue(batch)
         self.dispatcher.is_urgent |= batch.may_answer
-        flight.queue.in_flight -= flight.holds_queue
-        self._answer(batch, clock_ns(CLOCK_MONOTONIC) - flight.started_ns)
-        if not flight.holds_queue:
+        self._answer(batch, clock_ns(CLOCK_MONOTONIC) - batch.started_ns)
+        if queue is None:
             for group in independent_groups(batch.members):
-                self._launch(flight.queue, group, True)
+                self._launch(group, None)
         elif batch.members:
-            flight.queue.members[:0] = batch.members
-        elif members and not flight.is_full:
-            self._linger(flight.queue, members)
+            queue.members[:0] = batch.members
+        elif members and not batch.is_full:
+            self._linger(queue, members)
         batch.members = []
-        batch.may_answer = flight.holds_queue = False
-        flight.is_finished = True
+        batch.may_answer = False
+        batch.is_finished = True
         return True
 
     cdef int _answer(self, Batch batch, uint64_t elapsed_ns) except -1:
         """Answer the members that have run, and remove them."""
-        cdef size_t at = 0, size = len(batch.replies), count = 0, done = 0, copied = 0
-        cdef Py_ssize_t answered = 0
+        cdef Py_ssize_t count = len(commands_of(batch.members)), done = 0, answered = 0, copied = 0
         cdef Member member
-        if batch.undeclared and size:
+        cdef Command command
+        if batch.undeclared and batch.replies:
             self._learn(batch)
         for member in batch.members:
-            count += member.count
-        for member in batch.members:
-            if at == size:
+            if done == len(batch.replies):
                 break
-            at = member.answer(batch.replies, size, at, elapsed_ns // count)
+            member.answer(batch.replies[done:done + len(member.commands)], elapsed_ns // count)
             answered += 1
-            done += member.count
-            for index in member.spanning or ():
-                if index < member.count:
-                    self.batched += 1
-                    if self._count(1):
-                        self.sampler.note([member.calls()[index]])
+            done += len(member.commands)
+            for command in () if member.is_exec else member.commands[1:]:
+                self.batched += command.spans_shards
+                if command.spans_shards and self._count(1):
+                    self.sampler.note([split_command(command.raw)])
         for copies in batch.copies.values():
             copied += len(copies)
         if 2 * done < count or copied > count * COPIED_BYTES_MAX:
@@ -515,8 +483,7 @@ cdef class Batcher:
         cdef Member member = batch.members[self.with_undeclared % len(batch.members)]
         if reviews or self.sampler.interval == DENSE:
             if batch.lacking and member.has_scripts and not member.is_exec:
-                self.hints.learn(
-                    member.args, batch.lacking, len(batch.members) == member.count == 1)
+                self.hints.learn(member.args, batch.lacking, len(commands_of(batch.members)) == 1)
             self.sampler.uniting.note([*member.keys, *batch.undeclared])
         for member in batch.members:
             # Skip the attempt on a single shard, except now and then.

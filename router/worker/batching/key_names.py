@@ -11,6 +11,7 @@ are constant.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Sequence
 from typing import Final
 
@@ -44,7 +45,7 @@ class Wanted:
         self.lessons += 1
         for key in keys[:KEYS_MAX]:
             template = template_of(key, words)
-            if template is not None and (alone or has_word(template)):
+            if template is not None and (alone or template != (key,)):
                 self.templates[template] = self.templates.get(template, 0) + 1
         if len(self.templates) > TEMPLATES_MAX:
             self.templates.clear()
@@ -60,29 +61,12 @@ class Wanted:
 
 def template_of(key: bytes, words: Sequence[bytes]) -> Template | None:
     """How a name is made of a call's words, the longest first; None: other parts have digits."""
-    known = [
-        (word, number)
-        for number, word in enumerate(words[FIRST_WORD : FIRST_WORD + WORDS_MAX], FIRST_WORD)
-        if WORD_BYTES_MIN <= len(word) <= WORD_BYTES_MAX and word in key
-    ]
-    known.sort(key=lambda one: -len(one[0]))
-    parts: list[int | bytes] = []
-    at = begin = 0
-    while at < len(key):
-        found = next((one for one in known if key.startswith(one[0], at)), None)
-        if found is None:
-            if key[at] in DIGITS:
-                return None
-            at += 1
-            continue
-        if begin < at:
-            parts.append(key[begin:at])
-        parts.append(found[1])
-        at = begin = at + len(found[0])
-    if begin < at:
-        parts.append(key[begin:])
-    return tuple(parts)
-
-
-def has_word(template: Template) -> bool:
-    return any(isinstance(part, int) for part in template)
+    known: dict[bytes, int] = {}
+    for number, word in enumerate(words[FIRST_WORD : FIRST_WORD + WORDS_MAX], FIRST_WORD):
+        if WORD_BYTES_MIN <= len(word) <= WORD_BYTES_MAX and word in key:
+            known.setdefault(word, number)
+    longest_first = b"|".join(map(re.escape, sorted(known, key=len, reverse=True)))
+    parts = re.split(b"(%b)" % longest_first, key) if known else [key]
+    if not DIGITS.isdisjoint(b"".join(parts[::2])):
+        return None
+    return tuple(known.get(part, part) for part in parts if part)

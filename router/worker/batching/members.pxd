@@ -1,8 +1,9 @@
 """One client's share of a batch: an EXEC, or consecutive commands of a pipeline."""
 
-from libc.stdint cimport int32_t, uint16_t, uint32_t, uint64_t
+from libc.stdint cimport uint8_t, uint16_t, uint32_t, uint64_t
 
-from protocol.buffer cimport Buffer
+from protocol.envelope cimport CommandHeader
+from router.worker.batching.transaction cimport Caller
 from router.worker.dispatch.batches cimport Batches
 from sessions.core.session cimport Session
 
@@ -10,9 +11,18 @@ cdef enum:
     BYTES_MAX = 48 << 10        # of a batch's commands, which then fit on the main link
     KEY_BYTES_MAX = 16 << 10
 
+cdef class Command:
+    cdef CommandHeader header
+    cdef bytes raw              # in RESP
+    cdef list keys
+    cdef bytes script           # its text, digest or function name; None for other commands
+    cdef uint8_t role           # see protocol/probes
+    cdef bint spans_shards
+
 cdef class Member:
     cdef Batches dispatcher
     cdef Session session
+    cdef Caller caller
     cdef uint16_t id            # of the command that the session waits for
     cdef list args
     cdef bint is_exec           # the commands are the session's MULTI queue
@@ -23,10 +33,8 @@ cdef class Member:
     cdef bytes name             # what similar requests share: the script, or else the first key
     cdef dict keys              # key -> shard
     cdef size_t key_bytes
-    cdef uint32_t count         # of commands
-    cdef list spanning          # indexes of the later commands that span shards; or None
-    cdef Buffer headers         # a CommandHeader per command
-    cdef Buffer raw             # the commands in RESP
+    cdef list commands
+    cdef size_t size            # of the commands in RESP
 
     # These two return False if the request exceeds a limit, or one of its shards is down.
     cdef bint take_command(self) except -1
@@ -36,18 +44,13 @@ cdef class Member:
     cdef int take_pipeline(self, uint32_t count_max, skips) except -1
     # False if a watched key has moved or its shard has restarted.
     cdef bint watches_are_in_place(self) except -1
-    cdef list calls(self)
     # Return the commands after the first `done` to the session's input.
-    cdef int put_back(self, uint32_t done) except -1
-    # Give the client its replies, which begin at `at`; return where they end.
-    cdef size_t answer(self, const char *replies, size_t n, size_t at,
-                       uint64_t nanoseconds) except? 0
-    cdef int32_t _scan_input(self, size_t at, size_t bytes_max) except -2
-    cdef bint _scan(self, const char *raw, size_t n) noexcept
-    cdef bytes _argument(self, const char *raw, uint32_t at)
-    cdef bint _add(self, int32_t id, const char *raw) except -1
+    cdef int put_back(self, Py_ssize_t done) except -1
+    # Give the client its replies. Commands without one return to its input.
+    cdef int answer(self, list replies, uint64_t nanoseconds) except -1
 
-# The headers, the RESP and the roles (protocol/probes) of all their commands.
+cdef list commands_of(list members)
+# The headers, the RESP and the roles of all their commands.
 cdef list joined(list members)
 # Group members that need the same shards and share keys, directly or through others.
 cdef list independent_groups(list members)

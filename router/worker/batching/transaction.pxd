@@ -1,5 +1,6 @@
 """The transaction of one batch. Nothing here waits: the owner polls `is_answered`.
 
+    begin                       also to abort and start again
     send ... answers            any number of times, starting with the lock requests
     prepare                     only if `can_commit` says no
     commit, then outcome
@@ -15,7 +16,9 @@ from router.worker.dispatch.dispatch cimport WorkerDispatcher
 from sessions.buffers.queue cimport CommandQueue
 from sessions.core.session cimport Session
 
-cdef struct Caller:             # what the members of a batch have in common
+cdef packed struct Caller:      # what the members of a batch have in common
+    bint is_independent         # they are EXECs that split by shard
+    bint watches
     uint16_t database
     uint16_t resp
     uint32_t user
@@ -48,21 +51,22 @@ cdef class Transaction:
     cdef bytes raw
     cdef dict parts             # the same by shard, as CommandQueues
     cdef list journaled
+    cdef bint is_committed      # until then, it can be aborted without a trace
     cdef bint is_released
 
+    cdef int begin(self) except -1
     cdef Participant participant(self, int32_t shard)
     cdef int send(self, int32_t shard, uint16_t flags, CommandQueue commands) except -1
     cdef bint is_answered(self) except -1
-    # A shard's replies, decoded. Raises CommandError if any shard was lost.
+    # Raises CommandError if any shard was lost.
+    cdef int require_all(self) except -1
+    # A shard's replies, decoded. Calls `require_all`.
     cdef list answers(self, int32_t shard)
     cdef int set_writes(self, bytes headers, bytes raw) except -1
     cdef bint can_commit(self) except -1
     cdef int prepare(self) except -1
     cdef int commit(self) except -1
-    # The raw replies of each shard to its writes. Raises ShardLost.
+    # By shard, an iterator over the raw replies to its writes. Raises ShardLost.
     cdef dict outcome(self)
     cdef int shard_down(self, int32_t shard) except -1
     cdef int release(self) except -1
-    cdef bint _fits_journal(self) except -1
-    cdef int _unlock(self) except -1
-    cdef int _require_all(self) except -1

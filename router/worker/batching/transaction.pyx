@@ -1,18 +1,16 @@
 """See transaction.pxd."""
 
 from protocol.errors import LOADING, CommandError
+from protocol.replies import elements, replies
 from router.worker.transactions.shard_client import ShardLost
 
 cimport cython
 from libc.stdint cimport int32_t, uint16_t, uint32_t
-from libc.stdlib cimport strtoll
-from libc.string cimport memchr
 
 from persistence.commit.journal cimport Journal
 from protocol.envelope cimport (
     BULK_BYTES_MIN, RUN_COMMIT, RUN_MULTI, RUN_NO_TOUCH, RUN_PREPARE, RUN_RELEASE, RUN_REPLY_OFF,
 )
-from protocol.replies cimport skip
 from router.worker.dispatch.batches cimport add_command
 from router.worker.dispatch.dispatch cimport WorkerDispatcher
 from sessions.buffers.output cimport Block
@@ -26,18 +24,15 @@ cdef enum:
 cdef bytes REFUSED = b"-REFUSED\r\n"
 
 
-cdef object decode(const char **cursor, const char *end):
-    """The next of well-formed replies: an integer, bytes, a list, or None for anything else."""
-    cdef const char *start = cursor[0]
-    cdef long long number = strtoll(start + 1, NULL, 10)
-    cdef const char *body = <const char *>memchr(start, c"\n", end - start) + 1
-    if start[0] == c"*":
-        cursor[0] = body
-        return [decode(cursor, end) for _ in range(number)]
-    cursor[0] += skip(start, end - start, 0)
-    if start[0] == c":":
-        return number
-    return body[:cursor[0] - 2 - body] if start[0] == c"$" and number >= 0 else None
+cdef object decode(bytes reply):
+    """A well-formed reply as an integer, bytes or a list; None for anything else."""
+    if reply[0] == c"*":
+        return [decode(element) for element in elements(reply)]
+    if reply[0] == c":":
+        return int(reply[1:])
+    if reply[0] == c"$" and reply[1] != c"-":
+        return reply[reply.index(b"\n") + 1:len(reply) - 2]
+    return None
 
 
 cdef bint has_answered(Session session) noexcept:
@@ -87,8 +82,40 @@ cdef class Participant:
         session.closed_by_driver()
 
 
-@cython.final
+cdef bint is_lost(Transaction transaction, int32_t shard) except -1:
+    link = transaction.participant(shard).link
+    return link is None or link is not transaction.dispatcher.links[shard]
+
+
+cdef bint fits_journal(Transaction transaction) except -1:
+    cdef Journal journal = transaction.dispatcher.journal
+    cdef uint32_t count = <uint32_t>len(transaction.parts)
+    cdef size_t size = len(transaction.raw)
+    return (journal is not None and size <= BULK_BYTES_MIN
+            and journal.has_room(len(transaction.headers) + size + count * RUN_OVERHEAD, count))
+
+
+cdef int unlock(Transaction transaction) except -1:
+    cdef Participant participant
+    cdef CommandQueue release = add_command(None, transaction.dispatcher, [b"SHARDIS.RELEASE"], 0)
+    for shard, participant in transaction.participants.items():
+        if participant.used:
+            transaction.send(shard, RUN_NO_TOUCH | RUN_REPLY_OFF, add_command(
+                None, transaction.dispatcher, [b"SHARDIS.USED", participant.used], 0))
+        transaction.send(shard, RUN_RELEASE | RUN_NO_TOUCH | RUN_REPLY_OFF, release)
+    return 0
+
+
 cdef class Transaction:
+    def __cinit__(self):
+        self.participants = {}
+
+    cdef int begin(self) except -1:
+        self.release()
+        self.id = self.dispatcher.coordinator._next_id()
+        self.time_ms = 0
+        return 0
+
     cdef Participant participant(self, int32_t shard):
         cdef Participant participant = self.participants.get(shard)
         cdef Session session
@@ -112,15 +139,13 @@ cdef class Transaction:
         return participant
 
     cdef int send(self, int32_t shard, uint16_t flags, CommandQueue commands) except -1:
-        cdef Participant participant = self.participant(shard)
-        cdef uint32_t replies = commands.count
-        if participant.link is None or participant.link is not self.dispatcher.links[shard]:
+        cdef Session session = self.participant(shard).session
+        cdef CommandQueue executed = self.parts[shard] if flags & RUN_COMMIT else commands
+        if is_lost(self, shard):
             return 0
-        if flags & RUN_COMMIT:
-            replies = (<CommandQueue>self.parts[shard]).count
-        participant.session.transaction = self.id, self.number, self.time_ms
+        session.transaction = self.id, self.number, self.time_ms
         return self.dispatcher._append_queue(
-            participant.session, shard, commands, flags | self.caller.flags, replies)
+            session, shard, commands, flags | self.caller.flags, executed.count)
 
     cdef bint is_answered(self) except -1:
         for participant in self.participants.values():
@@ -128,24 +153,15 @@ cdef class Transaction:
                 return False
         return True
 
-    cdef int _require_all(self) except -1:
-        cdef Participant participant
-        for shard, participant in self.participants.items():
-            if participant.link is None or participant.link is not self.dispatcher.links[shard]:
+    cdef int require_all(self) except -1:
+        for shard in self.participants:
+            if is_lost(self, shard):
                 raise CommandError(LOADING)
         return 0
 
     cdef list answers(self, int32_t shard):
-        cdef bytes raw = self.participant(shard).session.take_output()
-        cdef const char *cursor = raw
-        cdef const char *end = cursor + len(raw)
-        cdef list found = []
-        self._require_all()
-        while cursor < end:
-            if skip(cursor, end - cursor, 0) < 0:
-                raise ValueError("malformed reply from a shard")
-            found.append(decode(&cursor, end))
-        return found
+        self.require_all()
+        return [decode(reply) for reply in replies(self.participant(shard).session.take_output())]
 
     cdef int set_writes(self, bytes headers, bytes raw) except -1:
         self.headers = headers
@@ -154,14 +170,7 @@ cdef class Transaction:
         return 0
 
     cdef bint can_commit(self) except -1:
-        return len(self.parts) == 1 or self._fits_journal()
-
-    cdef bint _fits_journal(self) except -1:
-        cdef Journal journal = self.dispatcher.journal
-        cdef uint32_t count = <uint32_t>len(self.parts)
-        return (
-            journal is not None and len(self.raw) <= BULK_BYTES_MIN
-            and journal.has_room(len(self.headers) + len(self.raw) + count * RUN_OVERHEAD, count))
+        return len(self.parts) == 1 or fits_journal(self)
 
     cdef int prepare(self) except -1:
         for shard, part in self.parts.items():
@@ -173,8 +182,8 @@ cdef class Transaction:
     cdef int commit(self) except -1:
         cdef WorkerDispatcher dispatcher = self.dispatcher
         cdef Participant participant
-        cdef bint journals = self._fits_journal()
-        self._require_all()
+        cdef bint journals = fits_journal(self)
+        self.require_all()
         self.number = dispatcher.coordinator._next_number(<uint32_t>len(self.parts))
         self.journaled = []
         for shard, part in self.parts.items():
@@ -185,19 +194,22 @@ cdef class Transaction:
             self.send(shard, RUN_COMMIT | RUN_MULTI, part)
             if journals:
                 self.journaled.append(dispatcher.journal_last_run(shard))
+        self.is_committed = True
         if journals and dispatcher.coordinator.is_volatile():
-            self._unlock()
+            self.is_released = True
+            unlock(self)
         return 0
 
     cdef dict outcome(self):
         cdef Participant participant
-        cdef dict replies = {}
+        cdef dict found = {}
         for shard in self.parts:
             participant = self.participant(shard)
-            replies[shard] = participant.session.take_output()
-            if not participant.is_committing or (<bytes>replies[shard]).startswith(REFUSED):
+            raw = participant.session.take_output()
+            if not participant.is_committing or raw.startswith(REFUSED):
                 raise ShardLost
-        return replies
+            found[shard] = iter(replies(raw))
+        return found
 
     cdef int shard_down(self, int32_t shard) except -1:
         """Note what the shard's successor has to redo."""
@@ -215,24 +227,14 @@ cdef class Transaction:
                       part.raw.data[:part.raw.used])
         return 0
 
-    cdef int _unlock(self) except -1:
-        cdef Participant participant
-        cdef CommandQueue release = add_command(None, self.dispatcher, [b"SHARDIS.RELEASE"], 0)
-        self.is_released = True
-        for shard, participant in self.participants.items():
-            if participant.used:
-                self.send(shard, RUN_NO_TOUCH | RUN_REPLY_OFF, add_command(
-                    None, self.dispatcher, [b"SHARDIS.USED", participant.used], 0))
-            self.send(shard, RUN_RELEASE | RUN_NO_TOUCH | RUN_REPLY_OFF, release)
-        return 0
-
     cdef int release(self) except -1:
         cdef Participant participant
-        if not self.is_released:
-            self._unlock()
+        if self.participants and not self.is_released:
+            unlock(self)
         for at in self.journaled or ():
             self.dispatcher.journal.end(at)
         for participant in self.participants.values():
             participant.pool = self.pool
             recycle(participant)
+        self.participants.clear()
         return 0

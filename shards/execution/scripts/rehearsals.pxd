@@ -10,8 +10,6 @@ absent. Such an attempt yields nothing but `lacking`.
 
 from libc.stdint cimport int64_t, uint32_t
 
-from protocol.buffer cimport Buffer
-from protocol.envelope cimport CommandHeader
 from protocol.native cimport clock_ns
 from shards.execution.call.runner cimport Call, Runner
 from shards.execution.call.serving cimport Serving
@@ -25,8 +23,7 @@ cdef class Rehearsal:
     cdef Runner runner
     cdef Locks locks
     cdef Ticket ticket                  # the transaction's
-    cdef uint32_t *places               # owned, `mask` + 1: by hash, where a key is in the ticket's, plus one
-    cdef uint32_t mask
+    cdef set locked                     # the hashes of its keys
     cdef uint32_t database              # logical
     cdef Writes writes
     cdef bint explores                  # else an undeclared key makes its request unfit
@@ -43,8 +40,6 @@ cdef class Rehearsal:
     # Before and after each command; False: its request cannot run speculatively.
     cdef bint admits(self, const Call *call) except -1
     cdef bint note(self, const Call *call, const char *reply, size_t n) except -1
-    # Both, around a command that a client has sent. `call` has its id and arguments.
-    cdef bint run(self, Call *call, const CommandHeader *header, const char *raw, Buffer *out) except -1
     cdef int lock_found(self) except -1
     # Whether the running script should move to its worker, where it does not block a shard.
     cdef bint is_slow(self, int64_t busy_ms) noexcept
@@ -52,6 +47,7 @@ cdef class Rehearsal:
 
 # A byte of protocol.probes flags per key; with `copies`, followed by the small values. O(these)
 cdef bytes probe_keys(Runner runner, Serving serving, list keys, bint copies)
+cdef set hashes_of(Ticket ticket)
 
 
 cdef inline int64_t spent_ns() noexcept nogil:

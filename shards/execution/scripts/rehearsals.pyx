@@ -5,24 +5,20 @@ from protocol.probes import AWAITED, LARGE
 
 cimport cython
 from cpython.bytes cimport PyBytes_FromStringAndSize
-from libc.stdint cimport int32_t, int64_t, uint8_t, uint32_t, uint64_t
-from libc.stdlib cimport calloc, free
+from libc.stdint cimport int64_t, uint8_t
 from libc.string cimport memchr
 
 from persistence.migration.parcel cimport parcel_is_large
-from protocol.buffer cimport Buffer, buffer_append
-from protocol.envelope cimport CommandHeader
 from protocol.native cimport likely, unlikely
-from protocol.table cimport EXTRACT_SORT, KEYS_RANGE, CommandSpec
-from sessions.buffers.queue cimport split_command
+from protocol.table cimport EXTRACT_SORT, CommandSpec
+from sessions.cluster.gate cimport has_one_key
 from shards.execution.batch.parked cimport WRITES
-from shards.execution.call.runner cimport RAN_BLOB, Call, Runner, owns_slot
+from shards.execution.call.runner cimport Call, Runner, owns_slot
 from shards.execution.call.serving cimport Serving
-from shards.execution.scripts.writes cimport FILTERS_ELEMENTS, IS_SPECIAL, SPLITS, Writes
+from shards.execution.scripts.writes cimport FILTERS_ELEMENTS, IS_SPECIAL, SPLITS, Writes, keys_of
 from shards.execution.state.blocking cimport blocking_queue_of
 from shards.execution.state.locks cimport MODE_CHANGES, Ticket
-from shards.keyspace.keyspace cimport Entry, Key, Store, blob_release, store_find, store_hash
-from shards.lane.handler cimport key_at
+from shards.keyspace.keyspace cimport Entry, Key, Store, store_find
 
 cdef enum:
     SLOW_NS = 5_000_000             # a script may run this long,
@@ -68,6 +64,7 @@ cdef class Rehearsal:
         self.runner = runner
         self.locks = serving.locks
         self.ticket = ticket
+        self.locked = hashes_of(ticket)
         self.database = runner.shard.database
         self.explores = explores
         self.lacking = {}
@@ -77,10 +74,6 @@ cdef class Rehearsal:
         self.large = {key for key, flag in flags.items() if flag & LARGE}
         self.writes = Writes(runner, serving, ticket.wants[0].slot if ticket.count else 0)
         self.writes.awaited.update([key for key, flag in flags.items() if flag & AWAITED])
-        index_locks(self)
-
-    def __dealloc__(self):
-        free(self.places)
 
     cdef bint admits(self, const Call *call) except -1:
         cdef Runner runner = self.runner
@@ -93,7 +86,7 @@ cdef class Rehearsal:
         self.writes.begin()
         if unlikely(not call.keyed):
             return runner.table.table.by_id[call.id].name == "PUBLISH"
-        if likely(spec.key_mode == KEYS_RANGE and spec.key_first == spec.key_last):
+        if likely(has_one_key(spec)):
             if not reach(self, &call.argv.key):
                 return False
         elif not reach_all(self, call, spec.flags & WRITES and not traits & (SPLITS | FILTERS_ELEMENTS)):
@@ -117,32 +110,6 @@ cdef class Rehearsal:
         self.progress += 1
         return self.writes.end(call, self.local, reply, n) and self.writes.raw.used <= WRITES_BYTES_MAX
 
-    cdef bint run(self, Call *call, const CommandHeader *header, const char *raw, Buffer *out) except -1:
-        cdef Runner runner = self.runner
-        cdef Store *store = runner.shard.store
-        cdef size_t start = out.used
-        call.keyed = header.key_offset != 0
-        call.argv.raw = raw
-        call.argv.raw_length = header.length
-        call.argv.key.data = raw + header.key_offset
-        call.argv.key.length = header.key_length
-        call.argv.key.slot = header.slot
-        call.argv.key.database = store.physical[call.database]
-        call.argv.key.hash = store_hash(store, call.argv.key.data, header.key_length)
-        if not self.admits(call):
-            return False
-        runner.depth += 1
-        runner.shard.adopt = NULL
-        try:
-            if runner.run_one(call, out) & RAN_BLOB:
-                buffer_append(out, runner.shard.blob.data, runner.shard.blob.length)
-                buffer_append(out, b"\r\n", 2)
-                blob_release(runner.shard.blob)
-                runner.shard.blob = NULL
-        finally:
-            runner.depth -= 1
-        return self.note(call, out.data + start, out.used - start)
-
     cdef bint is_slow(self, int64_t busy_ms) noexcept:
         cdef int64_t credit_ns = min(self.progress * CALL_NS, <int64_t>SCRIPT_NS_MAX)
         if 0 < busy_ms < credit_ns // 250_000:
@@ -152,48 +119,18 @@ cdef class Rehearsal:
         return spent_ns() - self.began_ns > SLOW_NS + credit_ns
 
 
-cdef int index_locks(Rehearsal rehearsal) except -1:
-    cdef uint32_t i, at, size = 4
-    while size < 2 * rehearsal.ticket.count:
-        size *= 2
-    rehearsal.places = <uint32_t *>calloc(size, sizeof(uint32_t))
-    if rehearsal.places == NULL:
-        raise MemoryError
-    rehearsal.mask = size - 1
-    for i in range(rehearsal.ticket.count):
-        at = <uint32_t>rehearsal.ticket.wants[i].hash & rehearsal.mask
-        while rehearsal.places[at]:
-            at = (at + 1) & rehearsal.mask
-        rehearsal.places[at] = i + 1
-    return 0
-
-
-cdef bint has_locked(Rehearsal rehearsal, uint64_t hash) noexcept:
-    cdef uint32_t at = <uint32_t>hash & rehearsal.mask
-    while rehearsal.places[at]:
-        if rehearsal.ticket.wants[rehearsal.places[at] - 1].hash == hash:
-            return True
-        at = (at + 1) & rehearsal.mask
-    return False
+cdef set hashes_of(Ticket ticket):
+    return {want.hash for want in ticket.wants[:ticket.count]}
 
 
 cdef bint reach_all(Rehearsal rehearsal, const Call *call, bint sends_values) except -1:
     """`reach` for each key of a command; sets `local`. Large values cannot be sent."""
     cdef Runner runner = rehearsal.runner
-    cdef const CommandSpec *spec = &runner.table.specs[call.id]
     cdef bint ours = True, alike = True, has_large = False
-    cdef int32_t at = spec.key_first, argc = call.argv.argc
-    cdef int32_t last = min(spec.key_last if spec.key_last >= 0 else argc + spec.key_last, argc - 1)
-    cdef list indexes = []
     cdef Entry *entry
     cdef Key key
-    if spec.key_mode != KEYS_RANGE:
-        indexes = runner.table.keys(call.id, split_command(call.argv.raw))
-    while spec.key_mode == KEYS_RANGE and at <= last:
-        indexes.append(at)
-        at += spec.key_step
-    for at in indexes:
-        key_at(&runner.shard, &call.argv.args[at], &key)
+    for name in keys_of(runner, call):
+        key = runner.keyspace.key(name, call.database)
         if not reach(rehearsal, &key):
             return False
         ours = ours and owns_slot(runner, key.slot)
@@ -208,7 +145,7 @@ cdef bint reach(Rehearsal rehearsal, const Key *key) except -1:
     """Whether a command may use this key. An undeclared one is added to `lacking`."""
     cdef Runner runner = rehearsal.runner
     cdef bint ours = owns_slot(runner, key.slot)
-    if ours and has_locked(rehearsal, key.hash):
+    if ours and key.hash in rehearsal.locked:
         return True
     name = PyBytes_FromStringAndSize(key.data, key.length)
     if name in runner.lent or name in rehearsal.found:

@@ -1,4 +1,14 @@
-"""Run scripts in a shard; see scripts.pxd."""
+"""Scripts in a shard: `redis.call` straight into run_one.
+
+A script runs inside the `run_one` of its EVAL, with the clock frozen. Its calls are counted, timed
+and logged like other commands, but their AOF records form one unit (shards/lane/effects). Clients
+blocked on a key that it creates are served after it ends.
+
+With several shards, a script may need a remote key, or one that a transaction has locked. It is
+then rolled back (shards/execution/undo), and its worker runs it (router/worker/scripts/scripts).
+
+`rehearse` executes a batch speculatively and rolls it back (router/worker/batching/batch).
+"""
 
 import logging
 
@@ -12,9 +22,9 @@ from sessions.cluster.routes import script_error
 from shards.lane.context import NeedKeys
 
 cimport cython
-from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
+from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_GET_SIZE
 from libc.stdint cimport int32_t, int64_t, uint8_t, uint16_t, uint32_t, uint64_t
-from libc.stdlib cimport calloc, free, realloc
+from libc.stdlib cimport calloc, free
 from libc.string cimport memset
 
 from lua.interpreter cimport CALL_DONE, CALL_ENDS, CALL_REFUSED, RUN_ENDED, Caller
@@ -24,35 +34,36 @@ from lua.functions cimport Functions
 from lua.scripts cimport (
     EVALUATE_DIGEST, EVALUATE_FUNCTION, EVALUATE_READ_ONLY, Scripts,
 )
-from protocol.buffer cimport Buffer, buffer_append, buffer_free
+from protocol.buffer cimport Buffer, buffer_append, buffer_free, buffer_reserve
 from protocol.envelope cimport RUN_NO_TOUCH, CommandHeader
-from protocol.native cimport likely, out_of_memory, ticks, unlikely
+from protocol.native cimport likely, ticks, unlikely
 from protocol.reply cimport Reply, reply_error
-from protocol.resp cimport SCAN_COMMAND, Limits, Progress, scan, scan_free, scan_init
+from protocol.resp cimport SCAN_COMMAND, Limits, Progress, Scan, Span, scan, scan_free, scan_init
 from protocol.slots cimport key_slot
-from protocol.table cimport EXTRACT_MIGRATE, KEYS_DECLARED, KEYS_RANGE, CommandSpec
+from protocol.table cimport EXTRACT_MIGRATE, KEYS_RANGE, Arguments, CommandSpec
 from shards.execution.batch.executor cimport Executor
 from shards.execution.state.locks cimport Locks, Ticket
 from shards.execution.batch.late_locks cimport backdate, order_of
 from shards.execution.batch.parked cimport ParkedRuns, is_untouched
-from shards.execution.scripts.rehearsals cimport Rehearsal, probe_keys, spent_ns
-from shards.execution.scripts.writes cimport Writes
+from shards.execution.scripts.rehearsals cimport Rehearsal, hashes_of, probe_keys, spent_ns
+from shards.execution.scripts.writes cimport Writes, keys_of
 from shards.execution.call.runner cimport (
     CALL_PORT, GUARD_MEMORY, GUARD_SLOTS, RAN_BLOB, Call, Runner, owns_slot,
 )
 from shards.execution.undo.undo cimport Undo, deferred_for, is_tentative
 from shards.execution.batch.waiting cimport Transaction
-from sessions.cluster.gate cimport NO_SLOT, Gate, gate_serves
+from sessions.buffers.queue cimport split_command
+from sessions.cluster.gate cimport NO_SLOT, Gate, gate_serves, has_one_key
 from shards.keyspace.keyspace cimport blob_release, store_hash
 from sessions.stats.feed cimport Feed
 from sessions.core.session cimport Session
-from shards.lane.channels cimport Channels
 from shards.lane.context cimport Context
 from shards.lane.effects cimport AUDIENCE_ALL, effects_attach, effects_detach
-from shards.lane.handler cimport NATIVE_DONE, NATIVE_ELSEWHERE, Arg, Argv, NativeLane, Shard
+from shards.lane.handler cimport (
+    NATIVE_DONE, NATIVE_ELSEWHERE, Arg, Argv, NativeLane, Shard, key_at,
+)
 
 cdef enum:
-    KEY_INDEXES_MAX = 256       # only the first key is looked for here
     ARGS_KEEP = 4096
     # A batch is cut after the request that exceeds one of these.
     REHEARSED_BYTES_MAX = 60 << 10      # of writes, or of replies
@@ -106,17 +117,105 @@ cdef bint leaves_node(ShardScripts scripts, const CommandSpec *spec) except -1:
             error = script_error(error)
             m.refusal = error
             return True
-    if not m.flags & SCRIPT_CROSS_SLOT:
+    return changes_slot(scripts, slot)
+
+
+cdef bint changes_slot(ShardScripts scripts, int32_t slot) noexcept:
+    """Refuse a command in a cluster if its script has used another slot before."""
+    if not scripts.machine.flags & SCRIPT_CROSS_SLOT:
         if 0 <= scripts.slot != slot:
-            m.refusal = NOT_ONE_SLOT
+            scripts.machine.refusal = NOT_ONE_SLOT
             return True
         scripts.slot = slot
     return False
 
 
+cdef Call outer_call(Runner runner, int resp) noexcept:
+    """A Call with the settings of the running Python handler."""
+    cdef Call call
+    memset(&call, 0, sizeof(call))
+    call.tracker = runner.tracker
+    call.database = runner.shard.database
+    call.flags = runner.shard.flags
+    call.user = runner.user
+    call.resp = <uint8_t>resp
+    return call
+
+
+cdef inline void set_args(Call *call, Buffer *storage, const char *raw, const Span *spans,
+                          uint32_t argc) noexcept:
+    cdef uint32_t i
+    call.argv.raw = raw
+    call.argv.argc = argc
+    call.argv.args = <Arg *>buffer_reserve(storage, argc * sizeof(Arg))
+    for i in range(argc):
+        call.argv.args[i] = Arg(raw + spans[i].offset, spans[i].length)
+
+
+cdef inline void set_key(Runner runner, Call *call, const Span *spans) noexcept:
+    """Find the first key of a call that has its id and arguments."""
+    cdef const CommandSpec *spec = &runner.table.specs[call.id]
+    cdef Argv *argv = &call.argv
+    cdef Arg no_key = Arg(argv.raw, 0)
+    cdef uint32_t first = spec.key_first
+    if likely(spec.key_mode == KEYS_RANGE):
+        call.keyed = first < argv.argc
+    else:
+        call.keyed = runner.table.key_indexes(call.id, argv.raw, spans, argv.argc, &first, 1) > 0
+    key_at(&runner.shard, &argv.args[first] if call.keyed else &no_key, &argv.key)
+    argv.key.database = runner.shard.store.physical[call.database]
+
+
+cdef inline int run_inline(Runner runner, Call *call, Buffer *out) except -1:
+    """`run_one`, with a large value copied into the reply."""
+    if unlikely(runner.run_one(call, out) & RAN_BLOB):
+        buffer_append(out, runner.shard.blob.data, runner.shard.blob.length)
+        buffer_append(out, b"\r\n", 2)
+        blob_release(runner.shard.blob)
+        runner.shard.blob = NULL
+    return 0
+
+
+cdef bytes contents(const Buffer *buffer):
+    return buffer.data[:buffer.used]
+
+
+cdef bytes error_code(bytes reply):
+    return reply[1:].partition(b"\r")[0].partition(b" ")[0]
+
+
 @cython.final
 cdef class ShardScripts(Caller):
     """The scripts of one shard incarnation."""
+
+    cdef Runner runner
+    cdef readonly Scripts scripts
+    cdef readonly Functions functions
+    cdef Machine *machine               # of the script that runs, once it has called something
+    cdef bint may_move                  # it may be run elsewhere
+    cdef bint is_full                   # memory was above maxmemory when it began
+    cdef Call inner                     # what the script calls
+    cdef Buffer args                    # storage for its Args
+    # (arguments, database, RESP version, client id) -> the router's raw reply; or None
+    cdef public object ask_router
+    cdef object session                 # stands for the client where a command wants one
+    cdef uint64_t turn                  # counts scripts;
+    cdef uint64_t session_turn          # the last one for which that was wanted
+    cdef int32_t slot                   # of the script's keys, at a shard's own port; -1: none yet
+    cdef bint down                      # the cluster is, which concerns only that port:
+    cdef bint reads_when_down           # cluster-allow-reads-when-down
+    cdef ParkedRuns parked              # whose locks hold for scripts, too
+    cdef list published                 # what was to be sent to subscribers before it began
+    cdef Feed feed                      # None: nobody monitors
+    cdef Undo undo                      # of the running script, if `may_move`
+    cdef Rehearsal rehearsal            # to which it belongs; or None
+    cdef bytes how                      # by command id: lua.scripts.Evaluation
+    cdef Scan scan                      # of a command that is rehearsed
+    cdef Buffer outer_args              # storage for the Args of a call from Python
+    cdef bint is_unknown                # the last script is
+    # The running script's share of the stats, for a rollback:
+    cdef uint32_t *calls                # owned, by command id
+    cdef list failures                  # (command id, code of its error, whether it was refused)
 
     def __cinit__(self, Runner runner not None, size_t bytes_max):
         self.runner = runner
@@ -125,57 +224,29 @@ cdef class ShardScripts(Caller):
         self.session = ScriptSession(runner.context.table, runner.context.databases, runner.context.settings)
         self.undo = Undo(runner.keyspace)
         self.calls = <uint32_t *>calloc(runner.table.count, sizeof(uint32_t))
-        self.called = <uint16_t *>calloc(runner.table.count, sizeof(uint16_t))
-        if self.calls == NULL or self.called == NULL:
+        if self.calls == NULL:
             raise MemoryError
         self.failures = []
-        self.how = <uint8_t *>calloc(runner.table.count, sizeof(uint8_t))
-        if self.how == NULL:
-            raise MemoryError
-        for name, how in HOW.items():
-            if name in runner.table.table:
-                self.how[runner.table.table[name].id] = how
+        self.how = bytes([HOW.get(command.name, 0) for command in runner.table.table.by_id])
         scan_init(&self.scan)
         runner.shard.scripts = <void *>self
         runner.context.scripts = self
 
     def __dealloc__(self):
-        free(self.args)
-        free(self.words)
-        free(self.how)
+        buffer_free(&self.args)
+        buffer_free(&self.outer_args)
         free(self.calls)
-        free(self.called)
         scan_free(&self.scan)
 
     def run(self, list arguments not None, int how, Reply reply not None):
         """`evaluate` for the Python handlers."""
-        if self._run(arguments, how, <uint8_t>reply.resp, reply.out):
-            raise CommandError(NOT_WITHOUT_NATIVES)
-
-    cdef bint _run(self, list arguments, int how, uint8_t resp, Buffer *out) except -1:
-        """Whether it has to run elsewhere."""
-        cdef Call call
-        cdef list kept = arguments
-        cdef uint32_t i, argc = <uint32_t>len(arguments)
-        cdef Arg *args = <Arg *>realloc(NULL, argc * sizeof(Arg))
-        if args == NULL:
-            raise MemoryError
-        for i in range(argc):
-            args[i].data = PyBytes_AS_STRING(kept[i])
-            args[i].length = PyBytes_GET_SIZE(kept[i])
-        memset(&call, 0, sizeof(call))
-        call.id = <uint16_t>self.runner.table.lookup_list(kept)
-        call.tracker = self.runner.tracker
-        call.argv.args = args
-        call.argv.argc = argc
-        call.database = self.runner.shard.database
-        call.flags = self.runner.shard.flags
-        call.user = self.runner.user
+        cdef Arguments args = Arguments(arguments)
+        cdef Call call = outer_call(self.runner, reply.resp)
+        call.id = <uint16_t>self.runner.table.lookup(args.data, args.spans, args.count)
         call.cluster = self.runner.cluster
-        call.resp = resp
-        ended = self.evaluate(&call, how, out) == NATIVE_ELSEWHERE
-        free(args)
-        return ended
+        set_args(&call, &self.outer_args, args.data, args.spans, args.count)
+        if self.evaluate(&call, how, reply.out) == NATIVE_ELSEWHERE:
+            raise CommandError(NOT_WITHOUT_NATIVES)
 
     def probe(self, list keys not None, bint copies):
         """See SHARDIS.PROBE and SHARDIS.COPIES."""
@@ -198,11 +269,10 @@ cdef class ShardScripts(Caller):
         cdef Rehearsal rehearsal = Rehearsal(
             runner, self.parked.serving, (<Transaction>context.transaction).ticket, flags, explores)
         cdef Writes writes = rehearsal.writes
-        cdef Buffer replies
+        cdef Reply replies = Reply(reply.resp)
         cdef uint32_t ran = 0
         cdef list lent = [], large = []
         cdef dict aside = {}
-        memset(&replies, 0, sizeof(replies))
         runner.freeze_time(runner.shard.store.now_ms)
         counts = runner.counts()
         self.is_unknown = False
@@ -219,7 +289,7 @@ cdef class ShardScripts(Caller):
                 self.accounts.denials.hold()
             try:
                 if context.feed is None or not (<Feed>context.feed).on:     # MONITOR would see retries
-                    ran = self._run_all(headers, raw, roles, <uint8_t>reply.resp, &replies)
+                    ran = self._run_all(headers, raw, roles, replies.resp, replies.out)
             finally:
                 self.rehearsal = None
                 effects_detach(runner.shard.store, &writes.consumer)
@@ -239,19 +309,16 @@ cdef class ShardScripts(Caller):
             for key, parcel in aside.items():
                 unpack(context, key, parcel)
             runner.end_loan()
-            answers = PyBytes_FromStringAndSize(replies.data, replies.used)
-            buffer_free(&replies)
         if ran and not rehearsal.lacking:
             writes.prepare(context.transaction, &self.parked.answers.run)
-            reply.array(7)
+            reply.array(6)
             reply.integer(DONE)
-            reply.bulk(answers)
-            reply.bulk(PyBytes_FromStringAndSize(writes.headers.data, writes.headers.used))
-            reply.bulk(PyBytes_FromStringAndSize(writes.raw.data, writes.raw.used))
+            reply.bulks([replies.take(), contents(&writes.headers), contents(&writes.raw)])
             reply.bulks(used)
             reply.array(len(rehearsal.blocked))
             for index in rehearsal.blocked:
                 reply.integer(index)
+            reply.integer(ran)
             reply.integer(runner.shard.store.now_ms)
             return
         runner.take_back_counts(counts)
@@ -274,34 +341,37 @@ cdef class ShardScripts(Caller):
             self.accounts.denials.settle()
         return 0
 
-    cdef uint32_t _split(self, const char *raw, size_t n) except 0:
-        """Make `words` the arguments of a command, which its worker has scanned; how many."""
+    cdef bint _rehearse_one(self, Call *call, Buffer *out) except -1:
+        """Run a command or script, given its id and RESP; False if it cannot run speculatively."""
+        cdef Runner runner = self.runner
+        cdef size_t start = out.used, n = call.argv.raw_length
+        cdef Limits limits = Limits(n, n, False)
         cdef Progress progress
-        cdef Limits limits
-        cdef uint32_t i
         memset(&progress, 0, sizeof(progress))
-        memset(&limits, 0, sizeof(limits))
-        limits.bulk_bytes_max = limits.inline_bytes_max = n
-        if scan(&self.scan, &progress, &limits, raw, n) != SCAN_COMMAND or self.scan.argc == 0:
+        if (scan(&self.scan, &progress, &limits, call.argv.raw, n) != SCAN_COMMAND
+                or self.scan.argc == 0):
             raise AssertionError("malformed script command from a worker")
-        if self.scan.argc > self.words_size:
-            self.words = <Arg *>realloc(self.words, self.scan.argc * sizeof(Arg))
-            if self.words == NULL:
-                out_of_memory(self.scan.argc * sizeof(Arg))
-            self.words_size = self.scan.argc
-        for i in range(self.scan.argc):
-            self.words[i].data = raw + self.scan.spans[i].offset
-            self.words[i].length = self.scan.spans[i].length
-        return self.scan.argc
+        set_args(call, &self.outer_args, call.argv.raw, self.scan.spans, self.scan.argc)
+        if runner.table.specs[call.id].flags & FLAG_SCRIPT:
+            return self.evaluate(call, self.how[call.id], out) != NATIVE_ELSEWHERE
+        set_key(runner, call, self.scan.spans)
+        if not self.rehearsal.admits(call):
+            return False
+        runner.depth += 1
+        runner.shard.adopt = NULL
+        try:
+            run_inline(runner, call, out)
+        finally:
+            runner.depth -= 1
+        return self.rehearsal.note(call, out.data + start, out.used - start)
 
-    cdef uint32_t _run_all(self, bytes headers, bytes raw, bytes roles, uint8_t resp,
+    cdef uint32_t _run_all(self, bytes headers, bytes raw, bytes roles, int resp,
                            Buffer *out) except? 0xFFFFFFFF:
         """Run requests (a command, script or EXEC each) until the batch is cut; return how many."""
         cdef Rehearsal rehearsal = self.rehearsal
         cdef Writes writes = rehearsal.writes
         cdef Runner runner = self.runner
         cdef const CommandHeader *header = <const CommandHeader *>PyBytes_AS_STRING(headers)
-        cdef const char *data = PyBytes_AS_STRING(raw)
         cdef const char *role = PyBytes_AS_STRING(roles)
         cdef char in_exec = IN_EXEC, may_block = MAY_BLOCK
         cdef int64_t first_ns = spent_ns()
@@ -309,32 +379,23 @@ cdef class ShardScripts(Caller):
         cdef uint64_t hits = runner.shard.store.hits, misses = runner.shard.store.misses
         cdef uint32_t i, ran = 0
         cdef list counted = []      # errors of scripts, which their worker counts
-        cdef Call call
+        cdef Call call = outer_call(runner, resp)
         cdef bint fits
         runner.begun = ticks()
-        memset(&call, 0, sizeof(call))
-        call.tracker = runner.tracker
-        call.database = runner.shard.database
-        call.flags = runner.shard.flags
-        call.user = runner.user
         call.client_id = self.parked.answers.run.client_id
-        call.resp = resp
+        call.argv.raw = raw
         held = [] if self.accounts is None else self.accounts.denials.held
         denials = len(held)
         for i in range(<uint32_t>PyBytes_GET_SIZE(roles)):
             start = out.used
             call.id = header[i].id
-            call.argv.argc = self._split(data, header[i].length)
-            call.argv.args = self.words
+            call.argv.raw_length = header[i].length
             rehearsal.began_ns = rehearsal.progress = 0
-            if runner.table.specs[call.id].flags & FLAG_SCRIPT:
-                fits = self.evaluate(&call, self.how[call.id], out) != NATIVE_ELSEWHERE
-            else:
-                fits = rehearsal.run(&call, &header[i], data, out)
-            data += header[i].length
+            fits = self._rehearse_one(&call, out)
+            call.argv.raw += header[i].length
             if runner.shard.counted:
                 runner.shard.counted = False
-                counted.append(out.data[start + 1:out.used].partition(b"\r")[0].partition(b" ")[0])
+                counted.append(error_code(out.data[start:out.used]))
             if not rehearsal.lacking and (not fits or out.used > REPLIES_BYTES_MAX):
                 writes.headers.used, writes.raw.used, out.used = headers_used, raw_used, out_used
                 runner.shard.store.hits, runner.shard.store.misses = hits, misses
@@ -362,12 +423,17 @@ cdef class ShardScripts(Caller):
         return ran
 
     cdef int evaluate(self, const Call *outer, int how, Buffer *out) noexcept:
+        """Run EVAL or one of its relatives; `how`: lua.scripts.Evaluation.
+
+        NATIVE_ELSEWHERE: nothing has happened, as it needs keys that are not here, or locked; else
+        its reply, maybe an error.
+        """
         cdef Runner runner = self.runner
         cdef Shard shard = runner.shard
         cdef uint64_t begun = runner.begun, next_ms_ticks = runner.next_ms_ticks
         cdef size_t start = out.used
         cdef uint64_t hits = shard.store.hits, misses = shard.store.misses
-        cdef bint ended = False, on_cluster, holds
+        cdef bint ended = False, holds
         memset(&self.inner, 0, sizeof(Call))
         self.inner.flags = outer.flags & (RUN_NO_TOUCH | CALL_PORT)
         self.inner.database = outer.database
@@ -394,21 +460,17 @@ cdef class ShardScripts(Caller):
         holds = self.limited and self.may_move and self.rehearsal is None
         if unlikely(holds):
             self.accounts.denials.hold()
-        on_cluster = outer.flags & CALL_PORT != 0 or outer.cluster != 0
         self.is_full = runner.guards & GUARD_MEMORY and not runner.memory_limit.make_room()
+        self.scripts.is_full = self.functions.is_full = self.is_full
+        self.scripts.cluster = self.functions.cluster = outer.flags & CALL_PORT or outer.cluster
+        # What can't be rehearsed may well run here.
+        self.scripts.may_move = self.functions.may_move = self.may_move and self.rehearsal is None
         try:
-            # What can't be rehearsed may well run here.
             if how & EVALUATE_FUNCTION:
-                self.functions.may_move = self.may_move and self.rehearsal is None
-                self.functions.cluster = on_cluster
-                self.functions.is_full = self.is_full
                 ended = self.functions.evaluate(
                     outer.argv.args, outer.argv.argc, how & EVALUATE_READ_ONLY, outer.resp, out
                 ) == RUN_ENDED
             else:
-                self.scripts.may_move = self.may_move and self.rehearsal is None
-                self.scripts.cluster = on_cluster
-                self.scripts.is_full = self.is_full
                 ended = self.scripts.evaluate(
                     outer.argv.args, outer.argv.argc, how, outer.resp, out) == RUN_ENDED
         except CommandError as error:
@@ -435,7 +497,7 @@ cdef class ShardScripts(Caller):
             else:
                 self.feed.settle()
             self.feed = None
-        if (self.called_count or self.failures) and self.rehearsal is None:
+        if self.may_move and self.rehearsal is None:
             self._end_counting(ended)
         runner.script_position = 0
         runner.depth -= 1
@@ -446,10 +508,9 @@ cdef class ShardScripts(Caller):
         runner.shard.store.no_touch = outer.flags & RUN_NO_TOUCH != 0
         runner.begun = begun
         runner.next_ms_ticks = next_ms_ticks
-        if unlikely(self.args_size > ARGS_KEEP):
-            free(self.args)
-            self.args = NULL
-            self.args_size = 0
+        if unlikely(self.args.size + self.outer_args.size > ARGS_KEEP * sizeof(Arg)):
+            buffer_free(&self.args)
+            buffer_free(&self.outer_args)
         return NATIVE_ELSEWHERE if ended else NATIVE_DONE
 
     cdef int call(self, Machine *m, int32_t id) noexcept:
@@ -457,6 +518,12 @@ cdef class ShardScripts(Caller):
         self.machine = m
         try:
             result = self._call(id)
+            if m.reply.used and self.may_move:      # it has run
+                self.calls[id] += 1
+                if unlikely(m.reply.data[0] == c"-"):
+                    self.failures.append((id, error_code(contents(&m.reply)), False))
+            if unlikely(self.feed is not None) and m.reply.used:
+                self.feed.note(id, SOURCE, self.inner.database, m.raw.data, m.spans, m.argc)
         except NeedKeys:
             return self._call_elsewhere()
         except Exception:
@@ -470,11 +537,6 @@ cdef class ShardScripts(Caller):
         cdef Machine *m = self.machine
         cdef const CommandSpec *spec = &runner.table.specs[id]
         cdef Call *call = &self.inner
-        cdef uint32_t first = 0, i
-        cdef uint32_t indexes[KEY_INDEXES_MAX]
-        cdef const char *raw = m.raw.data
-        cdef int ran
-        cdef bint keyed = False
         if unlikely(spec.place != PLACE_SHARD):
             if spec.place == PLACE_SESSION:
                 return self._call_session(id)
@@ -491,51 +553,25 @@ cdef class ShardScripts(Caller):
             return CALL_ENDS
         if unlikely(call.cluster) and leaves_node(self, spec):
             return CALL_REFUSED
-        if unlikely(self.args_size < m.argc):
-            self.args = <Arg *>realloc(self.args, 2 * m.argc * sizeof(Arg))
-            if self.args == NULL:
-                out_of_memory(2 * m.argc * sizeof(Arg))
-            self.args_size = 2 * m.argc
-        for i in range(m.argc):
-            self.args[i].data = raw + m.spans[i].offset
-            self.args[i].length = m.spans[i].length
-        if likely(spec.key_mode == KEYS_RANGE):
-            first = spec.key_first
-            keyed = first < m.argc
-        elif spec.key_mode == KEYS_DECLARED:
-            keyed = runner.table.key_indexes(id, raw, m.spans, m.argc, indexes, KEY_INDEXES_MAX) > 0
-            first = indexes[0] if keyed else 0
-        call.argv.args = self.args
-        call.argv.argc = m.argc
-        call.argv.raw = raw
-        call.argv.raw_length = m.raw.used
         call.id = <uint16_t>id
-        call.keyed = keyed
         call.resp = m.resp
-        call.argv.key.database = runner.shard.store.physical[call.database]
-        if likely(keyed):
-            call.argv.key.data = self.args[first].data
-            call.argv.key.length = self.args[first].length
-            call.argv.key.slot = key_slot(self.args[first].data, self.args[first].length)
-            call.argv.key.hash = store_hash(
-                runner.shard.store, self.args[first].data, self.args[first].length)
+        call.argv.raw_length = m.raw.used
+        set_args(call, &self.args, m.raw.data, m.spans, m.argc)
+        set_key(runner, call, m.spans)
+        if likely(call.keyed):
             if unlikely(runner.guards) and self.rehearsal is None and (
                     runner.is_foreign(call.argv.key.data, call.argv.key.length, call.argv.key.slot)
                     or runner.foreign(call)):
                 return self._call_elsewhere()
             if unlikely(call.flags & CALL_PORT) and self._leaves_slot(call):
                 return CALL_REFUSED
-        else:
-            call.argv.key.data = raw
-            call.argv.key.length = 0
-            call.argv.key.hash = 0
-            if unlikely(call.flags & CALL_PORT) and spec.flags & FLAG_PUBSUB and spec.route_at:
-                # A shard channel has a slot, as a key has.
-                call.argv.key.slot = key_slot(self.args[1].data, self.args[1].length)
-                if not owns_slot(runner, call.argv.key.slot):
-                    return self._call_elsewhere()
-                if self._leaves_slot(call):
-                    return CALL_REFUSED
+        elif unlikely(call.flags & CALL_PORT) and spec.flags & FLAG_PUBSUB and spec.route_at:
+            # A shard channel has a slot, as a key has.
+            call.argv.key.slot = key_slot(call.argv.args[1].data, call.argv.args[1].length)
+            if not owns_slot(runner, call.argv.key.slot):
+                return self._call_elsewhere()
+            if self._leaves_slot(call):
+                return CALL_REFUSED
         if unlikely(self.rehearsal is not None):
             if m.replication != AUDIENCE_ALL or not self.rehearsal.admits(call):
                 return CALL_ENDS
@@ -550,22 +586,11 @@ cdef class ShardScripts(Caller):
         if spec.flags & FLAG_WRITE:
             m.flags |= SCRIPT_WROTE
         if unlikely(m.replication != AUDIENCE_ALL):
-            ran = run_restricted(runner, call, &m.reply, m.replication)
+            run_restricted(runner, call, &m.reply, m.replication)
         else:
-            ran = runner.run_one(call, &m.reply)
-        if unlikely(ran & RAN_BLOB):
-            buffer_append(&m.reply, runner.shard.blob.data, runner.shard.blob.length)
-            buffer_append(&m.reply, b"\r\n", 2)
-            blob_release(runner.shard.blob)
-            runner.shard.blob = NULL
-        if self.may_move:
-            self._count_call(id)
-            if unlikely(m.reply.data[0] == c"-"):
-                self._count_failure(id, &m.reply)
+            run_inline(runner, call, &m.reply)
         if unlikely(self.rehearsal is not None) and not self.rehearsal.note(call, m.reply.data, m.reply.used):
             return CALL_ENDS
-        if unlikely(self.feed is not None):
-            self._note(id)
         return CALL_DONE
 
     cdef bint interrupt(self, Machine *m) noexcept:
@@ -587,31 +612,14 @@ cdef class ShardScripts(Caller):
         self.machine.refusal = DOWN_READS if self.reads_when_down else DOWN
         return True
 
-    cdef list _keys_of(self, const Call *call):
-        cdef const Argv *argv = &call.argv
-        cdef uint32_t i
-        words = [PyBytes_FromStringAndSize(argv.args[i].data, argv.args[i].length) for i in range(argv.argc)]
-        return [words[at] for at in self.runner.table.keys(call.id, words)]
-
     cdef bint _leaves_slot(self, const Call *call) except -1:
         """Whether a node of a Redis Cluster would refuse a command for the slots of its keys."""
-        cdef const CommandSpec *spec = &self.runner.table.specs[call.id]
-        cdef const Argv *argv = &call.argv
-        if spec.key_mode != KEYS_RANGE or spec.key_first != spec.key_last:
-            for key in self._keys_of(call):
-                if key_slot(PyBytes_AS_STRING(key), PyBytes_GET_SIZE(key)) != argv.key.slot:
+        if not has_one_key(&self.runner.table.specs[call.id]):
+            for key in keys_of(self.runner, call):
+                if key_slot(PyBytes_AS_STRING(key), PyBytes_GET_SIZE(key)) != call.argv.key.slot:
                     self.machine.refusal = NOT_LOCAL
                     return True
-        if self._is_down():
-            return True
-        if self.machine.flags & SCRIPT_CROSS_SLOT:
-            return False
-        if self.slot < 0:
-            self.slot = <int32_t>argv.key.slot
-        elif self.slot != <int32_t>argv.key.slot:
-            self.machine.refusal = NOT_ONE_SLOT
-            return True
-        return False
+        return self._is_down() or changes_slot(self, call.argv.key.slot)
 
     cdef bint _is_locked(self, const CommandSpec *spec, const Call *call) except -1:
         """Whether a transaction has locked what a command needs. Nobody waits in the middle of a script."""
@@ -620,18 +628,13 @@ cdef class ShardScripts(Caller):
         cdef Locks locks = self.parked.locks
         if likely(locks.tickets == 0) or is_untouched(self.parked, spec, &call.argv.key):
             return False
-        arguments = [
-            PyBytes_FromStringAndSize(call.argv.args[i].data, call.argv.args[i].length)
-            for i in range(call.argv.argc)
-        ]
-        ticket = self.parked.ticket_of(call.id, arguments, None)
+        ticket = self.parked.ticket_of(call.id, split_command(call.argv.raw), None)
         return locks.blocks(ticket) and (running is None or not locks.frees(running, ticket))
 
     cdef int _call_session(self, int32_t id) except -1:
         """A command that no key or shard is needed for."""
         cdef Machine *m = self.machine
         cdef Reply reply = Reply(m.resp)
-        cdef uint32_t i
         session = self.session
         if self.session_turn != self.turn:
             self.session_turn = self.turn
@@ -639,25 +642,14 @@ cdef class ShardScripts(Caller):
             session.come_by(<Session>self.inner.session if self.inner.session != NULL else None)
         session.database = self.inner.database
         session.resp = m.resp
-        arguments = [
-            PyBytes_FromStringAndSize(m.raw.data + m.spans[i].offset, m.spans[i].length)
-            for i in range(m.argc)
-        ]
+        reply.out = &m.reply
         try:
-            self.runner.table.table.by_id[id].handler(session, arguments, reply)
+            self.runner.table.table.by_id[id].handler(session, split_command(m.raw.data), reply)
         except CommandError as error:
-            reply.take()
+            m.reply.used = 0
             reply.error(error.message)
         self.inner.database = session.database
-        answer = reply.take()
-        buffer_append(&m.reply, PyBytes_AS_STRING(answer), PyBytes_GET_SIZE(answer))
         self.runner.note_unblocked(<uint16_t>id, &m.reply)
-        if self.may_move:
-            self._count_call(id)
-            if m.reply.data[0] == c"-":
-                self._count_failure(id, &m.reply)
-        if unlikely(self.feed is not None):
-            self._note(id)
         return CALL_DONE
 
     cdef int _call_router(self, int32_t id) except -1:
@@ -666,27 +658,15 @@ cdef class ShardScripts(Caller):
         cdef Machine *m = self.machine
         cdef int64_t now_ms = runner.shard.store.now_ms
         cdef uint64_t begun = runner.begun, next_ms_ticks = runner.next_ms_ticks
-        cdef uint32_t i
-        arguments = [
-            PyBytes_FromStringAndSize(m.raw.data + m.spans[i].offset, m.spans[i].length)
-            for i in range(m.argc)
-        ]
         try:
-            answer = self.ask_router(arguments, self.inner.database, m.resp, self.inner.client_id)
+            answer = self.ask_router(
+                split_command(m.raw.data), self.inner.database, m.resp, self.inner.client_id)
         finally:
             runner.shard.store.now_ms = now_ms
             runner.begun = begun
             runner.next_ms_ticks = next_ms_ticks
         buffer_append(&m.reply, PyBytes_AS_STRING(answer), PyBytes_GET_SIZE(answer))
-        if unlikely(self.feed is not None):
-            self._note(id)
         return CALL_ENDS if self.is_killed(m) else CALL_DONE
-
-    cdef int _note(self, int32_t id) except -1:
-        """Show MONITOR what was called."""
-        cdef Machine *m = self.machine
-        self.feed.note(<uint32_t>id, SOURCE, self.inner.database, m.raw.data, m.spans, m.argc)
-        return 0
 
     cdef void note_refusal(self, Machine *m) noexcept:
         """Count it as redis-server counts an error that a script has caused."""
@@ -699,36 +679,21 @@ cdef class ShardScripts(Caller):
         if self.may_move:
             self.failures.append((m.called, code, True))
 
-    cdef void _count_call(self, int32_t id) noexcept:
-        if self.calls[id] == 0:
-            self.called[self.called_count] = <uint16_t>id
-            self.called_count += 1
-        self.calls[id] += 1
-
-    cdef int _count_failure(self, int32_t id, const Buffer *reply) except -1:
-        cdef bytes line = PyBytes_FromStringAndSize(reply.data, reply.used).partition(b"\r")[0]
-        self.failures.append((id, line[1:].partition(b" ")[0], False))
-        return 0
-
     cdef int _end_counting(self, bint ended) except -1:
         """The script is over; `ended`: it runs elsewhere, where all that it calls is counted anew."""
         cdef Runner runner = self.runner
-        cdef uint32_t i
         cdef int32_t id
-        for i in range(self.called_count):
-            id = self.called[i]
-            if ended:
-                runner.calls[id] -= self.calls[id]
-                runner.commands_processed -= self.calls[id]
-            self.calls[id] = 0
-        self.called_count = 0
-        failures, self.failures = self.failures, []
-        for id, code, refused in failures if ended else ():
+        for id in range(runner.table.count if ended else 0):
+            runner.calls[id] -= self.calls[id]
+            runner.commands_processed -= self.calls[id]
+        memset(self.calls, 0, runner.table.count * sizeof(uint32_t))
+        for id, code, refused in self.failures if ended else ():
             self._take_back_error(code)
             if not refused:
                 runner.failed[id] -= 1
             elif id >= 0:
                 runner.rejected[id] -= 1
+        self.failures.clear()
         return 0
 
     cdef int _take_back_error(self, bytes code) except -1:
@@ -801,16 +766,12 @@ cdef bint is_overtaken(ShardScripts scripts, const Call *call) except -1:
     """Whether a later request has used an undeclared key while the script waited for its locks."""
     cdef Ticket ticket = scripts.parked.answers.running
     cdef uint64_t hash
-    cdef uint32_t i
     cdef bytes key
-    for key in scripts._keys_of(call) if call.keyed else ():
+    locked = hashes_of(ticket)
+    for key in keys_of(scripts.runner, call):
         hash = store_hash(scripts.runner.shard.store, key, len(key))
-        for i in range(ticket.count):
-            if ticket.wants[i].hash == hash:
-                break
-        else:
-            if scripts.runner.last_used(hash) > ticket.position:
-                return True
+        if hash not in locked and scripts.runner.last_used(hash) > ticket.position:
+            return True
     return False
 
 
@@ -835,43 +796,16 @@ class SavedLibraries:
 cdef int run_restricted(Runner runner, Call *call, Buffer *out, int audience) except -1:
     """`run_one` after redis.set_repl has excluded the AOF, the replicas or both."""
     with runner.context.effects.only(audience):
-        return runner.run_one(call, out)
+        return run_inline(runner, call, out)
 
 
-# -- the native handlers: argv is the first field of the Call that it belongs to
-
-cdef int evaluate(Shard *shard, const Argv *argv, int how, Buffer *out) noexcept:
-    return (<ShardScripts>shard.scripts).evaluate(<const Call *>argv, how, out)
-
-
-cdef int eval_(Shard *shard, const Argv *argv, Buffer *out) noexcept:
-    return evaluate(shard, argv, 0, out)
-
-
-cdef int evalsha(Shard *shard, const Argv *argv, Buffer *out) noexcept:
-    return evaluate(shard, argv, EVALUATE_DIGEST, out)
-
-
-cdef int eval_ro(Shard *shard, const Argv *argv, Buffer *out) noexcept:
-    return evaluate(shard, argv, EVALUATE_READ_ONLY, out)
-
-
-cdef int evalsha_ro(Shard *shard, const Argv *argv, Buffer *out) noexcept:
-    return evaluate(shard, argv, EVALUATE_DIGEST | EVALUATE_READ_ONLY, out)
-
-
-cdef int fcall(Shard *shard, const Argv *argv, Buffer *out) noexcept:
-    return evaluate(shard, argv, EVALUATE_FUNCTION, out)
-
-
-cdef int fcall_ro(Shard *shard, const Argv *argv, Buffer *out) noexcept:
-    return evaluate(shard, argv, EVALUATE_FUNCTION | EVALUATE_READ_ONLY, out)
+cdef int evaluate(Shard *shard, const Argv *argv, Buffer *out) noexcept:
+    """The native handler of EVAL and its relatives."""
+    cdef ShardScripts scripts = <ShardScripts>shard.scripts
+    cdef const Call *call = <const Call *>argv      # its first field
+    return scripts.evaluate(call, scripts.how[call.id], out)
 
 
 def register(NativeLane lane not None):
-    lane.add("EVAL", eval_)
-    lane.add("EVALSHA", evalsha)
-    lane.add("EVAL_RO", eval_ro)
-    lane.add("EVALSHA_RO", evalsha_ro)
-    lane.add("FCALL", fcall)
-    lane.add("FCALL_RO", fcall_ro)
+    for name in HOW:
+        lane.add(name, evaluate)

@@ -46,3 +46,6 @@ cdef class Writes:
     cdef bint end(self, const Call *call, bint local, const char *reply, size_t n) except -1
     # Keep this shard's writes as its part, as if they had come back in a PREPARE like `run`.
     cdef int prepare(self, Transaction transaction, const RunHeader *run) except -1
+
+# The keys of a command. O(its bytes)
+cdef list keys_of(Runner runner, const Call *call)

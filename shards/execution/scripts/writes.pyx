@@ -18,7 +18,8 @@ from protocol.native cimport likely, unlikely
 from protocol.numbers cimport format_int64
 from protocol.reply cimport reply_bulk, reply_header
 from protocol.slots cimport key_slot
-from sessions.buffers.queue cimport split_command
+from protocol.table cimport KEYS_RANGE, CommandSpec
+from sessions.buffers.queue cimport CommandQueue, split_command
 from shards.execution.batch.waiting cimport ParkedRun, Transaction
 from shards.execution.call.runner cimport Call, Runner, owns_slot
 from shards.execution.call.serving cimport Serving
@@ -97,44 +98,39 @@ cdef class Writes:
         if not add_changes(self, call, local, reply, n):
             return False
         if unlikely(call.tracker) and self.runner.table.specs[call.id].flags & FLAG_READONLY:
-            args = split_command(call.argv.raw)
-            for at in self.runner.table.keys(call.id, args) or ():
-                add(self, [b"SHARDIS.READ", args[at]], 1)
+            for key in keys_of(self.runner, call):
+                add(self, [b"SHARDIS.READ", key], 1)
         return True
 
     cdef int prepare(self, Transaction transaction, const RunHeader *run) except -1:
         cdef const CommandHeader *headers = <const CommandHeader *>self.headers.data
         cdef const char *raw = self.raw.data
-        cdef size_t i, count = self.headers.used // sizeof(CommandHeader)
+        cdef CommandQueue own = CommandQueue.__new__(CommandQueue)
+        cdef TransactionHeader label = [transaction.id, 0, self.runner.shard.store.now_ms]
         cdef RunHeader part = run[0]
-        cdef TransactionHeader label
-        cdef Buffer data
-        memset(&data, 0, sizeof(data))
-        memset(&label, 0, sizeof(label))
-        part.flags = part.flags & ~<uint16_t>RUN_BULK | RUN_PREPARE
-        part.commands = part.bytes = 0
-        label.id = transaction.id
-        label.time_ms = self.runner.shard.store.now_ms
-        buffer_append(&data, &part, sizeof(part))
-        buffer_append(&data, &label, sizeof(label))
-        for i in range(count):
+        cdef size_t i
+        for i in range(self.headers.used // sizeof(CommandHeader)):
             if owns_slot(self.runner, headers[i].slot):
-                buffer_append(&data, &headers[i], sizeof(CommandHeader))
-                part.commands += 1
-                part.bytes += headers[i].length
-        for i in range(count):
-            if owns_slot(self.runner, headers[i].slot):
-                buffer_append(&data, raw, headers[i].length)
+                own.add(&headers[i], raw, 0, 0)
             raw += headers[i].length
-        try:
-            if part.commands:
-                (<RunHeader *>data.data)[0] = part
-                transaction.part = ParkedRun.__new__(ParkedRun)
-                transaction.part.link = transaction.link
-                transaction.part.data = data.data[:data.used]
-        finally:
-            buffer_free(&data)
+        if own.count:
+            part.flags = part.flags & ~<uint16_t>RUN_BULK | RUN_PREPARE
+            part.commands, part.bytes = own.count, own.raw.used
+            transaction.part = ParkedRun.__new__(ParkedRun)
+            transaction.part.link = transaction.link
+            transaction.part.data = b"".join([
+                (<char *>&part)[:sizeof(part)], (<char *>&label)[:sizeof(label)],
+                own.headers.data[:own.headers.used], own.raw.data[:own.raw.used]])
         return 0
+
+
+cdef list keys_of(Runner runner, const Call *call):
+    cdef const CommandSpec *spec = &runner.table.specs[call.id]
+    cdef list args = split_command(call.argv.raw)
+    if spec.key_mode == KEYS_RANGE:
+        last = spec.key_last if spec.key_last >= 0 else len(args) + spec.key_last
+        return args[spec.key_first:last + 1:spec.key_step]
+    return [args[at] for at in runner.table.keys(call.id, args) or ()]
 
 
 cdef bint add_changes(Writes writes, const Call *call, bint local, const char *reply,
