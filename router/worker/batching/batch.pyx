@@ -11,8 +11,7 @@ from libc.stdint cimport int32_t, int64_t, uint16_t
 from protocol.envelope cimport (
     RUN_KEYS, RUN_LOCKS, RUN_MULTI, RUN_NO_TOUCH, RUN_QUIET, RUN_REPLY_OFF, RUN_WAIT, CommandHeader,
 )
-from protocol.slots cimport key_slot
-from router.worker.batching.members cimport Command, Member, commands_of, joined
+from router.worker.batching.members cimport Command, Member, command_count, joined, shard_of
 from router.worker.batching.transaction cimport Transaction
 from router.worker.dispatch.batches cimport add_command
 from sessions.buffers.queue cimport CommandQueue, split_command
@@ -24,10 +23,6 @@ MORE_KEYS_MAX = 512             # added to a running transaction; for more, star
 SUCCESSORS_MIN = 64
 UNDECLARED_BYTES_MAX = 4 << 20
 BACKOFF_EXECS = 256
-
-
-cdef inline int32_t shard_of(Batch batch, bytes key) noexcept:
-    return batch.dispatcher.owner[key_slot(key, len(key))]
 
 
 cdef int require(Batch batch, int32_t shard) except -1:
@@ -45,16 +40,17 @@ cdef list expected_keys(Batch batch):
     known = batch.hints.wanted
     if not known:
         return keys
-    for command in commands_of(batch.members):
-        if command.script is not None:
-            batch.scripts.append(hash(command.script))
-            wanted = known.get(hash(command.script))
-            if wanted is not None and wanted.templates:
-                keys += wanted.keys(split_command(command.raw))
+    for member in batch.members:
+        for command in (<Member>member).commands:
+            if command.script is not None:
+                batch.scripts.append(hash(command.script))
+                wanted = known.get(hash(command.script))
+                if wanted is not None and wanted.templates:
+                    keys += wanted.keys(split_command(command.raw))
     keys += batch.hints.sequences.predict(set(batch.scripts), len(batch.scripts))
     if batch.dispatcher.absence_of(range(batch.dispatcher.shard_count)) is None:
         return keys
-    return [key for key in keys if batch.dispatcher.absence(shard_of(batch, key)) is None]
+    return [key for key in keys if not batch.dispatcher.absence(shard_of(batch.dispatcher, key))]
 
 
 cdef list written_keys(bytes headers, bytes raw):
@@ -97,12 +93,11 @@ cdef list send_to_watches(Batch batch, list members, bytes name, uint16_t flags)
 
 cdef dict by_shard(Batch batch, list more, list members):
     """These keys and those of these members, each once."""
-    cdef dict keys = {}, groups = {}
-    for member in members:
-        keys.update((<Member>member).keys)
+    cdef dict keys = {key: None for member in members for key in (<Member>member).keys}, groups = {}
     for key in more:
-        keys[key] = shard_of(batch, key)
-    for key, shard in keys.items():
+        keys[key] = None
+    for key in keys:
+        shard = shard_of(batch.dispatcher, key)
         if shard not in groups:
             groups[shard] = []
         (<list>groups[shard]).append(key)
@@ -157,7 +152,7 @@ cdef list take_grants(Batch batch, dict keys, bint is_late):
 cdef list choose_home(Batch batch):
     """Choose the shard that needs the least copying; the members that can run there."""
     cdef dict large = {
-        key: shard_of(batch, key) for key, flags in batch.flags.items() if flags & LARGE}
+        key: shard_of(batch.dispatcher, key) for key, flags in batch.flags.items() if flags & LARGE}
     cdef list now = batch.members, later = [], unfit = []
     cdef Py_ssize_t most = -1
     cdef Member member
@@ -211,9 +206,9 @@ def run_independent(Batch batch):
             return
     batch.commit()
     yield
-    outcome = batch.outcome()
+    outcome = {shard: iter(replies(raw)) for shard, raw in batch.outcome().items()}
     batch.replies = [next(outcome[batch.dispatcher.owner[(<Command>one).header.slot]])
-                     for one in commands_of(batch.members)]
+                     for member in batch.members for one in (<Member>member).commands]
 
 
 def run_dependent(Batch batch):
@@ -264,8 +259,8 @@ def attempt(Batch batch, bint explores):
         if outcome[0] == DONE:
             yield from commit(batch, members, outcome)
             return True
-        if outcome[0] == NEEDS_LARGE and shard_of(batch, outcome[1]) not in batch.homes:
-            batch.homes += [batch.home, shard_of(batch, outcome[1])]
+        if outcome[0] == NEEDS_LARGE and shard_of(batch.dispatcher, outcome[1]) not in batch.homes:
+            batch.homes += [batch.home, shard_of(batch.dispatcher, outcome[1])]
             return False
         if outcome[0] != LACKS_KEYS:
             batch.expel(members[:1], outcome[0] != UNKNOWN_SCRIPT)
@@ -297,7 +292,7 @@ def commit(Batch batch, list members, list outcome):
         batch.expel(gone, False)
         return
     batch.replies = replies(answers)        # a malformed reply must fail before the commit
-    batch.is_cut = len(batch.replies) != len(commands_of(batch.members))
+    batch.is_cut = len(batch.replies) != command_count(batch.members)
     for shard, used in zip(batch.copies, usages):
         batch.participant(shard).used = used
     if batch.undeclared and batch.scripts:

@@ -23,7 +23,7 @@ from protocol.envelope cimport RUN_NO_TOUCH, RUN_REPLY_OFF
 from protocol.native cimport CLOCK_MONOTONIC, clock_ns
 from router.worker.batching.batch cimport Batch
 from router.worker.batching.members cimport (
-    BYTES_MAX, KEY_BYTES_MAX, Command, Member, commands_of, independent_groups,
+    BYTES_MAX, KEY_BYTES_MAX, Command, Member, command_count, independent_groups,
 )
 from router.worker.batching.transaction cimport Caller, Pool
 from router.worker.dispatch.dispatch cimport WorkerDispatcher
@@ -97,7 +97,7 @@ cdef bint is_hot(Queue queue, list members) except -1:
     cdef Member first = members[0], last = members[len(members) - 1]
     if len(members) + len(queue.members) < LINGER_CLIENTS_MIN or first is last:
         return False
-    return not first.keys.keys().isdisjoint(last.keys)
+    return not set(first.keys).isdisjoint(last.keys)
 
 
 cdef list compatible(Queue queue):
@@ -449,7 +449,7 @@ cdef class Batcher:
 
     cdef int _answer(self, Batch batch, uint64_t elapsed_ns) except -1:
         """Answer the members that have run, and remove them."""
-        cdef Py_ssize_t count = len(commands_of(batch.members)), done = 0, answered = 0, copied = 0
+        cdef Py_ssize_t count = command_count(batch.members), done = 0, answered = 0, copied = 0, i
         cdef Member member
         cdef Command command
         if batch.undeclared and batch.replies:
@@ -460,7 +460,8 @@ cdef class Batcher:
             member.answer(batch.replies[done:done + len(member.commands)], elapsed_ns // count)
             answered += 1
             done += len(member.commands)
-            for command in () if member.is_exec else member.commands[1:]:
+            for i in range(1, 0 if member.is_exec else len(member.commands)):
+                command = member.commands[i]
                 self.batched += command.spans_shards
                 if command.spans_shards and self._count(1):
                     self.sampler.note([split_command(command.raw)])
@@ -483,7 +484,7 @@ cdef class Batcher:
         cdef Member member = batch.members[self.with_undeclared % len(batch.members)]
         if reviews or self.sampler.interval == DENSE:
             if batch.lacking and member.has_scripts and not member.is_exec:
-                self.hints.learn(member.args, batch.lacking, len(commands_of(batch.members)) == 1)
+                self.hints.learn(member.args, batch.lacking, command_count(batch.members) == 1)
             self.sampler.uniting.note([*member.keys, *batch.undeclared])
         for member in batch.members:
             # Skip the attempt on a single shard, except now and then.

@@ -1,8 +1,9 @@
 """One client's share of a batch: an EXEC, or consecutive commands of a pipeline."""
 
-from libc.stdint cimport uint8_t, uint16_t, uint32_t, uint64_t
+from libc.stdint cimport int32_t, uint8_t, uint16_t, uint32_t, uint64_t
 
 from protocol.envelope cimport CommandHeader
+from protocol.slots cimport key_slot
 from router.worker.batching.transaction cimport Caller
 from router.worker.dispatch.batches cimport Batches
 from sessions.core.session cimport Session
@@ -14,7 +15,6 @@ cdef enum:
 cdef class Command:
     cdef CommandHeader header
     cdef bytes raw              # in RESP
-    cdef list keys
     cdef bytes script           # its text, digest or function name; None for other commands
     cdef uint8_t role           # see protocol/probes
     cdef bint spans_shards
@@ -31,7 +31,7 @@ cdef class Member:
     cdef bint has_scripts
     cdef bint may_block
     cdef bytes name             # what similar requests share: the script, or else the first key
-    cdef dict keys              # key -> shard
+    cdef list keys              # may repeat
     cdef size_t key_bytes
     cdef list commands
     cdef size_t size            # of the commands in RESP
@@ -49,8 +49,12 @@ cdef class Member:
     # Give the client its replies. Commands without one return to its input.
     cdef int answer(self, list replies, uint64_t nanoseconds) except -1
 
-cdef list commands_of(list members)
+cdef Py_ssize_t command_count(list members) noexcept
 # The headers, the RESP and the roles of all their commands.
 cdef list joined(list members)
 # Group members that need the same shards and share keys, directly or through others.
 cdef list independent_groups(list members)
+
+
+cdef inline int32_t shard_of(Batches dispatcher, bytes key) noexcept:
+    return dispatcher.owner[key_slot(key, len(key))]

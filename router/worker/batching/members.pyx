@@ -5,14 +5,15 @@ from protocol.probes import ENDS_EXEC, IN_EXEC, MAY_BLOCK, STANDALONE
 
 cimport cython
 from libc.stdint cimport int32_t, int64_t, uint16_t, uint32_t, uint64_t
-from libc.string cimport memchr, memset
+from libc.string cimport memset
 
 from protocol.envelope cimport CommandHeader
 from protocol.native cimport unlikely
-from protocol.resp cimport SCAN_COMMAND, Limits, Progress, Span, scan
+from protocol.reply cimport Reply
+from protocol.resp cimport SCAN_COMMAND, Limits, Progress, Scan, Span, scan
 from protocol.slots cimport key_slot
 from protocol.table cimport KEYS_NONE, CommandSpec, takes
-from router.worker.dispatch.batches cimport Batches, add_command
+from router.worker.dispatch.batches cimport Batches
 from sessions.buffers.input cimport input_data, input_size, input_skip
 from sessions.buffers.queue cimport CommandQueue, split_command
 from sessions.core.session cimport STATE_BARRIER, Session
@@ -28,11 +29,12 @@ cdef uint32_t FLAG_BLOCKING = F.BLOCKING
 cdef uint32_t FLAG_DENYOOM = F.DENYOOM
 cdef uint32_t FLAGS_NOT_PIPELINED = F.BLOCKING | F.PUBSUB | F.INTERNAL
 cdef int PLACE_SHARD = Place.SHARD.value
+cdef Reply encoder = Reply(2)
 
 
 @cython.final
 @cython.freelist(64)
-@cython.no_gc       # it holds only bytes and a list of bytes
+@cython.no_gc       # it holds only bytes
 cdef class Command:
     pass
 
@@ -45,8 +47,19 @@ cdef bint scan_command(Batches dispatcher, const Limits *limits, const char *raw
     return raw[0] == c"*" and scan(&dispatcher.scan, &progress, limits, raw, n) == SCAN_COMMAND
 
 
-cdef Command scanned(Batches dispatcher, int32_t id, const char *raw):
-    """The command just scanned; None if it has too many keys, or a shard is down. O(its bytes)"""
+cdef inline bytes argument(const char *raw, Span span):
+    return raw[span.offset:span.offset + span.length]
+
+
+cdef Command add(Member member, int32_t id, bytes raw):
+    """Add a command that has been validated. O(its bytes)
+
+    Returns None if it exceeds a limit, or one of its shards is down.
+    """
+    cdef Batches dispatcher = member.dispatcher
+    if member.size + len(raw) > REQUEST_BYTES_MAX or not scan_command(
+            dispatcher, &dispatcher.no_limits, raw, len(raw)):
+        return None
     cdef const Span *spans = dispatcher.scan.spans
     cdef uint32_t indexes[KEYS_MAX]
     cdef uint32_t at
@@ -56,77 +69,55 @@ cdef Command scanned(Batches dispatcher, int32_t id, const char *raw):
     if count < 0 or count > <int32_t>KEYS_MAX:
         return None
     cdef Command command = Command.__new__(Command)
-    command.keys = []
+    command.raw = raw
     command.role = STANDALONE
+    command.header = CommandHeader(len(raw), 0, 0, id, 0)
     for at in indexes[:count]:
-        slot = <uint16_t>key_slot(raw + spans[at].offset, spans[at].length)
+        key = argument(raw, spans[at])
+        slot = <uint16_t>key_slot(key, len(key))
         if unlikely(not dispatcher.shards[dispatcher.owner[slot]].up):
             return None
-        if not command.keys:
-            command.header.slot = slot
-            command.header.key_offset = <uint32_t>spans[at].offset
-            command.header.key_length = <uint32_t>spans[at].length
+        if not command.header.key_offset:
+            command.header = CommandHeader(len(raw), spans[at].offset, len(key), id, slot)
+            member.name = key if member.name is None else member.name
         command.spans_shards |= dispatcher.owner[slot] != dispatcher.owner[command.header.slot]
-        command.keys.append((raw + spans[at].offset)[:spans[at].length])
-    if dispatcher.table.specs[id].flags & FLAG_SCRIPT:
-        command.script = (raw + spans[1].offset)[:spans[1].length]
-    command.header.id = <uint16_t>id
-    command.header.length = <uint32_t>dispatcher.scan.length
-    command.raw = raw[:dispatcher.scan.length]
-    return command
-
-
-cdef Command pipelined(Member member, size_t at):
-    """The command at this offset of the input; None unless it is complete and may join a batch."""
-    cdef Batches dispatcher = member.dispatcher
-    cdef size_t size = min(input_size(&member.session.input), BYTES_MAX - member.size)
-    cdef const char *raw = input_data(&member.session.input) + at
-    if not (at < size and scan_command(dispatcher, &dispatcher.limits, raw, size - at)
-            and dispatcher.scan.argc):
-        return None
-    cdef int32_t id = dispatcher.table.lookup(raw, dispatcher.scan.spans, dispatcher.scan.argc)
-    if id < 0:
-        return None
-    cdef const CommandSpec *spec = &dispatcher.table.specs[id]
-    if (spec.place != PLACE_SHARD or spec.key_mode == KEYS_NONE or spec.incomplete
-            or spec.flags & FLAGS_NOT_PIPELINED or not takes(spec, dispatcher.scan.argc)
-            or (spec.flags & FLAG_DENYOOM and dispatcher.memory_full())):
-        return None
-    return scanned(dispatcher, id, raw)
-
-
-cdef Command take(Member member, int32_t id, const char *raw, size_t n):
-    """Add a command that the session has validated; None if it cannot join a batch."""
-    if member.size + n > REQUEST_BYTES_MAX or not scan_command(
-            member.dispatcher, &member.dispatcher.no_limits, raw, n):
-        return None
-    cdef Command command = scanned(member.dispatcher, id, raw)
-    if command is not None:
-        add(member, command)
-    return command
-
-
-cdef int add(Member member, Command command) except -1:
-    cdef bytes key
-    for key in command.keys:
-        member.keys[key] = member.dispatcher.owner[key_slot(key, len(key))]
+        member.keys.append(key)
         member.key_bytes += len(key)
-        if member.name is None:
-            member.name = key
-    if command.script is not None:
+    if dispatcher.table.specs[id].flags & FLAG_SCRIPT:
+        command.script = argument(raw, spans[1])
         member.has_scripts = True
         if member.is_exec or not member.commands:
             member.name = command.script
     member.commands.append(command)
-    member.size += command.header.length
-    return 0
+    member.size += len(raw)
+    return command
+
+
+cdef Command add_pipelined(Member member, size_t at, skips):
+    """Add the command at this offset of the input; None unless it is complete and may join."""
+    cdef Batches dispatcher = member.dispatcher
+    cdef Scan *found = &dispatcher.scan
+    cdef size_t size = min(input_size(&member.session.input) - at, BYTES_MAX - member.size)
+    cdef const char *raw = input_data(&member.session.input) + at
+    if not (size and scan_command(dispatcher, &dispatcher.limits, raw, size) and found.argc):
+        return None
+    cdef int32_t id = dispatcher.table.lookup(raw, found.spans, found.argc)
+    if id < 0:
+        return None
+    cdef const CommandSpec *spec = &dispatcher.table.specs[id]
+    if (spec.place != PLACE_SHARD or spec.key_mode == KEYS_NONE or spec.incomplete
+            or spec.flags & FLAGS_NOT_PIPELINED or not takes(spec, found.argc)
+            or (spec.flags & FLAG_DENYOOM and dispatcher.memory_full())
+            or (spec.flags & FLAG_SCRIPT and skips and skips(argument(raw, found.spans[1])))):
+        return None
+    return add(member, id, raw[:found.length])
 
 
 @cython.final
 @cython.freelist(64)
 cdef class Member:
     def __cinit__(self):
-        self.keys = {}
+        self.keys = []
         self.commands = []
 
     cdef bint take_command(self) except -1:
@@ -136,43 +127,43 @@ cdef class Member:
             size += len(<bytes>arg)
         if size > (<size_t>BYTES_MAX if self.has_shard else <size_t>REQUEST_BYTES_MAX):
             return False
-        cdef CommandQueue encoded = add_command(None, self.dispatcher, self.args, 0)
-        if spec.incomplete and memchr(encoded.raw.data + 1, c"*", encoded.raw.used - 1):
+        encoder.bulks(self.args)
+        cdef bytes raw = encoder.take()
+        if spec.incomplete and raw.find(b"*", 1) >= 0:
             return False                            # a SORT pattern
-        cdef Command command = take(self, self.id, encoded.raw.data, encoded.raw.used)
+        cdef Command command = add(self, self.id, raw)
         if command is None:
             return False
-        if spec.flags & FLAG_BLOCKING and self.dispatcher.may_block(spec, command.raw):
+        if spec.flags & FLAG_BLOCKING and self.dispatcher.may_block(spec, raw):
             self.may_block = True
             command.role = MAY_BLOCK
         return True
 
     cdef int take_pipeline(self, uint32_t count_max, skips) except -1:
         cdef Session session = self.session
-        cdef list pending = []      # they join only if a command that needs a batch follows
-        cdef size_t at = 0          # where they end in the input
+        cdef Py_ssize_t count = 1, keys = len(self.keys)    # up to the last that needs a batch
+        cdef size_t size = self.size, key_bytes = self.key_bytes
         cdef Command command
         if (session.attention or session.state != STATE_BARRIER
                 or self.dispatcher.renames is not None or self.size >= BYTES_MAX):
             return 0
-        while (len(self.commands) + len(pending) < count_max
-               and len(pending) <= PLAIN_COMMANDS_MAX and self.key_bytes < KEY_BYTES_MAX):
-            command = pipelined(self, at)
-            if command is None or (skips and command.script is not None and skips(command.script)):
+        while (len(self.commands) < min(count_max, count + PLAIN_COMMANDS_MAX + 1)
+               and self.key_bytes < KEY_BYTES_MAX):
+            command = add_pipelined(self, self.size - size, skips)
+            if command is None:
                 break
-            pending.append(command)
-            at += command.header.length
             if command.script is not None or command.spans_shards:
-                for command in pending:
-                    add(self, command)
-                input_skip(&session.input, at)
-                pending, at = [], 0
+                input_skip(&session.input, self.size - size)
+                count, keys = len(self.commands), len(self.keys)
+                size, key_bytes = self.size, self.key_bytes
+        if len(self.commands) > count or len(self.keys) > keys:
+            del self.commands[count:], self.keys[keys:]
+            self.size, self.key_bytes = size, key_bytes
         return 0
 
     cdef bint watches_are_in_place(self) except -1:
-        cdef bytes key
         for (_, key), shard in self.session.watched.items() if self.session.watched else ():
-            if self.dispatcher.owner[key_slot(key, len(key))] != shard:
+            if shard_of(self.dispatcher, key) != shard:
                 return False
         return True
 
@@ -190,13 +181,12 @@ cdef class Member:
             spec = &self.dispatcher.table.specs[header.id]
             if spec.place != PLACE_SHARD or not (header.key_offset or spec.flags & FLAGS_KEYLESS):
                 return False
-            command = take(self, header.id, raw, header.length)
+            command = add(self, header.id, raw[:header.length])
             if command is None:
                 return False
             command.role = IN_EXEC if i + 1 < queue.count else ENDS_EXEC
             raw += header.length
-        for (_, key), shard in self.session.watched.items() if self.session.watched else ():
-            self.keys[key] = shard
+        self.keys += [key for _, key in self.session.watched or ()]
         return True
 
     cdef int put_back(self, Py_ssize_t done) except -1:
@@ -231,16 +221,22 @@ cdef class Member:
         return 0
 
 
-cdef list commands_of(list members):
-    return [command for member in members for command in (<Member>member).commands]
+cdef Py_ssize_t command_count(list members) noexcept:
+    cdef Py_ssize_t count = 0
+    for member in members:
+        count += len((<Member>member).commands)
+    return count
 
 
 cdef list joined(list members):
-    cdef list commands = commands_of(members)
-    cdef Command one
-    return [b"".join([(<char *>&one.header)[:sizeof(CommandHeader)] for one in commands]),
-            b"".join([one.raw for one in commands]),
-            bytes([one.role for one in commands])]
+    cdef CommandQueue queue = CommandQueue.__new__(CommandQueue)
+    cdef bytearray roles = bytearray()
+    cdef Command command
+    for member in members:
+        for command in (<Member>member).commands:
+            queue.add(&command.header, command.raw, 0, 0)
+            roles.append(command.role)
+    return [queue.headers.data[:queue.headers.used], queue.raw.data[:queue.raw.used], bytes(roles)]
 
 
 cdef object root_of(dict parents, member):
@@ -254,7 +250,7 @@ cdef list independent_groups(list members):
     cdef Member member
     for member in members:
         parents[member] = member
-        shards = frozenset(member.keys.values())
+        shards = frozenset([shard_of(member.dispatcher, key) for key in member.keys])
         for key in member.keys:
             first = first_users.setdefault((shards, key), member)
             parents[root_of(parents, member)] = root_of(parents, first)

@@ -66,7 +66,7 @@ cdef class Transaction:
     cdef bint can_commit(self) except -1
     cdef int prepare(self) except -1
     cdef int commit(self) except -1
-    # By shard, an iterator over the raw replies to its writes. Raises ShardLost.
+    # The raw replies of each shard to its writes. Raises ShardLost.
     cdef dict outcome(self)
     cdef int shard_down(self, int32_t shard) except -1
     cdef int release(self) except -1

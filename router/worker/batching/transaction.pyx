@@ -1,16 +1,18 @@
 """See transaction.pxd."""
 
 from protocol.errors import LOADING, CommandError
-from protocol.replies import elements, replies
 from router.worker.transactions.shard_client import ShardLost
 
 cimport cython
 from libc.stdint cimport int32_t, uint16_t, uint32_t
+from libc.stdlib cimport strtoll
+from libc.string cimport memchr
 
 from persistence.commit.journal cimport Journal
 from protocol.envelope cimport (
     BULK_BYTES_MIN, RUN_COMMIT, RUN_MULTI, RUN_NO_TOUCH, RUN_PREPARE, RUN_RELEASE, RUN_REPLY_OFF,
 )
+from protocol.replies cimport skip
 from router.worker.dispatch.batches cimport add_command
 from router.worker.dispatch.dispatch cimport WorkerDispatcher
 from sessions.buffers.output cimport Block
@@ -24,15 +26,24 @@ cdef enum:
 cdef bytes REFUSED = b"-REFUSED\r\n"
 
 
-cdef object decode(bytes reply):
-    """A well-formed reply as an integer, bytes or a list; None for anything else."""
-    if reply[0] == c"*":
-        return [decode(element) for element in elements(reply)]
-    if reply[0] == c":":
-        return int(reply[1:])
-    if reply[0] == c"$" and reply[1] != c"-":
-        return reply[reply.index(b"\n") + 1:len(reply) - 2]
-    return None
+cdef list decode(const char *data, const char *end):
+    """Consecutive replies, each as an integer, bytes or a list; None for anything else."""
+    cdef list found = []
+    cdef const char *body
+    cdef Py_ssize_t size
+    while data < end:
+        size = skip(data, end - data, 0)
+        if size < 0:
+            raise ValueError("malformed reply from a shard")
+        body = <const char *>memchr(data, c"\n", size) + 1
+        if data[0] == c"*":
+            found.append(decode(body, data + size))
+        elif data[0] == c"$" and data[1] != c"-":
+            found.append(body[:data + size - 2 - body])
+        else:
+            found.append(strtoll(data + 1, NULL, 10) if data[0] == c":" else None)
+        data += size
+    return found
 
 
 cdef bint has_answered(Session session) noexcept:
@@ -82,9 +93,9 @@ cdef class Participant:
         session.closed_by_driver()
 
 
-cdef bint is_lost(Transaction transaction, int32_t shard) except -1:
-    link = transaction.participant(shard).link
-    return link is None or link is not transaction.dispatcher.links[shard]
+cdef bint is_lost(Participant participant, WorkerDispatcher dispatcher) except -1:
+    link = dispatcher.links[participant.session.pinned]
+    return link is None or link is not participant.link
 
 
 cdef bint fits_journal(Transaction transaction) except -1:
@@ -139,13 +150,13 @@ cdef class Transaction:
         return participant
 
     cdef int send(self, int32_t shard, uint16_t flags, CommandQueue commands) except -1:
-        cdef Session session = self.participant(shard).session
+        cdef Participant participant = self.participant(shard)
         cdef CommandQueue executed = self.parts[shard] if flags & RUN_COMMIT else commands
-        if is_lost(self, shard):
+        if is_lost(participant, self.dispatcher):
             return 0
-        session.transaction = self.id, self.number, self.time_ms
+        participant.session.transaction = self.id, self.number, self.time_ms
         return self.dispatcher._append_queue(
-            session, shard, commands, flags | self.caller.flags, executed.count)
+            participant.session, shard, commands, flags | self.caller.flags, executed.count)
 
     cdef bint is_answered(self) except -1:
         for participant in self.participants.values():
@@ -154,14 +165,15 @@ cdef class Transaction:
         return True
 
     cdef int require_all(self) except -1:
-        for shard in self.participants:
-            if is_lost(self, shard):
+        for participant in self.participants.values():
+            if is_lost(participant, self.dispatcher):
                 raise CommandError(LOADING)
         return 0
 
     cdef list answers(self, int32_t shard):
+        cdef bytes raw = self.participant(shard).session.take_output()
         self.require_all()
-        return [decode(reply) for reply in replies(self.participant(shard).session.take_output())]
+        return decode(raw, <const char *>raw + len(raw))
 
     cdef int set_writes(self, bytes headers, bytes raw) except -1:
         self.headers = headers
@@ -202,14 +214,13 @@ cdef class Transaction:
 
     cdef dict outcome(self):
         cdef Participant participant
-        cdef dict found = {}
+        cdef dict replies = {}
         for shard in self.parts:
             participant = self.participant(shard)
-            raw = participant.session.take_output()
-            if not participant.is_committing or raw.startswith(REFUSED):
+            replies[shard] = participant.session.take_output()
+            if not participant.is_committing or (<bytes>replies[shard]).startswith(REFUSED):
                 raise ShardLost
-            found[shard] = iter(replies(raw))
-        return found
+        return replies
 
     cdef int shard_down(self, int32_t shard) except -1:
         """Note what the shard's successor has to redo."""

@@ -15,10 +15,13 @@ from sessions.cluster.gate cimport has_one_key
 from shards.execution.batch.parked cimport WRITES
 from shards.execution.call.runner cimport Call, Runner, owns_slot
 from shards.execution.call.serving cimport Serving
-from shards.execution.scripts.writes cimport FILTERS_ELEMENTS, IS_SPECIAL, SPLITS, Writes, keys_of
+from shards.execution.scripts.writes cimport (
+    FILTERS_ELEMENTS, IS_SPECIAL, SPLITS, Writes, key_indexes,
+)
 from shards.execution.state.blocking cimport blocking_queue_of
 from shards.execution.state.locks cimport MODE_CHANGES, Ticket
 from shards.keyspace.keyspace cimport Entry, Key, Store, store_find
+from shards.lane.handler cimport key_at
 
 cdef enum:
     SLOW_NS = 5_000_000             # a script may run this long,
@@ -129,8 +132,8 @@ cdef bint reach_all(Rehearsal rehearsal, const Call *call, bint sends_values) ex
     cdef bint ours = True, alike = True, has_large = False
     cdef Entry *entry
     cdef Key key
-    for name in keys_of(runner, call):
-        key = runner.keyspace.key(name, call.database)
+    for at in key_indexes(runner, call):
+        key_at(&runner.shard, &call.argv.args[at], &key)
         if not reach(rehearsal, &key):
             return False
         ours = ours and owns_slot(runner, key.slot)

@@ -46,7 +46,7 @@ from shards.execution.state.locks cimport Locks, Ticket
 from shards.execution.batch.late_locks cimport backdate, order_of
 from shards.execution.batch.parked cimport ParkedRuns, is_untouched
 from shards.execution.scripts.rehearsals cimport Rehearsal, hashes_of, probe_keys, spent_ns
-from shards.execution.scripts.writes cimport Writes, keys_of
+from shards.execution.scripts.writes cimport Writes, key_indexes
 from shards.execution.call.runner cimport (
     CALL_PORT, GUARD_MEMORY, GUARD_SLOTS, RAN_BLOB, Call, Runner, owns_slot,
 )
@@ -54,7 +54,7 @@ from shards.execution.undo.undo cimport Undo, deferred_for, is_tentative
 from shards.execution.batch.waiting cimport Transaction
 from sessions.buffers.queue cimport split_command
 from sessions.cluster.gate cimport NO_SLOT, Gate, gate_serves, has_one_key
-from shards.keyspace.keyspace cimport blob_release, store_hash
+from shards.keyspace.keyspace cimport Key, blob_release
 from sessions.stats.feed cimport Feed
 from sessions.core.session cimport Session
 from shards.lane.context cimport Context
@@ -215,6 +215,7 @@ cdef class ShardScripts(Caller):
     cdef bint is_unknown                # the last script is
     # The running script's share of the stats, for a rollback:
     cdef uint32_t *calls                # owned, by command id
+    cdef uint64_t call_count            # their sum
     cdef list failures                  # (command id, code of its error, whether it was refused)
 
     def __cinit__(self, Runner runner not None, size_t bytes_max):
@@ -497,7 +498,7 @@ cdef class ShardScripts(Caller):
             else:
                 self.feed.settle()
             self.feed = None
-        if self.may_move and self.rehearsal is None:
+        if self.rehearsal is None:
             self._end_counting(ended)
         runner.script_position = 0
         runner.depth -= 1
@@ -520,6 +521,7 @@ cdef class ShardScripts(Caller):
             result = self._call(id)
             if m.reply.used and self.may_move:      # it has run
                 self.calls[id] += 1
+                self.call_count += 1
                 if unlikely(m.reply.data[0] == c"-"):
                     self.failures.append((id, error_code(contents(&m.reply)), False))
             if unlikely(self.feed is not None) and m.reply.used:
@@ -614,12 +616,13 @@ cdef class ShardScripts(Caller):
 
     cdef bint _leaves_slot(self, const Call *call) except -1:
         """Whether a node of a Redis Cluster would refuse a command for the slots of its keys."""
+        cdef const Argv *argv = &call.argv
         if not has_one_key(&self.runner.table.specs[call.id]):
-            for key in keys_of(self.runner, call):
-                if key_slot(PyBytes_AS_STRING(key), PyBytes_GET_SIZE(key)) != call.argv.key.slot:
+            for at in key_indexes(self.runner, call):
+                if key_slot(argv.args[at].data, argv.args[at].length) != argv.key.slot:
                     self.machine.refusal = NOT_LOCAL
                     return True
-        return self._is_down() or changes_slot(self, call.argv.key.slot)
+        return self._is_down() or changes_slot(self, argv.key.slot)
 
     cdef bint _is_locked(self, const CommandSpec *spec, const Call *call) except -1:
         """Whether a transaction has locked what a command needs. Nobody waits in the middle of a script."""
@@ -683,17 +686,20 @@ cdef class ShardScripts(Caller):
         """The script is over; `ended`: it runs elsewhere, where all that it calls is counted anew."""
         cdef Runner runner = self.runner
         cdef int32_t id
-        for id in range(runner.table.count if ended else 0):
-            runner.calls[id] -= self.calls[id]
-            runner.commands_processed -= self.calls[id]
+        if not (self.call_count or self.failures):
+            return 0
+        if ended:
+            runner.commands_processed -= self.call_count
+            for id in range(<int32_t>runner.table.count):
+                runner.calls[id] -= self.calls[id]
+            for id, code, refused in self.failures:
+                self._take_back_error(code)
+                if not refused:
+                    runner.failed[id] -= 1
+                elif id >= 0:
+                    runner.rejected[id] -= 1
         memset(self.calls, 0, runner.table.count * sizeof(uint32_t))
-        for id, code, refused in self.failures if ended else ():
-            self._take_back_error(code)
-            if not refused:
-                runner.failed[id] -= 1
-            elif id >= 0:
-                runner.rejected[id] -= 1
-        self.failures.clear()
+        self.call_count, self.failures = 0, []
         return 0
 
     cdef int _take_back_error(self, bytes code) except -1:
@@ -765,12 +771,11 @@ cdef class ShardScripts(Caller):
 cdef bint is_overtaken(ShardScripts scripts, const Call *call) except -1:
     """Whether a later request has used an undeclared key while the script waited for its locks."""
     cdef Ticket ticket = scripts.parked.answers.running
-    cdef uint64_t hash
-    cdef bytes key
+    cdef Key key
     locked = hashes_of(ticket)
-    for key in keys_of(scripts.runner, call):
-        hash = store_hash(scripts.runner.shard.store, key, len(key))
-        if hash not in locked and scripts.runner.last_used(hash) > ticket.position:
+    for at in key_indexes(scripts.runner, call):
+        key_at(&scripts.runner.shard, &call.argv.args[at], &key)
+        if key.hash not in locked and scripts.runner.last_used(key.hash) > ticket.position:
             return True
     return False
 

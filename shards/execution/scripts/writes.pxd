@@ -47,5 +47,5 @@ cdef class Writes:
     # Keep this shard's writes as its part, as if they had come back in a PREPARE like `run`.
     cdef int prepare(self, Transaction transaction, const RunHeader *run) except -1
 
-# The keys of a command. O(its bytes)
-cdef list keys_of(Runner runner, const Call *call)
+# Which arguments of a command are keys.
+cdef list key_indexes(Runner runner, const Call *call)

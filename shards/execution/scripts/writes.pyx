@@ -8,7 +8,7 @@ from protocol.replies import elements
 
 cimport cython
 from cpython.bytes cimport PyBytes_FromStringAndSize
-from libc.stdint cimport int64_t, uint16_t, uint32_t
+from libc.stdint cimport int32_t, int64_t, uint16_t, uint32_t
 from libc.string cimport memchr, memset
 
 from persistence.migration.parcel cimport parcel_is_large, parcel_write
@@ -98,8 +98,9 @@ cdef class Writes:
         if not add_changes(self, call, local, reply, n):
             return False
         if unlikely(call.tracker) and self.runner.table.specs[call.id].flags & FLAG_READONLY:
-            for key in keys_of(self.runner, call):
-                add(self, [b"SHARDIS.READ", key], 1)
+            args = split_command(call.argv.raw)
+            for at in key_indexes(self.runner, call):
+                add(self, [b"SHARDIS.READ", args[at]], 1)
         return True
 
     cdef int prepare(self, Transaction transaction, const RunHeader *run) except -1:
@@ -124,13 +125,14 @@ cdef class Writes:
         return 0
 
 
-cdef list keys_of(Runner runner, const Call *call):
+cdef list key_indexes(Runner runner, const Call *call):
     cdef const CommandSpec *spec = &runner.table.specs[call.id]
-    cdef list args = split_command(call.argv.raw)
-    if spec.key_mode == KEYS_RANGE:
-        last = spec.key_last if spec.key_last >= 0 else len(args) + spec.key_last
-        return args[spec.key_first:last + 1:spec.key_step]
-    return [args[at] for at in runner.table.keys(call.id, args) or ()]
+    cdef int32_t i, argc = call.argv.argc
+    cdef int32_t last = min(spec.key_last if spec.key_last >= 0 else argc + spec.key_last, argc - 1)
+    if spec.key_mode != KEYS_RANGE:
+        return runner.table.keys(call.id, split_command(call.argv.raw)) or []
+    return [spec.key_first + i * spec.key_step
+            for i in range((last - spec.key_first) // spec.key_step + 1)]
 
 
 cdef bint add_changes(Writes writes, const Call *call, bint local, const char *reply,
