@@ -478,3 +478,19 @@ def test_a_batch_that_stalls_before_its_commit_keeps_its_watches():
     world.clock.after(60, lambda: world.shards[1].stop(world.clock.now_us + 200_000))
     live(world, [])
     assert all(client.replies.endswith(b"*3\r\n" + b":1\r\n" * 3) for client in clients)
+
+
+@pytest.mark.parametrize("logged", [False, True])
+@pytest.mark.parametrize("other", ["GET", "INCR"])
+def test_large_writes_commit_on_the_executing_shard(logged, other):
+    world = calm_world(1, replace(CALM, logged=logged))
+    direct(world, "SET", A, "x" * 100_000)
+    script = (
+        "redis.call('APPEND', KEYS[1], string.rep('y', 1000000)) "
+        f"redis.call('{other}', KEYS[2]) return 1"
+    )
+    client = Connection(world, 1).send(("EVAL", script, 2, A, B))
+    live(world, [])
+    assert (client.replies, stats(world)["batched"]) == (b":1\r\n", 1)
+    assert direct(world, "STRLEN", A) == b"1100000"
+    assert direct(world, "GET", B) == (b"1" if other == "INCR" else None)

@@ -30,7 +30,8 @@ cdef class Batch(Transaction):
     cdef bint may_answer        # before the shards acknowledge the commit
     cdef bint is_cut            # some commands have not run
     cdef list replies           # to the first commands; the rest have not run
-    cdef list scripts           # the script's hash for each call
+    cdef set scripts            # their hashes; or None
+    cdef int64_t calls          # of these scripts
     cdef list undeclared        # keys
     cdef list lacking           # those of them that were not expected
     cdef list homes             # that large keys have demanded so far

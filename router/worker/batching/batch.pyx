@@ -36,24 +36,24 @@ cdef int require(Batch batch, int32_t shard) except -1:
 cdef list expected_keys(Batch batch):
     """The undeclared keys whose names follow from the scripts' arguments or earlier batches."""
     cdef Command command
-    cdef list keys = []
     known = batch.hints.wanted
     if not known:
-        return keys
-    for member in batch.members:
-        for command in (<Member>member).commands:
-            if command.script is not None:
-                batch.scripts.append(hash(command.script))
-                wanted = known.get(hash(command.script))
-                if wanted is not None and wanted.templates:
-                    keys += wanted.keys(split_command(command.raw))
-    keys += batch.hints.sequences.predict(set(batch.scripts), len(batch.scripts))
+        return []
+    cdef list calls = [command for member in batch.members
+                       for command in (<Member>member).commands if command.script is not None]
+    batch.calls = len(calls)
+    batch.scripts = {hash(command.script) for command in calls}
+    cdef list keys = batch.hints.sequences.predict(batch.scripts, batch.calls)
+    for script in batch.scripts:
+        for command in calls if script in known and known[script].templates else ():
+            if hash(command.script) == script:
+                keys += known[script].keys(split_command(command.raw))
     if batch.dispatcher.absence_of(range(batch.dispatcher.shard_count)) is None:
         return keys
     return [key for key in keys if not batch.dispatcher.absence(shard_of(batch.dispatcher, key))]
 
 
-cdef list written_keys(bytes headers, bytes raw):
+cdef list written_keys(bytes headers, const char *raw):
     """The first key and the id of each command."""
     cdef const CommandHeader *header = <const CommandHeader *><char *>headers
     cdef list keys = []
@@ -284,7 +284,7 @@ def attempt(Batch batch, bint explores):
 def commit(Batch batch, list members, list outcome):
     """Commit the writes of a successful rehearsal."""
     cdef Member member
-    _, (answers, headers, raw), usages, blocked, ran, batch.time_ms = outcome
+    _, answers, headers, raw, usages, blocked, ran, batch.time_ms = outcome
     # Nothing may be popped for a client that has disconnected.
     gone = [member for member in members
             if member.may_block and member.session.state & STATE_CLOSED]
@@ -297,13 +297,12 @@ def commit(Batch batch, list members, list outcome):
         batch.participant(shard).used = used
     if batch.undeclared and batch.scripts:
         batch.hints.sequences.learn(
-            set(batch.scripts), len(batch.scripts), batch.lacking, written_keys(headers, raw))
+            batch.scripts, batch.calls, batch.lacking, written_keys(headers, raw))
     if blocked:
         owners = [member for member in members for _ in member.commands]
         batch.expel([owners[index] for index in blocked], True)
     if raw:
         batch.set_writes(headers, raw)
-        batch.participant(batch.home).is_prepared = True
         if not batch.can_commit():
             batch.prepare()
             yield
@@ -323,7 +322,6 @@ cdef class Batch(Transaction):
         self.members = members
         self.caller = (<Member>members[0]).caller
         self.replies = []
-        self.scripts = []
         self.undeclared = []
         self.lacking = []
         self.homes = []

@@ -35,7 +35,6 @@ cdef class Participant:
     cdef Session session        # internal, pinned to the shard
     cdef object link            # the dispatcher's at the start; another one means that it was lost
     cdef Pool pool              # where it goes once it is idle; None while in use
-    cdef bint is_prepared       # the shard has its part
     cdef bint is_committing
     cdef bytes used             # argument of SHARDIS.USED; or None
 
@@ -51,6 +50,7 @@ cdef class Transaction:
     cdef bytes raw
     cdef dict parts             # the same by shard, as CommandQueues
     cdef list journaled
+    cdef bint is_prepared       # the shards have their parts
     cdef bint is_committed      # until then, it can be aborted without a trace
     cdef bint is_released
 

@@ -60,7 +60,7 @@ cdef int recycle(Participant participant) except -1:
     if pool is None or not has_answered(session) or session.state & STATE_CLOSED:
         return 0
     participant.pool = participant.link = participant.used = None
-    participant.is_prepared = participant.is_committing = False
+    participant.is_committing = False
     if pool.idle is not None and not (session.output.tail.used or session.output.first):
         pool.idle.append(participant)
     else:
@@ -185,23 +185,20 @@ cdef class Transaction:
         return len(self.parts) == 1 or fits_journal(self)
 
     cdef int prepare(self) except -1:
+        self.is_prepared = True
         for shard, part in self.parts.items():
-            if not self.participant(shard).is_prepared:
-                self.participant(shard).is_prepared = True
-                self.send(shard, RUN_PREPARE | RUN_MULTI, part)
+            self.send(shard, RUN_PREPARE | RUN_MULTI, part)
         return 0
 
     cdef int commit(self) except -1:
         cdef WorkerDispatcher dispatcher = self.dispatcher
-        cdef Participant participant
         cdef bint journals = fits_journal(self)
         self.require_all()
         self.number = dispatcher.coordinator._next_number(<uint32_t>len(self.parts))
         self.journaled = []
         for shard, part in self.parts.items():
-            participant = self.participant(shard)
-            participant.is_committing = True
-            if participant.is_prepared:
+            self.participant(shard).is_committing = True
+            if self.is_prepared:
                 part = add_command(None, dispatcher, [b"SHARDIS.COMMIT"], 0)
             self.send(shard, RUN_COMMIT | RUN_MULTI, part)
             if journals:

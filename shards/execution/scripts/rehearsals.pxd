@@ -8,7 +8,7 @@ carries on, so that one attempt finds as many of them as possible. A remote key 
 absent. Such an attempt yields nothing but `lacking`.
 """
 
-from libc.stdint cimport int64_t, uint32_t
+from libc.stdint cimport int64_t, uint32_t, uint64_t
 
 from protocol.native cimport clock_ns
 from shards.execution.call.runner cimport Call, Runner
@@ -23,7 +23,8 @@ cdef class Rehearsal:
     cdef Runner runner
     cdef Locks locks
     cdef Ticket ticket                  # the transaction's
-    cdef set locked                     # the hashes of its keys
+    cdef uint64_t *locked               # owned: hash set of its keys' hashes; 0: a free place
+    cdef uint64_t mask
     cdef uint32_t database              # logical
     cdef Writes writes
     cdef bint explores                  # else an undeclared key makes its request unfit
@@ -31,7 +32,7 @@ cdef class Rehearsal:
     cdef dict found                     # those of this shard that were free
     cdef list guessed                   # the remote ones among them, to be deleted afterwards
     cdef set large                      # locked keys that were not copied
-    cdef bytes needed                   # the one that a command has asked for; or None
+    cdef list refusal                   # the reply if the first request cannot run
     cdef list blocked                   # indexes of commands that would block
     cdef bint local                     # the running command has its keys in one shard
     cdef int64_t began_ns               # when `is_slow` first saw the running script; 0: not yet
@@ -47,7 +48,6 @@ cdef class Rehearsal:
 
 # A byte of protocol.probes flags per key; with `copies`, followed by the small values. O(these)
 cdef bytes probe_keys(Runner runner, Serving serving, list keys, bint copies)
-cdef set hashes_of(Ticket ticket)
 
 
 cdef inline int64_t spent_ns() noexcept nogil:

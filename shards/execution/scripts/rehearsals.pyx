@@ -1,11 +1,12 @@
 """One speculative execution; see rehearsals.pxd."""
 
 from persistence.migration.parcel import pack_small
-from protocol.probes import AWAITED, LARGE
+from protocol.probes import AWAITED, LARGE, NEEDS_LARGE, UNFIT
 
 cimport cython
 from cpython.bytes cimport PyBytes_FromStringAndSize
-from libc.stdint cimport int64_t, uint8_t
+from libc.stdint cimport int64_t, uint8_t, uint64_t
+from libc.stdlib cimport calloc, free
 from libc.string cimport memchr
 
 from persistence.migration.parcel cimport parcel_is_large
@@ -67,16 +68,25 @@ cdef class Rehearsal:
         self.runner = runner
         self.locks = serving.locks
         self.ticket = ticket
-        self.locked = hashes_of(ticket)
         self.database = runner.shard.database
         self.explores = explores
         self.lacking = {}
         self.found = {}
         self.guessed = []
         self.blocked = []
+        self.refusal = [UNFIT]
         self.large = {key for key, flag in flags.items() if flag & LARGE}
         self.writes = Writes(runner, serving, ticket.wants[0].slot if ticket.count else 0)
         self.writes.awaited.update([key for key, flag in flags.items() if flag & AWAITED])
+        self.mask = (2 << int(ticket.count).bit_length()) - 1
+        self.locked = <uint64_t *>calloc(self.mask + 1, sizeof(uint64_t))
+        if self.locked == NULL:
+            raise MemoryError
+        for want in ticket.wants[:ticket.count]:
+            place_of(self, want.hash)[0] = want.hash
+
+    def __dealloc__(self):
+        free(self.locked)
 
     cdef bint admits(self, const Call *call) except -1:
         cdef Runner runner = self.runner
@@ -122,8 +132,12 @@ cdef class Rehearsal:
         return spent_ns() - self.began_ns > SLOW_NS + credit_ns
 
 
-cdef set hashes_of(Ticket ticket):
-    return {want.hash for want in ticket.wants[:ticket.count]}
+cdef uint64_t *place_of(Rehearsal rehearsal, uint64_t hash) noexcept:
+    """Where a hash is in `locked`, or the free place where it belongs."""
+    cdef uint64_t at = hash & rehearsal.mask
+    while rehearsal.locked[at] not in (0, hash):
+        at = (at + 1) & rehearsal.mask
+    return &rehearsal.locked[at]
 
 
 cdef bint reach_all(Rehearsal rehearsal, const Call *call, bint sends_values) except -1:
@@ -148,13 +162,13 @@ cdef bint reach(Rehearsal rehearsal, const Key *key) except -1:
     """Whether a command may use this key. An undeclared one is added to `lacking`."""
     cdef Runner runner = rehearsal.runner
     cdef bint ours = owns_slot(runner, key.slot)
-    if ours and key.hash in rehearsal.locked:
+    if ours and place_of(rehearsal, key.hash)[0]:
         return True
     name = PyBytes_FromStringAndSize(key.data, key.length)
     if name in runner.lent or name in rehearsal.found:
         return True
     if name in rehearsal.large:
-        rehearsal.needed = name
+        rehearsal.refusal = [NEEDS_LARGE, name]
         return False
     if (ours and len(rehearsal.found) < FOUND_MAX and not rehearsal.locks.concerns(key.hash)
             and rehearsal.explores and runner.last_used(key.hash) <= rehearsal.ticket.position):

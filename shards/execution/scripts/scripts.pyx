@@ -17,7 +17,7 @@ from lua.session import ScriptSession
 from persistence.migration.parcel import end_small, unpack, unpack_small
 from protocol.commands import F, Place
 from protocol.errors import INTERNAL_ERROR, CommandError
-from protocol.probes import DONE, IN_EXEC, LACKS_KEYS, MAY_BLOCK, NEEDS_LARGE, UNFIT, UNKNOWN_SCRIPT
+from protocol.probes import DONE, IN_EXEC, LACKS_KEYS, MAY_BLOCK, UNKNOWN_SCRIPT
 from sessions.cluster.routes import script_error
 from shards.lane.context import NeedKeys
 
@@ -37,7 +37,7 @@ from lua.scripts cimport (
 from protocol.buffer cimport Buffer, buffer_append, buffer_free, buffer_reserve
 from protocol.envelope cimport RUN_NO_TOUCH, CommandHeader
 from protocol.native cimport likely, ticks, unlikely
-from protocol.reply cimport Reply, reply_error
+from protocol.reply cimport Reply, reply_bulk, reply_error, reply_header, reply_integer
 from protocol.resp cimport SCAN_COMMAND, Limits, Progress, Scan, Span, scan, scan_free, scan_init
 from protocol.slots cimport key_slot
 from protocol.table cimport EXTRACT_MIGRATE, KEYS_RANGE, Arguments, CommandSpec
@@ -45,7 +45,7 @@ from shards.execution.batch.executor cimport Executor
 from shards.execution.state.locks cimport Locks, Ticket
 from shards.execution.batch.late_locks cimport backdate, order_of
 from shards.execution.batch.parked cimport ParkedRuns, is_untouched
-from shards.execution.scripts.rehearsals cimport Rehearsal, hashes_of, probe_keys, spent_ns
+from shards.execution.scripts.rehearsals cimport Rehearsal, probe_keys, spent_ns
 from shards.execution.scripts.writes cimport Writes, key_indexes
 from shards.execution.call.runner cimport (
     CALL_PORT, GUARD_MEMORY, GUARD_SLOTS, RAN_BLOB, Call, Runner, owns_slot,
@@ -180,6 +180,19 @@ cdef bytes contents(const Buffer *buffer):
     return buffer.data[:buffer.used]
 
 
+cdef int encode(Buffer *out, list values) except -1:
+    """Write an array of integers, bytes and such lists."""
+    reply_header(out, c"*", len(values))
+    for value in values:
+        if isinstance(value, list):
+            encode(out, value)
+        elif isinstance(value, bytes):
+            reply_bulk(out, value, len(value))
+        else:
+            reply_integer(out, value)
+    return 0
+
+
 cdef bytes error_code(bytes reply):
     return reply[1:].partition(b"\r")[0].partition(b" ")[0]
 
@@ -212,7 +225,6 @@ cdef class ShardScripts(Caller):
     cdef bytes how                      # by command id: lua.scripts.Evaluation
     cdef Scan scan                      # of a command that is rehearsed
     cdef Buffer outer_args              # storage for the Args of a call from Python
-    cdef bint is_unknown                # the last script is
     # The running script's share of the stats, for a rollback:
     cdef uint32_t *calls                # owned, by command id
     cdef uint64_t call_count            # their sum
@@ -276,7 +288,6 @@ cdef class ShardScripts(Caller):
         cdef dict aside = {}
         runner.freeze_time(runner.shard.store.now_ms)
         counts = runner.counts()
-        self.is_unknown = False
         try:
             for some in parcels:
                 lent += unpack_small(context, some, large, aside)
@@ -310,29 +321,16 @@ cdef class ShardScripts(Caller):
             for key, parcel in aside.items():
                 unpack(context, key, parcel)
             runner.end_loan()
-        if ran and not rehearsal.lacking:
-            writes.prepare(context.transaction, &self.parked.answers.run)
-            reply.array(6)
-            reply.integer(DONE)
-            reply.bulks([replies.take(), contents(&writes.headers), contents(&writes.raw)])
-            reply.bulks(used)
-            reply.array(len(rehearsal.blocked))
-            for index in rehearsal.blocked:
-                reply.integer(index)
-            reply.integer(ran)
-            reply.integer(runner.shard.store.now_ms)
-            return
-        runner.take_back_counts(counts)
         if rehearsal.lacking:
-            reply.array(3)
-            reply.integer(LACKS_KEYS)
-            reply.bulks(list(rehearsal.lacking))
-            reply.integer(rehearsal.ticket.position)
+            outcome = [LACKS_KEYS, list(rehearsal.lacking), rehearsal.ticket.position]
+        elif ran:
+            outcome = [DONE, replies.take(), contents(&writes.headers), contents(&writes.raw),
+                       used, rehearsal.blocked, ran, now_ms]
         else:
-            reply.array(2)
-            reply.integer(
-                NEEDS_LARGE if rehearsal.needed is not None else UNKNOWN_SCRIPT if self.is_unknown else UNFIT)
-            reply.bulk_or_null(rehearsal.needed)
+            outcome = rehearsal.refusal
+        if outcome[0] != DONE:
+            runner.take_back_counts(counts)
+        encode(reply.out, outcome)
 
     cdef int _settle_denials(self, bint ended) except -1:
         """Note whatever users were denied; not if it is tried again: `ended`."""
@@ -475,10 +473,12 @@ cdef class ShardScripts(Caller):
                 ended = self.scripts.evaluate(
                     outer.argv.args, outer.argv.argc, how, outer.resp, out) == RUN_ENDED
         except CommandError as error:
-            ended = self.is_unknown = self.may_move and error.message.startswith(b"NOSCRIPT")
+            ended = self.may_move and error.message.startswith(b"NOSCRIPT")
             out.used = start
             if not ended:
                 reply_error(out, PyBytes_AS_STRING(error.message), PyBytes_GET_SIZE(error.message))
+            elif self.rehearsal is not None:
+                self.rehearsal.refusal = [UNKNOWN_SCRIPT]
         except Exception:
             logger.exception("Internal error while running a script")
             out.used = start
@@ -772,7 +772,7 @@ cdef bint is_overtaken(ShardScripts scripts, const Call *call) except -1:
     """Whether a later request has used an undeclared key while the script waited for its locks."""
     cdef Ticket ticket = scripts.parked.answers.running
     cdef Key key
-    locked = hashes_of(ticket)
+    locked = {want.hash for want in ticket.wants[:ticket.count]}
     for at in key_indexes(scripts.runner, call):
         key_at(&scripts.runner.shard, &call.argv.args[at], &key)
         if key.hash not in locked and scripts.runner.last_used(key.hash) > ticket.position:

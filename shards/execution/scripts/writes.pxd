@@ -13,8 +13,6 @@ events that the handlers raised instead, so they arrive in Redis's order.
 from libc.stdint cimport uint16_t, uint32_t, uint64_t
 
 from protocol.buffer cimport Buffer
-from protocol.envelope cimport RunHeader
-from shards.execution.batch.waiting cimport Transaction
 from shards.execution.call.runner cimport Call, Runner
 from shards.execution.call.serving cimport Serving
 from shards.lane.effects cimport Consumer
@@ -44,8 +42,6 @@ cdef class Writes:
     cdef void begin(self) noexcept      # before each command
     # After it. local: its keys are in one shard. False: its result is too large to send.
     cdef bint end(self, const Call *call, bint local, const char *reply, size_t n) except -1
-    # Keep this shard's writes as its part, as if they had come back in a PREPARE like `run`.
-    cdef int prepare(self, Transaction transaction, const RunHeader *run) except -1
 
 # Which arguments of a command are keys.
 cdef list key_indexes(Runner runner, const Call *call)

@@ -13,15 +13,14 @@ from libc.string cimport memchr, memset
 
 from persistence.migration.parcel cimport parcel_is_large, parcel_write
 from protocol.buffer cimport Buffer, buffer_append, buffer_free
-from protocol.envelope cimport RUN_BULK, RUN_PREPARE, CommandHeader, RunHeader, TransactionHeader
+from protocol.envelope cimport CommandHeader
 from protocol.native cimport likely, unlikely
 from protocol.numbers cimport format_int64
 from protocol.reply cimport reply_bulk, reply_header
 from protocol.slots cimport key_slot
 from protocol.table cimport KEYS_RANGE, CommandSpec
-from sessions.buffers.queue cimport CommandQueue, split_command
-from shards.execution.batch.waiting cimport ParkedRun, Transaction
-from shards.execution.call.runner cimport Call, Runner, owns_slot
+from sessions.buffers.queue cimport split_command
+from shards.execution.call.runner cimport Call, Runner
 from shards.execution.call.serving cimport Serving
 from shards.execution.state.blocking cimport blocking_queue_of
 from shards.keyspace.keyspace cimport Entry, Key, Store, store_find, store_is_expired
@@ -102,27 +101,6 @@ cdef class Writes:
             for at in key_indexes(self.runner, call):
                 add(self, [b"SHARDIS.READ", args[at]], 1)
         return True
-
-    cdef int prepare(self, Transaction transaction, const RunHeader *run) except -1:
-        cdef const CommandHeader *headers = <const CommandHeader *>self.headers.data
-        cdef const char *raw = self.raw.data
-        cdef CommandQueue own = CommandQueue.__new__(CommandQueue)
-        cdef TransactionHeader label = [transaction.id, 0, self.runner.shard.store.now_ms]
-        cdef RunHeader part = run[0]
-        cdef size_t i
-        for i in range(self.headers.used // sizeof(CommandHeader)):
-            if owns_slot(self.runner, headers[i].slot):
-                own.add(&headers[i], raw, 0, 0)
-            raw += headers[i].length
-        if own.count:
-            part.flags = part.flags & ~<uint16_t>RUN_BULK | RUN_PREPARE
-            part.commands, part.bytes = own.count, own.raw.used
-            transaction.part = ParkedRun.__new__(ParkedRun)
-            transaction.part.link = transaction.link
-            transaction.part.data = b"".join([
-                (<char *>&part)[:sizeof(part)], (<char *>&label)[:sizeof(label)],
-                own.headers.data[:own.headers.used], own.raw.data[:own.raw.used]])
-        return 0
 
 
 cdef list key_indexes(Runner runner, const Call *call):
