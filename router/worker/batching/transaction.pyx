@@ -26,18 +26,24 @@ cdef enum:
 cdef bytes REFUSED = b"-REFUSED\r\n"
 
 
-cdef object decode(const char **cursor, const char *end):
-    """The next of well-formed replies: an integer, bytes, a list, or None for anything else."""
-    cdef const char *start = cursor[0]
-    cdef long long number = strtoll(start + 1, NULL, 10)
-    cdef const char *body = <const char *>memchr(start, c"\n", end - start) + 1
-    if start[0] == c"*":
-        cursor[0] = body
-        return [decode(cursor, end) for _ in range(number)]
-    cursor[0] += skip(start, end - start, 0)
-    if start[0] == c":":
-        return number
-    return body[:cursor[0] - 2 - body] if start[0] == c"$" and number >= 0 else None
+cdef list decode(const char *data, const char *end):
+    """Consecutive replies, each as an integer, bytes or a list; None for anything else."""
+    cdef list found = []
+    cdef const char *body
+    cdef Py_ssize_t size
+    while data < end:
+        size = skip(data, end - data, 0)
+        if size < 0:
+            raise ValueError("malformed reply from a shard")
+        body = <const char *>memchr(data, c"\n", size) + 1
+        if data[0] == c"*":
+            found.append(decode(body, data + size))
+        elif data[0] == c"$" and data[1] != c"-":
+            found.append(body[:data + size - 2 - body])
+        else:
+            found.append(strtoll(data + 1, NULL, 10) if data[0] == c":" else None)
+        data += size
+    return found
 
 
 cdef bint has_answered(Session session) noexcept:
@@ -54,7 +60,7 @@ cdef int recycle(Participant participant) except -1:
     if pool is None or not has_answered(session) or session.state & STATE_CLOSED:
         return 0
     participant.pool = participant.link = participant.used = None
-    participant.is_prepared = participant.is_committing = False
+    participant.is_committing = False
     if pool.idle is not None and not (session.output.tail.used or session.output.first):
         pool.idle.append(participant)
     else:
@@ -87,8 +93,40 @@ cdef class Participant:
         session.closed_by_driver()
 
 
-@cython.final
+cdef bint is_lost(Participant participant, WorkerDispatcher dispatcher) except -1:
+    link = dispatcher.links[participant.session.pinned]
+    return link is None or link is not participant.link
+
+
+cdef bint fits_journal(Transaction transaction) except -1:
+    cdef Journal journal = transaction.dispatcher.journal
+    cdef uint32_t count = <uint32_t>len(transaction.parts)
+    cdef size_t size = len(transaction.raw)
+    return (journal is not None and size <= BULK_BYTES_MIN
+            and journal.has_room(len(transaction.headers) + size + count * RUN_OVERHEAD, count))
+
+
+cdef int unlock(Transaction transaction) except -1:
+    cdef Participant participant
+    cdef CommandQueue release = add_command(None, transaction.dispatcher, [b"SHARDIS.RELEASE"], 0)
+    for shard, participant in transaction.participants.items():
+        if participant.used:
+            transaction.send(shard, RUN_NO_TOUCH | RUN_REPLY_OFF, add_command(
+                None, transaction.dispatcher, [b"SHARDIS.USED", participant.used], 0))
+        transaction.send(shard, RUN_RELEASE | RUN_NO_TOUCH | RUN_REPLY_OFF, release)
+    return 0
+
+
 cdef class Transaction:
+    def __cinit__(self):
+        self.participants = {}
+
+    cdef int begin(self) except -1:
+        self.release()
+        self.id = self.dispatcher.coordinator._next_id()
+        self.time_ms = 0
+        return 0
+
     cdef Participant participant(self, int32_t shard):
         cdef Participant participant = self.participants.get(shard)
         cdef Session session
@@ -113,14 +151,12 @@ cdef class Transaction:
 
     cdef int send(self, int32_t shard, uint16_t flags, CommandQueue commands) except -1:
         cdef Participant participant = self.participant(shard)
-        cdef uint32_t replies = commands.count
-        if participant.link is None or participant.link is not self.dispatcher.links[shard]:
+        cdef CommandQueue executed = self.parts[shard] if flags & RUN_COMMIT else commands
+        if is_lost(participant, self.dispatcher):
             return 0
-        if flags & RUN_COMMIT:
-            replies = (<CommandQueue>self.parts[shard]).count
         participant.session.transaction = self.id, self.number, self.time_ms
         return self.dispatcher._append_queue(
-            participant.session, shard, commands, flags | self.caller.flags, replies)
+            participant.session, shard, commands, flags | self.caller.flags, executed.count)
 
     cdef bint is_answered(self) except -1:
         for participant in self.participants.values():
@@ -128,24 +164,16 @@ cdef class Transaction:
                 return False
         return True
 
-    cdef int _require_all(self) except -1:
-        cdef Participant participant
-        for shard, participant in self.participants.items():
-            if participant.link is None or participant.link is not self.dispatcher.links[shard]:
+    cdef int require_all(self) except -1:
+        for participant in self.participants.values():
+            if is_lost(participant, self.dispatcher):
                 raise CommandError(LOADING)
         return 0
 
     cdef list answers(self, int32_t shard):
         cdef bytes raw = self.participant(shard).session.take_output()
-        cdef const char *cursor = raw
-        cdef const char *end = cursor + len(raw)
-        cdef list found = []
-        self._require_all()
-        while cursor < end:
-            if skip(cursor, end - cursor, 0) < 0:
-                raise ValueError("malformed reply from a shard")
-            found.append(decode(&cursor, end))
-        return found
+        self.require_all()
+        return decode(raw, <const char *>raw + len(raw))
 
     cdef int set_writes(self, bytes headers, bytes raw) except -1:
         self.headers = headers
@@ -154,39 +182,31 @@ cdef class Transaction:
         return 0
 
     cdef bint can_commit(self) except -1:
-        return len(self.parts) == 1 or self._fits_journal()
-
-    cdef bint _fits_journal(self) except -1:
-        cdef Journal journal = self.dispatcher.journal
-        cdef uint32_t count = <uint32_t>len(self.parts)
-        return (
-            journal is not None and len(self.raw) <= BULK_BYTES_MIN
-            and journal.has_room(len(self.headers) + len(self.raw) + count * RUN_OVERHEAD, count))
+        return len(self.parts) == 1 or fits_journal(self)
 
     cdef int prepare(self) except -1:
+        self.is_prepared = True
         for shard, part in self.parts.items():
-            if not self.participant(shard).is_prepared:
-                self.participant(shard).is_prepared = True
-                self.send(shard, RUN_PREPARE | RUN_MULTI, part)
+            self.send(shard, RUN_PREPARE | RUN_MULTI, part)
         return 0
 
     cdef int commit(self) except -1:
         cdef WorkerDispatcher dispatcher = self.dispatcher
-        cdef Participant participant
-        cdef bint journals = self._fits_journal()
-        self._require_all()
+        cdef bint journals = fits_journal(self)
+        self.require_all()
         self.number = dispatcher.coordinator._next_number(<uint32_t>len(self.parts))
         self.journaled = []
         for shard, part in self.parts.items():
-            participant = self.participant(shard)
-            participant.is_committing = True
-            if participant.is_prepared:
+            self.participant(shard).is_committing = True
+            if self.is_prepared:
                 part = add_command(None, dispatcher, [b"SHARDIS.COMMIT"], 0)
             self.send(shard, RUN_COMMIT | RUN_MULTI, part)
             if journals:
                 self.journaled.append(dispatcher.journal_last_run(shard))
+        self.is_committed = True
         if journals and dispatcher.coordinator.is_volatile():
-            self._unlock()
+            self.is_released = True
+            unlock(self)
         return 0
 
     cdef dict outcome(self):
@@ -215,24 +235,14 @@ cdef class Transaction:
                       part.raw.data[:part.raw.used])
         return 0
 
-    cdef int _unlock(self) except -1:
-        cdef Participant participant
-        cdef CommandQueue release = add_command(None, self.dispatcher, [b"SHARDIS.RELEASE"], 0)
-        self.is_released = True
-        for shard, participant in self.participants.items():
-            if participant.used:
-                self.send(shard, RUN_NO_TOUCH | RUN_REPLY_OFF, add_command(
-                    None, self.dispatcher, [b"SHARDIS.USED", participant.used], 0))
-            self.send(shard, RUN_RELEASE | RUN_NO_TOUCH | RUN_REPLY_OFF, release)
-        return 0
-
     cdef int release(self) except -1:
         cdef Participant participant
-        if not self.is_released:
-            self._unlock()
+        if self.participants and not self.is_released:
+            unlock(self)
         for at in self.journaled or ():
             self.dispatcher.journal.end(at)
         for participant in self.participants.values():
             participant.pool = self.pool
             recycle(participant)
+        self.participants.clear()
         return 0

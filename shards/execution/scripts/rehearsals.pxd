@@ -8,10 +8,8 @@ carries on, so that one attempt finds as many of them as possible. A remote key 
 absent. Such an attempt yields nothing but `lacking`.
 """
 
-from libc.stdint cimport int64_t, uint32_t
+from libc.stdint cimport int64_t, uint32_t, uint64_t
 
-from protocol.buffer cimport Buffer
-from protocol.envelope cimport CommandHeader
 from protocol.native cimport clock_ns
 from shards.execution.call.runner cimport Call, Runner
 from shards.execution.call.serving cimport Serving
@@ -25,8 +23,8 @@ cdef class Rehearsal:
     cdef Runner runner
     cdef Locks locks
     cdef Ticket ticket                  # the transaction's
-    cdef uint32_t *places               # owned, `mask` + 1: by hash, where a key is in the ticket's, plus one
-    cdef uint32_t mask
+    cdef uint64_t *locked               # owned: hash set of its keys' hashes; 0: a free place
+    cdef uint64_t mask
     cdef uint32_t database              # logical
     cdef Writes writes
     cdef bint explores                  # else an undeclared key makes its request unfit
@@ -34,7 +32,7 @@ cdef class Rehearsal:
     cdef dict found                     # those of this shard that were free
     cdef list guessed                   # the remote ones among them, to be deleted afterwards
     cdef set large                      # locked keys that were not copied
-    cdef bytes needed                   # the one that a command has asked for; or None
+    cdef list refusal                   # the reply if the first request cannot run
     cdef list blocked                   # indexes of commands that would block
     cdef bint local                     # the running command has its keys in one shard
     cdef int64_t began_ns               # when `is_slow` first saw the running script; 0: not yet
@@ -43,8 +41,6 @@ cdef class Rehearsal:
     # Before and after each command; False: its request cannot run speculatively.
     cdef bint admits(self, const Call *call) except -1
     cdef bint note(self, const Call *call, const char *reply, size_t n) except -1
-    # Both, around a command that a client has sent. `call` has its id and arguments.
-    cdef bint run(self, Call *call, const CommandHeader *header, const char *raw, Buffer *out) except -1
     cdef int lock_found(self) except -1
     # Whether the running script should move to its worker, where it does not block a shard.
     cdef bint is_slow(self, int64_t busy_ms) noexcept

@@ -1,27 +1,27 @@
 """One speculative execution; see rehearsals.pxd."""
 
 from persistence.migration.parcel import pack_small
-from protocol.probes import AWAITED, LARGE
+from protocol.probes import AWAITED, LARGE, NEEDS_LARGE, UNFIT
 
 cimport cython
 from cpython.bytes cimport PyBytes_FromStringAndSize
-from libc.stdint cimport int32_t, int64_t, uint8_t, uint32_t, uint64_t
+from libc.stdint cimport int64_t, uint8_t, uint64_t
 from libc.stdlib cimport calloc, free
 from libc.string cimport memchr
 
 from persistence.migration.parcel cimport parcel_is_large
-from protocol.buffer cimport Buffer, buffer_append
-from protocol.envelope cimport CommandHeader
 from protocol.native cimport likely, unlikely
-from protocol.table cimport EXTRACT_SORT, KEYS_RANGE, CommandSpec
-from sessions.buffers.queue cimport split_command
+from protocol.table cimport EXTRACT_SORT, CommandSpec
+from sessions.cluster.gate cimport has_one_key
 from shards.execution.batch.parked cimport WRITES
-from shards.execution.call.runner cimport RAN_BLOB, Call, Runner, owns_slot
+from shards.execution.call.runner cimport Call, Runner, owns_slot
 from shards.execution.call.serving cimport Serving
-from shards.execution.scripts.writes cimport FILTERS_ELEMENTS, IS_SPECIAL, SPLITS, Writes
+from shards.execution.scripts.writes cimport (
+    FILTERS_ELEMENTS, IS_SPECIAL, SPLITS, Writes, key_indexes,
+)
 from shards.execution.state.blocking cimport blocking_queue_of
 from shards.execution.state.locks cimport MODE_CHANGES, Ticket
-from shards.keyspace.keyspace cimport Entry, Key, Store, blob_release, store_find, store_hash
+from shards.keyspace.keyspace cimport Entry, Key, Store, store_find
 from shards.lane.handler cimport key_at
 
 cdef enum:
@@ -74,13 +74,19 @@ cdef class Rehearsal:
         self.found = {}
         self.guessed = []
         self.blocked = []
+        self.refusal = [UNFIT]
         self.large = {key for key, flag in flags.items() if flag & LARGE}
         self.writes = Writes(runner, serving, ticket.wants[0].slot if ticket.count else 0)
         self.writes.awaited.update([key for key, flag in flags.items() if flag & AWAITED])
-        index_locks(self)
+        self.mask = (2 << int(ticket.count).bit_length()) - 1
+        self.locked = <uint64_t *>calloc(self.mask + 1, sizeof(uint64_t))
+        if self.locked == NULL:
+            raise MemoryError
+        for want in ticket.wants[:ticket.count]:
+            place_of(self, want.hash)[0] = want.hash
 
     def __dealloc__(self):
-        free(self.places)
+        free(self.locked)
 
     cdef bint admits(self, const Call *call) except -1:
         cdef Runner runner = self.runner
@@ -93,7 +99,7 @@ cdef class Rehearsal:
         self.writes.begin()
         if unlikely(not call.keyed):
             return runner.table.table.by_id[call.id].name == "PUBLISH"
-        if likely(spec.key_mode == KEYS_RANGE and spec.key_first == spec.key_last):
+        if likely(has_one_key(spec)):
             if not reach(self, &call.argv.key):
                 return False
         elif not reach_all(self, call, spec.flags & WRITES and not traits & (SPLITS | FILTERS_ELEMENTS)):
@@ -117,32 +123,6 @@ cdef class Rehearsal:
         self.progress += 1
         return self.writes.end(call, self.local, reply, n) and self.writes.raw.used <= WRITES_BYTES_MAX
 
-    cdef bint run(self, Call *call, const CommandHeader *header, const char *raw, Buffer *out) except -1:
-        cdef Runner runner = self.runner
-        cdef Store *store = runner.shard.store
-        cdef size_t start = out.used
-        call.keyed = header.key_offset != 0
-        call.argv.raw = raw
-        call.argv.raw_length = header.length
-        call.argv.key.data = raw + header.key_offset
-        call.argv.key.length = header.key_length
-        call.argv.key.slot = header.slot
-        call.argv.key.database = store.physical[call.database]
-        call.argv.key.hash = store_hash(store, call.argv.key.data, header.key_length)
-        if not self.admits(call):
-            return False
-        runner.depth += 1
-        runner.shard.adopt = NULL
-        try:
-            if runner.run_one(call, out) & RAN_BLOB:
-                buffer_append(out, runner.shard.blob.data, runner.shard.blob.length)
-                buffer_append(out, b"\r\n", 2)
-                blob_release(runner.shard.blob)
-                runner.shard.blob = NULL
-        finally:
-            runner.depth -= 1
-        return self.note(call, out.data + start, out.used - start)
-
     cdef bint is_slow(self, int64_t busy_ms) noexcept:
         cdef int64_t credit_ns = min(self.progress * CALL_NS, <int64_t>SCRIPT_NS_MAX)
         if 0 < busy_ms < credit_ns // 250_000:
@@ -152,47 +132,21 @@ cdef class Rehearsal:
         return spent_ns() - self.began_ns > SLOW_NS + credit_ns
 
 
-cdef int index_locks(Rehearsal rehearsal) except -1:
-    cdef uint32_t i, at, size = 4
-    while size < 2 * rehearsal.ticket.count:
-        size *= 2
-    rehearsal.places = <uint32_t *>calloc(size, sizeof(uint32_t))
-    if rehearsal.places == NULL:
-        raise MemoryError
-    rehearsal.mask = size - 1
-    for i in range(rehearsal.ticket.count):
-        at = <uint32_t>rehearsal.ticket.wants[i].hash & rehearsal.mask
-        while rehearsal.places[at]:
-            at = (at + 1) & rehearsal.mask
-        rehearsal.places[at] = i + 1
-    return 0
-
-
-cdef bint has_locked(Rehearsal rehearsal, uint64_t hash) noexcept:
-    cdef uint32_t at = <uint32_t>hash & rehearsal.mask
-    while rehearsal.places[at]:
-        if rehearsal.ticket.wants[rehearsal.places[at] - 1].hash == hash:
-            return True
+cdef uint64_t *place_of(Rehearsal rehearsal, uint64_t hash) noexcept:
+    """Where a hash is in `locked`, or the free place where it belongs."""
+    cdef uint64_t at = hash & rehearsal.mask
+    while rehearsal.locked[at] not in (0, hash):
         at = (at + 1) & rehearsal.mask
-    return False
+    return &rehearsal.locked[at]
 
 
 cdef bint reach_all(Rehearsal rehearsal, const Call *call, bint sends_values) except -1:
     """`reach` for each key of a command; sets `local`. Large values cannot be sent."""
     cdef Runner runner = rehearsal.runner
-    cdef const CommandSpec *spec = &runner.table.specs[call.id]
     cdef bint ours = True, alike = True, has_large = False
-    cdef int32_t at = spec.key_first, argc = call.argv.argc
-    cdef int32_t last = min(spec.key_last if spec.key_last >= 0 else argc + spec.key_last, argc - 1)
-    cdef list indexes = []
     cdef Entry *entry
     cdef Key key
-    if spec.key_mode != KEYS_RANGE:
-        indexes = runner.table.keys(call.id, split_command(call.argv.raw))
-    while spec.key_mode == KEYS_RANGE and at <= last:
-        indexes.append(at)
-        at += spec.key_step
-    for at in indexes:
+    for at in key_indexes(runner, call):
         key_at(&runner.shard, &call.argv.args[at], &key)
         if not reach(rehearsal, &key):
             return False
@@ -208,13 +162,13 @@ cdef bint reach(Rehearsal rehearsal, const Key *key) except -1:
     """Whether a command may use this key. An undeclared one is added to `lacking`."""
     cdef Runner runner = rehearsal.runner
     cdef bint ours = owns_slot(runner, key.slot)
-    if ours and has_locked(rehearsal, key.hash):
+    if ours and place_of(rehearsal, key.hash)[0]:
         return True
     name = PyBytes_FromStringAndSize(key.data, key.length)
     if name in runner.lent or name in rehearsal.found:
         return True
     if name in rehearsal.large:
-        rehearsal.needed = name
+        rehearsal.refusal = [NEEDS_LARGE, name]
         return False
     if (ours and len(rehearsal.found) < FOUND_MAX and not rehearsal.locks.concerns(key.hash)
             and rehearsal.explores and runner.last_used(key.hash) <= rehearsal.ticket.position):

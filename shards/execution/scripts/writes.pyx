@@ -8,19 +8,19 @@ from protocol.replies import elements
 
 cimport cython
 from cpython.bytes cimport PyBytes_FromStringAndSize
-from libc.stdint cimport int64_t, uint16_t, uint32_t
+from libc.stdint cimport int32_t, int64_t, uint16_t, uint32_t
 from libc.string cimport memchr, memset
 
 from persistence.migration.parcel cimport parcel_is_large, parcel_write
 from protocol.buffer cimport Buffer, buffer_append, buffer_free
-from protocol.envelope cimport RUN_BULK, RUN_PREPARE, CommandHeader, RunHeader, TransactionHeader
+from protocol.envelope cimport CommandHeader
 from protocol.native cimport likely, unlikely
 from protocol.numbers cimport format_int64
 from protocol.reply cimport reply_bulk, reply_header
 from protocol.slots cimport key_slot
+from protocol.table cimport KEYS_RANGE, CommandSpec
 from sessions.buffers.queue cimport split_command
-from shards.execution.batch.waiting cimport ParkedRun, Transaction
-from shards.execution.call.runner cimport Call, Runner, owns_slot
+from shards.execution.call.runner cimport Call, Runner
 from shards.execution.call.serving cimport Serving
 from shards.execution.state.blocking cimport blocking_queue_of
 from shards.keyspace.keyspace cimport Entry, Key, Store, store_find, store_is_expired
@@ -98,43 +98,19 @@ cdef class Writes:
             return False
         if unlikely(call.tracker) and self.runner.table.specs[call.id].flags & FLAG_READONLY:
             args = split_command(call.argv.raw)
-            for at in self.runner.table.keys(call.id, args) or ():
+            for at in key_indexes(self.runner, call):
                 add(self, [b"SHARDIS.READ", args[at]], 1)
         return True
 
-    cdef int prepare(self, Transaction transaction, const RunHeader *run) except -1:
-        cdef const CommandHeader *headers = <const CommandHeader *>self.headers.data
-        cdef const char *raw = self.raw.data
-        cdef size_t i, count = self.headers.used // sizeof(CommandHeader)
-        cdef RunHeader part = run[0]
-        cdef TransactionHeader label
-        cdef Buffer data
-        memset(&data, 0, sizeof(data))
-        memset(&label, 0, sizeof(label))
-        part.flags = part.flags & ~<uint16_t>RUN_BULK | RUN_PREPARE
-        part.commands = part.bytes = 0
-        label.id = transaction.id
-        label.time_ms = self.runner.shard.store.now_ms
-        buffer_append(&data, &part, sizeof(part))
-        buffer_append(&data, &label, sizeof(label))
-        for i in range(count):
-            if owns_slot(self.runner, headers[i].slot):
-                buffer_append(&data, &headers[i], sizeof(CommandHeader))
-                part.commands += 1
-                part.bytes += headers[i].length
-        for i in range(count):
-            if owns_slot(self.runner, headers[i].slot):
-                buffer_append(&data, raw, headers[i].length)
-            raw += headers[i].length
-        try:
-            if part.commands:
-                (<RunHeader *>data.data)[0] = part
-                transaction.part = ParkedRun.__new__(ParkedRun)
-                transaction.part.link = transaction.link
-                transaction.part.data = data.data[:data.used]
-        finally:
-            buffer_free(&data)
-        return 0
+
+cdef list key_indexes(Runner runner, const Call *call):
+    cdef const CommandSpec *spec = &runner.table.specs[call.id]
+    cdef int32_t i, argc = call.argv.argc
+    cdef int32_t last = min(spec.key_last if spec.key_last >= 0 else argc + spec.key_last, argc - 1)
+    if spec.key_mode != KEYS_RANGE:
+        return runner.table.keys(call.id, split_command(call.argv.raw)) or []
+    return [spec.key_first + i * spec.key_step
+            for i in range((last - spec.key_first) // spec.key_step + 1)]
 
 
 cdef bint add_changes(Writes writes, const Call *call, bint local, const char *reply,
