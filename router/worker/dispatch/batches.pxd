@@ -4,7 +4,8 @@ Runs of clients (router/worker/dispatch/dispatch) and of transactions (router/wo
 order in which they are appended.
 """
 
-from libc.stdint cimport int32_t, uint16_t, uint32_t, uint64_t
+from libc.stdint cimport int32_t, uint8_t, uint16_t, uint32_t, uint64_t
+from libc.string cimport memset
 
 from actors.ipc.page cimport SHARED_BUSY, atomic_load, page_shared
 from persistence.commit.journal cimport Journal
@@ -13,7 +14,7 @@ from protocol.envelope cimport CommandHeader, RunHeader, TransactionHeader
 from router.worker.dispatch.group_commit cimport GroupCommit
 from sessions.buffers.queue cimport CommandQueue
 from sessions.core.dispatcher cimport Dispatcher
-from sessions.core.session cimport Session
+from sessions.core.session cimport STATE_BARRIER, Session
 
 cdef struct ShardState:
     Buffer batch                # the message under construction; a small one may outlast the tick
@@ -59,7 +60,8 @@ cdef class Batches(Dispatcher):
                     const CommandHeader *headers, const char *raw) except -1
     # Copy the run that was just appended to the journal, which must have room; where it is.
     cdef uint64_t journal_last_run(self, int32_t shard) noexcept
-    cdef void _hold_back(self, Session session, int32_t shard)
+    # Whether the shard has too much in flight. If so, the client waits until it has room.
+    cdef bint hold_back(self, Session session, int32_t shard) except -1
 
 # Append an internal command to a queue, or to a new one if it is None. key_at: its first key's index, or 0.
 cdef CommandQueue add_command(CommandQueue queue, Batches dispatcher, list args, int key_at)
@@ -67,3 +69,17 @@ cdef CommandQueue add_command(CommandQueue queue, Batches dispatcher, list args,
 # Whether scripts run for too long somewhere.
 cdef inline bint some_are_busy(Batches batches) noexcept:
     return batches.page is not None and atomic_load(page_shared(batches.page, SHARED_BUSY)) > 0
+
+# Start a run's header with the client's identity and settings.
+cdef inline void describe_client(RunHeader *run, Session session) noexcept:
+    memset(run, 0, sizeof(RunHeader))
+    run.client_id = session.id
+    run.tracks = session.tracks
+    run.user = session.permissions.number
+    run.database = <uint16_t>session.database
+    run.resp = <uint8_t>session.resp
+
+# Stop a client until all its requests are answered.
+cdef inline void await_replies(Session session) noexcept:
+    session.waits_for_barrier = True
+    session.state |= STATE_BARRIER

@@ -182,9 +182,10 @@ cdef class Batches(Dispatcher):
         cdef const Buffer *batch = &self.shards[shard].batch
         return self.journal.add(shard, batch.data + batch.used - self.last_run_size, self.last_run_size)
 
-    cdef void _hold_back(self, Session session, int32_t shard):
-        """Let a client wait for room. Never us: what a client waits for may be ours to end."""
-        if session.pinned >= 0:
-            return
-        session.state |= STATE_SHARD_FULL
-        self.full.append((session, shard))
+    cdef bint hold_back(self, Session session, int32_t shard) except -1:
+        if likely(self.shards[shard].bytes_in_flight <= self.shard_bytes_max):
+            return False
+        if session.pinned < 0:      # an internal session may hold what the clients wait for
+            session.state |= STATE_SHARD_FULL
+            self.full.append((session, shard))
+        return True

@@ -3,64 +3,83 @@
 from collections import deque
 
 from protocol.commands import F, Request, Response
-from protocol.errors import LOADING as LOADING_ERROR
+from protocol.errors import LOADING
 
 cimport cython
-from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
 from libc.stdint cimport int32_t, int64_t, uint8_t, uint16_t, uint32_t, uint64_t
-from libc.stdlib cimport calloc, free, malloc, realloc
-from libc.string cimport memchr, memcmp, memcpy, memset
+from libc.stdlib cimport calloc, free
+from libc.string cimport memchr, memcmp, memset
 
 from actors.ipc.page cimport SHARDS_MAX
 from persistence.aof.log cimport PARTICIPANT_BITS, PARTICIPANTS_MAX
 from protocol.buffer cimport Buffer, buffer_append, buffer_free, buffer_reserve
 from protocol.envelope cimport (
-    BULK_BYTES_MIN, PART_BULK, PART_DONE, RUN_AT_ONCE, RUN_COMMIT, RUN_INTERNAL, RUN_KEYS, RUN_LOCKS, RUN_MULTI, RUN_NO_TOUCH,
-    RUN_PREPARE, RUN_RELEASE, RUN_TRANSACTION, RUN_WAIT, TRANSACTION_COUNTER_BITS, CommandHeader, PartHeader,
-    RunHeader, TransactionHeader,
+    BULK_BYTES_MIN, PART_BULK, PART_DONE, RUN_AT_ONCE, RUN_COMMIT, RUN_INTERNAL, RUN_KEYS,
+    RUN_LOCKS, RUN_MULTI, RUN_NO_TOUCH, RUN_PREPARE, RUN_RELEASE, RUN_TRANSACTION, RUN_WAIT,
+    TRANSACTION_COUNTER_BITS, CommandHeader, PartHeader, RunHeader, TransactionHeader,
 )
-from protocol.native cimport (
-    CLOCK_MONOTONIC, CLOCK_REALTIME, clock_ns, likely, out_of_memory, prefetch, unlikely,
-)
+from protocol.native cimport CLOCK_MONOTONIC, CLOCK_REALTIME, clock_ns, unlikely
+from protocol.numbers cimport parse_int64
 from protocol.replies cimport skip
-from protocol.reply cimport reply_error, reply_null_array
+from protocol.reply cimport reply_bulk, reply_error, reply_header, reply_integer, reply_null_array
 from protocol.resp cimport Span
 from protocol.slots cimport SLOTS, key_slot
-from protocol.table cimport CommandSpec, NativeTable
-from router.worker.dispatch.batches cimport Batches, some_are_busy
-from sessions.buffers.output cimport (
-    Block, Output, _release_buffer, block_new, output_append_block, output_bytes, output_free,
-)
-from sessions.buffers.queue cimport CommandQueue, split_command
+from router.worker.dispatch.batches cimport add_command, await_replies, describe_client
+from sessions.buffers.output cimport output_bytes, output_free, output_pop_block, output_seal
+from sessions.buffers.queue cimport split_command
 from sessions.buffers.ring cimport ring_at, ring_is_empty
-from sessions.core.session cimport (
-    HOLD, STATE_CLOSED, STATE_BARRIER, STATE_SHARD_FULL, TAKEN, WAIT, Session,
-)
+from sessions.core.session cimport HOLD, STATE_CLOSED, STATE_SHARD_FULL, TAKEN, WAIT
 
 cdef enum:
     OPEN_MAX = 1024                     # as router.transactions.TRANSACTIONS_MAX
     PART_BYTES_MAX = 1 << 20            # others wait behind it, on the main link
-    REPLY_BYTES_MAX = 8 << 20           # what shards may answer to all that are open, as far as can be known
-    REPLIES_EXPECTED_FIRST = 64         # of which this share is expected of each before the first has come
-    REPLY_DECAY = 8                     # a smaller reply lowers what is expected by this share of the difference
-    DIGITS_MAX = 20
-    REFUSED_BYTES = 10
-    HEAD_BYTES_MAX = DIGITS_MAX + 3     # of an array
-    SERIAL_MASK = (1 << 30) - 1
-    CUT_DONE = 0
-    CUT_LARGE = 1                       # a part is too large, or not known yet
-    CUT_DOWN = 2                        # a shard is not up, or can't take part now
-    CUT_FULL = 3                        # a shard has too much under way
-    CACHE_LINE = 64
+    REPLY_BYTES_MAX = 8 << 20           # for all open transactions together
+    REPLIES_EXPECTED_FIRST = 64         # the first estimate is this fraction of the above
+    REPLY_DECAY = 8                     # a smaller reply lowers it by this fraction of the gap
     HOT_EXECS = 1024                    # a contended slot counts as hot for so many EXECs
     BATCHED_REPLY_BYTES_MAX = 16 << 10  # EXECs are not batched while their replies are larger
+    COORDINATED = -2                    # the shard of a transaction's place in its client's ring
+    PHASE_BITS = 2                      # a run's sequence is the serial number, then the phase
 
-cdef const char *COMMIT_RAW = b"*1\r\n$14\r\nSHARDIS.COMMIT\r\n"
-cdef const char *RELEASE_RAW = b"*1\r\n$15\r\nSHARDIS.RELEASE\r\n"
-cdef const char *REFUSED = b"-REFUSED\r\n"
-cdef uint32_t COMMIT_BYTES = 25
-cdef uint32_t RELEASE_BYTES = 26
-cdef bytes LOADING = LOADING_ERROR
+cdef enum Policy:               # how the participants' replies are merged
+    POLICY_NONE                 # the command is not split here
+    POLICY_INTERLEAVE           # array elements in the order of the keys
+    POLICY_SUM
+    POLICY_SUCCEEDED            # the first reply, as all are alike
+    POLICY_EXEC                 # replies in the order of the commands
+
+cdef enum Phase:
+    PHASE_LOCK
+    PHASE_COMMIT
+    PHASE_RELEASE               # the client has been answered
+    PHASE_ONLY                  # without locks: contracts 4 and 5
+    PHASE_IDLE
+
+cdef struct Slice:
+    const char *data
+    size_t size
+
+cdef struct Item:               # a command of an EXEC, or a multi-key command's key with its value
+    CommandHeader header        # describes this item alone
+    uint32_t offset             # in the transaction's `request`
+    Item *next                  # of the same participant
+    Slice reply                 # in the participant's `output`, if the transaction reads values
+
+cdef struct Participant:
+    int32_t shard
+    uint32_t item_count
+    Item *first
+    uint8_t watches             # the client watches keys on this shard
+    uint8_t locked              # it holds locks, or has been asked for them
+    uint8_t pending             # its reply is incomplete, or has not passed validation
+    uint8_t awaited             # a bit for each phase with an unanswered run
+    uint32_t bytes_in_flight    # of these runs
+    uint32_t blocks             # of its reply, still to arrive on the bulk link
+    uint64_t journal_at
+    Slice reply                 # `output` without the lock grant
+    Output output
+
+cdef bytes REFUSED = b"-REFUSED\r\n"
 cdef bytes EXEC_ABORTED = b"EXECABORT Transaction discarded because of: "
 cdef uint32_t FLAG_WRITE = F.WRITE
 cdef uint32_t FLAG_PUBSUB = F.PUBSUB
@@ -72,145 +91,527 @@ cdef dict POLICIES = {
 }
 
 
-cdef inline uint32_t hop_of(uint8_t phase) noexcept nogil:
-    """What a phase waits for."""
-    if phase == PHASE_READING or phase == PHASE_RUNNING:
-        return HOP_ONLY
-    if phase == PHASE_LOCKING:
-        return HOP_LOCK
-    return HOP_COMMIT if phase == PHASE_COMMITTING else HOP_RELEASE
-
-
-cdef inline bint asks_for_values(uint8_t policy) noexcept nogil:
-    """Whether replies can be large."""
-    return policy == POLICY_INTERLEAVE or policy == POLICY_IN_ORDER
-
-
 class EnvelopeError(Exception):
-    """A message from a shard can't be right: nothing more of that link is taken."""
+    """A shard sent a malformed message. Nothing more is read from its link."""
 
 
-cdef inline size_t write_head(char *target, char kind, uint64_t number) noexcept nogil:
-    """Write a kind, a number and a line's end; how many bytes that is."""
-    cdef char digits[DIGITS_MAX]
-    cdef size_t n = 0, i
-    while True:
-        digits[n] = c"0" + number % 10
-        n += 1
-        number //= 10
-        if number == 0:
-            break
-    target[0] = kind
-    for i in range(n):
-        target[1 + i] = digits[n - 1 - i]
-    target[n + 1] = c"\r"
-    target[n + 2] = c"\n"
-    return n + 3
+cdef inline bint reads_values(uint8_t policy) noexcept:
+    """Whether the reply has an element for each item, and so can be large."""
+    return policy == POLICY_INTERLEAVE or policy == POLICY_EXEC
 
 
-cdef inline size_t line_end(const char *data, size_t at, size_t n) noexcept nogil:
-    """The index after the line that begins at `at`; 0: it does not end."""
-    cdef const char *found = NULL
-    if at < n:
-        found = <const char *>memchr(data + at, c"\n", n - at)
-    return 0 if found == NULL else <size_t>(found - data) + 1
+cdef inline bint is_error(Slice reply) noexcept:
+    return reply.size and reply.data[0] == c"-"
 
 
-cdef inline bint read_number(const char *data, size_t at, size_t n, char kind, int64_t *value,
-                             size_t *end) noexcept nogil:
-    """Read a kind, a number of at most 18 digits and a line's end."""
+cdef inline Slice consume(Slice *rest, size_t size) noexcept:
+    rest.data += size
+    rest.size -= size
+    return Slice(rest.data - size, size)
+
+
+cdef inline Slice read_reply(Slice *rest) except *:
+    cdef Py_ssize_t size = skip(rest.data, rest.size, 0)
+    if unlikely(size < 0):
+        raise EnvelopeError("missing or malformed reply")
+    return consume(rest, size)
+
+
+cdef int64_t read_number(Slice *rest, char kind) except? -1:
+    """Consume an integer reply or an array header."""
+    cdef const char *end = <const char *>memchr(rest.data, c"\n", rest.size) if rest.size else NULL
     cdef int64_t number = 0
-    cdef size_t first
-    cdef bint negative = False
-    if at >= n or data[at] != kind:
-        return False
-    at += 1
-    if at < n and data[at] == c"-":
-        negative = True
-        at += 1
-    first = at
-    while at < n and c"0" <= data[at] <= c"9":
-        if at - first >= 18:
+    if (
+        end == NULL or rest.data[0] != kind or (end - 1)[0] != c"\r"
+        or not parse_int64(rest.data + 1, end - rest.data - 2, &number)
+    ):
+        raise EnvelopeError(f"expected '{kind:c}' and a number")
+    consume(rest, end + 1 - rest.data)
+    return number
+
+
+cdef Slice flatten(Output *output) noexcept:
+    """Join a reply's blocks and its tail."""
+    if unlikely(output.first != NULL):
+        output_seal(output)
+        buffer_reserve(&output.tail, output_bytes(output))
+        while output.first != NULL:
+            buffer_append(&output.tail, output.first.data, output.first.size)
+            output_pop_block(output)
+    return Slice(output.tail.data, output.tail.used)
+
+
+@cython.final
+cdef class Transaction:
+    """A pooled transaction. It keeps its client slot and its buffers between uses."""
+
+    cdef Coordinator coordinator
+    cdef Batches batches
+    cdef Transaction next_idle
+    cdef uint32_t slot
+    cdef uint32_t serial            # counts its uses
+    cdef uint8_t phase, policy, writes
+    cdef uint8_t is_open            # counted in the coordinator's `open`
+    cdef uint8_t was_used           # since the coordinator's last `trim`
+    cdef uint8_t journaled, watch_failed
+    cdef uint16_t command
+    cdef bytes error                # why it cannot complete, or None
+    cdef uint32_t client, sequence  # the session's slot, and the reply's place in its ring
+    cdef int64_t started_ns
+    cdef uint64_t total             # POLICY_SUM
+    cdef RunHeader run              # what all its runs have in common
+    cdef TransactionHeader label
+    cdef Participant *participants  # owned, in shard order
+    cdef uint32_t count, capacity
+    cdef Item *items                # in `item_buffer`, in the client's order
+    cdef uint32_t item_count
+    cdef Buffer item_buffer
+    cdef Buffer request             # as the client sent it
+    cdef Span name                  # of a multi-key command, in `request`
+    cdef uint32_t key_step
+
+    def __dealloc__(self):
+        self.trim()
+
+    cdef size_t trim(self) noexcept:
+        """Free the buffers, and return their size."""
+        cdef size_t freed = self.request.size + self.item_buffer.size
+        cdef Participant *participant
+        for participant in self.participants[:self.capacity]:
+            freed += participant.output.tail.size
+            output_free(&participant.output)
+        free(self.participants)
+        self.participants = NULL
+        self.count = self.capacity = 0
+        buffer_free(&self.request)
+        buffer_free(&self.item_buffer)
+        return freed
+
+    cdef int reset(self, Session session, uint8_t policy, uint16_t command, uint32_t flags,
+                   uint32_t item_count) except -1:
+        """Prepare for a new request. The caller fills in the items."""
+        if unlikely(self.capacity < <uint32_t>self.batches.shard_count):
+            self.trim()
+            self.participants = <Participant *>calloc(self.batches.shard_count, sizeof(Participant))
+            if self.participants == NULL:
+                raise MemoryError
+            self.capacity = self.batches.shard_count
+        self.items = <Item *>buffer_reserve(&self.item_buffer, item_count * sizeof(Item))
+        self.item_count = item_count
+        self.serial += 1
+        self.policy = policy
+        self.command = command
+        self.writes = flags & FLAG_WRITE != 0
+        self.client = session.slot
+        self.count = self.total = self.request.used = 0
+        self.journaled = self.watch_failed = False
+        self.error = None
+        describe_client(&self.run, session)
+        self.run.client = self.slot
+        self.run.flags = RUN_INTERNAL | session.run_flags & RUN_NO_TOUCH
+        return 0
+
+    cdef Participant *find(self, int32_t shard) noexcept:
+        cdef Participant *participant
+        for participant in self.participants[:self.count]:
+            if participant.shard == shard:
+                return participant
+        return NULL
+
+    # -- splitting
+
+    cdef size_t split(self, int32_t keyless_shard, set watching) except? 0:
+        """Group the items by shard, and return the size of the largest group. O(items + shards)"""
+        cdef const uint16_t *owner = self.batches.owner
+        cdef Item *groups[SHARDS_MAX]
+        cdef Item *item = self.items + self.item_count
+        cdef Participant *participant
+        cdef int32_t shard
+        cdef size_t size, largest = 0
+        memset(groups, 0, self.batches.shard_count * sizeof(Item *))
+        while item != self.items:
+            item -= 1
+            shard = owner[item.header.slot] if item.header.key_offset else keyless_shard
+            item.next = groups[shard]
+            groups[shard] = item
+        for shard in range(self.batches.shard_count):
+            item = groups[shard]
+            if item == NULL and (watching is None or shard not in watching):
+                continue
+            participant = &self.participants[self.count]
+            self.count += 1
+            participant.shard = shard
+            participant.first = item
+            participant.watches = watching is not None and shard in watching
+            participant.item_count = size = 0
+            while item != NULL:
+                participant.item_count += 1
+                size += item.header.length
+                item = item.next
+            largest = max(largest, size)
+        return largest
+
+    cdef CommandQueue subtransaction(self, const Participant *participant):
+        """A participant's commands, valid until the next call. O(their bytes)"""
+        cdef CommandQueue queue = self.coordinator.scratch
+        cdef const Item *item = participant.first
+        cdef CommandHeader header
+        queue.count = queue.raw.used = queue.headers.used = 0
+        if self.policy == POLICY_EXEC:
+            while item != NULL:
+                queue.add(&item.header, self.request.data + item.offset, 0, 0)
+                item = item.next
+            return queue
+        reply_header(&queue.raw, c"*", 1 + participant.item_count * self.key_step)
+        reply_bulk(&queue.raw, self.request.data + self.name.offset, self.name.length)
+        header = item.header
+        header.key_offset += queue.raw.used
+        while item != NULL:
+            buffer_append(&queue.raw, self.request.data + item.offset, item.header.length)
+            item = item.next
+        header.length = queue.raw.used
+        buffer_append(&queue.headers, &header, sizeof(header))
+        queue.count = 1
+        return queue
+
+    # -- starting
+
+    cdef int start(self, Session session, const char *raw, size_t length, size_t largest) except -1:
+        """Send the first phase, if the shards can take it. Returns TAKEN, WAIT or HOLD."""
+        cdef Coordinator coordinator = self.coordinator
+        cdef Participant *participant
+        cdef bint is_exec = self.policy == POLICY_EXEC
+        cdef bint watches = is_exec and session.watched
+        for participant in self.participants[:self.count]:
+            absence = self.batches.absence(participant.shard)
+            if unlikely(absence is not None):
+                if is_exec:
+                    session._refuse(self.command, absence)
+                else:
+                    session._fail(self.command, absence)
+                return TAKEN
+        for participant in self.participants[:self.count]:
+            if unlikely(self.batches.hold_back(session, participant.shard)):
+                return WAIT
+        if unlikely(largest > coordinator.part_bytes_max):
+            return HOLD
+        cdef bint locks = watches or not coordinator.orders_all
+        if self.writes and not locks:
+            self.journaled = coordinator.is_volatile() and self.fits_journal(length)
+            locks = not self.journaled
+        if watches:
+            self.writes = True      # nothing may run before all shards have checked their watches
+            session.end_watches()
+        elif locks and is_exec and self.is_contended():
+            return HOLD
+
+        coordinator.idle = self.next_idle
+        coordinator.commands += self.item_count + 2 if is_exec else 1
+        self.set_open(True)
+        self.was_used = True
+        self.started_ns = clock_ns(CLOCK_MONOTONIC)
+        self.label = TransactionHeader(coordinator._next_id(), 0, 0)
+        self.sequence = session.ring.tail
+        session.open_pending(COORDINATED, 1, <uint32_t>length, False)
+        buffer_append(&self.request, raw, length)
+        self.phase = PHASE_LOCK if locks else PHASE_ONLY
+        cdef uint16_t flags = 0
+        if locks:
+            self.run.flags |= RUN_TRANSACTION
+            flags = RUN_LOCKS | RUN_KEYS | RUN_WAIT | (RUN_PREPARE if self.writes else 0)
+        elif is_exec or self.writes:
+            self.run.flags |= RUN_TRANSACTION | RUN_AT_ONCE
+            self.label.number = coordinator._next_number(self.count)
+            if is_exec:
+                self.label.time_ms = (
+                    clock_ns(CLOCK_REALTIME) // 1_000_000 if coordinator.clock is None
+                    else coordinator.clock())
+        for participant in self.participants[:self.count]:
+            participant.locked = locks
+            self.send(participant, flags, self.subtransaction(participant))
+            if self.journaled:
+                participant.journal_at = self.batches.journal_last_run(participant.shard)
+        return TAKEN
+
+    cdef bint fits_journal(self, size_t length) noexcept:
+        cdef size_t overhead = sizeof(RunHeader) + sizeof(TransactionHeader)    # of each run
+        if self.policy == POLICY_EXEC:
+            length += self.item_count * sizeof(CommandHeader)
+        else:
+            overhead += sizeof(CommandHeader) + self.items[0].offset
+        return self.batches.journal is not None and self.batches.journal.has_room(
+            length + self.count * overhead, self.count)
+
+    cdef bint is_contended(self) noexcept:
+        """Whether other clients' EXECs queue for a slot that this one would lock. O(commands)"""
+        cdef Coordinator coordinator = self.coordinator
+        cdef Item *item
+        cdef SlotUse *use
+        cdef bint hot = False
+        if coordinator.unbatched:
+            coordinator.unbatched -= 1
             return False
-        number = number * 10 + (data[at] - c"0")
-        at += 1
-    if at == first or at + 1 >= n or data[at] != c"\r" or data[at + 1] != c"\n":
-        return False
-    value[0] = -number if negative else number
-    end[0] = at + 2
-    return True
+        if not self.writes or coordinator.reply_bytes > BATCHED_REPLY_BYTES_MAX:
+            return False
+        coordinator.execs += 1
+        for item in self.items[:self.item_count]:
+            if item.header.key_offset == 0:
+                return False
+            use = &coordinator.slot_uses[item.header.slot]
+            if use.last != NULL and (<Transaction>use.last).blocks(use.serial, self.client):
+                use.hot_until = coordinator.execs + HOT_EXECS
+            hot |= coordinator.execs < use.hot_until
+            use.last = <void *>self
+            use.serial = self.serial
+        return hot
 
+    cdef bint blocks(self, uint32_t serial, uint32_t client) noexcept:
+        """Whether its use `serial` still needs its locks, for a client other than this one."""
+        return self.serial == serial and self.client != client and self.phase < PHASE_RELEASE
 
-cdef inline size_t element_end(const char *data, size_t at, size_t n) noexcept nogil:
-    """The index after a bulk string or null; 0: it is neither, or is cut off."""
-    cdef int64_t length = 0
-    cdef size_t end = 0
-    if likely(at + 4 <= n and data[at] == c"$" and data[at + 2] == c"\r" and data[at + 3] == c"\n"
-              and c"0" <= data[at + 1] <= c"9"):
-        end = at + 6 + <size_t>(data[at + 1] - c"0")     # most are as short as that
-        return end if end <= n else 0
-    if at < n and data[at] == c"_":
-        return at + 3 if at + 3 <= n else 0
-    if not read_number(data, at, n, c"$", &length, &end):
+    cdef void set_open(self, bint is_open) noexcept:
+        cdef int change = is_open - self.is_open
+        self.is_open = is_open
+        self.coordinator.open += change
+        self.coordinator.reading += change * reads_values(self.policy)
+
+    # -- phases
+
+    cdef int send(self, Participant *participant, uint16_t flags, CommandQueue commands) except -1:
+        cdef RunHeader run = self.run
+        run.sequence = self.serial << PHASE_BITS | self.phase
+        run.flags |= flags
+        run.watches = participant.watches
+        run.commands = commands.count
+        run.bytes = commands.raw.used
+        participant.pending = True
+        participant.awaited |= 1 << self.phase
+        participant.bytes_in_flight += run.bytes
+        return self.batches.append(
+            participant.shard, &run, &self.label, <const CommandHeader *>commands.headers.data,
+            commands.raw.data)
+
+    cdef int received(self, Participant *participant) except -1:
+        """Continue if the participant's reply is complete."""
+        if participant.awaited or participant.blocks:
+            return 0
+        if self.phase != PHASE_RELEASE:
+            self.parse(participant)
+        participant.pending = False
+        return self.advance()
+
+    cdef int parse(self, Participant *participant) except -1:
+        """Validate a reply while its sender is known, and locate its elements. O(elements)"""
+        cdef Slice rest = flatten(&participant.output)
+        cdef Item *item = participant.first
+        cdef int64_t time_ms
+        if (
+            self.phase != PHASE_ONLY and rest.size == <size_t>len(REFUSED)
+            and memcmp(rest.data, <const char *>REFUSED, rest.size) == 0
+        ):
+            self.error = LOADING    # the shard has restarted
+            participant.locked = self.phase != PHASE_LOCK
+            return 0
+        if self.phase == PHASE_LOCK:
+            time_ms = read_number(&rest, c":")
+            self.watch_failed |= time_ms < 0
+            self.label.time_ms = max(self.label.time_ms, time_ms)
+        participant.reply = rest
+        if self.phase == PHASE_LOCK and self.writes:
+            pass                    # the commands were only prepared
+        elif self.policy == POLICY_SUCCEEDED or (self.policy != POLICY_EXEC and is_error(rest)):
+            read_reply(&rest)
+        elif self.policy == POLICY_SUM:
+            self.total += read_number(&rest, c":")
+        else:
+            if self.policy != POLICY_EXEC and read_number(&rest, c"*") != participant.item_count:
+                raise EnvelopeError("reply length does not match the key count")
+            while item != NULL:
+                item.reply = read_reply(&rest)
+                if self.policy != POLICY_EXEC and item.reply.data[0] not in b"$_":
+                    raise EnvelopeError("expected bulk string replies")
+                item = item.next
+        if unlikely(rest.size != 0):
+            raise EnvelopeError("more replies than commands")
         return 0
-    if length < 0:
-        return end
-    if <uint64_t>length + 2 > n - end:
+
+    cdef int advance(self) except -1:
+        """Enter the next phase once no participant is pending."""
+        cdef Participant *participant
+        for participant in self.participants[:self.count]:
+            if participant.pending:
+                return 0
+        if self.phase == PHASE_RELEASE:
+            self.retire()
+        elif self.phase == PHASE_LOCK and self.writes and not (self.error or self.watch_failed):
+            self.phase = PHASE_COMMIT
+            self.label.number = self.coordinator._next_number(self.count)
+            for participant in self.participants[:self.count]:
+                participant.output.tail.used = 0
+                self.send(participant, RUN_COMMIT, self.coordinator.commit)
+        else:
+            self.finish()
         return 0
-    return end + <size_t>length + 2
+
+    cdef int shard_down(self, int32_t shard) except -1:
+        cdef Participant *participant = self.find(shard)
+        if self.phase == PHASE_IDLE or participant == NULL:
+            return 0
+        debts = self.coordinator.debts
+        if participant.pending and self.phase == PHASE_COMMIT and debts is not None:
+            queue = self.subtransaction(participant)
+            debts.owe(shard, self.label.number, self.label.time_ms, self.run.database,
+                      queue.raw.data[:queue.raw.used])
+        if participant.pending or self.phase == PHASE_LOCK or not self.run.flags & RUN_TRANSACTION:
+            self.error = LOADING
+        if participant.blocks:
+            output_free(&participant.output)
+        participant.pending = participant.locked = False
+        participant.awaited = participant.blocks = participant.bytes_in_flight = 0
+        return self.advance()
+
+    # -- ending
+
+    cdef bint may_have_written(self) noexcept:
+        return self.phase == PHASE_COMMIT or (self.phase == PHASE_ONLY and self.writes)
+
+    cdef int give_up(self) except -1:
+        """Abort if it waits for an unavailable shard. Late replies are then discarded."""
+        cdef Participant *participant
+        if self.phase == PHASE_RELEASE or self.may_have_written():
+            return 0
+        for participant in self.participants[:self.count]:
+            if participant.pending and (absence := self.batches.absence(participant.shard)):
+                self.error = absence
+                self.set_open(False)
+                return self.finish()
+        return 0
+
+    cdef int finish(self) except -1:
+        """Release the locks and answer the client."""
+        cdef Coordinator coordinator = self.coordinator
+        cdef Session session = <Session>self.batches.slots[self.client]
+        cdef Participant *participant
+        cdef bint in_doubt = self.error is not None and self.may_have_written()
+        cdef bint uncommitted = self.phase == PHASE_LOCK
+        cdef uint64_t size = 0
+        cdef int64_t now_ns = clock_ns(CLOCK_MONOTONIC)
+        # Exclude the time spent behind other transactions, or a whole pipeline would look slow.
+        cdef uint64_t elapsed = now_ns - max(self.started_ns, coordinator.ended_ns)
+        coordinator.ended_ns = now_ns
+        self.phase = PHASE_RELEASE
+        for participant in self.participants[:self.count]:
+            size += participant.output.tail.used
+            if uncommitted and participant.watches:
+                self.batches.host.unwatch(session, participant.shard)
+            if participant.locked:
+                self.send(participant, RUN_RELEASE, coordinator.release)
+            if self.journaled:
+                self.batches.journal.end(participant.journal_at)
+        if unlikely(in_doubt):
+            # As when redis-server dies: no reply would be true, and no later command may run.
+            session.abort()
+        elif not session.state & STATE_CLOSED:
+            self.answer(session, elapsed, size)
+        if reads_values(self.policy) and self.error is None:
+            coordinator.reply_bytes = size if size > coordinator.reply_bytes else (
+                coordinator.reply_bytes - (coordinator.reply_bytes - size) // REPLY_DECAY)
+        session.complete_pending(self.sequence)
+        return self.advance()
+
+    cdef int answer(self, Session session, uint64_t elapsed, size_t size) except -1:
+        """Count the request, and merge its replies of `size` bytes into one. O(bytes)"""
+        cdef Slice reply = self.participants[0].reply
+        cdef Participant *participant
+        cdef Item *item
+        cdef bint is_exec = self.policy == POLICY_EXEC
+        if unlikely(self.error is not None):
+            if is_exec:
+                self.error = EXEC_ABORTED + self.error
+            else:
+                self.batches.counts.count_call(self.command, 0)
+            self.batches.counts.count_failure(self.command, self.error)
+        elif not is_exec:
+            for participant in self.participants[:self.count]:
+                if is_error(participant.reply) and not is_error(reply):
+                    reply = participant.reply
+            self.record(session, self.command, 0, reply, elapsed)
+        elif not self.watch_failed:
+            elapsed //= self.item_count     # as if all commands had taken the same time
+            for item in self.items[:self.item_count]:
+                self.record(session, item.header.id, item.offset, item.reply, elapsed)
+        if ring_at(&session.ring, self.sequence).muted:
+            return 0
+        cdef Output *output = session.output_for(self.sequence)
+        if unlikely(self.error is not None):
+            reply_error(&output.tail, self.error, len(self.error))
+        elif self.watch_failed:
+            reply_null_array(&output.tail, self.run.resp)
+        elif self.policy == POLICY_SUCCEEDED or (not is_exec and is_error(reply)):
+            buffer_append(&output.tail, reply.data, reply.size)
+        elif self.policy == POLICY_SUM:
+            reply_integer(&output.tail, <int64_t>self.total)
+        else:
+            reply_header(&output.tail, c"*", self.item_count)
+            buffer_reserve(&output.tail, size)
+            for item in self.items[:self.item_count]:
+                buffer_append(&output.tail, item.reply.data, item.reply.size)
+            if size > BULK_BYTES_MIN:
+                output_seal(output)     # a block is not copied again, and is freed once sent
+        return 0
+
+    cdef int record(self, Session session, uint16_t id, uint32_t offset, Slice reply,
+                    uint64_t elapsed) except -1:
+        """Add the command at `offset` of the request to the statistics and the slow log."""
+        self.batches.counts.count_call(id, elapsed)
+        if unlikely(is_error(reply)):
+            self.batches.counts.count_failure(id, reply.data[1:reply.size - 2])
+        if unlikely(<int64_t>(elapsed // 1000) >= self.batches.slow_us):
+            self.batches.note_slow(
+                session, id, split_command(self.request.data + offset), elapsed // 1000)
+        return 0
+
+    cdef void retire(self) noexcept:
+        """Return to the pool. Every run has been answered, so no stale reply can follow."""
+        cdef Participant *participant
+        for participant in self.participants[:self.count]:
+            participant.output.tail.used = 0
+            if participant.output.tail.size > BULK_BYTES_MIN or participant.output.first != NULL:
+                output_free(&participant.output)
+        self.set_open(False)
+        self.phase = PHASE_IDLE
+        self.next_idle = <Transaction>self.coordinator.idle
+        self.coordinator.idle = self
 
 
-cdef void flatten(Output *output) noexcept nogil:
-    """Make one piece of all that has come."""
-    cdef Buffer whole
-    cdef const Block *block = output.first
-    if likely(block == NULL):
-        return
-    memset(&whole, 0, sizeof(Buffer))
-    buffer_reserve(&whole, output_bytes(output))
-    while block != NULL:
-        buffer_append(&whole, block.data, block.size)
-        block = block.next
-    buffer_append(&whole, output.tail.data, output.tail.used)
-    output_free(output)
-    output.tail = whole
+cdef bint has_room(Coordinator coordinator, uint8_t policy) noexcept:
+    """Contract 7."""
+    return coordinator.open == 0 or coordinator.open < coordinator.open_max and (
+        not reads_values(policy) or coordinator.reading == 0
+        or (coordinator.reading + 1) * coordinator.reply_bytes <= coordinator.reply_bytes_max)
 
 
-cdef struct Place:                      # of a reply that is being written
-    Block *block                        # NULL: it is in the output's tail
-    size_t used
-
-
-cdef char *begin_piece(Output *output, size_t size, Place *place) noexcept nogil:
-    """Where a reply of at most so many bytes can be written."""
-    place.block = NULL
-    place.used = 0
-    if likely(size <= <size_t>BULK_BYTES_MIN):
-        return buffer_reserve(&output.tail, size)
-    place.block = block_new()
-    place.block.data = <char *>malloc(size)
-    if place.block.data == NULL:
-        out_of_memory(size)
-    place.block.release = _release_buffer
-    place.block.ready = True
-    return place.block.data
-
-
-cdef void end_piece(Output *output, const Place *place) noexcept nogil:
-    """The reply has been written."""
-    if likely(place.block == NULL):
-        output.tail.used += place.used
-        return
-    place.block.size = place.used
-    output_append_block(output, place.block)
-
-
-cdef inline void prefetch_all(const Transaction *transaction) noexcept nogil:
-    """With its first two participants."""
-    cdef size_t at = 0
-    while at < sizeof(Transaction) + 2 * sizeof(Participant):
-        prefetch(<const char *>transaction + at)
-        at += CACHE_LINE
+cdef Transaction admit(Coordinator coordinator, Session session, uint8_t policy, bint publishes):
+    """The idle transaction that a client may start now. None: the client is resumed later."""
+    cdef Transaction transaction
+    if ring_is_empty(&session.ring):
+        session.sent_bulk = False
+    elif coordinator.batches.strict_order or session.sent_bulk or publishes:
+        await_replies(session)
+        return None
+    if unlikely(not has_room(coordinator, policy)):
+        session.state |= STATE_SHARD_FULL
+        coordinator.waiting.append(session)
+        return None
+    if unlikely(coordinator.idle is None):
+        coordinator.idle = transaction = Transaction()
+        transaction.coordinator = coordinator
+        transaction.batches = coordinator.batches
+        transaction.phase = PHASE_IDLE
+        transaction.slot = coordinator.batches.take_slot()
+        coordinator.transactions += [None] * (transaction.slot + 1 - len(coordinator.transactions))
+        coordinator.transactions[transaction.slot] = transaction
+    return <Transaction>coordinator.idle
 
 
 @cython.final
@@ -218,42 +619,26 @@ cdef class Coordinator:
     """The coordinator of one worker's Batches."""
 
     def __cinit__(self, Batches batches not None):
-        cdef NativeTable table = batches.table
-        cdef int32_t i
         self.batches = batches
+        self.transactions = []
         self.waiting = deque()
+        self.commit = add_command(None, batches, [b"SHARDIS.COMMIT"], 0)
+        self.release = add_command(None, batches, [b"SHARDIS.RELEASE"], 0)
+        self.scratch = CommandQueue()
         self.open_max = OPEN_MAX
         self.part_bytes_max = PART_BYTES_MAX
         self.reply_bytes_max = REPLY_BYTES_MAX
         self.reply_bytes = REPLY_BYTES_MAX // REPLIES_EXPECTED_FIRST
-        self.policies = <uint8_t *>calloc(table.count + 1, sizeof(uint8_t))
-        self.by_shard = <int32_t *>malloc(SHARDS_MAX * sizeof(int32_t))
         self.slot_uses = <SlotUse *>calloc(SLOTS, sizeof(SlotUse))
-        if self.policies == NULL or self.by_shard == NULL or self.slot_uses == NULL:
+        if self.slot_uses == NULL:
             raise MemoryError
-        for i in range(<int32_t>SHARDS_MAX):
-            self.by_shard[i] = -1
-        for command in table.table:
+        policies = bytearray(batches.table.count)
+        for command in batches.table.table:
             if command.request is Request.MULTI_SHARD and len(command.keys) == 1:
-                self.policies[command.id] = POLICIES.get(command.response, POLICY_NONE)
-        if "SHARDIS.COMMIT" in table.table:
-            self.commit_header.id = table.table["SHARDIS.COMMIT"].id
-            self.commit_header.length = COMMIT_BYTES
-            self.release_header.id = table.table["SHARDIS.RELEASE"].id
-            self.release_header.length = RELEASE_BYTES
+                policies[command.id] = POLICIES.get(command.response, POLICY_NONE)
+        self.policies = bytes(policies)
 
     def __dealloc__(self):
-        cdef uint32_t i
-        cdef Transaction *transaction
-        for i in range(self.made):
-            transaction = self.all[i]
-            self._trim(transaction)
-            self._free_participants(transaction)
-            free(transaction)
-        free(self.all)
-        free(self.by_slot)
-        free(self.policies)
-        free(self.by_shard)
         free(self.slot_uses)
 
     def next_id(self):
@@ -264,15 +649,12 @@ cdef class Coordinator:
         self.begun += 1
         return self.incarnation << TRANSACTION_COUNTER_BITS | self.begun
 
-    cdef int64_t _now_ms(self) except -1:
-        return clock_ns(CLOCK_REALTIME) // 1_000_000 if self.clock is None else self.clock()
-
     def next_number(self, uint32_t participants):
-        """The number of a transaction of which so many shards have a part."""
+        """The number of a transaction that commits on so many shards."""
         return self._next_number(participants)
 
     cdef uint64_t _next_number(self, uint32_t participants) noexcept:
-        """Which worker's it is, its place among all of these, and its participants: persistence/aof/log."""
+        """Encode the worker, a counter and the participant count: see persistence/aof/log."""
         self.numbered += 1
         return (
             self.incarnation << TRANSACTION_COUNTER_BITS
@@ -280,1073 +662,145 @@ cdef class Coordinator:
             | min(participants, <uint32_t>PARTICIPANTS_MAX)
         )
 
-    # -- the beginning
-
-    cdef bint _may_begin(self, uint8_t policy) noexcept:
-        if self.open == 0:
-            return True
-        return self.open < self.open_max and (
-            not asks_for_values(policy) or self.asking == 0
-            or (self.asking + 1) * self.reply_bytes <= self.reply_bytes_max
-        )
-
-    cdef void _note_reply(self, uint64_t size) noexcept:
-        """Values were asked for, and were as large as that."""
-        if size > self.reply_bytes:
-            self.reply_bytes = size
-        else:
-            self.reply_bytes -= (self.reply_bytes - size) // REPLY_DECAY
-
-    cdef int begin(self, Session session, const CommandSpec *spec, const char *raw) except -1:
-        cdef Batches batches = self.batches
-        cdef Transaction *transaction
-        cdef int cut
-        if unlikely(batches.open_slots is not None or (self.orders_events and spec.flags & FLAG_WRITE)):
-            return HOLD
-        if self.policies[spec.id] == POLICY_NONE or (batches.scan.argc - 1) % <uint32_t>spec.key_step:
-            return HOLD
-        if not self._may_begin_for(session, self.policies[spec.id], False):
-            return WAIT
-        transaction = self._new()
-        cut = self._cut(transaction, spec, raw)
-        if unlikely(cut != CUT_DONE):
-            self._give_back(transaction)
-            if cut == CUT_LARGE:
-                return HOLD
-            if cut == CUT_DOWN:
-                return self._refuse(session, spec)
-            return self._wait_for_room(session, transaction)
-        transaction.policy = self.policies[spec.id]
-        transaction.writes = spec.flags & FLAG_WRITE != 0
-        transaction.command = spec.id
-        transaction.flags = session.run_flags & RUN_NO_TOUCH
-        if self.orders_all and not transaction.writes:
-            transaction.phase = PHASE_READING
-        else:
-            self._choose_phase(transaction)
-        self.commands += 1
-        return self._begin(session, transaction, <uint32_t>batches.scan.length)
-
-    cdef int begin_exec(self, Session session, CommandQueue queue, uint16_t id) except -1:
-        cdef Transaction *transaction
-        cdef int cut
-        if unlikely(self.orders_events) and queue.flags & FLAG_WRITE:
-            return HOLD
-        if not self._may_begin_for(session, POLICY_IN_ORDER, queue.flags & FLAG_PUBSUB):
-            return WAIT
-        transaction = self._new()
-        cut = self._cut_queue(transaction, queue, session.watched)
-        if unlikely(cut != CUT_DONE):
-            self._give_back(transaction)
-            if cut == CUT_LARGE:
-                return HOLD
-            if cut == CUT_DOWN:
-                session._refuse(id, self.absence)
-                return TAKEN
-            return self._wait_for_room(session, transaction)
-        transaction.policy = POLICY_IN_ORDER
-        transaction.writes = queue.flags & FLAG_WRITE != 0
-        transaction.command = id
-        transaction.flags = session.run_flags & RUN_NO_TOUCH | RUN_MULTI
-        if session.watched:
-            transaction.writes = True   # nothing may run before all shards have checked their watches
-            transaction.phase = PHASE_LOCKING
-            session.end_watches()
-        else:
-            self._choose_phase(transaction)
-            if transaction.phase == PHASE_LOCKING and self._is_contended(transaction, session):
-                self._give_back(transaction)
-                return HOLD
-        self.commands += queue.count + 2
-        return self._begin(session, transaction, <uint32_t>queue.raw.used)
-
-    cdef bint _is_contended(self, const Transaction *transaction, Session session) noexcept:
-        """Whether other clients' EXECs queue for a slot that this one is about to lock. O(commands)"""
-        cdef const CommandHeader *headers = <const CommandHeader *>transaction.headers.data
-        cdef SlotUse *use
-        cdef bint hot = False
-        cdef uint32_t i
-        if self.unbatched:
-            self.unbatched -= 1
-            return False
-        if not transaction.writes or self.reply_bytes > <uint64_t>BATCHED_REPLY_BYTES_MAX:
-            return False
-        self.execs += 1
-        for i in range(transaction.items):
-            if headers[i].key_offset == 0:
-                return False
-            use = &self.slot_uses[headers[i].slot]
-            if (
-                use.last != NULL and use.last.id == use.id and use.last.client != session.slot
-                and (use.last.phase == PHASE_LOCKING or use.last.phase == PHASE_COMMITTING)
-                and use.last != transaction
-            ):
-                use.hot_until = self.execs + <uint64_t>HOT_EXECS
-            hot |= self.execs < use.hot_until
-            use.last = transaction
-            use.id = self.incarnation << TRANSACTION_COUNTER_BITS | (self.begun + 1)
-        return hot
-
     cdef bint is_volatile(self) noexcept:
         return not self.logged and not self.replicated
 
-    cdef int _choose_phase(self, Transaction *transaction) noexcept:
-        """Whether it needs locks: contracts 4 and 5."""
-        cdef size_t head = sizeof(RunHeader) + sizeof(TransactionHeader)
-        transaction.noted = (
-            transaction.writes and self.batches.journal is not None and self.orders_all
-            and self.is_volatile() and self.batches.journal.has_room(
-                transaction.parts.used + transaction.headers.used + transaction.count * head, transaction.count)
-        )
-        if transaction.noted or (self.orders_all and not transaction.writes):
-            transaction.phase = PHASE_RUNNING
-        else:
-            transaction.phase = PHASE_LOCKING
-        return 0
+    cdef int begin(self, Session session, const CommandSpec *spec, const char *raw) except -1:
+        cdef const Span *span = self.batches.scan.spans
+        cdef uint32_t arguments = self.batches.scan.argc - 1, step = spec.key_step
+        cdef uint8_t policy = (<const char *>self.policies)[spec.id]
+        cdef Item *item
+        if (
+            policy == POLICY_NONE or arguments % step or self.batches.open_slots is not None
+            or (self.orders_events and spec.flags & FLAG_WRITE)
+            or self.batches.scan.length > <size_t>self.part_bytes_max * self.batches.shard_count
+        ):
+            return HOLD
+        cdef Transaction transaction = admit(self, session, policy, False)
+        if transaction is None:
+            return WAIT
+        transaction.reset(session, policy, spec.id, spec.flags, arguments // step)
+        transaction.name = span[0]
+        transaction.key_step = step
+        cdef size_t end = span.offset + span.length + 2
+        for item in transaction.items[:transaction.item_count]:
+            item.offset = end
+            item.header.id = spec.id
+            item.header.slot = key_slot(raw + span[1].offset, span[1].length)
+            item.header.key_offset = span[1].offset - end
+            item.header.key_length = span[1].length
+            span += step
+            end = span.offset + span.length + 2
+            item.header.length = end - item.offset
+        return transaction.start(
+            session, raw, end, transaction.items[0].offset + transaction.split(0, None))
 
-    cdef int _begin(self, Session session, Transaction *transaction, uint32_t bytes) except -1:
-        self.open += 1
-        self.open_peak = max(self.open_peak, self.open)
-        self.asking += asks_for_values(transaction.policy)
-        transaction.id = self._next_id()
-        transaction.number = 0
-        transaction.time_ms = 0
-        transaction.started_ns = clock_ns(CLOCK_MONOTONIC)
-        transaction.serial = (transaction.serial + 1) & SERIAL_MASK
-        transaction.lost = False
-        transaction.given_up = False
-        transaction.watch_failed = False
-        transaction.database = <uint16_t>session.database
-        transaction.resp = <uint8_t>session.resp
-        transaction.client_id = session.id
-        transaction.tracks = session.tracks
-        transaction.user = session.permissions.number
-        transaction.client = session.slot
-        transaction.sequence = session.ring.tail
-        transaction.unanswered = 0
-        transaction.releases = 0
-        if transaction.phase == PHASE_RUNNING:
-            transaction.number = self._next_number(transaction.count)
-            if transaction.policy == POLICY_IN_ORDER:
-                transaction.time_ms = self._now_ms()
-        session.open_pending(COORDINATED, 1, bytes, False)
-        self._ask(transaction)
-        return TAKEN
+    cdef int begin_exec(self, Session session, CommandQueue queue, uint16_t id) except -1:
+        cdef const CommandHeader *header = queue.header(0)
+        cdef int32_t publisher = -1     # one shard publishes all messages, to keep them in order
+        cdef uint32_t offset = 0
+        cdef Item *item
+        if unlikely(self.orders_events) and queue.flags & FLAG_WRITE:
+            return HOLD
+        cdef Transaction transaction = admit(self, session, POLICY_EXEC, queue.flags & FLAG_PUBSUB)
+        if transaction is None:
+            return WAIT
+        transaction.reset(session, POLICY_EXEC, id, queue.flags, queue.count)
+        transaction.run.flags |= RUN_MULTI
+        for item in transaction.items[:queue.count]:
+            if not (header.key_offset or self.batches.table.specs[header.id].flags & FLAG_PUBSUB):
+                return HOLD         # the host decides what it locks
+            if header.key_offset and publisher < 0:
+                publisher = self.batches.owner[header.slot]
+            item.header = header[0]
+            item.offset = offset
+            offset += header.length
+            header += 1
+        cdef size_t largest = transaction.split(
+            max(publisher, 0), set(session.watched.values()) if session.watched else None)
+        return transaction.start(session, queue.raw.data, queue.raw.used, largest)
 
-    cdef bint _may_begin_for(self, Session session, uint8_t policy, bint publishes):
-        """Whether a client may begin one now; else it goes on when it may."""
-        if ring_is_empty(&session.ring):
-            session.sent_bulk = False
-        elif self.batches.strict_order or session.sent_bulk or publishes:
-            session.waits_for_barrier = True
-            session.state |= STATE_BARRIER
-            return False
-        if unlikely(not self._may_begin(policy)):
-            session.state |= STATE_SHARD_FULL
-            self.waiting.append(session)
-            return False
-        return True
-
-    cdef int _refuse(self, Session session, const CommandSpec *spec) except -1:
-        """One of its shards can't take part: nothing of it is executed."""
-        cdef bytes reply = b"-" + self.absence + b"\r\n"
-        self.batches.counts.count_call(spec.id, 0)
-        self.batches.counts.count_failure(spec.id, self.absence)
-        session.reply_here(PyBytes_AS_STRING(reply), PyBytes_GET_SIZE(reply))
-        return TAKEN
-
-    cdef int _wait_for_room(self, Session session, Transaction *transaction) except -1:
-        cdef uint32_t i
-        cdef int32_t shard
-        for i in range(transaction.count):
-            shard = transaction.participants[i].shard
-            if self.batches.shards[shard].bytes_in_flight > self.batches.shard_bytes_max:
-                self.batches._hold_back(session, shard)
-                break
-        return WAIT
-
-    cdef Transaction *_new(self) except NULL:
-        cdef Transaction *transaction = self.free
-        cdef Transaction **all
-        cdef Transaction **by_slot
-        cdef uint32_t size
-        if likely(transaction != NULL):
-            self.free = transaction.next
-            if likely(self.free != NULL):
-                prefetch_all(self.free)     # a pipeline is likely to want it soon
-            if unlikely(transaction.shards < <uint32_t>self.batches.shard_count):
-                self._widen(transaction)
-            return transaction
-        transaction = <Transaction *>calloc(
-            1, sizeof(Transaction) + self.batches.shard_count * sizeof(Participant))
-        all = <Transaction **>realloc(self.all, (self.made + 1) * sizeof(Transaction *))
-        if transaction == NULL or all == NULL:
-            out_of_memory(sizeof(Transaction))
-        self.all = all
-        all[self.made] = transaction
-        self.made += 1
-        transaction.shards = self.batches.shard_count
-        transaction.participants = <Participant *>(transaction + 1)
-        transaction.owners = transaction.few
-        transaction.items_size = OWNERS_INSIDE
-        transaction.slot = self.batches.take_slot()
-        if transaction.slot >= self.by_slot_size:
-            size = 2 * transaction.slot + 64
-            by_slot = <Transaction **>realloc(self.by_slot, size * sizeof(Transaction *))
-            if by_slot == NULL:
-                out_of_memory(size * sizeof(Transaction *))
-            memset(by_slot + self.by_slot_size, 0, (size - self.by_slot_size) * sizeof(Transaction *))
-            self.by_slot = by_slot
-            self.by_slot_size = size
-        self.by_slot[transaction.slot] = transaction
-        return transaction
-
-    cdef void _widen(self, Transaction *transaction) noexcept:
-        """There are more shards than when it was made."""
-        cdef Participant *participants = <Participant *>calloc(
-            self.batches.shard_count, sizeof(Participant))
-        if participants == NULL:
-            out_of_memory(self.batches.shard_count * sizeof(Participant))
-        self._free_participants(transaction)
-        transaction.participants = participants
-        transaction.shards = self.batches.shard_count
-
-    cdef void _free_participants(self, Transaction *transaction) noexcept:
-        cdef uint32_t i
-        for i in range(transaction.shards):
-            output_free(&transaction.participants[i].reply)
-        if transaction.participants != <Participant *>(transaction + 1):
-            free(transaction.participants)
-
-    cdef void _give_back(self, Transaction *transaction) noexcept:
-        """Keep it for the next one: the last to come is the first to go."""
-        transaction.phase = PHASE_FREE
-        transaction.next = self.free
-        self.free = transaction
-
-    def trim(self):
-        """Free the buffers that were not needed since the last call; how many bytes these were. O(made)"""
-        cdef Transaction *transaction = self.free
-        cdef uint32_t needed = self.open_peak - self.open   # of those that are free, the first ones
-        cdef size_t freed = 0
-        while transaction != NULL:
-            if needed:
-                needed -= 1
-            else:
-                freed += self._trim(transaction)
-            transaction = transaction.next
-        self.open_peak = self.open
-        return freed
-
-    cdef size_t _trim(self, Transaction *transaction) noexcept:
-        cdef size_t freed = transaction.headers.size + transaction.parts.size
-        cdef uint32_t i
-        for i in range(transaction.shards if transaction.parts.size else 0):
-            freed += transaction.participants[i].reply.tail.size
-            buffer_free(&transaction.participants[i].reply.tail)
-        buffer_free(&transaction.headers)
-        buffer_free(&transaction.parts)
-        if transaction.owners != transaction.few:
-            freed += transaction.items_size * sizeof(uint16_t)
-            free(transaction.owners)
-            transaction.owners = transaction.few
-            transaction.items_size = OWNERS_INSIDE
-        return freed
-
-    cdef void _make_room(self, Transaction *transaction, uint32_t items) noexcept:
-        transaction.items = items
-        if items <= transaction.items_size:
-            return
-        if transaction.owners != transaction.few:
-            free(transaction.owners)
-        transaction.owners = <uint16_t *>malloc(items * sizeof(uint16_t))
-        if transaction.owners == NULL:
-            out_of_memory(items * sizeof(uint16_t))
-        transaction.items_size = items
-
-    cdef int _take_part(self, Transaction *transaction) noexcept:
-        """Make participants of the shards that are marked in `by_shard`, which then has their places."""
-        cdef Batches batches = self.batches
-        cdef Participant *participant
-        cdef int32_t shard
-        cdef int outcome = CUT_DONE
-        cdef bint busy = some_are_busy(batches)
-        transaction.count = 0
-        for shard in range(batches.shard_count):
-            if self.by_shard[shard] < 0:
-                continue
-            self.by_shard[shard] = transaction.count
-            participant = &transaction.participants[transaction.count]
-            participant.shard = shard
-            participant.items = 0
-            participant.bytes = 0
-            participant.asked = participant.done = participant.granted = False
-            participant.refused = participant.lost = participant.watches = False
-            participant.releases = participant.blocks = 0
-            participant.begin = 0
-            participant.reply.tail.used = 0
-            transaction.count += 1
-            if unlikely(not batches.shards[shard].up or batches.shards[shard].stuck or busy) and (
-                    absence := batches.absence(shard)) is not None:
-                self.absence = absence
-                outcome = CUT_DOWN
-            elif unlikely(batches.shards[shard].bytes_in_flight > batches.shard_bytes_max) and outcome == CUT_DONE:
-                outcome = CUT_FULL
-        return outcome
-
-    cdef void _forget_shards(self, const Transaction *transaction) noexcept:
-        cdef uint32_t i
-        for i in range(transaction.count):
-            self.by_shard[transaction.participants[i].shard] = -1
-
-    cdef int _cut(self, Transaction *transaction, const CommandSpec *spec, const char *raw) except -1:
-        """Cut the scanned command up by its keys' shards. O(arguments + shards)"""
-        cdef Batches batches = self.batches
-        cdef const Span *spans = batches.scan.spans
-        cdef uint32_t step = spec.key_step
-        cdef uint32_t keys = (batches.scan.argc - 1) // step
-        cdef uint16_t *owners
-        cdef Participant *participant
-        cdef size_t name_at, name_bytes, at, end, total
-        cdef uint32_t i
-        cdef int32_t shard, index
-        cdef int outcome
-        cdef char *target
-        cdef CommandHeader *headers
-        cdef CommandHeader *header
-        self._make_room(transaction, keys)
-        owners = transaction.owners
-        for i in range(keys):
-            at = 1 + i * step
-            shard = batches.owner[key_slot(raw + spans[at].offset, spans[at].length)]
-            owners[i] = <uint16_t>shard
-            self.by_shard[shard] = 0
-        outcome = self._take_part(transaction)
-        end = spans[0].offset + spans[0].length + 2
-        total = 0
-        for i in range(keys):
-            index = self.by_shard[owners[i]]
-            owners[i] = <uint16_t>index
-            participant = &transaction.participants[index]
-            at = (i + 1) * step
-            at = spans[at].offset + spans[at].length + 2
-            participant.items += 1
-            # Of more than the limit, no more than that it is so matters.
-            if likely(participant.bytes <= self.part_bytes_max):
-                participant.bytes += <uint32_t>min(at - end, <size_t>self.part_bytes_max + 1)
-            end = at
-        self._forget_shards(transaction)
-        if unlikely(outcome != CUT_DONE):
-            return outcome
-        name_at = line_end(raw, 0, spans[0].offset)
-        name_bytes = spans[0].offset + spans[0].length + 2 - name_at
-        for i in range(transaction.count):
-            participant = &transaction.participants[i]
-            if unlikely(name_bytes + HEAD_BYTES_MAX + participant.bytes > self.part_bytes_max):
-                return CUT_LARGE
-            participant.part_at = total
-            total += name_bytes + HEAD_BYTES_MAX + participant.bytes
-        transaction.parts.used = 0
-        target = buffer_reserve(&transaction.parts, total)
-        transaction.parts.used = total
-        transaction.headers.used = 0
-        headers = <CommandHeader *>buffer_reserve(
-            &transaction.headers, transaction.count * sizeof(CommandHeader))
-        transaction.headers.used = transaction.count * sizeof(CommandHeader)
-        for i in range(transaction.count):
-            participant = &transaction.participants[i]
-            participant.cursor = participant.part_at
-            participant.cursor += write_head(target + participant.cursor, c"*", 1 + participant.items * step)
-            memcpy(target + participant.cursor, raw + name_at, name_bytes)
-            participant.cursor += name_bytes
-            participant.items = 0
-        end = spans[0].offset + spans[0].length + 2
-        for i in range(keys):
-            participant = &transaction.participants[owners[i]]
-            if participant.items == 0:
-                at = 1 + i * step
-                header = &headers[owners[i]]
-                header.key_offset = <uint32_t>(
-                    participant.cursor - participant.part_at + spans[at].offset - end)
-                header.key_length = <uint32_t>spans[at].length
-                header.id = spec.id
-                header.slot = <uint16_t>key_slot(raw + spans[at].offset, spans[at].length)
-            participant.items += 1
-            at = (i + 1) * step
-            at = spans[at].offset + spans[at].length + 2
-            memcpy(target + participant.cursor, raw + end, at - end)
-            participant.cursor += at - end
-            end = at
-        for i in range(transaction.count):
-            participant = &transaction.participants[i]
-            participant.bytes = <uint32_t>(participant.cursor - participant.part_at)
-            participant.commands = 1
-            participant.first = i
-            headers[i].length = participant.bytes
-        return CUT_DONE
-
-    cdef int _cut_queue(self, Transaction *transaction, CommandQueue queue, dict watched) except -1:
-        """Give each queued command to its shard's part. O(bytes + shards)"""
-        cdef Batches batches = self.batches
-        cdef const CommandHeader *queued = <const CommandHeader *>queue.headers.data
-        cdef const char *raw = queue.raw.data
-        cdef CommandHeader *headers
-        cdef Participant *participant
-        cdef uint16_t *owners
-        cdef uint32_t i, first = 0
-        cdef int32_t shard, publisher = 0
-        cdef size_t total = 0
-        cdef int outcome
-        cdef char *target
-        self._make_room(transaction, queue.count)
-        owners = transaction.owners
-        for i in range(queue.count):
-            if queued[i].key_offset:
-                publisher = batches.owner[queued[i].slot]   # of all messages, which keeps their order
-                break
-        for i in range(queue.count):
-            shard = batches.owner[queued[i].slot] if queued[i].key_offset else publisher
-            owners[i] = <uint16_t>shard
-            self.by_shard[shard] = 0
-        if watched:
-            for shard in watched.values():
-                self.by_shard[shard] = 0
-        outcome = self._take_part(transaction)
-        if watched:
-            for shard in watched.values():
-                transaction.participants[self.by_shard[shard]].watches = True
-        for i in range(queue.count):
-            owners[i] = <uint16_t>self.by_shard[owners[i]]
-            participant = &transaction.participants[owners[i]]
-            participant.items += 1
-            if likely(participant.bytes <= self.part_bytes_max):
-                participant.bytes += min(queued[i].length, self.part_bytes_max + 1)
-            if unlikely(queued[i].key_offset == 0 and not batches.table.specs[queued[i].id].flags & FLAG_PUBSUB):
-                outcome = CUT_LARGE     # what it locks is for the host to say
-        self._forget_shards(transaction)
-        if unlikely(outcome != CUT_DONE):
-            return outcome
-        for i in range(transaction.count):
-            participant = &transaction.participants[i]
-            if unlikely(participant.bytes > self.part_bytes_max):
-                return CUT_LARGE
-            participant.commands = participant.items
-            participant.first = first
-            participant.part_at = participant.cursor = total
-            first += participant.items
-            total += participant.bytes
-            participant.items = 0
-        transaction.parts.used = 0
-        target = buffer_reserve(&transaction.parts, total)
-        transaction.parts.used = total
-        transaction.headers.used = 0
-        headers = <CommandHeader *>buffer_reserve(
-            &transaction.headers, queue.count * sizeof(CommandHeader))
-        transaction.headers.used = queue.count * sizeof(CommandHeader)
-        for i in range(queue.count):
-            participant = &transaction.participants[owners[i]]
-            headers[participant.first + participant.items] = queued[i]
-            participant.items += 1
-            memcpy(target + participant.cursor, raw, queued[i].length)
-            participant.cursor += queued[i].length
-            raw += queued[i].length
-        return CUT_DONE
-
-    # -- hops
-
-    cdef int _send(self, Transaction *transaction, Participant *participant, int hop) except -1:
-        cdef RunHeader run
-        cdef TransactionHeader label
-        cdef const CommandHeader *header
-        cdef const char *raw
-        memset(&run, 0, sizeof(run))
-        run.client = transaction.slot
-        run.sequence = transaction.serial << HOP_BITS | <uint32_t>hop
-        run.client_id = transaction.client_id
-        run.tracks = transaction.tracks
-        run.watches = participant.watches
-        run.user = transaction.user
-        run.commands = 1
-        run.bytes = COMMIT_BYTES if hop == HOP_COMMIT else RELEASE_BYTES
-        run.database = transaction.database
-        run.resp = transaction.resp
-        run.flags = RUN_INTERNAL | transaction.flags
-        if hop != HOP_ONLY:
-            run.flags |= RUN_TRANSACTION
-        label.id = transaction.id
-        label.number = transaction.number
-        label.time_ms = transaction.time_ms
-        if hop == HOP_ONLY or hop == HOP_LOCK:
-            if hop == HOP_LOCK:
-                run.flags |= RUN_LOCKS | RUN_KEYS | RUN_WAIT
-                if transaction.writes:
-                    run.flags |= RUN_PREPARE
-            elif transaction.phase == PHASE_RUNNING:
-                run.flags |= RUN_TRANSACTION | RUN_AT_ONCE
-            run.commands = participant.commands
-            run.bytes = participant.bytes
-            header = <CommandHeader *>transaction.headers.data + participant.first
-            raw = transaction.parts.data + participant.part_at
-        elif hop == HOP_COMMIT:
-            run.flags |= RUN_COMMIT
-            header = &self.commit_header
-            raw = COMMIT_RAW
-        else:
-            run.flags |= RUN_RELEASE
-            header = &self.release_header
-            raw = RELEASE_RAW
-        self.batches.append(participant.shard, &run, &label, header, raw)
-        if transaction.noted:
-            participant.noted_at = self.batches.journal_last_run(participant.shard)
-        if hop == HOP_RELEASE:
-            participant.releases += 1
-            transaction.releases += 1
-        else:
-            participant.asked = True
-            transaction.unanswered += 1
-        return 0
-
-    cdef int _ask(self, Transaction *transaction) except -1:
-        """Send the first hop to all shards at once."""
-        cdef uint32_t i
-        cdef int hop = <int>hop_of(transaction.phase)
-        for i in range(transaction.count):
-            self._send(transaction, &transaction.participants[i], hop)
-        return 0
-
-    cdef int _release(self, Transaction *transaction, Participant *participant) except -1:
-        if participant.granted and not participant.lost:
-            self._send(transaction, participant, HOP_RELEASE)
-        participant.granted = False
-        return 0
-
-    cdef Participant *_participant(self, Transaction *transaction, int32_t shard) noexcept:
-        cdef uint32_t i
-        for i in range(transaction.count):
-            if transaction.participants[i].shard == shard:
-                return &transaction.participants[i]
+    cdef Output *take(self, int32_t shard, const PartHeader *chunk, const char *data) except? NULL:
+        if unlikely(chunk.client >= len(self.transactions) or not self.transactions[chunk.client]):
+            raise EnvelopeError(f"reply for unknown client {chunk.client}")
+        cdef Transaction transaction = <Transaction>self.transactions[chunk.client]
+        cdef Participant *participant = transaction.find(shard)
+        cdef uint32_t phase = chunk.sequence & ((1 << PHASE_BITS) - 1)
+        if unlikely(
+            participant == NULL or not participant.awaited & (1 << phase)
+            or chunk.sequence != transaction.serial << PHASE_BITS | phase
+        ):
+            raise EnvelopeError("unsolicited transaction reply")
+        if phase != PHASE_RELEASE:
+            buffer_append(&participant.output.tail, data, chunk.bytes)
+        if unlikely(chunk.flags & PART_BULK):
+            if chunk.status == PART_DONE or phase == PHASE_RELEASE:
+                raise EnvelopeError("unexpected bulk reply")
+            participant.blocks += 1
+            return &participant.output
+        if chunk.status == PART_DONE:
+            participant.awaited &= ~(1 << phase)
+            self.batches.shards[shard].bytes_in_flight -= participant.bytes_in_flight
+            participant.bytes_in_flight = 0
+            transaction.received(participant)
         return NULL
 
-    cdef int take(self, int32_t shard, const PartHeader *part, const char *data) except -1:
-        cdef Transaction *transaction = NULL
-        cdef Participant *participant
-        cdef uint32_t hop = part.sequence & ((1 << HOP_BITS) - 1)
-        cdef bint ended = part.status == PART_DONE
-        if part.client < self.by_slot_size:
-            transaction = self.by_slot[part.client]
-        if unlikely(transaction == NULL):
-            raise EnvelopeError(f"reply for unknown client {part.client}")
-        participant = self._participant(transaction, shard)
-        if unlikely(
-            transaction.phase == PHASE_FREE or part.sequence >> HOP_BITS != transaction.serial
-            or participant == NULL or (ended and part.flags & PART_BULK)
-        ):
-            raise EnvelopeError("reply from a shard that is not in the transaction")
-        if hop == HOP_RELEASE:
-            if unlikely(participant.releases == 0 or part.flags & PART_BULK):
-                raise EnvelopeError("reply to a release that was never sent")
-            if ended:
-                self.batches.shards[shard].bytes_in_flight -= RELEASE_BYTES
-                participant.releases -= 1
-                transaction.releases -= 1
-                self._end_if_done(transaction)
-            return 0
-        if unlikely(not participant.asked or participant.done or hop != hop_of(transaction.phase)):
-            raise EnvelopeError("unsolicited transaction reply")
-        buffer_append(&participant.reply.tail, data, part.bytes)
-        if unlikely(participant.reply.first != NULL or participant.reply.tail.used != part.bytes):
-            data = NULL
-        if ended:
-            self.batches.shards[shard].bytes_in_flight -= (
-                COMMIT_BYTES if hop == HOP_COMMIT else participant.bytes
-            )
-            participant.done = True
-            if likely(participant.blocks == 0):
-                self._hop_ended(transaction, participant, data)
-        return 0
-
-    cdef void look_ahead(self, const char *parts, const char *end) noexcept:
-        # Where a pipeline has hundreds of transactions under way, the time goes into waiting for their memory.
-        cdef const Transaction *transaction
-        cdef PartHeader part
-        cdef uint32_t i, step
-        for step in range(2):
-            if <size_t>(end - parts) < sizeof(PartHeader):
-                return
-            memcpy(&part, parts, sizeof(PartHeader))
-            parts += sizeof(PartHeader)
-            if part.client >= self.by_slot_size or part.bytes > <size_t>(end - parts):
-                return
-            parts += part.bytes
-            transaction = self.by_slot[part.client]
-            if transaction == NULL:
-                return
-            if step:
-                prefetch_all(transaction)
-                return
-            for i in range(min(transaction.count, <uint32_t>2)):    # which are here since the last look
-                prefetch(transaction.participants[i].reply.tail.data)
-
-    cdef Output *expect_block(self, uint32_t slot, int32_t shard) noexcept:
-        """Where the block goes that a part, which was just taken, has announced."""
-        cdef Participant *participant = self._participant(self.by_slot[slot], shard)
-        participant.blocks += 1
-        return &participant.reply
-
     cdef int take_block(self, uint32_t slot, int32_t shard) except -1:
-        cdef Transaction *transaction = self.by_slot[slot]
-        cdef Participant *participant = self._participant(transaction, shard)
+        cdef Transaction transaction = self.transactions[slot]
+        cdef Participant *participant = transaction.find(shard)
         participant.blocks -= 1
-        if participant.done and participant.blocks == 0:
-            self._hop_ended(transaction, participant, NULL)
-        return 0
-
-    cdef int _hop_ended(self, Transaction *transaction, Participant *participant, const char *data) except -1:
-        """All of a participant's answer is here, and at `data`, too, unless that is NULL."""
-        cdef size_t n
-        cdef int64_t time_ms = 0
-        if unlikely(transaction.given_up):
-            participant.asked = participant.done = False
-            transaction.unanswered -= 1
-            return self._advance(transaction)
-        flatten(&participant.reply)
-        if unlikely(data == NULL):
-            data = participant.reply.tail.data
-        n = participant.reply.tail.used
-        participant.begin = 0
-        if (
-            (transaction.phase == PHASE_LOCKING or transaction.phase == PHASE_COMMITTING)
-            and n == REFUSED_BYTES and memcmp(data, REFUSED, REFUSED_BYTES) == 0
-        ):
-            # By a shard that is another incarnation by now.
-            participant.refused = transaction.lost = True
-        else:
-            if transaction.phase == PHASE_LOCKING:
-                if not read_number(data, 0, n, c":", &time_ms, &participant.begin):
-                    raise EnvelopeError("lock grant without a timestamp")
-                transaction.watch_failed |= time_ms < 0
-                if transaction.writes and participant.begin != n:
-                    raise EnvelopeError("reply to commands that were only prepared")
-            if transaction.phase != PHASE_LOCKING or not transaction.writes:
-                self._check_reply(transaction, participant, data)
-        participant.asked = False
-        participant.done = False
-        participant.granted |= transaction.phase == PHASE_LOCKING and not participant.refused
-        if time_ms > transaction.time_ms:
-            transaction.time_ms = time_ms
-        transaction.unanswered -= 1
-        return self._advance(transaction)
-
-    cdef int _advance(self, Transaction *transaction) except -1:
-        """Go on once nothing is unanswered that this phase waits for."""
-        if unlikely(transaction.given_up):
-            return self._end_if_done(transaction)
-        if transaction.unanswered:
-            return 0
-        if transaction.phase == PHASE_LOCKING:
-            return self._locks_answered(transaction)
-        return self._end(transaction)
-
-    cdef int _locks_answered(self, Transaction *transaction) except -1:
-        cdef Participant *participant
-        cdef uint32_t i
-        if unlikely(transaction.lost or transaction.watch_failed) or not transaction.writes:
-            return self._end(transaction)
-        transaction.phase = PHASE_COMMITTING
-        transaction.number = self._next_number(transaction.count)
-        for i in range(transaction.count):
-            participant = &transaction.participants[i]
-            participant.reply.tail.used = 0
-            self._send(transaction, participant, HOP_COMMIT)
-        return 0
+        return transaction.received(participant)
 
     cdef int shard_down(self, int32_t shard) except -1:
-        """What this shard has not answered will never be."""
-        cdef uint32_t i
-        cdef Transaction *transaction
-        cdef Participant *participant
-        cdef bint asked
-        for i in range(self.made):
-            transaction = self.all[i]
-            if transaction.phase == PHASE_FREE:
-                continue
-            participant = self._participant(transaction, shard)
-            if participant == NULL or participant.lost:
-                continue
-            participant.lost = True
-            asked = participant.asked
-            if asked and transaction.phase == PHASE_COMMITTING and self.debts is not None:
-                self.debts.owe(
-                    shard, transaction.number, transaction.time_ms, transaction.database,
-                    PyBytes_FromStringAndSize(
-                        transaction.parts.data + participant.part_at, participant.bytes))
-            if participant.blocks:
-                output_free(&participant.reply)
-            participant.asked = participant.done = False
-            participant.blocks = 0
-            transaction.releases -= participant.releases
-            participant.releases = 0
-            if transaction.phase == PHASE_LOCKING or transaction.phase == PHASE_READING or asked:
-                transaction.lost = True
-            if asked:
-                transaction.unanswered -= 1
-            if transaction.phase == PHASE_ENDING:
-                self._end_if_done(transaction)
-            else:
-                self._advance(transaction)
+        for transaction in filter(None, self.transactions):
+            (<Transaction>transaction).shard_down(shard)
         return 0
-
-    # -- the end
-
-    cdef int _end(self, Transaction *transaction) except -1:
-        """Answer the client, and let go."""
-        cdef Batches batches = self.batches
-        cdef Session session = <Session>batches.slots[transaction.client]
-        cdef uint32_t sequence = transaction.sequence
-        cdef bint unknown = transaction.lost and (
-            transaction.phase == PHASE_COMMITTING or (transaction.phase == PHASE_RUNNING and transaction.writes))
-        cdef bint muted = ring_at(&session.ring, sequence).muted
-        cdef int64_t now_ns = clock_ns(CLOCK_MONOTONIC)
-        # Without the time for which it has waited behind others: a client's pipeline would be slow throughout.
-        cdef uint64_t elapsed = <uint64_t>(now_ns - max(transaction.started_ns, self.ended_ns))
-        cdef Output *output
-        cdef uint64_t replied = 0
-        cdef uint32_t i
-        self.ended_ns = now_ns
-        self._end_watches(transaction, session)
-        for i in range(transaction.count):
-            self._release(transaction, &transaction.participants[i])
-            if transaction.noted:
-                batches.journal.end(transaction.participants[i].noted_at)
-        transaction.noted = False
-        transaction.phase = PHASE_ENDING
-        if unlikely(unknown):
-            # As when redis-server dies: no reply is true, and nothing behind it may be executed.
-            session.abort()
-        elif likely(not session.state & STATE_CLOSED):
-            output = NULL if muted else session.output_for(sequence)
-            if unlikely(transaction.lost):
-                self._answer_absence(transaction, output, LOADING)
-            elif unlikely(transaction.watch_failed):
-                if output != NULL:
-                    reply_null_array(&output.tail, transaction.resp)
-            elif transaction.policy == POLICY_IN_ORDER:
-                self._answer_exec(transaction, output)
-                self._count_commands(session, transaction, elapsed)
-            else:
-                batches.counts.count_call(transaction.command, elapsed)
-                self._answer(transaction, output)
-                if unlikely(<int64_t>(elapsed // 1000) >= batches.slow_us):
-                    batches.note_slow(
-                        session, transaction.command, self._arguments(transaction), elapsed // 1000)
-        if asks_for_values(transaction.policy):
-            for i in range(transaction.count):
-                replied += transaction.participants[i].reply.tail.used
-            self._note_reply(replied)
-        self._forget_replies(transaction)
-        session.complete_pending(sequence)
-        return self._end_if_done(transaction)
-
-    cdef int _end_watches(self, Transaction *transaction, Session session) except -1:
-        """End the client's watches if the transaction ends without a COMMIT."""
-        cdef uint32_t i
-        for i in range(transaction.count if transaction.phase == PHASE_LOCKING else 0):
-            if transaction.participants[i].watches:
-                self.batches.host.unwatch(session, transaction.participants[i].shard)
-        return 0
-
-    cdef int _end_if_done(self, Transaction *transaction) except -1:
-        """Keep the memory for another once all locks are known to be let go."""
-        if unlikely(transaction.given_up):
-            if transaction.unanswered == 0 and transaction.releases == 0:
-                self._forget_replies(transaction)
-                self._give_back(transaction)
-        elif transaction.phase == PHASE_ENDING and transaction.releases == 0:
-            self.open -= 1
-            self.asking -= asks_for_values(transaction.policy)
-            self._give_back(transaction)
-        return 0
-
-    cdef void _forget_replies(self, Transaction *transaction) noexcept:
-        cdef uint32_t i
-        for i in range(transaction.count):
-            transaction.participants[i].reply.tail.used = 0
-            if (
-                transaction.participants[i].reply.tail.size > <size_t>BULK_BYTES_MIN
-                or transaction.participants[i].reply.first != NULL
-            ):
-                output_free(&transaction.participants[i].reply)
 
     def give_up(self):
-        """Answer those that wait for a shard which can't take part now. O(transactions)"""
-        cdef Transaction *transaction
-        cdef Participant *participant
-        cdef uint32_t i, j
-        for i in range(self.made):
-            transaction = self.all[i]
-            if transaction.given_up or not (
-                transaction.phase == PHASE_READING or transaction.phase == PHASE_LOCKING
-                or (transaction.phase == PHASE_RUNNING and not transaction.writes)
-            ):
-                continue
-            for j in range(transaction.count):
-                participant = &transaction.participants[j]
-                if participant.asked and (absence := self.batches.absence(participant.shard)) is not None:
-                    self._give_up(transaction, absence)
-                    break
+        """Abort the transactions that wait for an unavailable shard. O(clients + transactions)"""
+        for transaction in filter(None, self.transactions):
+            (<Transaction>transaction).give_up()
         self.wake()
 
-    cdef int _give_up(self, Transaction *transaction, bytes absence) except -1:
-        """Answer the client, and let go, also of what is only asked for. The shards' answers are for nobody."""
-        cdef Session session = <Session>self.batches.slots[transaction.client]
-        cdef Participant *participant
-        cdef uint32_t sequence = transaction.sequence
-        cdef uint32_t i
-        transaction.given_up = True
-        self._end_watches(transaction, session)
-        self.open -= 1
-        self.asking -= asks_for_values(transaction.policy)
-        if not session.state & STATE_CLOSED:
-            self._answer_absence(
-                transaction, NULL if ring_at(&session.ring, sequence).muted else session.output_for(sequence),
-                absence)
-        session.complete_pending(sequence)
-        for i in range(transaction.count):
-            participant = &transaction.participants[i]
-            participant.granted |= participant.asked and transaction.phase == PHASE_LOCKING
-            self._release(transaction, participant)
-        return 0
-
-    cdef bint wake(self) except -1:
+    cdef int wake(self) except -1:
         cdef Session session
-        cdef bint woken = False
-        while self.waiting and self._may_begin(POLICY_INTERLEAVE):
+        while self.waiting and has_room(self, POLICY_INTERLEAVE):
             session = self.waiting.popleft()
-            if session.state & STATE_CLOSED:
-                continue
-            woken = True
-            session.state &= ~STATE_SHARD_FULL
-            session.resume()
-        return woken
-
-    # -- replies
-
-    cdef int _check_reply(self, const Transaction *transaction, Participant *participant,
-                          const char *data) except -1:
-        """Find out what can't be right while it is known whose it is. O(bytes)"""
-        cdef size_t n = participant.reply.tail.used
-        cdef size_t end = 0
-        cdef int64_t number = 0
-        if unlikely(participant.items == 0 and n == participant.begin):
-            return 0
-        if unlikely(n < participant.begin + 3 or data[n - 2] != c"\r" or data[n - 1] != c"\n"):
-            raise EnvelopeError("empty reply")
-        if transaction.policy == POLICY_IN_ORDER:
-            end = participant.begin
-            for number in range(participant.items):
-                end = skip(data, n, end)
-                if <Py_ssize_t>end < 0:
-                    break
-            if end != n:
-                raise EnvelopeError("reply count does not match the command count")
-            return 0
-        if unlikely(data[participant.begin] == c"-"):
-            return 0
-        if transaction.policy == POLICY_SUM:
-            if not read_number(data, participant.begin, n, c":", &number, &end) or end != n:
-                raise EnvelopeError("expected an integer reply")
-            return 0
-        if transaction.policy == POLICY_SUCCEEDED:
-            return 0
-        if (
-            not read_number(data, participant.begin, n, c"*", &number, &participant.cursor)
-            or number != participant.items
-        ):
-            raise EnvelopeError("reply length does not match the key count")
-        end = participant.cursor
-        while number:
-            end = element_end(data, end, n)
-            if end == 0:
-                break
-            number -= 1
-        if end != n:
-            raise EnvelopeError("expected bulk string replies")
+            if not session.state & STATE_CLOSED:
+                session.state &= ~STATE_SHARD_FULL
+                session.resume()
         return 0
 
-    cdef int _answer(self, Transaction *transaction, Output *output) except -1:
-        """Make one reply of those of the parts; without an output, only count an error. O(bytes)"""
-        cdef Participant *participant
-        cdef const char *data
-        cdef int64_t total = 0, number = 0
-        cdef uint32_t i
-        cdef size_t n, end = 0
-        cdef char head[HEAD_BYTES_MAX]
-        for i in range(transaction.count):
-            participant = &transaction.participants[i]
-            data = participant.reply.tail.data + participant.begin
-            n = participant.reply.tail.used - participant.begin
-            if unlikely(data[0] == c"-"):
-                self.batches.counts.count_failure(
-                    transaction.command, PyBytes_FromStringAndSize(data + 1, n - 3))
-                if output != NULL:
-                    buffer_append(&output.tail, data, n)
-                return 0
-            if transaction.policy == POLICY_SUM:
-                read_number(data, 0, n, c":", &number, &end)
-                total += number
-        if transaction.policy == POLICY_INTERLEAVE:
-            return self._interleave(transaction, output)
-        if output == NULL:
-            return 0
-        if transaction.policy == POLICY_SUM:
-            buffer_append(&output.tail, head, write_head(head, c":", <uint64_t>total))
-        else:
-            participant = &transaction.participants[0]
-            buffer_append(&output.tail, participant.reply.tail.data + participant.begin,
-                          participant.reply.tail.used - participant.begin)
-        return 0
-
-    cdef int _interleave(self, Transaction *transaction, Output *output) except -1:
-        """Elements of all arrays in the order of the keys."""
-        cdef Participant *participant
-        cdef const Buffer *reply
-        cdef size_t total = HEAD_BYTES_MAX, end
-        cdef uint32_t i
-        cdef char *target
-        cdef Place place
-        for i in range(transaction.count):
-            participant = &transaction.participants[i]
-            total += participant.reply.tail.used - participant.cursor
-        if output == NULL:
-            return 0
-        target = begin_piece(output, total, &place)
-        place.used = write_head(target, c"*", transaction.items)
-        for i in range(transaction.items):
-            participant = &transaction.participants[transaction.owners[i]]
-            reply = &participant.reply.tail
-            end = element_end(reply.data, participant.cursor, reply.used)
-            memcpy(target + place.used, reply.data + participant.cursor, end - participant.cursor)
-            place.used += end - participant.cursor
-            participant.cursor = end
-        end_piece(output, &place)
-        return 0
-
-    cdef int _answer_absence(self, Transaction *transaction, Output *output, bytes message) except -1:
-        """A shard has died, or can't take part now, before anything was decided."""
-        if transaction.policy == POLICY_IN_ORDER:
-            message = EXEC_ABORTED + message
-        else:
-            self.batches.counts.count_call(transaction.command, 0)
-        self.batches.counts.count_failure(transaction.command, message)
-        if output != NULL:
-            reply_error(&output.tail, PyBytes_AS_STRING(message), PyBytes_GET_SIZE(message))
-        return 0
-
-    cdef int _answer_exec(self, Transaction *transaction, Output *output) except -1:
-        """All replies in the order of the commands. O(bytes)"""
-        cdef Participant *participant
-        cdef const Buffer *reply
-        cdef size_t total = HEAD_BYTES_MAX, end
-        cdef uint32_t i
-        cdef char *target
-        cdef Place place
-        if output == NULL:
-            return 0
-        for i in range(transaction.count):
-            participant = &transaction.participants[i]
-            participant.cursor = participant.begin
-            total += participant.reply.tail.used - participant.begin
-        target = begin_piece(output, total, &place)
-        place.used = write_head(target, c"*", transaction.items)
-        for i in range(transaction.items):
-            participant = &transaction.participants[transaction.owners[i]]
-            reply = &participant.reply.tail
-            end = <size_t>skip(reply.data, reply.used, participant.cursor)
-            memcpy(target + place.used, reply.data + participant.cursor, end - participant.cursor)
-            place.used += end - participant.cursor
-            participant.cursor = end
-        end_piece(output, &place)
-        return 0
-
-    cdef int _count_commands(self, Session session, Transaction *transaction, uint64_t elapsed) except -1:
-        """Count each command of an EXEC, as if all had taken the same time. O(bytes)"""
-        cdef Batches batches = self.batches
-        cdef Participant *participant
-        cdef const Buffer *reply
-        cdef const CommandHeader *header
-        cdef uint64_t share = elapsed // transaction.items
-        cdef bint slow = <int64_t>(share // 1000) >= batches.slow_us
-        cdef uint32_t i, j
-        cdef size_t at, end, raw
-        for i in range(transaction.count):
-            participant = &transaction.participants[i]
-            reply = &participant.reply.tail
-            header = <const CommandHeader *>transaction.headers.data + participant.first
-            at = participant.begin
-            raw = participant.part_at
-            for j in range(participant.items):
-                batches.counts.count_call(header.id, share)
-                end = <size_t>skip(reply.data, reply.used, at)
-                if unlikely(reply.data[at] == c"-"):
-                    batches.counts.count_failure(
-                        header.id, PyBytes_FromStringAndSize(reply.data + at + 1, end - at - 3))
-                if unlikely(slow):
-                    batches.note_slow(
-                        session, header.id, split_command(transaction.parts.data + raw), share // 1000)
-                at = end
-                raw += header.length
-                header += 1
-        return 0
-
-    cdef list _arguments(self, Transaction *transaction):
-        """The command's arguments, put together again from its parts. O(arguments)"""
-        cdef list arguments = []
-        cdef Participant *participant
-        cdef const char *data = transaction.parts.data
-        cdef uint32_t i, word, step = 1
-        cdef int64_t count = 0
-        cdef size_t at = 0, end
-        for i in range(transaction.count):
-            participant = &transaction.participants[i]
-            read_number(data, participant.part_at, transaction.parts.used, c"*", &count, &participant.cursor)
-            step = <uint32_t>(count - 1) // participant.items
-            end = element_end(data, participant.cursor, transaction.parts.used)
-            if not arguments:
-                read_number(data, participant.cursor, end, c"$", &count, &at)
-                arguments.append(PyBytes_FromStringAndSize(data + at, count))
-            participant.cursor = end
-        for i in range(transaction.items):
-            participant = &transaction.participants[transaction.owners[i]]
-            for word in range(step):
-                end = element_end(data, participant.cursor, transaction.parts.used)
-                read_number(data, participant.cursor, end, c"$", &count, &at)
-                arguments.append(PyBytes_FromStringAndSize(data + at, count))
-                participant.cursor = end
-        return arguments
+    def trim(self):
+        """Free the buffers unused since the last call, and return their size. O(transactions)"""
+        cdef Transaction transaction = self.idle
+        cdef size_t freed = 0
+        while transaction is not None:
+            if not transaction.was_used:
+                freed += transaction.trim()
+            transaction.was_used = False
+            transaction = transaction.next_idle
+        self.scratch.clear()
+        return freed
 
     def check(self):
-        """Raise AssertionError if an invariant is broken. O(transactions)"""
-        cdef uint32_t i, j, open = 0, asking = 0, given_up = 0, free = 0, unanswered, releases
-        cdef Transaction *transaction = self.free
-        while transaction != NULL:
-            assert transaction.phase == PHASE_FREE
-            free += 1
-            transaction = transaction.next
-        for i in range(self.made):
-            transaction = self.all[i]
-            assert self.by_slot[transaction.slot] == transaction
+        """Raise AssertionError if an invariant is broken. O(clients + transactions)"""
+        cdef Transaction transaction = self.idle
+        cdef Participant *participant
+        cdef uint32_t open = 0, reading = 0, pending
+        idle = set()
+        while transaction is not None:
+            assert transaction not in idle and not transaction.is_open
+            idle.add(transaction)
+            transaction = transaction.next_idle
+        for transaction in filter(None, self.transactions):
+            assert self.transactions[transaction.slot] is transaction
             assert self.batches.slots[transaction.slot] == NULL
-            if transaction.phase == PHASE_FREE:
-                continue
-            open += not transaction.given_up
-            given_up += transaction.given_up
-            unanswered = releases = 0
-            for j in range(transaction.count):
-                unanswered += transaction.participants[j].asked
-                releases += transaction.participants[j].releases
-            assert unanswered == transaction.unanswered
-            assert releases == transaction.releases
-            assert unanswered or transaction.phase == PHASE_ENDING or transaction.given_up
-            asking += not transaction.given_up and asks_for_values(transaction.policy)
-        assert open == self.open and asking == self.asking
-        assert open + given_up + free == self.made
+            pending = 0
+            for participant in transaction.participants[:transaction.count]:
+                assert participant.pending == (participant.awaited + participant.blocks > 0)
+                pending += participant.pending
+            assert (transaction in idle) == (transaction.phase == PHASE_IDLE) == (pending == 0)
+            open += transaction.is_open
+            reading += transaction.is_open and reads_values(transaction.policy)
+        assert open == self.open and reading == self.reading

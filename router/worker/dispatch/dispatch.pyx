@@ -611,8 +611,7 @@ cdef class WorkerDispatcher(Batches):
             state.bytes_in_flight += counted
         session.open_pending(
             shard, replies, <uint32_t>counted, queue.flags & FLAG_WRITE and not flags & RUN_PREPARE)
-        if unlikely(state.bytes_in_flight > self.shard_bytes_max):
-            self._hold_back(session, shard)
+        self.hold_back(session, shard)
         return 0
 
     cdef int unwatch(self, Session session) except -1:
@@ -810,8 +809,7 @@ cdef class WorkerDispatcher(Batches):
             self.run_shard, self.run_count, <uint32_t>(self.run_end - self.run_start),
             self.run_writes and not session.run_flags & RUN_PREPARE     # which is only kept
         )
-        if unlikely(self.shards[self.run_shard].bytes_in_flight > self.shard_bytes_max):
-            self._hold_back(session, self.run_shard)
+        self.hold_back(session, self.run_shard)
         self.run_shard = -1
         self.run_count = 0
         self.run_end = NULL
@@ -872,8 +870,7 @@ cdef class WorkerDispatcher(Batches):
             shard, 1, <uint32_t>bulk_counted(length),
             spec.flags & FLAG_WRITE and not session.run_flags & RUN_PREPARE
         )
-        if unlikely(state.bytes_in_flight > self.shard_bytes_max):
-            self._hold_back(session, shard)
+        self.hold_back(session, shard)
         return 0
 
     cdef bint _wake_full(self) except -1:
@@ -1259,10 +1256,8 @@ cdef class WorkerDispatcher(Batches):
                 data += part.bytes
                 continue
             if unlikely(part.client >= self.slots_size or self.slots[part.client] == NULL):
-                self.coordinator.look_ahead(data + part.bytes, end)
-                self.coordinator.take(shard, &part, data)
-                if unlikely(part.flags & PART_BULK):
-                    output = self.coordinator.expect_block(part.client, shard)
+                output = self.coordinator.take(shard, &part, data)
+                if unlikely(output != NULL):
                     if self._append_block(part.client, output, shard, part.bulk):
                         self.coordinator.take_block(part.client, shard)
                 data += part.bytes
