@@ -85,15 +85,19 @@ cdef class Batches(Dispatcher):
         """Install a slot map: `ranges` of (first, last, shard)."""
         cdef int slot
         cdef bint changed = False
-        cdef Session session
         for first, last, shard in ranges:
             for slot in range(first, last + 1):
                 changed |= self.owner[slot] != <uint16_t>shard
                 self.owner[slot] = shard
         if changed:
-            for session in self.sessions:
-                if session is not None and session.attention & ATTENTION_MULTI:
-                    session.waiting.rechecks = True     # what is queued was routed by the old ones
+            self.recheck_queues()
+
+    def recheck_queues(self):
+        """Have EXEC route its commands again, as they were queued under another topology."""
+        cdef Session session
+        for session in self.sessions:
+            if session is not None and session.attention & ATTENTION_MULTI:
+                session.waiting.rechecks = True
 
     def shard_of(self, int slot):
         return self.owner[slot]

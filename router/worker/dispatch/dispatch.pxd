@@ -17,7 +17,7 @@ cdef class WorkerDispatcher(Batches):
     cdef readonly Coordinator coordinator   # of transactions
     cdef list links                     # Link or None, by shard
     cdef list bulk_links
-    cdef CommandHeader *headers         # of the open run
+    cdef CommandHeader *headers         # of the open run, and one for the next command
     cdef uint32_t run_count             # commands in the open run
     cdef int32_t run_shard              # -1: no run is open
     cdef const char *run_start          # in the session's input
@@ -29,15 +29,14 @@ cdef class WorkerDispatcher(Batches):
     cdef Outbox *outbox                 # this worker's, in `sequencer`
     cdef bint _keeps(self, ShardState *state) except -1
     cdef int64_t _number_round(self) noexcept
-    cdef bint _send_round(self) except -1
+    cdef bint _send_round(self, bint urgent) except -1
     cdef bint _must_wait(self, Session session, int32_t shard) noexcept
     cdef public size_t batch_bytes_kept_max # 0: every batch goes at once (simulation)
     cdef public uint64_t read_bytes_min     # a shard is told that so much has been read
     cdef public object clock                # nanoseconds (tests); None: the machine's
     cdef int64_t _now_ns(self) except -1
     cdef int _note_synced(self, ShardState *state, const ReplyHeader *header) except -1
-    cdef bint _awaits_group(self, ShardState *state) except -1
-    cdef list cancels                   # (slot, envelope.CancelAction, sequence), for each shard to be told of
+    cdef dict cancels                   # shard -> unsent (slot, envelope.CancelAction, sequence)
     cdef readonly set unwatches         # (client id, shard) of each UNWATCH that the host has yet to send
     cdef dict unblocking                # slot -> futures of who wants its blocked command to end
     cdef dict scripts                   # slot -> (command id, raw) of a script that its session waits for
@@ -50,42 +49,40 @@ cdef class WorkerDispatcher(Batches):
     cdef int passes                     # over all shards since a published message came
     cdef Py_ssize_t messages_found      # before the last of these
     cdef readonly uint64_t unreachable  # commands refused because their shard was not up
-    cdef int _submit_bulk(self, Session session, int32_t shard, const CommandSpec *spec, const char *raw,
-                          size_t length, const CommandHeader *header) except -1
-    cdef int _append_run(self, Session session, int32_t shard, uint32_t count, const CommandHeader *headers,
-                         const char *raw, size_t bytes, uint16_t flags, uint32_t bulk) except -1
+    cdef int _submit_single(self, Session session, int32_t shard, const CommandHeader *header,
+                            const char *raw, bint blocks) except -1
+    cdef int _append_run(self, Session session, int32_t shard, uint32_t count,
+                         const CommandHeader *headers, const char *raw, size_t size, char *memory,
+                         uint16_t flags, bint writes) except -1
     cdef int _send_watch(self, Session session, int32_t shard, list args, bint muted) except -1
     cdef int32_t _exec_shard(self, Session session) except? -3
     cdef dict parts_of(self, bytes headers, bytes raw)
-    cdef size_t _argument_bytes(self) noexcept
     cdef int _append_queue(self, Session session, int32_t shard, CommandQueue queue, uint16_t flags,
                            uint32_t replies) except -1
-    cdef int _submit_blocking(self, Session session, int32_t shard, const CommandSpec *spec, const char *raw,
-                              size_t length, const CommandHeader *header) except -1
-    cdef int _submit_script(self, Session session, int32_t shard, const CommandSpec *spec, const char *raw,
-                            size_t length, const CommandHeader *header) except -1
+    cdef bint _hosts_script(self, Session session, int32_t shard) noexcept
     cdef bint _goes_alone(self, Session session, int32_t shard, const CommandSpec *spec, const char *raw,
                           size_t length) except -1
     cdef bint _sends_lone_script(self, Session session) except -1
     cdef uint8_t _next_round(self) noexcept
     cdef int _take_back_all(self, Session session, const char *raw, size_t n) except -1
-    cdef bint _refuse_busy(self, Session session, uint16_t id, int32_t shard) except -1
+    cdef bint _refuses(self, Session session, uint16_t id, int32_t shard, bint if_busy) except -1
     cdef int32_t _returned(self, const char *raw, size_t n) except -1
     cdef int _take_back(self, Session session, const Pending *pending, const PartHeader *part,
                         const char *raw) except -1
     cdef int _settle_unblocking(self, Session session, bint done) except -1
     cdef int32_t _place(self, Session session, const CommandSpec *spec, const char *raw,
-                        uint32_t *key_offset, uint32_t *key_length, uint16_t *slot) noexcept
+                        size_t length, CommandHeader *header) noexcept
     cdef int _demux(self, int32_t shard, const char *data, size_t n) except -1
+    cdef int _take_reply(self, Session session, int32_t shard, PartHeader *part,
+                         const char *data) except -1
+    cdef int _receive_main(self, int32_t shard, Link link) except -1
     cdef int _receive_bulk(self, int32_t shard, Link link) except -1
     cdef bint _append_block(self, uint32_t slot, Output *output, int32_t shard, uint32_t bulk) except -1
     cdef int _settle(self, Session session, int32_t shard) except -1
-    cdef bint _waits_for_block(self, const Output *output, int32_t shard) noexcept
-    cdef bint _wake_full(self) except -1
+    cdef int _wake_full(self) except -1
     cdef int _send_cancels(self, int32_t shard) except -1
-    cdef int _take_claim(self, int32_t shard, const char *data, size_t n) except -1
-    cdef int _take_invalidations(self, int32_t shard, const char *data, size_t n) except -1
-    cdef int _take_forwards(self, int32_t shard, const char *data, size_t n) except -1
+    cdef int _send_control(self, int32_t shard, const void *message, size_t n) except -1
+    cdef int _take_push(self, int32_t shard, uint32_t kind, const char *data, size_t n) except -1
     cdef bint _deliver(self) except -1
     cdef int _publish(self, Session session) except -2
     cdef int _report_read(self) except -1

@@ -9,12 +9,11 @@ which therefore never go by the bulk link; bounded bytes in flight per client (s
 import logging
 
 from protocol.commands import F, Place
-from protocol.errors import LOADING as LOADING_ERROR
-from protocol.errors import OUT_OF_MEMORY
+from protocol.errors import LOADING, OUT_OF_MEMORY
 from router.worker.dispatch.coordinator import EnvelopeError
 from sessions.push.subscriptions import subscribe_message
 
-from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize
+from cpython.bytes cimport PyBytes_AS_STRING
 from libc.stdint cimport int32_t, int64_t, uint8_t, uint16_t, uint32_t, uint64_t, uintptr_t
 from libc.stdlib cimport calloc, free, malloc
 from libc.string cimport memchr, memcpy, memset
@@ -34,20 +33,23 @@ from protocol.envelope cimport (
     TransactionHeader, TurnHeader, bulk_counted,
 )
 from protocol.native cimport CLOCK_MONOTONIC, clock_ns, likely, out_of_memory, unlikely
-from protocol.numbers cimport format_int64
 from protocol.reply cimport reply_error
-from protocol.resp cimport SCAN_COMMAND, Progress, scan
+from protocol.resp cimport SCAN_COMMAND, Progress, Span, scan
 from protocol.slots cimport SLOTS, key_slot
 from protocol.table cimport EXTRACT_MIGRATE, KEYS_DECLARED, KEYS_RANGE, CommandSpec, NativeTable
-from router.worker.dispatch.batches cimport Batches, ShardState, add_command, some_are_busy
+from router.worker.dispatch.batches cimport (
+    Batches, ShardState, add_command, await_replies, describe_client, some_are_busy,
+)
 from router.worker.dispatch.coordinator cimport Coordinator
 from router.worker.dispatch.group_commit cimport group_answered, group_waits
-from sessions.buffers.output cimport Block, Output, block_free, block_new, output_append_block
+from sessions.buffers.output cimport (
+    Block, Output, _release_buffer, block_free, block_new, output_append_block,
+)
 from sessions.buffers.queue cimport MANY_SHARDS, NO_SHARD, CommandQueue, split_command
 from sessions.buffers.ring cimport Pending, ring_at, ring_count, ring_has, ring_is_empty, ring_last
 from sessions.cluster.gate cimport Gate
 from sessions.core.session cimport (
-    ATTENTION_ASKING, ATTENTION_CACHING, ATTENTION_MULTI, ATTENTION_SCRIPT, ATTENTION_SKIP, HOLD, STATE_BLOCKED,
+    ATTENTION_ASKING, ATTENTION_CACHING, ATTENTION_SCRIPT, ATTENTION_SKIP, HOLD, STATE_BLOCKED,
     STATE_CLOSED, STATE_BARRIER, STATE_SHARD_FULL, TAKEN, WAIT, Session,
 )
 from sessions.push.subscriptions cimport Subscriptions
@@ -83,35 +85,48 @@ LOST_WATCH = {(-2, b""): -1}
 
 logger = logging.getLogger("shardis")
 
-cdef bytes LOADING = LOADING_ERROR
-cdef const char *loading = LOADING
-cdef size_t loading_length = len(LOADING)
-
 
 cdef void release_zmq_block(void *block) noexcept nogil:
     zmq_message_close((<Block *>block).context)
 
 
-cdef void release_malloc_block(void *block) noexcept nogil:
-    free((<Block *>block).data)
+cdef char *duplicate(const char *data, size_t n) noexcept:
+    cdef char *copy = <char *>malloc(n or 1)
+    if copy == NULL:
+        out_of_memory(n)
+    return <char *>memcpy(copy, data, n)
+
+
+cdef bint waits_for_block(const Output *output, int32_t shard) noexcept:
+    """Whether a reply was begun whose large part this shard has yet to send."""
+    cdef const Block *block = output.first
+    while block != NULL and (block.ready or block.shard != shard):
+        block = block.next
+    return block != NULL
+
+
+cdef inline int32_t shard_of_argument(Batches batches, const char *raw, uint32_t index) noexcept:
+    """The shard that owns a key of the scanned command."""
+    cdef const Span *span = &batches.scan.spans[index]
+    return batches.owner[key_slot(raw + span.offset, span.length)]
 
 
 cdef class WorkerDispatcher(Batches):
     """The Dispatcher of an I/O worker."""
 
     def __cinit__(self, NativeTable table, int shard_count):
-        self.headers = <CommandHeader *>calloc(RUN_COMMANDS_MAX, sizeof(CommandHeader))
+        self.headers = <CommandHeader *>calloc(RUN_COMMANDS_MAX + 1, sizeof(CommandHeader))
         if self.headers == NULL:
             raise MemoryError
         self.join(Rounds(), 0, 1)
         self.coordinator = Coordinator(self)
-        self.links = [None] * shard_count
-        self.bulk_links = [None] * shard_count
+        self.links = [None] * SHARDS_MAX
+        self.bulk_links = [None] * SHARDS_MAX
         self.batch_bytes_kept_max = BATCH_BYTES_KEPT_MAX
         self.read_bytes_min = READ_BYTES_MIN
         self.run_shard = -1
         self.single = shard_count == 1
-        self.cancels = [[] for _ in range(shard_count)]
+        self.cancels = {}
         self.unblocking = {}
         self.unwatches = set()
         self.blocks = {}
@@ -136,22 +151,15 @@ cdef class WorkerDispatcher(Batches):
 
     def set_shard_count(self, int32_t count):
         """There are more shards from now on, which are not up yet, or fewer: the last ones have been left."""
-        cdef Session session
         if count == self.shard_count:
             return
         if not 0 < count <= <int32_t>SHARDS_MAX:
             raise ValueError(f"invalid shard count {count}")
-        while len(self.links) < count:
-            self.links.append(None)
-            self.bulk_links.append(None)
-            self.cancels.append([])
         self.shard_count = count
         self.single = count == 1
         self.trackers.set_shards(count)
         (<Subscriptions>self.subscriptions).sorts = count > 1
-        for session in self.sessions:
-            if session is not None and session.attention & ATTENTION_MULTI:
-                session.waiting.rechecks = True     # what is queued was looked at for the old number
+        self.recheck_queues()
 
     def shard_up(self, int32_t shard, uint32_t epoch, Link link, Link bulk_link):
         """A new incarnation of the shard serves on these links."""
@@ -159,16 +167,12 @@ cdef class WorkerDispatcher(Batches):
             self.coordinator.debts.forget(shard)
         self.links[shard] = link
         self.bulk_links[shard] = bulk_link
-        self.shards[shard].epoch = epoch
-        self.shards[shard].bulk_sent = 0
-        self.shards[shard].bulk_received = 0
-        self.shards[shard].messages_in_flight = 0
-        self.shards[shard].syncs = False
-        self.shards[shard].group.runs_awaited = 0
-        self.shards[shard].bytes_read = 0
-        self.shards[shard].due = True
-        self.shards[shard].bulk_due = True
-        self.shards[shard].up = True
+        cdef ShardState *state = &self.shards[shard]
+        state.epoch = epoch
+        state.bulk_sent = state.bulk_received = state.bytes_read = 0
+        state.messages_in_flight = state.group.runs_awaited = 0
+        state.syncs = False
+        state.up = state.due = state.bulk_due = True
         self.subscriptions.shard_up(shard, epoch > 1)
 
     @property
@@ -190,7 +194,7 @@ cdef class WorkerDispatcher(Batches):
         state.up = False
         state.batch.used = 0
         state.runs = 0
-        self.cancels[shard].clear()
+        self.cancels.pop(shard, None)
         for key in [key for key in self.early_bulks if key[0] == shard]:
             block_free(<Block *><uintptr_t>self.early_bulks.pop(key))
         for session in [session for session in self.sessions if session is not None]:
@@ -217,14 +221,14 @@ cdef class WorkerDispatcher(Batches):
     cdef int _settle(self, Session session, int32_t shard) except -1:
         cdef uint32_t i, sequence
         cdef Pending *pending
-        cdef bint lost
         cdef Output *output
-        lost = self._waits_for_block(&session.output, shard)
+        cdef bytes error = LOADING
+        cdef bint lost = waits_for_block(&session.output, shard)
         for i in range(ring_count(&session.ring)):
             pending = ring_at(&session.ring, session.ring.head + i)
             if pending.shard == shard and not pending.done and (pending.writes or session.returned):
                 lost = True
-            elif self._waits_for_block(&pending.output, shard):
+            elif waits_for_block(&pending.output, shard):
                 lost = True
         if lost:
             session.abort()
@@ -236,35 +240,23 @@ cdef class WorkerDispatcher(Batches):
                     output = session.output_for(sequence)
                     for i in range(pending.commands):
                         if session.pinned < 0:
-                            self.counts.count_error(loading, loading_length)
+                            self.counts.count_error(error, len(error))
                         if not pending.muted:
-                            reply_error(&output.tail, loading, loading_length)
+                            reply_error(&output.tail, error, len(error))
                 session.complete_pending(sequence)
             sequence += 1
         return 0
 
-    cdef bint _waits_for_block(self, const Output *output, int32_t shard) noexcept:
-        """Whether a reply was begun whose large part this shard has yet to send."""
-        cdef const Block *block = output.first
-        while block != NULL:
-            if not block.ready and block.shard == shard:
-                return True
-            block = block.next
-        return False
-
     # -- requests
 
     cdef int32_t _place(self, Session session, const CommandSpec *spec, const char *raw,
-                        uint32_t *key_offset, uint32_t *key_length, uint16_t *slot) noexcept:
-        """The shard of a command, its first key and slot; SEVERAL_SHARDS when they differ."""
+                        size_t length, CommandHeader *header) noexcept:
+        """Fill in a command's header and return its shard, or SEVERAL_SHARDS if its keys differ."""
         cdef uint32_t argc = self.scan.argc
         cdef uint32_t first = 0, index
         cdef int32_t last, shard, found = 0
         cdef uint32_t indexes[KEY_INDEXES_MAX]
-        cdef int32_t i
-        key_offset[0] = 0
-        key_length[0] = 0
-        slot[0] = 0
+        header[0] = CommandHeader(length, 0, 0, spec.id, 0)
         if likely(spec.key_mode == KEYS_RANGE):
             first = spec.key_first
             if first >= argc:
@@ -281,61 +273,52 @@ cdef class WorkerDispatcher(Batches):
             return session.pinned
         elif self.shard_count > 1 and (spec.route_at or spec.id == self.scan_id):
             if spec.flags & FLAG_PUBSUB:
-                return self.owner[key_slot(raw + self.scan.spans[1].offset, self.scan.spans[1].length)]
+                return shard_of_argument(self, raw, 1)
             return SEVERAL_SHARDS       # the host decides, by the arguments
         elif spec.id == <uint32_t>self.publish_id and self.shard_count > 1:
             return PUBLISHES
         else:
             return ANY_SHARD
-        key_offset[0] = <uint32_t>self.scan.spans[first].offset
-        key_length[0] = <uint32_t>self.scan.spans[first].length
-        slot[0] = <uint16_t>key_slot(raw + key_offset[0], key_length[0])
+        header.key_offset = self.scan.spans[first].offset
+        header.key_length = self.scan.spans[first].length
+        header.slot = key_slot(raw + header.key_offset, header.key_length)
         if unlikely(session.pinned >= 0):
             return session.pinned
-        shard = self.owner[slot[0]]
-        if unlikely(self.open_slots is not None) and (
-                slot[0] in self.open_slots or spec.key_last != spec.key_first or spec.key_mode != KEYS_RANGE):
+        shard = self.owner[header.slot]
+        cdef bint one_key = spec.key_last == spec.key_first and spec.key_mode == KEYS_RANGE
+        if self.open_slots is not None and (not one_key or header.slot in self.open_slots):
             return SEVERAL_SHARDS       # the host finds out where its keys are
-        if likely(spec.key_last == spec.key_first and spec.key_mode == KEYS_RANGE) or self.shard_count == 1:
-            return shard
-        if unlikely(self.gate is not None):
-            return shard                # the gate admits one slot only
+        if likely(one_key) or self.shard_count == 1 or self.gate is not None:
+            return shard                # a gate admits one slot only
         if spec.key_mode == KEYS_DECLARED:
             for index in range(2, argc if spec.incomplete else 0):
                 if memchr(raw + self.scan.spans[index].offset, c"*", self.scan.spans[index].length):
                     return SEVERAL_SHARDS   # a SORT pattern
-            for i in range(1, found):
-                index = indexes[i]
-                if self.owner[key_slot(raw + self.scan.spans[index].offset, self.scan.spans[index].length)] != shard:
+            for index in indexes[1:found]:
+                if shard_of_argument(self, raw, index) != shard:
                     return SEVERAL_SHARDS
             return shard
         last = spec.key_last if spec.key_last >= 0 else <int32_t>argc + spec.key_last
         index = first + spec.key_step
         while <int32_t>index <= last and index < argc:
-            if self.owner[key_slot(raw + self.scan.spans[index].offset, self.scan.spans[index].length)] != shard:
+            if shard_of_argument(self, raw, index) != shard:
                 return SEVERAL_SHARDS
             index += spec.key_step
         return shard
 
     cdef int submit(self, Session session, const CommandSpec *spec, const char *raw, size_t length) except -1:
-        cdef CommandHeader *header
-        cdef CommandHeader single
-        cdef uint32_t key_offset, key_length
-        cdef uint16_t slot
-        cdef int32_t shard = self._place(session, spec, raw, &key_offset, &key_length, &slot)
-        if unlikely(spec.flags & FLAGS_ALONE) and session.pinned < 0 and self._goes_alone(
-                session, shard, spec, raw, length):
-            single.length = <uint32_t>length
-            single.key_offset = key_offset
-            single.key_length = key_length
-            single.id = spec.id
-            single.slot = slot
-            if spec.flags & FLAG_SCRIPT:
-                return self._submit_script(session, shard, spec, raw, length, &single)
-            return self._submit_blocking(session, shard, spec, raw, length, &single)
-        if unlikely(shard != self.run_shard or raw != self.run_end or self.run_count == RUN_COMMANDS_MAX
-                    or length > BULK_BYTES_MIN):
+        cdef CommandHeader *header = &self.headers[self.run_count]
+        cdef int32_t shard = self._place(session, spec, raw, length, header)
+        cdef bint alone = unlikely(spec.flags & FLAGS_ALONE) and session.pinned < 0 and (
+            self._goes_alone(session, shard, spec, raw, length))
+        if unlikely(alone or shard != self.run_shard or raw != self.run_end
+                    or self.run_count == RUN_COMMANDS_MAX or length > BULK_BYTES_MIN):
             self.finish(session)
+            if unlikely(alone) and spec.flags & FLAG_SCRIPT:
+                if self._hosts_script(session, shard):
+                    return HOLD
+                if unlikely(self.open_slots is not None):
+                    shard = SEVERAL_SHARDS      # it may need keys that nobody has named
             if unlikely(shard == PUBLISHES):
                 shard = self._publish(session)
                 if shard < 0:
@@ -344,39 +327,56 @@ cdef class WorkerDispatcher(Batches):
                 if spec.flags & FLAG_DENYOOM and session.pinned < 0 and self.memory_full():
                     session._refuse(spec.id, OUT_OF_MEMORY)
                     return TAKEN
-                return self.coordinator.begin(session, spec, raw)
+                return HOLD if alone else self.coordinator.begin(session, spec, raw)
             if unlikely(self._must_wait(session, shard) and session.pinned < 0):
                 return HOLD
-            if unlikely(not self.shards[shard].up):
-                self.unreachable += 1
-                session._refuse(spec.id, LOADING)
+            if unlikely(not self.shards[shard].up or some_are_busy(self)) and self._refuses(
+                session, spec.id, shard,
+                # A client whose own script is unanswered waits for it instead of getting BUSY.
+                alone or session.pinned < 0 and (
+                    not session.attention & ATTENTION_SCRIPT or ring_is_empty(&session.ring)),
+            ):
                 return TAKEN
-            # Who has sent a script before it waits for that.
-            if unlikely(some_are_busy(self)) and session.pinned < 0 and (
-                    not session.attention & ATTENTION_SCRIPT or ring_is_empty(&session.ring)
-            ) and self._refuse_busy(session, spec.id, shard):
-                return TAKEN
-            if unlikely(length > BULK_BYTES_MIN) and not session.run_flags & RUN_LOCKS:
-                single.length = <uint32_t>length
-                single.key_offset = key_offset
-                single.key_length = key_length
-                single.id = spec.id
-                single.slot = slot
-                self._submit_bulk(session, shard, spec, raw, length, &single)
-                return TAKEN
+            if unlikely(alone or (length > BULK_BYTES_MIN and not session.run_flags & RUN_LOCKS)):
+                return self._submit_single(session, shard, header, raw, alone)
+            self.headers[0] = header[0]
             self.run_shard = shard
             self.run_start = raw
             self.run_writes = False
-        header = &self.headers[self.run_count]
         self.run_count += 1
-        header.length = <uint32_t>length
-        header.key_offset = key_offset
-        header.key_length = key_length
-        header.id = spec.id
-        header.slot = slot
         self.run_writes |= (spec.flags & FLAGS_WRITES) != 0
         self.run_end = raw + length
         return TAKEN
+
+    cdef int _submit_single(self, Session session, int32_t shard, const CommandHeader *header,
+                            const char *raw, bint blocks) except -1:
+        """Send a large command, or one that blocks the session until answered, as its own run."""
+        cdef uint32_t flags = self.table.specs[header.id].flags
+        cdef char *memory = NULL
+        if blocks and flags & FLAG_SCRIPT:      # it comes back if it needs other shards
+            self.scripts[session.slot] = header.id, raw[:header.length]
+        if header.length > BULK_BYTES_MIN:
+            memory = session.detach_input(raw, header.length)   # if it fills the session's buffer
+            if memory == NULL:
+                raw = memory = duplicate(raw, header.length)
+        # A blocked command counts as a write: its client is disconnected if the shard dies.
+        self._append_run(session, shard, 1, header, raw, header.length, memory, session.run_flags,
+                         blocks or flags & FLAG_WRITE)
+        if blocks:
+            session.state |= STATE_BLOCKED
+            if unlikely(session.input_ended):
+                self.end_blocking(session, CANCEL_ENDED)
+        return TAKEN
+
+    cdef bint _refuses(self, Session session, uint16_t id, int32_t shard, bint if_busy) except -1:
+        """Refuse a command if its shard is down or, with `if_busy`, runs a script for too long."""
+        cdef bytes error = self.busy(shard) if if_busy else None
+        if unlikely(not self.shards[shard].up):
+            self.unreachable += 1
+            error = LOADING
+        if unlikely(error is not None):
+            session._refuse(id, error)
+        return error is not None
 
     cdef int _publish(self, Session session) except -2:
         """The shard in which a client's message is published: after all that the client has sent before.
@@ -392,8 +392,7 @@ cdef class WorkerDispatcher(Batches):
             if pending.done:
                 continue
             if shard < 0 or (found >= 0 and shard != found):
-                session.waits_for_barrier = True
-                session.state |= STATE_BARRIER
+                await_replies(session)
                 return -1
             found = shard
         return found if found >= 0 else ANY_SHARD
@@ -402,39 +401,26 @@ cdef class WorkerDispatcher(Batches):
 
     cdef int queue(self, Session session, const CommandSpec *spec, const char *raw, size_t length) except -1:
         cdef CommandQueue queue = session.waiting
-        cdef CommandHeader header
+        cdef CommandHeader header = CommandHeader(length, 0, 0, spec.id, 0)
+        cdef size_t argument_bytes = 0      # as Redis counts them
+        cdef Span span
         cdef int32_t shard
-        cdef uint32_t key_offset = 0, key_length = 0
-        cdef uint16_t slot = 0
         if spec.place == PLACE_SHARD or (
             spec.place == PLACE_FANOUT and self.single and not spec.flags & FLAG_PROTECTED
         ):
-            shard = self._place(session, spec, raw, &key_offset, &key_length, &slot)
+            shard = self._place(session, spec, raw, length, &header)
             if (shard < 0 and shard != PUBLISHES) or (spec.flags & FLAG_SCRIPT and not self.single):
                 queue.mixed = True      # nobody knows which keys a script will need
-            elif key_offset:
-                if unlikely(not self.shards[shard].up):
-                    self.unreachable += 1
-                    session._refuse(spec.id, LOADING)
+            elif header.key_offset:
+                if self._refuses(session, spec.id, shard, False):
                     return HOLD
                 queue.note_shard(shard)
         else:
             queue.mixed = True
-        header.length = <uint32_t>length
-        header.key_offset = key_offset
-        header.key_length = key_length
-        header.id = spec.id
-        header.slot = slot
-        queue.add(&header, raw, spec.flags, self._argument_bytes())
+        for span in self.scan.spans[:self.scan.argc]:
+            argument_bytes += sizeof(void *) + span.length
+        queue.add(&header, raw, spec.flags, argument_bytes)
         return TAKEN
-
-    cdef size_t _argument_bytes(self) noexcept:
-        """What Redis counts for the scanned command in a client's queue."""
-        cdef uint32_t i
-        cdef size_t total = self.scan.argc * sizeof(void *)
-        for i in range(self.scan.argc):
-            total += self.scan.spans[i].length
-        return total
 
     cdef int submit_exec(self, Session session, const char *raw) except -1:
         """An EXEC whose keys, and what it watches, are all in one shard is a run of its own."""
@@ -460,11 +446,7 @@ cdef class WorkerDispatcher(Batches):
             shard = ANY_SHARD
         if self._must_wait(session, shard):
             return HOLD
-        if not self.shards[shard].up:
-            self.unreachable += 1
-            session._refuse(self.exec_id, LOADING)
-            return TAKEN
-        if self._refuse_busy(session, <uint16_t>self.exec_id, shard):
+        if self._refuses(session, self.exec_id, shard, True):
             return TAKEN
         self._append_queue(session, shard, queue, session.run_flags | RUN_ATOMIC, 1)
         if session.watched:
@@ -486,13 +468,12 @@ cdef class WorkerDispatcher(Batches):
         """Watch each key in its shard. The session stops until all shards have answered."""
         cdef dict homes = {}, watched = {}
         cdef bytes key
-        cdef char digits[24]
         cdef int32_t shard
         cdef uint32_t slot
         if not ring_is_empty(&session.ring):
             return HOLD
         cdef list args = split_command(raw)
-        cdef bytes id = digits[:format_int64(digits, <int64_t>session.id)]
+        cdef bytes id = b"%d" % session.id
         for key in args[1:]:
             slot = key_slot(key, len(key))
             watched[session.database, key] = self.owner[slot]
@@ -519,8 +500,7 @@ cdef class WorkerDispatcher(Batches):
             watched.update(LOST_WATCH)      # a key has moved since it was first watched
         session.note_watched(watched)
         session._count_here(spec.id, 0, args)
-        session.waits_for_barrier = True
-        session.state |= STATE_BARRIER
+        await_replies(session)
         return TAKEN
 
     cdef int _send_watch(self, Session session, int32_t shard, list args, bint muted) except -1:
@@ -556,96 +536,39 @@ cdef class WorkerDispatcher(Batches):
         What it scans is cut into runs instead: a transaction's part must not be. O(bytes)
         """
         cdef CommandQueue queue = CommandQueue.__new__(CommandQueue)
-        cdef CommandHeader header
-        cdef int32_t shard = session.pinned
-        cdef bytes raw
+        cdef int32_t id = -1
         last = None
-        for args in commands:
-            if args is last:            # SHARDIS.COMMIT, for each command of a part
-                queue.add(&header, PyBytes_AS_STRING(raw), self.table.specs[header.id].flags, 0)
-                continue
-            last = args
-            args = list(args)
-            id = self.table.lookup_list(args)
-            if id < 0:
-                raise ValueError(f"unknown command {args[0]!r}")
-            if not self.shards[shard].up:
-                self.unreachable += 1
-                session._refuse(id, LOADING)
-                last = None
-                continue
-            words = [b"$%d\r\n%b\r\n" % (len(arg), arg) for arg in args]
-            head = b"*%d\r\n" % len(args)
-            raw = head + b"".join(words)
-            memset(&header, 0, sizeof(header))
-            positions = self.table.keys(id, args)
-            if positions:
-                at = positions[0]
-                header.key_length = len(args[at])
-                header.key_offset = (
-                    len(head) + sum(map(len, words[:at])) + len(words[at]) - len(args[at]) - 2)
-                header.slot = <uint16_t>key_slot(
-                    PyBytes_AS_STRING(raw) + header.key_offset, header.key_length)
-            header.id = id
-            header.length = <uint32_t>len(raw)
-            queue.add(&header, PyBytes_AS_STRING(raw), self.table.specs[<uint32_t>id].flags, 0)
+        for command in commands:
+            if command is not last:     # SHARDIS.COMMIT repeats for each command of a part
+                last = command
+                args = [bytes(arg) for arg in command]
+                id = self.table.lookup_list(args)
+                if id < 0:
+                    raise ValueError(f"unknown command {args[0]!r}")
+                keys = self.table.keys(id, args)
+            if not self._refuses(session, id, session.pinned, False):
+                add_command(queue, self, args, keys[0] if keys else 0)
+                (<CommandHeader *>queue.header(queue.count - 1)).id = id    # maybe a subcommand's
+                queue.flags |= self.table.specs[id].flags
         if queue.count:
-            self._append_queue(session, shard, queue, session.run_flags, queue.count)
+            self._append_queue(session, session.pinned, queue, session.run_flags, queue.count)
 
     cdef int _append_queue(self, Session session, int32_t shard, CommandQueue queue, uint16_t flags,
                            uint32_t replies) except -1:
-        cdef ShardState *state = &self.shards[shard]
-        cdef size_t size = queue.raw.used
-        cdef size_t counted = size
-        cdef const CommandHeader *headers = <const CommandHeader *>queue.headers.data
-        if likely(size <= BULK_BYTES_MIN) or flags & RUN_LOCKS:
-            self._append_run(session, shard, queue.count, headers, queue.raw.data, size, flags, 0)
-        else:
-            state.bulk_sent += 1
-            (<Link>self.bulk_links[shard]).send_owned(queue.raw.data, size, release_memory, queue.raw.data)
+        cdef Buffer raw = queue.raw
+        cdef bint is_bulk = raw.used > BULK_BYTES_MIN and not flags & RUN_LOCKS
+        if unlikely(is_bulk):
             memset(&queue.raw, 0, sizeof(Buffer))
-            state.bulk_due = True
-            self._append_run(
-                session, shard, queue.count, headers, NULL, 0, flags | RUN_BULK, state.bulk_sent)
-            counted = bulk_counted(size)
-            state.bytes_in_flight += counted
-        session.open_pending(
-            shard, replies, <uint32_t>counted, queue.flags & FLAG_WRITE and not flags & RUN_PREPARE)
-        self.hold_back(session, shard)
+        self._append_run(
+            session, shard, queue.count, <const CommandHeader *>queue.headers.data, raw.data,
+            raw.used, raw.data if is_bulk else NULL, flags, queue.flags & FLAG_WRITE)
+        ring_last(&session.ring).commands = replies
         return 0
 
     cdef int unwatch(self, Session session) except -1:
         for shard in set(session.watched.values()):
             self.host.unwatch(session, shard)
         return 0
-
-    cdef int _submit_blocking(self, Session session, int32_t shard, const CommandSpec *spec, const char *raw,
-                              size_t length, const CommandHeader *header) except -1:
-        """A command that may wait is a run of its own, and the session's last one until it is answered."""
-        cdef Pending *pending
-        self.finish(session)
-        if shard < 0 and spec.flags & FLAG_DENYOOM and self.memory_full():
-            session._refuse(spec.id, OUT_OF_MEMORY)
-            return TAKEN
-        if shard < 0 or self._must_wait(session, shard):
-            return HOLD
-        if not self.shards[shard].up:
-            self.unreachable += 1
-            session._refuse(spec.id, LOADING)
-            return TAKEN
-        if self._refuse_busy(session, spec.id, shard):
-            return TAKEN
-        if length > BULK_BYTES_MIN:
-            self._submit_bulk(session, shard, spec, raw, length, header)
-        else:
-            self._append_run(session, shard, 1, header, raw, length, session.run_flags, 0)
-            session.open_pending(shard, 1, <uint32_t>length, True)
-        pending = ring_last(&session.ring)
-        pending.writes = True       # a client that waits on a shard that dies is disconnected
-        session.state |= STATE_BLOCKED
-        if unlikely(session.input_ended):
-            self.end_blocking(session, CANCEL_ENDED)
-        return TAKEN
 
     cdef bint _goes_alone(self, Session session, int32_t shard, const CommandSpec *spec, const char *raw,
                           size_t length) except -1:
@@ -683,44 +606,24 @@ cdef class WorkerDispatcher(Batches):
 
     cdef bint follows(self, Session session, const CommandSpec *spec, const char *raw) except -1:
         """Whether a command may be sent behind a script: to the same shard, which can give it back."""
-        cdef uint32_t key_offset, key_length
-        cdef uint16_t slot
+        cdef CommandHeader header
         return (
             not spec.flags & FLAG_BLOCKING and self.scan.length <= BULK_BYTES_MIN
-            and self._place(session, spec, raw, &key_offset, &key_length, &slot) == session.script_shard
+            and self._place(session, spec, raw, 0, &header) == session.script_shard
             and (self.gate is None or (<Gate>self.gate).check_command(
                 spec, raw, &self.scan, session.cluster_flags, self.now_ms, None) is None)
         )
 
-    cdef int _submit_script(self, Session session, int32_t shard, const CommandSpec *spec, const char *raw,
-                            size_t length, const CommandHeader *header) except -1:
-        """A script runs in the shard of its keys. If it needs others, it is back, and a barrier then."""
-        cdef bytes kept
-        cdef int submitted
-        if (
+    cdef bint _hosts_script(self, Session session, int32_t shard) noexcept:
+        """Whether the host must run a script, instead of the shard of its keys trying first."""
+        if not (
             session.hosts_script or session.gathers_scripts
-            # They are about this command, and would be forgotten if it came back.
+            # These apply to one command, and would be forgotten if it came back.
             or unlikely(session.attention & (ATTENTION_SKIP | ATTENTION_CACHING | ATTENTION_ASKING))
         ):
-            self.finish(session)
-            session.gathers_scripts = session.gathers_scripts and shard >= 0 and not session.hosts_script
-            session.hosts_script = False
-            return HOLD
-        kept = PyBytes_FromStringAndSize(raw, length)
-        if unlikely(self.open_slots is not None):
-            shard = SEVERAL_SHARDS      # it may need keys that nobody has named
-        submitted = self._submit_blocking(session, shard, spec, raw, length, header)
-        if submitted == TAKEN and session.state & STATE_BLOCKED:
-            self.scripts[session.slot] = spec.id, kept
-        return submitted
-
-    cdef bint _refuse_busy(self, Session session, uint16_t id, int32_t shard) except -1:
-        """Whether the shard runs a script for too long already, and the command was refused for that."""
-        cdef bytes busy = self.busy(shard)
-        if likely(busy is None):
             return False
-        self.finish(session)
-        session._refuse(id, busy)
+        session.gathers_scripts &= shard >= 0 and not session.hosts_script
+        session.hosts_script = False
         return True
 
     cdef int32_t _returned(self, const char *raw, size_t n) except -1:
@@ -751,7 +654,7 @@ cdef class WorkerDispatcher(Batches):
             id = self._returned(raw, part.bytes)
             if self.scan.length != part.bytes:
                 raise EnvelopeError("more than one command returned for rerouting")
-            self.scripts[session.slot] = id, PyBytes_FromStringAndSize(raw, part.bytes)
+            self.scripts[session.slot] = id, raw[:part.bytes]
         session.state |= STATE_BARRIER
         if pending.muted and not session.reply_off:     # CLIENT REPLY SKIP was said before it
             session.attention |= ATTENTION_SKIP
@@ -777,15 +680,15 @@ cdef class WorkerDispatcher(Batches):
     def run_returned(self, Session session not None):
         """A command needs more than its shard: the host runs it, as it does those with keys on several."""
         id, raw = self.scripts.pop(session.slot)
-        if (session.input_ended or session.state & STATE_CLOSED) and not (
-                self.table.specs[<uint32_t>id].flags & FLAG_SCRIPT):
+        cdef list args = split_command(raw)
+        cdef bint is_script = self.table.specs[<uint32_t>id].flags & FLAG_SCRIPT
+        if not is_script and (session.input_ended or session.state & STATE_CLOSED):
             session.complete_barrier(b"")       # as in Redis it waits no longer
-            return
-        if self.gate is not None and not self.table.specs[<uint32_t>id].flags & FLAG_SCRIPT:
-            self.host.loop.call_soon(self.host.resubmit, session, split_command(PyBytes_AS_STRING(raw)))
-            return
-        session.last_command = id
-        self.host.run_barrier(session, self.table.table.by_id[id], split_command(PyBytes_AS_STRING(raw)))
+        elif not is_script and self.gate is not None:
+            self.host.loop.call_soon(self.host.resubmit, session, args)
+        else:
+            session.last_command = id
+            self.host.run_barrier(session, self.table.table.by_id[id], args)
 
     cdef bint _must_wait(self, Session session, int32_t shard) noexcept:
         """Whether the session needs its replies from another shard before it sends to this one.
@@ -803,35 +706,37 @@ cdef class WorkerDispatcher(Batches):
             return 0
         self._append_run(
             session, self.run_shard, self.run_count, self.headers, self.run_start,
-            self.run_end - self.run_start, session.run_flags, 0,
-        )
-        session.open_pending(
-            self.run_shard, self.run_count, <uint32_t>(self.run_end - self.run_start),
-            self.run_writes and not session.run_flags & RUN_PREPARE     # which is only kept
-        )
-        self.hold_back(session, self.run_shard)
+            self.run_end - self.run_start, NULL, session.run_flags, self.run_writes)
         self.run_shard = -1
         self.run_count = 0
         self.run_end = NULL
         return 0
 
-    cdef int _append_run(self, Session session, int32_t shard, uint32_t count, const CommandHeader *headers,
-                         const char *raw, size_t bytes, uint16_t flags, uint32_t bulk) except -1:
+    cdef int _append_run(self, Session session, int32_t shard, uint32_t count,
+                         const CommandHeader *headers, const char *raw, size_t size, char *memory,
+                         uint16_t flags, bint writes) except -1:
+        """Add a run to its shard's batch, and reserve the place of its replies.
+
+        Unless `memory` is NULL, `raw` lies in it and goes by the bulk link, which frees it.
+        """
+        cdef ShardState *state = &self.shards[shard]
         cdef RunHeader run
         cdef TransactionHeader label
-        memset(&run, 0, sizeof(run))
+        describe_client(&run, session)
         run.client = session.slot
         run.sequence = session.ring.tail
-        run.bytes = <uint32_t>bytes
-        run.bulk = bulk
-        run.client_id = session.id
-        run.tracks = session.tracks
-        run.user = session.run_user if unlikely(session.pinned >= 0) else session.permissions.number
         run.commands = count
-        run.database = <uint16_t>session.database
-        run.resp = <uint8_t>session.resp
         run.flags = flags
-        session.sent_bulk |= flags & RUN_BULK != 0
+        if likely(memory == NULL):
+            run.bytes = size
+        else:
+            (<Link>self.bulk_links[shard]).send_owned(<char *>raw, size, release_memory, memory)
+            state.bulk_sent += 1
+            state.bulk_due = session.sent_bulk = True
+            run.flags |= RUN_BULK
+            run.bulk = state.bulk_sent
+            size = bulk_counted(size)
+            state.bytes_in_flight += size
         self.coupled |= not ring_is_empty(&session.ring)
         if unlikely(session.attention & ATTENTION_SCRIPT):
             run.round = session.round
@@ -840,75 +745,45 @@ cdef class WorkerDispatcher(Batches):
         if unlikely(session.pinned >= 0):
             run.flags |= RUN_INTERNAL
             run.client_id = session.behalf
+            run.user = session.run_user
             if session.transaction is not None:
                 run.flags |= RUN_TRANSACTION
                 label.id, label.number, label.time_ms = session.transaction
         elif unlikely(self.gate is not None):
             run.cluster = session.cluster_flags
-        return self.append(shard, &run, &label, headers, raw)
-
-    cdef int _submit_bulk(self, Session session, int32_t shard, const CommandSpec *spec, const char *raw,
-                          size_t length, const CommandHeader *header) except -1:
-        """One large command: its bytes go by the bulk link, uncopied if they fill the session's buffer."""
-        cdef ShardState *state = &self.shards[shard]
-        cdef char *memory = session.detach_input(raw, length)
-        cdef char *copy
-        cdef Link link = self.bulk_links[shard]
-        if memory == NULL:
-            copy = <char *>malloc(length)
-            if copy == NULL:
-                out_of_memory(length)
-            memcpy(copy, raw, length)
-            raw = copy
-            memory = copy
-        state.bulk_sent += 1
-        link.send_owned(<char *>raw, length, release_memory, memory)
-        state.bulk_due = True
-        self._append_run(session, shard, 1, header, NULL, 0, session.run_flags | RUN_BULK, state.bulk_sent)
-        state.bytes_in_flight += bulk_counted(length)
-        session.open_pending(
-            shard, 1, <uint32_t>bulk_counted(length),
-            spec.flags & FLAG_WRITE and not session.run_flags & RUN_PREPARE
-        )
+        self.append(shard, &run, &label, headers, raw)
+        # A prepared run is only stored.
+        session.open_pending(shard, count, size, writes and not flags & RUN_PREPARE)
         self.hold_back(session, shard)
         return 0
 
-    cdef bint _wake_full(self) except -1:
-        """Let sessions go on whose shard has room again; whether there were any."""
+    cdef int _wake_full(self) except -1:
+        """Resume the sessions whose shard has room again."""
         cdef Session session
         cdef list waiting = self.full
-        cdef bint woken = False
         if not waiting:
-            return False
+            return 0
         self.full = []
         for session, shard in waiting:
             if self.shards[<int32_t>shard].bytes_in_flight > self.shard_bytes_max // 2:
                 self.full.append((session, shard))
                 continue
-            woken = True
             session.state &= ~STATE_SHARD_FULL
             session.resume()
-        return woken
+        return 0
 
     cdef bint flush(self) except -1:
         """Send the shards their batches; whether `receive` is due, as sending can have eaten a wake-up
         (see actors.mailbox, rule 4).
         """
-        cdef bint due = False, leaves = False
-        cdef int32_t i
-        cdef ShardState *state
+        cdef int32_t shard
         if self.on_flush is not None:
             self.on_flush()
-        for i in range(self.shard_count):
-            state = &self.shards[i]
-            state.leaves = state.batch.used != 0 and (self.is_urgent or not self._keeps(state))
-            leaves |= state.leaves
+        cdef bint due = self._send_round(self.is_urgent)
         self.is_urgent = False
-        if leaves:
-            due = self._send_round()
-        for i in range(self.shard_count):
-            if unlikely(len(self.cancels[i]) > 0) and self.shards[i].batch.used == 0:
-                self._send_cancels(i)
+        for shard in sorted(self.cancels) if self.cancels else ():
+            if self.shards[shard].batch.used == 0:
+                self._send_cancels(shard)
                 due = True
         return due
 
@@ -918,7 +793,11 @@ cdef class WorkerDispatcher(Batches):
             # It goes when the answer is here, with what comes until then: a message costs tens of
             # microseconds in both processes, a command in it a fraction of one.
             return True
-        return unlikely(state.group.runs_awaited) and self._awaits_group(state)
+        if unlikely(state.group.runs_awaited) and group_waits(
+                &state.group, self._now_ns(), state.runs):
+            self.host.flush_later()
+            return True
+        return False
 
     cdef int64_t _number_round(self) noexcept:
         """Finish the batches that leave now; their position."""
@@ -926,8 +805,7 @@ cdef class WorkerDispatcher(Batches):
         cdef int32_t i
         cdef ShardState *state
         cdef RequestHeader *header
-        for i in range(self.shard_count):
-            state = &self.shards[i]
+        for state in self.shards[:self.shard_count]:
             state.leaves |= self.coupled and state.batch.used != 0
             if state.leaves:
                 span = max(span, <uint32_t>(self.order - state.first))
@@ -950,12 +828,18 @@ cdef class WorkerDispatcher(Batches):
             self.journal.stamp(position)
         return position
 
-    cdef bint _send_round(self) except -1:
-        cdef int64_t position = self._number_round()
-        cdef bint due = False
+    cdef bint _send_round(self, bint urgent) except -1:
+        """Send the batches that need not wait, or all if `urgent`; whether `receive` is due."""
+        cdef bint due = False, leaves = False
         cdef int32_t i
         cdef ShardState *state
         cdef Link link
+        for state in self.shards[:self.shard_count]:
+            state.leaves = state.batch.used != 0 and (urgent or not self._keeps(state))
+            leaves |= state.leaves
+        if not leaves:
+            return False
+        cdef int64_t position = self._number_round()
         for i in range(self.shard_count):
             state = &self.shards[i]
             if not state.leaves:
@@ -993,12 +877,6 @@ cdef class WorkerDispatcher(Batches):
             group_answered(&state.group, self._now_ns(), header.parts, state.runs)
         return 0
 
-    cdef bint _awaits_group(self, ShardState *state) except -1:
-        if not group_waits(&state.group, self._now_ns(), state.runs):
-            return False
-        self.host.flush_later()
-        return True
-
     cdef int end_blocking(self, Session session, uint8_t action) except -1:
         cdef const Pending *pending
         if ring_is_empty(&session.ring):
@@ -1006,7 +884,8 @@ cdef class WorkerDispatcher(Batches):
             return 0
         pending = ring_last(&session.ring)
         if pending.shard >= 0 and not pending.done and self.shards[pending.shard].up:
-            self.cancels[pending.shard].append((session.slot, action, session.ring.tail - 1))
+            self.cancels.setdefault(pending.shard, []).append(
+                (session.slot, action, session.ring.tail - 1))
         return 0
 
     def unblock(self, Session session not None, bint error):
@@ -1046,29 +925,26 @@ cdef class WorkerDispatcher(Batches):
                 shard = pending.shard
             sequence -= 1
         if shard >= 0 and self.shards[shard].up:
-            self.cancels[shard].append((session.slot, CANCEL_GONE, sequence))
+            self.cancels.setdefault(shard, []).append((session.slot, CANCEL_GONE, sequence))
         if self.unblocking:
             self._settle_unblocking(session, False)
         return 0
 
     cdef int _send_cancels(self, int32_t shard) except -1:
         cdef CancelHeader header
-        cdef list cancels = self.cancels[shard]
-        cdef Session session
-        memset(&header, 0, sizeof(header))
-        header.kind = MESSAGE_CANCEL
-        header.epoch = self.shards[shard].epoch
-        for slot, action, sequence in cancels:
-            if self.slots[<uint32_t>slot] == NULL:
-                continue
-            session = <Session>self.slots[<uint32_t>slot]
-            if session.state & (STATE_CLOSED if action == CANCEL_GONE else STATE_BLOCKED):
-                header.client = <uint32_t>slot
-                header.action = action
-                header.sequence = sequence
-                (<Link>self.links[shard]).send(<const char *>&header, sizeof(header))
-                self.shards[shard].due = True
-        cancels.clear()
+        cdef uint32_t slot
+        for slot, action, sequence in self.cancels.pop(shard):
+            if self.slots[slot] != NULL and (<Session>self.slots[slot]).state & (
+                    STATE_CLOSED if action == CANCEL_GONE else STATE_BLOCKED):
+                header = CancelHeader(
+                    MESSAGE_CANCEL, action, [0, 0], self.shards[shard].epoch, slot, sequence)
+                self._send_control(shard, &header, sizeof(header))
+        return 0
+
+    cdef int _send_control(self, int32_t shard, const void *message, size_t n) except -1:
+        """Send a message that is not part of a round."""
+        (<Link>self.links[shard]).send(<const char *>message, n)
+        self.shards[shard].due = True
         return 0
 
     def trim_idle(self):
@@ -1078,13 +954,7 @@ cdef class WorkerDispatcher(Batches):
 
     def send_kept(self):
         """Send the batches that `flush` is holding back."""
-        cdef bint leaves = False
-        cdef int32_t i
-        for i in range(self.shard_count):
-            self.shards[i].leaves = self.shards[i].batch.used != 0
-            leaves |= self.shards[i].leaves
-        if leaves:
-            self._send_round()
+        self._send_round(True)
 
     def post(self):
         """`flush`, for drivers in Python."""
@@ -1116,38 +986,20 @@ cdef class WorkerDispatcher(Batches):
         then: the clients' output, and its limits, are looked at in between.
         """
         cdef int32_t i
-        cdef Message message
-        cdef Link link
-        cdef ShardState *state
         cdef bint more = True
-        broken = None
         self.receive_due = False
         while more:
             for i in range(self.shard_count):
-                state = &self.shards[i]
-                if not state.up:
+                if not self.shards[i].up:
                     continue
-                if unlikely(state.bulk_due):
-                    state.bulk_due = False
-                    link = self.bulk_links[i]
-                    self._receive_bulk(i, link)
-                if state.due:
-                    state.due = False
-                    link = self.links[i]
-                    while link.receive(&message):
-                        state.stuck = False     # before the supervisor has found out
-                        state.bytes_read += message.size
-                        try:
-                            self._demux(i, message.data, message.size)
-                        except EnvelopeError as error:
-                            broken = error
-                        finally:
-                            message_release(&message)
-                        if unlikely(broken is not None):
-                            logger.error("Disconnecting from shard %d after a protocol error: %s", i, broken)
-                            broken = None
-                            self.host.link_broken(i)
-                            break
+                try:
+                    if unlikely(self.shards[i].bulk_due):
+                        self._receive_bulk(i, self.bulk_links[i])
+                    if self.shards[i].due:
+                        self._receive_main(i, self.links[i])
+                except EnvelopeError as error:
+                    logger.error("Disconnecting from shard %d after a protocol error: %s", i, error)
+                    self.host.link_broken(i)
             if unlikely(len((<Subscriptions>self.subscriptions).waiting) > 0) and not self._deliver():
                 continue
             self._wake_full()
@@ -1156,6 +1008,18 @@ cdef class WorkerDispatcher(Batches):
         self._report_read()
         if unlikely(self.on_received is not None):
             self.on_received()
+        return 0
+
+    cdef int _receive_main(self, int32_t shard, Link link) except -1:
+        cdef Message message
+        self.shards[shard].due = False
+        while link.receive(&message):
+            self.shards[shard].stuck = False    # before the supervisor has found out
+            self.shards[shard].bytes_read += message.size
+            try:
+                self._demux(shard, message.data, message.size)
+            finally:
+                message_release(&message)
         return 0
 
     cdef bint _deliver(self) except -1:
@@ -1186,12 +1050,15 @@ cdef class WorkerDispatcher(Batches):
             self, int32_t shard, uint32_t number, bytes entries not None, int64_t since_ns=0):
         """Tell a shard what clients of this process want to hear; it answers if `number` is not 0."""
         cdef bytes message = subscribe_message(self.shards[shard].epoch, number, entries, since_ns)
-        (<Link>self.links[shard]).send(PyBytes_AS_STRING(message), len(message))
-        self.shards[shard].due = True
+        self._send_control(shard, <const char *>message, len(message))
 
-    cdef int _take_forwards(self, int32_t shard, const char *data, size_t n) except -1:
+    cdef int _take_push(self, int32_t shard, uint32_t kind, const char *data, size_t n) except -1:
+        """Take published messages (FORWARDS), or changes to keys that clients have read."""
         try:
-            (<Subscriptions>self.subscriptions).take(shard, data, n)
+            if kind == FORWARDS:
+                (<Subscriptions>self.subscriptions).take(shard, data, n)
+            else:
+                (<Trackers>self.trackers).take(shard, data, n)
         except ValueError as error:
             raise EnvelopeError(str(error)) from None
         return 0
@@ -1203,16 +1070,11 @@ cdef class WorkerDispatcher(Batches):
         cdef ShardState *state
         for i in range(self.shard_count):
             state = &self.shards[i]
-            if likely(state.bytes_read < self.read_bytes_min) or not state.up or state.bytes_read == 0:
-                continue
-            memset(&header, 0, sizeof(header))
-            header.kind = MESSAGE_READ
-            header.epoch = state.epoch
-            header.bytes = state.bytes_read
-            state.bytes_read = 0
-            (<Link>self.links[i]).send(<const char *>&header, sizeof(header))
-            state.due = True
-            self.receive_due = True
+            if unlikely(state.bytes_read >= self.read_bytes_min) and state.up and state.bytes_read:
+                header = ReadHeader(MESSAGE_READ, [0, 0, 0], state.epoch, state.bytes_read)
+                state.bytes_read = 0
+                self._send_control(i, &header, sizeof(header))
+                self.receive_due = True
         return 0
 
     cdef int _demux(self, int32_t shard, const char *data, size_t n) except -1:
@@ -1220,17 +1082,20 @@ cdef class WorkerDispatcher(Batches):
         cdef const char *end = data + n
         cdef ReplyHeader header
         cdef PartHeader part
-        cdef Pending *pending
         cdef Output *output
-        cdef Session session
         if unlikely(n < sizeof(ForwardHeader)):     # the shortest one
             raise EnvelopeError(f"invalid message ({n} bytes)")
-        if unlikely(<uint8_t>data[0] == MESSAGE_CLAIM):
-            return self._take_claim(shard, data, n)
+        if unlikely(<uint8_t>data[0] == MESSAGE_CLAIM):     # keys are locked for a blocked command
+            if n != sizeof(ClaimHeader):
+                raise EnvelopeError(f"invalid wake-up message ({n} bytes)")
+            if (<const ClaimHeader *>data).epoch == state.epoch:
+                self.host.claimed(shard, (<const ClaimHeader *>data).id)
+            return 0
         if unlikely(<uint8_t>data[0] == MESSAGE_FORWARD):
             if (<const ForwardHeader *>data).epoch != state.epoch:
                 return 0
-            return self._take_forwards(shard, data + sizeof(ForwardHeader), n - sizeof(ForwardHeader))
+            data += sizeof(ForwardHeader)
+            return self._take_push(shard, FORWARDS, data, end - data)
         if unlikely(n < sizeof(ReplyHeader)):
             raise EnvelopeError(f"invalid message ({n} bytes)")
         memcpy(&header, data, sizeof(ReplyHeader))
@@ -1247,123 +1112,92 @@ cdef class WorkerDispatcher(Batches):
             data += sizeof(PartHeader)
             if unlikely(part.bytes > <size_t>(end - data)):
                 raise EnvelopeError("reply chunk is longer than its message")
-            if unlikely(part.client == <uint32_t>INVALIDATIONS):
-                self._take_invalidations(shard, data, part.bytes)
-                data += part.bytes
-                continue
-            if unlikely(part.client == <uint32_t>FORWARDS):
-                self._take_forwards(shard, data, part.bytes)
-                data += part.bytes
-                continue
-            if unlikely(part.client >= self.slots_size or self.slots[part.client] == NULL):
+            if likely(part.client < self.slots_size and self.slots[part.client] != NULL):
+                self._take_reply(<Session>self.slots[part.client], shard, &part, data)
+            elif part.client == <uint32_t>INVALIDATIONS or part.client == <uint32_t>FORWARDS:
+                self._take_push(shard, part.client, data, part.bytes)
+            else:
                 output = self.coordinator.take(shard, &part, data)
-                if unlikely(output != NULL):
-                    if self._append_block(part.client, output, shard, part.bulk):
-                        self.coordinator.take_block(part.client, shard)
-                data += part.bytes
-                continue
-            session = <Session>self.slots[part.client]
-            if unlikely(not ring_has(&session.ring, part.sequence)):
-                raise EnvelopeError(f"reply to request {part.sequence}, which is not in flight")
-            pending = ring_at(&session.ring, part.sequence)
-            if unlikely(pending.shard != shard or pending.done or part.commands > pending.commands):
-                raise EnvelopeError(f"wrong shard or status in reply to request {part.sequence}")
-            if unlikely(part.flags & PART_ELSEWHERE):
-                if session.attention & ATTENTION_SCRIPT and part.bytes:
-                    part.flags &= ~<uint8_t>PART_ELSEWHERE
-                    self._take_back_all(session, data, part.bytes)
-                else:
-                    self._take_back(session, pending, &part, data)
-            elif likely(not session.state & STATE_CLOSED):
-                output = session.output_for(part.sequence)
-                buffer_append(&output.tail, data, part.bytes)
+                if output != NULL and self._append_block(part.client, output, shard, part.bulk):
+                    self.coordinator.take_block(part.client, shard)
             data += part.bytes
-            if unlikely(part.flags):
-                if part.flags & PART_SLOW and session.pinned < 0:
-                    self.host.note_slow_client(session)
-                if part.flags & PART_UNBLOCKED:
-                    self._settle_unblocking(session, True)
-                if part.flags & PART_BULK:
-                    output = NULL if session.state & STATE_CLOSED else session.output_for(part.sequence)
-                    self._append_block(session.slot, output, shard, part.bulk)
-                    pending.writes = True   # a reply that has begun can't become an error any more
-            pending.commands -= part.commands
-            if likely(part.status == PART_DONE):
-                state.bytes_in_flight -= pending.bytes
-                if (
-                    unlikely(session.state & STATE_BLOCKED) and part.sequence == session.ring.tail - 1
-                    and not part.flags & PART_ELSEWHERE
-                ):
-                    self.scripts.pop(session.slot, None)        # it has run, and may be large
-                if unlikely(session.blocked) and self.unblocking:
-                    self._settle_unblocking(session, False)
-                session.complete_pending(part.sequence)
-            elif part.status == PART_BLOCKED:
-                # It may wait for long, and nobody has to wait for room because of it.
-                session.blocked = not session.state & STATE_CLOSED
-                state.bytes_in_flight -= pending.bytes
-                session.ring.bytes -= pending.bytes
-                pending.bytes = 0
         return 0
 
-    cdef int _take_invalidations(self, int32_t shard, const char *data, size_t n) except -1:
-        """Keys have changed that clients have read."""
-        try:
-            (<Trackers>self.trackers).take(shard, data, n)
-        except ValueError as error:
-            raise EnvelopeError(str(error)) from None
-        return 0
-
-    cdef int _take_claim(self, int32_t shard, const char *data, size_t n) except -1:
-        """A shard has locked keys for a command that waits for them."""
-        cdef ClaimHeader header
-        if unlikely(n != sizeof(ClaimHeader)):
-            raise EnvelopeError(f"invalid wake-up message ({n} bytes)")
-        memcpy(&header, data, sizeof(ClaimHeader))
-        if header.epoch == self.shards[shard].epoch:
-            self.host.claimed(shard, header.id)
+    cdef int _take_reply(self, Session session, int32_t shard, PartHeader *part,
+                         const char *data) except -1:
+        cdef ShardState *state = &self.shards[shard]
+        cdef Output *output
+        if unlikely(not ring_has(&session.ring, part.sequence)):
+            raise EnvelopeError(f"reply to request {part.sequence}, which is not in flight")
+        cdef Pending *pending = ring_at(&session.ring, part.sequence)
+        if unlikely(pending.shard != shard or pending.done or part.commands > pending.commands):
+            raise EnvelopeError(f"wrong shard or status in reply to request {part.sequence}")
+        if unlikely(part.flags & PART_ELSEWHERE):
+            if session.attention & ATTENTION_SCRIPT and part.bytes:
+                part.flags &= ~<uint8_t>PART_ELSEWHERE
+                self._take_back_all(session, data, part.bytes)
+            else:
+                self._take_back(session, pending, part, data)
+        elif likely(not session.state & STATE_CLOSED):
+            output = session.output_for(part.sequence)
+            buffer_append(&output.tail, data, part.bytes)
+        if unlikely(part.flags):
+            if part.flags & PART_SLOW and session.pinned < 0:
+                self.host.note_slow_client(session)
+            if part.flags & PART_UNBLOCKED:
+                self._settle_unblocking(session, True)
+            if part.flags & PART_BULK:
+                output = NULL if session.state & STATE_CLOSED else session.output_for(part.sequence)
+                self._append_block(session.slot, output, shard, part.bulk)
+                pending.writes = True   # a reply that has begun can't become an error any more
+        pending.commands -= part.commands
+        if likely(part.status == PART_DONE):
+            state.bytes_in_flight -= pending.bytes
+            if (
+                unlikely(session.state & STATE_BLOCKED) and part.sequence == session.ring.tail - 1
+                and not part.flags & PART_ELSEWHERE
+            ):
+                self.scripts.pop(session.slot, None)        # it has run, and may be large
+            if unlikely(session.blocked) and self.unblocking:
+                self._settle_unblocking(session, False)
+            session.complete_pending(part.sequence)
+        elif part.status == PART_BLOCKED:
+            # It may wait for long, and nobody has to wait for room because of it.
+            session.blocked = not session.state & STATE_CLOSED
+            state.bytes_in_flight -= pending.bytes
+            session.ring.bytes -= pending.bytes
+            pending.bytes = 0
         return 0
 
     def send_turn(self, int32_t shard, uint64_t id, bint ends):
         """Tell a shard that a command that waits wants no turn there now, or never again."""
-        cdef TurnHeader header
-        if not self.shards[shard].up:
-            return
-        memset(&header, 0, sizeof(header))
-        header.kind = MESSAGE_TURN
-        header.action = TURN_END if ends else TURN_PAUSE
-        header.epoch = self.shards[shard].epoch
-        header.id = id
-        (<Link>self.links[shard]).send(<const char *>&header, sizeof(header))
-        self.shards[shard].due = True
-        self.host.schedule_flush()
+        cdef TurnHeader header = TurnHeader(
+            MESSAGE_TURN, TURN_END if ends else TURN_PAUSE, [0, 0], self.shards[shard].epoch, id)
+        if self.shards[shard].up:
+            self._send_control(shard, &header, sizeof(header))
+            self.host.schedule_flush()
 
     cdef bint _append_block(self, uint32_t slot, Output *output, int32_t shard, uint32_t bulk) except -1:
         """The large reply `bulk` is due in an output, or in none; whether it has come already."""
-        cdef Block *block
-        cdef bint ready
-        early = self.early_bulks.pop((shard, bulk), None)
-        if early is not None:
-            block = <Block *><uintptr_t>early
-        else:
+        cdef Block *block = <Block *><uintptr_t>self.early_bulks.pop((shard, bulk), 0)
+        cdef bint ready = block != NULL
+        if not ready:
             block = block_new()
             self.blocks[shard, bulk] = <uintptr_t>block
         block.slot = slot
         block.shard = shard
-        ready = block.ready
-        if output == NULL:
-            if ready:
-                block_free(block)
-            else:
-                block.orphan = True
-        else:
+        if output != NULL:
             output_append_block(output, block)
+        elif ready:
+            block_free(block)
+        else:
+            block.orphan = True
         return ready
 
     cdef int _receive_bulk(self, int32_t shard, Link link) except -1:
         cdef Message message
         cdef Block *block
-        cdef Session session
+        self.shards[shard].bulk_due = False
         while link.receive(&message):
             self.shards[shard].bulk_received += 1
             self.shards[shard].bytes_read += bulk_counted(message.size)
@@ -1376,11 +1210,8 @@ cdef class WorkerDispatcher(Batches):
                 message_move_zmq(&message, block.context)
                 block.release = release_zmq_block
             else:
-                block.data = <char *>malloc(message.size if message.size else 1)
-                if block.data == NULL:
-                    out_of_memory(message.size)
-                memcpy(block.data, message.data, message.size)
-                block.release = release_malloc_block
+                block.data = duplicate(message.data, message.size)
+                block.release = _release_buffer
                 message_release(&message)
             block.ready = True
             if waiting is None:
@@ -1390,8 +1221,7 @@ cdef class WorkerDispatcher(Batches):
             elif unlikely(self.slots[block.slot] == NULL):
                 self.coordinator.take_block(block.slot, shard)
             else:
-                session = <Session>self.slots[block.slot]
-                session.mark_dirty()
+                (<Session>self.slots[block.slot]).mark_dirty()
         return 0
 
     def statistics(self):
