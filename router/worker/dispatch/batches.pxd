@@ -60,6 +60,8 @@ cdef class Batches(Dispatcher):
                     const CommandHeader *headers, const char *raw) except -1
     # Copy the run that was just appended to the journal, which must have room; where it is.
     cdef uint64_t journal_last_run(self, int32_t shard) noexcept
+    # Have each EXEC route its commands again, as they were queued under another topology.
+    cdef void recheck_queues(self) noexcept
     # Whether the shard has too much in flight. If so, the client waits until it has room.
     cdef bint hold_back(self, Session session, int32_t shard) except -1
 

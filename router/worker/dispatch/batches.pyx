@@ -92,8 +92,7 @@ cdef class Batches(Dispatcher):
         if changed:
             self.recheck_queues()
 
-    def recheck_queues(self):
-        """Have EXEC route its commands again, as they were queued under another topology."""
+    cdef void recheck_queues(self) noexcept:
         cdef Session session
         for session in self.sessions:
             if session is not None and session.attention & ATTENTION_MULTI:

@@ -18,7 +18,7 @@ from protocol.envelope cimport (
     RUN_LOCKS, RUN_MULTI, RUN_NO_TOUCH, RUN_PREPARE, RUN_RELEASE, RUN_TRANSACTION, RUN_WAIT,
     TRANSACTION_COUNTER_BITS, CommandHeader, PartHeader, RunHeader, TransactionHeader,
 )
-from protocol.native cimport CLOCK_MONOTONIC, CLOCK_REALTIME, clock_ns, unlikely
+from protocol.native cimport CLOCK_MONOTONIC, CLOCK_REALTIME, clock_ns, prefetch, unlikely
 from protocol.numbers cimport parse_int64
 from protocol.replies cimport skip
 from protocol.reply cimport reply_bulk, reply_error, reply_header, reply_integer, reply_null_array
@@ -40,6 +40,8 @@ cdef enum:
     BATCHED_REPLY_BYTES_MAX = 16 << 10  # EXECs are not batched while their replies are larger
     COORDINATED = -2                    # the shard of a transaction's place in its client's ring
     PHASE_BITS = 2                      # a run's sequence is the serial number, then the phase
+    CACHE_LINE = 64
+    PREFETCH_BYTES_MAX = 1024           # of one buffer
 
 cdef enum Policy:               # how the participants' replies are merged
     POLICY_NONE                 # the command is not split here
@@ -100,6 +102,12 @@ cdef inline bint reads_values(uint8_t policy) noexcept:
     return policy == POLICY_INTERLEAVE or policy == POLICY_EXEC
 
 
+cdef inline void prefetch_bytes(const void *data, size_t size) noexcept nogil:
+    cdef size_t line
+    for line in range(min(size, <size_t>PREFETCH_BYTES_MAX) // CACHE_LINE + 1):
+        prefetch(<const char *>data + line * CACHE_LINE)
+
+
 cdef inline bint is_error(Slice reply) noexcept:
     return reply.size and reply.data[0] == c"-"
 
@@ -142,12 +150,13 @@ cdef Slice flatten(Output *output) noexcept:
 
 
 @cython.final
+@cython.internal
 cdef class Transaction:
     """A pooled transaction. It keeps its client slot and its buffers between uses."""
 
     cdef Coordinator coordinator
     cdef Batches batches
-    cdef Transaction next_idle
+    cdef Transaction next           # in the pool; while in use, the one that starts after it
     cdef uint32_t slot
     cdef uint32_t serial            # counts its uses
     cdef uint8_t phase, policy, writes
@@ -210,6 +219,20 @@ cdef class Transaction:
         self.run.client = self.slot
         self.run.flags = RUN_INTERNAL | session.run_flags & RUN_NO_TOUCH
         return 0
+
+    cdef void prefetch_following(self) noexcept:
+        """Prefetch for the next three transactions, each one pointer deeper than the one after.
+
+        With hundreds in flight, as in a pipeline, most of the time would go into cache misses.
+        """
+        cdef Participant *participant
+        # The reference is a side effect, without which GCC drops calls to this function.
+        cdef Transaction first = self.next
+        if first is not None and first.next is not None:
+            for participant in first.participants[:min(first.count, <uint32_t>2)]:
+                prefetch(participant.output.tail.data)
+            prefetch_bytes(first.next.participants, 2 * sizeof(Participant))
+            prefetch_bytes(<void *>first.next.next, sizeof(Transaction))
 
     cdef Participant *find(self, int32_t shard) noexcept:
         cdef Participant *participant
@@ -305,7 +328,11 @@ cdef class Transaction:
         elif locks and is_exec and self.is_contended():
             return HOLD
 
-        coordinator.idle = self.next_idle
+        coordinator.idle = self.next
+        if self.next is not None:
+            self.prefetch_following()
+            prefetch_bytes(self.next.items, self.item_count * sizeof(Item))
+            prefetch_bytes(self.next.request.data, length)
         coordinator.commands += self.item_count + 2 if is_exec else 1
         self.set_open(True)
         self.was_used = True
@@ -580,7 +607,7 @@ cdef class Transaction:
                 output_free(&participant.output)
         self.set_open(False)
         self.phase = PHASE_IDLE
-        self.next_idle = <Transaction>self.coordinator.idle
+        self.next = <Transaction>self.coordinator.idle
         self.coordinator.idle = self
 
 
@@ -721,9 +748,12 @@ cdef class Coordinator:
         return transaction.start(session, queue.raw.data, queue.raw.used, largest)
 
     cdef Output *take(self, int32_t shard, const PartHeader *chunk, const char *data) except? NULL:
-        if unlikely(chunk.client >= len(self.transactions) or not self.transactions[chunk.client]):
+        cdef Transaction transaction = None
+        if chunk.client < len(self.transactions):
+            transaction = <Transaction>self.transactions[chunk.client]
+        if unlikely(transaction is None):
             raise EnvelopeError(f"reply for unknown client {chunk.client}")
-        cdef Transaction transaction = <Transaction>self.transactions[chunk.client]
+        transaction.prefetch_following()
         cdef Participant *participant = transaction.find(shard)
         cdef uint32_t phase = chunk.sequence & ((1 << PHASE_BITS) - 1)
         if unlikely(
@@ -779,7 +809,7 @@ cdef class Coordinator:
             if not transaction.was_used:
                 freed += transaction.trim()
             transaction.was_used = False
-            transaction = transaction.next_idle
+            transaction = transaction.next
         self.scratch.clear()
         return freed
 
@@ -792,7 +822,7 @@ cdef class Coordinator:
         while transaction is not None:
             assert transaction not in idle and not transaction.is_open
             idle.add(transaction)
-            transaction = transaction.next_idle
+            transaction = transaction.next
         for transaction in filter(None, self.transactions):
             assert self.transactions[transaction.slot] is transaction
             assert self.batches.slots[transaction.slot] == NULL

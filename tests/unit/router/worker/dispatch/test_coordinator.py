@@ -603,6 +603,19 @@ def test_an_answer_that_cannot_be_right_breaks_the_link(rig: Rig, data: bytes) -
     assert client.take() == LOADING
 
 
+def test_a_malformed_reply_on_the_bulk_link_breaks_the_link(rig: Rig) -> None:
+    client = rig.client()
+    rig.send(client, ["MGET", rig.key(0), rig.key(1)])
+    answer(rig, 1, LOCK, CLOCK + b"*1\r\n$1\r\ny\r\n")
+    run = take(rig, 0, LOCK)
+    rig.shards[0].answer(reply_to(run, CLOCK, status=1, bulk=1), reply_to(run, b"", status=0))
+    rig.tick()
+    rig.shards[0].bulk.post(b"*1\r\n$100000\r\nshort\r\n")
+    rig.tick()
+    assert rig.broken == [0]
+    assert client.take() == LOADING
+
+
 @pytest.mark.parametrize("data", [b"", b":1", b"+OK\r\n", b"$1\r\n2\r\n"])
 def test_a_commit_whose_answer_cannot_be_right(rig: Rig, data: bytes) -> None:
     client = rig.client()
