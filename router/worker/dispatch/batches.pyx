@@ -85,15 +85,18 @@ cdef class Batches(Dispatcher):
         """Install a slot map: `ranges` of (first, last, shard)."""
         cdef int slot
         cdef bint changed = False
-        cdef Session session
         for first, last, shard in ranges:
             for slot in range(first, last + 1):
                 changed |= self.owner[slot] != <uint16_t>shard
                 self.owner[slot] = shard
         if changed:
-            for session in self.sessions:
-                if session is not None and session.attention & ATTENTION_MULTI:
-                    session.waiting.rechecks = True     # what is queued was routed by the old ones
+            self.recheck_queues()
+
+    cdef void recheck_queues(self) noexcept:
+        cdef Session session
+        for session in self.sessions:
+            if session is not None and session.attention & ATTENTION_MULTI:
+                session.waiting.rechecks = True
 
     def shard_of(self, int slot):
         return self.owner[slot]
@@ -182,9 +185,10 @@ cdef class Batches(Dispatcher):
         cdef const Buffer *batch = &self.shards[shard].batch
         return self.journal.add(shard, batch.data + batch.used - self.last_run_size, self.last_run_size)
 
-    cdef void _hold_back(self, Session session, int32_t shard):
-        """Let a client wait for room. Never us: what a client waits for may be ours to end."""
-        if session.pinned >= 0:
-            return
-        session.state |= STATE_SHARD_FULL
-        self.full.append((session, shard))
+    cdef bint hold_back(self, Session session, int32_t shard) except -1:
+        if likely(self.shards[shard].bytes_in_flight <= self.shard_bytes_max):
+            return False
+        if session.pinned < 0:      # an internal session may hold what the clients wait for
+            session.state |= STATE_SHARD_FULL
+            self.full.append((session, shard))
+        return True
