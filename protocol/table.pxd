@@ -40,6 +40,10 @@ cdef inline bint takes(const CommandSpec *spec, uint32_t argc) noexcept nogil:
     return argc == <uint32_t>spec.arity if spec.arity > 0 else argc >= <uint32_t>-spec.arity
 
 
+cdef inline bint has_one_key(const CommandSpec *spec) noexcept:
+    return spec.key_mode == KEYS_RANGE and spec.key_first == spec.key_last
+
+
 cdef enum KeyAccess:        # bits: what a command does with a key, by Redis's key-spec flags
     ACCESS_READ = 1         # its value, or a part of it, is seen
     ACCESS_WRITE = 2

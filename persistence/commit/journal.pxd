@@ -29,7 +29,7 @@ cdef class Journal:
     cdef bint has_room(self, size_t bytes, uint32_t entries) noexcept
     # Where the new entry is, for `end`.
     cdef uint64_t add(self, int32_t shard, const char *data, size_t n) noexcept
-    cdef void end(self, uint64_t at) noexcept
+    cpdef void end(self, uint64_t at) noexcept
     # Before and after the round that has all new entries is numbered.
     cpdef void seal(self) noexcept
     cpdef void stamp(self, int64_t position) noexcept

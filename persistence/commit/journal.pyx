@@ -5,29 +5,20 @@ If its worker dies before every shard has received it, the supervisor finds the 
 and hands them over (router/control/supervisor/fence).
 
     at = journal.note(shard, data)      None: there is no room
-    journal.forget(at)                  every shard has answered
+    journal.end(at)                     every shard has answered
     journal.take(position)              [(shard, position, data), ...] in order; then it is empty
 
 Contract
 1. One process writes. It may die between any two instructions: what `take` finds then is whole, and
-   has all that was numbered and not forgotten.
+   has all that was numbered and not ended.
 2. It is a ring. An entry that stays open keeps what was added after it, until there is no room.
 """
 
 cimport cython
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
-from libc.stddef cimport size_t
 from libc.stdint cimport int16_t, int32_t, int64_t, uint32_t, uint64_t
 from libc.string cimport memcpy
-
-cdef extern from "<sys/mman.h>" nogil:
-    void *mmap(void *address, size_t length, int protection, int flags, int fd, long offset)
-    int munmap(void *address, size_t length)
-    const int PROT_READ
-    const int PROT_WRITE
-    const int MAP_SHARED
-    const int MAP_ANONYMOUS
-    void *MAP_FAILED
+from posix.mman cimport MAP_ANONYMOUS, MAP_FAILED, MAP_SHARED, PROT_READ, PROT_WRITE, mmap, munmap
 
 cdef enum:
     RING_AT = 128               # head and tail have a cache line each before it
@@ -86,7 +77,7 @@ cdef class Journal:
         publish(self.head, at + size)
         return at
 
-    cdef void end(self, uint64_t at) noexcept:
+    cpdef void end(self, uint64_t at) noexcept:
         cdef uint64_t tail = self.tail[0]
         cdef Entry *entry = <Entry *>(self.ring + (at & (self.size - 1)))
         entry.open = False
@@ -114,10 +105,6 @@ cdef class Journal:
         if not self.has_room(PyBytes_GET_SIZE(data), 1):
             return None
         return self.add(shard, PyBytes_AS_STRING(data), PyBytes_GET_SIZE(data))
-
-    def forget(self, uint64_t at):
-        """It is not needed any more."""
-        self.end(at)
 
     def take(self, int64_t last=0):
         """Remove and return the open entries. last: the position of the latest round. O(size)"""

@@ -11,6 +11,7 @@ from libc.stdint cimport int32_t, uint16_t, uint32_t
 
 from protocol.buffer cimport Buffer
 from protocol.envelope cimport CommandHeader
+from protocol.table cimport NativeTable
 
 cdef enum:
     NO_SHARD = -2               # no key so far
@@ -18,6 +19,9 @@ cdef enum:
 
 # The arguments of one command in RESP, which the scanner has validated.
 cdef list split_command(const char *raw)
+
+# Append an internal command to a queue, or to a new one if it is None. key_at: its first key, or 0.
+cdef CommandQueue add_command(CommandQueue queue, NativeTable table, list args, int key_at)
 
 cdef class CommandQueue:
     cdef Buffer headers         # CommandHeader each
@@ -34,6 +38,7 @@ cdef class CommandQueue:
     cdef size_t argument_bytes  # as Redis counts them
 
     cdef void clear(self) noexcept
+    cdef void truncate(self, uint32_t count) noexcept
     cdef void add(self, const CommandHeader *header, const char *raw, uint32_t flags,
                   size_t argument_bytes) noexcept
     # A command has a key of this shard; of this slot, where that matters.

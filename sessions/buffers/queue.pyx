@@ -4,10 +4,13 @@ cimport cython
 from cpython.bytes cimport PyBytes_FromStringAndSize
 from libc.stdint cimport int32_t, uint16_t, uint32_t
 
-from protocol.buffer cimport buffer_append, buffer_free
+from protocol.buffer cimport buffer_append, buffer_free, buffer_reserve
 from protocol.envelope cimport CommandHeader
+from protocol.reply cimport reply_bulk, reply_header
+from protocol.slots cimport key_slot
 
 cdef enum:
+    FIRST_BYTES = 512
     KEEP_BYTES = 16384          # larger buffers are given back after EXEC
 
 
@@ -30,6 +33,27 @@ cdef list split_command(const char *raw):
         arguments.append(PyBytes_FromStringAndSize(p, length))
         p += length + 2
     return arguments
+
+
+cdef CommandQueue add_command(CommandQueue queue, NativeTable table, list args, int key_at):
+    cdef bytes arg = args[0]
+    cdef CommandHeader header = CommandHeader(0, 0, 0, <uint16_t>table.find(arg, len(arg)), 0)
+    cdef int i
+    if queue is None:
+        queue = CommandQueue.__new__(CommandQueue)
+        buffer_reserve(&queue.raw, FIRST_BYTES)
+    cdef size_t start = queue.raw.used
+    reply_header(&queue.raw, c"*", len(args))
+    for i, arg in enumerate(args):
+        reply_bulk(&queue.raw, arg, len(arg))
+        if key_at and i == key_at:
+            header.key_length = <uint32_t>len(arg)
+            header.key_offset = <uint32_t>(queue.raw.used - start) - header.key_length - 2
+            header.slot = <uint16_t>key_slot(arg, len(arg))
+    header.length = <uint32_t>(queue.raw.used - start)
+    buffer_append(&queue.headers, &header, sizeof(header))
+    queue.count += 1
+    return queue
 
 
 @cython.final
@@ -68,6 +92,13 @@ cdef class CommandQueue:
         self.slot = -1
         self.crosses_slots = False
         self.argument_bytes = 0
+
+    cdef void truncate(self, uint32_t count) noexcept:
+        """Remove the commands after the first `count`. O(these)"""
+        while self.count > count:
+            self.count -= 1
+            self.raw.used -= self.header(self.count).length
+            self.headers.used -= sizeof(CommandHeader)
 
     cdef void add(self, const CommandHeader *header, const char *raw, uint32_t flags,
                   size_t argument_bytes) noexcept:

@@ -17,7 +17,7 @@ from protocol.envelope cimport CLUSTER_READONLY
 from protocol.native cimport likely, unlikely
 from protocol.resp cimport Scan, Span
 from protocol.slots cimport SLOTS
-from protocol.table cimport KEYS_RANGE, CommandSpec, NativeTable
+from protocol.table cimport CommandSpec, NativeTable
 from sessions.buffers.queue cimport CommandQueue
 
 cdef enum:
@@ -51,10 +51,6 @@ cdef class Gate:
     cdef bytes check_block(self, const char *headers, const char *raw, uint32_t count,
                            uint8_t client, int64_t now_ms)
     cdef bytes refusal(self, uint32_t id, const char *raw, uint8_t client)
-
-
-cdef inline bint has_one_key(const CommandSpec *spec) noexcept:
-    return spec.key_mode == KEYS_RANGE and spec.key_first == spec.key_last
 
 
 cdef inline bint gate_serves(Gate gate, uint32_t slot, uint32_t flags, uint8_t client,

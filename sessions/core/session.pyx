@@ -35,8 +35,10 @@ from protocol.reply cimport Reply
 from protocol.resp cimport (
     Limits, Progress, SCAN_COMMAND, Scan, SCAN_MORE, ScanResult, scan, scan_free, scan_init,
 )
-from protocol.table cimport UNKNOWN_COMMAND, UNKNOWN_SUBCOMMAND, CommandSpec, NativeTable, takes
-from sessions.cluster.gate cimport Gate, has_one_key
+from protocol.table cimport (
+    UNKNOWN_COMMAND, UNKNOWN_SUBCOMMAND, CommandSpec, NativeTable, has_one_key, takes,
+)
+from sessions.cluster.gate cimport Gate
 from sessions.stats.counts cimport CommandCounts
 from sessions.stats.feed cimport Feed
 from sessions.buffers.input cimport (

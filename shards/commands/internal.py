@@ -1,12 +1,10 @@
-"""Commands between our own processes: what a transaction over shards is made of, and DEBUG's needs.
+"""Internal commands, which workers send to shards. A client that names one gets "unknown command".
 
-A client that names one gets "unknown command". A worker uses them in the runs of a transaction
-(router/worker/transactions/transactions.py, protocol/envelope.pxd): LOCK asks for keys, LEND reads
-one for another shard (a large one by one PIECE after the other), which is given it by BORROW and
-uses it in WITH or STORE; REHEARSE runs a batch speculatively, on keys that COPIES has
-locked; DROP and POP are what a source owes a target; COMMIT executes the part that a shard holds,
-RELEASE ends it all. What locks and parts mean is the executor's to know (shards/execution). SWAP is
-SWAPDB's; DIGEST, HTSTATS and POPULATE are DEBUG's.
+LOCK, COMMIT, RELEASE       steps of a transaction; the executor interprets their runs
+COPIES, PROBE, REHEARSE     a batch locks its keys and runs speculatively
+PUT, POP, MEET, SILENT      the writes of a batch
+LEND, PIECE, BORROW         copy a value to another shard, for WITH, INTO or STORE
+DIGEST, HTSTATS, POPULATE   a shard's share of DEBUG
 """
 
 from __future__ import annotations
@@ -45,10 +43,11 @@ from shards.views.stream import LOWEST, StreamView
 if TYPE_CHECKING:
     from shards.lane.context import Context
 
-SINCE = "7.2.0"
+READS = F.READONLY | F.INTERNAL
+WRITES = F.WRITE | F.INTERNAL
 
 
-@command("SHARDIS.LOCK", arity=-3, flags=F.READONLY | F.INTERNAL)
+@command("SHARDIS.LOCK", arity=-3, flags=READS)
 def lock(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Lock keys: try or wait, mode, then (key, w alone or r shared) each. Gives this shard's clock.
 
@@ -60,12 +59,7 @@ def lock(ctx: Context, args: list[bytes], reply: Reply) -> None:
     reply.integer(ctx.now_ms)
 
 
-@command(
-    "SHARDIS.LEND",
-    arity=2,
-    flags=F.READONLY | F.INTERNAL,
-    keys=Keys(1, flags="RO ACCESS"),
-)
+@command("SHARDIS.LEND", arity=2, flags=READS, keys=Keys(1, flags="RO ACCESS"))
 def lend(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Give a key's parcel, which is empty without the key; or if it is large, 0, for PIECE.
 
@@ -79,7 +73,7 @@ def lend(ctx: Context, args: list[bytes], reply: Reply) -> None:
         reply.integer(0)
 
 
-@command("SHARDIS.PIECE", arity=2, flags=F.READONLY | F.INTERNAL)
+@command("SHARDIS.PIECE", arity=2, flags=READS)
 def piece(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Give the next piece of a lent key's parcel; an empty one ends it. O(1): 256 KiB or so"""
     found = ctx.transaction.lent[args[1]].next_piece()
@@ -88,7 +82,7 @@ def piece(ctx: Context, args: list[bytes], reply: Reply) -> None:
     reply.bulk(found)
 
 
-@command("SHARDIS.BORROW", arity=3, flags=F.READONLY | F.INTERNAL)
+@command("SHARDIS.BORROW", arity=3, flags=READS)
 def borrow(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Keep the next piece of a parcel that another shard lends: key, piece. O(N) for N bytes."""
     ctx.transaction.borrow(ctx, args[1], args[2])
@@ -124,7 +118,7 @@ def logged_as_values(ctx: Context) -> Iterator[None]:
         ctx.propagate(as_restore(ctx, key, database), database)
 
 
-@command("SHARDIS.WITH", arity=-3, flags=F.WRITE | F.INTERNAL)
+@command("SHARDIS.WITH", arity=-3, flags=WRITES)
 def with_keys(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Run a command with read-only copies: the number of GIVE replies, these, then the command.
 
@@ -136,7 +130,7 @@ def with_keys(ctx: Context, args: list[bytes], reply: Reply) -> None:
     run_lent(ctx, args[2:at], args[at:], reply)
 
 
-@command("SHARDIS.INTO", arity=-3, flags=F.READONLY | F.INTERNAL)
+@command("SHARDIS.INTO", arity=-3, flags=READS)
 def into(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Like WITH, for a command that writes one borrowed key: that key, then the command.
 
@@ -196,45 +190,25 @@ def run_lent(
         reply.bulk(keys)
 
 
-@command(
-    "SHARDIS.COPIES",
-    arity=-2,
-    flags=F.WRITE | F.INTERNAL,
-    keys=Keys(1, -1, flags="RW ACCESS"),
-)
+@command("SHARDIS.COPIES", arity=-2, flags=WRITES, keys=Keys(1, -1, flags="RW ACCESS"))
 def copies(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Return PROBE's flags, followed by copies of the small keys for REHEARSE. O(N)"""
     reply.bulk(ctx.scripts.probe(args[1:], True))
 
 
-@command(
-    "SHARDIS.GIVE",
-    arity=-2,
-    flags=F.WRITE | F.INTERNAL,
-    keys=Keys(1, -1, flags="RW ACCESS"),
-)
+@command("SHARDIS.GIVE", arity=-2, flags=WRITES, keys=Keys(1, -1, flags="RW ACCESS"))
 def give(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Give the parcels of all these keys but large ones. O(N)"""
     reply.bulk(pack_small(ctx, args[1:]))
 
 
-@command(
-    "SHARDIS.PROBE",
-    arity=-2,
-    flags=F.WRITE | F.INTERNAL,
-    keys=Keys(1, -1, flags="RW ACCESS"),
-)
+@command("SHARDIS.PROBE", arity=-2, flags=WRITES, keys=Keys(1, -1, flags="RW ACCESS"))
 def probe(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Return a byte of flags for each key (protocol/probes). O(keys)"""
     reply.bulk(ctx.scripts.probe(args[1:], False))
 
 
-@command(
-    "SHARDIS.PUT",
-    arity=-4,
-    flags=F.WRITE | F.INTERNAL,
-    keys=Keys(1, flags="OW UPDATE"),
-)
+@command("SHARDIS.PUT", arity=-4, flags=WRITES, keys=Keys(1, flags="OW UPDATE"))
 def put(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Store a rehearsed command's result: key, parcel (empty: delete), number of changes. O(N)
 
@@ -253,9 +227,7 @@ def put(ctx: Context, args: list[bytes], reply: Reply) -> None:
     reply.ok()
 
 
-@command(
-    "SHARDIS.BACKDATE", arity=-3, flags=F.WRITE | F.INTERNAL, keys=Keys(2, -1, flags="RW ACCESS")
-)
+@command("SHARDIS.BACKDATE", arity=-3, flags=WRITES, keys=Keys(2, -1, flags="RW ACCESS"))
 def backdate(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Treat late locks as taken at the transaction's position: that position, keys. O(keys)
 
@@ -264,7 +236,7 @@ def backdate(ctx: Context, args: list[bytes], reply: Reply) -> None:
     reply.integer(ctx.scripts.backdate(int(args[1]), args[2:]))
 
 
-@command("SHARDIS.ORDER", arity=-2, flags=F.READONLY | F.INTERNAL)
+@command("SHARDIS.ORDER", arity=-2, flags=READS)
 def order(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Return two positions: of the first request behind the transaction, and of keys' last use.
 
@@ -276,7 +248,7 @@ def order(ctx: Context, args: list[bytes], reply: Reply) -> None:
         reply.integer(position)
 
 
-@command("SHARDIS.REHEARSE", arity=-6, flags=F.READONLY | F.INTERNAL)
+@command("SHARDIS.REHEARSE", arity=-6, flags=READS)
 def rehearse(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Execute a batch speculatively and roll it back. protocol/probes describes the reply.
 
@@ -289,20 +261,20 @@ def rehearse(ctx: Context, args: list[bytes], reply: Reply) -> None:
     ctx.scripts.rehearse(headers, raw, roles, flagged, explores == b"1", parcels, reply)
 
 
-@command("SHARDIS.SILENT", arity=-2, flags=F.WRITE | F.INTERNAL)
+@command("SHARDIS.SILENT", arity=-2, flags=WRITES)
 def silent(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Run a command without its keyspace events, which ANNOUNCE publishes in order."""
     ctx.keyspace_events.silently(ctx.runner.run_arguments, args[1:], reply)
 
 
-@command("SHARDIS.ANNOUNCE", arity=3, flags=F.WRITE | F.INTERNAL)
+@command("SHARDIS.ANNOUNCE", arity=3, flags=WRITES)
 def announce(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Publish a keyspace event for a key of any shard: key, event. O(1)"""
     ctx.keyspace_events.announce(ctx.database, args[1], args[2])
     reply.ok()
 
 
-@command("SHARDIS.USED", arity=-2, flags=F.READONLY | F.INTERNAL)
+@command("SHARDIS.USED", arity=-2, flags=READS)
 def used(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Take over the LRU clocks or LFU of copies: packed ones, then (key, usage) pairs. O(keys)"""
     set_usages(ctx, args[1])
@@ -311,12 +283,7 @@ def used(ctx: Context, args: list[bytes], reply: Reply) -> None:
     reply.ok()
 
 
-@command(
-    "SHARDIS.STORE",
-    arity=-3,
-    flags=F.WRITE | F.INTERNAL,
-    keys=Keys(1, flags="OW UPDATE"),
-)
+@command("SHARDIS.STORE", arity=-3, flags=WRITES, keys=Keys(1, flags="OW UPDATE"))
 def store(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Make a key what a borrowed parcel says, as RENAME's target: key, event. O(N)
 
@@ -333,12 +300,7 @@ def store(ctx: Context, args: list[bytes], reply: Reply) -> None:
     reply.ok()
 
 
-@command(
-    "SHARDIS.DROP",
-    arity=3,
-    flags=F.WRITE | F.INTERNAL,
-    keys=Keys(1, flags="RM DELETE"),
-)
+@command("SHARDIS.DROP", arity=3, flags=WRITES, keys=Keys(1, flags="RM DELETE"))
 def drop(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Delete a key whose value is another's by now, as RENAME's source: key, event.
 
@@ -350,33 +312,28 @@ def drop(ctx: Context, args: list[bytes], reply: Reply) -> None:
     reply.ok()
 
 
-@command("SHARDIS.AUDIENCE", arity=2, flags=F.READONLY | F.INTERNAL)
+@command("SHARDIS.AUDIENCE", arity=2, flags=READS)
 def audience(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Apply the redis.set_repl of a script that runs in a worker. O(1)"""
     ctx.effects.set_audience(int(args[1]))
     reply.ok()
 
 
-@command("SHARDIS.IMPORT", arity=2, flags=F.WRITE | F.INTERNAL, keys=Keys(1, flags="OW UPDATE"))
+@command("SHARDIS.IMPORT", arity=2, flags=WRITES, keys=Keys(1, flags="OW UPDATE"))
 def import_key(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """STORE for a key that only changes its shard, which replicas must not see. O(N)"""
     with ctx.effects.only(TO_AOF):
         store(ctx, [*args, b"restore"], reply)
 
 
-@command("SHARDIS.EXPORT", arity=2, flags=F.WRITE | F.INTERNAL, keys=Keys(1, flags="RM DELETE"))
+@command("SHARDIS.EXPORT", arity=2, flags=WRITES, keys=Keys(1, flags="RM DELETE"))
 def export_key(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """DROP for the source of IMPORT. O(1), and the size of a collection"""
     with ctx.effects.only(TO_AOF):
         drop(ctx, [*args, b"del"], reply)
 
 
-@command(
-    "SHARDIS.POP",
-    arity=3,
-    flags=F.WRITE | F.INTERNAL,
-    keys=Keys(1, flags="RW ACCESS DELETE"),
-)
+@command("SHARDIS.POP", arity=3, flags=WRITES, keys=Keys(1, flags="RW ACCESS DELETE"))
 def pop(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Take the element that LMOVE has put elsewhere off its list: key, LEFT or RIGHT. O(1)
 
@@ -392,7 +349,7 @@ def pop(ctx: Context, args: list[bytes], reply: Reply) -> None:
     reply.ok()
 
 
-@command("SHARDIS.HALF", arity=-7, flags=F.WRITE | F.INTERNAL, keys=Keys(2, flags="RW UPDATE"))
+@command("SHARDIS.HALF", arity=-7, flags=WRITES, keys=Keys(2, flags="RW UPDATE"))
 def half_of_move(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Run the push or pop of a cross-shard list move: its three words, then the whole move. O(1)
 
@@ -407,7 +364,7 @@ def half_of_move(ctx: Context, args: list[bytes], reply: Reply) -> None:
 @command(
     "SHARDIS.MEET",
     arity=-2,
-    flags=F.READONLY | F.NOSCRIPT | F.INTERNAL,  # NOSCRIPT: it does not count as a tracked read
+    flags=READS | F.NOSCRIPT,  # NOSCRIPT: it does not count as a tracked read
     keys=Keys(1, -1, flags="RO ACCESS"),
 )
 def meet(ctx: Context, args: list[bytes], reply: Reply) -> None:
@@ -417,13 +374,13 @@ def meet(ctx: Context, args: list[bytes], reply: Reply) -> None:
     reply.ok()
 
 
-@command("SHARDIS.READ", arity=2, flags=F.READONLY | F.INTERNAL, keys=Keys(1, flags="RO ACCESS"))
+@command("SHARDIS.READ", arity=2, flags=READS, keys=Keys(1, flags="RO ACCESS"))
 def note_read(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Track a key for the run's client, as any read would. O(1)"""
     reply.ok()
 
 
-@command("SHARDIS.LASTID", arity=-2, flags=F.READONLY | F.INTERNAL, keys=Keys(1, flags="RO ACCESS"))
+@command("SHARDIS.LASTID", arity=-2, flags=READS, keys=Keys(1, flags="RO ACCESS"))
 def last_id(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Return what `$` stands for in XREAD: key, and a group that it must have, if any. O(1)"""
     stream = StreamView.open(ctx, args[1])
@@ -432,7 +389,7 @@ def last_id(ctx: Context, args: list[bytes], reply: Reply) -> None:
     reply.bulk(shown(LOWEST if stream is None else stream.last_id))
 
 
-@command("SHARDIS.WAIT", arity=-4, flags=F.READONLY | F.INTERNAL)
+@command("SHARDIS.WAIT", arity=-4, flags=READS)
 def wait(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Leave the transaction a place in keys' queues: type, [GROUP, name,] KEYS, keys. O(keys)
 
@@ -445,66 +402,48 @@ def wait(ctx: Context, args: list[bytes], reply: Reply) -> None:
     reply.ok()
 
 
-@command("SHARDIS.TURN", arity=2, flags=F.READONLY | F.INTERNAL)
+@command("SHARDIS.TURN", arity=2, flags=READS)
 def turn(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Say of the transaction, which waits, whether it wants turns: PAUSE or RESUME. O(keys)"""
     ctx.serving.pause(ctx.transaction.id, args[1] == b"PAUSE")
     reply.ok()
 
 
-@command(
-    "SHARDIS.SCAN",
-    arity=-3,
-    flags=F.READONLY | F.TOUCHES_ARBITRARY_KEYS | F.INTERNAL,
-)
+@command("SHARDIS.SCAN", arity=-3, flags=READS | F.TOUCHES_ARBITRARY_KEYS)
 def scan(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Make a step of SCAN that ends after a slot: the slot, then SCAN's arguments. O(1)"""
     scan_to(ctx, args[1:], reply, int(args[1]))
 
 
-@command("SHARDIS.SCRIPT", arity=2, flags=F.READONLY | F.INTERNAL)
+@command("SHARDIS.SCRIPT", arity=3, flags=READS)
 def script(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Give the text of a script by its digest, or null. O(its length)"""
-    reply.bulk_or_null(ctx.scripts.scripts.text_of(args[1]))
+    """Look up a script (EVALSHA, digest) or a function (FCALL, name). O(its length)
 
-
-@command("SHARDIS.READS", arity=3, flags=F.READONLY | F.INTERNAL)
-def reads(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Say whether a script (EVALSHA, digest) or function (FCALL, name) declares no-writes. O(1)
-
-    Null: it is not known here.
+    Returns 1 if it declares no-writes, else 0, and its text or library; nothing if it is unknown.
     """
-    answer = ctx.scripts.only_reads(args[1], args[2])
-    if answer is None:
-        reply.null()
+    _, how, name = args
+    only_reads = ctx.scripts.only_reads(how, name)
+    if only_reads is None:
+        reply.bulks([])
+    elif how == b"FCALL":
+        reply.bulks([b"%d" % only_reads, ctx.scripts.functions.function(name).code])
     else:
-        reply.integer(answer)
+        reply.bulks([b"%d" % only_reads, ctx.scripts.scripts.text_of(name)])
 
 
-@command("SHARDIS.LIBRARY", arity=2, flags=F.READONLY | F.INTERNAL)
-def library(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Give the code of the library that a function is in, or null. O(its length)"""
-    function = ctx.scripts.functions.function(args[1])
-    reply.bulk_or_null(None if function is None else function.code)
-
-
-@command("SHARDIS.COMMIT", arity=1, flags=F.WRITE | F.INTERNAL)
+@command("SHARDIS.COMMIT", arity=1, flags=WRITES)
 def commit(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Stand for a command of the part that this shard holds, which the executor runs instead."""
     raise AssertionError("SHARDIS.COMMIT outside of a COMMIT run")
 
 
-@command("SHARDIS.RELEASE", arity=1, flags=F.READONLY | F.INTERNAL)
+@command("SHARDIS.RELEASE", arity=1, flags=READS)
 def release(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Stand for the end of a transaction, whose locks the executor releases."""
     raise AssertionError("SHARDIS.RELEASE outside of a RELEASE run")
 
 
-@command(
-    "SHARDIS.SWAP",
-    arity=3,
-    flags=F.WRITE | F.INTERNAL,
-)
+@command("SHARDIS.SWAP", arity=3, flags=WRITES)
 def swap(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """SWAPDB in all shards but the first, which counts the change. What one refuses, all do."""
     swap_databases(ctx, args)
@@ -512,11 +451,7 @@ def swap(ctx: Context, args: list[bytes], reply: Reply) -> None:
     reply.ok()
 
 
-@command(
-    "SHARDIS.DIGEST",
-    arity=1,
-    flags=F.READONLY | F.INTERNAL,
-)
+@command("SHARDIS.DIGEST", arity=1, flags=READS)
 def digest(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """DEBUG DIGEST: the digest of each database, empty without keys."""
     reply.array(ctx.databases)
@@ -525,11 +460,7 @@ def digest(ctx: Context, args: list[bytes], reply: Reply) -> None:
         reply.bulk(of_database(ctx) if ctx.keyspace.size(number) else b"")
 
 
-@command(
-    "SHARDIS.HTSTATS",
-    arity=3,
-    flags=F.READONLY | F.INTERNAL,
-)
+@command("SHARDIS.HTSTATS", arity=3, flags=READS)
 def hash_tables(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """DEBUG HTSTATS: database, and 1 if chains are wanted. The figures of keys, then of TTLs."""
     number, full = int(args[1]), args[2] == b"1"
@@ -542,11 +473,7 @@ def hash_tables(ctx: Context, args: list[bytes], reply: Reply) -> None:
     )
 
 
-@command(
-    "SHARDIS.POPULATE",
-    arity=5,
-    flags=F.WRITE | F.INTERNAL,
-)
+@command("SHARDIS.POPULATE", arity=5, flags=WRITES)
 def populate(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """DEBUG POPULATE: count, prefix, size (0: as it comes), and a byte for each slot, 1 for ours.
 

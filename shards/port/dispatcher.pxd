@@ -80,7 +80,7 @@ cdef class LocalDispatcher(Dispatcher):
     cdef void _grow_args(self, uint32_t more) noexcept
     cdef bint _exec_must_wait(self, Session session) except -1
     cdef int _send_served(self) except -1
-    cdef uint32_t _tracker_of(self, Session session) noexcept
+    cdef uint64_t _tracker_of(self, Session session) noexcept
     cdef int _invalidate(self) except -1
     cdef int run_queue(self, Session session) except -1
     cdef int _run(self, Session session) except -1

@@ -40,7 +40,7 @@ from shards.keyspace.keyspace cimport (
     Blob, Database, Entry, Key, Store, blob_release, store_find, store_hash, store_is_expired,
     store_prefetch_bucket, store_prefetch_entry, store_prefetch_table,
 )
-from shards.execution.call.tickets cimport ticket_of_block
+from shards.execution.call.tickets cimport ticket_of_block, ticket_of_command
 from shards.execution.state.locks cimport Ticket
 from shards.execution.state.watches cimport Watches
 from shards.lane.effects cimport LISTEN_REPLICAS, effects_begin, effects_end
@@ -349,11 +349,11 @@ cdef class LocalDispatcher(Dispatcher):
                 return False
         if is_untouched(self.executor.parked, spec, &key):
             return False
-        arguments = session._arguments(raw)
-        session.argument_bytes = 0
-        ticket = self.executor.parked.ticket_of(
-            spec.id, arguments, lambda granted: self.host.loop.call_soon(self._admit, session, granted)
-        )
+        cdef const Span *last = &spans[self.scan.argc - 1]
+        cdef CommandHeader header = CommandHeader(last.offset + last.length + 2, 0, 0, spec.id, 0)
+        ticket = ticket_of_command(
+            self.executor.runner, &header, raw,
+            lambda granted: self.host.loop.call_soon(self._admit, session, granted))
         if not self.executor.locks.request_if_blocked(ticket):
             return False
         session.state |= STATE_SHARD_FULL
@@ -467,7 +467,7 @@ cdef class LocalDispatcher(Dispatcher):
 
     # -- client-side caching
 
-    cdef uint32_t _tracker_of(self, Session session) noexcept:
+    cdef uint64_t _tracker_of(self, Session session) noexcept:
         return self.executor.answers.tracking.find(session.id if session.id else session.behalf, LINK_PORT)
 
     cdef int _invalidate(self) except -1:

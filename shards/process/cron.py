@@ -78,7 +78,7 @@ class Cron:
         if self.expire_from and started >= self.expire_from:
             self.set_client_pause("", 0.0)
         self.executor.serving.blocking.rest()
-        if self.executor.tracking.sweeps:
+        if self.executor.tracking.attached:
             self.executor.sweep_tracking()
         self.appendonly.cron()
         self.surveying.cron()

@@ -35,7 +35,7 @@ class JournalMachine(RuleBasedStateMachine):
     @rule(chance=st.randoms(use_true_random=False))
     def forget(self, chance: Random) -> None:
         at = chance.choice(list(self.open))
-        self.journal.forget(at)
+        self.journal.end(at)
         del self.open[at]
 
     def number(self) -> None:

@@ -11,6 +11,7 @@ from protocol.slots import SLOTS
 from shards.execution.state.tracking import Tracking
 from shards.keyspace.keyspace import Keyspace
 from shards.lane.context import Context, Settings
+from tests.support.invalidations import entries
 from tests.support.soak import scaled
 
 Entry = tuple[int, int, int, bytes, list[int]]  # kind, changed by, transaction, key, clients
@@ -40,7 +41,16 @@ class TrackingMachine(RuleBasedStateMachine):
         self.prefixes: dict[int, set[bytes]] = {}
 
     def told(self) -> dict[int, list[Entry]]:
-        return {link: self.tracking.take(link) for link in LINKS}
+        """Without the clients that have gone, whom a process ignores."""
+        told: dict[int, list[Entry]] = {link: [] for link in LINKS}
+        for link in LINKS:
+            for kind, by, transaction, key, ids in entries(self.tracking.take(link)):
+                if kind != KEY or self.present(ids):
+                    told[link].append((kind, by, transaction, key, self.present(ids)))
+        return told
+
+    def present(self, clients: list[int]) -> list[int]:
+        return [client for client in clients if client not in self.gone]
 
     def expected(self, key: bytes, by: int, cause: int) -> dict[int, list[Entry]]:
         """What each process is told of a change by a client, which has caused it or only met it."""
@@ -55,8 +65,9 @@ class TrackingMachine(RuleBasedStateMachine):
 
     @rule(client=CLIENTS, keys=st.lists(KEYS, max_size=5))
     def track(self, client: int, keys: list[bytes]) -> None:
+        while client in self.gone:
+            client += 12  # IDs are never reused
         self.tracking.track(client, link_of(client), keys)
-        self.gone.discard(client)
         for key in keys:
             readers = self.read.setdefault(key, [])
             if client not in readers:
@@ -64,9 +75,9 @@ class TrackingMachine(RuleBasedStateMachine):
 
     @rule(client=CLIENTS, key=KEYS, event=st.sampled_from([b"set", b"del", b"expired"]))
     def change(self, client: int, key: bytes, event: bytes) -> None:
-        self.tracking.current = client
+        self.tracking.set_current(client)
         self.context.changed(key, event)
-        self.tracking.current = 0
+        self.tracking.set_current(0)
         cause = 0 if event == b"expired" else client
         assert self.told() == self.expected(key, client, cause)
 
@@ -78,7 +89,9 @@ class TrackingMachine(RuleBasedStateMachine):
 
     @rule(client=CLIENTS)
     def forget(self, client: int) -> None:
-        """An id is never used again; here it may be, once the table has forgotten it."""
+        while client in self.gone:
+            client += 12
+        self.gone.add(client)
         self.tracking.forget(client)
         for readers in self.read.values():
             if client in readers:
@@ -92,9 +105,9 @@ class TrackingMachine(RuleBasedStateMachine):
 
     @rule(client=CLIENTS)
     def flush(self, client: int) -> None:
-        self.tracking.current = client
+        self.tracking.set_current(client)
         self.tracking.flushed(7)
-        self.tracking.current = 0
+        self.tracking.set_current(0)
         self.read.clear()
         assert self.told() == {
             link: [(ALL, client, 7, b"", [])] if self.prefixes.get(link) else [] for link in LINKS
@@ -110,8 +123,8 @@ class TrackingMachine(RuleBasedStateMachine):
         left = self.tracking.tracked()
         assert self.tracking.figures[0] <= max(keys_max, 0)
         heard: dict[bytes, set[int]] = {}
-        for entries in self.told().values():
-            for kind, by, _, key, clients in entries:
+        for told in self.told().values():
+            for kind, by, _, key, clients in told:
                 assert (kind, by) == (KEY, 0)
                 heard.setdefault(key, set()).update(clients)
         self.read = {key: readers for key, readers in before.items() if left.get(key)}
@@ -123,13 +136,13 @@ class TrackingMachine(RuleBasedStateMachine):
     def sweep(self) -> None:
         for _ in range(70):
             self.tracking.sweep()
-        assert self.tracking.figures[0] == len(self.read)
+        assert self.tracking.tracked() == self.read
 
     @invariant()
     def it_knows_what_the_model_knows(self) -> None:
         self.tracking.check()
-        left = {key: readers for key, readers in self.tracking.tracked().items() if readers}
-        assert left == self.read
+        left = {key: self.present(ids) for key, ids in self.tracking.tracked().items()}
+        assert {key: ids for key, ids in left.items() if ids} == self.read
 
 
 TestTracking = TrackingMachine.TestCase
@@ -169,6 +182,22 @@ def test_memory_is_given_back_as_fast_as_clients_come_and_go(flushes: bool) -> N
         tracking.sweep()
         sizes.append(tracking.figures[3])
     assert max(sizes[100:]) <= max(sizes[:100])
-    while tracking.sweeps:
+    while tracking.attached:
         tracking.sweep()
     assert tracking.figures[3] < 10_000
+
+
+def test_a_client_that_leaves_during_a_sweep_is_removed_everywhere() -> None:
+    context = Context(Keyspace(1, bytes(16), 1), Settings({}), None, 1)
+    tracking = Tracking(context.keyspace)
+    keys = [b"%d" % key for key in range(20_000)]  # more than one step covers
+    for client in (1, 2, 3):
+        tracking.track(client, PORT, keys)
+    tracking.forget(1)
+    tracking.sweep()
+    assert 40_000 < tracking.figures[1] < 60_000
+    tracking.forget(2)
+    for _ in range(50):
+        tracking.sweep()
+    assert tracking.tracked() == {key: [3] for key in keys}
+    tracking.check()

@@ -15,6 +15,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from collections import defaultdict
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from typing import Any, Final
 
@@ -56,23 +57,12 @@ class Settlement:
         self._end = end
         self._has_logs = has_logs
         self._on_doubt = on_doubt
-        self._debts: dict[int, Debts] = {}  # by worker
-        self._journals: dict[int, Journal] = {}  # by worker
+        # By worker; its successors inherit them.
+        self.debts: dict[int, Debts] = defaultdict(Debts)
+        self.journals: dict[int, Journal] = defaultdict(lambda: Journal(JOURNAL_BYTES))
         self._left: dict[int, Owed] = {}  # by shard, what dead workers had noted
         self._concerned: dict[int, set[Child]] = {}  # by dead shard: workers that may commit there
         self._under_way: set[asyncio.Task[None]] = set()
-
-    def debts_of(self, worker: int) -> Debts:
-        """Where a worker notes what shards owe; the same for its successors."""
-        if worker not in self._debts:
-            self._debts[worker] = Debts()
-        return self._debts[worker]
-
-    def journal_of(self, worker: int) -> Journal:
-        """Where a worker notes what it commits without PREPARE; the same for its successors."""
-        if worker not in self._journals:
-            self._journals[worker] = Journal(JOURNAL_BYTES)
-        return self._journals[worker]
 
     def shard_died(self, shard: Child) -> None:
         """Have the workers end their commits. They must have been told of the death."""
@@ -88,20 +78,20 @@ class Settlement:
         and one of them may be stopped.
         """
         self._left.pop(index, None)
-        for debts in self._debts.values():
+        for debts in self.debts.values():
             debts.note_paid(index)
 
     def worker_died(self, worker: Child, epoch: int, last_round: int) -> None:
         """Settle what it has left; to be called before the shards hear of a successor."""
         shards = self._shards
-        debts = self.debts_of(worker.index)
+        debts = self.debts[worker.index]
         add(
             self._left,
             {index: owed for index, owed in debts.read().items() if not shards[index].ready},
         )
         debts.clear()
         links = {shard.index: shard.link for shard in shards if shard.link is not None}
-        sent = self.journal_of(worker.index).take(last_round)
+        sent = self.journals[worker.index].take(last_round)
         # One that has died as well has nothing left to complete, and may be loading.
         sent = [entry for entry in sent if shards[entry[0]].ready]
         answers = ask_participants(links, worker.index, epoch, sent)
@@ -114,9 +104,9 @@ class Settlement:
         """All have ended in order, and nothing is left to be settled."""
         self._left.clear()
         self._concerned.clear()
-        for debts in self._debts.values():
+        for debts in self.debts.values():
             debts.clear()
-        for journal in self._journals.values():
+        for journal in self.journals.values():
             journal.take()
 
     async def over(self) -> None:
@@ -128,7 +118,7 @@ class Settlement:
     def owed_by(self, shard: int) -> Owed:
         """What the workers know that a dead shard owes, the dead ones too. O(what is owed)"""
         found: dict[int, Owed] = {}
-        for notes in (self._left, *(debts.read() for debts in self._debts.values())):
+        for notes in (self._left, *(debts.read() for debts in self.debts.values())):
             add(found, notes)
         return found.get(shard, Owed())
 

@@ -13,8 +13,7 @@ from protocol.envelope cimport (
 )
 from router.worker.batching.members cimport Command, Member, command_count, joined, shard_of
 from router.worker.batching.transaction cimport Transaction
-from router.worker.dispatch.batches cimport add_command
-from sessions.buffers.queue cimport CommandQueue, split_command
+from sessions.buffers.queue cimport CommandQueue, add_command, split_command
 from sessions.core.session cimport STATE_CLOSED
 
 ROUNDS_MAX = 16                 # rehearsals per transaction
@@ -84,7 +83,7 @@ cdef list send_to_watches(Batch batch, list members, bytes name, uint16_t flags)
         for member in members:
             if shard in member.session.watched.values():
                 args = [name, b"%d" % member.session.id]
-                commands = add_command(commands, batch.dispatcher, args, 0)
+                commands = add_command(commands, batch.dispatcher.table, args, 0)
                 asked.append(member)
         if commands is not None:
             batch.send(shard, flags, commands)
@@ -118,12 +117,12 @@ cdef int lock(Batch batch, dict keys, int64_t position) except -1:
         commands = None
         if position:
             commands = add_command(
-                None, batch.dispatcher, [b"SHARDIS.BACKDATE", b"%d" % position, *some], 2)
+                None, batch.dispatcher.table, [b"SHARDIS.BACKDATE", b"%d" % position, *some], 2)
         stays = batch.caller.is_independent or shard == batch.home
         name = b"SHARDIS.PROBE" if stays else b"SHARDIS.COPIES"
         batch.send(
             shard, RUN_LOCKS | RUN_KEYS | RUN_QUIET | RUN_NO_TOUCH | (0 if position else RUN_WAIT),
-            add_command(commands, batch.dispatcher, [name, *some], 1))
+            add_command(commands, batch.dispatcher.table, [name, *some], 1))
     return 0
 
 
@@ -184,7 +183,7 @@ cdef int rehearse(Batch batch, list members, bint explores) except -1:
     require(batch, batch.home)
     cdef list args = [b"SHARDIS.REHEARSE", *joined(members), b"1" if explores else b"0",
                       bytes(batch.flags.values()), *batch.flags, *batch.copies.values()]
-    return batch.send(batch.home, RUN_MULTI, add_command(None, batch.dispatcher, args, 0))
+    return batch.send(batch.home, RUN_MULTI, add_command(None, batch.dispatcher.table, args, 0))
 
 
 def run_independent(Batch batch):

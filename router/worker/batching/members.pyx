@@ -4,18 +4,17 @@ from protocol.commands import F, Place
 from protocol.probes import ENDS_EXEC, IN_EXEC, MAY_BLOCK, STANDALONE
 
 cimport cython
-from libc.stdint cimport int32_t, int64_t, uint16_t, uint32_t, uint64_t
-from libc.string cimport memset
+from libc.stdint cimport int32_t, uint16_t, uint32_t, uint64_t
 
 from protocol.envelope cimport CommandHeader
 from protocol.native cimport unlikely
 from protocol.reply cimport Reply
-from protocol.resp cimport SCAN_COMMAND, Limits, Progress, Scan, Span, scan
+from protocol.resp cimport Scan, Span
 from protocol.slots cimport key_slot
 from protocol.table cimport KEYS_NONE, CommandSpec, takes
 from router.worker.dispatch.batches cimport Batches
 from sessions.buffers.input cimport input_data, input_size, input_skip
-from sessions.buffers.queue cimport CommandQueue, split_command
+from sessions.buffers.queue cimport CommandQueue
 from sessions.core.session cimport STATE_BARRIER, Session
 
 cdef enum:
@@ -39,14 +38,6 @@ cdef class Command:
     pass
 
 
-cdef bint scan_command(Batches dispatcher, const Limits *limits, const char *raw,
-                       size_t n) noexcept:
-    """Scan a command with the dispatcher's scanner; whether it is complete."""
-    cdef Progress progress
-    memset(&progress, 0, sizeof(progress))
-    return raw[0] == c"*" and scan(&dispatcher.scan, &progress, limits, raw, n) == SCAN_COMMAND
-
-
 cdef inline bytes argument(const char *raw, Span span):
     return raw[span.offset:span.offset + span.length]
 
@@ -57,8 +48,8 @@ cdef Command add(Member member, int32_t id, bytes raw):
     Returns None if it exceeds a limit, or one of its shards is down.
     """
     cdef Batches dispatcher = member.dispatcher
-    if member.size + len(raw) > REQUEST_BYTES_MAX or not scan_command(
-            dispatcher, &dispatcher.no_limits, raw, len(raw)):
+    if member.size + len(raw) > REQUEST_BYTES_MAX or not dispatcher.scan_command(
+            &dispatcher.no_limits, raw, len(raw)):
         return None
     cdef const Span *spans = dispatcher.scan.spans
     cdef uint32_t indexes[KEYS_MAX]
@@ -99,7 +90,7 @@ cdef Command add_pipelined(Member member, size_t at, skips):
     cdef Scan *found = &dispatcher.scan
     cdef size_t size = min(input_size(&member.session.input) - at, BYTES_MAX - member.size)
     cdef const char *raw = input_data(&member.session.input) + at
-    if not (size and scan_command(dispatcher, &dispatcher.limits, raw, size) and found.argc):
+    if not (size and dispatcher.scan_command(&dispatcher.limits, raw, size) and found.argc):
         return None
     cdef int32_t id = dispatcher.table.lookup(raw, found.spans, found.argc)
     if id < 0:
@@ -202,13 +193,8 @@ cdef class Member:
         cdef bytes reply
         for i, reply in enumerate(replies):
             command = self.commands[i]
-            dispatcher.counts.count_call(command.header.id, nanoseconds)
-            if unlikely(reply[0] == c"-"):
-                dispatcher.counts.count_failure(command.header.id, reply[1:len(reply) - 2])
-            if unlikely(<int64_t>(nanoseconds // 1000) >= dispatcher.slow_us):
-                dispatcher.note_slow(
-                    self.session, command.header.id, split_command(command.raw),
-                    nanoseconds // 1000)
+            dispatcher.record(
+                self.session, command.header.id, command.raw, reply, len(reply), nanoseconds)
         reply = b"".join(replies)
         if self.is_exec:
             reply = b"*%d\r\n%b" % (len(replies), reply)

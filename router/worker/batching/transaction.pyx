@@ -13,10 +13,9 @@ from protocol.envelope cimport (
     BULK_BYTES_MIN, RUN_COMMIT, RUN_MULTI, RUN_NO_TOUCH, RUN_PREPARE, RUN_RELEASE, RUN_REPLY_OFF,
 )
 from protocol.replies cimport skip
-from router.worker.dispatch.batches cimport add_command
 from router.worker.dispatch.dispatch cimport WorkerDispatcher
 from sessions.buffers.output cimport Block
-from sessions.buffers.queue cimport CommandQueue
+from sessions.buffers.queue cimport CommandQueue, add_command
 from sessions.buffers.ring cimport ring_is_empty
 from sessions.core.session cimport STATE_CLOSED, Session
 
@@ -108,11 +107,11 @@ cdef bint fits_journal(Transaction transaction) except -1:
 
 cdef int unlock(Transaction transaction) except -1:
     cdef Participant participant
-    cdef CommandQueue release = add_command(None, transaction.dispatcher, [b"SHARDIS.RELEASE"], 0)
+    cdef CommandQueue release = add_command(None, transaction.dispatcher.table, [b"SHARDIS.RELEASE"], 0)
     for shard, participant in transaction.participants.items():
         if participant.used:
             transaction.send(shard, RUN_NO_TOUCH | RUN_REPLY_OFF, add_command(
-                None, transaction.dispatcher, [b"SHARDIS.USED", participant.used], 0))
+                None, transaction.dispatcher.table, [b"SHARDIS.USED", participant.used], 0))
         transaction.send(shard, RUN_RELEASE | RUN_NO_TOUCH | RUN_REPLY_OFF, release)
     return 0
 
@@ -199,7 +198,7 @@ cdef class Transaction:
         for shard, part in self.parts.items():
             self.participant(shard).is_committing = True
             if self.is_prepared:
-                part = add_command(None, dispatcher, [b"SHARDIS.COMMIT"], 0)
+                part = add_command(None, dispatcher.table, [b"SHARDIS.COMMIT"], 0)
             self.send(shard, RUN_COMMIT | RUN_MULTI, part)
             if journals:
                 self.journaled.append(dispatcher.journal_last_run(shard))

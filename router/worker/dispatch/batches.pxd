@@ -11,8 +11,8 @@ from actors.ipc.page cimport SHARED_BUSY, atomic_load, page_shared
 from persistence.commit.journal cimport Journal
 from protocol.buffer cimport Buffer
 from protocol.envelope cimport CommandHeader, RunHeader, TransactionHeader
+from protocol.resp cimport Limits
 from router.worker.dispatch.group_commit cimport GroupCommit
-from sessions.buffers.queue cimport CommandQueue
 from sessions.core.dispatcher cimport Dispatcher
 from sessions.core.session cimport STATE_BARRIER, Session
 
@@ -41,7 +41,7 @@ cdef class Batches(Dispatcher):
     cdef ShardState *shards             # owned, room for SHARDS_MAX
     cdef readonly int32_t shard_count   # how many there are
     cdef uint16_t owner[16384]          # slot -> shard
-    cdef public dict open_slots         # slot -> who takes it over key by key (router/worker/commands/open_slots); None: none is
+    cdef public dict open_slots         # migrating slot -> its target shard; None: there is none
     cdef public bint strict_order       # pipeline-order strict: one shard after the other
     cdef public uint64_t shard_bytes_max    # with more under way to a shard, its clients wait
     cdef uint32_t order                 # of the next run
@@ -64,9 +64,11 @@ cdef class Batches(Dispatcher):
     cdef void recheck_queues(self) noexcept
     # Whether the shard has too much in flight. If so, the client waits until it has room.
     cdef bint hold_back(self, Session session, int32_t shard) except -1
-
-# Append an internal command to a queue, or to a new one if it is None. key_at: its first key's index, or 0.
-cdef CommandQueue add_command(CommandQueue queue, Batches dispatcher, list args, int key_at)
+    # Add a command that a transaction has run to the stats and the slow log.
+    cdef int record(self, Session session, uint16_t id, const char *raw, const char *reply,
+                    size_t n, uint64_t nanoseconds) except -1
+    # Scan the command at the start of these bytes into `scan`; whether it is complete.
+    cdef bint scan_command(self, const Limits *limits, const char *raw, size_t n) noexcept
 
 # Whether scripts run for too long somewhere.
 cdef inline bint some_are_busy(Batches batches) noexcept:

@@ -1,7 +1,6 @@
 """The messages to shards, under construction; see batches.pxd."""
 
-from protocol.errors import BUSY
-from protocol.errors import LOADING as LOADING_ERROR
+from protocol.errors import BUSY, LOADING
 
 from libc.stdint cimport int32_t, int64_t, uint16_t, uint32_t, uint64_t
 from libc.stdlib cimport calloc, free
@@ -10,23 +9,20 @@ from libc.string cimport memcpy, memset
 from actors.ipc.page cimport (
     PROCESS_SCRIPT, SCRIPT_RUNS, SHARDS_MAX, atomic_load, page_shard, page_worker, page_workers,
 )
-from protocol.buffer cimport Buffer, buffer_append, buffer_free, buffer_reserve
+from protocol.buffer cimport Buffer, buffer_free, buffer_reserve
 from protocol.envelope cimport (
     RUN_INTERNAL, RUN_TRANSACTION, CommandHeader, RequestHeader, RunHeader, TransactionHeader, run_head, run_size,
 )
 from protocol.native cimport likely, unlikely
-from protocol.reply cimport reply_bulk, reply_header
-from protocol.slots cimport key_slot
+from protocol.resp cimport SCAN_COMMAND, Limits, Progress, scan
 from protocol.table cimport NativeTable
-from sessions.buffers.queue cimport CommandQueue
+from sessions.buffers.queue cimport split_command
 from sessions.core.dispatcher cimport Dispatcher
 from sessions.core.session cimport ATTENTION_MULTI, STATE_SHARD_FULL, Session
 
 cdef enum:
     SHARD_BYTES_IN_FLIGHT_MAX = 64 << 20
-    COMMAND_BYTES_FIRST = 512
 
-cdef bytes LOADING = LOADING_ERROR
 cdef bytes BUSY_SCRIPT = BUSY % b"SCRIPT"
 cdef bytes BUSY_FUNCTION = BUSY % b"FUNCTION"
 
@@ -37,30 +33,6 @@ cdef bytes busy_with(const int64_t *figures):
     if state == 0:
         return None
     return BUSY_SCRIPT if state & SCRIPT_RUNS else BUSY_FUNCTION
-
-
-cdef CommandQueue add_command(CommandQueue queue, Batches dispatcher, list args, int key_at):
-    cdef CommandHeader header
-    cdef bytes arg = args[0]
-    cdef int i
-    if queue is None:
-        queue = CommandQueue.__new__(CommandQueue)
-    cdef size_t start = queue.raw.used
-    memset(&header, 0, sizeof(header))
-    header.id = <uint16_t>dispatcher.table.find(arg, len(arg))
-    buffer_reserve(&queue.raw, COMMAND_BYTES_FIRST)
-    reply_header(&queue.raw, c"*", len(args))
-    for i in range(len(args)):
-        arg = args[i]
-        reply_bulk(&queue.raw, arg, len(arg))
-        if key_at and i == key_at:
-            header.key_length = <uint32_t>len(arg)
-            header.key_offset = <uint32_t>(queue.raw.used - start) - header.key_length - 2
-            header.slot = <uint16_t>key_slot(arg, len(arg))
-    header.length = <uint32_t>(queue.raw.used - start)
-    buffer_append(&queue.headers, &header, sizeof(header))
-    queue.count += 1
-    return queue
 
 
 cdef class Batches(Dispatcher):
@@ -124,27 +96,17 @@ cdef class Batches(Dispatcher):
                 break
         return absence
 
-    def absence_of(self, shards, bint locks=True):
-        """Why one of these shards can take part in nothing now: an error, or None. O(shards)
-
-        locks: for who needs locks there.
-        """
+    def absence_of(self, shards):
+        """The error for a transaction over these shards, or None. O(shards)"""
         for shard in shards:
-            absence = self.absence(shard) if locks else self.own_absence(shard)
+            absence = self.absence(shard)
             if absence is not None:
                 return absence
         return None
 
     def some_busy(self):
         """The error for a command that needs all shards while one runs a script for too long, else None."""
-        cdef int32_t i
-        if likely(not some_are_busy(self)):
-            return None
-        for i in range(self.shard_count):
-            busy = self.busy(i)
-            if busy is not None:
-                return busy
-        return None
+        return next(filter(None, [self.busy(i) for i in range(self.shard_count)]), None)
 
     def set_stuck(self, shards):
         """These shards do not turn, and all others do."""
@@ -155,12 +117,11 @@ cdef class Batches(Dispatcher):
     cdef int append(self, int32_t shard, const RunHeader *run, const TransactionHeader *label,
                     const CommandHeader *headers, const char *raw) except -1:
         cdef ShardState *state = &self.shards[shard]
-        cdef RequestHeader request
         cdef size_t size = run_size(run)
         cdef char *place
         if state.batch.used == 0:
-            memset(&request, 0, sizeof(request))
-            buffer_append(&state.batch, &request, sizeof(request))
+            memset(buffer_reserve(&state.batch, sizeof(RequestHeader)), 0, sizeof(RequestHeader))
+            state.batch.used = sizeof(RequestHeader)
             state.first = self.order
         place = buffer_reserve(&state.batch, size)
         memcpy(place, run, sizeof(RunHeader))
@@ -184,6 +145,20 @@ cdef class Batches(Dispatcher):
     cdef uint64_t journal_last_run(self, int32_t shard) noexcept:
         cdef const Buffer *batch = &self.shards[shard].batch
         return self.journal.add(shard, batch.data + batch.used - self.last_run_size, self.last_run_size)
+
+    cdef int record(self, Session session, uint16_t id, const char *raw, const char *reply,
+                    size_t n, uint64_t nanoseconds) except -1:
+        self.counts.count_call(id, nanoseconds)
+        if unlikely(reply[0] == c"-"):
+            self.counts.count_failure(id, reply[1:n - 2])
+        if unlikely(<int64_t>(nanoseconds // 1000) >= self.slow_us):
+            self.note_slow(session, id, split_command(raw), nanoseconds // 1000)
+        return 0
+
+    cdef bint scan_command(self, const Limits *limits, const char *raw, size_t n) noexcept:
+        cdef Progress progress
+        memset(&progress, 0, sizeof(progress))
+        return raw[0] == c"*" and scan(&self.scan, &progress, limits, raw, n) == SCAN_COMMAND
 
     cdef bint hold_back(self, Session session, int32_t shard) except -1:
         if likely(self.shards[shard].bytes_in_flight <= self.shard_bytes_max):

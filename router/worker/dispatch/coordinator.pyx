@@ -24,14 +24,14 @@ from protocol.replies cimport skip
 from protocol.reply cimport reply_bulk, reply_error, reply_header, reply_integer, reply_null_array
 from protocol.resp cimport Span
 from protocol.slots cimport SLOTS, key_slot
-from router.worker.dispatch.batches cimport add_command, await_replies, describe_client
+from router.worker.dispatch.batches cimport await_replies, describe_client
 from sessions.buffers.output cimport output_bytes, output_free, output_pop_block, output_seal
-from sessions.buffers.queue cimport split_command
+from sessions.buffers.queue cimport add_command
 from sessions.buffers.ring cimport ring_at, ring_is_empty
 from sessions.core.session cimport HOLD, STATE_CLOSED, STATE_SHARD_FULL, TAKEN, WAIT
 
 cdef enum:
-    OPEN_MAX = 1024                     # as router.transactions.TRANSACTIONS_MAX
+    OPEN_MAX = 1024
     PART_BYTES_MAX = 1 << 20            # others wait behind it, on the main link
     REPLY_BYTES_MAX = 8 << 20           # for all open transactions together
     REPLIES_EXPECTED_FIRST = 64         # the first estimate is this fraction of the above
@@ -562,11 +562,13 @@ cdef class Transaction:
             for participant in self.participants[:self.count]:
                 if is_error(participant.reply) and not is_error(reply):
                     reply = participant.reply
-            self.record(session, self.command, 0, reply, elapsed)
+            self.batches.record(
+                session, self.command, self.request.data, reply.data, reply.size, elapsed)
         elif not self.watch_failed:
             elapsed //= self.item_count     # as if all commands had taken the same time
             for item in self.items[:self.item_count]:
-                self.record(session, item.header.id, item.offset, item.reply, elapsed)
+                self.batches.record(session, item.header.id, self.request.data + item.offset,
+                                    item.reply.data, item.reply.size, elapsed)
         if ring_at(&session.ring, self.sequence).muted:
             return 0
         cdef Output *output = session.output_for(self.sequence)
@@ -585,17 +587,6 @@ cdef class Transaction:
                 buffer_append(&output.tail, item.reply.data, item.reply.size)
             if size > BULK_BYTES_MIN:
                 output_seal(output)     # a block is not copied again, and is freed once sent
-        return 0
-
-    cdef int record(self, Session session, uint16_t id, uint32_t offset, Slice reply,
-                    uint64_t elapsed) except -1:
-        """Add the command at `offset` of the request to the statistics and the slow log."""
-        self.batches.counts.count_call(id, elapsed)
-        if unlikely(is_error(reply)):
-            self.batches.counts.count_failure(id, reply.data[1:reply.size - 2])
-        if unlikely(<int64_t>(elapsed // 1000) >= self.batches.slow_us):
-            self.batches.note_slow(
-                session, id, split_command(self.request.data + offset), elapsed // 1000)
         return 0
 
     cdef void retire(self) noexcept:
@@ -649,8 +640,8 @@ cdef class Coordinator:
         self.batches = batches
         self.transactions = []
         self.waiting = deque()
-        self.commit = add_command(None, batches, [b"SHARDIS.COMMIT"], 0)
-        self.release = add_command(None, batches, [b"SHARDIS.RELEASE"], 0)
+        self.commit = add_command(None, batches.table, [b"SHARDIS.COMMIT"], 0)
+        self.release = add_command(None, batches.table, [b"SHARDIS.RELEASE"], 0)
         self.scratch = CommandQueue()
         self.open_max = OPEN_MAX
         self.part_bytes_max = PART_BYTES_MAX

@@ -34,18 +34,18 @@ from protocol.envelope cimport (
 )
 from protocol.native cimport CLOCK_MONOTONIC, clock_ns, likely, out_of_memory, unlikely
 from protocol.reply cimport reply_error
-from protocol.resp cimport SCAN_COMMAND, Progress, Span, scan
+from protocol.resp cimport Span
 from protocol.slots cimport SLOTS, key_slot
-from protocol.table cimport EXTRACT_MIGRATE, KEYS_DECLARED, KEYS_RANGE, CommandSpec, NativeTable
+from protocol.table cimport EXTRACT_MIGRATE, KEYS_DECLARED, KEYS_RANGE, CommandSpec, NativeTable, has_one_key
 from router.worker.dispatch.batches cimport (
-    Batches, ShardState, add_command, await_replies, describe_client, some_are_busy,
+    Batches, ShardState, await_replies, describe_client, some_are_busy,
 )
 from router.worker.dispatch.coordinator cimport Coordinator
 from router.worker.dispatch.group_commit cimport group_answered, group_waits
 from sessions.buffers.output cimport (
     Block, Output, _release_buffer, block_free, block_new, output_append_block,
 )
-from sessions.buffers.queue cimport MANY_SHARDS, NO_SHARD, CommandQueue, split_command
+from sessions.buffers.queue cimport MANY_SHARDS, NO_SHARD, CommandQueue, add_command, split_command
 from sessions.buffers.ring cimport Pending, ring_at, ring_count, ring_has, ring_is_empty, ring_last
 from sessions.cluster.gate cimport Gate
 from sessions.core.session cimport (
@@ -285,7 +285,7 @@ cdef class WorkerDispatcher(Batches):
         if unlikely(session.pinned >= 0):
             return session.pinned
         shard = self.owner[header.slot]
-        cdef bint one_key = spec.key_last == spec.key_first and spec.key_mode == KEYS_RANGE
+        cdef bint one_key = has_one_key(spec)
         if self.open_slots is not None and (not one_key or header.slot in self.open_slots):
             return SEVERAL_SHARDS       # the host finds out where its keys are
         if likely(one_key) or self.shard_count == 1 or self.gate is not None:
@@ -504,7 +504,7 @@ cdef class WorkerDispatcher(Batches):
         return TAKEN
 
     cdef int _send_watch(self, Session session, int32_t shard, list args, bint muted) except -1:
-        cdef CommandQueue queue = add_command(None, self, args, 0)
+        cdef CommandQueue queue = add_command(None, self.table, args, 0)
         self._append_queue(
             session, shard, queue, session.run_flags | RUN_INTERNAL | (RUN_REPLY_OFF if muted else 0), 1)
         ring_last(&session.ring).muted |= muted
@@ -547,7 +547,7 @@ cdef class WorkerDispatcher(Batches):
                     raise ValueError(f"unknown command {args[0]!r}")
                 keys = self.table.keys(id, args)
             if not self._refuses(session, id, session.pinned, False):
-                add_command(queue, self, args, keys[0] if keys else 0)
+                add_command(queue, self.table, args, keys[0] if keys else 0)
                 (<CommandHeader *>queue.header(queue.count - 1)).id = id    # maybe a subcommand's
                 queue.flags |= self.table.specs[id].flags
         if queue.count:
@@ -628,13 +628,8 @@ cdef class WorkerDispatcher(Batches):
 
     cdef int32_t _returned(self, const char *raw, size_t n) except -1:
         """Which command a shard gives back: the first of these bytes."""
-        cdef Progress progress
         cdef int32_t id = -1
-        memset(&progress, 0, sizeof(progress))
-        if (
-            raw[0] == c"*" and scan(&self.scan, &progress, &self.no_limits, raw, n) == SCAN_COMMAND
-            and self.scan.argc
-        ):
+        if self.scan_command(&self.no_limits, raw, n) and self.scan.argc:
             id = self.table.lookup_list(split_command(raw))
         if id < 0:
             raise EnvelopeError("unknown command returned for rerouting")

@@ -17,7 +17,7 @@ import contextlib
 import hashlib
 import time
 from collections import OrderedDict
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import Any, Final
 
 from greenlet import greenlet
@@ -28,7 +28,7 @@ from protocol.commands import Command, Place
 from protocol.errors import CommandError
 from protocol.reply import Reply
 from router.worker.commands.multi_shard import run_nested
-from router.worker.transactions.merge import bulk, is_null
+from router.worker.transactions.merge import array, bulk, items
 from router.worker.transactions.needs import Needs, names_all_keys
 from router.worker.transactions.routing import LockedRoute
 from router.worker.transactions.scope import Shards
@@ -74,11 +74,11 @@ class ScriptHost:
         library = b""
         if command.name.startswith("FCALL"):
             how |= FUNCTION
-            library = await self.library_of(shards, args[1])
+            library = await library_of(shards, args[1])
             digest = args[1].lower()
         elif command.name.startswith("EVALSHA"):
             digest = args[1].lower()
-            args = [args[0], await self.text_of(shards, digest), *args[2:]]
+            args = [args[0], await text_of(shards, digest), *args[2:]]
         else:
             digest = hashlib.sha1(args[1]).hexdigest().encode()
             how |= TEXT
@@ -117,37 +117,34 @@ class ScriptHost:
 
     async def only_reads(self, how: bytes, name: bytes) -> bool | None:
         """Whether a script or function declares no-writes; None: no shard knows it."""
-        shards = self.shard_client
-        answers = await asyncio.gather(
-            *(
-                shards.call(shard, [b"SHARDIS.READS", how, name])
-                for shard in range(len(shards.epochs))
-            ),
-            return_exceptions=True,
-        )
-        known = [answer for answer in answers if answer in (b":0\r\n", b":1\r\n")]
-        return known[0] == b":1\r\n" if known else None
+        shards, ask = self.shard_client, [b"SHARDIS.SCRIPT", how, name]
+        calls = [shards.call(shard, ask) for shard in range(len(shards.epochs))]
+        found = first_known(await asyncio.gather(*calls, return_exceptions=True))
+        return found[0] == b"1" if found else None
 
-    async def text_of(self, shards: Shards, digest: bytes) -> bytes:
-        """A script's text, from whichever shard knows it; all do then. Raises CommandError."""
-        ask = [b"SHARDIS.SCRIPT", digest]
-        answers = await asyncio.gather(*(shards.run(shard, ask) for shard in range(shards.count)))
-        known = [answer for answer in answers if answer.startswith(b"$") and not is_null(answer)]
-        if not known:
-            raise CommandError(NO_SCRIPT)
-        text = bulk(known[0])
-        load = [b"SCRIPT", b"LOAD", text]
-        await asyncio.gather(
-            *(shards.run(shard, load) for shard in range(shards.count) if is_null(answers[shard]))
-        )
-        return text
 
-    async def library_of(self, shards: Shards, function: bytes) -> bytes:
-        """The code of the library that a function is in. Raises CommandError."""
-        answer = await shards.run(0, [b"SHARDIS.LIBRARY", function])
-        if not answer.startswith(b"$") or is_null(answer):
-            raise CommandError(b"ERR Function not found")
-        return bulk(answer)
+async def text_of(shards: Shards, digest: bytes) -> bytes:
+    """A script's text, from whichever shard knows it; all do then. Raises CommandError."""
+    ask = [b"SHARDIS.SCRIPT", b"EVALSHA", digest]
+    answers = await asyncio.gather(*(shards.run(shard, ask) for shard in range(shards.count)))
+    if not (found := first_known(answers)):
+        raise CommandError(NO_SCRIPT)
+    unaware = [shard for shard, answer in enumerate(answers) if answer == array([])]
+    await asyncio.gather(*(shards.run(shard, [b"SCRIPT", b"LOAD", found[1]]) for shard in unaware))
+    return found[1]
+
+
+async def library_of(shards: Shards, function: bytes) -> bytes:
+    """The code of the library that a function is in. Raises CommandError."""
+    if not (found := first_known([await shards.run(0, [b"SHARDIS.SCRIPT", b"FCALL", function])])):
+        raise CommandError(b"ERR Function not found")
+    return found[1]
+
+
+def first_known(answers: Iterable[bytes | BaseException]) -> list[bytes]:
+    """The first reply to SHARDIS.SCRIPT that has found something, decoded; else nothing."""
+    known = (one for one in answers if isinstance(one, bytes) and one.startswith(b"*2"))
+    return [bulk(item) for item in items(next(known, array([])))]
 
 
 class Attempt:

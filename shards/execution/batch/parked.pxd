@@ -16,12 +16,12 @@ from libc.stdint cimport int32_t, uint32_t
 
 from protocol.envelope cimport CancelHeader, RunHeader
 from protocol.native cimport likely
-from protocol.table cimport KEYS_NONE, CommandSpec
+from protocol.table cimport KEYS_NONE, CommandSpec, has_one_key
 from shards.execution.batch.answers cimport Answers, Peer
 from shards.execution.batch.waiting cimport Transaction
-from shards.execution.call.runner cimport Runner, has_one_key
+from shards.execution.call.runner cimport Runner
 from shards.execution.call.serving cimport Serving
-from shards.execution.state.locks cimport Locks, Ticket, slot_is_quiet
+from shards.execution.state.locks cimport Locks, slot_is_quiet
 from shards.keyspace.keyspace cimport Key, Keyspace, Store
 
 cdef enum:
@@ -46,7 +46,6 @@ cdef class ParkedRuns:
     cdef int unpark(self, uint32_t link) except -1
     cdef int cancel(self, uint32_t link, const CancelHeader *header) except -1
     cdef int run_granted(self) except -1
-    cdef Ticket ticket_of(self, uint32_t id, list arguments, object owner)
     # Recovery after a worker's death.
     cdef int remove_links(self, uint32_t link) except -1
     cdef int adopt_commit(self, bytes data) except -1

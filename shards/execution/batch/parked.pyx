@@ -22,7 +22,7 @@ from shards.execution.batch.waiting cimport (
     BulkMessage, ParkedRun, Transaction, commands_of, headers_of, label_of, run_of,
 )
 from shards.execution.call.runner cimport GUARD_MEMORY, load_key
-from shards.execution.call.tickets cimport ticket_of_arguments, ticket_of_block, ticket_of_command
+from shards.execution.call.tickets cimport ticket_of_block, ticket_of_command
 from shards.execution.state.locks cimport (
     MODE_ALONE, MODE_CHANGES, MODE_READS_ALL, MODE_SHARES, Locks, Ticket, slot_is_quiet,
 )
@@ -609,9 +609,6 @@ cdef class ParkedRuns:
         if unsent:
             self.answers.send()
         return 0
-
-    cdef Ticket ticket_of(self, uint32_t id, list arguments, object owner):
-        return ticket_of_arguments(self.runner, id, arguments, owner)
 
     # -- recovery after a worker's death
 

@@ -13,30 +13,27 @@ cimport cython
 from cpython.buffer cimport PyBUF_SIMPLE, PyBuffer_Release, PyObject_GetBuffer
 from cpython.bytes cimport PyBytes_FromStringAndSize
 from libc.stdint cimport INT64_MAX, int32_t, int64_t, uint8_t, uint16_t, uint32_t, uint64_t
-from libc.stdlib cimport free, malloc, realloc
 from libc.string cimport memchr, memcmp, memset
 
 from protocol.buffer cimport Buffer, buffer_append, buffer_free
 from protocol.envelope cimport RUN_INTERNAL
-from protocol.native cimport CLOCK_MONOTONIC, clock_ns, likely, out_of_memory, unlikely
+from protocol.native cimport CLOCK_MONOTONIC, clock_ns, likely, unlikely
 from protocol.numbers cimport parse_int64
 from protocol.resp cimport (
     SCAN_COMMAND, SCAN_MORE, Limits, Progress, Scan, scan, scan_free, scan_init,
 )
-from protocol.slots cimport key_slot
-from protocol.table cimport KEYS_DECLARED, KEYS_RANGE, CommandSpec, NativeTable, takes
+from protocol.table cimport CommandSpec, NativeTable, takes
 from shards.execution.call.runner cimport GUARD_SLOTS, RAN_BLOB, Call, Runner
 from shards.execution.batch.waiting cimport Transaction
-from shards.keyspace.keyspace cimport Key, Store, blob_release, store_hash
+from shards.keyspace.keyspace cimport Key, Store, blob_release
 from shards.keyspace.keyspace cimport (
     store_find, store_prefetch_bucket, store_prefetch_entry, store_prefetch_table,
 )
 from shards.lane.effects cimport effects_begin, effects_end
-from shards.lane.handler cimport Arg, Shard
+from shards.lane.handler cimport Shard
 
 cdef enum:
     WINDOW = 16                 # commands whose keys are prefetched together
-    ARGS_FIRST = 1024
     ANNOTATION_BYTES_MAX = 1024
     LINE_BYTES_MAX = 65536      # of a length
     ROUND = 64                  # windows between two looks at the clock
@@ -126,7 +123,7 @@ def run_replicated(Runner runner not None, bytes raw not None):
 cdef struct Step:
     Call call
     bint exports
-    uint32_t args_at            # in the pool
+    Buffer args
 
 
 @cython.final
@@ -142,9 +139,6 @@ cdef class Replay:
     cdef Limits limits
     cdef Step steps[WINDOW]
     cdef uint32_t count
-    cdef Arg *args
-    cdef uint32_t args_size
-    cdef uint32_t args_used
     cdef Buffer out
     cdef uint32_t database
     cdef int64_t time_ms                # when all of it happens; 0: now
@@ -177,17 +171,15 @@ cdef class Replay:
         scan_init(&self.scanned)
         self.limits.bulk_bytes_max = INT64_MAX // 2
         self.limits.inline_bytes_max = LINE_BYTES_MAX
-        self.args_size = ARGS_FIRST
-        self.args = <Arg *>malloc(ARGS_FIRST * sizeof(Arg))
-        if self.args == NULL:
-            raise MemoryError
         table = self.table.table
         self.select_id = table["SELECT"].id
         self.multi_id = table["MULTI"].id
         self.exec_id = table["EXEC"].id
 
     def __dealloc__(self):
-        free(self.args)
+        cdef int i
+        for i in range(<int>WINDOW):
+            buffer_free(&self.steps[i].args)
         buffer_free(&self.out)
         buffer_free(&self.exported)
         scan_free(&self.scanned)
@@ -262,7 +254,6 @@ cdef class Replay:
         cdef int found
         cdef const char *raw
         self.count = 0
-        self.args_used = 0
         while self.count < WINDOW:
             if self.offset >= self.size:
                 return False
@@ -395,45 +386,15 @@ cdef class Replay:
         """Put the scanned command into the window."""
         cdef Step *step = &self.steps[self.count]
         cdef Call *call = &step.call
-        cdef const CommandSpec *spec = &self.table.specs[id]
-        cdef uint32_t argc = self.scanned.argc, i, first = 0
-        cdef uint32_t index[64]
-        cdef int32_t found
-        cdef Arg *args
         memset(call, 0, sizeof(Call))
-        if self.args_used + argc > self.args_size:
-            self.args_size = max(self.args_size * 2, self.args_used + argc)
-            self.args = <Arg *>realloc(self.args, self.args_size * sizeof(Arg))
-            if self.args == NULL:
-                out_of_memory(self.args_size * sizeof(Arg))
-        step.args_at = self.args_used
-        args = self.args + self.args_used
-        self.args_used += argc
-        for i in range(argc):
-            args[i].data = raw + self.scanned.spans[i].offset
-            args[i].length = self.scanned.spans[i].length
-        if likely(spec.key_mode == KEYS_RANGE):
-            first = spec.key_first
-        elif spec.key_mode == KEYS_DECLARED:
-            found = self.table.key_indexes(id, raw, self.scanned.spans, argc, index, 64)
-            first = index[0] if found > 0 else 0
         call.id = <uint16_t>id
         call.flags = 0 if self.counts_next else RUN_INTERNAL
         step.exports = self.exports_next
         self.counts_next, self.exports_next = self.replicated, False
         call.resp = 2
         call.database = self.database
-        call.argv.argc = argc
-        call.argv.raw = raw
-        call.argv.raw_length = self.scanned.length
-        call.argv.key.data = raw
-        call.argv.key.database = self.store.physical[self.database]
-        if likely(0 < first < argc):
-            call.keyed = True
-            call.argv.key.data = args[first].data
-            call.argv.key.length = args[first].length
-            call.argv.key.slot = key_slot(args[first].data, args[first].length)
-            call.argv.key.hash = store_hash(self.store, args[first].data, args[first].length)
+        self.runner.load(call, &step.args, raw, self.scanned.length)
+        if likely(call.keyed):
             store_prefetch_table(self.store, &call.argv.key)
         self.count += 1
         return 0
@@ -451,7 +412,6 @@ cdef class Replay:
         runner.shard.adopt = NULL
         for i in range(self.count):
             call = &self.steps[i].call
-            call.argv.args = self.args + self.steps[i].args_at
             call.argv.key.database = self.store.physical[call.database]    # SWAPDB may have run
             self.out.used = 0
             if unlikely(runner.run_one(call, &self.out) & RAN_BLOB):

@@ -28,7 +28,7 @@ from protocol.envelope cimport CommandHeader, RunHeader
 from protocol.histogram cimport Histograms
 from protocol.native cimport fatal, unlikely
 from protocol.reply cimport Reply
-from protocol.table cimport KEYS_RANGE, CommandSpec, NativeTable
+from protocol.table cimport NativeTable
 from shards.execution.state.tracking cimport Tracking
 from shards.execution.state.last_use cimport LastUse
 from shards.execution.state.memory_limit cimport MemoryLimit
@@ -71,7 +71,7 @@ cdef struct Call:
     uint64_t client_id          # CLIENT ID
     uint64_t transaction        # the number; 0: none
     bint may_block              # there is somebody who can wait
-    uint32_t tracker            # the keys that it reads are remembered for this client of `tracking`; 0: no
+    uint64_t tracker            # the keys that it reads are remembered for this client; 0: no
     void *session               # sessions.session.Session at this shard's port, borrowed; NULL: a worker has it
 
 cdef class Runner:
@@ -80,7 +80,7 @@ cdef class Runner:
     cdef readonly Keyspace keyspace
     cdef readonly Context context
     cdef Tracking tracking              # None: nobody can track
-    cdef uint32_t tracker               # of the outermost command
+    cdef uint64_t tracker               # of the outermost command
     cdef readonly object gate           # sessions.cluster.gate.Gate, with GUARD_CLUSTER
     cdef uint8_t cluster                # ClusterFlag of the last Python handler's call
     cdef LastUse last_use               # None until `last_used` is first asked
@@ -89,6 +89,7 @@ cdef class Runner:
     cdef list waiting                   # RAN_BLOCKED: its arguments while it waits; None: as they came
     cdef native_handler *natives        # owned, by command id; NULL: Python only
     cdef Buffer args                    # for `parse_command`
+    cdef Buffer ticket_args             # the same for tickets, which scripts build while they run
     cdef Buffer key_scratch
     cdef uint32_t *key_indexes          # the result of `find_keys`, in `key_scratch`
     cdef public bint native_lane
@@ -123,7 +124,10 @@ cdef class Runner:
     cdef bint refused(self, const Call *call, Buffer *out) except -1
     # Put the argument indexes of a command's keys into `key_indexes`, and return their number.
     cdef uint32_t find_keys(self, uint16_t id, const Argv *argv) noexcept
-    cdef void inline_blob(self, Buffer *out) noexcept
+    # Fill in `argv` and `keyed`, given the id and database. `scratch` keeps the arguments.
+    cdef void load(self, Call *call, Buffer *scratch, const char *raw, size_t n) noexcept
+    # `run_one`, with a large value copied into the reply instead of RAN_BLOB.
+    cdef int run_inline(self, Call *call, Buffer *out) except -1
     cdef bint foreign(self, const Call *call) noexcept
     cdef bint is_foreign(self, const char *key, size_t n, uint32_t slot)
     cdef int64_t last_used(self, uint64_t hash) except -1
@@ -146,10 +150,6 @@ cdef class Runner:
 
 cdef inline bint owns_slot(Runner runner, uint32_t slot) noexcept:
     return runner.owned[slot >> 3] >> (slot & 7) & 1
-
-
-cdef inline bint has_one_key(const CommandSpec *spec) noexcept:
-    return spec.key_mode == KEYS_RANGE and spec.key_first == spec.key_last
 
 
 cdef inline void *reserve_scratch(Buffer *scratch, size_t n) noexcept:

@@ -22,7 +22,7 @@ from protocol.native cimport DEBUG, CLOCK_MONOTONIC, CLOCK_REALTIME, clock_ns, f
 from protocol.reply cimport Reply, reply_error
 from protocol.resp cimport Span
 from protocol.slots cimport SLOTS, key_slot
-from protocol.table cimport KEYS_DECLARED, KEYS_RANGE, CommandSpec, NativeTable
+from protocol.table cimport KEYS_DECLARED, KEYS_RANGE, CommandSpec, NativeTable, has_one_key
 from sessions.cluster.gate cimport Gate, gate_serves
 from sessions.core.session cimport Session
 from shards.execution.state.last_use cimport LastUse
@@ -34,7 +34,7 @@ from shards.lane.effects cimport effects_begin, effects_end
 from shards.lane.context cimport Context
 from shards.lane.handler cimport (
     NATIVE_BLOCKS, NATIVE_DECLINED, NATIVE_DONE, NATIVE_ELSEWHERE, WANTS_NOTHING, Arg, Argv, NativeLane, Shard,
-    native_handler,
+    key_at, native_handler,
 )
 
 cdef enum:
@@ -109,6 +109,7 @@ cdef class Runner:
         free(self.natives)
         free(self.calls)
         buffer_free(&self.args)
+        buffer_free(&self.ticket_args)
         buffer_free(&self.key_scratch)
 
     def set_limits(self, int64_t bulk_bytes_max):
@@ -178,6 +179,17 @@ cdef class Runner:
                 spans[i].length = argv.args[i].length
         return max(0, self.table.key_indexes(
             id, argv.raw, spans, argv.argc, self.key_indexes, size))
+
+    cdef void load(self, Call *call, Buffer *scratch, const char *raw, size_t n) noexcept:
+        cdef const CommandSpec *spec = &self.table.specs[call.id]
+        cdef Arg no_key = Arg(raw, 0)
+        cdef uint32_t first = spec.key_first
+        parse_command(scratch, raw, n, &call.argv)
+        if unlikely(spec.key_mode != KEYS_RANGE):
+            first = self.key_indexes[0] if self.find_keys(call.id, &call.argv) else 0
+        call.keyed = 0 < first < call.argv.argc
+        key_at(&self.shard, &call.argv.args[first] if call.keyed else &no_key, &call.argv.key)
+        call.argv.key.database = self.shard.store.physical[call.database]
 
     cdef bint foreign(self, const Call *call) noexcept:
         """Whether a command has a key that is neither ours nor lent to us. O(keys)
@@ -405,16 +417,18 @@ cdef class Runner:
                 if not self.guards & GUARD_SLOTS or owns_slot(self, key_slot(key.data, key.length)):
                     remember(table, store_hash(table.store, key.data, key.length), key.data,
                              key.length, call.tracker)
-        if unlikely(self.tracking.keys_max and table.keys > self.tracking.keys_max):
+        if unlikely(0 < self.tracking.keys_max < table.keys.count):
             self.tracking.limit(LIMITED_AT_ONCE)
         return 0
 
-    cdef void inline_blob(self, Buffer *out) noexcept:
-        """Complete a RAN_BLOB reply by copying its payload."""
-        buffer_append(out, self.shard.blob.data, self.shard.blob.length)
-        buffer_append(out, b"\r\n", 2)
-        blob_release(self.shard.blob)
-        self.shard.blob = NULL
+    cdef int run_inline(self, Call *call, Buffer *out) except -1:
+        cdef int ran = self.run_one(call, out)
+        if unlikely(ran & RAN_BLOB):
+            buffer_append(out, self.shard.blob.data, self.shard.blob.length)
+            buffer_append(out, b"\r\n", 2)
+            blob_release(self.shard.blob)
+            self.shard.blob = NULL
+        return ran
 
     cdef void check_declined(self, const Call *call, uint64_t touches, size_t replied) noexcept:
         """A native handler has declined: it must have left no trace (debug builds)."""
@@ -431,33 +445,22 @@ cdef class Runner:
         cdef int32_t id = self.table.lookup_list(args)
         cdef Shard outer = self.shard
         cdef Buffer scratch = Buffer(NULL, 0, 0)
-        cdef const Arg *first
         if id < 0:
             raise ValueError("unknown command")
         if self.depth >= DEPTH_MAX:
             raise RecursionError("commands are nested too deeply")
         memset(&call, 0, sizeof(call))
-        parse_command(&scratch, raw, len(raw), &call.argv)
-        call.argv.key.data = call.argv.raw
-        if self.find_keys(<uint16_t>id, &call.argv):
-            first = &call.argv.args[self.key_indexes[0]]
-            call.keyed = True
-            call.argv.key.data = first.data
-            call.argv.key.length = first.length
-            call.argv.key.slot = key_slot(first.data, first.length)
-            call.argv.key.database = self.shard.store.physical[self.context.database]
-            call.argv.key.hash = store_hash(self.shard.store, first.data, first.length)
         call.id = <uint16_t>id
         call.flags = outer.flags | RUN_INTERNAL
         call.tracker = self.tracker
         call.resp = <uint8_t>reply.resp
         call.user = self.user
         call.database = <uint32_t>self.context.database
+        self.load(&call, &scratch, raw, len(raw))
         self.depth += 1
         self.shard.adopt = NULL
         try:
-            if self.run_one(&call, reply.out) & RAN_BLOB:
-                self.inline_blob(reply.out)
+            self.run_inline(&call, reply.out)
         finally:
             buffer_free(&scratch)
             self.depth -= 1

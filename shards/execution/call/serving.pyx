@@ -22,8 +22,7 @@ from sessions.buffers.queue cimport split_command
 from sessions.core.session cimport Session
 from shards.execution.batch.waiting cimport Transaction
 from shards.execution.call.runner cimport (
-    RAN_BLOB, RAN_BLOCKED, RAN_ELSEWHERE, RAN_UNBLOCKED, Call, Runner, load_client, load_key,
-    parse_command,
+    RAN_BLOCKED, RAN_ELSEWHERE, RAN_UNBLOCKED, Call, Runner, load_client, load_key, parse_command,
 )
 from shards.execution.call.tickets cimport ticket_of_command
 from shards.execution.state.blocking cimport (
@@ -363,9 +362,7 @@ cdef class Serving:
         call.keyed = True
         call.may_block = True
         call.session = waiter.session
-        ran = 0 if self._refuse(call) else self.runner.run_one(call, &self.reply)
-        if ran & RAN_BLOB:
-            self.runner.inline_blob(&self.reply)
+        ran = 0 if self._refuse(call) else self.runner.run_inline(call, &self.reply)
         if not ran & RAN_BLOCKED:
             return self._answer(waiter, ran)
         self.runner.shard.block.deadline_ms = waiter.deadline_ms

@@ -2,8 +2,9 @@
 
 from protocol.commands import F
 
+from protocol.table cimport has_one_key
 from shards.execution.batch.waiting cimport ParkedRun
-from shards.execution.call.runner cimport GUARD_SLOTS, has_one_key, parse_command
+from shards.execution.call.runner cimport GUARD_SLOTS, parse_command
 from shards.execution.state.locks cimport (
     MODE_CHANGES, MODE_READS_ALL, MODE_SHARES, add_key, new_ticket,
 )
@@ -39,7 +40,7 @@ cdef void add_command(Runner runner, Ticket ticket, const CommandHeader *header,
         writes = add_mode(runner, ticket, header.id, True, in_block)
         add_key(ticket, runner.shard.store, raw + header.key_offset, header.key_length, writes)
         return
-    parse_command(&runner.args, raw, header.length, &argv)
+    parse_command(&runner.ticket_args, raw, header.length, &argv)
     count = runner.find_keys(header.id, &argv)
     writes = add_mode(runner, ticket, header.id, count != 0, in_block)
     for i in range(count):
@@ -62,13 +63,4 @@ cdef Ticket ticket_of_block(Runner runner, const CommandHeader *headers, uint32_
     for i in range(count):
         add_command(runner, ticket, &headers[i], raw, True)
         raw += headers[i].length
-    return ticket
-
-
-cdef Ticket ticket_of_arguments(Runner runner, uint32_t id, list arguments, owner):
-    cdef Ticket ticket = new_ticket(MODE_SHARES, owner)
-    cdef list keys = [arguments[at] for at in runner.table.keys(id, arguments) or ()]
-    cdef bint writes = add_mode(runner, ticket, id, len(keys) != 0, False)
-    for key in keys:
-        add_key(ticket, runner.shard.store, key, len(key), writes)
     return ticket

@@ -8,7 +8,7 @@ carries on, so that one attempt finds as many of them as possible. A remote key 
 absent. Such an attempt yields nothing but `lacking`.
 """
 
-from libc.stdint cimport int64_t, uint32_t, uint64_t
+from libc.stdint cimport int64_t, uint32_t
 
 from protocol.native cimport clock_ns
 from shards.execution.call.runner cimport Call, Runner
@@ -23,8 +23,6 @@ cdef class Rehearsal:
     cdef Runner runner
     cdef Locks locks
     cdef Ticket ticket                  # the transaction's
-    cdef uint64_t *locked               # owned: hash set of its keys' hashes; 0: a free place
-    cdef uint64_t mask
     cdef uint32_t database              # logical
     cdef Writes writes
     cdef bint explores                  # else an undeclared key makes its request unfit

@@ -5,20 +5,16 @@ from protocol.probes import AWAITED, LARGE, NEEDS_LARGE, UNFIT
 
 cimport cython
 from cpython.bytes cimport PyBytes_FromStringAndSize
-from libc.stdint cimport int64_t, uint8_t, uint64_t
-from libc.stdlib cimport calloc, free
+from libc.stdint cimport int64_t, uint8_t, uint32_t
 from libc.string cimport memchr
 
 from persistence.migration.parcel cimport parcel_is_large
 from protocol.native cimport likely, unlikely
-from protocol.table cimport EXTRACT_SORT, CommandSpec
-from sessions.cluster.gate cimport has_one_key
+from protocol.table cimport EXTRACT_SORT, CommandSpec, has_one_key
 from shards.execution.batch.parked cimport WRITES
 from shards.execution.call.runner cimport Call, Runner, owns_slot
 from shards.execution.call.serving cimport Serving
-from shards.execution.scripts.writes cimport (
-    FILTERS_ELEMENTS, IS_SPECIAL, SPLITS, Writes, key_indexes,
-)
+from shards.execution.scripts.writes cimport FILTERS_ELEMENTS, IS_SPECIAL, SPLITS, Writes
 from shards.execution.state.blocking cimport blocking_queue_of
 from shards.execution.state.locks cimport MODE_CHANGES, Ticket
 from shards.keyspace.keyspace cimport Entry, Key, Store, store_find
@@ -78,15 +74,6 @@ cdef class Rehearsal:
         self.large = {key for key, flag in flags.items() if flag & LARGE}
         self.writes = Writes(runner, serving, ticket.wants[0].slot if ticket.count else 0)
         self.writes.awaited.update([key for key, flag in flags.items() if flag & AWAITED])
-        self.mask = (2 << int(ticket.count).bit_length()) - 1
-        self.locked = <uint64_t *>calloc(self.mask + 1, sizeof(uint64_t))
-        if self.locked == NULL:
-            raise MemoryError
-        for want in ticket.wants[:ticket.count]:
-            place_of(self, want.hash)[0] = want.hash
-
-    def __dealloc__(self):
-        free(self.locked)
 
     cdef bint admits(self, const Call *call) except -1:
         cdef Runner runner = self.runner
@@ -121,7 +108,7 @@ cdef class Rehearsal:
         if self.lacking:
             return True
         self.progress += 1
-        return self.writes.end(call, self.local, reply, n) and self.writes.raw.used <= WRITES_BYTES_MAX
+        return self.writes.end(call, self.local, reply, n) and self.writes.queue.raw.used <= WRITES_BYTES_MAX
 
     cdef bint is_slow(self, int64_t busy_ms) noexcept:
         cdef int64_t credit_ns = min(self.progress * CALL_NS, <int64_t>SCRIPT_NS_MAX)
@@ -132,22 +119,15 @@ cdef class Rehearsal:
         return spent_ns() - self.began_ns > SLOW_NS + credit_ns
 
 
-cdef uint64_t *place_of(Rehearsal rehearsal, uint64_t hash) noexcept:
-    """Where a hash is in `locked`, or the free place where it belongs."""
-    cdef uint64_t at = hash & rehearsal.mask
-    while rehearsal.locked[at] not in (0, hash):
-        at = (at + 1) & rehearsal.mask
-    return &rehearsal.locked[at]
-
-
 cdef bint reach_all(Rehearsal rehearsal, const Call *call, bint sends_values) except -1:
     """`reach` for each key of a command; sets `local`. Large values cannot be sent."""
     cdef Runner runner = rehearsal.runner
     cdef bint ours = True, alike = True, has_large = False
     cdef Entry *entry
     cdef Key key
-    for at in key_indexes(runner, call):
-        key_at(&runner.shard, &call.argv.args[at], &key)
+    cdef uint32_t i
+    for i in range(runner.find_keys(call.id, &call.argv)):
+        key_at(&runner.shard, &call.argv.args[runner.key_indexes[i]], &key)
         if not reach(rehearsal, &key):
             return False
         ours = ours and owns_slot(runner, key.slot)
@@ -162,7 +142,7 @@ cdef bint reach(Rehearsal rehearsal, const Key *key) except -1:
     """Whether a command may use this key. An undeclared one is added to `lacking`."""
     cdef Runner runner = rehearsal.runner
     cdef bint ours = owns_slot(runner, key.slot)
-    if ours and place_of(rehearsal, key.hash)[0]:
+    if ours and rehearsal.locks.holds(rehearsal.ticket, key.hash):
         return True
     name = PyBytes_FromStringAndSize(key.data, key.length)
     if name in runner.lent or name in rehearsal.found:

@@ -18,6 +18,7 @@ from persistence.migration.parcel import end_small, unpack, unpack_small
 from protocol.commands import F, Place
 from protocol.errors import INTERNAL_ERROR, CommandError
 from protocol.probes import DONE, IN_EXEC, LACKS_KEYS, MAY_BLOCK, UNKNOWN_SCRIPT
+from protocol.requests import encode
 from sessions.cluster.routes import script_error
 from shards.lane.context import NeedKeys
 
@@ -34,27 +35,27 @@ from lua.functions cimport Functions
 from lua.scripts cimport (
     EVALUATE_DIGEST, EVALUATE_FUNCTION, EVALUATE_READ_ONLY, Scripts,
 )
-from protocol.buffer cimport Buffer, buffer_append, buffer_free, buffer_reserve
+from protocol.buffer cimport Buffer, buffer_append, buffer_free
 from protocol.envelope cimport RUN_NO_TOUCH, CommandHeader
 from protocol.native cimport likely, ticks, unlikely
 from protocol.reply cimport Reply, reply_bulk, reply_error, reply_header, reply_integer
-from protocol.resp cimport SCAN_COMMAND, Limits, Progress, Scan, Span, scan, scan_free, scan_init
 from protocol.slots cimport key_slot
-from protocol.table cimport EXTRACT_MIGRATE, KEYS_RANGE, Arguments, CommandSpec
+from protocol.table cimport EXTRACT_MIGRATE, CommandSpec
 from shards.execution.batch.executor cimport Executor
 from shards.execution.state.locks cimport Locks, Ticket
 from shards.execution.batch.late_locks cimport backdate, order_of
 from shards.execution.batch.parked cimport ParkedRuns, is_untouched
 from shards.execution.scripts.rehearsals cimport Rehearsal, probe_keys, spent_ns
-from shards.execution.scripts.writes cimport Writes, key_indexes
+from shards.execution.scripts.writes cimport Writes
 from shards.execution.call.runner cimport (
-    CALL_PORT, GUARD_MEMORY, GUARD_SLOTS, RAN_BLOB, Call, Runner, owns_slot,
+    CALL_PORT, GUARD_MEMORY, GUARD_SLOTS, Call, Runner, owns_slot, parse_command,
 )
+from shards.execution.call.tickets cimport ticket_of_command
 from shards.execution.undo.undo cimport Undo, deferred_for, is_tentative
 from shards.execution.batch.waiting cimport Transaction
-from sessions.buffers.queue cimport split_command
-from sessions.cluster.gate cimport NO_SLOT, Gate, gate_serves, has_one_key
-from shards.keyspace.keyspace cimport Key, blob_release
+from sessions.buffers.queue cimport CommandQueue, split_command
+from sessions.cluster.gate cimport NO_SLOT, Gate, gate_serves
+from shards.keyspace.keyspace cimport Key
 from sessions.stats.feed cimport Feed
 from sessions.core.session cimport Session
 from shards.lane.context cimport Context
@@ -142,50 +143,16 @@ cdef Call outer_call(Runner runner, int resp) noexcept:
     return call
 
 
-cdef inline void set_args(Call *call, Buffer *storage, const char *raw, const Span *spans,
-                          uint32_t argc) noexcept:
-    cdef uint32_t i
-    call.argv.raw = raw
-    call.argv.argc = argc
-    call.argv.args = <Arg *>buffer_reserve(storage, argc * sizeof(Arg))
-    for i in range(argc):
-        call.argv.args[i] = Arg(raw + spans[i].offset, spans[i].length)
-
-
-cdef inline void set_key(Runner runner, Call *call, const Span *spans) noexcept:
-    """Find the first key of a call that has its id and arguments."""
-    cdef const CommandSpec *spec = &runner.table.specs[call.id]
-    cdef Argv *argv = &call.argv
-    cdef Arg no_key = Arg(argv.raw, 0)
-    cdef uint32_t first = spec.key_first
-    if likely(spec.key_mode == KEYS_RANGE):
-        call.keyed = first < argv.argc
-    else:
-        call.keyed = runner.table.key_indexes(call.id, argv.raw, spans, argv.argc, &first, 1) > 0
-    key_at(&runner.shard, &argv.args[first] if call.keyed else &no_key, &argv.key)
-    argv.key.database = runner.shard.store.physical[call.database]
-
-
-cdef inline int run_inline(Runner runner, Call *call, Buffer *out) except -1:
-    """`run_one`, with a large value copied into the reply."""
-    if unlikely(runner.run_one(call, out) & RAN_BLOB):
-        buffer_append(out, runner.shard.blob.data, runner.shard.blob.length)
-        buffer_append(out, b"\r\n", 2)
-        blob_release(runner.shard.blob)
-        runner.shard.blob = NULL
-    return 0
-
-
 cdef bytes contents(const Buffer *buffer):
     return buffer.data[:buffer.used]
 
 
-cdef int encode(Buffer *out, list values) except -1:
+cdef int reply_nested(Buffer *out, list values) except -1:
     """Write an array of integers, bytes and such lists."""
     reply_header(out, c"*", len(values))
     for value in values:
         if isinstance(value, list):
-            encode(out, value)
+            reply_nested(out, value)
         elif isinstance(value, bytes):
             reply_bulk(out, value, len(value))
         else:
@@ -223,7 +190,6 @@ cdef class ShardScripts(Caller):
     cdef Undo undo                      # of the running script, if `may_move`
     cdef Rehearsal rehearsal            # to which it belongs; or None
     cdef bytes how                      # by command id: lua.scripts.Evaluation
-    cdef Scan scan                      # of a command that is rehearsed
     cdef Buffer outer_args              # storage for the Args of a call from Python
     # The running script's share of the stats, for a rollback:
     cdef uint32_t *calls                # owned, by command id
@@ -241,7 +207,6 @@ cdef class ShardScripts(Caller):
             raise MemoryError
         self.failures = []
         self.how = bytes([HOW.get(command.name, 0) for command in runner.table.table.by_id])
-        scan_init(&self.scan)
         runner.shard.scripts = <void *>self
         runner.context.scripts = self
 
@@ -249,15 +214,14 @@ cdef class ShardScripts(Caller):
         buffer_free(&self.args)
         buffer_free(&self.outer_args)
         free(self.calls)
-        scan_free(&self.scan)
 
     def run(self, list arguments not None, int how, Reply reply not None):
         """`evaluate` for the Python handlers."""
-        cdef Arguments args = Arguments(arguments)
+        cdef bytes raw = encode(arguments)
         cdef Call call = outer_call(self.runner, reply.resp)
-        call.id = <uint16_t>self.runner.table.lookup(args.data, args.spans, args.count)
+        call.id = <uint16_t>self.runner.table.lookup_list(arguments)
         call.cluster = self.runner.cluster
-        set_args(&call, &self.outer_args, args.data, args.spans, args.count)
+        parse_command(&self.outer_args, raw, len(raw), &call.argv)
         if self.evaluate(&call, how, reply.out) == NATIVE_ELSEWHERE:
             raise CommandError(NOT_WITHOUT_NATIVES)
 
@@ -324,13 +288,13 @@ cdef class ShardScripts(Caller):
         if rehearsal.lacking:
             outcome = [LACKS_KEYS, list(rehearsal.lacking), rehearsal.ticket.position]
         elif ran:
-            outcome = [DONE, replies.take(), contents(&writes.headers), contents(&writes.raw),
-                       used, rehearsal.blocked, ran, now_ms]
+            outcome = [DONE, replies.take(), contents(&writes.queue.headers),
+                       contents(&writes.queue.raw), used, rehearsal.blocked, ran, now_ms]
         else:
             outcome = rehearsal.refusal
         if outcome[0] != DONE:
             runner.take_back_counts(counts)
-        encode(reply.out, outcome)
+        reply_nested(reply.out, outcome)
 
     cdef int _settle_denials(self, bint ended) except -1:
         """Note whatever users were denied; not if it is tried again: `ended`."""
@@ -343,23 +307,17 @@ cdef class ShardScripts(Caller):
     cdef bint _rehearse_one(self, Call *call, Buffer *out) except -1:
         """Run a command or script, given its id and RESP; False if it cannot run speculatively."""
         cdef Runner runner = self.runner
-        cdef size_t start = out.used, n = call.argv.raw_length
-        cdef Limits limits = Limits(n, n, False)
-        cdef Progress progress
-        memset(&progress, 0, sizeof(progress))
-        if (scan(&self.scan, &progress, &limits, call.argv.raw, n) != SCAN_COMMAND
-                or self.scan.argc == 0):
-            raise AssertionError("malformed script command from a worker")
-        set_args(call, &self.outer_args, call.argv.raw, self.scan.spans, self.scan.argc)
+        cdef size_t start = out.used
         if runner.table.specs[call.id].flags & FLAG_SCRIPT:
+            parse_command(&self.outer_args, call.argv.raw, call.argv.raw_length, &call.argv)
             return self.evaluate(call, self.how[call.id], out) != NATIVE_ELSEWHERE
-        set_key(runner, call, self.scan.spans)
+        runner.load(call, &self.outer_args, call.argv.raw, call.argv.raw_length)
         if not self.rehearsal.admits(call):
             return False
         runner.depth += 1
         runner.shard.adopt = NULL
         try:
-            run_inline(runner, call, out)
+            runner.run_inline(call, out)
         finally:
             runner.depth -= 1
         return self.rehearsal.note(call, out.data + start, out.used - start)
@@ -368,19 +326,18 @@ cdef class ShardScripts(Caller):
                            Buffer *out) except? 0xFFFFFFFF:
         """Run requests (a command, script or EXEC each) until the batch is cut; return how many."""
         cdef Rehearsal rehearsal = self.rehearsal
-        cdef Writes writes = rehearsal.writes
+        cdef CommandQueue writes = rehearsal.writes.queue
         cdef Runner runner = self.runner
         cdef const CommandHeader *header = <const CommandHeader *>PyBytes_AS_STRING(headers)
         cdef const char *role = PyBytes_AS_STRING(roles)
         cdef char in_exec = IN_EXEC, may_block = MAY_BLOCK
         cdef int64_t first_ns = spent_ns()
-        cdef size_t start, out_used = 0, headers_used = 0, raw_used = 0
+        cdef size_t start, out_used = 0
         cdef uint64_t hits = runner.shard.store.hits, misses = runner.shard.store.misses
-        cdef uint32_t i, ran = 0
+        cdef uint32_t i, ran = 0, written = 0
         cdef list counted = []      # errors of scripts, which their worker counts
         cdef Call call = outer_call(runner, resp)
         cdef bint fits
-        runner.begun = ticks()
         call.client_id = self.parked.answers.run.client_id
         call.argv.raw = raw
         held = [] if self.accounts is None else self.accounts.denials.held
@@ -390,13 +347,15 @@ cdef class ShardScripts(Caller):
             call.id = header[i].id
             call.argv.raw_length = header[i].length
             rehearsal.began_ns = rehearsal.progress = 0
+            runner.begun = ticks()
             fits = self._rehearse_one(&call, out)
             call.argv.raw += header[i].length
             if runner.shard.counted:
                 runner.shard.counted = False
                 counted.append(error_code(out.data[start:out.used]))
             if not rehearsal.lacking and (not fits or out.used > REPLIES_BYTES_MAX):
-                writes.headers.used, writes.raw.used, out.used = headers_used, raw_used, out_used
+                writes.truncate(written)
+                out.used = out_used
                 runner.shard.store.hits, runner.shard.store.misses = hits, misses
                 del held[denials:]
                 break
@@ -406,16 +365,16 @@ cdef class ShardScripts(Caller):
                 out.used = start
                 runner.shard.store.hits, runner.shard.store.misses = hits, misses
                 if not runner.table.specs[call.id].flags & FLAG_WRITE:      # its keymiss events
-                    writes.headers.used, writes.raw.used = headers_used, raw_used
+                    writes.truncate(written)
                 rehearsal.blocked.append(i)
             ran += 1
             self._end_counting(False)
             while counted:
                 self._take_back_error(counted.pop())
-            headers_used, raw_used, out_used = writes.headers.used, writes.raw.used, out.used
+            written, out_used = writes.count, out.used
             hits, misses, denials = runner.shard.store.hits, runner.shard.store.misses, len(held)
             # Blocked clients are served when the locks are released, before the next request.
-            if writes.wakes or max(raw_used, out_used) > REHEARSED_BYTES_MAX:
+            if rehearsal.writes.wakes or max(writes.raw.used, out_used) > REHEARSED_BYTES_MAX:
                 break
             if (rehearsal.began_ns or ran % CLOCK_EVERY == 0) and spent_ns() - first_ns > REHEARSED_NS_MAX:
                 break
@@ -557,9 +516,7 @@ cdef class ShardScripts(Caller):
             return CALL_REFUSED
         call.id = <uint16_t>id
         call.resp = m.resp
-        call.argv.raw_length = m.raw.used
-        set_args(call, &self.args, m.raw.data, m.spans, m.argc)
-        set_key(runner, call, m.spans)
+        runner.load(call, &self.args, m.raw.data, m.raw.used)
         if likely(call.keyed):
             if unlikely(runner.guards) and self.rehearsal is None and (
                     runner.is_foreign(call.argv.key.data, call.argv.key.length, call.argv.key.slot)
@@ -590,7 +547,7 @@ cdef class ShardScripts(Caller):
         if unlikely(m.replication != AUDIENCE_ALL):
             run_restricted(runner, call, &m.reply, m.replication)
         else:
-            run_inline(runner, call, &m.reply)
+            runner.run_inline(call, &m.reply)
         if unlikely(self.rehearsal is not None) and not self.rehearsal.note(call, m.reply.data, m.reply.used):
             return CALL_ENDS
         return CALL_DONE
@@ -616,13 +573,14 @@ cdef class ShardScripts(Caller):
 
     cdef bint _leaves_slot(self, const Call *call) except -1:
         """Whether a node of a Redis Cluster would refuse a command for the slots of its keys."""
-        cdef const Argv *argv = &call.argv
-        if not has_one_key(&self.runner.table.specs[call.id]):
-            for at in key_indexes(self.runner, call):
-                if key_slot(argv.args[at].data, argv.args[at].length) != argv.key.slot:
-                    self.machine.refusal = NOT_LOCAL
-                    return True
-        return self._is_down() or changes_slot(self, argv.key.slot)
+        cdef const Arg *key
+        cdef uint32_t i
+        for i in range(1, self.runner.find_keys(call.id, &call.argv)):
+            key = &call.argv.args[self.runner.key_indexes[i]]
+            if key_slot(key.data, key.length) != call.argv.key.slot:
+                self.machine.refusal = NOT_LOCAL
+                return True
+        return self._is_down() or changes_slot(self, call.argv.key.slot)
 
     cdef bint _is_locked(self, const CommandSpec *spec, const Call *call) except -1:
         """Whether a transaction has locked what a command needs. Nobody waits in the middle of a script."""
@@ -631,7 +589,8 @@ cdef class ShardScripts(Caller):
         cdef Locks locks = self.parked.locks
         if likely(locks.tickets == 0) or is_untouched(self.parked, spec, &call.argv.key):
             return False
-        ticket = self.parked.ticket_of(call.id, split_command(call.argv.raw), None)
+        cdef CommandHeader header = CommandHeader(call.argv.raw_length, 0, 0, call.id, 0)
+        ticket = ticket_of_command(self.runner, &header, call.argv.raw, None)
         return locks.blocks(ticket) and (running is None or not locks.frees(running, ticket))
 
     cdef int _call_session(self, int32_t id) except -1:
@@ -771,11 +730,13 @@ cdef class ShardScripts(Caller):
 cdef bint is_overtaken(ShardScripts scripts, const Call *call) except -1:
     """Whether a later request has used an undeclared key while the script waited for its locks."""
     cdef Ticket ticket = scripts.parked.answers.running
+    cdef Runner runner = scripts.runner
     cdef Key key
-    locked = {want.hash for want in ticket.wants[:ticket.count]}
-    for at in key_indexes(scripts.runner, call):
-        key_at(&scripts.runner.shard, &call.argv.args[at], &key)
-        if key.hash not in locked and scripts.runner.last_used(key.hash) > ticket.position:
+    cdef uint32_t i
+    for i in range(runner.find_keys(call.id, &call.argv)):
+        key_at(&runner.shard, &call.argv.args[runner.key_indexes[i]], &key)
+        if (not scripts.parked.locks.holds(ticket, key.hash)
+                and runner.last_used(key.hash) > ticket.position):
             return True
     return False
 
@@ -801,7 +762,7 @@ class SavedLibraries:
 cdef int run_restricted(Runner runner, Call *call, Buffer *out, int audience) except -1:
     """`run_one` after redis.set_repl has excluded the AOF, the replicas or both."""
     with runner.context.effects.only(audience):
-        return run_inline(runner, call, out)
+        return runner.run_inline(call, out)
 
 
 cdef int evaluate(Shard *shard, const Argv *argv, Buffer *out) noexcept:

@@ -13,6 +13,7 @@ events that the handlers raised instead, so they arrive in Redis's order.
 from libc.stdint cimport uint16_t, uint32_t, uint64_t
 
 from protocol.buffer cimport Buffer
+from sessions.buffers.queue cimport CommandQueue
 from shards.execution.call.runner cimport Call, Runner
 from shards.execution.call.serving cimport Serving
 from shards.lane.effects cimport Consumer
@@ -30,8 +31,7 @@ cdef class Writes:
     cdef bytes traits                   # by command id
     cdef Consumer consumer              # attached by the owner; it fills `events`
     cdef Buffer events                  # of the running command
-    cdef Buffer headers                 # a CommandHeader per write
-    cdef Buffer raw                     # the writes in RESP
+    cdef CommandQueue queue             # the writes
     cdef uint16_t home_slot             # routes messages to this shard
     cdef uint32_t announced             # EventClass bits to publish; 0: writes publish their own
     cdef set awaited                    # remote keys that clients are blocked on
@@ -42,6 +42,3 @@ cdef class Writes:
     cdef void begin(self) noexcept      # before each command
     # After it. local: its keys are in one shard. False: its result is too large to send.
     cdef bint end(self, const Call *call, bint local, const char *reply, size_t n) except -1
-
-# Which arguments of a command are keys.
-cdef list key_indexes(Runner runner, const Call *call)

@@ -8,18 +8,16 @@ from protocol.replies import elements
 
 cimport cython
 from cpython.bytes cimport PyBytes_FromStringAndSize
-from libc.stdint cimport int32_t, int64_t, uint16_t, uint32_t
-from libc.string cimport memchr, memset
+from libc.stdint cimport int64_t, uint16_t, uint32_t
+from libc.string cimport memchr
 
 from persistence.migration.parcel cimport parcel_is_large, parcel_write
 from protocol.buffer cimport Buffer, buffer_append, buffer_free
 from protocol.envelope cimport CommandHeader
 from protocol.native cimport likely, unlikely
 from protocol.numbers cimport format_int64
-from protocol.reply cimport reply_bulk, reply_header
 from protocol.slots cimport key_slot
-from protocol.table cimport KEYS_RANGE, CommandSpec
-from sessions.buffers.queue cimport split_command
+from sessions.buffers.queue cimport CommandQueue, add_command, split_command
 from shards.execution.call.runner cimport Call, Runner
 from shards.execution.call.serving cimport Serving
 from shards.execution.state.blocking cimport blocking_queue_of
@@ -76,6 +74,7 @@ cdef class Writes:
         self.serving = serving
         self.traits = traits_of(runner.table)
         self.home_slot = home_slot
+        self.queue = CommandQueue()
         self.awaited = set()
         self.consumer.owner = &self.events
         self.consumer.wants = LISTEN_CHANGED | LISTEN_LENT
@@ -85,8 +84,6 @@ cdef class Writes:
 
     def __dealloc__(self):
         buffer_free(&self.events)
-        buffer_free(&self.headers)
-        buffer_free(&self.raw)
 
     cdef void begin(self) noexcept:
         self.events.used = 0
@@ -98,19 +95,9 @@ cdef class Writes:
             return False
         if unlikely(call.tracker) and self.runner.table.specs[call.id].flags & FLAG_READONLY:
             args = split_command(call.argv.raw)
-            for at in key_indexes(self.runner, call):
+            for at in self.runner.table.keys(call.id, args) or ():
                 add(self, [b"SHARDIS.READ", args[at]], 1)
         return True
-
-
-cdef list key_indexes(Runner runner, const Call *call):
-    cdef const CommandSpec *spec = &runner.table.specs[call.id]
-    cdef int32_t i, argc = call.argv.argc
-    cdef int32_t last = min(spec.key_last if spec.key_last >= 0 else argc + spec.key_last, argc - 1)
-    if spec.key_mode != KEYS_RANGE:
-        return runner.table.keys(call.id, split_command(call.argv.raw)) or []
-    return [spec.key_first + i * spec.key_step
-            for i in range((last - spec.key_first) // spec.key_step + 1)]
 
 
 cdef bint add_changes(Writes writes, const Call *call, bint local, const char *reply,
@@ -178,7 +165,7 @@ cdef bint take_events(Writes writes, dict changed, list created) except -1:
         if unlikely(writes.announced & event_class(raised.event)):
             if runner.context.settings.cluster_enabled:
                 slot = <uint16_t>key_slot(key, len(key))    # a shard port announces its own keys
-            append(writes, [b"SHARDIS.ANNOUNCE", key, <bytes>event_name(raised.event)], 0, slot)
+            append(writes, [b"SHARDIS.ANNOUNCE", key, <bytes>event_name(raised.event)], slot)
     return has_changed
 
 
@@ -239,20 +226,13 @@ cdef bytes payload(bytes bulk):
 
 cdef int repeat(Writes writes, const Call *call) except -1:
     """Add a command as it was called."""
-    cdef CommandHeader header
-    memset(&header, 0, sizeof(header))
-    header.length = <uint32_t>call.argv.raw_length
-    header.id = call.id
-    header.slot = writes.home_slot
-    if call.keyed:
-        header.key_offset = <uint32_t>(call.argv.key.data - call.argv.raw)
-        header.key_length = <uint32_t>call.argv.key.length
-        header.slot = <uint16_t>call.argv.key.slot
-        if unlikely(writes.announced):
-            return append(
-                writes, [b"SHARDIS.SILENT", *split_command(call.argv.raw)], 0, header.slot)
-    buffer_append(&writes.headers, &header, sizeof(header))
-    buffer_append(&writes.raw, call.argv.raw, call.argv.raw_length)
+    cdef const Key *key = &call.argv.key
+    cdef CommandHeader header = CommandHeader(
+        call.argv.raw_length, key.data - call.argv.raw, key.length, call.id,
+        key.slot if call.keyed else writes.home_slot)
+    if unlikely(writes.announced) and call.keyed:
+        return append(writes, [b"SHARDIS.SILENT", *split_command(call.argv.raw)], key.slot)
+    writes.queue.add(&header, call.argv.raw, 0, 0)
     return 0
 
 
@@ -267,29 +247,14 @@ cdef int repeat_per_stream(Writes writes, const Call *call) except -1:
 
 cdef int add(Writes writes, list args, Py_ssize_t key_at) except -1:
     """Add a command whose only key is the argument `key_at`."""
-    cdef bytes key = args[key_at]
-    cdef uint16_t slot = <uint16_t>key_slot(key, len(key))
     if unlikely(writes.announced):
-        return append(writes, [b"SHARDIS.SILENT", *args], 0, slot)
-    return append(writes, args, key_at, slot)
+        return append(writes, [b"SHARDIS.SILENT", *args], key_slot(args[key_at], len(args[key_at])))
+    add_command(writes.queue, writes.runner.table, args, key_at)
+    return 0
 
 
-cdef int append(Writes writes, list args, Py_ssize_t key_at, uint16_t slot) except -1:
-    """Encode a command for the owner of a slot. key_at is 0 if it declares no key."""
-    cdef CommandHeader header
-    cdef size_t start = writes.raw.used
-    cdef Py_ssize_t i
-    cdef bytes arg
-    memset(&header, 0, sizeof(header))
-    reply_header(&writes.raw, c"*", len(args))
-    for i, arg in enumerate(args):
-        reply_bulk(&writes.raw, arg, len(arg))
-        if key_at and i == key_at:
-            header.key_length = <uint32_t>len(arg)
-            header.key_offset = <uint32_t>(writes.raw.used - start) - header.key_length - 2
-    header.slot = slot
-    arg = args[0]
-    header.id = <uint16_t>writes.runner.table.find(arg, len(arg))
-    header.length = <uint32_t>(writes.raw.used - start)
-    buffer_append(&writes.headers, &header, sizeof(header))
+cdef int append(Writes writes, list args, uint16_t slot) except -1:
+    """Add a command that declares no key, for the owner of a slot."""
+    add_command(writes.queue, writes.runner.table, args, 0)
+    (<CommandHeader *>writes.queue.header(writes.queue.count - 1)).slot = slot
     return 0

@@ -47,6 +47,7 @@ cdef struct Want:
 cdef struct KeyLock:            # a key that somebody holds or wants
     uint64_t hash
     uint32_t holders
+    size_t holder               # the XOR of their tickets' addresses
     bint alone                  # the one holder holds it alone
     Want *first                 # who waits, first come first served
     Want *last
@@ -81,6 +82,8 @@ cdef class Locks:
     cdef bint mode_blocks(self, bint writes) noexcept
     cdef bint key_blocks(self, uint64_t hash, bint alone) noexcept
     cdef bint concerns(self, uint64_t hash) noexcept
+    # O(1), or O(the ticket's keys) if several tickets share this one.
+    cdef bint holds(self, Ticket ticket, uint64_t hash) noexcept
     cdef bint blocks(self, Ticket ticket)
     # Whether a ticket could have all it wants if `ending` were released, before all who wait.
     cdef bint frees(self, Ticket ending, Ticket ticket)

@@ -113,6 +113,7 @@ cdef inline bint admits(const KeyLock *lock, bint alone) noexcept:
 
 cdef inline void hold(KeyLock *lock, Want *want) noexcept:
     lock.holders += 1
+    lock.holder ^= <size_t>want.ticket
     lock.alone = want.alone
     want.held = True
 
@@ -276,6 +277,16 @@ cdef class Locks:
         """Whether a ticket holds or wants a key."""
         return self.find(hash) != NULL
 
+    cdef bint holds(self, Ticket ticket, uint64_t hash) noexcept:
+        cdef const KeyLock *lock = probe(self, hash)
+        cdef const Want *want
+        if lock.holders < 2:
+            return lock.holder == <size_t><void *>ticket
+        for want in ticket.wants[:ticket.count]:
+            if want.hash == hash:
+                return want.held
+        return False
+
     cdef bint blocks(self, Ticket ticket):
         """Whether a ticket that has not been requested would have to wait. O(keys)"""
         cdef uint32_t i
@@ -287,13 +298,12 @@ cdef class Locks:
         return False
 
     cdef bint frees(self, Ticket ending, Ticket ticket):
-        """Whether nobody but `ending` holds what a ticket wants, whoever waits for it. O(keys squared)
+        """Whether nobody but `ending` holds what a ticket wants, whoever waits for it. O(keys)
 
         What `ending` lets go may then be used before its release: nobody else has seen it yet.
         """
         cdef const KeyLock *lock
-        cdef uint32_t i, j
-        cdef uint32_t others
+        cdef uint32_t i, others
         cdef uint8_t mode
         for mode in range(<uint8_t>MODES):
             others = self.holding[mode] - (1 if ending.mode_held and ending.mode == mode else 0)
@@ -301,14 +311,7 @@ cdef class Locks:
                 return False
         for i in range(ticket.count):
             lock = self.find(ticket.wants[i].hash)
-            if lock == NULL:
-                continue
-            for j in range(ending.count):
-                if ending.wants[j].hash == ticket.wants[i].hash and ending.wants[j].held:
-                    break
-            else:
-                return False
-            if lock.holders != 1:
+            if lock != NULL and not (lock.holders == 1 and self.holds(ending, lock.hash)):
                 return False
         return True
 
@@ -337,6 +340,7 @@ cdef class Locks:
             ticket.missing += 1
         for i in range(ticket.count):
             want = &ticket.wants[i]
+            want.ticket = <void *>ticket
             self.by_slot[want.slot] += 1
             lock = probe(self, want.hash)
             lock.hash = want.hash
@@ -344,7 +348,6 @@ cdef class Locks:
             if lock.first == NULL and admits(lock, want.alone):
                 hold(lock, want)
             else:
-                want.ticket = <void *>ticket
                 queue_last(lock, want)
                 ticket.missing += 1
         if ticket.missing:
@@ -372,35 +375,29 @@ cdef class Locks:
         return 0
 
     cpdef bint extend(self, Ticket ticket, Ticket more) except -1:
-        """Let a granted ticket hold more, if that can be at once.
-
-        O(keys of one * keys of the other); O(keys) if it holds them all, and they come in the same order.
-        """
-        cdef const Want *held
-        cdef uint32_t i, j, at = 0, count = 0
+        """Let a granted ticket hold more, if that needs no waiting. O(keys of `more`)"""
+        cdef Want *want
+        cdef uint32_t count = 0
         assert ticket.requested and ticket.missing == 0
         if ticket.mode == MODE_ALONE:
             return True
         merge_duplicates(more)
-        for i in range(more.count):     # what it holds already is asked for no more
-            for j in range(ticket.count):
-                held = &ticket.wants[at]
-                at = at + 1 if at + 1 < ticket.count else 0
-                if held.hash == more.wants[i].hash:
-                    if more.wants[i].alone and not held.alone:
-                        return False
-                    break
-            else:
-                more.wants[count] = more.wants[i]
+        for want in more.wants[:more.count]:
+            if not self.holds(ticket, want.hash):
+                more.wants[count] = want[0]
                 count += 1
+            elif want.alone and not self.find(want.hash).alone:
+                return False
         more.count = count
         if count == 0 and (more.mode == ticket.mode or more.mode == MODE_SHARES):
             return True
         if self.blocks(more):
             return False
         self.request(more)
-        for i in range(count):
-            add_want(ticket)[0] = more.wants[i]
+        for want in more.wants[:count]:
+            self.find(want.hash).holder ^= <size_t>want.ticket ^ <size_t><void *>ticket
+            want.ticket = <void *>ticket
+            add_want(ticket)[0] = want[0]
         # Of the two places among the modes the stricter one is kept.
         self.tickets -= 1
         self.holding[min(ticket.mode, more.mode)] -= 1
@@ -432,6 +429,7 @@ cdef class Locks:
             if want.held:
                 want.held = False
                 lock.holders -= 1
+                lock.holder ^= <size_t>want.ticket
             else:
                 leave_queue(lock, want)
             while lock.first != NULL and admits(lock, lock.first.alone):
@@ -492,7 +490,8 @@ cdef class Locks:
                     held.setdefault(ticket.wants[i].hash, []).append(bool(ticket.wants[i].alone))
                 else:
                     missing += 1
-                    assert <Ticket>ticket.wants[i].ticket is ticket
+                assert <Ticket>ticket.wants[i].ticket is ticket
+                assert self.holds(ticket, ticket.wants[i].hash) == ticket.wants[i].held
             assert missing == ticket.missing
             assert (ticket in self.waiting) == (missing != 0)
             wants += ticket.count

@@ -1,19 +1,17 @@
-"""Client-side caching: who has read which keys, and hears that they have changed.
+"""Client-side caching: which clients have read which keys, and the invalidations due to them.
 
-    find        the place of a client, for the commands of one run       O(1)
-    remember    it has read these keys                                   O(keys)
-    a change    is heard through the effects; whoever has read the key is noted to be told, once
-    listen      a process has clients that track, and wants to hear of all keys that begin so, read or not
-    flushed     all keys of a database have gone: everybody who listens is told
+    find        a client's tracker, for the commands of one run             O(1)
+    remember    it has read a key                                           O(the key's readers)
+    a change    arrives as an effect, and invalidates the key once for each reader
+    listen      a process has tracking clients, and wants broadcasts for these prefixes
+    flushed     a database was emptied: every listening process is told
 
-What is to be told waits in a buffer for each process with clients, as entries of protocol/envelope.pxd:
-`now` goes after the reply of the command that runs, `later` (broadcasts) when all that has come is
-executed. shards/execution/batch/answers sends them. Which client wants what, and in which form, is that process's to
-know (sessions/push/tracking): here are only the ids.
+Invalidations wait in two buffers per process, as entries of protocol/envelope.pxd. `now` follows
+the running command's reply, and `later` (broadcasts) the next message; batch/answers sends them.
+The process decides which client gets what, and ignores unknown ones (sessions/push/tracking).
 
-The table is a consumer of effects, attached while it has keys or prefixes. It is cut up into segments by the
-keys' hashes, so that none takes long to grow. As in Redis it ignores databases. The entries of a client that has
-gone (`forget`) are removed gradually (`sweep`), or when a key's list would have to grow.
+The table consumes effects while anybody tracks. As in Redis it ignores databases. `sweep` gradually
+removes the clients that have disconnected.
 """
 
 from libc.stdint cimport uint32_t, uint64_t
@@ -23,86 +21,54 @@ from shards.keyspace.keyspace cimport Keyspace
 from shards.keyspace.store cimport Store
 from shards.lane.effects cimport Consumer
 from shards.memory.allocation cimport Pool
+from shards.types.dict cimport Dict
 
 cdef enum:
-    SEGMENTS = 4096             # a power of two
-    LIMITED_AT_ONCE = 100       # keys given up after a command, as in Redis
-
-cdef struct TrackedKey:         # then the clients' places, uint32_t[size], then the key
-    uint32_t hash               # its upper half
-    uint32_t length
-    uint32_t count
-    uint32_t size
-
-cdef struct Segment:
-    TrackedKey **keys           # owned; open addressing by `hash`, NULL: free
-    uint32_t size               # a power of two, or 0
-    uint32_t count
-
-cdef struct Tracker:            # a client
-    uint64_t id
-    uint32_t link               # of its worker, or LINK_PORT
-    uint32_t items              # keys that have it in their list
-    bint gone
+    LIMITED_AT_ONCE = 100       # keys evicted after a command, as in Redis
 
 cdef struct Told:               # a process with clients
     Buffer now
     Buffer later
-    size_t entry_at             # in `now`: the entry of the change that is being noted
-    uint64_t change             # whose number this is
-    bint lost                   # it does not read: what it was to be told is forgotten
-    bint listens                # has clients that track, so it hears when all keys have gone
-
-cdef struct Prefix:
-    uint32_t link
-    uint32_t length
-    char *data                  # owned
+    size_t entry_at             # in `now`: the entry of the current change
+    uint64_t change             # the number of that change
+    bint lost                   # it does not read, so its invalidations were dropped
+    bint listens                # it has tracking clients, and is told of flushes
 
 cdef struct TrackingTable:
     Store *store
-    Segment *segments           # owned, SEGMENTS of them; NULL until first used
+    Dict *keys                  # owned: key -> array of trackers
     Pool pool
     uint64_t bytes              # the pool's total
-    uint64_t keys
-    uint64_t items              # places of clients in keys' lists
-    Tracker *trackers           # owned, by place; 0 is nobody's
-    uint32_t trackers_size
-    uint32_t gone               # trackers that are, and are still in lists
-    Prefix *prefixes            # owned
-    uint32_t prefix_count
-    Told *told                  # owned, by link; told_size of them
+    uint64_t items              # trackers in all these arrays
+    Buffer scratch              # the array being rebuilt
+    void *prefixes              # borrowed: Tracking.prefixes; NULL while that is empty
+    Told *told                  # owned, by link
     uint32_t told_size
-    Told port                   # the clients at this shard's own port
+    Told port                   # the clients of this shard's own port
     uint64_t changes
-    uint64_t current            # the client whose command runs; 0: nobody's does
-    bint due                    # somebody is to be told something now
-    bint later                  # or later
+    uint64_t current            # the client whose command is running, or 0
+    bint due                    # some `now` has entries
+    bint later
 
 cdef class Tracking:
     cdef Keyspace keyspace
     cdef TrackingTable table
     cdef Consumer consumer
-    cdef public object on_attached      # called with whether the runner has to tell whose commands run; or None
+    cdef public object on_attached      # called when `attached` changes; or None
     cdef readonly bint attached
-    cdef public uint64_t keys_max       # tracking-table-max-keys, this shard's share; 0: no limit
-    cdef list free_places
-    cdef dict by_id                     # client id -> place
-    cdef list leaving                   # places of clients that have gone and are still in lists
-    cdef uint32_t sweep_at
-    cdef list doomed                    # addresses of segments that were given up and are not freed yet
-    cdef uint32_t doomed_at             # of the first of them
+    cdef public uint64_t keys_max       # this shard's share of tracking-table-max-keys; 0: no limit
+    cdef dict clients                   # client ID -> link
+    cdef dict prefixes                  # link -> list, if it has any
+    cdef uint64_t cursor                # of the sweep
+    cdef int unswept                    # times that it has yet to reach the end
 
-    cdef uint32_t find(self, uint64_t id, uint32_t link) noexcept
+    # A tracker is a client's ID and link in one number, and never 0.
+    cdef uint64_t find(self, uint64_t id, uint32_t link) noexcept
     cdef int limit(self, uint32_t count) except -1
-    cpdef int add_link(self, uint32_t link) except -1
-    cdef int attach(self) except -1
-    cdef int _clear(self) except -1
-    cdef int _free_segments(self, uint32_t count) except -1
 
-# A process has to forget all that its clients keep.
+# A process has to flush all its clients' caches.
 cdef void note_all(Told *told, uint64_t by, uint64_t transaction) noexcept nogil
-# A key that a client watches has changed: its process shows that, and EXEC asks for itself.
+# A watched key has changed. This is only for CLIENT LIST: EXEC asks for itself.
 cdef void note_watcher(TrackingTable *table, uint32_t link, uint64_t id) noexcept nogil
-# A client has read a key.
 cdef void remember(TrackingTable *table, uint64_t hash, const char *key, size_t n,
-                   uint32_t tracker) noexcept nogil
+                   uint64_t tracker) noexcept nogil

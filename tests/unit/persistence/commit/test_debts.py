@@ -40,7 +40,7 @@ def test_what_a_process_noted_before_its_death_is_there_and_nothing_half_noted()
 def test_a_shard_that_serves_again_owes_nothing_whether_workers_have_heard_or_not() -> None:
     """It ran a part twice when it died again after a rewrite, while a worker was stopped."""
     settlement = Settlement([], [], kill=Mock(), end=Mock(), has_logs=Mock(), on_doubt=Mock())
-    debts = settlement.debts_of(0)
+    debts = settlement.debts[0]
     debts.owe(1, 77, 5, 0, b"PING")
     debts.owe(2, 78, 5, 0, b"PING")
     settlement.shard_ready(1)

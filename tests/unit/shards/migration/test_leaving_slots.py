@@ -8,6 +8,7 @@ from persistence.migration.parcel import pack
 from protocol.slots import SLOTS
 from shards.execution.call.serving import with_time_left
 from tests.support.envelopes import RUN_LOCKS, RUN_RELEASE, RUN_TRANSACTION
+from tests.support.invalidations import entries
 from tests.support.resp_client import encode
 from tests.support.shard import Shard, run
 from tests.support.slots import slot
@@ -79,7 +80,7 @@ def test_who_has_read_a_key_is_told() -> None:
     tracking.leave_slots(leaving)
     left = {*keys} - {key for key in keys if leaving[slot(key)]}
     assert tracking.tracked().keys() == left
-    assert {entry[3] for entry in tracking.take(0)} == {*keys} - left
+    assert {entry[3] for entry in entries(tracking.take(0))} == {*keys} - left
     tracking.check()
 
 
