@@ -13,6 +13,7 @@ from protocol.envelope cimport (
     BULK_BYTES_MIN, RUN_COMMIT, RUN_MULTI, RUN_NO_TOUCH, RUN_PREPARE, RUN_RELEASE, RUN_REPLY_OFF,
 )
 from protocol.replies cimport skip
+from protocol.table cimport NativeTable
 from router.worker.dispatch.dispatch cimport WorkerDispatcher
 from sessions.buffers.output cimport Block
 from sessions.buffers.queue cimport CommandQueue, add_command
@@ -107,11 +108,12 @@ cdef bint fits_journal(Transaction transaction) except -1:
 
 cdef int unlock(Transaction transaction) except -1:
     cdef Participant participant
-    cdef CommandQueue release = add_command(None, transaction.dispatcher.table, [b"SHARDIS.RELEASE"], 0)
+    cdef NativeTable table = transaction.dispatcher.table
+    cdef CommandQueue release = add_command(None, table, [b"SHARDIS.RELEASE"], 0)
     for shard, participant in transaction.participants.items():
         if participant.used:
             transaction.send(shard, RUN_NO_TOUCH | RUN_REPLY_OFF, add_command(
-                None, transaction.dispatcher.table, [b"SHARDIS.USED", participant.used], 0))
+                None, table, [b"SHARDIS.USED", participant.used], 0))
         transaction.send(shard, RUN_RELEASE | RUN_NO_TOUCH | RUN_REPLY_OFF, release)
     return 0
 

@@ -17,13 +17,13 @@ from protocol.envelope cimport (
 from protocol.native cimport out_of_memory, unlikely
 from protocol.reply cimport reply_error, reply_header, reply_null_array
 from sessions.cluster.gate cimport Gate
-from shards.execution.batch.waiting cimport Transaction, headers_of, label_of
 from shards.execution.call.runner cimport (
     GUARD_MEMORY, RAN_BLOB, RAN_BLOCKED, RAN_ELSEWHERE, RAN_SLOW, RAN_UNBLOCKED, Call, Runner,
     load_client, load_key, parse_command,
 )
 from shards.execution.call.serving cimport Answerer, Serving, has_notes
 from shards.execution.state.tracking cimport Told, Tracking, TrackingTable, note_all
+from shards.execution.state.waiting cimport Transaction, headers_of, label_of
 from shards.execution.state.watches cimport Watches
 from shards.keyspace.keyspace cimport Blob, Key, blob_release
 from shards.lane.channels cimport Member

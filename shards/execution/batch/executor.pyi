@@ -4,11 +4,11 @@ from typing import Any, final
 from actors.ipc.mailbox import Link
 from actors.ipc.rounds import Rounds
 from shards.execution.batch.answers import Answers
-from shards.execution.batch.waiting import Transaction
 from shards.execution.call.runner import Runner
 from shards.execution.call.serving import Serving
 from shards.execution.state.locks import Locks, Ticket
 from shards.execution.state.tracking import Tracking
+from shards.execution.state.waiting import Transaction
 from shards.execution.state.watches import Watches
 
 @final

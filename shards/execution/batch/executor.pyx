@@ -35,9 +35,9 @@ from shards.execution.state.locks cimport (
     MODE_ALONE, MODE_CHANGES, MODE_READS_ALL, MODE_SHARES, Locks, Ticket,
 )
 from shards.execution.batch.parked cimport ParkedRuns, has_parked, is_untouched
-from shards.execution.batch.waiting cimport commands_of, headers_of
 from shards.execution.call.runner cimport Runner, load_key
 from shards.execution.call.serving cimport has_notes
+from shards.execution.state.waiting cimport commands_of, headers_of
 from shards.lane.channels cimport Channels
 from shards.keyspace.keyspace cimport (
     Key, store_prefetch_bucket, store_prefetch_entry, store_prefetch_table,

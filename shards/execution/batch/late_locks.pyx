@@ -3,9 +3,9 @@
 from libc.stdint cimport int64_t, uint32_t
 
 from protocol.envelope cimport RUN_INTERNAL
-from shards.execution.batch.waiting cimport ParkedRun, Transaction, run_of
 from shards.execution.call.runner cimport Runner
 from shards.execution.state.locks cimport Locks, Ticket, Want
+from shards.execution.state.waiting cimport ParkedRun, Transaction, run_of
 from shards.keyspace.keyspace cimport store_hash
 
 

@@ -1,6 +1,6 @@
 """Runs that cannot execute at once, and the shard's side of transactions.
 
-A run is parked (waiting.pxd) while its bytes have not come by the bulk link, while a key of its
+A run is parked (state/waiting) while its bytes have not come by the bulk link, while a key of its
 next command is locked, or while an earlier run of its client is parked. Other clients continue.
 While its worker is stalled (answers.pxd) a run stays parked, unless it is the worker's own
 (RUN_INTERNAL): others may wait for locks that only it can release.
@@ -18,10 +18,10 @@ from protocol.envelope cimport CancelHeader, RunHeader
 from protocol.native cimport likely
 from protocol.table cimport KEYS_NONE, CommandSpec, has_one_key
 from shards.execution.batch.answers cimport Answers, Peer
-from shards.execution.batch.waiting cimport Transaction
 from shards.execution.call.runner cimport Runner
 from shards.execution.call.serving cimport Serving
 from shards.execution.state.locks cimport Locks, slot_is_quiet
+from shards.execution.state.waiting cimport Transaction
 from shards.keyspace.keyspace cimport Key, Keyspace, Store
 
 cdef enum:

@@ -18,13 +18,13 @@ from protocol.native cimport likely, unlikely
 from protocol.reply cimport reply_integer
 from sessions.buffers.queue cimport split_command
 from shards.execution.batch.answers cimport Answers, Peer, peer_of
-from shards.execution.batch.waiting cimport (
-    BulkMessage, ParkedRun, Transaction, commands_of, headers_of, label_of, run_of,
-)
 from shards.execution.call.runner cimport GUARD_MEMORY, load_key
 from shards.execution.call.tickets cimport ticket_of_block, ticket_of_command
 from shards.execution.state.locks cimport (
     MODE_ALONE, MODE_CHANGES, MODE_READS_ALL, MODE_SHARES, Locks, Ticket, slot_is_quiet,
+)
+from shards.execution.state.waiting cimport (
+    BulkMessage, ParkedRun, Transaction, commands_of, headers_of, label_of, run_of,
 )
 from shards.execution.undo.undo cimport Undo, is_tentative
 from shards.keyspace.keyspace cimport Key, Store

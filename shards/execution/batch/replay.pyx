@@ -24,7 +24,7 @@ from protocol.resp cimport (
 )
 from protocol.table cimport CommandSpec, NativeTable, takes
 from shards.execution.call.runner cimport GUARD_SLOTS, RAN_BLOB, Call, Runner
-from shards.execution.batch.waiting cimport Transaction
+from shards.execution.state.waiting cimport Transaction
 from shards.keyspace.keyspace cimport Key, Store, blob_release
 from shards.keyspace.keyspace cimport (
     store_find, store_prefetch_bucket, store_prefetch_entry, store_prefetch_table,

@@ -25,12 +25,12 @@ from libc.stdint cimport int32_t, int64_t, uint8_t, uint32_t, uint64_t
 
 from protocol.buffer cimport Buffer
 from protocol.envelope cimport RunHeader
-from shards.execution.batch.waiting cimport Transaction
 from shards.execution.state.blocking cimport (
     Blocking, BlockingTable, KeyQueue, Waiter, blocking_is_due,
 )
 from shards.execution.state.locks cimport Locks, Ticket
 from shards.execution.call.runner cimport Call, Runner
+from shards.execution.state.waiting cimport Transaction
 
 cdef class Answerer:            # sends to workers: shards/execution/batch/answers
     # The reply of a worker's waiter, which may be empty; `ran`: bits of runner.Ran.

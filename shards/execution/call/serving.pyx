@@ -20,7 +20,6 @@ from protocol.slots cimport key_slot
 from protocol.table cimport CommandSpec
 from sessions.buffers.queue cimport split_command
 from sessions.core.session cimport Session
-from shards.execution.batch.waiting cimport Transaction
 from shards.execution.call.runner cimport (
     RAN_BLOCKED, RAN_ELSEWHERE, RAN_UNBLOCKED, Call, Runner, load_client, load_key, parse_command,
 )
@@ -32,6 +31,7 @@ from shards.execution.state.blocking cimport (
     claim_owner, entry_in, key_of, next_queue, places_of, raw_of, waiter_new, waiter_on,
 )
 from shards.execution.state.locks cimport MODE_CHANGES, Locks, Ticket
+from shards.execution.state.waiting cimport Transaction
 from shards.keyspace.entry cimport (
     TYPE_LIST, TYPE_STREAM, TYPE_ZSET, Entry, entry_pointer, entry_type,
 )

@@ -3,11 +3,11 @@
 from protocol.commands import F
 
 from protocol.table cimport has_one_key
-from shards.execution.batch.waiting cimport ParkedRun
 from shards.execution.call.runner cimport GUARD_SLOTS, parse_command
 from shards.execution.state.locks cimport (
     MODE_CHANGES, MODE_READS_ALL, MODE_SHARES, add_key, new_ticket,
 )
+from shards.execution.state.waiting cimport ParkedRun
 from shards.lane.handler cimport Arg, Argv
 
 cdef uint32_t FLAG_WRITE = F.WRITE

@@ -51,8 +51,8 @@ from shards.execution.call.runner cimport (
     CALL_PORT, GUARD_MEMORY, GUARD_SLOTS, Call, Runner, owns_slot, parse_command,
 )
 from shards.execution.call.tickets cimport ticket_of_command
+from shards.execution.state.waiting cimport Transaction
 from shards.execution.undo.undo cimport Undo, deferred_for, is_tentative
-from shards.execution.batch.waiting cimport Transaction
 from sessions.buffers.queue cimport CommandQueue, split_command
 from sessions.cluster.gate cimport NO_SLOT, Gate, gate_serves
 from shards.keyspace.keyspace cimport Key
