@@ -263,14 +263,17 @@ def rehearse(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command("SHARDIS.SILENT", arity=-2, flags=WRITES)
 def silent(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Run a command without its keyspace events, which ANNOUNCE publishes in order."""
-    ctx.keyspace_events.silently(ctx.runner.run_arguments, args[1:], reply)
+    """Run a command without publishing its keyspace events: [its raw reply, ANNOUNCE's words]."""
+    inner = Reply(reply.resp)
+    events = ctx.keyspace_events.capture(ctx.runner.run_arguments, args[1:], inner)
+    reply.bulks([inner.take(), *events])
 
 
-@command("SHARDIS.ANNOUNCE", arity=3, flags=WRITES)
+@command("SHARDIS.ANNOUNCE", arity=-4, flags=WRITES)
 def announce(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Publish a keyspace event for a key of any shard: key, event. O(1)"""
-    ctx.keyspace_events.announce(ctx.database, args[1], args[2])
+    """Publish keyspace events for keys of any shards: database, key and event of each."""
+    for database, key, event in zip(args[1::3], args[2::3], args[3::3], strict=True):
+        ctx.keyspace_events.announce(int(database), key, event)
     reply.ok()
 
 

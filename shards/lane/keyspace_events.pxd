@@ -37,6 +37,7 @@ cdef class KeyspaceEvents:
     cdef bint attached
     cdef bint by_key            # K: the channel is the key's
     cdef bint by_event          # E: it is the event's
+    cdef list captured          # see `capture`; None: events are published
     cdef Buffer channel
     cdef Audience audiences[EVENT_COUNT]
     cdef int tell(self, Store *store, const Key *key, Event event) except -1

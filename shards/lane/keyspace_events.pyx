@@ -81,14 +81,14 @@ cdef class KeyspaceEvents:
         cdef Key native = self.keyspace.key(key, database)
         on_changed(&self.hook, self.keyspace.store, &native, event_named(event), 0)
 
-    def silently(self, function, *args):
-        """Call a function without publishing the events that it raises."""
-        cdef uint32_t classes = self.hook.classes
-        self.hook.classes = 0
+    def capture(self, function, *args):
+        """Call a function, and return the database, key and name of its events, unpublished."""
+        self.captured = []
         try:
             function(*args)
+            return self.captured
         finally:
-            self.hook.classes = classes
+            self.captured = None
 
     cdef int tell(self, Store *store, const Key *key, Event event) except -1:
         cdef uint32_t database = logical_database(store, key.database), i
@@ -96,6 +96,9 @@ cdef class KeyspaceEvents:
         cdef Audience *audience
         cdef Member *member
         cdef const char *name
+        if unlikely(self.captured is not None):
+            self.captured += b"%d" % database, key.data[:key.length], <bytes>event_name(event)
+            return 0
         if self.by_key and channels.key_names:
             name = event_name(event)
             self.name_channel(b"__keyspace@", database, key.data, key.length)

@@ -45,12 +45,24 @@ COMMANDS = [shlex.split(line) for line in LINES.strip().splitlines()]
 BATCHABLE = [args for args in COMMANDS if args[0] != "SORT"]
 SCRIPT = "\n".join(f"redis.call{tuple(args)} redis.call('PUBLISH', 'x', 1)" for args in BATCHABLE)
 MEMBERS = [b"%0400d" % n for n in range(400)]
+STREAMS = ["d", "a", "{d}2", "b"]
 CASES = {
     "commands": COMMANDS,
     "exec": [["WATCH", "b"], ["MULTI"], *BATCHABLE, ["EXEC"]],
     "independent exec": [["MULTI"], *(["INCR", key] for key in "abcdcba"), ["EXEC"]],
     "script": [["EVAL", SCRIPT, 4, *"abcd"]],
     "undeclared keys": [["EVAL", SCRIPT, 0]],
+    "exec with messages": [
+        ["MULTI"],
+        *(args for key in "dbca" for args in (["INCR", key], ["PUBLISH", "x", key])),
+        ["COPY", "a", "b", "DB", 1],
+        ["EXEC"],
+    ],
+    "consumer groups": [
+        *(["XGROUP", "CREATE", key, "g", 0, "MKSTREAM"] for key in STREAMS),
+        *(["XADD", key, 1, "f", "v"] for key in STREAMS),
+        ["XREADGROUP", "GROUP", "g", "me", "STREAMS", *STREAMS, *">" * len(STREAMS)],
+    ],
     "large values": [
         *(["SADD", key, *MEMBERS] for key in "ab"),
         ["SADD", "a", "x"],
@@ -82,3 +94,15 @@ def events_of(server, commands):
 def test_events_come_in_the_order_of_redis(case, oracle, server_pool):
     ours = server_pool.get(Configuration(shards=4, workers=1))
     assert events_of(ours, CASES[case]) == events_of(oracle, CASES[case])
+
+
+@pytest.mark.parametrize("case", CASES)
+def test_so_do_those_of_writes_outside_a_batch(case, oracle, server_pool):
+    def without_misses(server):
+        events, replies = events_of(server, CASES[case])
+        return [event for event in events if b"keymiss" not in b"".join(event)], replies
+
+    ours = server_pool.get(Configuration(shards=4, workers=2))
+    with ours.client() as monitor:
+        monitor.call("MONITOR")  # nothing is batched while it runs
+        assert without_misses(ours) == without_misses(oracle)

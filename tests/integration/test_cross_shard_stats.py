@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+
 import pytest
 
 from tests.support.shardctl import as_json, shardctl
@@ -28,3 +30,13 @@ def test_the_doctor_reports_the_share_and_the_hot_key(shardis, connect):
     client.call("ACL", "DELUSER", "stats")
     assert b"cross_shard_commands:100" in seen
     assert b"cross_key" not in seen
+
+
+def test_a_script_in_a_batch_is_not_charged_for_the_scripts_before_it(connect):
+    client = connect()
+    script = "redis.call('STRLEN', KEYS[1]) for i = 1, 20000 do end return 1"
+    client.call("CONFIG", "RESETSTAT")
+    client.pipeline([("EVAL", script, 2, "a", "b")] * 500)
+    stats = client.call("INFO", "commandstats")
+    spent = dict(re.findall(rb"cmdstat_(\w+):calls=500,usec=(\d+)", stats))
+    assert int(spent[b"strlen"]) < int(spent[b"eval"])

@@ -57,22 +57,19 @@ class Block:
         self.needs = Needs({key: False for _, key in watched})
         for command, args in commands:
             self.needs.add(command, shards.keys(command, args))
-        homes = [home_of(shards, command, args) for command, args in commands]
-        # One shard publishes all messages, which keeps them in order.
-        publisher = next(
-            (home for home in homes if home is not None), min(self._watching, default=0)
-        )
-        self._placed: list[Placed] = [
-            (publisher if is_message(command) else home, command, args)
-            for home, (command, args) in zip(homes, commands, strict=True)
-        ]
-        self.needs.shards = {home for home, _, _ in self._placed if home is not None}
         if any(is_script(command) for command, _ in commands):  # any shard may have its text
             self.needs.shards.update(range(shards.count))
         if any(not names_all_keys(command, args) for command, args in commands) and any(
             command.place is not Place.SHARD or is_message(command) for command, _ in commands
         ):
             self.needs.add_server(exclusive=True)  # these could not be rolled back for a retry
+        # The shard that publishes keyspace events also does all messages, which keeps the order.
+        publisher = min(self.needs.by_shard(shards.shard_client), default=0)
+        self._placed: list[Placed] = [
+            (publisher if is_message(command) else home_of(shards, command, args), command, args)
+            for command, args in commands
+        ]
+        self.needs.shards.update(home for home, _, _ in self._placed if home is not None)
 
     async def run(self) -> bytes:
         shards, session, transaction = self._shards, self._shards.session, self._shards.transaction
@@ -106,14 +103,14 @@ class Block:
         is_denied = user.limited and any(user.verdict(args)[0] for _, _, args in placed)
         if is_denied or shards.dispatcher.open_slots is not None:
             placed = [(None, command, args) for _, command, args in placed]
-        splits = all(home is not None for home, _, _ in placed)
-        # Otherwise ordered keyspace events need one shard at a time, and tracked reads go apart.
-        by_shard = not splits and shards.context.coordinator.orders_events
-        tracks = not splits and shards.session.tracks
+        tracks = shards.session.tracks and any(home is None for home, _, _ in placed)
+        orders_events = shards.context.coordinator.orders_events
 
-        def kind(one: Placed) -> tuple[int | None, bool]:
+        def kind(one: Placed) -> tuple[bool, bool, bool]:
+            """Tracked reads go apart, and so do messages that come between keyspace events."""
             home, command, _ = one
-            return home if by_shard or home is None else -1, tracks and F.READONLY in command.flags
+            is_read = tracks and F.READONLY in command.flags
+            return home is None, is_read, orders_events and is_message(command)
 
         for _, row in groupby(placed, kind):
             yield list(row)

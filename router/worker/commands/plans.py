@@ -10,7 +10,7 @@ import time
 from collections.abc import Awaitable, Callable
 from typing import Final
 
-from protocol.commands import Command, Response
+from protocol.commands import Command, F, Response
 from protocol.errors import NO_SUCH_KEY, SYNTAX, WRONG_TYPE, CommandError, wrong_count
 from protocol.numbers import parse_int64
 from protocol.run_flags import NO_TOUCH, QUIET
@@ -37,24 +37,25 @@ LOOKED_AT: Final = {b"-%b\r\n" % error for error in (WRONG_TYPE, BAD_ID, NEW_WIT
 """Of XREAD, once it has looked at the stream; all other errors come before."""
 
 
-def split_keys(shards: Shards, command: Command, args: list[bytes]) -> dict[int, list[bytes]]:
-    """Each shard's keys, with the arguments that belong to them."""
+def split_keys(shards: Shards, command: Command, args: list[bytes]) -> list[Step]:
+    """Each shard's keys and their arguments; each key apart if its events must stay in order."""
     step = command.keys[0].step
     if len(args) % step:
         raise wrong_count(command.name.encode())
-    parts: dict[int, list[bytes]] = {}
+    is_ordered = shards.context.coordinator.orders_events and F.WRITE in command.flags
+    parts: dict[tuple[int, int], list[bytes]] = {}
     for at in range(0, len(args), step):
-        parts.setdefault(shards.of(args[at]), []).extend(args[at : at + step])
-    return parts
+        parts.setdefault((shards.of(args[at]), at * is_ordered), []).extend(args[at : at + step])
+    return [(shard, part) for (shard, _), part in parts.items()]
 
 
 async def split(shards: Shards, command: Command, args: list[bytes]) -> bytes:
     """DEL, MGET, MSET and the like: the same command on each shard."""
-    parts = split_keys(shards, command, args[1:])
-    replies = await shards.execute(command, [(at, [args[0], *part]) for at, part in parts.items()])
+    steps = [(shard, [args[0], *part]) for shard, part in split_keys(shards, command, args[1:])]
+    replies = await shards.execute(command, steps)
     if command.response is not Response.DEFAULT or first_error(replies):
         return merge(command.response, replies)
-    values = {shard: iter(items(reply)) for shard, reply in zip(parts, replies, strict=True)}
+    values = {shard: iter(items(reply)) for (shard, _), reply in zip(steps, replies, strict=True)}
     return array([next(values[shards.of(key)]) for key in args[1:]])
 
 
@@ -72,7 +73,7 @@ async def set_all_or_none(shards: Shards, command: Command, args: list[bytes]) -
         (shard, [b"MSET", *part])
         if options is None
         else (shard, [b"MSETEX", b"%d" % (len(part) // 2), *part, *options])
-        for shard, part in split_keys(shards, command, pairs).items()
+        for shard, part in split_keys(shards, command, pairs)
     ]
     keys = [] if must_exist is None else pairs[::2]
     for at, exists in enumerate(await shards.look(*([b"EXISTS", key] for key in keys))):
@@ -96,7 +97,7 @@ async def rename(shards: Shards, command: Command, args: list[bytes]) -> bytes:
         [b"SHARDIS.STORE", target, b"rename_to"],
         [b"SHARDIS.DROP", source, b"rename_from"],
     )
-    if shards.context.coordinator.orders_events:  # the target's shard announces both
+    if shards.context.coordinator.orders_events:  # this one goes between the target's events
         store, drop = [*store, source], [*drop[:2], b""]
     await shards.transaction.borrow(target, shards.of(target), value, shards.of(source), source)
     await shards.write(store, drop)

@@ -49,6 +49,7 @@ REFUSED: Final = b"-REFUSED\r\n"
 """By a shard that has not granted the locks, or does not know the transaction."""
 ABSENT: Final = b"$0\r\n\r\n"
 """SHARDIS.LEND's reply for a missing key."""
+SILENT: Final = b"SHARDIS.SILENT"
 FAILURES: Final = REFUSED, b"-%b\r\n" % LOADING
 UNREPEATABLE: Final = frozenset({b"SPOP", b"EVAL", b"EVALSHA", b"FCALL"})
 """Commands that change something else when they run again."""
@@ -277,13 +278,23 @@ class Transaction:
     async def write(self, steps: Sequence[Step]) -> list[bytes]:
         """Run commands atomically. In undo mode they take effect at `commit`.
 
-        The first shard goes ahead if its keyspace events must come first, or if it has borrowed a
-        value, which could not be redone after a crash. Its commit then decides.
+        Where their keyspace events have to stay in order, the lowest shard publishes them all.
         """
+        is_ordered = self.flags & UNDO or len({shard for shard, _ in steps}) > 1
+        if not (is_ordered and self.context.coordinator.orders_events):
+            return await self._write(steps)
+        silent = [(shard, [SILENT, *command]) for shard, command in steps]
+        answers = [[bulk(item) for item in items(one)] for one in await self._write(silent)]
+        if events := [word for answer in answers for word in answer[1:]]:
+            announce = {min(self.locks): [[b"SHARDIS.ANNOUNCE", *events]]}
+            checked(await replies_to(self._send_all(announce, self.flags)))
+        return [answer[0] for answer in answers]
+
+    async def _write(self, steps: Sequence[Step]) -> list[bytes]:
+        """A shard that has borrowed a value could not redo its part, so its commit decides."""
         rest = by_shard(steps)
         first = next(iter(rest), -1)
-        leads = len(rest) == 1 or first in self._borrowers or self.context.coordinator.orders_events
-        lead = {first: rest.pop(first)} if rest and leads else {}
+        lead = {first: rest.pop(first)} if len(rest) == 1 or first in self._borrowers else {}
         if self.flags & UNDO:
             replies = await self._request(lead, self.flags)
             return in_order(steps, replies | await self._request(rest, self.flags))
@@ -336,7 +347,7 @@ class Transaction:
         if redo is None:  # it went ahead, so no other shard has committed
             debts.disown(shard, self._number)
         elif self._redo_bytes[shard] > REDO_BYTES_MAX or any(
-            command[0].upper() in UNREPEATABLE for command in redo
+            command[command[0] == SILENT].upper() in UNREPEATABLE for command in redo
         ):
             self._is_in_doubt = True
             debts.doubt(shard, self._number)

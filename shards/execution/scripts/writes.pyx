@@ -165,7 +165,8 @@ cdef bint take_events(Writes writes, dict changed, list created) except -1:
         if unlikely(writes.announced & event_class(raised.event)):
             if runner.context.settings.cluster_enabled:
                 slot = <uint16_t>key_slot(key, len(key))    # a shard port announces its own keys
-            append(writes, [b"SHARDIS.ANNOUNCE", key, <bytes>event_name(raised.event)], slot)
+            append(writes, [b"SHARDIS.ANNOUNCE", b"%d" % runner.shard.database, key,
+                            <bytes>event_name(raised.event)], slot)
     return has_changed
 
 
