@@ -321,7 +321,7 @@ def test_without_one_order_halves_are_seen(monkeypatch: Any) -> None:
     torn = 0
     for seed in seeds(10):
         try:
-            run(seed, replace(CALM, logged=False))
+            run(seed, replace(CALM, logged=False, may_order_events=False))
         except Torn:
             torn += 1
     assert torn > 5

@@ -60,6 +60,7 @@ class Options:
     bulk_bytes_max: int | None = None  # of a client's argument; None: the dispatcher's own
     part_bytes_max: int | None = None  # of what the coordinator sends to one shard; likewise
     logged: bool | None = None  # commit as with the AOF on; None: with every other seed
+    may_order_events: bool = True  # as with keyspace events on, with every fifth seed
     worker_deaths: int = 0  # spread over `span_us`
     stops: int = 0  # of processes, which go on later
     span_us: int = 60_000  # in which deaths happen
@@ -155,6 +156,7 @@ class SimHost(Host):
         options = worker.world.options
         is_odd = bool(worker.world.seed % 2)
         self.coordinator.logged = is_odd if options.logged is None else options.logged
+        self.coordinator.orders_events = options.may_order_events and worker.world.seed % 5 == 4
         if options.transactions_max is not None:
             self.transactions.semaphore = asyncio.Semaphore(options.transactions_max)
             self.coordinator.open_max = options.transactions_max
