@@ -121,6 +121,16 @@ def test_renamed_commands_are_known_by_their_new_names_only(
 
 
 @pytest.mark.usefixtures("ours_only")
+@pytest.mark.parametrize(("run", "get"), [("RUN", "GET"), ("EVAL", "FETCH")])
+def test_renamed_commands_survive_a_script_that_leaves_its_shard(own_server, run, get):
+    rename = ("EVAL", run) if run != "EVAL" else ("GET", get)
+    server = own_server(shards=4, extra=("--rename-command", *rename))
+    with server.client() as client:
+        replies = client.pipeline([(run, "return redis.call('INCR', 'b')", 1, "a"), (get, "a")])
+        assert replies == [b":1\r\n", b"$-1\r\n"]
+
+
+@pytest.mark.usefixtures("ours_only")
 def test_the_largest_clients_go_first_over_all_workers(own_server: Callable[..., Shardis]) -> None:
     server = own_server(workers=2, shards=1)
     with server.client() as admin:

@@ -578,7 +578,7 @@ cdef class WorkerDispatcher(Batches):
         if self.single:
             return False
         if (
-            shard < 0 or session.hosts_script or session.gathers_scripts
+            shard < 0 or session.hosts_script or session.gathers_scripts or spec.renamed
             or session.attention & ~<uint32_t>ATTENTION_SCRIPT
             or session.run_flags & RUN_REPLY_OFF or length > BULK_BYTES_MIN or self.open_slots is not None
             or self.strict_order or session.sent_bulk or not self.shards[shard].up
@@ -605,10 +605,13 @@ cdef class WorkerDispatcher(Batches):
         return self.rounds
 
     cdef bint follows(self, Session session, const CommandSpec *spec, const char *raw) except -1:
-        """Whether a command may be sent behind a script: to the same shard, which can give it back."""
+        """Whether a command may be sent behind a script: to the same shard, which can give it back.
+
+        A renamed one would come back under its original name, which the session does not accept.
+        """
         cdef CommandHeader header
         return (
-            not spec.flags & FLAG_BLOCKING and self.scan.length <= BULK_BYTES_MIN
+            not (spec.flags & FLAG_BLOCKING or spec.renamed) and self.scan.length <= BULK_BYTES_MIN
             and self._place(session, spec, raw, 0, &header) == session.script_shard
             and (self.gate is None or (<Gate>self.gate).check_command(
                 spec, raw, &self.scan, session.cluster_flags, self.now_ms, None) is None)
