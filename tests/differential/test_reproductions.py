@@ -165,3 +165,16 @@ def test_a_wrong_id_of_one_stream_takes_nothing_from_others(replay: Replay) -> N
         Step(0, (read(b"99999999999999999999"), *pending)),
         Step(0, (read(b"0" * 21), *pending)),
     )
+
+
+@pytest.mark.parametrize("targets", ["ab", "ba", "ac", "ca"])
+def test_a_large_geo_set_is_stored_into_the_last_of_two_keys(targets, oracle, server_pool):
+    def stored(server):
+        with server.client() as client:
+            places = [word for n in range(400) for word in (n / 100, 0, b"%0400d" % n)]
+            client.call("GEOADD", "c", *places)
+            search = ("GEORADIUS", "c", 0, 0, 9, "km", "STOREDIST", targets[0], "STORE", targets[1])
+            sizes = [("ZCARD", key) for key in "abc"]
+            return client.pipeline([("MULTI",), ("SELECT", 0), search, *sizes, ("EXEC",)])
+
+    assert stored(server_pool.get(Configuration(shards=4))) == stored(oracle)

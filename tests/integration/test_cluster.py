@@ -18,7 +18,7 @@ import pytest
 
 from tests.support import certificates, processes
 from tests.support.fake_server import eventually
-from tests.support.resp_client import RespClient
+from tests.support.resp_client import RespClient, encode
 from tests.support.servers import Configuration, ServerPool, Shardis, free_ports
 from tests.support.slots import slot
 
@@ -662,3 +662,14 @@ def test_nodes_speak_tls_at_ports_of_their_own(own_server: Start) -> None:
     with server.node(0).client() as secure:
         assert lines(secure.call("CLIENT", "INFO"))[0]["laddr"].endswith(f":{server.tls_port + 1}")
         assert b"port" in secure.call("CLUSTER", "SHARDS")
+
+
+def test_a_slot_is_not_counted_in_the_middle_of_a_transaction(cluster: Shardis) -> None:
+    a, b = key_of(0), key_of(1)
+    block = [("MULTI",), ("SET", a, 1), ("SET", b, 1), ("SELECT", 0), ("DEL", a), ("EXEC",)]
+    with cluster.client() as writer, cluster.client() as reader:
+        for _ in range(20):
+            writer.send(b"".join(encode(*call) for call in block))
+            counts = reader.pipeline([("CLUSTER", "COUNTKEYSINSLOT", slot(a.encode()))] * 10)
+            assert set(counts) == {b":0\r\n"}
+            assert [writer.read_reply() for _ in block][-1].endswith(b":1\r\n")

@@ -19,6 +19,7 @@ from router.worker.transactions.merge import array, integer, null
 from router.worker.transactions.needs import Needs, is_script, names_all_keys
 from router.worker.transactions.routing import LockedRoute
 from router.worker.transactions.scope import Shards
+from router.worker.transactions.shard_client import ShardAbsent
 
 ABORTED: Final = b"EXECABORT Transaction discarded because of: "
 
@@ -36,6 +37,8 @@ async def execute(shards: Shards, exec_args: list[bytes]) -> bytes:
             return null(session.resp)
         block = Block(shards, queued, watched)
         return await shards.transact(block.needs, block.run)
+    except ShardAbsent as error:
+        raise CommandError(ABORTED + error.message) from error
     finally:
         for shard in set(watched.values()):
             shards.shard_client.unwatch(session, shard)
@@ -75,10 +78,7 @@ class Block:
         shards, session, transaction = self._shards, self._shards.session, self._shards.transaction
         transaction.begin_block()
         check = [b"SHARDIS.UNCHANGED", b"%d" % session.id]
-        try:
-            unchanged = await transaction.look([(shard, check) for shard in self._watching])
-        except CommandError as error:
-            raise CommandError(ABORTED + error.message) from error
+        unchanged = await transaction.look([(shard, check) for shard in self._watching])
         if (gate := shards.dispatcher.gate) is not None:
             await LockedRoute(gate, shards).admit_exec(self._queued, self.needs.keys)
         if not all(map(integer, unchanged)):

@@ -9,12 +9,10 @@ from typing import Final
 
 from protocol.commands import Command, F, Place, Request, Response
 from protocol.errors import OUT_OF_MEMORY, CommandError
-from protocol.numbers import parse_int64
-from protocol.slots import SLOTS
 from router.worker.commands.migration import migrate_keys
 from router.worker.commands.operands import run_with_copies
 from router.worker.commands.plans import PLANS, blocks_on, may_block, move_element, pop_first, split
-from router.worker.commands.scan import scan
+from router.worker.commands.scan import keys_in_slot, scan
 from router.worker.transactions.merge import (
     array,
     first_error,
@@ -34,6 +32,8 @@ from shards.fanout.debug import debug
 
 TAKE_OWN_LOCKS: Final[dict[str, Callable[[Shards, list[bytes]], Awaitable[bytes]]]] = {
     "SCAN": scan,
+    "CLUSTER|COUNTKEYSINSLOT": keys_in_slot,
+    "CLUSTER|GETKEYSINSLOT": keys_in_slot,
     "DEBUG": debug,
     "MIGRATE": migrate_keys,
 }
@@ -50,10 +50,7 @@ async def run_multi_shard(shards: Shards, command: Command, args: list[bytes]) -
     if F.BLOCKING in command.flags and keys and may_block(command, args):
         return await wait_for_keys(shards, command, args)
     needs = Needs()
-    if command.name.endswith("KEYSINSLOT"):
-        needs.shards.add(shard_of_slot(shards, args[2]))
-    else:
-        needs.add(command, keys)
+    needs.add(command, keys)
 
     async def attempt() -> bytes:
         if keys and needs.mode == EXCLUSIVE:  # a SORT whose keys keep changing
@@ -87,10 +84,8 @@ async def run_command(shards: Shards, command: Command, args: list[bytes]) -> by
     if command.place is Place.FANOUT:
         return await fan_out(shards, command, args)
     keys = shards.keys(command, args)
-    if command.name.endswith("KEYSINSLOT"):
-        return (await shards.transaction.run([(shard_of_slot(shards, args[2]), args)]))[0]
     if not keys:  # a message, or wrong arguments
-        return await shards.run(0, args)
+        return await shards.run(min(shards.transaction.locks, default=0), args)
     await shards.locate(keys)
     home, plan = home_of(shards, command, args), PLANS.get(command.name)
     if home is not None and (shards.wait is None or plan is move_element):
@@ -105,11 +100,6 @@ def home_of(shards: Shards, command: Command, args: list[bytes]) -> int | None:
         return None
     homes = set(map(shards.of, shards.keys(command, args)))
     return homes.pop() if len(homes) == 1 and names_all_keys(command, args) else None
-
-
-def shard_of_slot(shards: Shards, argument: bytes) -> int:
-    """Any shard can reject an invalid slot."""
-    return shards.dispatcher.shard_of((parse_int64(argument) or 0) % SLOTS)
 
 
 async def fan_out(shards: Shards, command: Command, args: list[bytes]) -> bytes:

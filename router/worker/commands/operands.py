@@ -32,7 +32,8 @@ EVENTS: Final = {
 async def run_with_copies(shards: Shards, command: Command, args: list[bytes]) -> bytes:
     keys = shards.keys(command, args)
     sources, target = operands(shards, command, args)
-    if may_skip_elements(command, args) and shards.dispatcher.open_slots is None:
+    is_simple = len(keys) - len(sources) <= 1 and shards.dispatcher.open_slots is None
+    if is_simple and may_skip_elements(command, args):
         sizes = await measure(shards, keys)
         if max(sizes[key] for key in sources) >= LARGE_BYTES:
             if command.name != "COPY":

@@ -1,4 +1,7 @@
-"""SCAN over all shards, in slot order, so that a slot that changes its shard is passed once."""
+"""Reads of keys by slot, which lock only the shards that they visit.
+
+SCAN goes in slot order, so that a slot that changes its shard is passed once.
+"""
 
 from __future__ import annotations
 
@@ -7,6 +10,7 @@ from collections import Counter
 from collections.abc import Sequence
 from typing import Final
 
+from protocol.errors import LOADING
 from protocol.numbers import parse_int64
 from protocol.run_flags import WAIT
 from protocol.slots import SLOTS
@@ -24,6 +28,17 @@ async def scan(shards: Shards, args: list[bytes]) -> bytes:
     if shards.transaction.is_block:
         return await scan_ranges(shards, args)
     return await shards.transact(Needs(), lambda: scan_ranges(shards, args))
+
+
+async def keys_in_slot(shards: Shards, args: list[bytes]) -> bytes:
+    """CLUSTER COUNTKEYSINSLOT and GETKEYSINSLOT. Any shard can reject an invalid slot."""
+
+    async def read() -> bytes:
+        shard = shards.dispatcher.shard_of((parse_int64(args[2]) or 0) % SLOTS)
+        replies = await read_next(shards.transaction, [(shard, args)])
+        return b"-%b\r\n" % LOADING if replies is None else replies[0]
+
+    return await (read() if shards.transaction.is_block else shards.transact(Needs(), read))
 
 
 async def scan_ranges(shards: Shards, args: list[bytes]) -> bytes:

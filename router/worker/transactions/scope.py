@@ -156,8 +156,8 @@ class Shards(Caller):
         return await (transaction.write if F.WRITE in command.flags else transaction.run)(steps)
 
     async def run(self, shard: int, args: Sequence[bytes]) -> bytes:
-        """The raw reply of one command, inside the transaction if that holds the shard."""
-        if self.transaction.is_granted and shard in self.transaction.locks:
+        """The raw reply of one command, inside the transaction once that has its locks."""
+        if self.transaction.is_granted:
             return (await self.transaction.run([(shard, args)]))[0]
         return await self.shard_client.call(shard, args, self)
 

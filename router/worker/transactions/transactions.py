@@ -175,7 +175,7 @@ class Transaction:
         return {shard: self._send(shard, flags, commands) for shard, commands in parts.items()}
 
     async def _request(self, parts: Mapping[int, Commands], flags: int) -> Replies:
-        in_block = self.is_granted and self.is_block
+        in_block = self.is_granted and self.is_block and not flags & PREPARE
         try:
             if not self.is_granted:
                 return await self._acquire(parts, flags)

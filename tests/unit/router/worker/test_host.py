@@ -402,6 +402,27 @@ def test_a_shard_that_only_holds_locks_takes_no_part_in_the_commit(host: PlayedH
     assert client.take().endswith(array(OK, OK))
 
 
+def test_an_exec_publishes_under_its_own_locks_while_a_slot_migrates(host: PlayedHost) -> None:
+    """On another shard it could wait for a FLUSHDB that waits for those locks."""
+    host.dispatcher.open_slots = {0: 1}
+    client_of(host, ["MULTI"], ["SET", host.key(2), "v"], ["PUBLISH", "x", "y"], ["EXEC"])
+    hop(host, 2, CLOCK)
+    answered(host, 2, OK)
+    assert host.runs(0) == []
+    assert answered(host, 2, b":0\r\n") == [[b"PUBLISH", b"x", b"y"]]
+
+
+def test_an_exec_is_aborted_when_a_shard_dies_before_the_commit(host: PlayedHost) -> None:
+    host.coordinator.part_bytes_max = 0  # so that the host runs it
+    client = client_of(host, ["MULTI"], ["DEL", host.key(0)], ["DEL", host.key(1)], ["EXEC"])
+    hop(host, 0, CLOCK)
+    hop(host, 1, CLOCK)
+    answered(host, 1, b"")
+    host.topology({1: 1, 2: 1})
+    host.tick()
+    assert client.take().endswith(b"-EXECABORT Transaction discarded because of: " + LOADING[1:])
+
+
 def test_who_joins_others_that_wait_locks_them_out_of_nothing(host: PlayedHost) -> None:
     """All who came to wait had the keys alone, one after the other, and pushes waited for them."""
     keys = [host.key(0), host.key(1)]
