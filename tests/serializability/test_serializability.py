@@ -50,6 +50,7 @@ SHAPES = [(2, 2), (3, 1)]
 SOAK_SHARDS = 3
 SOAK_PART_SECONDS = 15.0  # one workload, before the next has its turn
 STOPPED_SECONDS_MAX = 0.7
+SPARED_SECONDS = 0.1  # between two stops, or a shard would count as stuck and cause -LOADING
 QUIET_SECONDS_MAX = 0.5
 KILL_CHANCE = 0.15
 
@@ -100,6 +101,7 @@ class Troublemaker:
         self.server = server
         self.draw = random.Random(seed)
         self.stopped: dict[int, float] = {}  # pid -> when it goes on
+        self.spared: dict[int, float] = {}  # pid -> when it may be stopped again
         self.next = time.monotonic()
         self.stops = 0
         self.kills = 0
@@ -111,6 +113,7 @@ class Troublemaker:
             if until <= now:
                 del self.stopped[pid]
                 self._signal(pid, signal.SIGCONT)
+                self.spared[pid] = now + SPARED_SECONDS
         if now < self.next:
             return
         self.next = now + self.draw.random() * QUIET_SECONDS_MAX
@@ -122,6 +125,8 @@ class Troublemaker:
             self.kills += 1
             return
         for pid in self.draw.sample(workers + shards, self.draw.randint(1, 2)):
+            if pid in self.stopped or now < self.spared.get(pid, 0):
+                continue
             self._signal(pid, signal.SIGSTOP)
             self.stopped[pid] = now + self.draw.random() * STOPPED_SECONDS_MAX
             self.stops += 1
@@ -171,7 +176,7 @@ def test_soak_with_processes_stopped_and_killed(
             f" {workload.lost} lost, {trouble.stops} stops, {trouble.kills} kills,"
             f" {trouble.moves} moves"
         )
-        assert not problems, "\n".join(problems)
+        assert not problems, "\n".join([*problems, server.log()])
         assert workload.done > DONE_MIN
         server.flush()
         turn += 1
