@@ -62,6 +62,9 @@ FAILURES = {
         "The test sends `BLPOP` and `INFO` on two connections without waiting in between. With "
         "several workers, either can run first."
     ),
+    "due to percentage of maxmemory.*tot_mem >=": (
+        "The test reads `CLIENT LIST` without waiting for another connection's input to arrive."
+    ),
     "does not affect WATCH|when blocking against empty list|UNSUBSCRIBE without arguments": (
         "The test sends commands on two connections without waiting in between. With several "
         "workers, either can run first."
