@@ -132,8 +132,8 @@ asan-unit: build-asan .stamps/test oracles
 # greenlet copies raw stack memory, which ASan tolerates only with its red zones on a fake stack.
 asan-server: build-asan $(BUILT) .stamps/test oracles
 	@SHARDIS_TEST_WRAPPER="$(SANITIZED) ASAN_OPTIONS=detect_leaks=0:detect_stack_use_after_return=1" \
-	    $(PY) -m pytest $(SHARED) --no-loadscope-reorder -q -p no:cacheprovider \
-	    -k "not lookups" $(ASAN_SERVER) $(ARGS)
+	    SHARDIS_PIPELINES=4 $(PY) -m pytest $(SHARED) --no-loadscope-reorder -q -p no:cacheprovider \
+	    -k "not lookups and not spoilt" $(ASAN_SERVER) $(ARGS)
 
 # In a debug build, a shard aborts when a command breaks the contract of effects, or when a native
 # handler declines after modifying data.

@@ -9,11 +9,15 @@ when a stream's consumers were last seen, and a sorted set's encoding, which SOR
 Above KEYS_MAX keys, or BYTES_MAX of memory, nothing is compared: all digests would take too long.
 """
 
+from xxhash import xxh3_64_intdigest
+
 cimport cython
 from libc.stdint cimport int64_t, uint32_t, uint64_t
 from libc.string cimport memset
 
+from cpython.buffer cimport PyBUF_READ
 from cpython.bytes cimport PyBytes_FromStringAndSize
+from cpython.memoryview cimport PyMemoryView_FromMemory
 
 from persistence.rdb.encode cimport COMPRESS_NOT, encode_value
 from protocol.buffer cimport Buffer, buffer_append, buffer_free
@@ -25,7 +29,7 @@ from shards.keyspace.entry cimport (
 from shards.keyspace.keyspace cimport Keyspace
 from shards.keyspace.store cimport (
     LISTEN_BEFORE, LISTEN_CHANGED, LISTEN_COMMANDS, LISTEN_RECORDS, LISTEN_REMOVED, Key,
-    RemoveReason, Store, store_hash, store_walk,
+    RemoveReason, Store, store_walk,
 )
 from shards.keyspace.table cimport EntryList
 from shards.lane.effects cimport Consumer, Effects, Record, effects_attach, effects_detach
@@ -132,7 +136,8 @@ cdef class Contract:
             hide_times(<Stream *>entry_pointer(entry), hidden)
         else:
             encode_value(out, entry, COMPRESS_NOT)
-        return store_hash(self.keyspace.store, out.data, out.used)
+        # Not the store's hash, which is very slow in a sanitized build.
+        return xxh3_64_intdigest(PyMemoryView_FromMemory(out.data, out.used, PyBUF_READ))
 
     cdef dict take(self):
         """The digests of all our keys; None: there are too many, or too large ones. O(n)"""

@@ -222,7 +222,7 @@ def test_a_long_pipeline_over_all_shards_is_answered_in_order(server_pool: Serve
         sender = threading.Thread(
             target=lambda: client.send(
                 b"".join(
-                    encode("PING", str(number)) + encode("INCR", f"k{number % 997}")
+                    encode("PING", str(number)) + encode("INCR", f"k{number % 1999}")
                     for number in range(count)
                 ),
                 receive=False,
@@ -231,7 +231,7 @@ def test_a_long_pipeline_over_all_shards_is_answered_in_order(server_pool: Serve
         sender.start()
         for number in range(count):
             assert client.read_reply() == bulk(b"%d" % number)
-            assert client.read_reply() == integer(number // 997 + 1)
+            assert client.read_reply() == integer(number // 1999 + 1)
         sender.join()
 
 
