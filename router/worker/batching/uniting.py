@@ -2,13 +2,14 @@
 
 On one shard they would need no transaction. The router decides whether to co-locate their slots
 (router/control/topology/uniting). Keys that are used once, or with different partners each time,
-never qualify.
+never qualify. A cooler key does if it is mostly used with one hot key, such as a consumer's own list
+with the queue that all consumers share.
 """
 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection, Iterable
 from itertools import islice
 from typing import Final
 
@@ -21,10 +22,12 @@ HOT_SAMPLES_MIN: Final = 16
 """A slot is hot once it appears in so many samples of a window."""
 GROUP_SAMPLES_MIN: Final = 64
 """The same set of hot slots must then appear in so many more."""
+PARTNER_SAMPLES_MIN: Final = 8
+"""Of a window, with the same slots, for a cooler slot to join a hot one."""
 
 
 class Uniting:
-    """The counts of one worker. `ask` gets a group of slots and the shard that has most of them."""
+    """The counts of one worker. `ask` gets a group of slots and the shard that they belong on."""
 
     def __init__(
         self,
@@ -37,6 +40,7 @@ class Uniting:
         self._ask = ask
         self._slots: Counter[int] = Counter()
         self._groups: Counter[frozenset[int]] = Counter()
+        self._sampled: Counter[frozenset[int]] = Counter()  # all slots of a sample, hot or not
         self._window_ends = 0.0
         self._samples = 0
 
@@ -44,15 +48,38 @@ class Uniting:
         """Count the keys of one sampled command."""
         now = self._clock()
         if now > self._window_ends or self._samples == WINDOW_SAMPLES_MAX:
+            if now < self._window_ends + WINDOW_SECONDS:  # else the traffic has stopped since
+                self._unite_partners()
             self._window_ends, self._samples = now + WINDOW_SECONDS, 0
             self._slots.clear()
             self._groups.clear()
+            self._sampled.clear()
         self._samples += 1
-        slots = set(map(key_slot, islice(keys, KEYS_MAX)))
+        slots = frozenset(map(key_slot, islice(keys, KEYS_MAX)))
+        self._sampled[slots] += 1
         self._slots.update(slots)
         group = frozenset(slot for slot in slots if self._slots[slot] >= HOT_SAMPLES_MIN)
         self._groups[group] += 1
         if self._groups[group] == GROUP_SAMPLES_MIN:
-            shards = Counter(map(self._shard_of, sorted(group)))
-            if len(shards) > 1:
-                self._ask(sorted(group), shards.most_common(1)[0][0])
+            self._unite(group)
+
+    def _unite_partners(self) -> None:
+        """Bring a hot slot's partners to it in one move. Each is too rare to form a group."""
+        stars: dict[int, set[int]] = {}
+        for slots, count in self._sampled.items():
+            if not slots or count < PARTNER_SAMPLES_MIN:
+                continue
+            hottest = max(slots, key=self._slots.__getitem__)
+            if self._slots[hottest] >= HOT_SAMPLES_MIN + GROUP_SAMPLES_MIN:
+                partners = (slot for slot in slots if self._slots[slot] < 2 * count)
+                stars.setdefault(hottest, {hottest}).update(partners)
+        for star in stars.values():
+            self._unite(star)
+
+    def _unite(self, slots: Collection[int]) -> None:
+        """Ask for the shard whose slots are used most, so that a hot slot keeps its partners."""
+        shards: Counter[int] = Counter()
+        for slot in sorted(slots, key=lambda slot: (-self._slots[slot], slot)):
+            shards[self._shard_of(slot)] += self._slots[slot]
+        if len(shards) > 1:
+            self._ask(sorted(slots), shards.most_common(1)[0][0])
