@@ -21,7 +21,7 @@ from actors.ipc.page cimport SharedPage, page_worker
 from lua.debugger cimport Debugger
 from lua.functions cimport Functions
 from lua.interpreter cimport CALL_DONE, CALL_ENDS, CALL_REFUSED, RUN_ENDED, Caller
-from lua.machine cimport SCRIPT_CROSS_SLOT, SCRIPT_WROTE, Machine
+from lua.machine cimport SCRIPT_BUSY, SCRIPT_CROSS_SLOT, SCRIPT_WROTE, Machine
 from lua.scripts cimport EVALUATE_FUNCTION, EVALUATE_READ_ONLY, Scripts
 from protocol.buffer cimport Buffer, buffer_append, buffer_free
 from protocol.table cimport NativeTable
@@ -44,6 +44,7 @@ cdef class HostedScripts(Caller):
     cdef readonly bint deprecated_api
     cdef readonly int audience          # redis.set_repl, as of the last command
     cdef readonly bint crosses_slots    # the calling script may use several slots of a cluster node
+    cdef readonly bint is_busy          # it has passed busy-reply-threshold
 
     def __init__(self, NativeTable table not None, size_t bytes_max, bint deprecated_api=True):
         self.deprecated_api = deprecated_api
@@ -100,6 +101,7 @@ cdef class HostedScripts(Caller):
             m.flags |= SCRIPT_WROTE
         self.audience = m.replication
         self.crosses_slots = m.flags & SCRIPT_CROSS_SLOT != 0
+        self.is_busy = m.flags & SCRIPT_BUSY != 0
         try:
             arguments = [
                 PyBytes_FromStringAndSize(m.raw.data + m.spans[i].offset, m.spans[i].length)

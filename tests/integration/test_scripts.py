@@ -150,6 +150,25 @@ def test_what_a_script_calls_is_counted(shardis: Server, oracle: Server, script:
     assert counted(shardis, script) == counted(oracle, script)
 
 
+def slow_calls(server: Server, script: str) -> list[bytes]:
+    """The commands in the slow log after a script, without their arguments."""
+    with server.client() as client:
+        client.call("CONFIG", "SET", "slowlog-log-slower-than", 0)
+        client.call("SLOWLOG", "RESET")
+        client.call("EVAL", script, 0)
+        log = client.call("SLOWLOG", "GET", 100)
+        client.call("CONFIG", "SET", "slowlog-log-slower-than", 10000)
+    return sorted(re.findall(rb"\n(SET|STRLEN|DBSIZE|EVAL)\r", log))
+
+
+@pytest.mark.parametrize("last", ["'STRLEN', 'a'", "'DBSIZE'"], ids=["in-a-batch", "in-a-worker"])
+def test_a_rolled_back_run_leaves_nothing_in_the_slow_log(shardis, oracle, last):
+    script = (
+        f"for _, key in ipairs{{'a', 'b', 'c'}} do redis.call('SET', key, 1) end redis.call({last})"
+    )
+    assert slow_calls(shardis, script) == slow_calls(oracle, script)
+
+
 EVERYWHERE = "return redis.call('DBSIZE') * 0"
 
 
@@ -307,6 +326,17 @@ def test_a_script_that_does_not_end_is_killed(impatient: Server) -> None:
         stuck.send(encode("EVAL", "redis.call('SET', KEYS[1], 1) while not nil do end", 1, "a"))
         until_busy(impatient)
         assert other.call("SCRIPT", "KILL").startswith(b"-UNKILLABLE")
+
+
+@pytest.mark.parametrize("keys", [("a",), ("a", "b", "c")], ids=["one-key", "three-keys"])
+def test_a_script_that_sleeps_on_the_clock_ends_once_it_is_busy(impatient, keys):
+    script = """
+        for _, key in ipairs(KEYS) do redis.call('SET', key, 1) end
+        local started = redis.call('TIME')
+        repeat local now = redis.call('TIME') until now[1] ~= started[1] or now[2] ~= started[2]
+        return 7"""
+    with impatient.client() as client:
+        assert client.call("EVAL", script, len(keys), *keys) == b":7\r\n"
 
 
 def record() -> None:

@@ -249,6 +249,8 @@ class Attempt:
         """A command that concerns no key: PING, SELECT, TIME."""
         reply = Reply(resp)
         self.session.resp = resp
+        if self.scripts.is_busy:
+            self.session.freeze()
         assert command.handler is not None
         started = time.perf_counter_ns()
         try:

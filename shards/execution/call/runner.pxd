@@ -117,6 +117,7 @@ cdef class Runner:
     cdef readonly uint64_t commands_processed
     cdef public object monitor          # sessions.slowlog.Monitor, or None
     cdef uint64_t slow_ticks            # what takes at least so long is told to the monitor
+    cdef uint64_t slow_count            # entries added to its slow log
 
     # Run a command; bits of Ran.
     cdef int run_one(self, Call *call, Buffer *out) except -1
@@ -143,6 +144,7 @@ cdef class Runner:
     # How often commands have run and failed so far; and back to that.
     cdef tuple counts(self)
     cdef int take_back_counts(self, tuple counts) except -1
+    cdef int truncate_slow_log(self, uint64_t slow_count) except -1
     cdef int start_batch(self) except -1
     cdef void tick(self, uint64_t now) noexcept
     cdef void freeze_time(self, int64_t now_ms) noexcept

@@ -252,16 +252,23 @@ cdef class Runner:
     cdef tuple counts(self):
         cdef size_t n = 3 * self.table.count * sizeof(uint64_t)     # calls, failed and rejected
         return ((<const char *>self.calls)[:n], self.commands_processed, dict(self.errors),
-                self.shard.store.hits, self.shard.store.misses)
+                self.shard.store.hits, self.shard.store.misses, self.slow_count)
 
     cdef int take_back_counts(self, tuple counts) except -1:
         cdef bytes arrays
-        arrays, self.commands_processed, errors, hits, misses = counts
+        arrays, self.commands_processed, errors, hits, misses, slow_count = counts
         memcpy(self.calls, <const char *>arrays, len(arrays))
         self.errors.clear()
         self.errors.update(errors)
         self.shard.store.hits = hits
         self.shard.store.misses = misses
+        return self.truncate_slow_log(slow_count)
+
+    cdef int truncate_slow_log(self, uint64_t slow_count) except -1:
+        while self.slow_count > slow_count:
+            self.slow_count -= 1
+            if self.monitor.entries:
+                self.monitor.entries.pop()
         return 0
 
     # -- commands
@@ -328,6 +335,7 @@ cdef class Runner:
         if likely(self.latency_tracking):
             histogram_record(self.histograms, call.id, <uint64_t>(elapsed * self.ns_per_tick))
         if unlikely(elapsed >= self.slow_ticks) and self.note_slow(call, elapsed):
+            self.slow_count += 1
             ran |= RAN_SLOW
         return ran
 

@@ -29,7 +29,7 @@ from libc.stdlib cimport calloc, free
 from libc.string cimport memset
 
 from lua.interpreter cimport CALL_DONE, CALL_ENDS, CALL_REFUSED, RUN_ENDED, Caller
-from lua.machine cimport SCRIPT_CROSS_SLOT, SCRIPT_WROTE, Machine
+from lua.machine cimport SCRIPT_BUSY, SCRIPT_CROSS_SLOT, SCRIPT_WROTE, Machine
 from actors.ipc.page cimport WORKERS_MAX, SharedPage, page_shard
 from lua.functions cimport Functions
 from lua.scripts cimport (
@@ -194,6 +194,7 @@ cdef class ShardScripts(Caller):
     # The running script's share of the stats, for a rollback:
     cdef uint32_t *calls                # owned, by command id
     cdef uint64_t call_count            # their sum
+    cdef uint64_t slow_count            # entries in the slow log
     cdef list failures                  # (command id, code of its error, whether it was refused)
 
     def __cinit__(self, Runner runner not None, size_t bytes_max):
@@ -474,6 +475,7 @@ cdef class ShardScripts(Caller):
         return NATIVE_ELSEWHERE if ended else NATIVE_DONE
 
     cdef int call(self, Machine *m, int32_t id) noexcept:
+        cdef uint64_t slow_count = self.runner.slow_count
         cdef int result
         self.machine = m
         try:
@@ -481,6 +483,7 @@ cdef class ShardScripts(Caller):
             if m.reply.used and self.may_move:      # it has run
                 self.calls[id] += 1
                 self.call_count += 1
+                self.slow_count += self.runner.slow_count - slow_count
                 if unlikely(m.reply.data[0] == c"-"):
                     self.failures.append((id, error_code(contents(&m.reply)), False))
             if unlikely(self.feed is not None) and m.reply.used:
@@ -602,6 +605,8 @@ cdef class ShardScripts(Caller):
             self.session_turn = self.turn
             session.freeze(self.runner.shard.store.now_ms)
             session.come_by(<Session>self.inner.session if self.inner.session != NULL else None)
+        if m.flags & SCRIPT_BUSY:
+            session.freeze()
         session.database = self.inner.database
         session.resp = m.resp
         reply.out = &m.reply
@@ -649,6 +654,7 @@ cdef class ShardScripts(Caller):
             return 0
         if ended:
             runner.commands_processed -= self.call_count
+            runner.truncate_slow_log(runner.slow_count - self.slow_count)
             for id in range(<int32_t>runner.table.count):
                 runner.calls[id] -= self.calls[id]
             for id, code, refused in self.failures:
@@ -658,7 +664,7 @@ cdef class ShardScripts(Caller):
                 elif id >= 0:
                     runner.rejected[id] -= 1
         memset(self.calls, 0, runner.table.count * sizeof(uint32_t))
-        self.call_count, self.failures = 0, []
+        self.call_count, self.slow_count, self.failures = 0, 0, []
         return 0
 
     cdef int _take_back_error(self, bytes code) except -1:
