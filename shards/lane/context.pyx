@@ -183,7 +183,7 @@ cdef class Context:
         return 0
 
     def need(self, keys):
-        if self.slots is None:
+        if self.slots is None or (self.scripts is not None and self.scripts.need(keys)):
             return
         lent = self.runner.lent or () if self.runner is not None else ()
         missing = [key for key in dict.fromkeys(keys)

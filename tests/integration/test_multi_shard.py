@@ -114,6 +114,12 @@ def sorts() -> Iterable[Call]:
     yield "SORT", "ids", "BY", "weight*", "GET", "hash*->name", "STORE", "sorted"
     yield "LRANGE", "sorted", 0, -1
     yield "EXPIRETIME", "weight3"
+    yield "SADD", "numbers", 2, 10, 1
+    yield "SORT", "numbers", "BY", "nosort", "GET", "#", "GET", "weight*"
+    for number, pattern in enumerate(("weight*", "text*") * 4):
+        yield "ZADD", f"ranks{number}", 1, 5, 2, 3
+        yield "SORT", f"ranks{number}", "GET", pattern, "STORE", "sorted"
+        yield "OBJECT", "ENCODING", f"ranks{number}"
 
 
 def whole_databases() -> Iterable[Call]:

@@ -269,6 +269,31 @@ def test_a_pipeline_is_cut_where_a_command_cannot_join(between, reply):
     assert client.replies.endswith(b"\r\n$1\r\n7\r\n")
 
 
+def test_sort_with_patterns_runs_in_a_batch():
+    world = calm_world(1, CALM)
+    direct(world, "RPUSH", A, *range(20))
+    for number in range(20):
+        direct(world, "SET", b"weight%d" % number, -number)
+    client = Connection(world, 1).send(
+        ("SORT", A, "BY", "weight*", "GET", "weight*", "LIMIT", 0, 1)
+    )
+    live(world, [])
+    assert client.replies == b"*1\r\n$3\r\n-19\r\n"
+    assert stats(world)["batched"] == 1
+
+
+def test_an_exec_with_a_ping_runs_in_a_batch():
+    world = calm_world(1, CALM)
+    block = [("MULTI",), ("INCR", A), ("PING",), ("PING", 1, 2), ("ECHO", "x"), ("INCR", B)]
+    client = Connection(world, 1).send(*block, ("EXEC",))
+    live(world, [])
+    assert client.replies.endswith(
+        b"*5\r\n:1\r\n+PONG\r\n-ERR wrong number of arguments for 'ping' command\r\n"
+        b"$1\r\nx\r\n:1\r\n"
+    )
+    assert stats(world)["batched"] == 1
+
+
 @pytest.mark.parametrize("source", [A, B, C])
 def test_sort_stores_into_a_key_that_looks_like_an_option(source):
     world = calm_world(1, CALM)

@@ -28,6 +28,7 @@ cdef uint32_t FLAG_BLOCKING = F.BLOCKING
 cdef uint32_t FLAG_DENYOOM = F.DENYOOM
 cdef uint32_t FLAGS_NOT_PIPELINED = F.BLOCKING | F.PUBSUB | F.INTERNAL
 cdef int PLACE_SHARD = Place.SHARD.value
+cdef frozenset STATELESS = frozenset({"PING", "ECHO", "TIME"})     # any process can answer them
 cdef Reply encoder = Reply(2)
 
 
@@ -120,8 +121,6 @@ cdef class Member:
             return False
         encoder.bulks(self.args)
         cdef bytes raw = encoder.take()
-        if spec.incomplete and raw.find(b"*", 1) >= 0:
-            return False                            # a SORT pattern
         cdef Command command = add(self, self.id, raw)
         if command is None:
             return False
@@ -165,12 +164,13 @@ cdef class Member:
         cdef const CommandSpec *spec
         cdef Command command
         cdef uint32_t i
-        if queue.rechecks or queue.count == 0:
+        if queue.rechecks or self.dispatcher.single:
             return False
         for i in range(queue.count):
             header = queue.header(i)
             spec = &self.dispatcher.table.specs[header.id]
-            if spec.place != PLACE_SHARD or not (header.key_offset or spec.flags & FLAGS_KEYLESS):
+            if (spec.place != PLACE_SHARD or not (header.key_offset or spec.flags & FLAGS_KEYLESS)
+                    ) and self.dispatcher.table.table.by_id[header.id].name not in STATELESS:
                 return False
             command = add(self, header.id, raw[:header.length])
             if command is None:
@@ -178,7 +178,7 @@ cdef class Member:
             command.role = IN_EXEC if i + 1 < queue.count else ENDS_EXEC
             raw += header.length
         self.keys += [key for _, key in self.session.watched or ()]
-        return True
+        return bool(self.keys and self.commands) or queue.flags & FLAGS_KEYLESS
 
     cdef int put_back(self, Py_ssize_t done) except -1:
         if not self.is_exec and done < len(self.commands):

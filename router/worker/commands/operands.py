@@ -13,7 +13,7 @@ from typing import Final
 from protocol.commands import Command, F
 from protocol.errors import CommandError
 from protocol.key_specs import key_positions
-from protocol.probes import FILTERS, LARGE
+from protocol.probes import FILTERS, LARGE, SORT_NOTHING
 from protocol.run_flags import QUIET
 from router.worker.transactions.merge import bulk, integer, is_error, is_null, items
 from router.worker.transactions.scope import Shards
@@ -49,6 +49,8 @@ async def run_with_copies(shards: Shards, command: Command, args: list[bytes]) -
         if found.issuperset(reply):
             raise CommandError(b"TRYAGAIN The set of keys needed by this command keeps changing")
         found.update(reply)
+    if command.name == "SORT" and shards.of(keys[0]) != home and not is_error(reply):
+        await shards.look([b"SORT_RO", keys[0], *SORT_NOTHING])
     return reply
 
 

@@ -6,7 +6,6 @@ from protocol.probes import AWAITED, LARGE, NEEDS_LARGE, UNFIT
 cimport cython
 from cpython.bytes cimport PyBytes_FromStringAndSize
 from libc.stdint cimport int64_t, uint8_t, uint32_t
-from libc.string cimport memchr
 
 from persistence.migration.parcel cimport parcel_is_large
 from protocol.native cimport likely, unlikely
@@ -26,6 +25,7 @@ cdef enum:
     SCRIPT_NS_MAX = 1_000_000_000   # up to this
     LACKING_MAX = 1 << 17
     FOUND_MAX = 512
+    PATTERN_KEYS_MAX = 2048         # for more, locking whole shards is cheaper
     WRITES_BYTES_MAX = 32 << 20
     COPIED_BYTES_MAX = 16 << 20     # per shard and request; further keys count as large
     COPIED_AT_ONCE = 128            # keys
@@ -79,8 +79,8 @@ cdef class Rehearsal:
         cdef Runner runner = self.runner
         cdef const CommandSpec *spec = &runner.table.specs[call.id]
         cdef unsigned char traits = self.writes.traits[call.id]
-        if unlikely(call.database != self.database or (spec.incomplete and (
-                spec.extractor != EXTRACT_SORT or memchr(call.argv.raw + 1, c"*", call.argv.raw_length - 1)))):
+        if unlikely(call.database != self.database or (
+                spec.incomplete and spec.extractor != EXTRACT_SORT)):
             return False                # it may need keys that it does not name
         self.local = True
         self.writes.begin()
@@ -97,6 +97,17 @@ cdef class Rehearsal:
         if name in ("MOVE", "COPY"):    # nothing was copied from other databases
             return name == "COPY" and call.argv.argc <= 4
         return owns_slot(runner, call.argv.key.slot)    # the reply describes the stored structure
+
+    cdef bint admits_keys(self, list keys) except -1:
+        cdef Key key
+        self.local = False
+        if len(keys) > PATTERN_KEYS_MAX:
+            return False
+        for name in keys:
+            key = self.runner.keyspace.key(name, self.database)
+            if not reach(self, &key):
+                return False
+        return True
 
     cdef int lock_found(self) except -1:
         if self.found and not self.locks.extend(

@@ -230,6 +230,12 @@ cdef class ShardScripts(Caller):
         """See SHARDIS.PROBE and SHARDIS.COPIES."""
         return probe_keys(self.runner, self.parked.serving, keys, copies)
 
+    def need(self, list keys not None):
+        """`Context.need` in a rehearsal; False if there is none."""
+        if self.rehearsal is not None and not self.rehearsal.admits_keys(keys):
+            raise NeedKeys(keys)
+        return self.rehearsal is not None
+
     def backdate(self, int64_t position, list keys not None):
         """See SHARDIS.BACKDATE."""
         return backdate(self.runner, position, keys)
@@ -312,6 +318,10 @@ cdef class ShardScripts(Caller):
         if runner.table.specs[call.id].flags & FLAG_SCRIPT:
             parse_command(&self.outer_args, call.argv.raw, call.argv.raw_length, &call.argv)
             return self.evaluate(call, self.how[call.id], out) != NATIVE_ELSEWHERE
+        if runner.table.specs[call.id].place == PLACE_SESSION:
+            self.session.freeze(runner.shard.store.now_ms)
+            self._run_in_session(call.id, call.argv.raw, call.resp, out)
+            return True
         runner.load(call, &self.outer_args, call.argv.raw, call.argv.raw_length)
         if not self.rehearsal.admits(call):
             return False
@@ -319,6 +329,8 @@ cdef class ShardScripts(Caller):
         runner.shard.adopt = NULL
         try:
             runner.run_inline(call, out)
+        except NeedKeys:
+            return False
         finally:
             runner.depth -= 1
         return self.rehearsal.note(call, out.data + start, out.used - start)
@@ -599,7 +611,6 @@ cdef class ShardScripts(Caller):
     cdef int _call_session(self, int32_t id) except -1:
         """A command that no key or shard is needed for."""
         cdef Machine *m = self.machine
-        cdef Reply reply = Reply(m.resp)
         session = self.session
         if self.session_turn != self.turn:
             self.session_turn = self.turn
@@ -608,16 +619,22 @@ cdef class ShardScripts(Caller):
         if m.flags & SCRIPT_BUSY:
             session.freeze()
         session.database = self.inner.database
-        session.resp = m.resp
-        reply.out = &m.reply
-        try:
-            self.runner.table.table.by_id[id].handler(session, split_command(m.raw.data), reply)
-        except CommandError as error:
-            m.reply.used = 0
-            reply.error(error.message)
+        self._run_in_session(id, m.raw.data, m.resp, &m.reply)
         self.inner.database = session.database
         self.runner.note_unblocked(<uint16_t>id, &m.reply)
         return CALL_DONE
+
+    cdef int _run_in_session(self, int32_t id, const char *raw, int resp, Buffer *out) except -1:
+        cdef Reply reply = Reply(resp)
+        cdef size_t start = out.used
+        self.session.resp = resp
+        reply.out = out
+        try:
+            self.runner.table.table.by_id[id].handler(self.session, split_command(raw), reply)
+        except CommandError as error:
+            out.used = start
+            reply.error(error.message)
+        return 0
 
     cdef int _call_router(self, int32_t id) except -1:
         """INFO and its like: the router answers, and may want this shard's own figures for that."""
@@ -680,7 +697,7 @@ cdef class ShardScripts(Caller):
     @property
     def runs(self):
         """Whether a script has called the present command."""
-        return self.runner.depth > 0
+        return self.runner.depth > 0 if self.rehearsal is None else self.machine != NULL
 
     def only_reads(self, bytes how not None, bytes name not None):
         """Whether a script (EVALSHA) or a function (FCALL) declares no-writes; None: it is not known."""

@@ -3,7 +3,7 @@
 from functools import lru_cache
 
 from protocol.commands import F
-from protocol.probes import FILTERS
+from protocol.probes import FILTERS, SORT_NOTHING
 from protocol.replies import elements
 
 cimport cython
@@ -17,10 +17,12 @@ from protocol.envelope cimport CommandHeader
 from protocol.native cimport likely, unlikely
 from protocol.numbers cimport format_int64
 from protocol.slots cimport key_slot
+from protocol.table cimport EXTRACT_SORT
 from sessions.buffers.queue cimport CommandQueue, add_command, split_command
 from shards.execution.call.runner cimport Call, Runner
 from shards.execution.call.serving cimport Serving
 from shards.execution.state.blocking cimport blocking_queue_of
+from shards.keyspace.entry cimport ENCODING_SKIPLIST, entry_encoding
 from shards.keyspace.keyspace cimport Entry, Key, Store, store_find, store_is_expired
 from shards.keyspace.store cimport LISTEN_CHANGED, LISTEN_LENT
 from shards.lane.effects cimport event_class, event_name
@@ -105,6 +107,8 @@ cdef bint add_changes(Writes writes, const Call *call, bint local, const char *r
     cdef Runner runner = writes.runner
     cdef bint is_write = runner.table.specs[call.id].flags & FLAG_WRITE or not call.keyed
     cdef unsigned char traits = writes.traits[call.id]
+    if unlikely(not local and runner.table.specs[call.id].extractor == EXTRACT_SORT):
+        convert_sorted_set(writes, call)
     if writes.events.used == 0 and not is_write:
         return True
     cdef bint repeats = local or traits & REPEATS_PER_KEY
@@ -128,6 +132,15 @@ cdef bint add_changes(Writes writes, const Call *call, bint local, const char *r
         split(writes, runner.table.table.by_id[call.id], split_command(call.argv.raw),
               list(changed), reply[:n])
     return True
+
+
+cdef int convert_sorted_set(Writes writes, const Call *call) except -1:
+    cdef Store *store = writes.runner.shard.store
+    cdef Entry *entry = store_find(store, &call.argv.key)
+    if entry != NULL and entry_encoding(entry) == ENCODING_SKIPLIST and store.hits > writes.hits:
+        store.hits -= 1
+        add(writes, [*split_command(call.argv.raw)[:2], *SORT_NOTHING], 1)
+    return 0
 
 
 cdef bint take_events(Writes writes, dict changed, list created) except -1:
