@@ -269,10 +269,8 @@ cdef class Batcher:
             if is_off or not self._admit(member, splits, skips):
                 self._unbatch(member)
                 continue
-            # A script's calls are checked in the shard, which has to know whom it denies. They
-            # could also write a key that another member watches.
-            client = session.id if session.tracking or (
-                member.has_scripts and (session.permissions.limited or member.watches)) else 0
+            # A script could write a key that another member watches.
+            client = session.id if session.tracking or member.has_scripts and member.watches else 0
             member.caller = Caller(
                 splits, member.watches, session.database, session.resp, session.permissions.number,
                 client, session.run_flags & RUN_NO_TOUCH, session.tracks)

@@ -362,6 +362,8 @@ cdef class ShardScripts(Caller):
             rehearsal.began_ns = rehearsal.progress = 0
             runner.begun = ticks()
             fits = self._rehearse_one(&call, out)
+            if len(held) > denials and call.client_id == 0:
+                fits = False        # ACL LOG has to name the client, which only its worker knows
             call.argv.raw += header[i].length
             if runner.shard.counted:
                 runner.shard.counted = False

@@ -1,0 +1,50 @@
+"""Scripts of clients that share a restricted user run in one batch, and denials name the client."""
+
+from __future__ import annotations
+
+import os
+import signal
+from contextlib import ExitStack
+
+from tests.support.resp_client import encode
+
+SCRIPT = (
+    "redis.call('INCR', KEYS[1]) redis.call('INCR', KEYS[2]) return redis.pcall('GET', ARGV[1])"
+)
+
+
+def run_together(server, keys_read):
+    """The replies to one script per client, which all reach the worker at once."""
+    (worker,) = server.worker_pids().values()
+    with ExitStack() as stack:
+        admin = stack.enter_context(server.client())
+        admin.call("ACL", "SETUSER", "app", "on", "nopass", "+@all", "~[ab]")
+        clients = [stack.enter_context(server.client()) for _ in keys_read]
+        for number, client in enumerate(clients):
+            client.call("HELLO", 2, "AUTH", "app", "x", "SETNAME", f"client{number}")
+        os.kill(worker, signal.SIGSTOP)
+        try:
+            for client, key in zip(clients, keys_read, strict=True):
+                client.send(encode("EVAL", SCRIPT, 2, "a", "b", key))
+        finally:
+            os.kill(worker, signal.SIGCONT)
+        return [client.read_reply() for client in clients], admin.call("ACL", "LOG")
+
+
+def test_clients_of_one_user_share_a_batch(own_server):
+    server = own_server(shards=2, workers=1)
+    replies, log = run_together(server, ["a"] * 9)
+    assert sorted(replies) == [b"$1\r\n%d\r\n" % number for number in range(1, 10)]
+    assert log == b"*0\r\n"
+    assert int(server.info("batching").partition("\nbatches:")[2].split()[0]) < 9
+
+
+def test_a_denial_is_logged_once_for_its_client(own_server):
+    server = own_server(shards=2, workers=1)
+    replies, log = run_together(server, ["a"] * 4 + ["secret"] + ["a"] * 4)
+    assert [b"No permissions" in reply for reply in replies] == [n == 4 for n in range(9)]
+    assert log.startswith(b"*1\r\n")
+    assert b"count\r\n:1\r\n" in log
+    assert b" name=client4 " in log
+    with server.client() as client:
+        assert client.call("MGET", "a", "b") == b"*2\r\n$1\r\n9\r\n$1\r\n9\r\n"
