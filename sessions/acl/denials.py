@@ -102,11 +102,11 @@ class Denials:
         now = time.time_ns()
         new = Denial(REASONS[reason], context, subject, user, shown, now, now)
         if self.held is None:
-            self._add(new)
+            self.log(new)
         else:
             self.held.append(new)
 
-    def _add(self, new: Denial) -> None:
+    def log(self, new: Denial) -> None:
         self.figures[f"denied_{new.reason}"] += 1
         add(self.entries, new, self.entries_max)
 
@@ -117,7 +117,7 @@ class Denials:
     def settle(self) -> None:
         held, self.held = self.held or [], None
         for one in held:
-            self._add(one)
+            self.log(one)
 
     def take(self) -> list[tuple[Any, ...]]:
         """The entries since the last time."""

@@ -164,13 +164,14 @@ cdef class Member:
         cdef const CommandSpec *spec
         cdef Command command
         cdef uint32_t i
+        cdef bint fits
         if queue.rechecks or self.dispatcher.single:
             return False
         for i in range(queue.count):
             header = queue.header(i)
             spec = &self.dispatcher.table.specs[header.id]
-            if (spec.place != PLACE_SHARD or not (header.key_offset or spec.flags & FLAGS_KEYLESS)
-                    ) and self.dispatcher.table.table.by_id[header.id].name not in STATELESS:
+            fits = spec.place == PLACE_SHARD and (header.key_offset or spec.flags & FLAGS_KEYLESS)
+            if not fits and self.dispatcher.table.table.by_id[header.id].name not in STATELESS:
                 return False
             command = add(self, header.id, raw[:header.length])
             if command is None:

@@ -2,8 +2,8 @@
 
 On one shard they would need no transaction. The router decides whether to co-locate their slots
 (router/control/topology/uniting). Keys that are used once, or with different partners each time,
-never qualify. A cooler key does if it is mostly used with one hot key, such as a consumer's own list
-with the queue that all consumers share.
+never qualify. A cooler key does if it is mostly used with one hot key, such as a consumer's own
+list with the queue that all consumers share.
 """
 
 from __future__ import annotations

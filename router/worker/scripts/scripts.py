@@ -202,15 +202,24 @@ class Attempt:
     async def _converse(self, args: list[bytes], how: int) -> bytes:
         runner = greenlet(self.scripts.evaluate)
         accounts = self.shards.dispatcher.accounts
-        request: Any = runner.switch(args, how, self.shards.session, accounts)
+        request = self._resume(runner, args, how, self.shards.session, accounts)
         while not runner.dead:
             try:
                 answer = await self._answer(*request)
             except BaseException:
                 runner.switch(None)  # the script ends, and whoever waits for it hears why
                 raise
-            request = runner.switch(answer)
+            request = self._resume(runner, answer)
         return bytes(request)
+
+    def _resume(self, runner: greenlet, *arguments: object) -> Any:
+        """Run the script up to its next call. Its denials count only if it is not rerun."""
+        denials = self.shards.dispatcher.accounts.denials
+        denials.held = self.shards.denied
+        try:
+            return runner.switch(*arguments)
+        finally:
+            denials.held = None
 
     async def _answer(self, id: int, args: list[bytes] | None, resp: int) -> bytes:
         """The reply of a command of the script; b"": it has only let others run."""

@@ -20,6 +20,7 @@ from router.worker.transactions.shard_client import Caller
 from router.worker.transactions.tracking import TrackingSync
 from router.worker.transactions.transactions import Step, Transaction
 from router.worker.transactions.waiting import BlockedClients, Wait
+from sessions.acl.denials import Denial
 from sessions.core.session import Session
 from sessions.host.barriers import Barriers, Rejected
 
@@ -74,6 +75,7 @@ class Shards(Caller):
         """Start a transaction, which the caller must release."""
         self.needs = needs
         self.calls: list[Call] = []  # of an EXEC or a script, to be counted after the commit
+        self.denied: list[Denial] = []  # by the ACL, to its scripts
         self._homes: dict[tuple[int, bytes], int] = {}  # by database and key; see `locate`
         locks = needs.by_shard(self.shard_client)
         self.transaction = Transaction(self.context, locks, needs.mode, self, self.wait)
@@ -89,9 +91,13 @@ class Shards(Caller):
                     with self.begin(needs):
                         return await body()
                 except NeedsMore as more:
+                    self.denied.clear()
                     needs.add_keys(more.keys or {})
                     if more.keys is None or retries_left == 1:
                         needs.add_server(exclusive=True)
+                finally:
+                    for denial in self.denied:
+                        self.session.accounts.denials.log(denial)
         raise AssertionError("a command needs more than the whole server")
 
     def act_for(self, command: Command) -> None:
