@@ -26,6 +26,7 @@ from lua.scripts cimport EVALUATE_FUNCTION, EVALUATE_READ_ONLY, Scripts
 from protocol.buffer cimport Buffer, buffer_append, buffer_free
 from protocol.table cimport NativeTable
 from sessions.core.session cimport Session
+from sessions.stats.counts cimport CommandCounts
 from shards.lane.handler cimport Arg
 
 
@@ -44,6 +45,7 @@ cdef class HostedScripts(Caller):
     cdef readonly bint deprecated_api
     cdef readonly int audience          # redis.set_repl, as of the last command
     cdef readonly bint crosses_slots    # the calling script may use several slots of a cluster node
+    cdef list refusals                  # (command id or -1, error) of the running script
     cdef readonly bint is_busy          # it has passed busy-reply-threshold
 
     def __init__(self, NativeTable table not None, size_t bytes_max, bint deprecated_api=True):
@@ -67,6 +69,7 @@ cdef class HostedScripts(Caller):
             raise MemoryError
         memset(&out, 0, sizeof(out))
         self.accounts = accounts
+        self.refusals = []
         self.command = self.scripts.table.lookup_list(arguments)
         self.act_for(session.permissions.number, session.id, session)
         self.scripts.is_full = self.functions.is_full = self.is_full
@@ -86,7 +89,9 @@ cdef class HostedScripts(Caller):
                 self.counted = self.scripts.interpreter.machine.counted
             if result == RUN_ENDED:
                 return None
-            return PyBytes_FromStringAndSize(out.data, out.used)
+            reply = PyBytes_FromStringAndSize(out.data, out.used)
+            self._count_refusals(session.dispatcher.counts, reply if self.counted else b"")
+            return reply
         finally:
             if self.debugger is not None:
                 self.debugger.end()
@@ -115,6 +120,22 @@ cdef class HostedScripts(Caller):
             return CALL_ENDS if self.is_killed(m) else CALL_DONE
         except BaseException:
             return CALL_ENDS
+
+    cdef void note_refusal(self, Machine *m) noexcept:
+        self.refusals.append((m.called, <bytes>m.refusal))
+
+    cdef int _count_refusals(self, CommandCounts counts, bytes last_error) except -1:
+        """The error that a script ends with is counted as its own."""
+        cdef bytes text
+        for id, text in reversed(self.refusals):
+            if id >= 0:
+                counts.rejected[id] += 1
+            text = text[1:] if text.startswith(b"-") else b"ERR " + text
+            if last_error.startswith(b"-" + text):
+                last_error = b""
+            else:
+                counts.count_error(text, len(text))
+        return 0
 
     def flush(self):
         """Forget all scripts and libraries: it gets them again when they are needed."""

@@ -269,6 +269,16 @@ def silent(ctx: Context, args: list[bytes], reply: Reply) -> None:
     reply.bulks([inner.take(), *events])
 
 
+@command("SHARDIS.SCRIPTED", arity=-2, flags=WRITES)
+def scripted(ctx: Context, args: list[bytes], reply: Reply) -> None:
+    """Run a SORT for a worker's script, where its order must not depend on a set's layout."""
+    ctx.scripts.is_hosted = True
+    try:
+        ctx.runner.run_arguments(args[1:], reply)
+    finally:
+        ctx.scripts.is_hosted = False
+
+
 @command("SHARDIS.ANNOUNCE", arity=-4, flags=WRITES)
 def announce(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Publish keyspace events for keys of any shards: database, key and event of each."""

@@ -138,7 +138,7 @@ class Context:
         """
 
     def need(self, keys: Iterable[bytes]) -> None:
-        """Before an undeclared key is opened: raise NeedKeys for those of other shards.
+        """Before an undeclared key is opened: raise NeedKeys for remote or unlocked ones.
 
         The command is then run again from its start, and must not have changed anything yet.
         """

@@ -183,11 +183,13 @@ cdef class Context:
         return 0
 
     def need(self, keys):
-        if self.slots is None or (self.scripts is not None and self.scripts.need(keys)):
+        if self.slots is None:
             return
         lent = self.runner.lent or () if self.runner is not None else ()
-        missing = [key for key in dict.fromkeys(keys)
-                   if key not in lent and not self.slots[key_slot(key)]]
+        keys = list(dict.fromkeys(keys))
+        missing = [key for key in keys if key not in lent and not self.slots[key_slot(key)]]
+        if self.scripts is not None:
+            missing = self.scripts.lacking(keys, missing)
         if missing:
             raise NeedKeys(missing)
 

@@ -39,6 +39,13 @@ def test_clients_of_one_user_share_a_batch(own_server):
     assert int(server.info("batching").partition("\nbatches:")[2].split()[0]) < 9
 
 
+def test_a_denial_shows_in_the_log_within_its_exec(own_server):
+    with own_server(shards=2, workers=1).client() as client:
+        client.call("ACL", "SETUSER", "default", "resetkeys", "~[ab]")
+        block = [("MULTI",), ("EVAL", SCRIPT, 2, "a", "b", "secret"), ("ACL", "LOG"), ("EXEC",)]
+        assert b"object\r\n$6\r\nsecret\r\n" in client.pipeline(block)[-1]
+
+
 def test_a_denial_is_logged_once_for_its_client(own_server):
     server = own_server(shards=2, workers=1)
     replies, log = run_together(server, ["a"] * 4 + ["secret"] + ["a"] * 4)

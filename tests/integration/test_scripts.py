@@ -21,7 +21,7 @@ from random import Random
 
 import pytest
 
-from tests.support.resp_client import encode
+from tests.support.resp_client import encode, parse
 from tests.support.servers import ROOT, Configuration, Oracle, Server, Shardis
 
 # What a script does to the interpreter is gone for the next one. Redis 7.2 answers nothing but
@@ -144,6 +144,8 @@ def counted(server: Server, script: str) -> set[str]:
         "redis.pcall('INCR', 'a') redis.pcall('INCR', 'b') return redis.call('INCR', 'c')",
         "redis.pcall('LPOP', 'a') redis.pcall('INCR', 'b') return redis.call('INCR', 'a')",
         "redis.pcall('INCR', 'a') redis.pcall('INCR', 'b') return redis.error_reply('MY own')",
+        "redis.call('DBSIZE') redis.pcall('GET') redis.pcall('NOSUCH') return 1",
+        "redis.call('DBSIZE') redis.pcall('GET') return redis.call('GET')",
     ],
 )
 def test_what_a_script_calls_is_counted(shardis: Server, oracle: Server, script: str) -> None:
@@ -158,7 +160,7 @@ def slow_calls(server: Server, script: str) -> list[bytes]:
         client.call("EVAL", script, 0)
         log = client.call("SLOWLOG", "GET", 100)
         client.call("CONFIG", "SET", "slowlog-log-slower-than", 10000)
-    return sorted(re.findall(rb"\n(SET|STRLEN|DBSIZE|EVAL)\r", log))
+    return re.findall(rb"\n(SET|STRLEN|DBSIZE|EVAL)\r", log)
 
 
 @pytest.mark.parametrize("last", ["'STRLEN', 'a'", "'DBSIZE'"], ids=["in-a-batch", "in-a-worker"])
@@ -167,6 +169,30 @@ def test_a_rolled_back_run_leaves_nothing_in_the_slow_log(shardis, oracle, last)
         f"for _, key in ipairs{{'a', 'b', 'c'}} do redis.call('SET', key, 1) end redis.call({last})"
     )
     assert slow_calls(shardis, script) == slow_calls(oracle, script)
+
+
+def test_only_the_slow_command_of_a_cross_shard_exec_is_in_the_slow_log(shardis):
+    slow = "for _ = 1, 300000 do end"
+    block = [("MULTI",), ("PING",), ("EVAL", slow, 1, "a"), ("ECHO", "x"), ("GET", "b"), ("EXEC",)]
+    with shardis.client() as client:
+        client.call("CONFIG", "SET", "slowlog-log-slower-than", 0)
+        client.pipeline(block)
+        client.call("SLOWLOG", "RESET")
+        client.pipeline(block)
+        entries = parse(client.call("SLOWLOG", "GET", 100)).value
+        client.call("CONFIG", "SET", "slowlog-log-slower-than", 10000)
+    took = {entry.value[3].value[0].value: int(entry.value[2].value) for entry in entries}
+    assert min(took[b"PING"], took[b"ECHO"], took[b"GET"]) < took[b"EVAL"]
+
+
+@pytest.mark.parametrize("first", ["'PING'", "'DBSIZE'"], ids=["in-a-batch", "in-a-worker"])
+def test_only_a_script_gets_an_unsorted_set_in_alphabetical_order(shardis, oracle, first):
+    sort = "SORT_RO", "ids", "BY", "nosort", "GET", "#", "GET", "w*"
+    script = f"redis.call({first}) return redis.call(unpack(ARGV))"
+    calls = [("DEL", "ids"), ("SADD", "ids", 2, 10, 1), ("EVAL", script, 0, *sort), sort]
+    calls += [("MULTI",), ("SELECT", 0), sort, ("EXEC",)]
+    with shardis.client() as ours, oracle.client() as theirs:
+        assert ours.pipeline(calls)[1:] == theirs.pipeline(calls)[1:]
 
 
 EVERYWHERE = "return redis.call('DBSIZE') * 0"

@@ -163,6 +163,26 @@ class Steps(Queues):
         return calls if calls[0][0] != "MULTI" else [calls[0], ("SELECT", 0), *calls[1:]]
 
 
+class Sorted(Row):
+    """The same beside SORT, which finds the keys only when it runs."""
+
+    def __init__(self, world, batches):
+        super().__init__(world)
+        shard = world.shards[world.owners[key_slot(b"names")]]
+        shard.run(["RPUSH", b"names", *self.keys])
+        for worker in world.workers:
+            worker.host.batcher.is_enabled = batches
+
+    def choose(self):
+        chance = self.world.random
+        if chance.random() < 0.6:
+            return super().choose()
+        return (chance.choice(("SORT", "SORT_RO")), b"names", "BY", "nosort", "GET", "*")
+
+    def heard(self, call, reply):
+        super().heard(("MGET",) if call[0].startswith("SORT") else call, reply)
+
+
 class Queuer(Sharer):
     """A client that sends what belongs together in one piece."""
 
@@ -241,6 +261,12 @@ def test_nobody_sees_half_a_command(options: Options, count: int, kind: type[Row
 
     each_seed(count, look)
     assert looked > count
+
+
+@pytest.mark.parametrize("batches", [True, False], ids=["in a batch", "step by step"])
+@pytest.mark.parametrize("options", [CALM, STOPPING, MORTAL], ids=["calm", "stopping", "mortal"])
+def test_nor_does_a_sort_with_patterns(options, batches):
+    each_seed(15, lambda seed: run(seed, options, Sorted, batches=batches))
 
 
 class ForgetfulWorld(World):

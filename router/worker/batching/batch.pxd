@@ -30,6 +30,7 @@ cdef class Batch(Transaction):
     cdef bint may_answer        # before the shards acknowledge the commit
     cdef bint is_cut            # some commands have not run
     cdef list replies           # to the first commands; the rest have not run
+    cdef bytes times            # their nanoseconds, a uint64_t each; None: they were not measured
     cdef set scripts            # their hashes; or None
     cdef int64_t calls          # of these scripts
     cdef list undeclared        # keys

@@ -283,7 +283,7 @@ def attempt(Batch batch, bint explores):
 def commit(Batch batch, list members, list outcome):
     """Commit the writes of a successful rehearsal."""
     cdef Member member
-    _, answers, headers, raw, usages, blocked, ran, batch.time_ms = outcome
+    _, answers, batch.times, headers, raw, usages, blocked, ran, batch.time_ms = outcome
     # Nothing may be popped for a client that has disconnected.
     gone = [member for member in members
             if member.may_block and member.session.state & STATE_CLOSED]

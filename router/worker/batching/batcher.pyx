@@ -450,12 +450,15 @@ cdef class Batcher:
         cdef Py_ssize_t count = command_count(batch.members), done = 0, answered = 0, copied = 0, i
         cdef Member member
         cdef Command command
+        cdef uint64_t share_ns = elapsed_ns // (count or 1)
+        cdef bytes times = batch.times or (<char *>&share_ns)[:sizeof(share_ns)] * count
         if batch.undeclared and batch.replies:
             self._learn(batch)
         for member in batch.members:
             if done == len(batch.replies):
                 break
-            member.answer(batch.replies[done:done + len(member.commands)], elapsed_ns // count)
+            member.answer(
+                batch.replies[done:done + len(member.commands)], <uint64_t *><char *>times + done)
             answered += 1
             done += len(member.commands)
             for i in range(1, 0 if member.is_exec else len(member.commands)):

@@ -47,7 +47,7 @@ cdef class Member:
     # Return the commands after the first `done` to the session's input.
     cdef int put_back(self, Py_ssize_t done) except -1
     # Give the client its replies. Commands without one return to its input.
-    cdef int answer(self, list replies, uint64_t nanoseconds) except -1
+    cdef int answer(self, list replies, const uint64_t *nanoseconds) except -1
 
 cdef Py_ssize_t command_count(list members) noexcept
 # The headers, the RESP and the roles of all their commands.

@@ -187,19 +187,21 @@ cdef class Member:
             del self.commands[done:]
         return 0
 
-    cdef int answer(self, list replies, uint64_t nanoseconds) except -1:
+    cdef int answer(self, list replies, const uint64_t *nanoseconds) except -1:
         cdef Batches dispatcher = self.dispatcher
         cdef Command command
         cdef Py_ssize_t i
+        cdef uint64_t total_ns = 0
         cdef bytes reply
         for i, reply in enumerate(replies):
             command = self.commands[i]
             dispatcher.record(
-                self.session, command.header.id, command.raw, reply, len(reply), nanoseconds)
+                self.session, command.header.id, command.raw, reply, len(reply), nanoseconds[i])
+            total_ns += nanoseconds[i]
         reply = b"".join(replies)
         if self.is_exec:
             reply = b"*%d\r\n%b" % (len(replies), reply)
-            dispatcher.counts.count_call(dispatcher.exec_id, nanoseconds * len(replies))
+            dispatcher.counts.count_call(dispatcher.exec_id, total_ns)
             self.session.end_multi()
             if self.watches:
                 self.session.end_watches()      # the batch has told the shards

@@ -18,6 +18,7 @@ from protocol.run_flags import QUIET
 from router.worker.transactions.merge import bulk, integer, is_error, is_null, items
 from router.worker.transactions.scope import Shards
 from router.worker.transactions.transactions import ABSENT
+from shards.commands.sort import NOT_A_NUMBER
 
 LARGE_BYTES: Final = 64 << 10
 SELECTIVE: Final = FILTERS | {"SINTER", "SINTERCARD", "SDIFF", "ZINTER", "ZINTERCARD", "ZDIFF"}
@@ -49,7 +50,8 @@ async def run_with_copies(shards: Shards, command: Command, args: list[bytes]) -
         if found.issuperset(reply):
             raise CommandError(b"TRYAGAIN The set of keys needed by this command keeps changing")
         found.update(reply)
-    if command.name == "SORT" and shards.of(keys[0]) != home and not is_error(reply):
+    has_sorted = command.name == "SORT" and (not is_error(reply) or NOT_A_NUMBER in reply)
+    if has_sorted and shards.of(keys[0]) != home:
         await shards.look([b"SORT_RO", keys[0], *SORT_NOTHING])
     return reply
 
@@ -80,7 +82,7 @@ async def run_at(
     groups: dict[int, list[bytes]] = {}  # there can be many, so each shard sends them in one reply
     for key in found:
         groups.setdefault(shards.of(key), []).append(key)
-    groups.pop(home, None)
+    at_home = groups.pop(home, None)
     replies = await shards.look(
         *([b"EXISTS" if shards.of(key) == home else b"SHARDIS.LEND", key] for key in named),
         *(
@@ -89,6 +91,8 @@ async def run_at(
             for name in (b"SHARDIS.GIVE", b"SHARDIS.PROBE")
         ),
     )
+    if at_home:  # so that they count as used, for late locks
+        transaction.tell([(home, [b"SHARDIS.PROBE", *at_home])])
     values = dict(zip(named, replies, strict=False))
     parcels, probes = replies[len(named) :: 2], replies[len(named) + 1 :: 2]
     for keys, flags in zip(groups.values(), probes, strict=True):
@@ -97,6 +101,8 @@ async def run_at(
     remote = {key: value for key, value in values.items() if shards.of(key) != home}
     for key, value in remote.items():
         await transaction.borrow(key, home, value, shards.of(key), key)
+    if shards.in_script and command.name.startswith("SORT"):
+        args = [b"SHARDIS.SCRIPTED", *args]
     call = [b"SHARDIS.WITH", b"%d" % len(parcels), *map(bulk, parcels), *args]
     first, *rest = items(*await shards.execute(command, [(home, call)]))
     if not rest:

@@ -177,11 +177,11 @@ class Attempt:
             await self.route.admit_script(id, args, in_exec=self.in_exec)
         if not self.in_exec:
             transaction.begin_undo()
-        database, resp = shards.database, shards.resp
+        database, resp, shards.in_script = shards.database, shards.resp, True
         try:
             reply = await self._converse(args, how & ~TEXT)
         finally:
-            shards.database, shards.resp = database, resp
+            shards.database, shards.resp, shards.in_script = database, resp, False
         await self._set_audience(REPL_ALL)
         if not self.in_exec:
             if self.keeps:
@@ -193,7 +193,7 @@ class Attempt:
     def _count(self, reply: bytes) -> None:
         """Count what was called. An error that the script ends with is counted as its own."""
         code = reply.partition(b" ")[0] if self.scripts.counted else b""
-        for call in reversed(self.shards.calls):
+        for call in self.shards.calls:
             is_own = code.startswith(b"-") and call[-1].startswith(code)
             self.shards.dispatcher.count_call(self.shards.session, *call, counted=is_own)
             if is_own:
@@ -215,7 +215,7 @@ class Attempt:
     def _resume(self, runner: greenlet, *arguments: object) -> Any:
         """Run the script up to its next call. Its denials count only if it is not rerun."""
         denials = self.shards.dispatcher.accounts.denials
-        denials.held = self.shards.denied
+        denials.held = None if self.shards.needs.mode == EXCLUSIVE else self.shards.denied
         try:
             return runner.switch(*arguments)
         finally:

@@ -67,6 +67,7 @@ class Shards(Caller):
         self.count = len(self.shard_client.epochs)
         self.databases = int(self.settings["databases"])
         self.wait: Wait | None = None  # of a command that blocks
+        self.in_script = False
         self.begin(Needs())
 
     # Transactions

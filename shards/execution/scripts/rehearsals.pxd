@@ -10,6 +10,7 @@ absent. Such an attempt yields nothing but `lacking`.
 
 from libc.stdint cimport int64_t, uint32_t
 
+from protocol.buffer cimport Buffer
 from protocol.native cimport clock_ns
 from shards.execution.call.runner cimport Call, Runner
 from shards.execution.call.serving cimport Serving
@@ -32,6 +33,7 @@ cdef class Rehearsal:
     cdef set large                      # locked keys that were not copied
     cdef list refusal                   # the reply if the first request cannot run
     cdef list blocked                   # indexes of commands that would block
+    cdef Buffer times                   # nanoseconds that each command with a reply took
     cdef bint local                     # the running command has its keys in one shard
     cdef int64_t began_ns               # when `is_slow` first saw the running script; 0: not yet
     cdef int64_t progress               # the running script's calls, or the keys it has discovered

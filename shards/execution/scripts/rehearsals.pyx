@@ -8,8 +8,9 @@ from cpython.bytes cimport PyBytes_FromStringAndSize
 from libc.stdint cimport int64_t, uint8_t, uint32_t
 
 from persistence.migration.parcel cimport parcel_is_large
+from protocol.buffer cimport buffer_free
 from protocol.native cimport likely, unlikely
-from protocol.table cimport EXTRACT_SORT, CommandSpec, has_one_key
+from protocol.table cimport EXTRACT_MIGRATE, CommandSpec, has_one_key
 from shards.execution.batch.parked cimport WRITES
 from shards.execution.call.runner cimport Call, Runner, owns_slot
 from shards.execution.call.serving cimport Serving
@@ -75,15 +76,17 @@ cdef class Rehearsal:
         self.writes = Writes(runner, serving, ticket.wants[0].slot if ticket.count else 0)
         self.writes.awaited.update([key for key, flag in flags.items() if flag & AWAITED])
 
+    def __dealloc__(self):
+        buffer_free(&self.times)
+
     cdef bint admits(self, const Call *call) except -1:
         cdef Runner runner = self.runner
         cdef const CommandSpec *spec = &runner.table.specs[call.id]
         cdef unsigned char traits = self.writes.traits[call.id]
-        if unlikely(call.database != self.database or (
-                spec.incomplete and spec.extractor != EXTRACT_SORT)):
-            return False                # it may need keys that it does not name
+        if unlikely(call.database != self.database or spec.extractor == EXTRACT_MIGRATE):
+            return False
         self.local = True
-        self.writes.begin()
+        self.writes.begin(call)
         if unlikely(not call.keyed):
             return runner.table.table.by_id[call.id].name == "PUBLISH"
         if likely(has_one_key(spec)):
@@ -107,6 +110,8 @@ cdef class Rehearsal:
             key = self.runner.keyspace.key(name, self.database)
             if not reach(self, &key):
                 return False
+            if self.runner.last_use is not None:
+                self.runner.last_use.note(key.hash, self.ticket.position)
         return True
 
     cdef int lock_found(self) except -1:

@@ -42,7 +42,7 @@ from protocol.reply cimport Reply, reply_bulk, reply_error, reply_header, reply_
 from protocol.slots cimport key_slot
 from protocol.table cimport EXTRACT_MIGRATE, CommandSpec
 from shards.execution.batch.executor cimport Executor
-from shards.execution.state.locks cimport Locks, Ticket
+from shards.execution.state.locks cimport MODE_READS_ALL, Locks, Ticket
 from shards.execution.batch.late_locks cimport backdate, order_of
 from shards.execution.batch.parked cimport ParkedRuns, is_untouched
 from shards.execution.scripts.rehearsals cimport Rehearsal, probe_keys, spent_ns
@@ -173,6 +173,7 @@ cdef class ShardScripts(Caller):
     cdef readonly Functions functions
     cdef Machine *machine               # of the script that runs, once it has called something
     cdef bint may_move                  # it may be run elsewhere
+    cdef public bint is_hosted          # the present command is a call of a worker's script
     cdef bint is_full                   # memory was above maxmemory when it began
     cdef Call inner                     # what the script calls
     cdef Buffer args                    # storage for its Args
@@ -230,11 +231,19 @@ cdef class ShardScripts(Caller):
         """See SHARDIS.PROBE and SHARDIS.COPIES."""
         return probe_keys(self.runner, self.parked.serving, keys, copies)
 
-    def need(self, list keys not None):
-        """`Context.need` in a rehearsal; False if there is none."""
-        if self.rehearsal is not None and not self.rehearsal.admits_keys(keys):
-            raise NeedKeys(keys)
-        return self.rehearsal is not None
+    def lacking(self, list keys not None, list remote not None):
+        """The undeclared keys that the running command may not use yet; see `Context.need`."""
+        cdef Transaction transaction = self.runner.context.transaction
+        cdef Key key
+        if self.rehearsal is not None:
+            return [] if self.rehearsal.admits_keys(keys) else keys
+        if self.machine != NULL and self.may_move:
+            return keys                 # a batch will lock them
+        for name in () if transaction is None or transaction.ticket.mode & MODE_READS_ALL else keys:
+            key = self.runner.keyspace.key(name, 0)
+            if owns_slot(self.runner, key.slot) and not self.parked.locks.holds(transaction.ticket, key.hash):
+                remote.append(name)
+        return remote
 
     def backdate(self, int64_t position, list keys not None):
         """See SHARDIS.BACKDATE."""
@@ -258,6 +267,7 @@ cdef class ShardScripts(Caller):
         cdef list lent = [], large = []
         cdef dict aside = {}
         runner.freeze_time(runner.shard.store.now_ms)
+        self.session.freeze(runner.shard.store.now_ms)
         counts = runner.counts()
         try:
             for some in parcels:
@@ -295,7 +305,7 @@ cdef class ShardScripts(Caller):
         if rehearsal.lacking:
             outcome = [LACKS_KEYS, list(rehearsal.lacking), rehearsal.ticket.position]
         elif ran:
-            outcome = [DONE, replies.take(), contents(&writes.queue.headers),
+            outcome = [DONE, replies.take(), contents(&rehearsal.times), contents(&writes.queue.headers),
                        contents(&writes.queue.raw), used, rehearsal.blocked, ran, now_ms]
         else:
             outcome = rehearsal.refusal
@@ -319,7 +329,6 @@ cdef class ShardScripts(Caller):
             parse_command(&self.outer_args, call.argv.raw, call.argv.raw_length, &call.argv)
             return self.evaluate(call, self.how[call.id], out) != NATIVE_ELSEWHERE
         if runner.table.specs[call.id].place == PLACE_SESSION:
-            self.session.freeze(runner.shard.store.now_ms)
             self._run_in_session(call.id, call.argv.raw, call.resp, out)
             return True
         runner.load(call, &self.outer_args, call.argv.raw, call.argv.raw_length)
@@ -347,6 +356,7 @@ cdef class ShardScripts(Caller):
         cdef int64_t first_ns = spent_ns()
         cdef size_t start, out_used = 0
         cdef uint64_t hits = runner.shard.store.hits, misses = runner.shard.store.misses
+        cdef uint64_t begun, elapsed_ns
         cdef uint32_t i, ran = 0, written = 0
         cdef list counted = []      # errors of scripts, which their worker counts
         cdef Call call = outer_call(runner, resp)
@@ -361,7 +371,10 @@ cdef class ShardScripts(Caller):
             call.argv.raw_length = header[i].length
             rehearsal.began_ns = rehearsal.progress = 0
             runner.begun = ticks()
+            begun = runner.begun
             fits = self._rehearse_one(&call, out)
+            elapsed_ns = <uint64_t>((ticks() - begun) * runner.ns_per_tick)
+            buffer_append(&rehearsal.times, &elapsed_ns, sizeof(elapsed_ns))
             if len(held) > denials and call.client_id == 0:
                 fits = False        # ACL LOG has to name the client, which only its worker knows
             call.argv.raw += header[i].length
@@ -382,6 +395,7 @@ cdef class ShardScripts(Caller):
                 if not runner.table.specs[call.id].flags & FLAG_WRITE:      # its keymiss events
                     writes.truncate(written)
                 rehearsal.blocked.append(i)
+                rehearsal.times.used -= sizeof(elapsed_ns)
             ran += 1
             self._end_counting(False)
             while counted:
@@ -699,7 +713,7 @@ cdef class ShardScripts(Caller):
     @property
     def runs(self):
         """Whether a script has called the present command."""
-        return self.runner.depth > 0 if self.rehearsal is None else self.machine != NULL
+        return self.machine != NULL or self.is_hosted
 
     def only_reads(self, bytes how not None, bytes name not None):
         """Whether a script (EVALSHA) or a function (FCALL) declares no-writes; None: it is not known."""

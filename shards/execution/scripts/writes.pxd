@@ -38,7 +38,8 @@ cdef class Writes:
     cdef bint wakes                     # a key with blocked clients has changed
     cdef uint64_t hits                  # the store's counters before the running command
     cdef uint64_t misses
+    cdef bint may_convert               # it is a SORT of a value that is no skiplist yet
 
-    cdef void begin(self) noexcept      # before each command
+    cdef void begin(self, const Call *call) noexcept    # before each command
     # After it. local: its keys are in one shard. False: its result is too large to send.
     cdef bint end(self, const Call *call, bint local, const char *reply, size_t n) except -1

@@ -17,7 +17,6 @@ from protocol.envelope cimport CommandHeader
 from protocol.native cimport likely, unlikely
 from protocol.numbers cimport format_int64
 from protocol.slots cimport key_slot
-from protocol.table cimport EXTRACT_SORT
 from sessions.buffers.queue cimport CommandQueue, add_command, split_command
 from shards.execution.call.runner cimport Call, Runner
 from shards.execution.call.serving cimport Serving
@@ -87,7 +86,9 @@ cdef class Writes:
     def __dealloc__(self):
         buffer_free(&self.events)
 
-    cdef void begin(self) noexcept:
+    cdef void begin(self, const Call *call) noexcept:
+        self.may_convert = (
+            self.runner.table.specs[call.id].incomplete and not is_skiplist(self, &call.argv.key))
         self.events.used = 0
         self.hits = self.runner.shard.store.hits
         self.misses = self.runner.shard.store.misses
@@ -107,8 +108,10 @@ cdef bint add_changes(Writes writes, const Call *call, bint local, const char *r
     cdef Runner runner = writes.runner
     cdef bint is_write = runner.table.specs[call.id].flags & FLAG_WRITE or not call.keyed
     cdef unsigned char traits = writes.traits[call.id]
-    if unlikely(not local and runner.table.specs[call.id].extractor == EXTRACT_SORT):
-        convert_sorted_set(writes, call)
+    if (unlikely(writes.may_convert) and not (local and is_write)
+            and is_skiplist(writes, &call.argv.key)):
+        runner.shard.store.hits -= 1        # this lookup counts where it is repeated
+        add(writes, [b"SORT_RO", split_command(call.argv.raw)[1], *SORT_NOTHING], 1)
     if writes.events.used == 0 and not is_write:
         return True
     cdef bint repeats = local or traits & REPEATS_PER_KEY
@@ -134,13 +137,9 @@ cdef bint add_changes(Writes writes, const Call *call, bint local, const char *r
     return True
 
 
-cdef int convert_sorted_set(Writes writes, const Call *call) except -1:
-    cdef Store *store = writes.runner.shard.store
-    cdef Entry *entry = store_find(store, &call.argv.key)
-    if entry != NULL and entry_encoding(entry) == ENCODING_SKIPLIST and store.hits > writes.hits:
-        store.hits -= 1
-        add(writes, [*split_command(call.argv.raw)[:2], *SORT_NOTHING], 1)
-    return 0
+cdef bint is_skiplist(Writes writes, const Key *key) noexcept:
+    cdef Entry *entry = store_find(writes.runner.shard.store, key)
+    return entry != NULL and entry_encoding(entry) == ENCODING_SKIPLIST
 
 
 cdef bint take_events(Writes writes, dict changed, list created) except -1:
