@@ -29,7 +29,7 @@ from shards.keyspace.entry cimport (
 from shards.keyspace.keyspace cimport Keyspace
 from shards.keyspace.store cimport (
     LISTEN_BEFORE, LISTEN_CHANGED, LISTEN_COMMANDS, LISTEN_RECORDS, LISTEN_REMOVED, Key,
-    RemoveReason, Store, store_walk,
+    RemoveReason, Store, store_hash, store_walk,
 )
 from shards.keyspace.table cimport EntryList
 from shards.lane.effects cimport Consumer, Effects, Record, effects_attach, effects_detach
@@ -44,6 +44,7 @@ from shards.views.zset cimport sorted_of
 cdef enum:
     KEYS_MAX = 256
     BYTES_MAX = 16 << 20
+    SHORT_BYTES_MAX = 256       # beyond that, xxHash is faster than sanitized SipHash
 
 
 cdef void hide_times(const Stream *stream, list hidden):
@@ -136,7 +137,8 @@ cdef class Contract:
             hide_times(<Stream *>entry_pointer(entry), hidden)
         else:
             encode_value(out, entry, COMPRESS_NOT)
-        # Not the store's hash, which is very slow in a sanitized build.
+        if out.used <= SHORT_BYTES_MAX:
+            return store_hash(self.keyspace.store, out.data, out.used)
         return xxh3_64_intdigest(PyMemoryView_FromMemory(out.data, out.used, PyBUF_READ))
 
     cdef dict take(self):
