@@ -35,7 +35,7 @@ class ScriptSession:
         """ASKING changes nothing: which keys a script may use is known when it begins."""
 
     def freeze(self, now_ms: int | None = None) -> None:
-        """Stop the clock, in this millisecond. As in Redis, only a busy script sees it advance."""
+        """Set the time that TIME reports. As in Redis, it advances only for a busy script."""
         now_us = time_ns() // 1000
         if now_ms is not None and now_us // 1000 != now_ms:
             now_us = now_ms * 1000 + 999

@@ -40,4 +40,4 @@ FILTERS: Final = frozenset(
 """Commands that may store a small result although an operand is large."""
 
 SORT_NOTHING: Final = (b"BY", b"nosort", b"LIMIT", b"0", b"0")
-"""SORT converts a sorted set to a skiplist. These options repeat only that on the original."""
+"""Options for a SORT whose only effect is to convert a sorted set to a skiplist."""

@@ -271,7 +271,7 @@ def silent(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command("SHARDIS.SCRIPTED", arity=-2, flags=WRITES)
 def scripted(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Run a SORT for a worker's script, where its order must not depend on a set's layout."""
+    """Run a SORT for a script in a worker. As in Redis, BY nosort then sorts a set's members."""
     ctx.scripts.is_hosted = True
     try:
         ctx.runner.run_arguments(args[1:], reply)

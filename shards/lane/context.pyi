@@ -138,7 +138,7 @@ class Context:
         """
 
     def need(self, keys: Iterable[bytes]) -> None:
-        """Before an undeclared key is opened: raise NeedKeys for remote or unlocked ones.
+        """Raise NeedKeys for undeclared keys that are remote or unlocked. Call before reading.
 
         The command is then run again from its start, and must not have changed anything yet.
         """

@@ -171,7 +171,7 @@ def test_a_rolled_back_run_leaves_nothing_in_the_slow_log(shardis, oracle, last)
     assert slow_calls(shardis, script) == slow_calls(oracle, script)
 
 
-def test_only_the_slow_command_of_a_cross_shard_exec_is_in_the_slow_log(shardis):
+def test_each_command_of_a_cross_shard_exec_is_timed_separately(shardis):
     slow = "for _ = 1, 300000 do end"
     block = [("MULTI",), ("PING",), ("EVAL", slow, 1, "a"), ("ECHO", "x"), ("GET", "b"), ("EXEC",)]
     with shardis.client() as client:

@@ -270,7 +270,8 @@ cdef class Batcher:
                 self._unbatch(member)
                 continue
             # A script could write a key that another member watches.
-            client = session.id if session.tracking or member.has_scripts and member.watches else 0
+            client = session.id if (
+                session.tracking or (member.has_scripts and member.watches)) else 0
             member.caller = Caller(
                 splits, member.watches, session.database, session.resp, session.permissions.number,
                 client, session.run_flags & RUN_NO_TOUCH, session.tracks)

@@ -165,7 +165,7 @@ cdef class Member:
         cdef Command command
         cdef uint32_t i
         cdef bint fits
-        if queue.rechecks or self.dispatcher.single:
+        if queue.rechecks or queue.count == 0 or self.dispatcher.single:
             return False
         for i in range(queue.count):
             header = queue.header(i)
@@ -179,7 +179,8 @@ cdef class Member:
             command.role = IN_EXEC if i + 1 < queue.count else ENDS_EXEC
             raw += header.length
         self.keys += [key for _, key in self.session.watched or ()]
-        return bool(self.keys and self.commands) or queue.flags & FLAGS_KEYLESS
+        # A block of only STATELESS commands must not depend on a shard.
+        return bool(self.keys) or queue.flags & FLAGS_KEYLESS
 
     cdef int put_back(self, Py_ssize_t done) except -1:
         if not self.is_exec and done < len(self.commands):

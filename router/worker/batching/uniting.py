@@ -23,7 +23,7 @@ HOT_SAMPLES_MIN: Final = 16
 GROUP_SAMPLES_MIN: Final = 64
 """The same set of hot slots must then appear in so many more."""
 PARTNER_SAMPLES_MIN: Final = 8
-"""Of a window, with the same slots, for a cooler slot to join a hot one."""
+"""Samples per window that a cooler slot must share with a hot one to be moved to it."""
 
 
 class Uniting:
@@ -64,7 +64,7 @@ class Uniting:
             self._unite(group)
 
     def _unite_partners(self) -> None:
-        """Bring a hot slot's partners to it in one move. Each is too rare to form a group."""
+        """Move a hot slot's partners to its shard together. Each is too rare to form a group."""
         stars: dict[int, set[int]] = {}
         for slots, count in self._sampled.items():
             if not slots or count < PARTNER_SAMPLES_MIN:

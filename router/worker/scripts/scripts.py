@@ -177,11 +177,13 @@ class Attempt:
             await self.route.admit_script(id, args, in_exec=self.in_exec)
         if not self.in_exec:
             transaction.begin_undo()
-        database, resp, shards.in_script = shards.database, shards.resp, True
+        database, resp = shards.database, shards.resp
+        shards.in_script = True
         try:
             reply = await self._converse(args, how & ~TEXT)
         finally:
-            shards.database, shards.resp, shards.in_script = database, resp, False
+            shards.database, shards.resp = database, resp
+            shards.in_script = False
         await self._set_audience(REPL_ALL)
         if not self.in_exec:
             if self.keeps:

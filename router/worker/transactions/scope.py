@@ -76,7 +76,7 @@ class Shards(Caller):
         """Start a transaction, which the caller must release."""
         self.needs = needs
         self.calls: list[Call] = []  # of an EXEC or a script, to be counted after the commit
-        self.denied: list[Denial] = []  # by the ACL, to its scripts
+        self.denied: list[Denial] = []  # ACL denials, logged unless the attempt is retried
         self._homes: dict[tuple[int, bytes], int] = {}  # by database and key; see `locate`
         locks = needs.by_shard(self.shard_client)
         self.transaction = Transaction(self.context, locks, needs.mode, self, self.wait)

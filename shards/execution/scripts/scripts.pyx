@@ -173,7 +173,7 @@ cdef class ShardScripts(Caller):
     cdef readonly Functions functions
     cdef Machine *machine               # of the script that runs, once it has called something
     cdef bint may_move                  # it may be run elsewhere
-    cdef public bint is_hosted          # the present command is a call of a worker's script
+    cdef public bint is_hosted          # a script in a worker called the running command
     cdef bint is_full                   # memory was above maxmemory when it began
     cdef Call inner                     # what the script calls
     cdef Buffer args                    # storage for its Args
@@ -239,7 +239,9 @@ cdef class ShardScripts(Caller):
             return [] if self.rehearsal.admits_keys(keys) else keys
         if self.machine != NULL and self.may_move:
             return keys                 # a batch will lock them
-        for name in () if transaction is None or transaction.ticket.mode & MODE_READS_ALL else keys:
+        if transaction is None or transaction.ticket.mode & MODE_READS_ALL:
+            return remote
+        for name in keys:
             key = self.runner.keyspace.key(name, 0)
             if owns_slot(self.runner, key.slot) and not self.parked.locks.holds(transaction.ticket, key.hash):
                 remote.append(name)
@@ -370,8 +372,7 @@ cdef class ShardScripts(Caller):
             call.id = header[i].id
             call.argv.raw_length = header[i].length
             rehearsal.began_ns = rehearsal.progress = 0
-            runner.begun = ticks()
-            begun = runner.begun
+            begun = runner.begun = ticks()
             fits = self._rehearse_one(&call, out)
             elapsed_ns = <uint64_t>((ticks() - begun) * runner.ns_per_tick)
             buffer_append(&rehearsal.times, &elapsed_ns, sizeof(elapsed_ns))

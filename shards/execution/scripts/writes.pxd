@@ -38,7 +38,7 @@ cdef class Writes:
     cdef bint wakes                     # a key with blocked clients has changed
     cdef uint64_t hits                  # the store's counters before the running command
     cdef uint64_t misses
-    cdef bint may_convert               # it is a SORT of a value that is no skiplist yet
+    cdef bint may_convert               # it is a SORT whose source is not yet a skiplist
 
     cdef void begin(self, const Call *call) noexcept    # before each command
     # After it. local: its keys are in one shard. False: its result is too large to send.
