@@ -23,7 +23,7 @@ SHARED = -n $(TESTERS) --dist loadfile -p no:benchmark
 # The tests start hundreds of servers, and each would compile every module anew.
 unexport PYTHONDONTWRITEBYTECODE
 # A simulation's seed reproduces its run only if sets iterate in the same order.
-test asan-unit asan-server debug: export PYTHONHASHSEED = 0
+test test-distributed asan-unit asan-server debug: export PYTHONHASHSEED = 0
 
 PACKAGES := $(filter-out bench tests,$(patsubst %/__init__.py,%,$(wildcard */__init__.py)))
 KERNELS := $(shell find $(PACKAGES) -name '*.pyx' -o -name '*.pxd')
@@ -33,10 +33,10 @@ ABSOLUTE_PY = $(abspath $(shell command -v $(PY)))
 INSTALL = $(PY) -m pip install --quiet --disable-pip-version-check
 
 .PHONY: help build serve man docs release oracles test check check-style check-types check-stubs check-tree bench asan debug soak clean
-.PHONY: test-wheel check-cython limits asan-unit asan-server copy-asan copy-debug build-asan build-debug
+.PHONY: test-distributed test-wheel check-cython limits asan-unit asan-server copy-asan copy-debug build-asan build-debug
 
 help:
-	@echo "make build | serve | man | docs | release | oracles | test | check | bench | limits | asan | debug | soak | clean"
+	@echo "make build | serve | man | docs | release | oracles | test | test-distributed | check | bench | limits | asan | debug | soak | clean"
 
 build: $(BUILT)
 
@@ -60,7 +60,11 @@ oracles: .stamps/python
 	@$(PY) -m scripts.oracles $(ORACLES)
 
 test: $(BUILT) .stamps/test oracles
-	@$(PY) -m pytest $(SHARED) $(TESTS) $(ARGS)
+	@$(PY) -m pytest $(SHARED) -m "not slow and not distributed" $(TESTS) $(ARGS)
+
+# These mostly wait for timeouts, so idle processes take over single tests.
+test-distributed: $(BUILT) .stamps/test oracles
+	@$(PY) -m pytest $(SHARED) --dist worksteal -m "distributed and not slow" $(TESTS) $(ARGS)
 
 # Build a wheel from the sdist, install it in an empty environment and start the server.
 test-wheel: $(BUILT) .stamps/test

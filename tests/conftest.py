@@ -26,6 +26,7 @@ from tests.support.servers import (
     uses_stand_in,
 )
 from tests.support.skips import Skips
+from tests.support.tracebacks import Tracebacks
 
 # How long an example takes says more about what else runs than about the code. The examples are the
 # same each time, so that a failure is the change's and not the draw's; `make soak` draws new ones.
@@ -99,6 +100,7 @@ def pytest_configure(config: pytest.Config) -> None:
     config.pluginmanager.register(Skips(fail=config.getoption("--fail-on-skip")), "skips")
     config.pluginmanager.register(NativeBlocks(), "native-blocks")
     config.pluginmanager.register(Notes(), "notes")
+    config.pluginmanager.register(Tracebacks(), "tracebacks")
     # A shell's background job is deaf to interrupts, and so would be the processes under test.
     signal.signal(signal.SIGINT, signal.default_int_handler)
 

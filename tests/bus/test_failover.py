@@ -66,7 +66,7 @@ def test_a_mixed_cluster_fails_over_after_kill_9(fleet: Fleet) -> None:
     fleet.until(lambda: all(old.follows(new) for old, new in pairs[:2]))
 
 
-@pytest.mark.slow
+@pytest.mark.distributed
 @pytest.mark.parametrize("other", [OURS, "redis72"])
 def test_manual_failovers_lose_no_write(fleet: Fleet, other: str) -> None:
     primary, replica = fleet.launch(Member(OURS), Member(other))
@@ -85,7 +85,7 @@ def test_manual_failovers_lose_no_write(fleet: Fleet, other: str) -> None:
         primary, replica = replica, primary
 
 
-@pytest.mark.slow
+@pytest.mark.distributed
 @pytest.mark.parametrize("name", ["shardis-s0", "shardis-bus", "shardis-server"])
 def test_a_primary_with_a_stopped_process_is_replaced(fleet: Fleet, name: str) -> None:
     ours, *others, replica = fleet.launch(*map(Member, (OURS, *["redis72"] * 3)))
@@ -100,7 +100,7 @@ def test_a_primary_with_a_stopped_process_is_replaced(fleet: Fleet, name: str) -
     fleet.until(lambda: ours.follows(replica))
 
 
-@pytest.mark.slow
+@pytest.mark.distributed
 def test_a_damaged_primary_is_replaced_and_recovers_from_its_successor(fleet: Fleet) -> None:
     ours = Member(OURS, "--appendonly", "no")
     _, *others, replica = fleet.launch(ours, *map(Member, ["redis72"] * 3))
@@ -114,7 +114,7 @@ def test_a_damaged_primary_is_replaced_and_recovers_from_its_successor(fleet: Fl
     assert ours.ask("DBSIZE") == "1"
 
 
-@pytest.mark.slow
+@pytest.mark.distributed
 @pytest.mark.parametrize("other", ["redis72", "redis8", "valkey9"])
 def test_other_servers_join_over_tls(fleet: Fleet, other: str) -> None:
     options = [*certificates.server_options(), "--tls-cluster", "yes", "--tls-port"]

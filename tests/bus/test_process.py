@@ -104,7 +104,7 @@ def test_a_damaged_nodes_file_stops_the_start(fleet: Fleet) -> None:
     assert "nodes.conf: line 2: expected at least 8 fields" in member.log()
 
 
-@pytest.mark.slow
+@pytest.mark.distributed
 def test_an_upgrade_keeps_the_node_in_its_cluster() -> None:
     with Fleet() as fleet:
         ours, _ = pair(fleet)
@@ -116,7 +116,7 @@ def test_an_upgrade_keeps_the_node_in_its_cluster() -> None:
         assert ours.topology() == before
 
 
-@pytest.mark.slow
+@pytest.mark.distributed
 def test_we_and_redis_start_from_each_others_nodes_file() -> None:
     with Fleet() as fleet:
         ours, theirs = pair(fleet)

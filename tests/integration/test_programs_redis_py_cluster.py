@@ -23,7 +23,7 @@ def install(tmp_path: Path) -> Path:
     return python
 
 
-@pytest.mark.slow
+@pytest.mark.distributed
 def test_redis_py_cluster_writes_reads_and_saves(tmp_path: Path) -> None:
     python = install(tmp_path)
     with started(ours(tmp_path, "--cluster-enabled", "yes", shards=3)) as server:

@@ -426,7 +426,7 @@ def test_a_timeout_resumes_before_the_incomplete_transaction(replica, scripted) 
         until(lambda: client.call("GET", "n") == bulk(b"1"))
 
 
-@pytest.mark.slow
+@pytest.mark.distributed
 @load_modes
 @pytest.mark.parametrize("victim", ["shard0", "replicator"])
 def test_a_crash_during_the_load_leads_to_another_sync(own_server, primary, mode, victim) -> None:
@@ -441,7 +441,7 @@ def test_a_crash_during_the_load_leads_to_another_sync(own_server, primary, mode
     assert_same(replica, primary)
 
 
-@pytest.mark.slow
+@pytest.mark.distributed
 @load_modes
 @pytest.mark.parametrize("aof", ["yes", "no"])
 def test_a_shutdown_during_the_load_keeps_the_files(own_server, primary, tmp_path, mode, aof):

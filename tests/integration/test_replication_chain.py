@@ -226,8 +226,8 @@ def test_the_chain_converges(chain: Chain) -> None:
         chain.run_round(1, fault, 1, random)
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("number", range(300))
+@pytest.mark.distributed
+@pytest.mark.parametrize("number", scaled(range(0, 32, 3), range(300)))
 def test_the_chain_converges_after_every_kind_of_fault(chain: Chain, number: int) -> None:
     rounds = list(itertools.product((1, 0), (1, 2), FAULTS))
     head, victim, fault = rounds[number % len(rounds)]

@@ -124,7 +124,7 @@ def slots_of(server: Shardis) -> dict[str, int]:
 
 @pytest.mark.parametrize(
     "extra",
-    [pytest.param((), marks=pytest.mark.slow), ("--appendonly", "yes")],
+    [pytest.param((), marks=pytest.mark.distributed), ("--appendonly", "yes")],
     ids=["", "logged"],
 )
 def test_clients_notice_nothing(start, extra: tuple[str, ...]) -> None:

@@ -84,7 +84,9 @@ def test_all_types_arrive_by_full_sync_and_by_the_stream(
     assert contents(target) == contents(source)
 
 
-@pytest.mark.parametrize("release", ["redis72", pytest.param("shardis", marks=pytest.mark.slow)])
+@pytest.mark.parametrize(
+    "release", ["redis72", pytest.param("shardis", marks=pytest.mark.distributed)]
+)
 def test_no_acknowledged_write_is_lost(source: Server, target: Shardis) -> None:
     failed = threading.Event()
 

@@ -46,10 +46,6 @@ class Nodes(Fleet):
         self.insist(replica, f"CLUSTER REPLICATE {id_of(primary)}")
         self.until(lambda: "master_link_status:up" in replica.ask("INFO replication"))
 
-    def assert_no_tracebacks(self) -> None:
-        for one in self.processes:
-            assert "Traceback" not in one.log(10_000), one.log(200)
-
 
 def id_of(node: Process) -> str:
     return str(node.ask("CLUSTER MYID"))

@@ -40,9 +40,12 @@ class Network(Nodes):
 
     def __init__(self) -> None:
         super().__init__()
-        if os.geteuid() != 0 or shutil.which("ip") is None:
-            pytest.skip("network namespaces need root and iproute2")
-        self.switch = self._namespace("switch")
+        if shutil.which("ip") is None:
+            pytest.skip("network namespaces need iproute2")
+        try:
+            self.switch = self._namespace("switch")
+        except subprocess.CalledProcessError:
+            pytest.skip("no permission to create network namespaces")
         ip(f"-n {self.switch} link add br0 up type bridge")
 
     def _namespace(self, name: object) -> str:

@@ -14,7 +14,7 @@ from tests.node.clusters import THIRDS, Nodes
 from tests.sentinel.fleet import Process
 from tests.support.servers import ROOT
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.distributed
 PROGRAMS = ROOT / "tests/integration/programs"
 
 

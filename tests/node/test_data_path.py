@@ -83,7 +83,6 @@ def clusters() -> Iterator[list[Side]]:
         for side in both:
             fleet.replicate(side.replica, side.node)
         yield both
-        fleet.assert_no_tracebacks()
 
 
 @pytest.fixture

@@ -10,14 +10,13 @@ from tests.node.clusters import THIRDS, address
 from tests.node.hosts import Network
 from tests.sentinel.fleet import PATIENCE_SECONDS, Process
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.distributed
 
 
 @pytest.fixture
 def network() -> Iterator[Network]:
     with Network() as network:
         yield network
-        network.assert_no_tracebacks()
 
 
 def write_and_replicate(primary: Process, member: str) -> None:

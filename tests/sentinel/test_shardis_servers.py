@@ -16,7 +16,7 @@ KEYS = [f"key:{number}" for number in range(100)]
 
 @pytest.mark.parametrize(
     ("leading", "voting"),
-    [("theirs", "ours"), pytest.param("ours", "theirs", marks=pytest.mark.slow)],
+    [("theirs", "ours"), pytest.param("ours", "theirs", marks=pytest.mark.distributed)],
 )
 def test_a_client_keeps_working_after_kill_9(leading: str, voting: str) -> None:
     with Fleet() as fleet:

@@ -7,6 +7,7 @@ import pytest
 from sentinel.core.model import Group
 from sentinel.core.state import State
 from tests.sentinel.world import World
+from tests.support.soak import scaled
 
 
 def inject_fault(world: World) -> None:
@@ -57,8 +58,8 @@ def test_elections_are_safe_and_the_group_converges(seed: int) -> None:
     simulate(seed)
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("first", range(100, 600, 50))
+@pytest.mark.distributed
+@pytest.mark.parametrize("first", range(100, scaled(150, 600), 50))
 def test_many_seeds(first: int) -> None:
     failovers = 0
     for seed in range(first, first + 50):

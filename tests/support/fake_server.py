@@ -13,6 +13,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
+from tests.support import tracebacks
 from tests.support.servers import free_port
 
 FAKES = Path(__file__).resolve().parents[1] / "integration" / "fakes.py"
@@ -51,6 +52,7 @@ class Server:
         words = ["--port", str(self.port), "--bind", "127.0.0.1", "--shards", "2",
                  "--io-workers", "2", "--save", "", *options]  # fmt: skip
         with self.log.open("wb") as log:
+            tracebacks.watch(self.log)
             self.process = subprocess.Popen(
                 [sys.executable, str(FAKES), *words],
                 stdout=log,

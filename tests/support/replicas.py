@@ -50,7 +50,7 @@ def await_info(server: Server, section: str = "replication", **fields: object) -
 
 
 def await_sync(primary: Server, replica: Server) -> None:
-    """Wait until the replica has caught up and its data is equal."""
+    """Wait until the replica has caught up, and check that the data is equal."""
 
     def has_caught_up() -> bool:
         ours, theirs = info(primary), info(replica)
@@ -59,8 +59,8 @@ def await_sync(primary: Server, replica: Server) -> None:
         is_listed = any(f"port={replica.port},state=online" in line for line in ours.values())
         return is_up and is_listed and all(ours[name] == theirs[name] for name in names)
 
-    digest = "DEBUG", "DIGEST"
-    until(lambda: has_caught_up() and call(replica, *digest) == call(primary, *digest))
+    until(has_caught_up)
+    assert call(replica, "DEBUG", "DIGEST") == call(primary, "DEBUG", "DIGEST")
 
 
 def follow(replica: Server, primary: Server) -> None:

@@ -36,7 +36,7 @@ from pathlib import Path
 import pytest
 
 from scripts import oracles
-from tests.support import certificates, processes
+from tests.support import certificates, processes, tracebacks
 from tests.support.notes import SANITIZER_REPORTS
 from tests.support.resp_client import RespClient
 
@@ -187,6 +187,7 @@ class Server:
         """Start it and, unless told otherwise, wait for the first PONG. Raises ServerError."""
         started = time.monotonic()
         with self.log_path.open("ab") as log:
+            tracebacks.watch(self.log_path)
             self.process = subprocess.Popen(
                 self.command(),
                 cwd=self.directory,

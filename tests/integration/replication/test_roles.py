@@ -186,7 +186,6 @@ def test_a_shard_crash_with_an_aof_starts_a_new_history(ours: Shardis) -> None:
         assert again.psync(replica.replid, replica.offset) == "+FULLRESYNC"
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("process", ["shard0", "replicator"])
 def test_a_replica_syncs_again_after_a_crash(ours: Shardis, redis: Server, process: str) -> None:
     write(redis)
@@ -206,7 +205,7 @@ def test_a_crash_ends_a_failover_that_is_in_progress(ours: Shardis, redis: Serve
         await_info(ours, role="slave", master_failover_state="no-failover")
 
 
-@pytest.mark.slow
+@pytest.mark.distributed
 def test_ping_fails_while_a_shard_is_stuck(ours: Shardis, redis: Server) -> None:
     follow(redis, ours)
     with processes.stopped(pid_of(ours, "shard1")):
@@ -215,7 +214,7 @@ def test_ping_fails_while_a_shard_is_stuck(ours: Shardis, redis: Server) -> None
     until(ours.answers)
 
 
-@pytest.mark.parametrize("files", [AOF, pytest.param(SNAPSHOTS, marks=pytest.mark.slow)])
+@pytest.mark.parametrize("files", [AOF, pytest.param(SNAPSHOTS, marks=pytest.mark.distributed)])
 def test_a_primary_resumes_after_a_clean_restart(redis: Server, files: tuple[str, ...]) -> None:
     with running(*files) as primary:
         follow(redis, primary)
@@ -229,7 +228,7 @@ def test_a_primary_resumes_after_a_clean_restart(redis: Server, files: tuple[str
         assert full_syncs(primary) == 0
 
 
-@pytest.mark.parametrize("files", [pytest.param(AOF, marks=pytest.mark.slow), SNAPSHOTS])
+@pytest.mark.parametrize("files", [pytest.param(AOF, marks=pytest.mark.distributed), SNAPSHOTS])
 def test_a_replica_resumes_after_a_clean_restart(redis: Server, files: tuple[str, ...]) -> None:
     with running(*files, "--replicaof", "127.0.0.1", str(redis.port)) as replica:
         await_sync(redis, replica)
@@ -296,7 +295,7 @@ def test_a_loss_can_be_accepted_afterwards_or_in_advance() -> None:
         assert call(primary, "SHARDIS", "ACCEPT-LOSS") == b"-ERR The dataset is not damaged\r\n"
 
 
-@pytest.mark.slow
+@pytest.mark.distributed
 def test_config_rewrite_keeps_the_role(redis: Server, tmp_path: Path) -> None:
     file = tmp_path / "shardis.conf"
     file.touch()
@@ -320,7 +319,7 @@ def test_config_rewrite_keeps_the_role(redis: Server, tmp_path: Path) -> None:
         server.kill()
 
 
-@pytest.mark.slow
+@pytest.mark.distributed
 @pytest.mark.parametrize("files", [AOF, ()])
 @pytest.mark.parametrize("role", ["primary", "replica"])
 def test_planned_restarts_and_upgrades_need_no_full_sync(
@@ -384,7 +383,7 @@ def test_directives_decide_what_becomes_of_the_old_data_and_the_sync_file(redis:
         assert call(server, "MGET", "a", "b") == encode(1, 2)
 
 
-@pytest.mark.slow
+@pytest.mark.distributed
 def test_ping_works_right_after_a_long_sleep(ours: Shardis, redis: Server) -> None:
     follow(ours, redis)
     with ours.client(PATIENCE_SECONDS) as client:

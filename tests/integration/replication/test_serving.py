@@ -368,7 +368,7 @@ def test_a_replica_that_stalls_in_a_shared_snapshot_times_out_in_its_full_sync(
     assert "Disconnecting timedout replica (full sync): 127.0.0.1:1\n" in primary.log() + "\n"
 
 
-@pytest.mark.slow
+@pytest.mark.distributed
 def test_a_stalled_replica_does_not_hold_up_a_shared_snapshot(
     primary: Shardis, tmp_path: Path
 ) -> None:
@@ -382,7 +382,7 @@ def test_a_stalled_replica_does_not_hold_up_a_shared_snapshot(
         await_info(primary, connected_slaves=0)
 
 
-@pytest.mark.slow
+@pytest.mark.distributed
 def test_a_silent_replica_is_pinged_then_dropped_and_the_replicator_exits(
     primary: Shardis, replica: ManualReplica
 ) -> None:
@@ -396,7 +396,7 @@ def test_a_silent_replica_is_pinged_then_dropped_and_the_replicator_exits(
         assert again.psync(replica.replid, replica.offset) == "+FULLRESYNC"
 
 
-@pytest.mark.slow
+@pytest.mark.distributed
 def test_a_replica_is_served_over_tls() -> None:
     with running(transport="tls") as server, ManualReplica(server) as replica:
         replica.sync()

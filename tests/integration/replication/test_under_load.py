@@ -24,7 +24,7 @@ from tests.support.replicas import (
 from tests.support.resp_client import parse
 from tests.support.servers import Server, Shardis
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.distributed
 
 WRITERS = 3
 Pair = tuple[Shardis, Shardis]

@@ -1,0 +1,59 @@
+"""Fail a test if any server logs a traceback while it runs.
+
+The supervisor restarts a crashed process and most handlers log an unexpected exception and carry
+on, so clients often see nothing wrong. Whatever starts a server passes its log to `watch`.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Generator
+from pathlib import Path
+from typing import BinaryIO
+
+import pytest
+
+MARK = b"Traceback (most recent call last)"
+BYTES_BEFORE, BYTES_AFTER = 300, 4000
+
+_logs: dict[tuple[int, int], tuple[Path, BinaryIO]] = {}
+
+
+def watch(path: Path) -> None:
+    """Check this log from now on. It is kept open, so its owner may delete it at any time."""
+    status = path.stat()
+    if (identity := (status.st_dev, status.st_ino)) not in _logs:
+        _logs[identity] = path, path.open("rb")
+
+
+def collect() -> list[str]:
+    """Return the first new traceback of each log, and forget the logs that were deleted."""
+    found = []
+    for identity, (path, log) in list(_logs.items()):
+        status = os.fstat(log.fileno())
+        if status.st_size < log.tell():  # truncated for a new server
+            log.seek(0)
+        before, mark, after = log.read().partition(MARK)
+        if mark:
+            excerpt = before[-BYTES_BEFORE:] + mark + after[:BYTES_AFTER]
+            found.append(f"{path}:\n{excerpt.decode(errors='replace')}")
+        if status.st_nlink == 0:
+            _logs.pop(identity)[1].close()
+    return found
+
+
+class Tracebacks:
+    """A pytest plugin. It checks after teardown, so it also covers how servers shut down."""
+
+    @pytest.hookimpl(wrapper=True)
+    def pytest_runtest_teardown(self, item: pytest.Item) -> Generator[None]:
+        try:
+            yield
+        finally:
+            found = collect()
+        if found and not item.get_closest_marker("logs_traceback"):
+            pytest.fail("a server logged a traceback\n" + "\n\n".join(found), pytrace=False)
+
+    def pytest_unconfigure(self) -> None:
+        while _logs:
+            _logs.popitem()[1][1].close()
