@@ -211,7 +211,10 @@ cdef void listen(Store *store) noexcept nogil:
     store_hook_nodes(store, &state.node_hook if nodes else NULL)
 
 
-cdef inline void end_restriction(EffectsState *state) noexcept nogil:
+cdef inline void reset_command(EffectsState *state) noexcept nogil:
+    """Clear the outermost command's state. Expiry and eviction log records without a command."""
+    state.depth = 0
+    state.transaction = 0
     if unlikely(state.excluded & UNTIL_RECORD_ENDS):
         state.excluded = 0
 
@@ -219,11 +222,11 @@ cdef inline void end_restriction(EffectsState *state) noexcept nogil:
 cdef void forget_unheard(Store *store, EffectsState *state) noexcept nogil:
     """After consumers have gone: what commands under way have begun for them ends here."""
     if store.listening == 0:
-        state.depth = 0         # they have no end that anybody sees
-        end_restriction(state)
+        reset_command(state)    # they have no end that anybody sees
     if not store.listening & LISTEN_RECORDS:
         state.commands = 0      # what they have logged belongs into no later log
         state.log.used = 0
+        state.tagged = False
 
 
 cdef void effects_attach(Store *store, Consumer *consumer) noexcept nogil:
@@ -275,7 +278,8 @@ cdef void end_command(Store *store) noexcept nogil:
     cdef EffectsState *state = <EffectsState *>store.hooks.effects
     cdef Consumer *consumer = state.consumers
     if state.depth == 0:
-        return                  # it began when nobody listened
+        reset_command(state)    # nobody listened when it began, or at some point since
+        return
     if (not state.said and store.changes != state.changes_before
             and store.listening & LISTEN_RECORDS):
         if DEBUG and not state.logging & LOG_VERBATIM:
@@ -284,10 +288,10 @@ cdef void end_command(Store *store) noexcept nogil:
     state.depth -= 1
     if state.depth:
         state.said = True       # the outer one is logged as what it ran
+        state.logging = 0       # with the inner one's LOG_APART, an eviction would split the record
         return
     send_record(state)
-    state.transaction = 0
-    end_restriction(state)
+    reset_command(state)
     if store.listening & LISTEN_COMMANDS:
         while consumer != NULL:
             if consumer.end != NULL:
