@@ -19,16 +19,15 @@ from __future__ import annotations
 
 import fcntl
 import os
-import tempfile
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any, Final
 
 import msgpack
 
+from actors.system.memory_file import memory_file
+
 NAME: Final = "shardis-debts"
-MEMORY: Final = "/dev/shm"
-"""Files there are in memory. Pythons that are built for old C libraries lack os.memfd_create."""
 OWED, DISOWNED, DOUBTED, PAID = "owed", "disowned", "doubted", "paid"
 
 
@@ -48,12 +47,7 @@ class Debts:
     """Those that one worker knows of. A forked process shares them."""
 
     def __init__(self) -> None:
-        if hasattr(os, "memfd_create"):
-            self._file = os.memfd_create(NAME)
-        else:
-            folder = MEMORY if os.access(MEMORY, os.W_OK | os.X_OK) else None
-            with tempfile.TemporaryFile(dir=folder) as file:  # it has no name
-                self._file = os.dup(file.fileno())
+        self._file = memory_file(NAME)
         fcntl.fcntl(self._file, fcntl.F_SETFL, os.O_APPEND)
 
     def __del__(self) -> None:

@@ -9,6 +9,7 @@ import socket
 import time
 from typing import Final
 
+from actors.system.memory_file import memory_file
 from replication.stream.endpoint import read_wakeups, stream_path
 from replication.stream.producer import Producer
 from replication.stream.ring import HEADER_BYTES, Ring
@@ -84,7 +85,7 @@ class Recording:
             self._producer.close()
 
     def _attach(self) -> Producer:
-        self._ring_fd = os.memfd_create("shardis-stream")
+        self._ring_fd = memory_file("shardis-stream")
         os.ftruncate(self._ring_fd, HEADER_BYTES + RING_BYTES)
         self._producer = Producer(Ring(mmap.mmap(self._ring_fd, 0)))
         self._producer.attach(self._keyspace, published=self._published)

@@ -24,6 +24,7 @@ from collections.abc import Callable, Sequence
 from typing import Any, Final
 
 from actors.ipc.listening import LISTENERS_MAX, Listener
+from actors.system.memory_file import memory_file
 from protocol.version import SHARDIS_VERSION
 from router.acl.users import Acl
 from router.common.listeners import Listeners
@@ -90,7 +91,7 @@ class Successor:
 
     def send_state(self, state: RuntimeState) -> None:
         """Pass it in a memory file: it holds passwords, and may not fit in a packet."""
-        with open(os.memfd_create("runtime-state"), "wb") as file:
+        with open(memory_file("runtime-state"), "wb") as file:
             file.write(state.encode())
             file.flush()
             file.seek(0)

@@ -1,0 +1,36 @@
+"""Anonymous files in memory, on any build of Python."""
+
+from __future__ import annotations
+
+import os
+import tempfile
+from typing import Final
+
+MFD_CLOEXEC: Final = 1
+TMPFS: Final = "/dev/shm"
+
+
+def memory_file(name: str) -> int:
+    """The descriptor of a new, empty file without a path. It closes on exec. Raises OSError.
+
+    Pythons that are built for old C libraries, such as conda-forge's, lack os.memfd_create. The C
+    library that they run with usually has the call. A temporary file is the last resort, because
+    /dev/shm is small in containers and any other directory may be on a disk.
+    """
+    if hasattr(os, "memfd_create"):
+        return os.memfd_create(name)
+    if (descriptor := _libc_memfd_create(name)) >= 0:
+        return descriptor
+    directory = TMPFS if os.access(TMPFS, os.W_OK | os.X_OK) else None
+    with tempfile.TemporaryFile(prefix=name, dir=directory) as file:
+        return os.dup(file.fileno())
+
+
+def _libc_memfd_create(name: str) -> int:
+    """Negative if the call is missing or fails."""
+    try:
+        import ctypes
+
+        return int(ctypes.CDLL(None).memfd_create(name.encode(), MFD_CLOEXEC))
+    except (ImportError, AttributeError):
+        return -1
