@@ -12,7 +12,8 @@ from shardctl.migrate_servers import Progress, Server, parse_version
 from shardctl.migrate_sync import follows
 from shardctl.render import human, number
 
-OLDEST: Final = (6, 2)  # for CLIENT PAUSE WRITE
+PAUSES_WRITES: Final = (6, 2)
+FENCES_SCRIPTS: Final = (6, 2, 7)
 NEWEST: Final = {"redis_version": (8, 8), "valkey_version": (9, 1)}
 TYPES: Final = frozenset({"none", "string", "list", "set", "zset", "hash", "stream"})
 KEYS_SHOWN_MAX: Final = 5
@@ -42,13 +43,20 @@ def _servers(source: Server, target: Server) -> Iterator[Finding]:
         yield wrong("The source is not a primary.", "Pass the server that takes the writes.")
     if "1" in (theirs.get("cluster_enabled"), ours.get("cluster_enabled")):
         yield wrong("Both servers must be standalone.", "In a cluster, move the slots instead.")
-    if source.version() < OLDEST:
+    if source.version() < PAUSES_WRITES:
         yield wrong(
             "The source is older than Redis 6.2, and cannot pause writes for the cutover.",
             "Use REPLICAOF, and stop the writers yourself before REPLICAOF NO ONE.",
         )
+    elif source.version() < FENCES_SCRIPTS:
+        yield wrong(
+            f"Scripts on Redis {theirs['redis_version']} ignore min-replicas-to-write, so they "
+            "could still write to the source after the cutover.",
+            "Upgrade the source to 6.2.7 or later. Or use REPLICAOF, and stop the writers yourself "
+            "before REPLICAOF NO ONE.",
+        )
     for field, newest in NEWEST.items():
-        if parse_version(theirs.get(field, "")) > newest:
+        if parse_version(theirs.get(field, ""))[:2] > newest:
             yield risk(
                 f"Version {theirs[field]} is newer than any that shardis is tested with.",
                 "The sync will stop if the RDB format has changed.",

@@ -39,7 +39,7 @@ class Server(Client):
         return parse_info(str(self.call("INFO", *sections)))
 
     def version(self) -> tuple[int, ...]:
-        """The Redis version that the server is, or is compatible with."""
+        """The Redis version that the server is, or is compatible with, with its patch level."""
         return parse_version(self.info("server").get("redis_version", ""))
 
     def replication(self) -> Replication:
@@ -98,5 +98,5 @@ def _blaming(source: Target) -> Iterator[None]:
 
 
 def parse_version(text: str) -> tuple[int, ...]:
-    """Major and minor version."""
-    return tuple(int(part) for part in text.split(".")[:2] if part.isdecimal())
+    """Major version, minor version and patch level."""
+    return tuple(int(part) for part in text.split(".")[:3] if part.isdecimal())

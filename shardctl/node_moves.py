@@ -11,6 +11,7 @@ from dataclasses import replace
 from typing import Final
 
 from shardctl.client import Client, ProtocolError, ServerError, Target
+from shardctl.figures import parse_info
 from shardctl.key_slots import SLOTS
 from shardctl.move import Job, show_progress
 from shardctl.nodes import Node, is_node, take_cluster
@@ -75,6 +76,26 @@ class Primaries(contextlib.ExitStack):
                 owners[first : last + 1] = [indexes.get(node.id, -1)] * (last + 1 - first)
         return tuple(owners)
 
+    def check_databases(self, moves: Sequence[tuple[list[int], int, int]]) -> None:
+        """Exits if a source has keys in a database that its target lacks."""
+        for source, target in sorted({(source, target) for _, source, target in moves}):
+            try:
+                for database in used_databases(self.clients[source]):
+                    self.require_database(source, target, database)
+            except ServerError as error:
+                refuse(f"Cannot rebalance: {error}")
+
+    def require_database(self, source: int, target: int, database: int) -> None:
+        """Raises ServerError. MIGRATE to a missing database would restore the keys in another."""
+        try:
+            with selected(self.clients[target], database):
+                pass
+        except ServerError as error:
+            raise ServerError(
+                f"{self.nodes[source].address} has keys in database {database}, which "
+                f"{self.nodes[target].address} cannot take ({error})"
+            ) from None
+
     def index_of(self, name: str) -> int:
         """The primary with this address or unique ID prefix. Raises ValueError."""
         (index,) = (
@@ -85,10 +106,34 @@ class Primaries(contextlib.ExitStack):
         return index
 
 
+def used_databases(client: Client) -> list[int]:
+    """Database 0, and any other with keys: Valkey has several with `cluster-databases`."""
+    names = parse_info(client.call("INFO", "keyspace"))
+    return sorted({0, *(int(name.removeprefix("db")) for name in names)})
+
+
+@contextlib.contextmanager
+def selected(client: Client, database: int) -> Iterator[None]:
+    """Work in a database, and return to database 0 unless that work fails."""
+    if database:
+        client.call("SELECT", str(database))
+    yield
+    if database:
+        client.call("SELECT", "0")
+
+
 def count_keys(client: Client) -> list[float]:
-    """The number of keys in each slot of one node."""
+    """The number of keys in each slot of one node, in all databases."""
     with contextlib.suppress(ServerError):
         return list(json.loads(client.call("SHARDIS", "SLOT-KEYS")))
+    by_database = []
+    for database in used_databases(client):
+        with selected(client, database):
+            by_database.append(_count_selected_keys(client))
+    return [sum(counts) for counts in zip(*by_database, strict=True)]
+
+
+def _count_selected_keys(client: Client) -> list[int]:
     queries = [("CLUSTER", "COUNTKEYSINSLOT", str(slot)) for slot in range(SLOTS)]
     counts = []
     for at in range(0, SLOTS, COUNTS_PER_STEP):
@@ -162,18 +207,11 @@ class Mover:
         nodes, clients = self._primaries.nodes, self._primaries.clients
         giver, to = clients[source], nodes[target]
         setslot = "CLUSTER", "SETSLOT", str(slot)
-        migrate = "MIGRATE", to.host, str(to.port), "", "0", str(MIGRATE_TIMEOUT_MS), *self._auth
         clients[target].call(*setslot, "IMPORTING", nodes[source].id)
         giver.call(*setslot, "MIGRATING", to.id)
-        while keys := giver.call("CLUSTER", "GETKEYSINSLOT", str(slot), self._step_keys):
-            sizes = giver.call_all([("MEMORY", "USAGE", key) for key in keys])
-            started = time.monotonic()
-            giver.call_patiently(*migrate, "KEYS", *keys)
-            pause_ms = round((time.monotonic() - started) * 1000, 1)
-            job["pause_ms_max"] = max(job["pause_ms_max"], pause_ms)
-            job["keys"] += len(keys)
-            job["bytes"] += sum(size for size in sizes if isinstance(size, int))
-            yield
+        for database in used_databases(giver):  # from now on the slot gets no new keys here
+            with selected(giver, database):
+                yield from self._move_keys(job, slot, source, target, database)
         # The target goes first: if we stop here, its claim still spreads by gossip.
         clients[target].call(*setslot, "NODE", to.id)
         try:
@@ -183,3 +221,19 @@ class Mover:
                 raise
         job["slots_moved"] += 1
         yield
+
+    def _move_keys(
+        self, job: Job, slot: int, source: int, target: int, database: int
+    ) -> Iterator[None]:
+        giver, to = self._primaries.clients[source], self._primaries.nodes[target]
+        migrate = "MIGRATE", to.host, str(to.port), "", str(database), str(MIGRATE_TIMEOUT_MS)
+        while keys := giver.call("CLUSTER", "GETKEYSINSLOT", str(slot), self._step_keys):
+            self._primaries.require_database(source, target, database)
+            sizes = giver.call_all([("MEMORY", "USAGE", key) for key in keys])
+            started = time.monotonic()
+            giver.call_patiently(*migrate, *self._auth, "KEYS", *keys)
+            pause_ms = round((time.monotonic() - started) * 1000, 1)
+            job["pause_ms_max"] = max(job["pause_ms_max"], pause_ms)
+            job["keys"] += len(keys)
+            job["bytes"] += sum(size for size in sizes if isinstance(size, int))
+            yield

@@ -187,6 +187,7 @@ def rebalance(
         with Primaries(target) as primaries:
             primaries.connect()
             plan = take_cluster_plan(primaries, by, weights, threshold)
+            primaries.check_databases(plan.moves)
             if approved(plan, [node.address for node in primaries.nodes]):
                 report(Mover(primaries, max_rate, pipeline).run(plan.moves, quiet=as_json), as_json)
         return
