@@ -19,7 +19,9 @@ from sessions.net import tls_context
 STRANGERS_MAX: Final = 1024
 """Inbound connections that no member has used. The oldest makes room for a new one."""
 STRANGER_BYTES_MAX: Final = 64 << 20
-"""Buffered for all of those together, checked at each tick."""
+"""Buffered for all of those together."""
+UNCHECKED_BYTES_MAX: Final = 1 << 20
+"""That limit is checked at each tick, and whenever they have sent this much."""
 ACCEPT_RETRY_SECONDS: Final = 0.1
 
 logger = logging.getLogger("shardis")
@@ -71,15 +73,21 @@ class Wire(asyncio.Protocol):
             self.connection_lost(None)
 
     def send(self, data: bytes) -> None:
+        if self.link.closed:
+            return
         if self._transport is None:
             self._early += data
         elif not self._transport.is_closing():
             self._transport.write(data)
 
     def close(self) -> None:
+        """Free the buffers now. The wire and its link refer to each other, and so live on."""
         del self._network.wires[self]
+        self._parser.buffer.clear()
+        self._early.clear()
         if self._transport:
             self._transport.abort()
+            self._transport = None
         elif self._opening:
             self._opening.cancel()
 
@@ -97,6 +105,8 @@ class Wire(asyncio.Protocol):
             machine.connected(self._network.enter(), self.link)
 
     def data_received(self, data: bytes) -> None:
+        if self.link.closed:
+            return
         state = self._network.enter()
         try:
             for packet in self._parser.feed(data):
@@ -104,6 +114,8 @@ class Wire(asyncio.Protocol):
         except PacketError as error:
             logger.warning("Closing the cluster bus link with %s: %s", self.peer_ip, error)
             links.close(state, self.link)
+        if self.link.node is None:
+            self._network.count_stranger_input(state, len(data))
 
     def connection_lost(self, exc: Exception | None) -> None:
         links.close(self._network.enter(), self.link)
@@ -117,6 +129,7 @@ class Network:
         self.tls = tls
         self.source_ip = ""
         self.wires: dict[Wire, None] = {}  # oldest first
+        self._unchecked_bytes = 0
         self._loop = asyncio.get_running_loop()
 
     def connect(self, ip: str, port: int, link: Link) -> Wire:
@@ -144,7 +157,13 @@ class Network:
         wire = link.connection = Wire(self, link)
         wire.open(self._loop.connect_accepted_socket(lambda: wire, peer, ssl=self.tls.server))
 
+    def count_stranger_input(self, state: State, size: int) -> None:
+        self._unchecked_bytes += size
+        if self._unchecked_bytes >= UNCHECKED_BYTES_MAX:
+            self.limit_strangers(state)
+
     def limit_strangers(self, state: State) -> None:
+        self._unchecked_bytes = 0
         strangers = [wire for wire in self.wires if wire.link.node is None]
         for wire in strangers[:-STRANGERS_MAX]:
             links.close(state, wire.link)
