@@ -13,7 +13,7 @@ from click.testing import CliRunner, Result
 
 from shardctl import migrate_cutover
 from shardctl.main import main
-from shardctl.migrate_servers import MigrationError
+from shardctl.migrate_servers import MigrationError, Source
 from tests.support.browsing import Browser
 from tests.support.datasets import ask, contents, fill
 from tests.support.fake_server import eventually
@@ -125,6 +125,22 @@ def test_failed_checks_change_nothing(source: Server, target: Shardis) -> None:
     assert "the same server" in migrate(target, target, "--yes", "--force", code=1)
     assert "Source 127.0.0.1" in migrate(source, target, "--from-password=wrong", code=1)
     assert (run(target, "ROLE")[0], run(target, "KEYS *")) == (b"master", [b"mine"])
+
+
+@pytest.mark.parametrize(("version", "code"), [("6.2.0", 1), ("6.2.6", 1), ("6.2.7", 0)])
+def test_a_source_whose_scripts_cannot_be_fenced_is_refused(
+    source: Server, target: Shardis, monkeypatch: pytest.MonkeyPatch, version: str, code: int
+) -> None:
+    real_info = Source.info
+
+    def info(server: Source, *sections: str) -> dict[str, str]:
+        fields = real_info(server, *sections)
+        return fields | {"redis_version": version} if "redis_version" in fields else fields
+
+    monkeypatch.setattr(Source, "info", info)
+    output = migrate(source, target, "--yes", code=code)
+    assert ("ignore min-replicas-to-write" in output) == bool(code)
+    assert f"sync_full:{1 - code}\r" in source.info("stats")
 
 
 @pytest.mark.parametrize("release", ["redis8", "valkey9"])
