@@ -159,7 +159,11 @@ def primary_link(facts: Facts) -> Iterator[Finding]:
         return
     what = f"Replication from {address(link)}: {render.link_summary(link).rstrip('.')}."
     if link.state == "stopped":
-        yield wrong(what, "The link is not retried. Fix the cause, then run REPLICAOF again.")
+        yield wrong(
+            what,
+            "The link is not retried, and this replica cannot be elected. Fix the cause, then run "
+            "REPLICAOF again (CLUSTER REPLICATE on a cluster node) for a full sync.",
+        )
     elif link.state == "down":
         yield wrong(what, "Reads are stale. Check the primary, the network and masterauth.")
     elif link.state == "syncing":

@@ -30,7 +30,7 @@ class Member:
         self.world = world
         self.ip = ip
         self.is_up = False
-        self.is_healthy = True
+        self.is_healthy = self.is_electable = True
         self.offset = 1
         self.data_age_ms: int | None = 0
         self.boot(Table.create(world.rng))
@@ -70,6 +70,7 @@ class Member:
             paused = state.handover.pause_until if state.handover else 0
             role = state.myself.is_replica
             status = ServerStatus(self.is_healthy, role, self.offset, self.data_age_ms, paused)
+            status = status._replace(electable=self.is_electable)
             if status != state.server:
                 self.handle(machine.report, status)
             self.handle(machine.tick)

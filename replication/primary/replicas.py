@@ -68,6 +68,11 @@ class Replicas:
     def sends_snapshot(self) -> bool:
         return any(sync.diskless for sync in self._syncs)
 
+    @property
+    def is_busy(self) -> bool:
+        """Whether there is a replica, or a snapshot for one has yet to end."""
+        return bool(self.all or self._syncs)
+
     def drop_all(self) -> None:
         for replica in self.all:
             replica.drop()

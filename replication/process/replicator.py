@@ -67,7 +67,7 @@ class Replicator(Worker):
         self._reported: object = None
         self._ticks = 0
         self._asleep_until = 0.0
-        self._pinged_at = self._used_at = time.monotonic()
+        self._pinged_at = self._used_at = self._needed_at = time.monotonic()
         self.loop.call_later(TICK_SECONDS, self._tick)
 
     def connection_closed(self, session: Session) -> None:
@@ -128,7 +128,7 @@ class Replicator(Worker):
         return self._status().encode()
 
     async def _listen(self) -> None:
-        self._used_at = time.monotonic()
+        self._used_at = self._needed_at = time.monotonic()
         place = self.boot.directory, self.boot.epoch
         syncs, waits = sync_path(*place), waits_path(*place)
         for path in [path for path in self._servers if not os.access(path, os.F_OK)]:
@@ -144,7 +144,10 @@ class Replicator(Worker):
 
     async def _follow(self, primary: orders.Follow) -> None:
         async with self._changing:
+            had_stopped = self._link_status.stopped
             await self._stop_link()
+            if had_stopped:  # a partial resync would bring the same bad command again
+                self.history.invalidate()
             if not self.replicas.is_chained:
                 self.replicas.is_chained = True
                 await self.replicas.abort_syncs()
@@ -282,8 +285,12 @@ class Replicator(Worker):
 
     @property
     def _is_unused(self) -> bool:
-        is_busy = self.history.resumable or self.stream.running or self.waits.pending
-        return not is_busy and time.monotonic() - self._used_at > UNUSED_SECONDS
+        """Evaluated at every tick, so the delay counts from the end of the last use."""
+        has_peers = self.replicas.is_chained or self.replicas.is_busy or self.waits.pending
+        has_history = self.history.resumable or self.stream.running
+        if has_peers or has_history or self._changing.locked():
+            self._needed_at = time.monotonic()
+        return time.monotonic() - self._needed_at > UNUSED_SECONDS
 
     def traffic(self) -> tuple[int, int]:
         stats = self.replicas.stats

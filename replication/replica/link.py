@@ -8,6 +8,7 @@ import time
 from collections.abc import Callable, Generator
 from typing import TYPE_CHECKING, Final, TypeVar
 
+from protocol.cluster_mode import is_cluster_node
 from replication.replica import handshake
 from replication.replica.acks import Acks
 from replication.replica.applier import Applier
@@ -98,7 +99,9 @@ class PrimaryLink:
                 source = "RDB file" if status.state == "sync" else "stream"
                 status.error = f"Bad {source} from MASTER: {error}"
                 status.stopped = True
-                logger.warning("%s. Replication stopped; run REPLICAOF to retry.", status.error)
+                is_node = is_cluster_node(self._host.settings)
+                remedy = "CLUSTER REPLICATE" if is_node else "REPLICAOF"
+                logger.warning("%s. Replication stopped; run %s to retry.", status.error, remedy)
             except LinkError as error:
                 status.error = str(error)
                 logger.warning("%s", error)

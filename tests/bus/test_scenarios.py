@@ -8,6 +8,7 @@ import pytest
 
 from cluster.bus.core import assignment, machine, manual, ownership
 from cluster.bus.core.packets import Kind
+from protocol.errors import CommandError
 from tests.bus.checked import TIMEOUT_MS, CheckedMember, CheckedWorld
 
 
@@ -46,6 +47,18 @@ def test_an_ineligible_replica_needs_force(
     world.run(4 * TIMEOUT_MS)
     assert not any(member.accepts_writes for member in world.members)
     replica.command("FAILOVER", "FORCE")
+    world.until(lambda: replica.accepts_writes)
+
+
+def test_a_replica_with_a_stopped_link_needs_takeover(world: CheckedWorld) -> None:
+    primary, replica = world.members[::3]
+    replica.is_electable = False
+    primary.crash()
+    world.run(4 * TIMEOUT_MS)
+    assert replica.state.myself.is_replica
+    with pytest.raises(CommandError, match="stopped applying"):
+        replica.command("FAILOVER", "FORCE")
+    replica.command("FAILOVER", "TAKEOVER")
     world.until(lambda: replica.accepts_writes)
 
 

@@ -68,6 +68,11 @@ def failover(state: State, call: Call, reply: Reply) -> None:
         raise CommandError(b"ERR Master is down or failed, please use CLUSTER FAILOVER FORCE")
     if not state.server.healthy:
         raise CommandError(b"ERR This replica can't be promoted: a shard is down or has lost data")
+    if not state.server.electable and option != b"TAKEOVER":
+        raise CommandError(
+            b"ERR This replica has stopped applying the replication stream. Run CLUSTER REPLICATE "
+            b"to sync it, or CLUSTER FAILOVER TAKEOVER to promote it without the missing writes"
+        )
     if option == b"TAKEOVER":
         state.log("Taking over the master (user request).")
         state.myself.config_epoch = state.next_epoch()

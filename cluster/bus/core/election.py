@@ -24,6 +24,9 @@ def campaign(state: State) -> None:
     manual = state.manual is not None and state.manual.caught_up
     if not manual and not (primary.flags & FAIL and _is_eligible(state)):
         return
+    if not state.server.electable:
+        _complain(state, "this replica has stopped applying the replication stream")
+        return
     duration = max(2 * state.settings.node_timeout_ms, DURATION_MS_MIN)
     election = state.election
     if election is None or state.now - election.starts_at > 2 * duration:

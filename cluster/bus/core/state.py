@@ -34,6 +34,7 @@ class ServerStatus(NamedTuple):
     data_age_ms: int | None = None  # since the last contact with the primary; None: never synced
     paused_until: int = 0  # echoes `Handover.pause_until` once `offset` is final
     serves: bool = True  # all its processes have a view in which the cluster is up
+    electable: bool = True  # False: a replica that has stopped applying its primary's stream
 
 
 @dataclass(slots=True)

@@ -193,6 +193,8 @@ class Bus:
             raise CommandError(error)
         if call.name == b"FAILOVER":
             self._role.hurry(manual.TIMEOUT_MS / 1000)
+        elif call.name == b"REPLICATE":
+            self._role.restart_stopped_link()
         return bytes(reply)
 
     async def _has_keys(self, call: Call) -> bool:

@@ -47,6 +47,7 @@ class NodeRole:
             return status._replace(offset=self._draining.result(), paused_until=self._pause_until)
         if not self._is_replica:
             return status
+        status = status._replace(electable=self._replication.is_electable)
         if self._contact_at is None:
             return status._replace(offset=0)
         return status._replace(data_age_ms=int((time.monotonic() - self._contact_at) * 1000))
@@ -55,6 +56,10 @@ class NodeRole:
         """Follow the offset closely: in a manual failover, the primary's clients wait for it."""
         self._hurried_until = time.monotonic() + seconds
         self._poll_due.set()
+
+    def restart_stopped_link(self) -> None:
+        """After CLUSTER REPLICATE, whose assignment is no change if it names the same primary."""
+        self._replication.restart_stopped_link()
 
     async def poll(self) -> None:
         """Runs apart from the heartbeat, so that a busy replicator cannot silence the node."""

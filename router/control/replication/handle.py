@@ -23,6 +23,7 @@ class ReplicatorHandle:
         self._supervisor = supervisor
         self._on_status = on_status
         self._starting = asyncio.Lock()
+        self._orders_sent = 0
         self.ready = asyncio.Event()
         self.status = Status()
 
@@ -37,10 +38,17 @@ class ReplicatorHandle:
                 await self._supervisor.begin_replicator()
         await self.ready.wait()
 
-    async def stop_if_unused(self) -> None:
-        """Stop the replicator, so that cross-shard writes need no locks again."""
+    async def stop_if_unused(self, is_needed: Callable[[], bool]) -> None:
+        """Stop the replicator, so that cross-shard writes need no locks again.
+
+        `is_needed` tells of uses that it may not have heard of when it answers.
+        """
         async with self._starting:
-            if self.ready.is_set() and (await self.refresh()).is_unused:
+            if not self.ready.is_set() or is_needed():
+                return
+            orders_sent = self._orders_sent
+            is_unused = (await self.refresh()).is_unused
+            if is_unused and orders_sent == self._orders_sent and not is_needed():
                 self.ready.clear()
                 await self._supervisor.end_replicator()
 
@@ -49,6 +57,7 @@ class ReplicatorHandle:
         link = self.child.link if self.child is not None else None
         if link is None:
             raise ControlClosed("the replicator is not running")
+        self._orders_sent += 1
         return self.receive(await link.start_request(order.encode()))
 
     def tell(self, order: orders.Order) -> None:

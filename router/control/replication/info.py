@@ -22,7 +22,7 @@ def replication_fields(
             ("master_host", _one_line(host)),
             ("master_port", port),
             *_link_fields(status),
-            ("slave_priority", 0 if replication.damaged else config["replica-priority"]),
+            ("slave_priority", config["replica-priority"] if replication.is_electable else 0),
             ("slave_read_only", int(config["replica-read-only"])),
             ("replica_announced", int(config["replica-announced"])),
         ]

@@ -79,6 +79,7 @@ class Replication:
         self.crashes = 0  # of shards
         self._in_force = self.primary  # as the workers and shards know it
         self._is_failover = False
+        self._link_has_stopped = False  # and has not been up since
         self._has_served = False  # a replica holds our data, or has held it
         self._marker = Replicated(config)
         self._expects_replicas = self._marker.is_set
@@ -95,6 +96,13 @@ class Replication:
     @property
     def damaged(self) -> bool:
         return bool(self.damage.reason)
+
+    @property
+    def is_electable(self) -> bool:
+        """A replica that cannot apply the stream misses writes, however recent its last contact."""
+        ignores_disk = self._config["replica-ignore-disk-write-errors"]
+        awaits_disk = self._refusals.has_aof_error and not ignores_disk
+        return not (self.damaged or self._link_has_stopped or awaits_disk)
 
     @property
     def is_replicated(self) -> bool:
@@ -160,14 +168,24 @@ class Replication:
             if self._pause.holds and self._pause.state != self._told_pause:
                 self._announce_pause()
             self._update_freeze()
-            if self.replicator.status.is_unused and self._settled.is_set():
-                await self.replicator.stop_if_unused()
+            if self.replicator.status.is_unused:
+                await self.replicator.stop_if_unused(self._needs_replicator)
+
+    def _needs_replicator(self) -> bool:
+        """Writes are held for every role change, failover, shutdown and upgrade."""
+        is_changing = bool(self._pause.holds) or not self._settled.is_set()
+        return self.primary is not None or is_changing or self._supervisor.stopping
 
     # Role changes
 
     def follow(self, host: str, port: int, *, failover: bool = False) -> None:
         self._is_failover = failover
         self._set_primary((host, port))
+
+    def restart_stopped_link(self) -> None:
+        """If the link has stopped at bad input, begin a full sync."""
+        if self.primary is not None and self.replicator.status.link.stopped:
+            self.follow(*self.primary)
 
     def promote(self) -> None:
         if self.primary is not None:
@@ -325,6 +343,10 @@ class Replication:
     def _status_changed(self) -> None:
         status = self.replicator.status
         self._has_served |= any(replica.acknowledges for replica in status.replicas)
+        if self.primary is None or status.link.state == "connected":
+            self._link_has_stopped = False
+        elif status.link.stopped:
+            self._link_has_stopped = True
         self.update_refusals()
 
     # Crashes
