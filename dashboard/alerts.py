@@ -5,11 +5,13 @@ A rule is a figure with two limits. The table is also in docs/dashboard.md.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from typing import Any, Final
 
 from dashboard.figures import SKEW_MIN, Look, skews
+from shardctl import worker_skew
 from shardctl.escaping import printable
 from shardctl.render import link_summary
 from shardctl.replication import LAG_BYTES_HIGH, LAG_SECONDS_HIGH, address
@@ -85,6 +87,17 @@ def skew(facts: Facts) -> float:
 def describe_skew(facts: Facts) -> str:
     name, worst = max(skews(facts.frame["shards"]).items(), key=lambda item: item[1]["ratio"])
     return f"Shard {worst['shard']} has {worst['ratio']:.1f} times the average {SKEW_LABELS[name]}"
+
+
+def connection_skew(facts: Facts) -> float:
+    found = worker_skew.find(facts.now.status)
+    return found.ratio if found else 0.0
+
+
+def describe_connection_skew(facts: Facts) -> str:
+    found = worker_skew.find(facts.now.status)
+    assert found is not None
+    return found.describe()
 
 
 def worst_state(facts: Facts) -> float:
@@ -246,6 +259,13 @@ RULES: Final = (
         *(SKEW_MIN, 3),
         describe_skew,
         "Check for big or hot keys and hash tags, or rebalance the shards.",
+    ),
+    Rule(
+        "spread",
+        connection_skew,
+        *(worker_skew.RATIO_MIN, math.inf),
+        describe_connection_skew,
+        worker_skew.ADVICE,
     ),
 )
 

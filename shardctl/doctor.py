@@ -11,7 +11,7 @@ from typing import Any, Final
 
 import click
 
-from shardctl import render
+from shardctl import render, worker_skew
 from shardctl.client import Client, ProtocolError, Target
 from shardctl.cross_shard import SECTIONS, CrossShard
 from shardctl.figures import Status, parse_info, process_name, status_from
@@ -326,6 +326,11 @@ def commands(facts: Facts) -> Iterator[Finding]:
         )
 
 
+def connection_spread(facts: Facts) -> Iterator[Finding]:
+    if skew := worker_skew.find(facts.status):
+        yield risk(f"{skew.describe()}.", worker_skew.ADVICE)
+
+
 def access(facts: Facts) -> Iterator[Finding]:
     if not facts.is_public or not _is_open(facts.settings):
         return
@@ -393,6 +398,7 @@ CHECKS: Final[tuple[Callable[[Facts], Iterator[Finding]], ...]] = (
     cluster_nodes,
     memory,
     clients,
+    connection_spread,
     access,
     commands,
     machine,

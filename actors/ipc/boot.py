@@ -58,6 +58,7 @@ import socket
 from dataclasses import dataclass, field
 from typing import Any, Final
 
+from actors.ipc.accept_board import AcceptBoard
 from actors.ipc.listening import Listener
 from actors.ipc.notes import Notes
 from actors.ipc.passage import Passage
@@ -135,6 +136,7 @@ class Boot:
     topology: Topology
     rounds: Rounds = field(default_factory=Rounds)
     listeners: list[Listener] = field(default_factory=list)  # bound and listening
+    accept_board: AcceptBoard = field(default_factory=AcceptBoard)
     descriptors: socket.socket | None = None  # this process's end of what brings later listeners
     journal: Any = None  # a worker's persistence.commit.journal.Journal
     debts: Any = None  # actors.debts.Debts of a worker

@@ -115,6 +115,14 @@ cdef class SharedPage:
         self.line(False, worker)
         page_disconnect(self, worker)
 
+    def worker_connections(self):
+        """The number of connections of each worker. O(workers)."""
+        cdef int index
+        return [
+            atomic_load(page_worker(self, index) + <int>PROCESS_CONNECTIONS)
+            for index in range(page_workers(self))
+        ]
+
     def connect_shard(self, int shard):
         """Count a new connection to a shard's own port, as `connect` does. O(processes)."""
         self.line(True, shard)

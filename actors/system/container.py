@@ -19,9 +19,12 @@ UNLIMITED_BYTES: Final = 1 << 60
 """Version 1 says so with a number near 2^63."""
 
 
-def processors(root: Path = ROOT, membership: Path = MEMBERSHIP) -> int:
-    """How many processors' time this process may use, rounded up; at least 1."""
-    available = len(os.sched_getaffinity(0))
+def processors(root: Path = ROOT, membership: Path = MEMBERSHIP, pid: int = 0) -> int:
+    """How many processors' time this process may use, rounded up; at least 1.
+
+    With `pid`, the affinity is that of another process in the same cgroup.
+    """
+    available = len(os.sched_getaffinity(pid))
     quota = min(_cpu_quotas(root, membership), default=math.inf)
     return max(1, min(available, math.ceil(quota) if quota != math.inf else available))
 

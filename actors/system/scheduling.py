@@ -32,3 +32,11 @@ def apply_scheduling(batch: bool, cpulist: str) -> None:
     processors = parse_cpulist(cpulist)
     if processors:
         os.sched_setaffinity(0, processors)
+
+
+def has_spare_cpus(cpus: int, workers: int, shards: int) -> bool:
+    """Whether this worker can busy-poll without taking CPU time from the server's other processes.
+
+    `cpus` is what the whole server may use. `worker-cpulist` may confine the workers to fewer.
+    """
+    return workers + shards <= cpus and workers <= len(os.sched_getaffinity(0))

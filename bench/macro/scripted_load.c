@@ -157,7 +157,6 @@ static Client *connect_clients(int port, int count, int poll) {
         if (connect(client->fd, (void *)&address, sizeof address)) fail("connect failed");
         setsockopt(client->fd, IPPROTO_TCP, TCP_NODELAY, &(int){1}, sizeof(int));
         epoll_ctl(poll, EPOLL_CTL_ADD, client->fd, &(struct epoll_event){EPOLLIN, {client}});
-        usleep(500); /* one worker could accept a whole burst of connections */
     }
     return clients;
 }

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import gc
+import logging
 import os
 import time
 from functools import partial
@@ -16,10 +17,11 @@ from actors.ipc.boot import REPLICATOR, Boot, Topology, coordinator, link_path
 from actors.ipc.control import ControlLink
 from actors.ipc.links import SocketLink, open_links
 from actors.ipc.zmtp import ZmtpLink
+from actors.system.container import processors
 from actors.system.diagnosis import apply_diagnosis
 from actors.system.failure import run_process
 from actors.system.figures import process_figures
-from actors.system.scheduling import apply_scheduling
+from actors.system.scheduling import apply_scheduling, has_spare_cpus
 from lua.hosted import HostedScripts
 from protocol.replica_mode import enforced_maxmemory
 from protocol.table import NativeTable
@@ -37,7 +39,9 @@ from sessions.host import clients
 from sessions.host.clients import sessions_of
 from sessions.host.draining import drain, has_clients
 from sessions.net.admission import Admission
+from sessions.net.balancer import Balancer
 from sessions.net.connections import Connections
+from sessions.net.fused_loop import FusedLoop, Unsupported
 from sessions.push import monitors
 from sessions.stats import slowlog
 from sessions.stats.slowlog import Monitor
@@ -52,6 +56,8 @@ LEAVE_POLL_SECONDS = 0.05
 LEAVE_GRACE_SECONDS = 1.0
 """For clients of a worker that has to go to end what they have begun."""
 NO_REFUSALS = {"loading": False, "writes": b""}
+
+logger = logging.getLogger("shardis")
 
 
 class Worker(Host):
@@ -88,6 +94,16 @@ class Worker(Host):
             self.spawn,
         )
         self.connections.tls.context = boot.tls
+        if index != REPLICATOR:
+            self.connections.balancer = Balancer(
+                index,
+                boot.accept_board,
+                page.worker_connections,
+                boot.directory,
+                self.reactor,
+                self.loop,
+            )
+        self.fused_loop: FusedLoop | None = None
         self.collected_at = time.monotonic()
         self.published_input_bytes = 0
         self.cron_us = 0
@@ -118,13 +134,28 @@ class Worker(Host):
             self.boot.control, self._on_control, lambda: os._exit(1)
         )
         self.monitors.tell_router(self.control)
-        self.loop.add_reader(self.reactor.fileno(), self.reactor.tick)
+        self._run_reactor()
         self.reactor.on_linger = self._linger
         self.reactor.on_more = partial(self.loop.call_soon, self.reactor.go_on)
         assert self.dispatcher.subscriptions is not None
         self.dispatcher.subscriptions.gathers = True
         self._cron()
         self.control.notify({"op": "ready"})
+
+    def _run_reactor(self) -> None:
+        try:
+            self.fused_loop = FusedLoop(self.loop, self.reactor)
+        except Unsupported as error:
+            logger.warning("Using a slower, nested event loop with this uvloop build: %s", error)
+            self.loop.add_reader(self.reactor.fileno(), self.reactor.tick)
+        self._set_spin(self.boot.topology)
+
+    def _set_spin(self, topology: Topology) -> None:
+        microseconds = int(self.settings.get("spin-microseconds", 0))
+        if microseconds and self.fused_loop is not None:
+            cpus = processors(pid=os.getppid())  # the router's; this process may be pinned
+            spare = has_spare_cpus(cpus, len(topology.workers), len(topology.shards))
+            self.fused_loop.set_spin(microseconds if spare else 0)
 
     # Links
 
@@ -187,7 +218,9 @@ class Worker(Host):
     def _on_control(self, message: dict[str, Any]) -> Any:
         match message["op"]:
             case "topology":
-                self.install(Topology.of(message))
+                topology = Topology.of(message)
+                self.install(topology)
+                self._set_spin(topology)
             case "links":
                 self._reconnect(message["shard"], message["epoch"], message["turn"])
             case "config":
@@ -263,7 +296,6 @@ class Worker(Host):
         self.dispatcher.set_client_limit(self.boot.page, False, self.boot.index, limit)
         self.monitor.apply(self.settings)
         self.dispatcher.set_monitor(self.monitor, bool(self.settings["latency-tracking"]))
-        self.reactor.spin_ns = int(self.settings.get("spin-microseconds", 0)) * 1000
 
     async def _shut_down(self, at_once: bool) -> None:
         """Accept nobody, finish what was admitted, end.
@@ -345,6 +377,8 @@ class Worker(Host):
         page.set_worker(index, "cycle_us", self.reactor.cycle_ns // 1000)
         now = time.monotonic()
         self.connections.sweep()
+        if self.connections.balancer is not None:
+            self.connections.balancer.poll()
         self.dispatcher.evict_clients()
         self.transactions.give_up()
         if now - self.collected_at > GARBAGE_INTERVAL_SECONDS:

@@ -20,6 +20,7 @@ from actors.system.descriptors import allow_clients
 from sessions.core.dispatcher import Dispatcher
 from sessions.net import tls_context
 from sessions.net.admission import Admission
+from sessions.net.balancer import Balancer, Take
 from sessions.net.reactor import Reactor
 from sessions.net.tls import TlsDriver
 
@@ -52,6 +53,7 @@ class Connections:
         self.spawn = spawn
         self.tls = TlsDriver(self, dispatcher)
         self.listeners: Sequence[Listener] = ()
+        self.balancer: Balancer | None = None  # set if other processes share the listeners
         self.swept_at = time.monotonic()
 
     # Listening
@@ -59,9 +61,15 @@ class Connections:
     def listen(self, listeners: Sequence[Listener]) -> None:
         """Accept from these, and no longer from those before."""
         given_up, self.listeners = self.listeners, listeners
-        self.reactor.stop_listening()
-        for listener in listeners:
-            self.reactor.listen(listener, self.tls.take if listener.kind == "tls" else None)
+        takers: dict[socket.socket, Take] = {
+            listener: self.tls.take if listener.kind == "tls" else None for listener in listeners
+        }
+        if self.balancer is not None:
+            self.balancer.listen(takers)
+        else:
+            self.reactor.stop_listening()
+            for one, take in takers.items():
+                self.reactor.listen(one, take)
         for listener in given_up:
             listener.close()
 

@@ -1,14 +1,28 @@
-"""The native connection driver: an epoll set of its own, nested in the event loop."""
+"""The native connection driver: an epoll set of its own."""
 
 from libc.stdint cimport int64_t, uint32_t, uint64_t
 
 from sessions.core.dispatcher cimport Dispatcher
 from sessions.core.session cimport Session
 
+cdef extern from "sys/epoll.h" nogil:
+    ctypedef union epoll_data_t:
+        void *ptr
+        int fd
+        uint64_t u64
+    struct epoll_event:
+        uint32_t events
+        epoll_data_t data
+    int epoll_wait(int, epoll_event *, int, int)
+
+cdef enum:
+    EVENTS_MAX = 512
+
 cdef class Reactor:
     cdef readonly Dispatcher dispatcher
     cdef int epoll_fd
-    cdef dict listeners         # fd -> (listening socket, who takes its connections or None)
+    cdef dict watchers          # fd -> callback; see `watch`
+    cdef list listening         # descriptors of `listen`
     # (socket, peer) -> (client id, address, local address), or None to refuse
     cdef object on_accept
     cdef public object on_linger  # starts the timer for `flush_lingering`; None: nothing lingers
@@ -33,10 +47,10 @@ cdef class Reactor:
     cdef public uint64_t cycle_ns       # how long all of them took
     cdef public uint64_t cycle_ns_max   # the longest
     cdef public int rounds_max  # of a tick, as long as each has found many clients ready
-    cdef public int64_t spin_ns # keep polling so long after the last event (opt-in)
+    cdef int serve(self, const epoll_event *events, int count) except -1
     cdef void _end_cycle(self, int64_t started) noexcept
-    cdef int _pump(self) except -1
-    cdef int _accept(self, int fd) except -1
+    cdef int _handle(self, const epoll_event *events, int count) except -1
+    cdef int _open(self, connection, peer, take) except -1
     cdef int _readable(self, Session session) except -1
     cdef int _read_apart(self, Session session) except -1
     cdef int _take(self, Session session, char *data, ssize_t n, bint direct) except -1

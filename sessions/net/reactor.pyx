@@ -1,7 +1,8 @@
 """Plain TCP and unix connections of one process, a worker or a shard; see reactor.pxd.
 
 One tick: read what is readable, send each shard its batch, take what the shards have answered,
-write it out. uvloop calls `tick` when the nested epoll set, or a shard's link, has something.
+write it out. A worker sleeps in the reactor's epoll set (fused_loop.pyx). Other processes nest the
+set in their event loop, which calls `tick` when it is readable.
 """
 
 import errno as _errno
@@ -9,6 +10,7 @@ import logging
 import os
 import socket as _socket
 import time
+from functools import partial
 
 from sessions.net.admission import TOO_MANY
 
@@ -41,21 +43,12 @@ cdef extern from "unistd.h" nogil:
     int c_close "close"(int)
 
 cdef extern from "sys/epoll.h" nogil:
-    ctypedef union epoll_data_t:
-        void *ptr
-        int fd
-        uint64_t u64
-    struct epoll_event:
-        uint32_t events
-        epoll_data_t data
     int epoll_create1(int)
     int epoll_ctl(int, int, int, epoll_event *)
-    int epoll_wait(int, epoll_event *, int, int)
     int EPOLLIN
     int EPOLLOUT
     int EPOLLHUP
     int EPOLLERR
-    int EPOLLEXCLUSIVE
     int EPOLL_CTL_ADD
     int EPOLL_CTL_MOD
     int EPOLL_CTL_DEL
@@ -63,8 +56,6 @@ cdef extern from "sys/epoll.h" nogil:
 
 cdef enum:
     READ_BYTES = 65536
-    EVENTS_MAX = 512
-    ACCEPTS_MAX = 64  # per tick and listener, so that clients are served meanwhile
     LARGE_READ_BYTES_MAX = 1 << 20      # read at once of a large value
     SHORT_SAID_MS = 10000               # the log says so often that descriptors are short
     SEND_BYTES_MAX = 1 << 20            # to a client per turn: one that reads as fast is never full
@@ -72,6 +63,7 @@ cdef enum:
     LINGER_BYTES_MAX = 16384            # more output than this does not wait for further replies
     HEARERS_MAX = 256                   # subscribers that are written to before others have a turn
 
+ACCEPT_BATCH = 64       # per tick and listener, so that clients are served meanwhile
 SHORT_SECONDS = 0.01    # a pause where not even a spare descriptor is left
 # Errors of a single pending connection, see accept(2). Stopping at them would let a flood of
 # broken connections starve the good ones queued behind (CVE-2025-48367 in Redis).
@@ -79,6 +71,7 @@ ACCEPT_RETRY_ERRORS = frozenset({
     _errno.ECONNABORTED, _errno.EHOSTDOWN, _errno.EHOSTUNREACH, _errno.ENETDOWN, _errno.ENETUNREACH,
     _errno.ENONET, _errno.ENOPROTOOPT, _errno.EOPNOTSUPP, _errno.EPROTO,
 })
+EXHAUSTED_ERRORS = frozenset({_errno.EMFILE, _errno.ENFILE})
 
 logger = logging.getLogger("shardis")
 
@@ -94,7 +87,8 @@ cdef class Reactor:
     def __init__(self, Dispatcher dispatcher, on_accept):
         self.dispatcher = dispatcher
         self.on_accept = on_accept
-        self.listeners = {}
+        self.watchers = {}
+        self.listening = []
         self.lingering = []
         self.hearers = []
         self.later_hearers = []
@@ -120,17 +114,26 @@ cdef class Reactor:
     def fileno(self):
         return self.epoll_fd
 
+    def watch(self, int fd, uint32_t events, callback):
+        """Call `callback()` in each tick in which epoll reports these events."""
+        cdef epoll_event event
+        event.events = events
+        event.data.u64 = (<uint64_t>fd << 1) | 1
+        if epoll_ctl(self.epoll_fd, EPOLL_CTL_ADD, fd, &event) < 0:
+            raise OSError(errno, "epoll_ctl")
+        self.watchers[fd] = callback
+
+    def unwatch(self, int fd):
+        epoll_ctl(self.epoll_fd, EPOLL_CTL_DEL, fd, NULL)
+        del self.watchers[fd]
+
     def listen(self, listener, take=None):
-        """Accept from this non-blocking listening socket, which other workers may share.
+        """Accept every connection of this non-blocking listening socket.
 
         With `take(connection, peer)`, its connections are another driver's: this one only accepts.
         """
-        cdef epoll_event event
-        event.events = EPOLLIN | EPOLLEXCLUSIVE
-        event.data.u64 = (<uint64_t>listener.fileno() << 1) | 1
-        if epoll_ctl(self.epoll_fd, EPOLL_CTL_ADD, listener.fileno(), &event) < 0:
-            raise OSError(errno, "epoll_ctl")
-        self.listeners[listener.fileno()] = (listener, take)
+        self.watch(listener.fileno(), EPOLLIN, partial(self._accept_all, listener, take))
+        self.listening.append(listener.fileno())
 
     def wait_for(self, link, int32_t shard):
         """Look at this link to a shard along with the clients (ZmtpLink)."""
@@ -138,9 +141,8 @@ cdef class Reactor:
 
     def stop_listening(self):
         """Accept from nobody any more; the caller closes the listeners."""
-        for fd in self.listeners:
-            epoll_ctl(self.epoll_fd, EPOLL_CTL_DEL, fd, NULL)
-        self.listeners.clear()
+        while self.listening:
+            self.unwatch(self.listening.pop())
 
     def tick(self):
         """Do all that can be done now, without waiting.
@@ -148,25 +150,24 @@ cdef class Reactor:
         What clients have sent and what shards have answered since the last time is taken together,
         so that a shard gets one message for it.
         """
+        cdef epoll_event events[EVENTS_MAX]
+        self.serve(events, epoll_wait(self.epoll_fd, events, EVENTS_MAX, 0))
+
+    cdef int serve(self, const epoll_event *events, int count) except -1:
+        """A tick, for events that the caller has just taken from the epoll set."""
+        cdef epoll_event more[EVENTS_MAX]
         cdef int64_t started = clock_ns(CLOCK_MONOTONIC)
-        cdef int64_t last
-        cdef int events, round = 0
+        cdef int round = 0
         while True:
-            events = self._pump()
+            self._handle(events, count)
             self.dispatcher.receive()
             self._flush_dirty()
             round += 1
-            if events < BUSY_EVENTS_MIN or round >= self.rounds_max:
+            if count < BUSY_EVENTS_MIN or round >= self.rounds_max:
                 break
-        if unlikely(self.spin_ns > 0):
-            last = clock_ns(CLOCK_MONOTONIC)
-            while clock_ns(CLOCK_MONOTONIC) - last < self.spin_ns:
-                events = self._pump()
-                self.dispatcher.receive()
-                if events or self.dispatcher.dirty:
-                    last = clock_ns(CLOCK_MONOTONIC)
-                self._flush_dirty()
+            events, count = more, epoll_wait(self.epoll_fd, more, EVENTS_MAX, 0)
         self._end_cycle(started)
+        return 0
 
     def go_on(self):
         """The tick that `on_more()` owes; any other leaves it due, or there would be ever more."""
@@ -187,19 +188,20 @@ cdef class Reactor:
         if unlikely(elapsed > self.cycle_ns_max):
             self.cycle_ns_max = elapsed
 
-    cdef int _pump(self) except -1:
-        cdef epoll_event events[EVENTS_MAX]
-        cdef int i, n = epoll_wait(self.epoll_fd, events, EVENTS_MAX, 0)
+    cdef int _handle(self, const epoll_event *events, int count) except -1:
+        cdef int i
         cdef Session session
-        if n <= 0:
+        if count <= 0:
             return 0
         self.dispatcher.now_ms = clock_ns(CLOCK_MONOTONIC) // 1_000_000
         self.pumping = True
         try:
-            for i in range(n):
+            for i in range(count):
                 if unlikely(events[i].data.u64 & 3):        # no Session is at such an address
                     if events[i].data.u64 & 1:
-                        self._accept(<int>(events[i].data.u64 >> 1))
+                        callback = self.watchers.get(events[i].data.u64 >> 1)
+                        if callback is not None:
+                            callback()
                     else:
                         self.dispatcher.link_due(<int32_t>(events[i].data.u64 >> 2))
                     continue
@@ -217,62 +219,73 @@ cdef class Reactor:
             self.pumping = False
             if unlikely(len(self.closed_meanwhile) > 0):
                 self.closed_meanwhile = []
-        return n
-
-    cdef int _accept(self, int fd) except -1:
-        cdef epoll_event event
-        cdef Session session
-        cdef int i
-        listener, take = self.listeners.get(fd, (None, None))
-        if listener is None:
-            return 0
-        for i in range(ACCEPTS_MAX):
-            try:
-                connection, peer = listener.accept()
-            except OSError as error:
-                if error.errno in (_errno.EMFILE, _errno.ENFILE):
-                    self._refuse_without_descriptor(listener)
-                elif error.errno in ACCEPT_RETRY_ERRORS:
-                    continue
-                return 0
-            try:
-                connection.setblocking(False)
-                if connection.family != _socket.AF_UNIX:
-                    connection.setsockopt(_socket.IPPROTO_TCP, _socket.TCP_NODELAY, 1)
-                    stamp_arrivals(connection.fileno())
-                if take is not None:
-                    take(connection, peer)
-                    continue
-                accepted = self.on_accept(connection, peer)
-            except OSError:
-                accepted = None     # the peer has gone already
-            if accepted is None:
-                connection.close()
-                continue
-            client_id, address, local_address = accepted
-            session = self.dispatcher.open_session(client_id)
-            session.address = address
-            session.local_address = local_address
-            session.driver = self
-            session.transport = "unix" if connection.family == _socket.AF_UNIX else "tcp"
-            session.fd = connection.detach()
-            session.interest = EPOLLIN
-            event.events = EPOLLIN
-            event.data.ptr = <void *>session
-            if epoll_ctl(self.epoll_fd, EPOLL_CTL_ADD, session.fd, &event) < 0:
-                self._close(session)
         return 0
 
-    def _refuse_without_descriptor(self, listener):
-        """No descriptor is free: refuse who waits, or the loop is told of them for ever.
+    def _accept_all(self, listener, take):
+        for _ in range(ACCEPT_BATCH):
+            try:
+                if not self.accept(listener, take):
+                    return
+            except OSError:
+                self.refuse(listener)
+                return
+
+    def accept(self, listener, take):
+        """Accept one connection; False if none waits. Raises OSError if no descriptor is free."""
+        try:
+            connection, peer = listener.accept()
+        except OSError as error:
+            if error.errno in EXHAUSTED_ERRORS:
+                raise
+            return error.errno in ACCEPT_RETRY_ERRORS
+        self.dispatcher.now_ms = clock_ns(CLOCK_MONOTONIC) // 1_000_000
+        self._open(connection, peer, take)
+        return True
+
+    cdef int _open(self, connection, peer, take) except -1:
+        cdef epoll_event event
+        cdef Session session
+        cdef bint is_unix = connection.family == _socket.AF_UNIX
+        try:
+            connection.setblocking(False)
+            if not is_unix:
+                connection.setsockopt(_socket.IPPROTO_TCP, _socket.TCP_NODELAY, 1)
+                stamp_arrivals(connection.fileno())
+            if take is not None:
+                take(connection, peer)
+                return 0
+            accepted = self.on_accept(connection, peer)
+        except OSError:
+            accepted = None     # the peer has gone already
+        if accepted is None:
+            connection.close()
+            return 0
+        client_id, address, local_address = accepted
+        session = self.dispatcher.open_session(client_id)
+        session.address = address
+        session.local_address = local_address
+        session.driver = self
+        session.transport = "unix" if is_unix else "tcp"
+        session.fd = connection.detach()
+        session.interest = EPOLLIN
+        event.events = EPOLLIN
+        event.data.ptr = <void *>session
+        if epoll_ctl(self.epoll_fd, EPOLL_CTL_ADD, session.fd, &event) < 0:
+            self._close(session)
+        return 0
+
+    def refuse(self, listener):
+        """Reject one connection although no descriptor is free; False if none could be taken.
 
         The spare one is given up for that long. Should it be gone, nobody is accepted for a while.
         """
+        refused = False
         if self.spare >= 0:
             c_close(self.spare)
             self.spare = -1
             try:
                 connection, _ = listener.accept()
+                refused = True
                 with connection:
                     connection.send(TOO_MANY)
             except OSError:
@@ -283,6 +296,7 @@ cdef class Reactor:
         if self.dispatcher.now_ms - self.short_said_ms >= SHORT_SAID_MS or self.short_said_ms == 0:
             self.short_said_ms = self.dispatcher.now_ms
             logger.warning("Accepting client connection: accept: Too many open files")
+        return refused
 
     def _take_spare(self):
         try:

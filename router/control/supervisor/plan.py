@@ -6,6 +6,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Any
 
+from actors.ipc.accept_board import AcceptBoard
 from actors.ipc.boot import Boot
 from actors.ipc.control import Message
 from actors.ipc.listening import Listener
@@ -48,4 +49,5 @@ class Plan:
     tls: Any = None  # the ssl.SSLContext of processes that start from now on
     passage: Passage = field(default_factory=Passage)
     rounds: Rounds = field(default_factory=Rounds)
+    accept_board: AcceptBoard = field(default_factory=AcceptBoard)
     nodes: list[list[Any]] = field(default_factory=list)  # cluster mode: fields of each node

@@ -102,6 +102,7 @@ class Supervisor:
         """Fork everything and wait until it serves. Raises StartError (after killing all)."""
         gc.collect()
         gc.freeze()  # what was imported is shared with the children and never looked at again
+        self.plan.accept_board.expect(len(self.workers))
         try:
             # Shards first: a worker that accepts a client can serve it, or say what is being done.
             await self._begin_all(self.shards)
@@ -550,6 +551,7 @@ class Supervisor:
             run_id=plan.run_id,
             topology=self._topology_for(child),
             listeners=self.listeners_of(child),
+            accept_board=plan.accept_board,
             descriptors=theirs,
             journal=self.settlement.journals[child.index] if is_worker else None,
             debts=self.settlement.debts[child.index] if is_worker else None,

@@ -143,6 +143,21 @@ def test_the_skew_alert_names_the_shard_and_what_is_skewed() -> None:
     assert alert["text"] == "Shard 1 has 2.0 times the average key count"
 
 
+@pytest.mark.parametrize(
+    ("other", "state", "text"),
+    [
+        (10, "up", "Connections are uneven: worker 0 has 40 connections, and worker 1 has 10"),
+        (21, "up", None),
+        (0, "leaving", None),
+    ],
+)
+def test_the_spread_alert_compares_the_workers_that_accept(other, state, text) -> None:
+    now = look()
+    frame, first = shown(now, now, now, {}), now.status.workers[0] | {"connections": 40}
+    now.status.workers[:] = first, first | {"index": 1, "connections": other, "state": state}
+    assert [one["text"] for one in alerts(Facts(now, now, 0, frame))] == ([text] if text else [])
+
+
 def test_the_page_of_the_documentation_has_every_rule_with_its_limits() -> None:
     page = (ROOT / "docs" / "dashboard.md").read_text()
     rows = dict(re.findall(r"^\| `(\w+)` \|[^|]*\| ([^|]+ \| [^|]+) \|$", page, re.MULTILINE))

@@ -1,0 +1,223 @@
+"""Gives each new connection to the worker that has the fewest.
+
+All workers watch the same listeners, and the kernel wakes one of them. That worker accepts only
+its own share. It leaves the rest in the listen queue and rings the doorbell (a datagram socket) of
+the workers that have fewer connections. If one does not answer in time, it is passed over until it
+runs again.
+
+Descriptors never move between processes. A connection is either in the listen queue, which the
+router keeps open, or with the worker that serves it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+import select
+import socket
+import struct
+import time
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
+from functools import partial
+from typing import Any, Final
+
+from actors.ipc.accept_board import CLOSED, OPEN, STARTING, AcceptBoard
+from sessions.net.reactor import ACCEPT_BATCH, Reactor
+
+PATIENCE_NS: Final = {OPEN: 100_000_000, STARTING: 1_000_000_000}
+"""How long a connection waits for the worker that should take it."""
+RECHECK_SECONDS: Final = 0.02
+"""How often a worker checks on the connections that it left to others."""
+REQUEUE_INTERVAL_NS: Final = 10_000_000
+STREAK_PER_EXTRA_ACCEPT: Final = 16
+LISTENER_EVENTS: Final = select.EPOLLIN | select.EPOLLET | select.EPOLLEXCLUSIVE
+TCP_INFO_QUEUE: Final = struct.Struct("24xI")
+"""For a listener, tcpi_unacked is the length of the accept queue."""
+
+Take = Callable[[socket.socket, Any], None] | None
+
+
+@dataclass(slots=True)
+class Watched:
+    listener: socket.socket
+    take: Take  # see Reactor.listen
+    poll: select.poll
+    streak: int = 0  # connections accepted since the queue was last seen empty
+    requeued_ns: int = 0
+
+    def queue_length(self, workers: int) -> int:
+        """How many connections are waiting.
+
+        A Unix socket does not tell, so the estimate grows while its queue stays non-empty.
+        Otherwise a burst would be accepted one at a time, at the pace of the slowest worker.
+        """
+        if not self.poll.poll(0):
+            return 0
+        with contextlib.suppress(OSError, struct.error):
+            info = self.listener.getsockopt(
+                socket.IPPROTO_TCP, socket.TCP_INFO, TCP_INFO_QUEUE.size
+            )
+            if length := int(TCP_INFO_QUEUE.unpack(info)[0]):
+                return length
+        return 1 + self.streak // STREAK_PER_EXTRA_ACCEPT * workers
+
+
+class Balancer:
+    """Accepts one worker's share. `loads()` returns the connection counts of all workers."""
+
+    def __init__(
+        self,
+        index: int,
+        board: AcceptBoard,
+        loads: Callable[[], list[int]],
+        directory: str,
+        reactor: Reactor,
+        loop: asyncio.AbstractEventLoop,
+        clock_ns: Callable[[], int] = time.monotonic_ns,
+    ) -> None:
+        self._index = index
+        self._states, self._deadlines = board.states, board.deadlines
+        self._loads = loads
+        self._directory = directory
+        self._reactor = reactor
+        self._loop = loop
+        self._clock_ns = clock_ns
+        self._watched: list[Watched] = []
+        self._recheck: asyncio.Handle | None = None
+        self._bell = self._open_bell()
+
+    def listen(self, listeners: Mapping[socket.socket, Take]) -> None:
+        """Accept from these listeners only. The caller closes the previous ones."""
+        for watched in self._watched:
+            self._reactor.unwatch(watched.listener.fileno())
+        self._watched = [Watched(one, take, select.poll()) for one, take in listeners.items()]
+        for watched in self._watched:
+            watched.poll.register(watched.listener, select.POLLIN)
+            self._watch(watched)
+        self._states[self._index] = OPEN if listeners else CLOSED
+        if not listeners:  # the kernel may have woken only this worker for a connection
+            self._ring(self._available(self._loads()))
+
+    def close(self) -> None:
+        self.listen({})
+        self._close_bell()
+
+    def poll(self) -> None:
+        """Accept what is waiting. Call it periodically: a worker may stop after it was woken."""
+        if self._deadlines[self._index] and not os.path.exists(self._bell_path(self._index)):
+            self._close_bell()  # the socket directory was deleted
+            self._bell = self._open_bell()
+        self._answer()
+
+    def _answer(self) -> None:
+        self._deadlines[self._index] = 0
+        self._states[self._index] = OPEN if self._watched else CLOSED
+        for watched in self._watched:
+            if watched.poll.poll(0):
+                self._accept(watched)
+            else:
+                watched.streak = 0
+
+    # Listeners
+
+    def _watch(self, watched: Watched) -> None:
+        accept = partial(self._accept, watched)
+        self._reactor.watch(watched.listener.fileno(), LISTENER_EVENTS, accept)
+
+    def _accept(self, watched: Watched) -> None:
+        """Accept while the queue holds more than the less loaded workers need to catch up."""
+        for _ in range(ACCEPT_BATCH):
+            loads = self._loads()
+            own = loads[self._index]
+            if own > min(loads) and (behind := self._available(loads, below=own)):
+                waiting = watched.queue_length(len(loads))
+                if not waiting:
+                    break
+                if waiting <= sum(own - loads[index] for index in behind):
+                    self._leave_to(behind[:waiting], watched)
+                    return
+            try:
+                if not self._reactor.accept(watched.listener, watched.take):
+                    break
+            except OSError:  # out of descriptors
+                self._states[self._index] = CLOSED  # until the next poll
+                if not watched.poll.poll(0):  # accept fails before it looks at the queue
+                    break
+                if others := self._available(loads):
+                    self._leave_to(others[:1], watched)
+                    return
+                if not self._reactor.refuse(watched.listener):
+                    break
+            watched.streak += 1
+        else:
+            self._recheck_after(0)  # an edge-triggered listener will not report the rest
+            return
+        watched.streak = 0
+
+    def _available(self, loads: list[int], below: float = float("inf")) -> list[int]:
+        """The other workers that can be expected to accept, least loaded first."""
+        now, states, deadlines = self._clock_ns(), self._states, self._deadlines
+        found = [
+            index
+            for index, load in enumerate(loads)
+            if load < below and states[index] != CLOSED and not 0 < deadlines[index] <= now
+        ]
+        return sorted(found, key=loads.__getitem__)
+
+    def _leave_to(self, workers: list[int], watched: Watched) -> None:
+        self._ring(workers)
+        self._recheck_after(RECHECK_SECONDS)
+        # The kernel wakes idle workers in the order in which they registered. Moving to the back
+        # lets short-lived connections reach a worker that will take them without a detour.
+        # Registering reports the waiting connection again, hence the rate limit.
+        now = self._clock_ns()
+        if now - watched.requeued_ns >= REQUEUE_INTERVAL_NS:
+            watched.requeued_ns = now
+            self._reactor.unwatch(watched.listener.fileno())
+            self._watch(watched)
+
+    def _recheck_after(self, seconds: float) -> None:
+        if self._recheck is not None:
+            if seconds:
+                return
+            self._recheck.cancel()
+        self._recheck = self._loop.call_later(seconds, self._on_recheck)
+
+    def _on_recheck(self) -> None:
+        self._recheck = None
+        self._answer()
+
+    # Doorbells
+
+    def _bell_path(self, index: int) -> str:
+        return f"{self._directory}/w{index}.bell"
+
+    def _open_bell(self) -> socket.socket:
+        bell = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK)
+        path = self._bell_path(self._index)
+        with contextlib.suppress(OSError):
+            os.unlink(path)  # the previous incarnation's
+        with contextlib.suppress(OSError):  # `poll` tries again
+            bell.bind(path)
+        self._reactor.watch(bell.fileno(), select.EPOLLIN, self._on_bell)
+        return bell
+
+    def _close_bell(self) -> None:
+        self._reactor.unwatch(self._bell.fileno())
+        self._bell.close()
+
+    def _on_bell(self) -> None:
+        with contextlib.suppress(BlockingIOError):
+            self._bell.recv(1)
+        self._answer()
+
+    def _ring(self, workers: list[int]) -> None:
+        for index in workers:
+            if not self._deadlines[index]:
+                patience_ns = PATIENCE_NS.get(self._states[index], 0)
+                self._deadlines[index] = self._clock_ns() + patience_ns
+                # A worker that is starting or restarting has no doorbell yet, but will poll.
+                with contextlib.suppress(OSError):
+                    self._bell.sendto(b"!", self._bell_path(index))

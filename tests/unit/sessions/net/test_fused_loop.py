@@ -1,0 +1,108 @@
+"""The reactor and uvloop share one thread, and neither delays the other."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import select
+import socket
+import threading
+
+import pytest
+import uvloop
+
+from actors.system.scheduling import has_spare_cpus
+from sessions.net.fused_loop import FusedLoop
+from tests.support.rig import Rig
+
+PATIENCE_SECONDS = 20
+
+
+class World:
+    def __init__(self) -> None:
+        self.loop = uvloop.new_event_loop()
+        self.reactor = Rig(1).reactor
+        self.fused = FusedLoop(self.loop, self.reactor)
+        self.event = os.eventfd(0)
+        self.done = self.loop.create_future()
+
+    def on_event(self, callback, events: int = select.EPOLLIN | select.EPOLLET) -> None:
+        """Level-triggered, the event keeps the reactor busy for ever."""
+        self.reactor.watch(self.event, events, callback)
+        os.eventfd_write(self.event, 1)
+
+    def finish(self, *_: object) -> None:
+        if not self.done.done():
+            self.done.set_result(None)
+
+    def run(self) -> None:
+        """Fail if only the timeout woke the loop."""
+        began = self.loop.time()
+        self.loop.run_until_complete(asyncio.wait_for(self.done, PATIENCE_SECONDS))
+        assert self.loop.time() - began < PATIENCE_SECONDS - 1
+
+
+@pytest.fixture
+def world():
+    world = World()
+    yield world
+    world.fused.close()
+    world.loop.close()
+    os.close(world.event)
+
+
+@pytest.mark.parametrize("events", [select.EPOLLIN | select.EPOLLET, select.EPOLLIN])
+@pytest.mark.parametrize("spin", [0, 1_000_000])
+@pytest.mark.parametrize("work", ["callback", "timer", "reader", "thread"])
+def test_work_that_the_reactor_schedules_runs(world: World, work: str, spin: int, events) -> None:
+    loop, (near, far) = world.loop, socket.socketpair()
+    thread = threading.Thread(target=loop.call_soon_threadsafe, args=[world.finish])
+    pending = [
+        {
+            "callback": lambda: loop.call_soon(world.finish),
+            "timer": lambda: loop.call_later(0.005, world.finish),
+            "reader": lambda: loop.add_reader(near.fileno(), world.finish),
+            "thread": thread.start,
+        }[work]
+    ]
+    with near, far:
+        far.send(b"x")
+        world.fused.set_spin(spin)
+        loop.call_later(0.002, world.on_event, lambda: pending and pending.pop()(), events)
+        world.run()
+        loop.remove_reader(near.fileno())
+
+
+def test_a_busy_loop_does_not_starve_the_reactor(world: World) -> None:
+    def again() -> None:
+        if not world.done.done():
+            world.loop.call_soon(again)
+
+    again()
+    world.loop.call_later(0.002, world.on_event, world.finish)
+    world.run()
+
+
+def test_an_exception_in_the_reactor_counts_as_a_failed_callback(world: World) -> None:
+    world.loop.set_exception_handler(lambda loop, context: world.done.set_result(context))
+    world.on_event(lambda: 1 / 0)
+    world.run()
+    assert isinstance(world.done.result()["exception"], ZeroDivisionError)
+    assert "handle" in world.done.result()  # which ends a worker
+
+
+def test_spinning_stops_when_it_finds_nothing(world: World) -> None:
+    def wait(times: int) -> None:
+        world.loop.call_later(0.002, *((wait, times - 1) if times else (world.finish,)))
+
+    world.fused.set_spin(10)
+    wait(50)
+    world.run()
+    assert 0 < world.fused.spins <= 10
+
+
+def test_spinning_needs_a_cpu_for_every_process(monkeypatch) -> None:
+    monkeypatch.setattr(os, "sched_getaffinity", lambda pid: {0, 1, 2})
+    assert has_spare_cpus(8, workers=3, shards=5)
+    assert not has_spare_cpus(8, workers=3, shards=6)
+    assert not has_spare_cpus(8, workers=4, shards=1)
