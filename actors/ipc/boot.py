@@ -59,6 +59,7 @@ from dataclasses import dataclass, field
 from typing import Any, Final
 
 from actors.ipc.accept_board import AcceptBoard
+from actors.ipc.eviction_board import EvictionBoard
 from actors.ipc.listening import Listener
 from actors.ipc.notes import Notes
 from actors.ipc.passage import Passage
@@ -135,6 +136,7 @@ class Boot:
     run_id: str  # 40 hex digits
     topology: Topology
     rounds: Rounds = field(default_factory=Rounds)
+    eviction_board: EvictionBoard = field(default_factory=EvictionBoard)
     listeners: list[Listener] = field(default_factory=list)  # bound and listening
     accept_board: AcceptBoard = field(default_factory=AcceptBoard)
     descriptors: socket.socket | None = None  # this process's end of what brings later listeners

@@ -136,7 +136,7 @@ cdef class Keys:
             for j in range(i, i + n):
                 store_prefetch_bucket(store, &self.keys[j])
             for j in range(i, i + n):
-                evictor.evict_one()
+                evictor.evict_one(0)
                 store_set_string(store, &self.keys[j], VALUE, size, expire_ms, FORM_SHORTEST)
         store.now_ms += step_ms
         return <double>(clock_ns(CLOCK_MONOTONIC) - start) / self.count

@@ -10,6 +10,7 @@ Contract
    between two commands only.
 2. A key that somebody has locked stays.
 3. Amortised O(samples x databases) for each key that goes.
+4. Scores are comparable between shards: they do not depend on when a key was sampled.
 """
 
 from libc.stdint cimport uint32_t, uint64_t
@@ -26,6 +27,7 @@ cdef enum Evicted:
     EVICTED_KEY = 0
     EVICTED_NONE = 1            # the policy has no key to offer
     EVICTED_LOCKED = 2          # only such as are locked now
+    EVICTED_OUTRANKED = 3       # no key of a fresh sample reaches the required score
 
 cdef struct Candidate:
     uint64_t score              # the higher, the better to evict
@@ -49,11 +51,14 @@ cdef class Evictor:
     cdef uint32_t due                   # keys that may go before others are drawn
     cdef Candidate pool[CANDIDATES_MAX] # the best last
     cdef uint32_t count                 # of candidates
+    cdef uint64_t threshold             # the score that the best keys of the last sample reach
     cdef readonly uint64_t evicted      # keys, since the start or the last reset
 
-    cdef bint has_keys(self) noexcept
-    cdef Evicted evict_one(self) noexcept
-    cdef bint _take_best(self) noexcept
+    cdef uint64_t evictable_keys(self) noexcept
+    cdef double evictable_share(self) noexcept
+    cdef void sample(self) noexcept
+    cdef Evicted evict_one(self, uint64_t bar) noexcept
+    cdef bint _take_best(self, uint64_t bar) noexcept
     cdef uint64_t _score(self, const Entry *entry) noexcept
     cdef bint _draw(self) noexcept
     cdef void _draw_from(self, uint32_t database) noexcept

@@ -1,7 +1,7 @@
 """Eviction; the contract is in eviction.pxd."""
 
 cimport cython
-from libc.stdint cimport uint32_t, uint64_t
+from libc.stdint cimport INT64_MAX, uint32_t, uint64_t
 
 from protocol.native cimport likely, prefetch
 from protocol.slots cimport SLOTS
@@ -47,37 +47,46 @@ cdef class Evictor:
 
     def evict(self):
         """Evict one key; whether there was one."""
-        return self.evict_one() == EVICTED_KEY
+        return self.evict_one(0) == EVICTED_KEY
 
     def reset_statistics(self):
         self.evicted = 0
 
-    cdef bint has_keys(self) noexcept:
-        """Whether there are keys that the policy may evict. O(databases)"""
-        cdef uint32_t number
-        cdef Database *database
-        if not self.evicts:
-            return False
-        for number in range(self.store.database_count):
-            database = self.store.databases[number]
-            if database != NULL and (database.expiring_size if self.expiring else database.size):
-                return True
-        return False
+    cdef uint64_t evictable_keys(self) noexcept:
+        """The number of keys that the policy may evict. O(databases)"""
+        return count_keys(self.store, self.expiring) if self.evicts else 0
 
-    cdef Evicted evict_one(self) noexcept:
-        cdef uint32_t tries
+    cdef double evictable_share(self) noexcept:
+        """Their fraction of all keys. O(databases)"""
+        return <double>self.evictable_keys() / max(count_keys(self.store, False), <uint64_t>1)
+
+    cdef void sample(self) noexcept:
+        """Replace the candidates with a fresh sample, which updates `threshold`."""
+        self.count = 0
+        if self.evicts and self._draw() and self.count:
+            self.threshold = self.pool[self.count - min(self.count, <uint32_t>DRAWS_MAX)].score
+
+    cdef Evicted evict_one(self, uint64_t bar) noexcept:
+        """Evict the best candidate that scores at least `bar`."""
+        cdef uint32_t _try
+        cdef bint fresh, tried
         if not self.evicts:
             return EVICTED_NONE
-        for tries in range(<uint32_t>TRIES_MAX):
-            if (self.due == 0 or self.count == 0) and not self._draw():
+        for _try in range(<uint32_t>TRIES_MAX):
+            fresh = self.due == 0 or self.count == 0 or self.pool[self.count - 1].score < bar
+            if fresh and not self._draw():
                 return EVICTED_NONE
-            while self.count:
-                if self._take_best():
+            tried = False
+            while self.count and self.pool[self.count - 1].score >= bar:
+                tried = True
+                if self._take_best(bar):
                     self.due -= 1
                     return EVICTED_KEY
+            if fresh and not tried and bar:
+                return EVICTED_OUTRANKED
         return EVICTED_LOCKED
 
-    cdef bint _take_best(self) noexcept:
+    cdef bint _take_best(self, uint64_t bar) noexcept:
         """Take the best candidate out of the pool, and evict it if it is still the best."""
         cdef Store *store = self.store
         cdef Candidate best = self.pool[self.count - 1]
@@ -91,12 +100,12 @@ cdef class Evictor:
             return False                # it has gone, or was written anew
         if self.expiring and entry_expire_ms(entry) < 0:
             return False
-        if not self.random:
-            score = self._score(entry)
-            if score < best.score and self.count and score < self.pool[self.count - 1].score:
-                best.score = score      # it has been used since it was drawn
-                self._offer(&best)
-                return False
+        score = self._score(entry)
+        if score < best.score and (
+                score < bar or self.count and score < self.pool[self.count - 1].score):
+            best.score = score          # it has been used since it was drawn
+            self._offer(&best)
+            return False
         key.data = entry_key(entry, &key.length)
         key.hash = store_hash(store, key.data, key.length)
         key.slot = best.slot
@@ -109,12 +118,12 @@ cdef class Evictor:
 
     cdef uint64_t _score(self, const Entry *entry) noexcept:
         if self.random:
-            return store_random(self.store)
+            return 0
         if self.by_ttl:
-            return <uint64_t>-1 - <uint64_t>entry_expire_ms(entry)
+            return INT64_MAX - entry_expire_ms(entry)
         if self.store.lfu:
             return 255 - store_frequency(self.store, entry)
-        return store_idle_seconds(self.store, entry)
+        return <uint64_t>(INT64_MAX - self.store.now_ms // 1000) + store_idle_seconds(self.store, entry)
 
     cdef bint _draw(self) noexcept:
         """Draw keys of each database, and offer them to the pool; whether there are any."""
@@ -210,6 +219,17 @@ cdef class Evictor:
         assert self.count <= CANDIDATES_MAX
         for i in range(1, self.count):
             assert self.pool[i - 1].score <= self.pool[i].score
+
+
+cdef uint64_t count_keys(const Store *store, bint expiring) noexcept nogil:
+    cdef uint32_t number
+    cdef const Database *database
+    cdef uint64_t keys = 0
+    for number in range(store.database_count):
+        database = store.databases[number]
+        if database != NULL:
+            keys += database.expiring_size if expiring else database.size
+    return keys
 
 
 cdef uint64_t hash_of(const Store *store, const Entry *entry) noexcept nogil:

@@ -53,6 +53,7 @@ class Cron:
         self.keyspace = self.runner.keyspace
         self.expire_cycle_us = 0
         self.cron_us = 0
+        self.limited_bytes = 0  # of all shards, at the last check of maxmemory
         self.reclaimer = Reclaimer(loop, self.keyspace)
         self.collected_at = time.monotonic()
         self.expire_from = 0.0  # CLIENT PAUSE: keys do not expire before
@@ -112,9 +113,11 @@ class Cron:
             self.loop.call_soon(self._keep_memory_limit)
         else:
             used = self.boot.page.total("limited_memory") if limit.maximum else 0
-            # Above it, another shard may have nothing to evict, and waits for this one.
+            # Above the limit, another shard may have left the eviction to this one.
             near = 0.001 if used > limit.maximum and not unfinished else 0.01
-            pause = near if used > limit.maximum * 0.95 else 0.1
+            is_filling = used > min(limit.maximum * 0.95, self.limited_bytes)
+            self.limited_bytes = used
+            pause = near if is_filling else 0.1
             self.loop.call_later(pause, self._keep_memory_limit)
 
     def _expire(self) -> None:

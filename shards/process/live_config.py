@@ -81,7 +81,7 @@ class LiveConfig:
         self.share_tracking()
         self.keyspace.set_limits(changes)
         self.keyspace.lfu = b"lfu" in self.settings.maxmemory_policy
-        self.share_memory()
+        self._limit_memory()
         self.keyspace.lfu_log_factor = self.settings.lfu_log_factor
         self.keyspace.lfu_decay_minutes = self.settings.lfu_decay_time
 
@@ -92,15 +92,9 @@ class LiveConfig:
         if self.executor.tracking.attached:
             self.executor.sweep_tracking()  # whose keys are too many now hears of it at once
 
-    def share_memory(self) -> None:
-        """Keep maxmemory, of which this shard has the share of its slots."""
+    def _limit_memory(self) -> None:
         self.runner.set_memory_limit(
             enforced_maxmemory(self.values),
-            sum(
-                last + 1 - first
-                for first, last, owner in self.boot.topology.slots
-                if owner == self.boot.index
-            ),
             self.settings.maxmemory_policy,
             int(self.values["maxmemory-samples"]),
             int(self.values["maxmemory-eviction-tenacity"]),

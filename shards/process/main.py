@@ -89,7 +89,7 @@ class ShardProcess:
         self.runner = Runner(table, self.keyspace, context, lane)
         self.scripts = scripts.ShardScripts(self.runner, SCRIPT_BYTES_MAX)
         self.runner.native_lane = bool(config["native-lane"])
-        self.runner.memory_limit.join(boot.page, boot.index)
+        self.runner.memory_limit.join(boot.page, boot.eviction_board, boot.index)
         self.replica = ShardReplica(self.runner)
         self.surveying = Surveying(self.runner)
         self.executor = Executor(self.runner, boot.epoch)
@@ -394,7 +394,6 @@ class ShardProcess:
             self.config.share_tracking()
         if topology.slots != before.slots:
             self.moving.own(self._slots_of(self.boot.index))
-            self.config.share_memory()
             self.scheduler.serve_more()
 
     def _moved(self, slot: int, session: Session) -> bytes:

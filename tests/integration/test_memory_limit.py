@@ -247,3 +247,27 @@ def test_function_load_is_refused_above_maxmemory(own_server) -> None:
     with own_server(shards=2, extra=("--maxmemory", "1")).client() as client:
         assert client.call("SET", "a", 1).startswith(b"-OOM")
         assert client.call("FUNCTION", "LOAD", code).startswith(b"-OOM")
+
+
+def test_a_large_list_that_is_read_all_the_time_outlasts_cold_keys(server: Server) -> None:
+    """It fills more than its shard's share of the slots, and that shard evicted it."""
+    with server.client() as client:
+        client.pipeline([("RPUSH", "hot", *[VALUE] * 100)] * 40)
+        limit(client, "allkeys-lfu", 3 * MIB)
+        for start in range(0, 10_000, 100):
+            client.pipeline([("SET", f"cold:{n}", VALUE) for n in range(start, start + 100)])
+            assert set(client.pipeline([("LLEN", "hot")] * 10)) == {b":4000\r\n"}
+        assert info(client, "evicted_keys") > 6000
+
+
+def test_long_lived_keys_under_one_tag_outlast_short_lived_ones(server: Server) -> None:
+    with server.client() as client:
+        lasting = [f"{{tag}}:{n}" for n in range(2000)]
+        client.pipeline([("SET", key, VALUE, "EX", 100_000) for key in lasting])
+        limit(client, "volatile-ttl", 2 * MIB)
+        for start in range(0, 10_000, 100):
+            brief = [("SET", f"brief:{n}", VALUE, "EX", 1000) for n in range(start, start + 100)]
+            assert set(client.pipeline(brief)) == {b"+OK\r\n"}
+        # Sampling misses now and then, in Redis too.
+        assert int(client.call("EXISTS", *lasting)[1:]) > 1900
+        assert info(client, "evicted_keys") > 7000

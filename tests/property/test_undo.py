@@ -162,7 +162,7 @@ def test_uncommitted_changes_are_not_evicted_between_commands() -> None:
     one.begin()
     one.run([b"SADD", b"a", b"y"], RUN_TRANSACTION | RUN_UNDO)
     runner = one.shard.executor.runner
-    runner.set_memory_limit(1, 16384, b"allkeys-random", 5, 10)
+    runner.set_memory_limit(1, b"allkeys-random", 5, 10)
     runner.memory_limit.keep()
     assert one.shard.keyspace.size(0) == 1
     one.end(commit=True)

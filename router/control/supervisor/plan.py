@@ -9,6 +9,7 @@ from typing import Any
 from actors.ipc.accept_board import AcceptBoard
 from actors.ipc.boot import Boot
 from actors.ipc.control import Message
+from actors.ipc.eviction_board import EvictionBoard
 from actors.ipc.listening import Listener
 from actors.ipc.notes import Notes
 from actors.ipc.page import SharedPage
@@ -50,4 +51,5 @@ class Plan:
     passage: Passage = field(default_factory=Passage)
     rounds: Rounds = field(default_factory=Rounds)
     accept_board: AcceptBoard = field(default_factory=AcceptBoard)
+    eviction_board: EvictionBoard = field(default_factory=EvictionBoard)
     nodes: list[list[Any]] = field(default_factory=list)  # cluster mode: fields of each node

@@ -546,6 +546,7 @@ class Supervisor:
             notes=plan.notes,
             passage=plan.passage,
             rounds=plan.rounds,
+            eviction_board=plan.eviction_board,
             config=plan.configuration(),
             hash_seed=plan.hash_seed,
             run_id=plan.run_id,

@@ -123,10 +123,10 @@ cdef class Runner:
         self.slow_ticks = <uint64_t>min(monitor.least_us * 1e-3 * self.ticks_per_ms, 1e19)
         self.latency_tracking = latency_tracking
 
-    def set_memory_limit(self, maximum, slots, policy, samples, tenacity):
+    def set_memory_limit(self, maximum, policy, samples, tenacity):
         """Apply maxmemory-*; see MemoryLimit.configure."""
         set_guard(self, GUARD_MEMORY, maximum)
-        self.memory_limit.configure(maximum, slots, policy, samples, tenacity)
+        self.memory_limit.configure(maximum, policy, samples, tenacity)
 
     # -- slots
 

@@ -1,30 +1,37 @@
-"""maxmemory: whether there is room for more, and how it is made.
+"""maxmemory: admission of commands that need memory, and the choice of the shard that evicts.
 
-The limit is for all shards together. Each one publishes what it uses in the shared page, and looks at
-the others' figures once in a batch of commands.
+The limit applies to all shards together. Each shard publishes its usage in the shared page and its
+*offer* on the eviction board, and reads the others' once per batch if anything has changed.
 
-    within the limit                    nothing is done
-    above it, and above its own share   it evicts, whichever shard has grown
-    above it, but below its share       another one evicts; if it is too slow (SLACK), this one does, too
+Above the limit, a shard evicts its best candidate only if that scores at least the highest
+threshold that another shard offers. Otherwise it admits the command and *defers* to that shard,
+which notices the excess in its next batch or timer tick. Equal scores, which are all that the
+random policies have, are settled by fair queueing: every shard loses the same fraction of its keys.
 
-A shard's share is that of its slots. What one command may spend on eviction is bounded by
-maxmemory-eviction-tenacity; `unfinished` says that there is more to do, for whoever has time.
+A shard never waits for another. If the excess passes the allowance because the other shard is slow
+or stopped, it stops growing: it evicts its own keys to pay for its own writes, or refuses them.
 
-A shard without anything that the policy may evict goes on for a little while another one makes room, a
-hundredth above the limit at most. If no other can, it is *full*: it refuses commands that may need memory
-(DENYOOM), and says so in the page, for those who refuse commands over several shards, or inside MULTI.
+maxmemory-eviction-tenacity bounds the time spent per command; `unfinished` says that work is left.
+If no shard can evict, the server is *full*. Commands that may need memory (DENYOOM) are refused,
+and the page says so for the workers, which check cross-shard commands and MULTI.
 
-What a shard takes while it is empty counts once only: else many shards would fill a small limit.
-
-What a dead shard used stays in the page for its successor, until that has loaded its data: the others
-would take the place of these.
+The memory of an empty shard counts once only, or many shards would fill a small limit. A dead
+shard's usage stays in the page until its successor has loaded, so that others do not take it.
 """
 
 from libc.stdint cimport int64_t, uint64_t
 
-from actors.ipc.page cimport MemoryState, SharedPage
+from actors.ipc.eviction_board cimport EvictionBoard
+from actors.ipc.page cimport SharedPage
 from shards.keyspace.eviction cimport Evictor
 from shards.keyspace.store cimport Store
+
+cdef struct Peers:                      # the other shards, as of this batch
+    uint64_t used                       # bytes
+    bint can_evict                      # at least one has an offer; the rest applies only then
+    uint64_t evictable                  # bytes, estimated
+    uint64_t threshold                  # the highest
+    double finish                       # the earliest among those with that threshold
 
 cdef class MemoryLimit:
     cdef readonly Evictor evictor
@@ -32,14 +39,19 @@ cdef class MemoryLimit:
     cdef object tracking
     cdef const uint64_t *tracked        # its bytes
     cdef SharedPage page                # None: this shard is the only one
-    cdef int index                      # of this shard in it
-    cdef int64_t reserved               # bytes that its predecessor used; 0 once all data are loaded
+    cdef EvictionBoard board            # likewise
+    cdef int index                      # of this shard in both
+    cdef int64_t version                # of the board when `peers` was read; -1: read it again
+    cdef Peers peers
+    cdef bint is_loading                # so it cannot evict yet
+    cdef int64_t reserved               # bytes that its predecessor used; 0 once loaded
     cdef readonly uint64_t maximum      # bytes, for all shards; 0: no limit
-    cdef uint64_t share                 # of it that is this shard's
-    cdef uint64_t others                # bytes that the other shards use, as of this batch
-    cdef bint others_evict              # one of them is above its share, and has something to evict
-    cdef bint others_could              # the same, but it may be below its share
-    cdef uint64_t empty_bytes           # what does not count of this shard
+    cdef uint64_t empty_bytes           # what this shard uses without keys
+    cdef uint64_t uncounted             # the part of that which does not count
+    cdef double turnover                # see Offer
+    cdef uint64_t sampled_keys          # evictable keys when it last sampled them for its offer
+    cdef uint64_t missed_bar            # a score that a fresh sample did not reach; 0: none
+    cdef uint64_t ceiling               # its usage when the excess passed the allowance; 0: has not
     cdef bint nothing                   # the last attempt found nothing to evict
     cdef readonly bint unfinished       # it ran out of time
     cdef int64_t budget_ns              # for one command; -1: without limit
@@ -51,5 +63,3 @@ cdef class MemoryLimit:
     cdef void refresh(self) noexcept
     cpdef void publish(self) noexcept
     cdef bint make_room(self) except -1
-    cdef bint _evict(self) except -1
-    cdef MemoryState _state(self) noexcept

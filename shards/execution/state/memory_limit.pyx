@@ -1,21 +1,33 @@
 """maxmemory; the contract is in memory_limit.pxd."""
 
 cimport cython
+from libc.math cimport fabs
 from libc.stdint cimport int64_t, uint32_t, uint64_t
+from libc.stdlib cimport llabs
 
+from actors.ipc.eviction_board cimport (
+    EvictionBoard, Offer, board_announce, board_offer, board_version,
+)
 from actors.ipc.page cimport (
-    MEMORY_COULD_EVICT, MEMORY_EVICTS, MEMORY_FITS, MEMORY_FULL, PROCESS_LIMITED_MEMORY, PROCESS_MEMORY_STATE,
+    MEMORY_EVICTS, MEMORY_FITS, MEMORY_FULL, PROCESS_LIMITED_MEMORY, PROCESS_MEMORY_STATE,
     MemoryState, SharedPage, atomic_load, atomic_store, page_shard, page_shards,
 )
 from protocol.native cimport CLOCK_MONOTONIC, clock_ns, likely, unlikely
-from protocol.slots cimport SLOTS
-from shards.keyspace.eviction cimport EVICTED_KEY, EVICTED_LOCKED, Evicted, Evictor
+from shards.keyspace.eviction cimport (
+    EVICTED_KEY, EVICTED_LOCKED, EVICTED_NONE, EVICTED_OUTRANKED, Evicted, Evictor,
+)
 from shards.keyspace.keyspace cimport Keyspace
 
 cdef enum:
-    SLACK = 200                 # a two-hundredth above the limit: then who is below its share evicts, too
-    KEYS_PER_CLOCK = 16         # evicted between two looks at the clock
+    SLACK = 200                 # an excess below maximum / SLACK is left to lagging shards
+    ALLOWANCE = 100             # other shards are trusted with an excess of maximum / ALLOWANCE,
+    ALLOWANCE_BYTES = 32 << 20  # or with what clients can write while one is descheduled
+    PRECISION = 2048            # the published usages add up to within maximum / PRECISION
+    KEYS_PER_CHECK = 16         # evicted between two checks of the clock and the other shards
 
+# How far a shard's turnover may run ahead of the others', within and beyond the slack.
+cdef double LEAD_MIN = 1.0 / 16
+cdef double LEAD_MAX = 1.0 / 4
 
 cdef uint64_t nothing_tracked = 0
 
@@ -26,18 +38,188 @@ cdef inline uint64_t counted(MemoryLimit limit) noexcept:
     But not what a transaction may have to put back (execution/undo): a key that is evicted meanwhile
     is kept there, so no eviction would ever make room.
     """
-    cdef uint64_t aside = limit.store.kept.bytes + limit.empty_bytes
+    cdef uint64_t aside = limit.store.kept.bytes + limit.uncounted
     return limit.tracked[0] + (limit.store.used_memory - aside if limit.store.used_memory > aside else 0)
 
 
-cdef Evicted evict_watched(Evictor evictor, object monitor, int64_t slow_ns) except *:
+cdef inline int64_t excess(MemoryLimit limit) noexcept:
+    """Bytes by which the server is above the limit; negative below it."""
+    return <int64_t>(counted(limit) + limit.peers.used - limit.maximum)
+
+
+cdef inline double finish(MemoryLimit limit, uint64_t keys) noexcept:
+    """The turnover after several evictions, so that a few large keys outlast a tie with many."""
+    return limit.turnover + <double>KEYS_PER_CHECK / max(keys, <uint64_t>1)
+
+
+cdef void read_peers(MemoryLimit limit) noexcept:
+    """O(shards)"""
+    cdef Peers peers = Peers(0, False, 0, 0, 0)
+    cdef const int64_t *line
+    cdef Offer offer
+    cdef double leader = 0
+    cdef int i
+    limit.version = board_version(limit.board)
+    for i in range(page_shards(limit.page)):
+        if i == limit.index:
+            continue
+        line = page_shard(limit.page, i)
+        peers.used += <uint64_t>atomic_load(line + <int>PROCESS_LIMITED_MEMORY)
+        if atomic_load(line + <int>PROCESS_MEMORY_STATE) != MEMORY_EVICTS:
+            continue
+        offer = board_offer(limit.board, i)[0]
+        if not peers.can_evict or offer.threshold > peers.threshold or (
+                offer.threshold == peers.threshold and offer.finish < peers.finish):
+            peers.threshold = offer.threshold
+            peers.finish = offer.finish
+        peers.can_evict = True
+        peers.evictable += offer.bytes
+        leader = max(leader, offer.turnover)
+    limit.peers = peers
+    # A shard owes nothing for the time in which it had no keys, or only more valuable ones.
+    if limit.sampled_keys and limit.evictor.threshold >= peers.threshold:
+        leader -= 2 * LEAD_MAX
+    limit.turnover = max(limit.turnover, leader)
+
+
+cdef bint is_offer_stale(MemoryLimit limit, uint64_t keys) noexcept:
+    """Whether many keys have come or gone since the last sample."""
+    cdef Offer *offer = board_offer(limit.board, limit.index)
+    return (llabs(<int64_t>(keys - limit.sampled_keys)) > <int64_t>(keys // 8)
+            or fabs(offer.finish - finish(limit, keys)) > LEAD_MIN / 4)
+
+
+cdef void renew_offer(MemoryLimit limit, uint64_t keys) noexcept:
+    cdef Offer *offer = board_offer(limit.board, limit.index)
+    cdef int64_t data = <int64_t>(limit.store.used_memory - limit.empty_bytes)
+    limit.sampled_keys = keys
+    limit.missed_bar = 0
+    limit.evictor.sample()
+    offer.threshold = limit.evictor.threshold
+    offer.turnover = limit.turnover
+    offer.finish = finish(limit, keys)
+    offer.bytes = <uint64_t>(max(data, 0) * limit.evictor.evictable_share())
+
+
+cdef void publish_usage(MemoryLimit limit, bint exact) noexcept:
+    """Every write to the page costs each reader a cache miss, so small changes wait for `exact`."""
+    cdef int64_t *line = page_shard(limit.page, limit.index)
+    cdef int64_t used = max(<int64_t>counted(limit), limit.reserved)
+    cdef int64_t change = llabs(used - atomic_load(line + <int>PROCESS_LIMITED_MEMORY))
+    cdef uint64_t keys = 0
+    cdef MemoryState state = MEMORY_FITS
+    cdef bint offered = False
+    if limit.maximum and not limit.nothing and not limit.is_loading:
+        keys = limit.evictor.evictable_keys()
+    if keys:
+        state = MEMORY_EVICTS
+        offered = exact or is_offer_stale(limit, keys)
+        if offered:
+            renew_offer(limit, keys)
+    else:
+        limit.sampled_keys = 0
+        if not limit.peers.can_evict and excess(limit) > 0:
+            state = MEMORY_FULL
+        # Close to the limit, a few bytes decide whether a write is refused.
+        exact |= excess(limit) > -<int64_t>(limit.maximum // SLACK)
+    if not exact and change <= <int64_t>(limit.maximum // PRECISION) // page_shards(limit.page):
+        change = 0
+    if change or offered or state != atomic_load(line + <int>PROCESS_MEMORY_STATE):
+        atomic_store(line + <int>PROCESS_LIMITED_MEMORY, used)
+        atomic_store(line + <int>PROCESS_MEMORY_STATE, state)
+        board_announce(limit.board)
+
+
+cdef inline uint64_t allowance(MemoryLimit limit) noexcept:
+    """Well within what the other shards can free, because they have writes of their own."""
+    return max(limit.maximum // ALLOWANCE,
+               min(limit.peers.evictable // 2, <uint64_t>ALLOWANCE_BYTES))
+
+
+cdef bint may_defer(MemoryLimit limit) noexcept:
+    """Whether the excess can be left to other shards.
+
+    Past the allowance only further growth counts, so that one large write or a lowered limit does
+    not make every shard evict its hot keys.
+    """
+    if not limit.peers.can_evict:
+        return False
+    if excess(limit) <= <int64_t>allowance(limit):
+        limit.ceiling = 0
+        return True
+    if limit.ceiling == 0:
+        limit.ceiling = counted(limit)
+    return counted(limit) <= limit.ceiling
+
+
+cdef uint64_t bar_to_reach(MemoryLimit limit, uint64_t keys) noexcept:
+    """The lowest score that this shard may evict now."""
+    if not may_defer(limit):
+        return 0
+    cdef double lead = LEAD_MAX if excess(limit) > <int64_t>(limit.maximum // SLACK) else LEAD_MIN
+    return limit.peers.threshold + (finish(limit, keys) > limit.peers.finish + lead)
+
+
+cdef Evicted evict_watched(MemoryLimit limit, uint64_t bar, int64_t slow_ns) except *:
     """Evict a key, and tell the monitor if that took long."""
     cdef int64_t begun = clock_ns(CLOCK_MONOTONIC)
-    cdef Evicted result = evictor.evict_one()
+    cdef Evicted result = limit.evictor.evict_one(bar)
     cdef int64_t elapsed = clock_ns(CLOCK_MONOTONIC) - begun
     if elapsed >= slow_ns:
-        monitor.latency.add("eviction-del", elapsed // 1_000_000)
+        limit.monitor.latency.add("eviction-del", elapsed // 1_000_000)
     return result
+
+
+cdef Evicted evict_excess(MemoryLimit limit) except *:
+    """Evict until the server fits or time runs out; the result of the last attempt."""
+    cdef int64_t slow_ns = limit.store.slow_ns if limit.monitor is not None else 0
+    cdef int64_t started = clock_ns(CLOCK_MONOTONIC) if unlikely(slow_ns) else 0
+    cdef int64_t now
+    cdef uint64_t bar, keys = limit.evictor.evictable_keys()
+    cdef uint32_t evicted = 0
+    cdef Evicted result = EVICTED_KEY
+    while excess(limit) > 0:
+        if keys == 0:
+            result = EVICTED_NONE
+            break
+        bar = bar_to_reach(limit, keys)
+        if limit.missed_bar and bar >= limit.missed_bar:
+            result = EVICTED_OUTRANKED
+            break
+        if unlikely(slow_ns):
+            result = evict_watched(limit, bar, slow_ns)
+        else:
+            result = limit.evictor.evict_one(bar)
+        if result != EVICTED_KEY:
+            if result == EVICTED_OUTRANKED:
+                limit.missed_bar = bar
+            break
+        limit.turnover += 1.0 / keys
+        keys -= 1
+        evicted += 1
+        if evicted % KEYS_PER_CHECK:
+            continue
+        limit.publish()         # other shards may be evicting for the same excess
+        limit.refresh()
+        if limit.budget_ns >= 0:
+            now = clock_ns(CLOCK_MONOTONIC)
+            if started == 0:
+                started = now
+            elif now - started > limit.budget_ns:
+                limit.unfinished = True
+                break
+    if unlikely(slow_ns):
+        now = clock_ns(CLOCK_MONOTONIC)
+        if now - started >= slow_ns:
+            limit.monitor.latency.add("eviction-cycle", (now - started) // 1_000_000)
+    return result
+
+
+cdef inline void note_fitting(MemoryLimit limit) noexcept:
+    if unlikely(limit.above_since):
+        limit.above_ns += clock_ns(CLOCK_MONOTONIC) - limit.above_since
+        limit.above_since = 0
+    limit.ceiling = 0
 
 
 @cython.final
@@ -53,22 +235,26 @@ cdef class MemoryLimit:
         self.tracking = tracking
         self.tracked = bytes
 
-    def join(self, SharedPage page not None, int index):
-        """Share the limit with the other shards of a server. To be called while the shard is empty."""
+    def join(self, SharedPage page not None, EvictionBoard board not None, int index):
+        """Share the limit with the other shards. Call it while this shard is empty."""
         self.page = page
+        self.board = board
         self.index = index
-        self.empty_bytes = self.store.used_memory if index else 0
+        self.version = -1
+        self.is_loading = True
+        self.empty_bytes = self.store.used_memory
+        self.uncounted = self.empty_bytes if index else 0
         self.reserved = atomic_load(page_shard(page, index) + <int>PROCESS_LIMITED_MEMORY)
 
     def loaded(self):
         """All data are there: nothing has to be kept free for them any more."""
         self.reserved = 0
-        self.publish()
+        self.is_loading = False
+        self._synchronize()
 
-    def configure(self, uint64_t maximum, uint32_t slots, bytes policy, uint32_t samples, int tenacity):
-        """Apply maxmemory and the directives beside it; `slots` is how many are this shard's."""
-        self.maximum = maximum
-        self.share = <uint64_t>(<double>maximum * slots / SLOTS)
+    def configure(self, uint64_t maximum, bytes policy, uint32_t samples, int tenacity):
+        """Apply maxmemory and the directives beside it."""
+        self.maximum = min(maximum, <uint64_t>1 << 62)      # keeps `excess` from overflowing
         self.evictor.configure(policy, samples)
         # Up to 10 linear, up to half a millisecond; then 15 % more for each step (evict.c).
         if tenacity >= 100:
@@ -79,107 +265,56 @@ cdef class MemoryLimit:
             self.budget_ns = <int64_t>(500_000 * 1.15 ** (tenacity - 10))
         self.nothing = False
         self.unfinished = False
-        self.refresh()
-        self.publish()
+        self.ceiling = 0
+        self._synchronize()
 
-    cdef void refresh(self) noexcept:
-        """See what the other shards use. O(shards)"""
-        cdef int i
-        cdef const int64_t *line
-        cdef int64_t state
+    def _synchronize(self):
+        """Exchange exact and current stats. The board's version misses dead and removed shards."""
         if self.page is None:
             return
-        self.others = 0
-        self.others_evict = self.others_could = False
-        for i in range(page_shards(self.page)):
-            if i == self.index:
-                continue
-            line = page_shard(self.page, i)
-            self.others += <uint64_t>atomic_load(line + <int>PROCESS_LIMITED_MEMORY)
-            state = atomic_load(line + <int>PROCESS_MEMORY_STATE)
-            self.others_evict |= state == MEMORY_EVICTS
-            self.others_could |= state == MEMORY_EVICTS or state == MEMORY_COULD_EVICT
+        read_peers(self)
+        publish_usage(self, True)
 
-    cdef MemoryState _state(self) noexcept:
-        if not self.nothing and self.evictor.has_keys():
-            return MEMORY_EVICTS if counted(self) > self.share else MEMORY_COULD_EVICT
-        if not self.others_could and counted(self) + self.others > self.maximum:
-            return MEMORY_FULL
-        return MEMORY_FITS
+    cdef void refresh(self) noexcept:
+        """Read what the other shards have published. O(shards) if they have, else O(1)."""
+        if self.page is not None and board_version(self.board) != self.version:
+            read_peers(self)
 
     cpdef void publish(self) noexcept:
         """Let the other processes know what this shard uses, before its replies do. O(databases)"""
-        cdef int64_t *line
-        if self.page is None:
-            return
-        line = page_shard(self.page, self.index)
-        atomic_store(line + <int>PROCESS_LIMITED_MEMORY, max(<int64_t>counted(self), self.reserved))
-        atomic_store(line + <int>PROCESS_MEMORY_STATE, self._state())
+        if self.page is not None:
+            publish_usage(self, False)
 
     cdef bint make_room(self) except -1:
         """Whether a command that needs memory may run: it is within the limit, or about to be.
 
         To be called before a command, not inside. O(keys evicted)
         """
-        if likely(counted(self) + self.others <= self.maximum):
-            if unlikely(self.above_since):
-                self.above_ns += clock_ns(CLOCK_MONOTONIC) - self.above_since
-                self.above_since = 0
-            self.nothing = False
-            self.unfinished = False
-            return True
-        return self._evict()
-
-    cdef bint _evict(self) except -1:
-        cdef uint64_t slack = self.maximum // SLACK
-        cdef int64_t slow_ns = self.store.slow_ns if self.monitor is not None else 0
-        cdef int64_t started = 0, now = 0
-        cdef uint32_t evicted = 0
-        cdef Evicted result = EVICTED_KEY
-        if self.others_evict and counted(self) <= self.share:
-            if counted(self) + self.others <= self.maximum + slack:
-                return True
+        self.nothing = False
         self.unfinished = False
-        if unlikely(slow_ns):
-            started = clock_ns(CLOCK_MONOTONIC)
-        while counted(self) + self.others > self.maximum:
-            result = evict_watched(self.evictor, self.monitor, slow_ns) if unlikely(slow_ns) else self.evictor.evict_one()
-            if result != EVICTED_KEY:
-                break
-            evicted += 1
-            # The clock costs as much as some keys do, so it is first looked at after these.
-            if evicted % KEYS_PER_CLOCK == 0 and self.budget_ns >= 0:
-                now = clock_ns(CLOCK_MONOTONIC)
-                if started == 0:
-                    started = now
-                elif now - started > self.budget_ns:
-                    self.unfinished = True
-                    break
-        if result == EVICTED_LOCKED:
-            self.unfinished = True
-        if unlikely(slow_ns):
-            now = clock_ns(CLOCK_MONOTONIC)
-            if now - started >= slow_ns:
-                self.monitor.latency.add("eviction-cycle", (now - started) // 1_000_000)
-        self.nothing = not self.unfinished and result != EVICTED_KEY
-        if likely(not self.nothing and not self.unfinished):
-            if unlikely(self.above_since):
-                self.above_ns += clock_ns(CLOCK_MONOTONIC) - self.above_since
-                self.above_since = 0
+        if likely(excess(self) <= 0):
+            note_fitting(self)
+            return True
+        cdef Evicted result = evict_excess(self)
+        if excess(self) <= 0:
+            self.unfinished = False
+            note_fitting(self)
             return True
         if self.above_since == 0:
-            self.above_since = started if started else clock_ns(CLOCK_MONOTONIC)
-        # Without anything to evict here, there is room only if another shard makes it.
-        return self.unfinished or self.others_evict or (
-            self.others_could and counted(self) + self.others <= self.maximum + 2 * slack)
+            self.above_since = clock_ns(CLOCK_MONOTONIC)
+        self.unfinished |= result == EVICTED_LOCKED
+        self.nothing = result == EVICTED_NONE
+        return not self.nothing or may_defer(self)
 
     def keep(self):
         """Evict what is above the limit, outside of commands; whether there is more to do."""
         if self.maximum == 0:
             return False
-        self.refresh()
+        self._synchronize()
+        cdef uint64_t evicted = self.evictor.evicted
         self.make_room()
-        self.publish()
+        if self.page is not None:
+            publish_usage(self, self.evictor.evicted != evicted)
         return bool(self.unfinished)
 
     def above_now_ns(self):

@@ -1,0 +1,29 @@
+"""The shards' eviction offers; the contract is in eviction_board.pxd."""
+
+cimport cython
+from posix.mman cimport MAP_ANONYMOUS, MAP_FAILED, MAP_SHARED, PROT_READ, PROT_WRITE, mmap, munmap
+
+from actors.ipc.page cimport LINE_BYTES, SHARDS_MAX
+
+cdef size_t BOARD_BYTES = (<size_t>SHARDS_MAX + 1) * LINE_BYTES
+
+
+@cython.final
+cdef class EvictionBoard:
+    def __cinit__(self):
+        cdef void *base = mmap(NULL, BOARD_BYTES, PROT_READ | PROT_WRITE,
+                               MAP_SHARED | MAP_ANONYMOUS, -1, 0)
+        if base == MAP_FAILED:
+            raise MemoryError("cannot map shared memory for eviction")
+        self.base = <char *>base
+
+    def __dealloc__(self):
+        if self.base != NULL:
+            munmap(self.base, BOARD_BYTES)
+
+    def check(self):
+        """Raise AssertionError if an invariant is broken. No shard may be publishing."""
+        cdef int shard
+        assert sizeof(Offer) <= LINE_BYTES
+        for shard in range(<int>SHARDS_MAX):
+            assert 0 <= board_offer(self, shard).turnover <= board_offer(self, shard).finish

@@ -1,0 +1,147 @@
+"""Several shards under one limit evict the keys that a single keyspace with that limit would.
+
+The shards share a page and a board inside this process, and take turns in a seeded order.
+"""
+
+import random
+
+import pytest
+
+from actors.ipc.eviction_board import EvictionBoard
+from actors.ipc.page import SharedPage
+from shards.execution.state.memory_limit import MemoryLimit
+from shards.keyspace.keyspace import Keyspace
+
+MIB = 1 << 20
+VALUE = b"v" * 1000
+START_MS = 1_700_000_000_000
+
+
+class Shards:
+    def __init__(self, count, policy, room, seed=0):
+        self.page, self.board = SharedPage(1, count), EvictionBoard()
+        self.random = random.Random(seed)
+        self.keyspaces = [Keyspace(1, b"0" * 16, seed + index) for index in range(count)]
+        self.limits = [MemoryLimit(keyspace) for keyspace in self.keyspaces]
+        self.running = list(range(count))
+        self.set_time(START_MS)
+        for index, limit in enumerate(self.limits):
+            self.keyspaces[index].lfu = policy.endswith(b"lfu")
+            self.keyspaces[index].keep_indexes()
+            limit.join(self.page, self.board, index)
+            limit.loaded()
+        self.maximum = self.used() + room
+        for limit in self.limits:
+            limit.configure(self.maximum, policy, 5, 100)
+
+    def set_time(self, now_ms):
+        for keyspace in self.keyspaces:
+            keyspace.now_ms = now_ms
+
+    def used(self):
+        return self.page.total("limited_memory")
+
+    def write(self, shard, key, value=VALUE, expire_ms=-1):
+        shard %= len(self.limits)
+        self.keyspaces[shard].set_string(0, key, value, expire_ms)
+        self.limits[shard].keep()
+        if self.random.random() < 0.1:
+            self.limits[self.random.choice(self.running)].keep()
+
+    def read(self, shard, key):
+        return self.keyspaces[shard % len(self.limits)].exists(0, key, touch=True)
+
+    def settle(self):
+        for _ in range(100):
+            for limit in self.limits:
+                limit.keep()
+                limit.evictor.check()
+        self.board.check()
+        assert self.used() <= self.maximum
+
+    def has(self, key):
+        return any(keyspace.look(0, key) for keyspace in self.keyspaces)
+
+
+@pytest.mark.parametrize("policy", [b"allkeys-lru", b"allkeys-lfu"])
+@pytest.mark.parametrize("step_ms", [0, 1], ids=["within-one-second", "slowly"])
+def test_a_hot_key_that_fills_its_shard_stays(policy, step_ms):
+    shards = Shards(2, policy, 4 * MIB)
+    shards.write(0, b"hot", b"x" * 3 * MIB)
+    for number in range(10_000):
+        shards.set_time(START_MS + number * step_ms)
+        shards.write(1, b"cold:%d" % number)
+        assert shards.read(0, b"hot")
+    shards.settle()
+
+
+@pytest.mark.parametrize("policy", [b"allkeys-lru", b"allkeys-random", b"volatile-ttl"])
+@pytest.mark.parametrize("seed", range(4))
+def test_each_generation_of_keys_survives_as_in_one_keyspace(policy, seed):
+    """Each generation is written mostly to one shard, and is newer and longer-lived."""
+    count = (2, 3, 5, 13)[seed]
+    survivors = []
+    for shards in (Shards(count, policy, 6 * MIB, seed), Shards(1, policy, 6 * MIB, seed)):
+        chance = random.Random(seed)
+        generations = [[b"{%d}%d" % (at, n) for n in range(2000)] for at in range(6)]
+        for at, keys in enumerate(generations):
+            favourite = chance.randrange(count)
+            for number, key in enumerate(keys):
+                now_ms = START_MS + (at * len(keys) + number) * 10
+                shards.set_time(now_ms)
+                shard = favourite if chance.random() < 0.9 else chance.randrange(count)
+                shards.write(shard, key, expire_ms=now_ms + 10**9)
+        shards.settle()
+        survivors.append([sum(map(shards.has, keys)) / len(keys) for keys in generations])
+    assert survivors[0] == pytest.approx(survivors[1], abs=0.2)
+
+
+def test_long_lived_keys_of_one_shard_outlast_short_lived_ones_elsewhere():
+    shards = Shards(3, b"volatile-ttl", 4 * MIB)
+    lasting = [b"{tag}%d" % number for number in range(2500)]
+    for key in lasting:
+        shards.write(0, key, expire_ms=START_MS + 10**9)
+    for number in range(10_000):
+        shards.write(number, b"brief:%d" % number, expire_ms=START_MS + 10**6 + number)
+    shards.settle()
+    assert all(map(shards.has, lasting))
+
+
+def test_a_stopped_shard_with_the_best_victims_causes_a_bounded_excess():
+    shards = Shards(2, b"allkeys-lru", 4 * MIB)
+    for number in range(3000):
+        shards.write(1, b"old:%d" % number)
+    shards.running.remove(1)
+    shards.set_time(START_MS + 60_000)
+    for number in range(1000):
+        shards.write(0, b"new:%d" % number, VALUE * 100)
+        assert shards.used() < shards.maximum + 2 * MIB
+    assert shards.keyspaces[1].total_size == 3000
+    newer = shards.keyspaces[0].total_size
+    shards.settle()
+    assert shards.keyspaces[0].total_size == newer
+    assert shards.keyspaces[1].total_size < 2000
+
+
+def test_one_write_beyond_the_allowance_does_not_evict_the_hot_keys_beside_it():
+    shards = Shards(2, b"allkeys-lru", 64 * MIB)
+    for number in range(600):
+        shards.write(1, b"old:%d" % number, VALUE * 100)
+    shards.set_time(START_MS + 60_000)
+    shards.write(0, b"hot")
+    shards.write(0, b"large", b"x" * 50 * MIB)
+    shards.settle()
+    assert shards.has(b"hot")
+    assert shards.has(b"large")
+
+
+def test_the_offer_of_a_dead_shard_does_not_count():
+    shards = Shards(2, b"allkeys-lru", MIB)
+    for number in range(500):
+        shards.write(1, b"old:%d" % number)
+    shards.running.remove(1)
+    shards.page.clear_shard(1)
+    shards.set_time(START_MS + 60_000)
+    for number in range(3000):
+        shards.write(0, b"new:%d" % number)
+        assert shards.used() <= shards.maximum
