@@ -13,6 +13,7 @@ without it, and its end-of-file is how a process learns that its peer has died.
 from __future__ import annotations
 
 import asyncio
+import errno
 import inspect
 import logging
 import os
@@ -38,6 +39,10 @@ FAILURE: Final = 2
 NOTICE: Final = 3
 
 _LENGTH: Final = struct.Struct(">I")
+
+DISK_ERRORS: Final = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG, errno.EIO, errno.EROFS)
+"""A request that fails with one of these shows no bug, so it is logged without a traceback."""
+
 _log = logging.getLogger("shardis")
 
 Message = dict[str, Any]
@@ -340,6 +345,8 @@ class ControlLink(asyncio.Protocol):
         operation = body.get("op") if isinstance(body, dict) else None
         if isinstance(error, ControlClosed):
             _log.debug("Control request %r aborted: %s", operation, error)
+        elif isinstance(error, OSError) and error.errno in DISK_ERRORS:
+            _log.warning("Control request %r failed: %s", operation, error)
         else:
             _log.error("Control request %r failed", operation, exc_info=error)
         if kind == REQUEST:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import errno
 import socket
 import struct
 from collections.abc import Callable, Coroutine
@@ -103,6 +104,26 @@ def test_answers_find_their_requests_whatever_their_order(run: Runner) -> None:
         await close(asker, answerer)
 
     run(scenario())
+
+
+@pytest.mark.parametrize(("number", "is_bug"), [(errno.ENOSPC, False), (errno.EBADF, True)])
+def test_a_full_disk_is_logged_without_a_traceback(
+    run: Runner, caplog: pytest.LogCaptureFixture, number: int, is_bug: bool
+) -> None:
+    def fail(message: dict[str, Any]) -> None:
+        raise OSError(number, "the reason")
+
+    async def scenario() -> None:
+        left, right = socket.socketpair()
+        asker = await ControlLink.connect(left)
+        answerer = await ControlLink.connect(right, fail)
+        with pytest.raises(ControlFailure, match="the reason"):
+            await asker.request({"op": "x"})
+        await close(asker, answerer)
+
+    run(scenario())
+    assert "the reason" in caplog.text
+    assert ("Traceback" in caplog.text) == is_bug
 
 
 def test_a_request_fails_with_the_text_of_the_other_side(run: Runner) -> None:
