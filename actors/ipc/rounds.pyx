@@ -51,6 +51,15 @@ cdef class Rounds:
     cdef int64_t take(self) noexcept nogil:
         return atomic_add(self.counter, 1)
 
+    def skip_to(self, int64_t position):
+        """Take a future position, skipping those before it. False if it is taken already."""
+        cdef int64_t latest = self.latest()
+        while latest < position:
+            if swap_if(self.counter, latest, position):
+                return True
+            latest = self.latest()
+        return False
+
     def admitted(self, int shards):
         """The position up to which these shards have admitted everything. O(workers * shards)"""
         cdef int64_t lowest = self.latest(), done, position = 0

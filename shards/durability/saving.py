@@ -1,7 +1,10 @@
 """A shard's part of saving and loading: what the router asks for by control messages.
 
     {"op": "hold", "alone"}     -> when nothing of a transaction is half done here, and nothing
-                                changes any more (alone: nor is anything read)
+                                changes any more (alone: nor is anything read). With "position",
+                                the lock is requested at that future position of the global order
+    {"op": "seek-hold"}         that position has been taken
+    {"op": "hold-progress"}     -> a value that changes while the hold gets closer
     {"op": "save", "path", "keep"}      -> {"changes", "keys", "slots"}: the cut is made, with keys
                                 of these slots (persistence/files/layout.Ranges). The shard goes on,
                                 unless it is kept; the file is written meanwhile
@@ -55,7 +58,10 @@ EXPORT_BACKLOG_BYTES: Final = 256 << 20
 EXPORT_SPEEDUP: Final = 6
 """A full sync gets more of a busy shard's time, as writes pile up for the replica meanwhile."""
 
-OPERATIONS: Final = frozenset({"hold", "release", "save", "export", "saved", "changes", "reload"})
+OPERATIONS: Final = frozenset(
+    {"hold", "seek-hold", "hold-progress", "release"}
+    | {"save", "export", "saved", "changes", "reload"}
+)
 logger = logging.getLogger("shardis")
 
 
@@ -80,7 +86,7 @@ class Saving:
         self.on_released = on_released  # commands may go on that had to wait
         self.on_late: Callable[[], object] = lambda: None  # a hold waits for what has begun
         self.ticket: Any = None
-        self.granted: asyncio.Future[None] | None = None  # of a ticket that waits
+        self.granted: asyncio.Future[None] | None = None  # of the hold
         self.snapshot: Snapshot | None = None
         self.task: asyncio.Task[dict[str, Any]] | None = None
         self.libraries: Callable[[], list[bytes]] = list  # of functions, to be saved
@@ -93,7 +99,15 @@ class Saving:
         """The answer to a message whose "op" is one of OPERATIONS, or what yields it."""
         match message["op"]:
             case "hold":
-                return self.hold(message["alone"])
+                return self.hold(message["alone"], message.get("position", 0))
+            case "seek-hold":
+                self.executor.seek_marker()
+                self.on_released()
+                return None
+            case "hold-progress":
+                if self.ticket is None:
+                    return [self.executor.runner.commands_processed]
+                return self.executor.locks.ahead_of(self.ticket)
             case "release":
                 if message["abandon"] and self.task is not None:
                     # Once it has begun: a task that never ran would leave its file.
@@ -119,26 +133,36 @@ class Saving:
 
     # Holding the shard
 
-    def hold(self, alone: bool) -> asyncio.Future[None] | None:
-        """Let nobody change anything; what yields when all that has begun has ended, unless now.
+    def hold(self, alone: bool, position: int = 0) -> asyncio.Future[None]:
+        """Lock the shard now, or at a future position. The result yields once that is granted.
 
-        It asks for the lock at once: a `release` may be the next message.
+        This must not be deferred to a task: a `release` may be the next message.
         """
-        assert self.ticket is None, "the router saves one thing at a time"
+        assert self.granted is None, "the router saves one thing at a time"
         granted = self.granted = asyncio.get_running_loop().create_future()
         lock = self.executor.lock_alone if alone else self.executor.lock_reads
-        self.ticket = lock(lambda _: granted.set_result(None))
-        if self.ticket.granted:
-            return None
-        self.on_late()
+
+        def request() -> None:
+            self.ticket = lock(lambda _: granted.done() or granted.set_result(None))
+            if self.ticket.granted:
+                granted.set_result(None)
+            else:
+                self.on_late()
+
+        if position:
+            self.executor.set_marker(position, request)
+        else:
+            request()
         return granted
 
     def release(self) -> None:
         """Let commands go on."""
+        if self.granted is not None:
+            self.granted.cancel()
+            self.granted = None
+            self.executor.set_marker(0, None)
         if self.ticket is not None:
             ticket, self.ticket = self.ticket, None
-            if self.granted is not None:
-                self.granted.cancel()
             self.executor.unlock(ticket)
             self.on_released()
 

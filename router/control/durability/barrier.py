@@ -1,8 +1,11 @@
 """Holds all shards at one point in time, with no transaction half done.
 
-Writes pause in the workers first, as with CLIENT PAUSE, until no transaction is in flight.
-Otherwise the barrier could deadlock with a transaction, which waits for its locks in all shards
-at once. One shard needs no pause.
+The point is a position in the global order (actors/ipc/rounds). Each shard requests its whole-shard
+lock there, like a transaction that needs all shards. The barrier thus waits only for earlier
+requests, which never wait for it, so traffic can neither deadlock with it nor starve it.
+
+The router sends no rounds. It announces a position far ahead of the counter instead, and advances
+the counter to it once every shard knows.
 """
 
 from __future__ import annotations
@@ -10,19 +13,20 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from typing import Any, Final
 
 from actors.ipc.control import ControlClosed, ControlFailure, Message
-from router.control.clients.client_pause import ClientPause
+from router.control.clients.client_pause import INDEFINITE_SECONDS, ClientPause
 from router.control.durability.errors import NotNow, SaveError, ShardDown
 from router.control.supervisor.child import Child
 from router.control.supervisor.supervisor import Supervisor
 
 HOLD_SECONDS_MAX: Final = 5.0
-"""How long shards may take to end what they have begun before saving is given up."""
-HOLD_ATTEMPT_SECONDS: Final = 0.5
-"""After so long all are let go, and asked again."""
+"""How long the requests ahead of the barrier may make no progress before it gives up."""
+POLL_SECONDS: Final = 0.25
+POSITIONS_AHEAD: Final = 1 << 28
+"""More than the workers use up while the shards are told. If not, the barrier tries again."""
 
 _log = logging.getLogger("shardis")
 
@@ -32,12 +36,18 @@ def _not_now(why: NotNow) -> NotNow:
     return why
 
 
+def _discard(future: asyncio.Future[Any]) -> None:
+    future.cancel()
+    future.add_done_callback(lambda _: future.cancelled() or future.exception())
+
+
 class Barrier:
     """Shared by saves, AOF rewrites and reloads, which take turns through `Saver.busy`."""
 
     def __init__(self, supervisor: Supervisor) -> None:
         self._supervisor = supervisor
         self.client_pause = ClientPause()
+        self._is_paused = False
 
     def let_go(self, *, abandon: bool = False) -> None:
         """Let all shards go on, and maybe give up what they write."""
@@ -88,57 +98,76 @@ class Barrier:
         return answers
 
     async def hold(self, alone: bool) -> None:
-        """Hold all shards, while writes are paused; the caller ends the pause. Raises SaveError."""
-        deadline = time.monotonic() + HOLD_SECONDS_MAX
-        paused: list[int] | None = None
-        await self._all_answer(deadline)
-        while True:
-            living = self._living
-            if living != paused:
-                paused = living
-                await self.pause(True)
-            try:
-                async with asyncio.timeout(HOLD_ATTEMPT_SECONDS):
-                    for shard in self._supervisor.shards:
-                        await self.ask(shard, {"op": "hold", "alone": alone})
-                # Had one died meanwhile, its successor would be neither paused nor held.
-                if paused == self._living:
-                    return
-            except TimeoutError:
-                pass
-            except BaseException:
-                self.let_go()
-                raise
-            self.let_go()
-            if time.monotonic() > deadline:
-                raise _not_now(NotNow("timed out waiting for a running command"))
-
-    async def _all_answer(self, deadline: float) -> None:
-        """Wait for a shard that is busy before others are held up for it. Raises SaveError."""
+        """Hold all shards. The caller ends the `pause` that this begins. Raises SaveError."""
         try:
-            async with asyncio.timeout(deadline - time.monotonic()):
-                for shard in self._supervisor.shards:
-                    await self.ask(shard, {"op": "heartbeat"})
-        except TimeoutError:
-            raise _not_now(NotNow("timed out waiting for a running command")) from None
+            while not await self._try_hold(alone):
+                self.let_go()
+        except BaseException:
+            self.let_go()
+            raise
+
+    async def _try_hold(self, alone: bool) -> bool:
+        shards, rounds = self._supervisor.shards, self._supervisor.plan.rounds
+        living = self._living
+        position = rounds.latest() + POSITIONS_AHEAD
+        hold = {"op": "hold", "alone": alone, "position": position}
+        granted = asyncio.gather(*[self.ask(shard, hold) for shard in shards])
+        try:
+            await asyncio.sleep(0)  # the requests above go first
+            # No client is held up yet, however long a busy shard takes to answer.
+            await self._while_progressing(self.ask_all({"op": "heartbeat"}))
+            await self.pause(True)
+            if not rounds.skip_to(position):
+                return False
+            self._supervisor.notify(shards, {"op": "seek-hold"})
+            await self._while_progressing(granted)
+        finally:
+            _discard(granted)
+        # The successor of a process that died meanwhile is neither paused nor held.
+        return living == self._living
+
+    async def _while_progressing(self, answers: Awaitable[object]) -> None:
+        """Wait for as long as the shards work off what is ahead of the hold. Raises SaveError."""
+        future = asyncio.ensure_future(answers)
+        before, deadline = None, 0.0
+        try:
+            while not (await asyncio.wait([future], timeout=POLL_SECONDS))[0]:
+                progress = await self._progress(before)
+                if progress != before:
+                    before, deadline = progress, time.monotonic() + HOLD_SECONDS_MAX
+                elif time.monotonic() > deadline and not future.done():
+                    raise _not_now(NotNow("timed out waiting for a running command"))
+            future.result()
+        finally:
+            _discard(future)
+
+    async def _progress(self, before: list[Any] | None) -> list[Any]:
+        """Each shard's progress. It stands still if one is stuck, or busy with a slow script."""
+        shards = self._supervisor.shards
+        answers = await self._supervisor.ask(shards, {"op": "hold-progress"}, patient=False)
+        return before if before is not None and None in answers else answers
 
     @property
     def _living(self) -> list[int]:
-        return [worker.epoch for worker in self._supervisor.coordinators] + self.epochs
+        replicator = self._supervisor.replicator
+        return [0 if replicator is None else replicator.epoch, *self.epochs]
 
     async def pause(self, paused: bool) -> None:
-        """Pause writes, or go back to what clients have asked for (CLIENT PAUSE)."""
-        everyone = [*self._supervisor.coordinators, *self._supervisor.shards]
-        if len(self._supervisor.shards) == 1:
-            if self._supervisor.replicator is None:
-                return
-            everyone = [self._supervisor.replicator]  # a replica's offset must match its data
+        """Keep the dataset at its replication offset, or go back to what CLIENT PAUSE asks for.
+
+        A replica stops applying its primary's stream, and reads stop deleting expired keys.
+        """
+        replicator = self._supervisor.replicator
+        if replicator is None and not self._is_paused:
+            return
+        self._is_paused = paused
         mode, until = self.client_pause.state
         if paused:
-            mode = mode or "write"
-            until = max(until, time.monotonic() + HOLD_SECONDS_MAX + HOLD_ATTEMPT_SECONDS)
+            mode, until = mode or "write", time.monotonic() + INDEFINITE_SECONDS
         message = {"op": "pause", "mode": mode, "until": until}
-        await self._supervisor.ask(everyone, message, HOLD_SECONDS_MAX, patient=paused)
+        self._supervisor.notify(self._supervisor.shards, {**message, "at_once": True})
+        if replicator is not None:
+            await self._supervisor.ask([replicator], message, HOLD_SECONDS_MAX, patient=paused)
 
     async def ask(self, shard: Child, message: Message) -> Any:
         epoch = shard.epoch

@@ -4,7 +4,7 @@ from libc.stdint cimport int64_t, uint16_t, uint32_t
 
 from protocol.envelope cimport ReadHeader, RunHeader
 from shards.execution.batch.answers cimport Answers
-from shards.execution.batch.inbox cimport Inbox
+from shards.execution.batch.inbox cimport Inbox, Source
 from shards.execution.batch.parked cimport ParkedRuns
 from shards.execution.call.runner cimport Runner
 from shards.execution.call.serving cimport Serving
@@ -29,9 +29,12 @@ cdef class Executor:
     cdef int64_t round_last             # of its latest run
     cdef uint32_t round_first           # its RequestHeader.first
     cdef list orphans                   # (position, run) of dead workers to admit, in order
+    cdef int64_t marker                 # see `set_marker`; 0: there is none
+    cdef object on_marker
 
     cdef int _admit_orphans(self, int64_t before) except -1
-    cdef int _serve(self) except -1
+    cdef bint _is_at_marker(self, Source next) noexcept
+    cdef int _serve(self, int64_t ms_max=*) except -1
     cdef int _reply(self, uint32_t link, uint16_t answered) except -1
     cdef bint _take(self, uint32_t link, const char *data, size_t n, int64_t position) except -1
     cpdef void take_position(self) noexcept

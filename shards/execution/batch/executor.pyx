@@ -47,6 +47,7 @@ cdef enum:
     WINDOW = 16
     MESSAGES_MAX = 64                   # answered by one reply
     SERVICE_MESSAGES_MAX = 256          # taken in one go: then control messages and the cron have theirs
+    SERVICE_MS_MAX = 20                 # the same limit in time, for slow commands
 
 
 cdef struct Step:
@@ -247,7 +248,7 @@ cdef class Executor:
     def service(self):
         """Execute what has come on all links, and answer. Returns how many messages there were.
 
-        After SERVICE_MESSAGES_MAX, and after `run_granted`, `has_more` is true: the caller
+        After either SERVICE limit, and after `run_granted`, `has_more` is true: the caller
         owes another call, as no wake-up for the rest will come.
         """
         self.parked.has_more = False
@@ -281,34 +282,61 @@ cdef class Executor:
         """Admit the rounds numbered so far, also those that a dead worker never finished sending."""
         if self.inbox.rounds is not None:
             self.inbox.horizon = self.inbox.rounds.latest() + 1
-            self._serve()
+            self._serve(INT64_MAX)
 
-    cdef int _serve(self) except -1:
+    def set_marker(self, int64_t position, callback):
+        """Call back after admitting all rounds before this position, and before any later one.
+
+        The callback may request locks, but not execute commands. Position 0 removes the marker.
+        """
+        self.marker = position
+        self.on_marker = callback
+
+    def seek_marker(self):
+        """The marker's position is taken: reach it even if no later round comes. Sets `has_more`."""
+        self.inbox.horizon = self.inbox.rounds.latest() + 1
+        self.parked.has_more = True
+
+    cdef bint _is_at_marker(self, Source next) noexcept:
+        return ((next is not None and next.position > self.marker)
+                or self.inbox.rounds.progress[self.inbox.shard].admitted >= self.marker)
+
+    cdef int _serve(self, int64_t ms_max=SERVICE_MS_MAX) except -1:
         cdef int taken = 0, total = 0   # messages since the last reply, and in all
         cdef uint16_t answered = 0
         cdef uint32_t link = 0
         cdef Source source
+        cdef int64_t began_ms = 0
+        cdef bint yields = False
         while True:
-            source = self.inbox.next() if total < SERVICE_MESSAGES_MAX else None
-            if taken and (source is None or source.number != link or taken == MESSAGES_MAX or self.orphans):
+            source = None if yields else self.inbox.next()
+            if taken and (source is None or source.number != link or taken == MESSAGES_MAX
+                          or self.orphans or self.marker):
                 self._reply(link, answered)
                 taken = answered = 0
                 continue
+            if unlikely(self.marker) and self._is_at_marker(source):
+                self._admit_orphans(self.marker)
+                callback = self.on_marker
+                self.set_marker(0, None)
+                callback()
             if unlikely(len(self.orphans) > 0):
                 self._admit_orphans(
                     source.position if source is not None else 0 if self.inbox.horizon else INT64_MAX)
             if source is None:
-                self.parked.has_more |= total >= SERVICE_MESSAGES_MAX
+                self.parked.has_more |= yields
                 return total
             if taken == 0:
                 self.runner.start_batch()
                 self.answers.out_link = link = source.number
+                began_ms = began_ms or self.store.now_ms
             try:
                 answered += self._take(link, source.message.data, source.message.size, source.position)
             finally:
                 source.release()
             taken += 1
             total += 1
+            yields = total == SERVICE_MESSAGES_MAX or self.store.now_ms - began_ms > ms_max
 
     cdef int _reply(self, uint32_t link, uint16_t answered) except -1:
         self.answers.taken = answered

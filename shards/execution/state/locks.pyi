@@ -35,6 +35,7 @@ class Locks:
     def is_locked(self, key: bytes) -> bool: ...
     @property
     def has_whole(self) -> bool: ...  # a ticket has the whole shard, alone or against changes
+    def ahead_of(self, ticket: Ticket) -> int: ...
     def concerns_slots(
         self, slots: Iterable[int]
     ) -> bool: ...  # a ticket holds or wants a key of one

@@ -458,6 +458,12 @@ cdef class Locks:
         """Whether a ticket has the whole shard, alone or against changes."""
         return self.holding[MODE_ALONE] != 0 or self.holding[MODE_READS_ALL] != 0
 
+    def ahead_of(self, Ticket ticket not None) -> int:
+        """How many tickets hold their mode, or wait for it before this one. O(waiting)"""
+        if ticket.mode_held:
+            return 0
+        return self.tickets - self.mode_waiters + list(self.mode_waiting).index(ticket)
+
     def concerns_slots(self, slots) -> bool:
         """Whether a ticket holds or wants a key of these slots. O(slots)"""
         cdef uint32_t slot

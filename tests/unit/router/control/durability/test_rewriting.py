@@ -11,6 +11,7 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 
 from actors.ipc.control import ControlClosed
+from actors.ipc.rounds import Rounds
 from persistence.aof import log_layout
 from persistence.aof.manifest import Manifest, path_of, write
 from router.control.clients.refusals import Refusals
@@ -68,6 +69,7 @@ class Shards:
             shard.link = Mock(start_request=lambda message, shard=shard: self.ask(shard, message))
         supervisor = Mock(shards=self.shards, workers=[], coordinators=[], ask=AsyncMock())
         supervisor.plan.shards = 2
+        supervisor.plan.rounds = Rounds()
         config: Any = {
             "appendonly": True,
             "dir": str(directory),

@@ -12,6 +12,7 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 
 from actors.ipc.control import ControlClosed
+from actors.ipc.rounds import Rounds
 from router.control.clients.refusals import Refusals
 from router.control.durability import rewriting, saving
 from router.control.durability.errors import NotNow, SaveError
@@ -94,6 +95,7 @@ def test_who_gives_up_a_save_leaves_nothing_held(tmp_path: Path, what: str, at: 
             workers=[],
             coordinators=[],
         )
+        supervisor.plan.rounds = Rounds()
         config: Any = {
             "appendonly": True,
             "dir": str(tmp_path),
@@ -133,6 +135,7 @@ class OneIsDown:
             replicator=None, shards=self.shards, workers=[], coordinators=[], ask=AsyncMock()
         )
         supervisor.plan.page.shard.return_value = 1000  # changes
+        supervisor.plan.rounds = Rounds()
         self.refusals = Refusals()
         config: Any = {
             "dir": str(directory),
