@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import os
 import random
+import re
 import select
 import signal
 import subprocess
@@ -220,7 +221,7 @@ def test_writes_are_refused_while_nothing_can_be_saved(machine: Machine, shards:
             (blocked / "full").mkdir(parents=True)
         else:
             folder.write_bytes(b"")
-        assert client.call("SAVE") == b"-ERR\r\n"
+        assert re.fullmatch(rb"-ERR Can't save the DB: \w.*\r\n", client.call("SAVE"))
         assert client.call("SET", "a", "2") == b"+OK\r\n"
         client.call("BGSAVE")
         wait_for(lambda: field(machine.server, "rdb_last_bgsave_status") == "err")

@@ -14,7 +14,6 @@ if TYPE_CHECKING:
 
 SERVER: dict[str, Any] = {"group": "server", "place": Place.ADMIN}
 IN_PROGRESS = b"ERR Background save already in progress"
-FAILED = b"ERR"
 ANOTHER_ACTIVE = (
     b"ERR Another child process is active (AOF?): can't BGSAVE right now. Use BGSAVE SCHEDULE in "
     b"order to schedule a BGSAVE whenever possible."
@@ -24,6 +23,11 @@ NOT_REWRITTEN = (
     b"ERR Can't execute an AOF background rewriting. Please check the server logs for more "
     b"information."
 )
+
+
+def _not_saved(error: SaveError) -> CommandError:
+    reason = " ".join(str(error).split())
+    return CommandError(b"ERR Can't save the DB: " + reason.encode(errors="replace"))
 
 
 @command(
@@ -41,8 +45,8 @@ async def save(admin: Admin, caller: Caller, args: list[bytes], reply: Reply) ->
         raise CommandError(IN_PROGRESS)
     try:
         await admin.saver.save()
-    except SaveError:
-        raise CommandError(FAILED) from None
+    except SaveError as error:
+        raise _not_saved(error) from None
     reply.ok()
 
 
@@ -75,8 +79,8 @@ async def save_in_background(admin: Admin, caller: Caller, args: list[bytes], re
     saver.requesters.start(caller.get("node"))
     try:
         await saver.save_in_background()
-    except SaveError:
-        raise CommandError(FAILED) from None
+    except SaveError as error:
+        raise _not_saved(error) from None
     reply.status(b"Background saving started")
 
 
