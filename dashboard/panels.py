@@ -13,10 +13,11 @@ from starlette.responses import JSONResponse, Response
 from dashboard.connection import Refusal, Word, encoded
 from dashboard.requests import body_of, is_local
 from dashboard.visitors import Visitor
-from protocol.slots import SLOTS, key_slot
+from protocol.key_groups import KeyGroups
 from router.config import BY_NAME, NOT_ACTED_ON, Mark
 from shardctl.escaping import printable
 from shardctl.figures import parse_clients, parse_fields, parse_info
+from shardctl.key_slots import SLOTS, groups_in, key_slot
 
 SLOW_SHOWN: Final = 100
 CLIENTS_SHOWN: Final = 500
@@ -50,7 +51,12 @@ def unescaped(text: str) -> bytes:
 
 async def slot_of(request: Request, visitor: Visitor) -> Response:
     """The slot of a key."""
-    return JSONResponse({"slot": key_slot(encoded(request.query_params.get("key", "")))})
+    key = encoded(request.query_params.get("key", ""))
+    return JSONResponse({"slot": key_slot(key, await _key_groups(visitor))})
+
+
+async def _key_groups(visitor: Visitor) -> KeyGroups:
+    return groups_in(parse_info((await visitor.call("INFO", "server")).decode(errors="replace")))
 
 
 async def keys_of_slot(request: Request, visitor: Visitor) -> Response:
@@ -59,10 +65,11 @@ async def keys_of_slot(request: Request, visitor: Visitor) -> Response:
     if slot >= SLOTS:
         raise HTTPException(404, f"Slot must be between 0 and {SLOTS - 1}.")
     databases = DATABASE_LINE.findall((await visitor.call("INFO", "keyspace")).decode())
+    groups = await _key_groups(visitor)
     keys: list[tuple[int, bytes]] = []
     answers: list[Any] = []
     for database in map(int, databases or ("0",)):  # the server decides who may, keys or not
-        names = (await _scan(visitor, database, slot))[: KEYS_SHOWN - len(keys)]
+        names = (await _scan(visitor, database, slot, groups))[: KEYS_SHOWN - len(keys)]
         questions = [
             question
             for key in names
@@ -101,7 +108,7 @@ async def _in_database(visitor: Visitor, database: int, *commands: Sequence[Word
     return replies
 
 
-async def _scan(visitor: Visitor, database: int, slot: int) -> list[bytes]:
+async def _scan(visitor: Visitor, database: int, slot: int, groups: KeyGroups) -> list[bytes]:
     """Keys of one slot: SCAN goes through the slots in their order, and a cursor begins with one.
 
     Raises Refusal.
@@ -113,7 +120,7 @@ async def _scan(visitor: Visitor, database: int, slot: int) -> list[bytes]:
         if isinstance(reply, Refusal):
             raise reply
         cursor = int(reply[0])
-        found += [key for key in reply[1] if key_slot(key) == slot]
+        found += [key for key in reply[1] if key_slot(key, groups) == slot]
         if cursor == 0 or cursor % SLOTS != slot or len(found) >= KEYS_SHOWN:
             break
     return found
@@ -123,11 +130,13 @@ async def top_keys(request: Request, visitor: Visitor) -> Response:
     """The largest keys, and those with the most operations."""
     found: dict[str, list[dict[str, Any]]] = {"largest": [], "busiest": []}
     info = parse_info((await visitor.call("INFO", "topkeys")).decode())
+    groups = await _key_groups(visitor)
     for name, value in info.items():
         kind, _, _ = name.partition("_")
         fields, _, escaped = value.partition(",key=")
         key = unescaped(escaped)
-        found[kind].append({**parse_fields(fields), "key": readable(key), "slot": key_slot(key)})
+        slot = key_slot(key, groups)
+        found[kind].append({**parse_fields(fields), "key": readable(key), "slot": slot})
     return JSONResponse(found)
 
 

@@ -39,6 +39,7 @@ from router.control.process.banner import log_startup, show_logo
 from router.control.process.supervision import Supervision
 from router.control.process.titles import name_router
 from router.control.program import Program
+from router.control.topology.key_groups import choose_key_groups
 from router.control.topology.members import Members
 from router.control.topology.stored import stored_shards
 from router.control.topology.striping import stripe_new_node
@@ -122,6 +123,7 @@ def run(config: Config, load: Callable[[Config], Program]) -> int:
         predecessor.wait_for_turn(config)
         place = LogPlace(config)
         place.find()
+        choose_key_groups(config, place)
         _keep_stored_shards(config, place)
         stripe_new_node(config, place)
         slots = first_slots(place.path, config["shards"])

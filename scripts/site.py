@@ -40,7 +40,7 @@ PLACES_OF_SEVERAL = "the shards that own its keys, as one transaction"
 CHAPTERS = {
     "Usage": (
         *("migrating", "newer-commands", "differences", "transactions"),
-        *("scripts", "pubsub", "cluster"),
+        *("key-groups", "scripts", "pubsub", "cluster"),
     ),
     "Administration": (
         *("configuration", "sizing", "memory", "persistence"),

@@ -99,7 +99,7 @@ def config_diff(target: Target, as_json: bool, file: str | None) -> None:
     click.get_current_context().exit(EXIT_NO if file and found else 0)
 
 
-DERIVED: Final = {"shards": "0", "io-workers": "0", "sched-batch": "auto"}
+DERIVED: Final = {"shards": "0", "io-workers": "0", "sched-batch": "auto", "key-group": ""}
 """Values in whose place the server shows what it made of them."""
 LOCAL: Final = re.compile(r"^\s*(?:dir|logfile)\s.*$", re.IGNORECASE | re.MULTILINE)
 """What a configuration would do where it is read."""

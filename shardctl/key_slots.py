@@ -11,16 +11,26 @@ from typing import Final
 from crcmod.predefined import mkPredefinedCrcFun
 from sortedcontainers import SortedDict
 
+from protocol.key_groups import NO_GROUPS, NONE, KeyGroups, RuleError
+from shardctl.client import ProtocolError
+
 SLOTS: Final = 16384
 
 _crc16 = mkPredefinedCrcFun("xmodem")
 
 
-def key_slot(key: bytes) -> int:
-    """The slot of a key: of what its first braces hold, if they hold something. O(length)."""
-    tag, closed, _ = key.partition(b"{")[2].partition(b"}")
-    slot: int = _crc16(tag if closed and tag else key) % SLOTS
+def key_slot(key: bytes, groups: KeyGroups = NO_GROUPS) -> int:
+    """The slot of a key on a server with these key groups. O(length)."""
+    slot: int = _crc16(groups.hashed_part(key)) % SLOTS
     return slot
+
+
+def groups_in(info: Mapping[str, str]) -> KeyGroups:
+    """The key groups in the fields of INFO server. Raises ProtocolError."""
+    try:
+        return KeyGroups.decode(info.get("shardis_key_groups", NONE))
+    except RuleError as error:
+        raise ProtocolError(f"INFO has invalid key groups: {error}") from None
 
 
 class Owners:

@@ -14,6 +14,7 @@ from shardctl.config import config
 from shardctl.demo import demo
 from shardctl.doctor import doctor
 from shardctl.files import export, import_
+from shardctl.key_groups import key_groups
 from shardctl.latency import latency
 from shardctl.migrate import migrate
 from shardctl.move import move, moves
@@ -42,7 +43,7 @@ def main() -> None:
 
 for subcommand in (
     *(status, doctor, top, slowlog, latency, clients, hot, big, bigkeys),
-    *(config, slots, move, moves, rebalance, shards, restart, upgrade, accept_loss),
+    *(config, slots, move, moves, rebalance, shards, key_groups, restart, upgrade, accept_loss),
     *(migrate, export, import_, backup, restore, demo, completion),
 ):
     main.add_command(subcommand)

@@ -7,8 +7,8 @@ import click
 from shardctl import render
 from shardctl.client import Client, Target
 from shardctl.escaping import printable
-from shardctl.figures import SERVING, take_status
-from shardctl.key_slots import SLOTS, Owners, key_slot
+from shardctl.figures import SERVING, parse_info, status_from
+from shardctl.key_slots import SLOTS, Owners, groups_in, key_slot
 from shardctl.options import EXIT_NO, print_json, server_command
 
 
@@ -21,9 +21,11 @@ def slots(target: Target, as_json: bool, keys: tuple[str, ...]) -> None:
     Exits with 1 if a slot is unassigned or its shard is down.
     """
     with Client(target) as client:
-        status = take_status(client)
+        text = str(client.call("INFO", "everything"))
+    status = status_from(text)
     if keys:
-        found = [(key, key_slot(key.encode("utf-8", "surrogateescape"))) for key in keys]
+        groups = groups_in(parse_info(text))
+        found = [(key, key_slot(key.encode("utf-8", "surrogateescape"), groups)) for key in keys]
         shards = Owners(status.slots)
         owners = [{"key": key, "slot": slot, "shard": shards.of(slot)} for key, slot in found]
         if as_json:

@@ -32,7 +32,7 @@ def upgrade(target: Target, as_json: bool, grace: int) -> None:
         before = json.loads(call_admin(client, "UPGRADE-STATUS"))
         call_admin(client, "UPGRADE", str(grace))
     try:
-        found = _finished(target)
+        found = wait_for_upgrade(target)
     except ServerError as error:  # the new configuration may have other credentials
         raise ServerError(f"{error} (the upgrade was started; see the server log)") from None
     if as_json:
@@ -49,7 +49,7 @@ def upgrade(target: Target, as_json: bool, grace: int) -> None:
     click.get_current_context().exit(0 if found["state"] == "done" else EXIT_NO)
 
 
-def _finished(target: Target) -> dict[str, Any]:
+def wait_for_upgrade(target: Target) -> dict[str, Any]:
     """How it went, by whoever serves then. Raises OSError when nobody does."""
     seen = time.monotonic()
     while True:

@@ -11,6 +11,7 @@ from cluster.slot_map import first_slots
 from persistence.aof.backup import BackupError, check, logs_in, mapped
 from persistence.aof.logged import Logged
 from persistence.aof.parts import LogError
+from persistence.files.group_file import read_groups
 from persistence.files.slot_files import read_began
 from persistence.rdb.loader import RdbError
 from persistence.rdb.merging import is_rdb
@@ -47,6 +48,7 @@ def check_backup(directory: Path) -> None:
             raise BackupError(f"{log} is corrupt: {error}") from None
     first_slots(directory, len(logs))
     read_began(directory)
+    read_groups(directory)
 
 
 def _compile(libraries: list[bytes]) -> None:

@@ -17,19 +17,29 @@ from contextlib import contextmanager
 from datetime import datetime
 from pathlib import Path
 
-from persistence.aof.log_layout import BEGINS, BEGUN, COUNTS, ELSEWHERE, log_directory, owner_of
+from persistence.aof.log_layout import (
+    BEGINS,
+    BEGUN,
+    COUNTS,
+    ELSEWHERE,
+    OWNER,
+    groups_of,
+    log_directory,
+    owner_of,
+)
 from persistence.aof.logged import Logged
 from persistence.aof.manifest import BASE, Manifest, ManifestError, Part, read, write
 from persistence.aof.parts import LogError, first_after, whole_until
 from persistence.aof.recovery import Report, verdicts
 from persistence.files.disk import truncate_to
+from persistence.files.group_file import GROUP_FILE
 from persistence.files.layout import LayoutError, shard_folders
 from persistence.files.rdb_header import created, has_signature
 from persistence.files.slot_files import LOGGED_MAP, MOVED_SLOTS, SLOT_MAP, go_back
 from persistence.rdb.merging import MergeError, verify
 
 MANIFEST_ENDING = ".manifest"
-SLOT_FILES = (SLOT_MAP, MOVED_SLOTS, LOGGED_MAP)
+SLOT_FILES = (SLOT_MAP, MOVED_SLOTS, LOGGED_MAP, GROUP_FILE)
 STATE_FILES = (*SLOT_FILES, BEGINS, BEGUN, ELSEWHERE, COUNTS)
 """These describe the current AOF, and would be wrong for a restored one."""
 
@@ -46,13 +56,17 @@ def logs_in(directory: Path) -> list[tuple[Path, Manifest]]:
             found.append((path.parent, read(path.parent, path.name.removesuffix(MANIFEST_ENDING))))
         except ManifestError as error:
             raise BackupError(f"{path}: {error}") from None
-    owners = {manifest.owner for _, manifest in found}
-    counts = {owner.rpartition(" ")[2] for owner in owners}
+    owners = (OWNER.fullmatch(manifest.owner) for _, manifest in found)
+    counts = {owner[1] if owner else "" for owner in owners}
     if not found or len(counts) != 1 or (counts != {""} and counts != {str(len(found))}):
         raise BackupError(f"{directory} does not contain the AOF files of all shards")
+    try:
+        groups = groups_of(found[0][1])
+    except LayoutError as error:
+        raise BackupError(f"{found[0][0]}: {error}") from None
     for index in range(len(found)):
         place = log_directory(directory, found[0][0].name, index, len(found))
-        owner = owner_of(index, len(found))
+        owner = owner_of(index, len(found), groups)
         if not any(log == place and one.owner == owner and one.parts for log, one in found):
             raise BackupError(f"{place} does not contain the AOF of shard {index}")
     return found

@@ -3,8 +3,12 @@
     one shard   dir/appendonlydir/              redis-server's files in redis-server's places
     more        dir/shard-N/appendonlydir/      each valid by itself; its manifest says whose it is
 
-The logs for another number of shards are made beside the old ones (shards/durability/resharding),
-and count all at once. Each step is one renaming, and `settle` goes on from wherever that ended:
+The owner in a manifest includes the key groups, if any: "shard 1 of 2 key-groups bull:=2". Versions
+without key groups reject that owner; they would delete the keys that look foreign to them.
+
+The logs for another number of shards, or other key groups, are made beside the old ones
+(shards/durability/resharding), and count all at once. Each step is one renaming, and `settle` goes
+on from wherever that ended:
 
     dir/resharding/new      is being made. Complete, and on the disk: the folder is renamed, and
     dir/resharded/new       counts. The old logs go to resharded/old, then `new` is renamed:
@@ -41,9 +45,23 @@ from persistence.aof.manifest import read as read_manifest_of
 from persistence.files.disk import make_directory, rename_file
 from persistence.files.disk import replace_file as replace_bytes
 from persistence.files.durable import replace_file, sync_directory
-from persistence.files.layout import LayoutError, read_manifest, shard_directory, unfinished
+from persistence.files.layout import (
+    LayoutError,
+    parse_groups,
+    read_manifest,
+    shard_directory,
+    unfinished,
+)
 from persistence.files.rdb_header import created
-from persistence.files.slot_files import LOGGED_MAP, SLOT_MAP, read_began, read_slot_map, slot_map
+from persistence.files.slot_files import (
+    LOGGED_MAP,
+    SLOT_MAP,
+    read_began,
+    read_resized_groups,
+    read_slot_map,
+    slot_map,
+)
+from protocol.key_groups import NO_GROUPS, KeyGroups
 
 BEING_MADE: Final = "resharding"
 COUNTS: Final = "resharded"
@@ -51,7 +69,7 @@ BEFORE: Final = "before-resharding"
 BEGINS: Final = "log-begins"
 BEGUN: Final = "log-begun"
 ELSEWHERE: Final = "log-elsewhere"
-OWNER: Final = re.compile(r"shard \d+ of (\d+)")
+OWNER: Final = re.compile(r"shard \d+ of (\d+)(?: key-groups (\S+))?")
 
 
 def log_directory(directory: Path, folder: str, index: int, shards: int) -> Path:
@@ -59,9 +77,31 @@ def log_directory(directory: Path, folder: str, index: int, shards: int) -> Path
     return shard_directory(directory, index, shards) / folder
 
 
-def owner_of(index: int, shards: int) -> str:
+def owner_of(index: int, shards: int, groups: KeyGroups = NO_GROUPS) -> str:
     """What a manifest says of its owner; "": the only one, as for redis-server."""
-    return f"shard {index} of {shards}" if shards > 1 or index else ""
+    if shards <= 1 and not index:
+        return ""
+    return f"shard {index} of {shards}" + (f" key-groups {groups.encode()}" if groups else "")
+
+
+def groups_of(manifest: Manifest) -> KeyGroups:
+    """The key groups in a manifest's owner. Raises LayoutError."""
+    owner = OWNER.fullmatch(manifest.owner)
+    return parse_groups(owner[2], "An AOF manifest") if owner and owner[2] else NO_GROUPS
+
+
+def groups_of_logs(
+    directory: Path, folder: str, shards: int, read: Callable[[Path], Manifest]
+) -> KeyGroups:
+    """The key groups of the AOFs of so many shards. Raises LayoutError, and what `read` raises."""
+    manifests = (read(log_directory(directory, folder, index, shards)) for index in range(shards))
+    found = {groups_of(manifest) for manifest in manifests if manifest.parts}
+    if len(found) > 1:
+        raise LayoutError(
+            f"The AOF files in {directory}/shard-* were written with different key groups: "
+            f"{'; '.join(sorted(map(str, found)))}"
+        )
+    return found.pop() if found else NO_GROUPS
 
 
 def place_of(directory: Path) -> Path:
@@ -257,13 +297,17 @@ def follow_map(directory: Path, folder: str, read: Callable[[Path], Manifest]) -
         _move(source, target)
     for log in directory.glob(f"shard-*/{folder}"):
         index = int(log.parent.name.removeprefix("shard-"))
-        if index >= shards and read(log).owner == owner_of(index, began):
+        if index < shards:
+            continue
+        manifest = read(log)
+        if manifest.owner == owner_of(index, began, groups_of(manifest)):
             shutil.rmtree(log)  # all its keys are in other shards
     for index in range(shards):
         log = log_directory(directory, folder, index, shards)
         manifest = read(log)
-        if manifest.parts and manifest.owner != owner_of(index, shards):
-            manifest.owner = owner_of(index, shards)
+        groups = groups_of(manifest) if manifest.owner else read_resized_groups(directory)
+        if manifest.parts and manifest.owner != owner_of(index, shards, groups):
+            manifest.owner = owner_of(index, shards, groups)
             write(log, manifest)
     replace_file(directory / SLOT_MAP, slot_map(slots))
 

@@ -9,6 +9,10 @@ The manifest is text, a fact in each line; lines that are not known here are kep
     saving 12
     shard 0 0-5460
     shard 1 5461-10921
+    shard key-groups bull:=2
+
+The last line is present if the files were written with key groups. It starts with "shard" so that
+versions without key groups reject it; they would skip the keys that look foreign to them.
 """
 
 from __future__ import annotations
@@ -18,6 +22,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
 
+from protocol.key_groups import NO_GROUPS, KeyGroups, RuleError
 from protocol.slots import SLOTS
 
 MANIFEST: Final = "shards.manifest"
@@ -41,11 +46,14 @@ class Manifest:
     shards: tuple[Ranges, ...]
     saving: int = 0  # the number of the last one; 0: there was none
     others: tuple[str, ...] = field(default=())  # lines of somebody else
+    groups: KeyGroups = NO_GROUPS
 
     def text(self) -> str:
         lines = [f"saving {self.saving}"]
         for index, ranges in enumerate(self.shards):
             lines.append(f"shard {index} {','.join(f'{a}-{b}' for a, b in ranges) or NO_SLOTS}")
+        if self.groups:
+            lines.append(f"shard key-groups {self.groups.encode()}")
         return "\n".join([*lines, *self.others, ""])
 
     @classmethod
@@ -54,12 +62,15 @@ class Manifest:
         saving = 0
         shards: list[Ranges] = []
         others: list[str] = []
+        groups = NO_GROUPS
         for line in text.splitlines():
             match line.split():
                 case ["saving", number] if is_number(number):
                     saving = int(number)
                 case ["shard", index, ranges] if index == str(len(shards)):
                     shards.append(parse_ranges(ranges, line, name))
+                case ["shard", "key-groups", rules]:
+                    groups = parse_groups(rules, name)
                 case ["saving" | "shard", *_]:
                     raise LayoutError(f"{name} has an invalid line: {line!r}")
                 case []:
@@ -68,7 +79,15 @@ class Manifest:
                     others.append(line)
         if not shards:
             raise LayoutError(f"{name} lists no shards")
-        return cls(tuple(shards), saving, tuple(others))
+        return cls(tuple(shards), saving, tuple(others), groups)
+
+
+def parse_groups(word: str, name: str) -> KeyGroups:
+    """Decode the key groups in the file with this name. Raises LayoutError."""
+    try:
+        return KeyGroups.decode(word)
+    except RuleError as error:
+        raise LayoutError(f"{name} has invalid key groups {word[:100]!r}: {error}") from None
 
 
 def is_number(word: str) -> bool:

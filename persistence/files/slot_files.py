@@ -5,6 +5,7 @@ changed its shard (router/control/topology/moves). A slot is where this file say
 shards' logs have.
 When the number of shards has changed while the server ran, there is a line `began 2`: the logs are
 still named as those of so many shards, until the next start (persistence/aof/log_layout).
+That start relabels the AOF manifests, so until then the file also records their key groups.
 
 dir/shards.moved is for who goes back to an earlier moment of the logs: a line for each change of
 the map, with its second (Unix time) and whose the slots were until then:
@@ -31,7 +32,8 @@ from persistence.files.layout import (
     parse_ranges,
     ranges_in,
 )
-from protocol.slots import SLOTS
+from protocol.key_groups import NO_GROUPS, KeyGroups
+from protocol.slots import SLOTS, active_groups
 
 SLOT_MAP: Final = "shards.slots"
 MOVED_SLOTS: Final = "shards.moved"
@@ -49,7 +51,17 @@ def read_slot_map(directory: Path) -> tuple[Ranges, ...] | None:
 
 def slot_map(slots: Sequence[Ranges], began: int = 0) -> str:
     """The text of the file that says so. `began`: with so many shards, if not with these."""
-    return Manifest(tuple(slots), others=(f"{BEGAN} {began}",) if began else ()).text()
+    if not began:
+        return Manifest(tuple(slots)).text()
+    return Manifest(tuple(slots), others=(f"{BEGAN} {began}",), groups=active_groups()).text()
+
+
+def read_resized_groups(directory: Path) -> KeyGroups:
+    """The key groups of an AOF that was resized online. Raises LayoutError, OSError."""
+    try:
+        return Manifest.parse((directory / SLOT_MAP).read_text("utf-8", "replace"), SLOT_MAP).groups
+    except FileNotFoundError:
+        return NO_GROUPS
 
 
 def read_began(directory: Path) -> int:

@@ -7,8 +7,8 @@ finishes this (`settle`).
 
 Without a manifest there is a plain dump.rdb, maybe from a redis-server: each shard loads the keys
 of its slots from it. It does the same with other shards' files if their number or their slots have
-changed. Two files have keys of a slot that was open when they were made
-(router/control/topology/open_slots): its owner loads all of them.
+changed, and with all files if the key groups have. Two files have keys of a slot that was open
+when they were made (router/control/topology/open_slots): its owner loads all of them.
 """
 
 from __future__ import annotations
@@ -21,6 +21,7 @@ from pathlib import Path
 from typing import BinaryIO
 
 from persistence.files.durable import replace_file, sync_directory
+from persistence.files.group_file import remember_groups
 from persistence.files.layout import (
     MANIFEST,
     LayoutError,
@@ -32,6 +33,7 @@ from persistence.files.layout import (
     unfinished,
 )
 from persistence.files.rdb_header import created
+from protocol.slots import active_groups
 
 
 def commit(directory: Path, name: str, manifest: Manifest) -> None:
@@ -54,6 +56,7 @@ def commit_plain(directory: Path) -> None:
 
 def replace_with_plain(source: Path, target: Path) -> None:
     """Rename a complete RDB file, and make it the snapshot. Raises OSError."""
+    remember_groups(target.parent)
     os.rename(source, target)
     sync_directory(target.parent)
     commit_plain(target.parent)
@@ -134,12 +137,13 @@ def sources(directory: Path, name: str, slots: Sequence[Ranges], index: int) -> 
     if manifest.saving == 0:
         return []
     found = []
+    regrouped = manifest.groups != active_groups()  # any file may have keys of any slot
     for number, ranges in enumerate(manifest.shards):
-        if _overlap(ranges, slots[index]):
+        if regrouped or _overlap(ranges, slots[index]):
             path = directory / f"shard-{number}" / name
             if not path.exists():
                 raise LayoutError(f"{MANIFEST} lists {path}, which is missing")
-            found.append(Source(path, ranges == slots[index]))
+            found.append(Source(path, not regrouped and ranges == slots[index]))
     return found
 
 

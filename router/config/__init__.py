@@ -2,6 +2,7 @@
 
     words       splitting and quoting of lines
     kinds       how values are read, printed and written to a file
+    key_groups  the value of `key-group`
     directives  the table: every directive of Redis 7.2, and our own
     pending     which of them nothing acts on yet, and whether they are refused
     newer       aliases and directives of Redis 7.4, Redis 8 and Valkey

@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from enum import Flag, auto
 from typing import Any, Final
 
+from router.config.key_groups import GroupRules
 from router.config.kinds import (
     INT_MIN,
     LONG_MAX,
@@ -103,6 +104,7 @@ OWN: Final = (
     Directive("auto-rebalance-threshold", Integer(1, 1000), "20"),
     Directive("auto-rebalance-delay", Integer(0, 86400), "60"),
     Directive("auto-unite", Bool(), "yes"),
+    Directive("key-group", GroupRules(), "", IMMUTABLE),
     Directive("cluster-member", Choice(("shards", "server")), "shards", IMMUTABLE),
     Directive("dashboard-port", PORT, "0"),
     Directive("dashboard-bind", Addresses(), "127.0.0.1 -::1"),

@@ -20,6 +20,7 @@ from router.config.directives import (
     Mark,
     lookup,
 )
+from router.config.key_groups import IN_CLUSTER_MODE, configured_groups
 from router.config.kinds import Directory, Rewritten, ValueRefused
 from router.config.newer import SUBSTITUTES, WITHOUT_EFFECT
 from router.config.pending import NOT_ACTED_ON
@@ -156,6 +157,8 @@ class Config:
                 raise ValueRefused(f"Can't open the log file: {error.strerror}") from None
         if is_cluster_node(self.values) and self["replicaof"]:
             raise ValueRefused("replicaof directive not allowed in cluster mode")
+        if self["cluster-enabled"] and configured_groups(self["key-group"]):
+            raise ValueRefused(IN_CLUSTER_MODE)
         for directive in DIRECTIVES:
             if directive.clamp is not None:
                 self.values[directive.name] = _clamped(directive, self.values[directive.name])

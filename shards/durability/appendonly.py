@@ -28,7 +28,13 @@ from actors.ipc.mailbox import Link
 from persistence.aof import manifest as manifests
 from persistence.aof.commands import commands_of
 from persistence.aof.log import Log
-from persistence.aof.log_layout import log_directory, next_of, owner_of, shards_of_logs
+from persistence.aof.log_layout import (
+    groups_of_logs,
+    log_directory,
+    next_of,
+    owner_of,
+    shards_of_logs,
+)
 from persistence.aof.logged import Logged
 from persistence.aof.logged_link import LoggedLink
 from persistence.aof.manifest import Manifest
@@ -45,6 +51,7 @@ from persistence.files.durable import link_or_copy
 from persistence.files.layout import LayoutError
 from persistence.rdb.loading import LoadError
 from persistence.snapshot.snapshot import Snapshot
+from protocol.slots import active_groups
 from shards.durability.log_loading import LogLoading, read_manifest, take_over_old_file
 from shards.durability.resharding import Resharding
 from shards.execution.batch.replay import run_part
@@ -91,7 +98,7 @@ class AppendOnly:
         # The link of that number is to be served, but not at once: answers are released while
         # others are sent, and at the cut.
         self._on_released = on_released
-        self._owner = owner_of(index, shards)  # as in the manifest
+        self._owner = owner_of(index, shards, active_groups())  # as in the manifest
         self._files: LogLoading | Resharding | None = None  # what is being loaded
         self.ask = ask  # the router, what the other shards' logs have; None: there is no other one
         self.era = (
@@ -207,21 +214,23 @@ class AppendOnly:
         return True
 
     async def _follow_shards(self) -> None:
-        """Write the logs anew if they are those of another number of shards. Raises LoadError."""
+        """Convert the logs if the shard count or the key groups have changed. Raises LoadError."""
         name = self.manifest.name
         read = partial(read_manifest, name=name)
         try:
             before = shards_of_logs(self.root, self.directory.name, self._shards, read)
+            groups = groups_of_logs(self.root, self.directory.name, before, read)
         except LayoutError as error:
             logger.warning("%s", error)
             raise LoadError(str(error)) from None
-        if before in (0, self._shards):
+        if not before or (before == self._shards and (before == 1 or groups == active_groups())):
             return
         resharding = Resharding(
             self._runner,
             self._values,
             self.root,
             (self._index, self._shards, before),
+            old_groups=groups,
             ask=self.ask,
             cut=self.cut,
             slots_of=self.slots_of,
@@ -392,7 +401,7 @@ class AppendOnly:
         manifest = self.manifest.copy()
         manifest.increments.pop()
         manifest.history.clear()
-        manifest.owner = owner_of(self._index, shards)
+        manifest.owner = owner_of(self._index, shards, active_groups())
         log = log_directory(target, self.directory.name, self._index, shards)
         log.mkdir(parents=True)
         for part in manifest.parts:

@@ -1,4 +1,4 @@
-"""Another number of shards: the logs that are there are written anew before anybody is served.
+"""Converts the AOFs to another shard count or other key groups, before any client is served.
 
     all look at what is there -> the first one settles what was under way (persistence/aof/recovery)
     -> each loads some of the old logs, whole, one after the other, and writes the keys of each new
@@ -32,7 +32,8 @@ from persistence.files.slot_files import read_slot_map
 from persistence.rdb.loading import LoadError
 from persistence.rdb.merging import MergeError, merge
 from persistence.snapshot.snapshot import Snapshot
-from protocol.slots import SLOTS
+from protocol.key_groups import KeyGroups
+from protocol.slots import SLOTS, active_groups, keys_outside
 from shards.durability.log_loading import LogLoading, read_manifest, take_over_old_file
 from shards.execution.call.runner import Runner
 from shards.migration.moving import ALL_SLOTS
@@ -53,6 +54,7 @@ class Resharding:
         directory: Path,
         numbers: tuple[int, int, int],
         *,
+        old_groups: KeyGroups,
         ask: Callable[[dict[str, Any]], Awaitable[Any]] | None,
         cut: Callable[..., Snapshot],
         slots_of: Callable[[int], bytes | None],
@@ -62,6 +64,7 @@ class Resharding:
         self._values = values
         self._directory = directory
         self._index, self._shards, self._before = numbers
+        self._old_groups = old_groups
         self._ask = ask
         self._cut = cut
         self._slots_of = slots_of
@@ -72,11 +75,12 @@ class Resharding:
 
     async def run(self) -> None:
         """Return when the new logs are in their places. Raises LoadError."""
-        logger.info(
-            "Shard count changed from %d to %d: resharding the AOF",
-            self._before,
-            self._shards,
-        )
+        if self._before == self._shards:
+            logger.info("Key groups changed: resharding the AOF")
+        else:
+            logger.info(
+                "Shard count changed from %d to %d: resharding the AOF", self._before, self._shards
+            )
         try:
             await self._together("looked at")
             if self._index == 0:
@@ -140,18 +144,21 @@ class Resharding:
             self._runner.keyspace.flush(database)
 
     def _forget_foreign(self, old: int) -> None:
-        """Leave out what a log has of slots that had gone to another shard."""
+        """Leave out what a log has of slots that had gone to another shard.
+
+        The slot map refers to slots under the old key groups, the keyspace to those under the new.
+        """
         slots = read_slot_map(self._directory)
         if slots is None or len(slots) != self._before:
             return
         keyspace = self._runner.keyspace
         own = slots_mask(slots[old])
+        regrouped = self._old_groups != active_groups()
         for database in range(int(self._values["databases"])):
             for slot in range(SLOTS) if keyspace.size(database) else ():
-                if not own[slot]:
-                    for key in keyspace.slot_keys(
-                        database, slot, keyspace.slot_size(database, slot)
-                    ):
+                if (regrouped or not own[slot]) and (size := keyspace.slot_size(database, slot)):
+                    keys = keyspace.slot_keys(database, slot, size)
+                    for key in keys_outside(keys, self._old_groups, own):
                         keyspace.clear(database, key)
 
     async def _write(self, path: Path, slots: bytes) -> None:
@@ -172,7 +179,7 @@ class Resharding:
         made = self._directory / BEING_MADE / "new"
         directory = log_directory(made, self._folder, self._index, self._shards)
         directory.mkdir(parents=True, exist_ok=True)
-        manifest = Manifest(self._name, owner=owner_of(self._index, self._shards))
+        manifest = Manifest(self._name, owner=owner_of(self._index, self._shards, active_groups()))
         base = manifest.new_base(is_rdb=True)
         pieces = [self._pieces / f"{old}-{self._index}.rdb" for old in range(self._before)]
         with contextlib.ExitStack() as files:

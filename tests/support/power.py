@@ -15,11 +15,16 @@ import asyncio
 import os
 from collections.abc import Sequence
 from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
 from random import Random
 from typing import Any
 
+from persistence.aof import manifest
+from persistence.aof.log_layout import groups_of_logs
 from persistence.snapshot.snapshot import Snapshot
+from protocol.key_groups import NO_GROUPS
+from protocol.slots import use_groups
 from router.control.durability.recovery import Recovery
 from router.control.supervisor.child import Child, Role
 from shards.durability.appendonly import AppendOnly
@@ -146,6 +151,9 @@ class Loaded:
     """The data of a directory in shards of this process; `call` finds the one of its key."""
 
     def __init__(self, directory: Path, shards: int, policy: str) -> None:
+        # The router activates the stored key groups before it starts the shards.
+        read = partial(manifest.read, name=SETTINGS["appendfilename"])
+        use_groups(groups_of_logs(directory, SETTINGS["appenddirname"], shards, read))
         self.shards = [Shard() for _ in range(shards)]
         for shard in self.shards:  # logs may have scripts
             ShardScripts(shard.executor.runner, LUA_BYTES_MAX).join(shard.executor)
@@ -177,6 +185,7 @@ class Loaded:
     def close(self) -> None:
         for log in self.logs:
             log.disk.close()
+        use_groups(NO_GROUPS)
 
     def call(self, *args: Word) -> bytes:
         key = str(args[1]).encode()

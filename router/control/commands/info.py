@@ -26,6 +26,7 @@ from actors.system.container import memory_bytes
 from actors.system.figures import process_figures, resident_bytes
 from protocol.cluster_mode import is_cluster_node
 from protocol.commands import F, Place, Request, Response, command
+from protocol.slots import active_groups
 from protocol.version import REDIS_VERSION, SHARDIS_VERSION
 from replication.status import Status
 from router.common import listeners
@@ -137,6 +138,7 @@ def server(figures: Figures) -> Fields:
             else "standalone",
         ),
         ("shardis_version", SHARDIS_VERSION),
+        ("shardis_key_groups", active_groups().encode()),
         ("os", f"{system.sysname} {system.release} {system.machine}"),
         ("arch_bits", struct.calcsize("P") * 8),
         ("monotonic_clock", "X86 TSC" if system.machine == "x86_64" else "ARM CNTVCT"),
@@ -628,11 +630,20 @@ def batching(figures: Figures) -> Fields:
 
 def crosskeys(figures: Figures) -> Fields:
     counts: Counter[bytes] = Counter()
+    prefixes: Counter[tuple[bytes, int]] = Counter()
     for worker in filter(None, figures.workers):
         counts.update(dict(worker.get("cross_keys", ())))
+        for prefix, colons, requests in worker.get("cross_prefixes", ()):
+            prefixes[prefix, colons] += requests
     return [
-        (f"cross_key{number}", f"requests={count},key={escaped(key)}")
-        for number, (key, count) in enumerate(counts.most_common(TOP_KEYS_MAX))
+        *(
+            (f"cross_key{number}", f"requests={count},key={escaped(key)}")
+            for number, (key, count) in enumerate(counts.most_common(TOP_KEYS_MAX))
+        ),
+        *(
+            (f"cross_prefix{number}", f"requests={count},colons={colons},prefix={escaped(prefix)}")
+            for number, ((prefix, colons), count) in enumerate(prefixes.most_common(TOP_KEYS_MAX))
+        ),
     ]
 
 

@@ -39,6 +39,7 @@ from actors.ipc.control import ControlFailure, Message
 from persistence.aof import log_layout
 from persistence.aof import manifest as manifests
 from persistence.files.durable import replace_file
+from persistence.files.group_file import remember_groups
 from persistence.files.layout import LayoutError, ranges_of
 from persistence.files.slot_files import (
     MOVED_SLOTS,
@@ -213,6 +214,7 @@ class Rewriter:
         await self._barrier.ask_all(message, to_the_end=True)
         slots = ranges_of(self._supervisor.plan.slots, shards)
         replace_file(directory / SLOT_MAP, slot_map(slots))
+        remember_groups(directory)
         with contextlib.suppress(FileNotFoundError):
             shutil.copy(self._directory / MOVED_SLOTS, directory)
 
@@ -377,6 +379,7 @@ class Rewriter:
         paths = [manifests.path_of(log, name) for log in self._logs(directory)]
         try:
             log_layout.finish_beginning(directory)  # a shard died before it had done so
+            remember_groups(directory)
             log_layout.note_beginning(directory, paths)
             if directory == self._directory:
                 log_layout.forget_place(directory)

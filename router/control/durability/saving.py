@@ -20,6 +20,7 @@ from typing import Final
 
 from persistence.files import layout, snapshot_set
 from persistence.files.rdb_header import Position
+from protocol.slots import active_groups
 from router.config import Config
 from router.control.clients.refusals import NOT_SAVED, Refusals
 from router.control.durability import startup
@@ -392,7 +393,8 @@ class Saver:
             return
         before = layout.read_manifest(directory)
         others = before.others if before is not None else ()
-        snapshot_set.commit(directory, name, layout.Manifest(self._slots, number, others))
+        manifest = layout.Manifest(self._slots, number, others, active_groups())
+        snapshot_set.commit(directory, name, manifest)
 
     # Save points
 

@@ -1,0 +1,39 @@
+"""dir/shards.groups: the key groups for a start without the `key-group` directive.
+
+This file is only a preference. Snapshots and AOFs of several shards record the rules that they were
+written with in their own manifests, so a stale or missing file can cause a conversion but never a
+misread. It exists because the files of one shard stay in Redis's format, and because rules can be
+chosen before any data is written with them.
+"""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Final
+
+from persistence.files.durable import replace_file
+from persistence.files.layout import parse_groups
+from protocol.key_groups import KeyGroups
+from protocol.slots import active_groups
+
+GROUP_FILE: Final = "shards.groups"
+
+
+def read_groups(directory: Path) -> KeyGroups | None:
+    """None if there is no file. Raises LayoutError, OSError."""
+    try:
+        text = (directory / GROUP_FILE).read_text("utf-8-sig", "replace")
+    except FileNotFoundError:
+        return None
+    return parse_groups(text.strip(), str(directory / GROUP_FILE))
+
+
+def write_groups(directory: Path, groups: KeyGroups) -> None:
+    """Raises OSError."""
+    replace_file(directory / GROUP_FILE, f"{groups.encode()}\n")
+
+
+def remember_groups(directory: Path) -> None:
+    """Store the active rules beside new data, unless rules were already chosen. Raises OSError."""
+    if active_groups() and not (directory / GROUP_FILE).exists():
+        write_groups(directory, active_groups())

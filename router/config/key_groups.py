@@ -1,0 +1,61 @@
+"""The value of the `key-group` directive: "" if unset ("auto"), "none", or PREFIX N pairs."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Any, Final
+
+from protocol.key_groups import NO_GROUPS, NONE, KeyGroups, RuleError
+from router.config.kinds import Rewritten, ValueRefused
+from router.config.words import split_words
+
+DIRECTIVE: Final = "key-group"
+AUTO: Final = "auto"
+IN_CLUSTER_MODE: Final = (
+    "key-group is not allowed in cluster mode, where clients compute the slots. Use hash tags"
+)
+
+
+def configured_groups(value: str) -> KeyGroups | None:
+    """The rules that a value stands for; None if the directive is unset."""
+    return KeyGroups.from_words(split_words(value) or ()) if value else None
+
+
+def value_in(text: str) -> str:
+    """The value that the lines of one config file set, without includes. Raises ValueRefused."""
+    value = ""
+    for line in text.split("\n"):
+        name, *arguments = split_words(line) or [""]
+        if name.lower() == DIRECTIVE:
+            words = split_words(arguments[0]) if len(arguments) == 1 else arguments
+            value = GroupRules().parse(words or [""], value)
+    return value
+
+
+@dataclass(frozen=True, slots=True)
+class GroupRules:
+    """Each line adds rules; "none", an empty string and "auto" discard the lines before."""
+
+    several: bool = True
+    accumulates: bool = True
+
+    def parse(self, arguments: Sequence[str], current: Any) -> str:
+        if [word.lower() for word in arguments] == [AUTO]:
+            return ""
+        try:
+            added = KeyGroups.from_words(arguments)
+            before = configured_groups(current) or NO_GROUPS
+            return str(KeyGroups.of(before.rules + added.rules) if added else added)
+        except RuleError as error:
+            raise ValueRefused(str(error)) from None
+
+    def show(self, value: Any) -> str:
+        return "" if value == NONE else str(value)
+
+    def rewrite(self, name: str, value: Any, default: Any) -> Rewritten:
+        groups = configured_groups(value)
+        if groups is None:
+            return Rewritten.one(f"{name} {AUTO}", False)
+        lines = tuple(f"{name} {rule}" for rule in groups.arguments() or [NONE])
+        return Rewritten(lines, (True,) * len(lines))

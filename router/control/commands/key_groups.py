@@ -1,0 +1,118 @@
+"""SHARDIS KEY-GROUPS and SET-KEY-GROUPS: the server's side of `shardctl key-groups`."""
+
+from __future__ import annotations
+
+import json
+import os
+import shutil
+import sys
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+from persistence.files import group_file
+from persistence.files.layout import LayoutError
+from protocol.commands import command
+from protocol.errors import CommandError
+from protocol.key_groups import KeyGroups, RuleError
+from protocol.slots import active_groups
+from protocol.words import bytes_of, text_of
+from router.config import Config, ConfigError, ValueRefused
+from router.config.key_groups import (
+    DIRECTIVE,
+    IN_CLUSTER_MODE,
+    GroupRules,
+    configured_groups,
+    value_in,
+)
+from router.config.reader import read_text
+from router.config.rewriter import rewrite_file
+from router.control.commands.shardis import DATA, SERVER
+
+if TYPE_CHECKING:
+    from protocol.reply import Reply
+    from router.control.admin import Admin, Caller
+
+AOF_RESERVE_BYTES: Final = 8 << 20
+"""What each shard preallocates for a new AOF."""
+
+
+@command("SHARDIS|KEY-GROUPS", arity=2, flags=DATA, **SERVER)
+async def shardis_key_groups(admin: Admin, caller: Caller, args: list[bytes], reply: Reply) -> None:
+    """Return the key groups in effect, those of the next start and its disk needs, as JSON."""
+    config = admin.config
+    used = admin.supervisor.plan.page.total("used_memory")  # the files are rarely larger
+    directory, needed = Path(config["dir"]), used
+    if config["appendonly"]:  # the pieces and the new base files exist together
+        directory = admin.rewriter.place.path
+        needed = 2 * used + AOF_RESERVE_BYTES * config["shards"]
+    try:
+        status = {
+            "active": active_groups().encode(),
+            "next": _next_groups(config).encode(),
+            "directory": str(directory),
+            "bytes_needed": needed,
+            "bytes_free": shutil.disk_usage(directory).free,
+            "can_restart": not _is_container_command() and "-" not in sys.argv,
+        }
+    except (OSError, LayoutError) as error:
+        raise _error(f"can't read the data directory: {error}") from None
+    reply.bulk(json.dumps(status).encode())
+
+
+@command("SHARDIS|SET-KEY-GROUPS", arity=-3, flags=DATA, **SERVER)
+async def shardis_set_key_groups(
+    admin: Admin, caller: Caller, args: list[bytes], reply: Reply
+) -> None:
+    """Store the key groups for the next start."""
+    config = admin.config
+    try:
+        groups = KeyGroups.from_words([text_of(word) for word in args[2:]])
+    except RuleError as error:
+        raise _error(str(error)) from None
+    if groups and config["cluster-enabled"]:
+        raise _error(IN_CLUSTER_MODE)
+    try:
+        if config.requested(DIRECTIVE):
+            if not admin.acl.permits(caller["user"], (b"CONFIG", b"REWRITE")):
+                raise _error("changing the config file needs permission for CONFIG REWRITE")
+            _rewrite_directive(config, groups)
+        else:
+            group_file.write_groups(Path(config["dir"]), groups)
+    except (OSError, ConfigError, ValueRefused) as error:
+        raise _error(f"can't store the key groups: {error}") from None
+    reply.ok()
+
+
+def _next_groups(config: Config) -> KeyGroups:
+    groups = configured_groups(config.requested(DIRECTIVE))
+    if groups is None and not config["cluster-enabled"]:
+        groups = group_file.read_groups(Path(config["dir"]))
+    return active_groups() if groups is None else groups
+
+
+def _rewrite_directive(config: Config, groups: KeyGroups) -> None:
+    """Replace the `key-group` lines of the config file, if that is where the rules come from."""
+    in_file = value_in(read_text(config.file)) if config.file else ""
+    if DIRECTIVE in config.options or in_file != config.requested(DIRECTIVE):
+        raise _error(
+            "key-group is set on the command line or outside the main config file, or that file "
+            f"was edited. Set it to '{groups}' there and restart the server"
+        )
+    rewrite_file(config.file, [(DIRECTIVE, GroupRules().rewrite(DIRECTIVE, str(groups), ""))])
+    config.derived[DIRECTIVE] = str(groups)  # so that CONFIG REWRITE keeps the change
+
+
+def _is_container_command() -> bool:
+    """Whether the container ends with this process: it is PID 1, or PID 1 is its init wrapper."""
+    if os.getpid() == 1:
+        return True
+    try:
+        init = os.fsdecode(Path("/proc/1/cmdline").read_bytes()).split("\0")[:-1]
+    except OSError:
+        return False
+    own = sys.argv[1:] or [Path(sys.argv[0]).name]
+    return os.getppid() == 1 and init[-len(own) :] == own
+
+
+def _error(text: str) -> CommandError:
+    return CommandError(bytes_of(f"ERR {text}"))

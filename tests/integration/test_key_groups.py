@@ -1,0 +1,156 @@
+"""Key groups on a running server: which rules apply, conversion, and the tools around them."""
+
+from __future__ import annotations
+
+import shutil
+from pathlib import Path
+
+import pytest
+
+from protocol.key_groups import BUILT_IN
+from shardctl.key_slots import key_slot
+from tests.support.browsing import Browser
+from tests.support.durable import LOGGED, KeptOracle, ours, started
+from tests.support.key_groups import check, fill, rules_of, sample_data
+from tests.support.moving import move
+from tests.support.replicas import await_sync, call, follow, info, until
+from tests.support.resp_client import bulk, parse
+from tests.support.servers import ServerError, free_port
+from tests.support.shardctl import as_json, shardctl
+
+pytestmark = pytest.mark.usefixtures("ours_only")
+DATA = sample_data()
+OK = b"+OK\r\n"
+JOBS = ("--key-group", "jobs:", "2")
+
+
+def test_a_new_server_keeps_a_bull_queue_on_one_shard(tmp_path: Path) -> None:
+    port = free_port()
+    with started(ours(tmp_path, "--dashboard-port", str(port), shards=3)) as server:
+        assert rules_of(server) == "bull: 2"
+        jobs = [b"bull:mail:%d" % n for n in range(50)]
+        with server.client() as client:
+            assert client.call("MSET", *(word for job in jobs for word in (job, job))) == OK
+            assert info(server, "batching")["cross_shard_commands"] == "0"
+            assert len(parse(client.call("KEYS", "bull:mail:*")).value) == len(jobs)
+            client.call("RPUSH", "ids", 7, 3)
+            found = client.call("SORT", "ids", "GET", "bull:mail:*")
+            assert found == b"*2\r\n" + bulk(jobs[3]) + bulk(jobs[7])
+        slot = key_slot(b"bull:mail")
+        assert as_json(server, "slots", "bull:mail:1")[0]["slot"] == slot
+        browser = Browser(port).wait()
+        assert browser.request("/").status == 200
+        assert browser.request("/api/slot-of?key=bull:mail:1").json["slot"] == slot
+        assert len(browser.request(f"/api/slots/{slot}").json["keys"]) == len(jobs)
+    assert not list(tmp_path.iterdir())
+
+
+def test_one_shard_stays_loadable_by_redis_whose_data_gets_no_rules(tmp_path: Path) -> None:
+    with started(ours(tmp_path, *LOGGED, *JOBS)) as server:
+        fill(server, DATA)
+    with started(KeptOracle(tmp_path, *LOGGED)) as redis:
+        check(redis, DATA)
+        assert call(redis, "SAVE") == OK
+    with started(ours(tmp_path, *LOGGED, shards=2)) as server:
+        assert rules_of(server) == "jobs: 2"
+        check(server, DATA)
+    (other := tmp_path / "other").mkdir()
+    shutil.copy(tmp_path / "dump.rdb", other)
+    with started(ours(other, shards=2)) as server:
+        assert not rules_of(server)
+        check(server, DATA)
+
+
+def test_cluster_mode_drops_built_in_rules_and_refuses_others(tmp_path: Path) -> None:
+    with started(ours(tmp_path, *LOGGED, shards=2)) as server:
+        fill(server, DATA)
+    cluster = (*LOGGED, "--cluster-enabled", "yes")
+    with started(ours(tmp_path, *cluster, shards=2)) as server:
+        check(server, DATA)
+        for key, value in DATA.items():
+            node = server.node(key_slot(key) // 8192)
+            if key_slot(key, BUILT_IN) // 8192 != key_slot(key) // 8192:
+                assert call(node, "GET", key) == bulk(value)
+        assert b"cluster mode" in call(server, "SHARDIS", "SET-KEY-GROUPS", "a:", 1)
+    (tmp_path / "shards.groups").write_text("jobs:=2\n")
+    refused = pytest.raises(ServerError, match="Start with 'key-group none'")
+    with refused, started(ours(tmp_path, *cluster, shards=2)):
+        pass
+
+
+def test_conversion_ignores_what_an_aof_has_of_slots_that_moved_away(tmp_path: Path) -> None:
+    newer = dict.fromkeys(DATA, b"newer")
+    with started(ours(tmp_path, *LOGGED, shards=2)) as server:
+        fill(server, DATA)
+        stale = shutil.copytree(tmp_path / "shard-0", tmp_path / "stale")
+        move(server, "0-8191", 1)
+        fill(server, newer)
+    shutil.rmtree(tmp_path / "shard-0")  # as if it had crashed before deleting its copies
+    stale.rename(tmp_path / "shard-0")
+    with started(ours(tmp_path, *LOGGED, *JOBS, shards=2)) as server:
+        check(server, newer)
+
+
+def test_conversion_survives_a_kill_in_each_phase(tmp_path: Path) -> None:
+    data = sample_data(2000)
+    with started(ours(tmp_path, *LOGGED, shards=2, workers=1)) as server:
+        fill(server, data)
+    phases = ("resharding/pieces/*", "resharding/new/*", "resharded", "before-resharding")
+    for number, phase in enumerate(phases):
+        shutil.rmtree(tmp_path / "before-resharding", ignore_errors=True)
+        server = ours(tmp_path, *LOGGED, "--key-group", f"jobs: {number + 1}", shards=2, workers=1)
+        server.start(wait=False)
+        try:
+            until(lambda: any(tmp_path.glob(phase)) or "Ready" in server.log())  # noqa: B023
+        finally:
+            server.kill()
+    (tmp_path / "shards.groups").unlink()
+    with started(ours(tmp_path, *LOGGED, shards=2, workers=1)) as server:
+        check(server, data)
+
+
+def test_a_replica_may_have_other_rules(own_server) -> None:
+    primary = own_server(workers=1, extra=("--repl-diskless-sync-delay", "0"))
+    replica = own_server(shards=3, workers=1, extra=JOBS)
+    fill(primary, DATA)
+    follow(replica, primary)
+    later = {key: b"later" for key in DATA if key.startswith(b"bull:q1:")}
+    with primary.client() as client:
+        client.pipeline([("MULTI",), *(("SET", *pair) for pair in later.items()), ("EXEC",)])
+        assert client.call("RENAME", "bull:q2:2", "bull:q2:moved") == OK
+    await_sync(primary, replica)
+    expected = DATA | later
+    expected[b"bull:q2:moved"] = expected.pop(b"bull:q2:2")
+    check(replica, expected)
+
+
+def test_one_command_applies_a_rule(own_server) -> None:
+    server = own_server(workers=1, extra=LOGGED)
+    fill(server, DATA)
+    rules = [{"prefix": "bull:", "colons": 2}, {"prefix": "jobs:", "colons": 2}]
+    assert as_json(server, "key-groups", "add", "jobs:", 2, "--grace", 0)["active"] == rules
+    check(server, DATA)
+    deferred = as_json(server, "key-groups", "remove", "bull:", "--next-start")
+    assert deferred == {"active": rules, "next_start": rules[1:]}
+    as_json(server, "upgrade", "--grace", 0)
+    assert rules_of(server) == "jobs: 2"
+    check(server, DATA)
+
+
+def test_configured_rules_are_changed_where_they_are_set(tmp_path: Path) -> None:
+    path = tmp_path / "shardis.conf"
+    path.write_text("# mine\nkey-group jobs: 2\nhz 20\n")
+    server = ours(tmp_path, workers=1)
+    command = server.command()
+    command.insert(command.index("router.main") + 1, str(path))
+    server.command = lambda: command
+    with started(server):
+        as_json(server, "key-groups", "add", "my app:", 3, "--next-start")
+        assert call(server, "CONFIG", "REWRITE") == OK
+        assert {"# mine", "key-group jobs: 2", 'key-group "my app:" 3'} <= {
+            *path.read_text().splitlines()
+        }
+    with started(ours(tmp_path, *JOBS, workers=1)) as server:
+        done = shardctl(server, "key-groups", "add", "a:", 1)
+        assert done.returncode
+        assert "Set it to 'a: 1 jobs: 2' there" in done.stderr

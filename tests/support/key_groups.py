@@ -1,0 +1,33 @@
+"""Keys that key groups move between shards, and a check that a server has exactly those."""
+
+from __future__ import annotations
+
+from tests.support.resp_client import bulk, integer, parse
+from tests.support.servers import Server
+
+Data = dict[bytes, bytes]
+PATTERNS = (b"bull:q%d:%d", b"jobs:%d:%d", b"jobs:mail:%d:%d", b"bull:{%d}:%d", b"plain%d-%d")
+
+
+def sample_data(count: int = 40) -> Data:
+    return {pattern % (n % 7, n): b"%d" % n for pattern in PATTERNS for n in range(count)}
+
+
+def fill(server: Server, data: Data) -> None:
+    with server.client() as client:
+        replies = client.pipeline(("SET", *pair) for pair in data.items())
+    assert set(replies) == {b"+OK\r\n"}
+
+
+def check(server: Server, data: Data) -> None:
+    """Every key is on the shard that its commands go to, and there are no others."""
+    server.wait_until_loaded()
+    with server.client() as client:
+        values = client.pipeline(("GET", key) for key in data)
+        assert dict(zip(data, values, strict=True)) == {k: bulk(v) for k, v in data.items()}
+        assert client.call("DBSIZE") == integer(len(data))
+
+
+def rules_of(server: Server) -> str:
+    with server.client() as client:
+        return parse(client.call("CONFIG", "GET", "key-group")).value[1].value.decode()
