@@ -1,0 +1,170 @@
+"""The client threads. They check that every command gets a reply, and a sensible one."""
+
+from __future__ import annotations
+
+import contextlib
+import re
+import threading
+from collections import Counter
+from collections.abc import Callable, Collection, Iterator, Sequence
+from dataclasses import dataclass
+from random import Random
+
+from tests.support.resp_client import RespClient
+from tests.swarm.ledger import Outcome, Write
+from tests.swarm.nodes import PROGRESS_SECONDS, until
+from tests.swarm.topologies import Group
+
+Command = Sequence[bytes | str | int]
+REFUSAL = re.compile(
+    rb"-(EXECABORT|LOADING|MISCONF|OOM|READONLY|MOVED|CLUSTERDOWN|TRYAGAIN|DAMAGED|STUCK|UNBLOCKED)"
+)
+REDIRECTION = re.compile(rb"-(READONLY|MOVED|DAMAGED)")
+WAIT_MS = 200
+
+
+class RefusedError(Exception):
+    """The server declined a request for a reason that the run may have caused."""
+
+
+class Client:
+    """Stays with a server until that disconnects it or sends it away, as real clients do."""
+
+    def __init__(self, group: Group, random: Random) -> None:
+        self.group, self.random = group, random
+        self._connection: RespClient | None = None
+        self._disruptions = 0
+
+    def close(self) -> None:
+        if self._connection is not None:
+            self._connection.close()
+        self._connection = None
+
+    def send(self, *commands: Command) -> list[bytes]:
+        """The raw replies, errors included. Raises RefusedError after a legitimate disconnect."""
+        try:
+            if self._connection is None:
+                self._disruptions = self.group.disruptions
+                self._connection = self.group.primary.client(PROGRESS_SECONDS)
+            replies = self._connection.pipeline(commands)
+        except TimeoutError:
+            raise AssertionError(f"no reply to {str(commands)[:300]}") from None
+        except ConnectionError as error:
+            self.close()
+            was_disrupted = self._disruptions % 2 or self._disruptions != self.group.disruptions
+            assert was_disrupted, f"disconnected for no reason: {str(commands)[:300]}"
+            raise RefusedError from error
+        if any(map(REDIRECTION.match, replies)):
+            self.close()
+        return replies
+
+    def call(self, *commands: Command) -> list[bytes]:
+        """Like `send`, for commands that can fail only by being refused."""
+        replies = self.send(*commands)
+        _raise_errors(commands, replies)
+        return replies
+
+    def write(self, write: Write, *commands: Command) -> bytes:
+        """Send one atomic write, sometimes with WAIT, and record its outcome."""
+        replicas = len(self.group.replicas)
+        waits = [("WAIT", replicas, WAIT_MS)] if replicas and self.random.random() < 0.5 else []
+        replies = self.send(*commands, *waits)
+        is_confirmed = bool(waits) and replies.pop() == b":%d\r\n" % replicas
+        if REFUSAL.match(replies[-1]):
+            write.answer(Outcome.REFUSED)
+        _raise_errors(commands, replies)
+        write.answer(Outcome.CONFIRMED if is_confirmed else Outcome.ACKNOWLEDGED)
+        return replies[-1]
+
+
+def _raise_errors(commands: Sequence[Command], replies: list[bytes]) -> None:
+    errors = re.findall(rb"^-.*", b"".join(replies), re.MULTILINE)
+    assert all(map(REFUSAL.match, errors)), f"{errors} in reply to {str(commands)[:300]}"
+    if errors:
+        raise RefusedError
+
+
+@dataclass(frozen=True)
+class Workload:
+    """Each of `clients` threads calls `request` again and again, with a pause between."""
+
+    request: Callable[[Client], None]
+    clients: int
+    pause_seconds: float
+    surges: bool
+
+
+class Load(contextlib.ExitStack):
+    def __init__(self, group: Group, workloads: dict[str, Workload], seed: int) -> None:
+        super().__init__()
+        self.served: Counter[str] = Counter()
+        self.failures: list[Exception] = []
+        self._changed = threading.Condition()
+        self._active: Collection[str] = ()
+        self._is_surging = self._is_over = False
+        self._in_flight = 0
+        for name, workload in workloads.items():
+            for number in range(workload.clients):
+                client = Client(group, Random(f"{seed} {name} {number}"))
+                thread = threading.Thread(target=self._run, args=(name, workload, client))
+                thread.start()
+                self.callback(thread.join)
+        self.callback(self._end)
+
+    def set(self, active: Collection[str], *, surge: bool = False) -> None:
+        """Run only these workloads. In a surge, they do not pause between requests."""
+        with self._changed:
+            self._active, self._is_surging = active, surge
+            self._changed.notify_all()
+
+    def end_surge(self) -> None:
+        self._is_surging = False
+
+    def drain(self) -> None:
+        """Stop all workloads, and wait for the replies in flight."""
+        self.set(())
+        until("all commands are answered", lambda: not self._in_flight, 2 * PROGRESS_SECONDS)
+        self.check()
+
+    def check(self) -> None:
+        if self.failures:
+            raise self.failures[0]
+
+    def await_service(self) -> None:
+        """Wait until each running workload has had another request served."""
+        before = self.served.copy()
+        for name in self._active:
+            until(f"{name} is served", lambda n=name: self.failures or self.served[n] > before[n])
+        self.check()
+
+    def _end(self) -> None:
+        with self._changed:
+            self._is_over = True
+            self._changed.notify_all()
+
+    def _turns(self, name: str) -> Iterator[None]:
+        while True:
+            with self._changed:
+                self._changed.wait_for(lambda: self._is_over or name in self._active)
+                if self._is_over:
+                    return
+                self._in_flight += 1
+            yield
+
+    def _run(self, name: str, workload: Workload, client: Client) -> None:
+        for _ in self._turns(name):
+            is_served = False
+            try:
+                workload.request(client)
+                is_served = True
+            except RefusedError:
+                pass
+            except Exception as error:
+                self.failures.append(error)
+                client.close()
+            with self._changed:
+                self._in_flight -= 1
+                self.served[name] += is_served
+                if not (is_served and workload.surges and self._is_surging):
+                    self._changed.wait(workload.pause_seconds * client.random.uniform(0.5, 1.5))
+        client.close()

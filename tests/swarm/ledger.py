@@ -1,0 +1,79 @@
+"""What clients were told about their writes, and whether the data agrees.
+
+Every tracked write pushes a unique token onto one or more lists. Lost, repeated and torn writes
+therefore all show in the final lists, whatever came after them.
+"""
+
+from __future__ import annotations
+
+import enum
+import itertools
+import math
+import time
+from collections import Counter
+from collections.abc import Callable
+from dataclasses import dataclass, field
+
+Place = tuple[str, ...]
+"""The lists in which a token may be. There are several if consumers move it."""
+
+
+class Outcome(enum.Enum):
+    IN_DOUBT = "in doubt"
+    REFUSED = "refused"
+    ACKNOWLEDGED = "acknowledged"
+    CONFIRMED = "confirmed by WAIT"
+
+
+@dataclass
+class Write:
+    token: str
+    places: tuple[Place, ...]
+    outcome: Outcome = Outcome.IN_DOUBT
+    sent: float = field(default_factory=time.monotonic)
+    answered: float = math.inf
+
+    def answer(self, outcome: Outcome) -> None:
+        self.outcome, self.answered = outcome, time.monotonic()
+
+
+class Ledger:
+    def __init__(self) -> None:
+        self.writes: list[Write] = []
+        self._tokens = itertools.count()
+        self._failovers: list[tuple[float, float]] = []
+
+    def begin(self, *places: Place) -> Write:
+        write = Write(f"t{next(self._tokens)}", places)
+        self.writes.append(write)
+        return write
+
+    def allow_loss(self, since: float) -> None:
+        """An unplanned failover may lose the unconfirmed writes between then and now."""
+        self._failovers.append((since, time.monotonic()))
+
+    def check(self, read: Callable[[list[str]], list[list[str]]]) -> None:
+        """Compare with the lists that `read` returns, and from now on expect what was found."""
+        keys = sorted({key for write in self.writes for place in write.places for key in place})
+        lists = dict(zip(keys, map(Counter, read(keys)), strict=True))
+        problems = []
+        for write in self.writes:
+            counts = [sum(lists[key][write.token] for key in place) for place in write.places]
+            if problem := self._problem(write, counts):
+                problems.append(f"{problem}: {write.token} ({write.outcome.value}) {write.places}")
+            write.outcome = Outcome.CONFIRMED if counts[0] else Outcome.REFUSED
+        self._failovers.clear()
+        assert not problems, "\n".join([f"{len(problems)} wrong writes", *problems[:10]])
+
+    def _problem(self, write: Write, counts: list[int]) -> str:
+        if max(counts) > 1:
+            return "repeated"
+        if len(set(counts)) > 1:
+            return f"torn {counts}"
+        if counts[0]:
+            return "applied" if write.outcome is Outcome.REFUSED else ""
+        if write.outcome is Outcome.ACKNOWLEDGED:
+            spans = self._failovers
+            is_excused = any(start <= write.answered and write.sent <= end for start, end in spans)
+            return "" if is_excused else "lost"
+        return "lost" if write.outcome is Outcome.CONFIRMED else ""

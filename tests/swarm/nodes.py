@@ -1,0 +1,152 @@
+"""One shardis server that can be inspected, harmed and restarted on the same files."""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+import json
+import os
+import re
+import signal
+import sys
+import time
+from collections.abc import Callable, Iterator
+from typing import Any
+
+from tests.bus.fleet import node_port
+from tests.sentinel.fleet import plain
+from tests.support import processes
+from tests.support.resp_client import parse
+from tests.support.servers import Server
+
+PROGRESS_SECONDS = 45.0
+"""Less than the minute after which a stalled stream is replaced by a full sync."""
+TITLES = {
+    "router": "shardis-server",
+    "shard": r"shardis-s\d+",
+    "worker": r"shardis-w\d+",
+    "replicator": "shardis-repl.*",
+    "bus": "shardis-bus",
+}
+
+
+def until(what: str, condition: Callable[[], Any], seconds: float = PROGRESS_SECONDS) -> Any:
+    """Poll, allowing for connections that a restarting process closes or refuses."""
+    deadline = time.monotonic() + seconds
+    while True:
+        with contextlib.suppress(ConnectionError):
+            if result := condition():
+                return result
+        assert time.monotonic() < deadline, f"no progress: waited {seconds:.0f} s until {what}"
+        time.sleep(0.05)
+
+
+class Node(Server):
+    """`settings` are the directives of its next start, after those of a file in its directory."""
+
+    def __init__(self, name: str, settings: dict[str, Any]) -> None:
+        super().__init__(name)
+        self.port = node_port()
+        self.settings = settings
+        self.data = self.directory / "data"
+        self.data.mkdir()
+
+    def command(self) -> list[str]:
+        settings = {"port": self.port, "bind": "127.0.0.1", "dir": self.data, **self.settings}
+        words = ["env", f"SHARDIS_DISK_TRACE={self.directory}", sys.executable, "-m", "router.main"]
+        words += map(str, self.directory.glob("*.conf"))
+        for name, value in settings.items():
+            words += [f"--{name}", *str(value).split(" ")]
+        return words
+
+    def boot(self) -> None:
+        self.start(wait=False)
+        self.await_loaded()
+
+    def ask(self, *words: str | int) -> Any:
+        """The decoded reply. An error keeps its minus sign."""
+        with self.client(PROGRESS_SECONDS) as client:
+            reply = parse(client.pipeline([("READONLY",), words])[1])
+        return f"-{plain(reply)}" if reply.kind == "-" else plain(reply)
+
+    def insist(self, *words: str | int) -> Any:
+        """Repeat a command until it is accepted."""
+        replies = []
+
+        def is_accepted() -> bool:
+            replies.append(self.ask(*words))
+            return not str(replies[-1]).startswith("-")
+
+        try:
+            until(f"{self.name} accepts {words}", is_accepted)
+        except AssertionError as error:
+            error.add_note(f"last reply: {replies[-1:]}")
+            raise
+        return replies[-1]
+
+    def configure(self, name: str, value: str | int) -> None:
+        self.insist("CONFIG", "SET", name, value)
+        self.settings[name] = value
+
+    def fields(self, *sections: str) -> dict[str, str]:
+        return dict(re.findall(r"^(\w+):(.*)\r$", self.ask("INFO", *sections), re.MULTILINE))
+
+    def await_fields(self, section: str, **wanted: object) -> None:
+        items = {name: str(value) for name, value in wanted.items()}.items()
+        until(f"{self.name} has {wanted}", lambda: items <= self.fields(section).items())
+
+    def report(self, subcommand: str) -> Any:
+        return json.loads(self.insist("SHARDIS", subcommand))
+
+    @property
+    def has_aof(self) -> bool:
+        return self.settings["appendonly"] == "yes"
+
+    @property
+    def is_damaged(self) -> bool:
+        return "damaged_reason" in self.fields("replication")
+
+    def await_loaded(self) -> None:
+        def is_loaded() -> bool:
+            assert not self.ended, f"{self.name} exited"
+            fields = self.fields("persistence", "shards", "workers")
+            states = re.findall(r"\bstate=(\w+)", " ".join(fields.values()))
+            return fields.get("loading") == "0" and set(states) == {"up"}
+
+        until(f"all processes of {self.name} are up", is_loaded)
+
+    def await_complete_aof(self) -> None:
+        self.await_fields(
+            "persistence",
+            aof_enabled=1,
+            aof_rewrite_in_progress=0,
+            aof_rewrite_scheduled=0,
+            aof_last_write_status="ok",
+        )
+
+    def pids_of(self, role: str) -> list[int]:
+        found = filter(None, map(processes.process, self.pids()))
+        named = sorted((one.name, one.pid) for one in found)
+        return [pid for name, pid in named if re.fullmatch(TITLES[role], name)]
+
+    def crash(self) -> None:
+        """kill -9 the router, which takes the other processes with it. The files stay."""
+        pids = self.pids()
+        self._running().kill()
+        self._running().wait()
+        assert not processes.wait_gone(pids, PROGRESS_SECONDS)
+
+    def crash_child(self, pid: int) -> None:
+        """kill -9, and wait until the router has noticed."""
+        with contextlib.suppress(ProcessLookupError):  # an unused replicator exits by itself
+            os.kill(pid, signal.SIGKILL)
+        until(f"{pid} is replaced", lambda: f"pid={pid}," not in self.ask("INFO", "everything"))
+
+    @contextlib.contextmanager
+    def full_disk(self) -> Iterator[None]:
+        faults = self.directory / "faults"
+        faults.write_text(f"reserve {errno.ENOSPC} /data/\nwrite {errno.ENOSPC} /data/\n")
+        try:
+            yield
+        finally:
+            faults.unlink()

@@ -1,0 +1,98 @@
+"""What a seed stands for: a topology, settings, and a schedule over a subset of the features.
+
+Every choice has a generator of its own, keyed by name. A new feature or workload therefore leaves
+the rest of a seed's plan as it was.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, replace
+from random import Random
+from typing import Any
+
+from tests.swarm.faults import FAULTS
+from tests.swarm.features import FEATURES
+from tests.swarm.workloads import WORKLOADS
+
+STEPS = 6
+SETTINGS: dict[str, tuple[Any, ...]] = {
+    "shards": (1, 2, 2, 3, 3, 4),
+    "io-workers": (1, 2, 2, 3),
+    "appendonly": ("yes", "no", "no"),
+    "appendfsync": ("everysec", "everysec", "always", "no"),
+    "auto-unite": ("yes", "no"),
+    "repl-diskless-sync": ("yes", "yes", "no"),
+    "repl-diskless-sync-delay": (0, 3),
+    "repl-diskless-load": ("disabled", "disabled", "swapdb", "on-empty-db"),
+    "repl-backlog-ttl": (3600, 1),
+    "save": ("",),
+    "enable-debug-command": ("yes",),
+}
+
+
+@dataclass(frozen=True)
+class Step:
+    action: str
+    target: str  # "primary", or "replica" if there is one
+    traffic: str  # during the action: "steady", "surge" or "lull"
+    workloads: tuple[str, ...]
+    is_verified: bool  # otherwise the next step meets the servers while they are still recovering
+
+    def __str__(self) -> str:
+        then = ", then verify" * self.is_verified
+        return f"{self.action} on {self.target}, {self.traffic} {'+'.join(self.workloads)}{then}"
+
+
+class Plan:
+    def __init__(self, seed: int) -> None:
+        self.seed = seed
+        self.topology = "cluster" if self._has(0.4, "cluster") else "standalone"
+        self.settings = {name: self.random(name).choice(some) for name, some in SETTINGS.items()}
+        self.workloads = [name for name in WORKLOADS if name == "writes" or self._has(0.65, name)]
+        self.steps: list[Step] = []
+        self._add_setup()
+        self._add_random_steps()
+        # Whatever has happened, the busy server can still save, and has lost nothing.
+        self.steps.append(Step("save", "primary", "surge", tuple(self.workloads), is_verified=True))
+
+    def random(self, *names: object) -> Random:
+        return Random(repr((self.seed, *names)))
+
+    def _has(self, probability: float, *names: object) -> bool:
+        return self.random(*names).random() < probability
+
+    def _add_setup(self) -> None:
+        """The server starts alone, and gets its replicas and perhaps its AOF under load."""
+        random = self.random("setup")
+        actions = ["replicas"] * random.choice([0, 1, 1, 1, 2])
+        if self.settings["appendonly"] == "no" and random.random() < 0.5:
+            actions.insert(random.randint(0, len(actions)), "aof")
+        for action in actions:
+            self.steps.append(replace(self._step(action), target="primary"))
+
+    def _add_random_steps(self) -> None:
+        subset = [name for name in (*FEATURES, *FAULTS) if self._has(0.35, name)] or ["save"]
+        for number in range(STEPS):
+            _, action = max((self.random(number, name).random(), name) for name in subset)
+            step = self._step(action)
+            if action in FAULTS and self._has(0.35, "evacuate", number):
+                # Operators move away from a server that has just misbehaved.
+                self.steps += [replace(step, is_verified=False)]
+                step = replace(self._step("failover"), is_verified=True)
+            self.steps.append(step)
+
+    def _step(self, action: str) -> Step:
+        number = len(self.steps)
+        random = self.random("step", number)
+        return Step(
+            action,
+            target=random.choice(["primary", "primary", "replica"]),
+            traffic=random.choice(["steady", "steady", "lull", "lull", "surge"]),
+            workloads=tuple(name for name in self.workloads if self._has(0.85, number, name)),
+            is_verified=random.random() < 0.5,
+        )
+
+    def __str__(self) -> str:
+        settings = " ".join(f"--{name} {value!r}" for name, value in self.settings.items())
+        heading = f"seed {self.seed}: {self.topology}, {settings}"
+        return "\n".join([heading, *(f"  {at}. {step}" for at, step in enumerate(self.steps))])

@@ -1,0 +1,112 @@
+"""Carry out a plan. Its output, which pytest shows on failure, ends with the server logs."""
+
+from __future__ import annotations
+
+import contextlib
+import threading
+import time
+from collections.abc import Iterator
+from datetime import datetime
+
+from tests.swarm.checks import verify
+from tests.swarm.clients import Load
+from tests.swarm.faults import FAULTS, DataLostError
+from tests.swarm.features import FEATURES
+from tests.swarm.plans import Plan, Step
+from tests.swarm.topologies import TOPOLOGIES, Group
+from tests.swarm.workloads import WORKLOADS
+
+WARM_UP_SECONDS = 0.7
+LULL_SECONDS = 1.0
+SURGE_SECONDS_MAX = 8.0  # longer than the server's own timeouts
+FAULT_SURGE_SECONDS_MAX = 1.0
+LOG_LINES = 80
+
+
+def run(plan: Plan) -> None:
+    print(plan)
+    workloads = {name: WORKLOADS[name] for name in plan.workloads}
+    with TOPOLOGIES[plan.topology](plan.settings, plan.random("shapes")) as group:
+        try:
+            group.start()
+            group.await_replication()
+            with Load(group, workloads, plan.seed) as load, _unblocking(group, load):
+                for number, step in enumerate(plan.steps):
+                    _take_step(plan, number, step, group, load)
+            print(f"requests served: {dict(load.served)}")
+        except BaseException as error:
+            error.add_note(f"Repeat this run with SHARDIS_SWARM_SEEDS={plan.seed}")
+            for node in group.nodes:
+                print(f"\n--- {node.name}, port {node.port}\n{node.log(LOG_LINES)}")
+            raise
+
+
+@contextlib.contextmanager
+def _unblocking(group: Group, load: Load) -> Iterator[None]:
+    """After a failure, kill the servers first, so that no client thread waits for them."""
+    try:
+        yield
+    except BaseException:
+        print(f"client failures: {load.failures[:3]}")
+        for node in group.nodes:
+            if not node.ended:
+                node.crash()
+        raise
+
+
+def _take_step(plan: Plan, number: int, step: Step, group: Group, load: Load) -> None:
+    random = plan.random("details", number)
+    on_replica = step.target == "replica" and group.replicas
+    node = random.choice(group.replicas) if on_replica else group.primary
+    load.set(step.workloads)
+    time.sleep(WARM_UP_SECONDS)
+    _note(f"step {number}: {step.action} on {node.name}; the primary is {group.primary.name}")
+    with _traffic(step, load):
+        if step.action in FEATURES:
+            FEATURES[step.action](group, node, random)
+        else:
+            with group.disruption():
+                try:
+                    FAULTS[step.action](group, node, random)
+                except DataLostError:
+                    _start_afresh(group, load)
+    load.check()
+    if step.is_verified:
+        _note("verify")
+        verify(group, load)
+
+
+@contextlib.contextmanager
+def _traffic(step: Step, load: Load) -> Iterator[None]:
+    """Some bugs need a server that is never idle, and others one whose clients are all silent."""
+    if step.traffic == "lull":
+        load.drain()
+        yield
+        time.sleep(LULL_SECONDS)
+    elif step.traffic == "surge":
+        seconds = SURGE_SECONDS_MAX if step.action in FEATURES else FAULT_SURGE_SECONDS_MAX
+        timer = threading.Timer(seconds, load.end_surge)
+        load.set(step.workloads, surge=True)
+        timer.start()
+        try:
+            time.sleep(0.2)
+            yield
+        finally:
+            timer.cancel()
+            timer.join()
+    else:
+        yield
+    load.set(step.workloads)
+
+
+def _start_afresh(group: Group, load: Load) -> None:
+    _note("the only copy is lost; starting afresh")
+    load.drain()
+    if group.primary.is_damaged:
+        group.primary.insist("SHARDIS", "ACCEPT-LOSS")
+    group.primary.insist("FLUSHALL")
+    group.ledger.writes.clear()
+
+
+def _note(text: str) -> None:
+    print(f"{datetime.now().astimezone():%H:%M:%S.%f}"[:-3], text)
