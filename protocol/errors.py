@@ -37,6 +37,8 @@ NAN_OR_INFINITY = b"ERR increment would produce NaN or Infinity"
 DEMOTED = (
     b"UNBLOCKED force unblock from blocking operation, instance state changed (master -> replica?)"
 )
+NO_REPLICAS = b"NOREPLICAS Not enough good replicas to write."
+STUCK = b"STUCK "  # followed by the fault; sentinels count it as down, unlike LOADING
 UNBLOCKED = b"UNBLOCKED client unblocked via CLIENT UNBLOCK"
 OUT_OF_MEMORY = b"OOM command not allowed when used memory > 'maxmemory'."
 LOADING = b"LOADING Redis is loading the dataset in memory"

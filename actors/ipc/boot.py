@@ -60,6 +60,7 @@ from typing import Any, Final
 
 from actors.ipc.accept_board import AcceptBoard
 from actors.ipc.eviction_board import EvictionBoard
+from actors.ipc.health import Health
 from actors.ipc.listening import Listener
 from actors.ipc.notes import Notes
 from actors.ipc.passage import Passage
@@ -137,6 +138,7 @@ class Boot:
     topology: Topology
     rounds: Rounds = field(default_factory=Rounds)
     eviction_board: EvictionBoard = field(default_factory=EvictionBoard)
+    health: Health = field(default_factory=Health)
     listeners: list[Listener] = field(default_factory=list)  # bound and listening
     accept_board: AcceptBoard = field(default_factory=AcceptBoard)
     descriptors: socket.socket | None = None  # this process's end of what brings later listeners

@@ -29,7 +29,7 @@ from replication.process.primary_client import PrimaryClient
 from replication.replica.link import PrimaryLink
 from replication.status import LinkStatus, Status, SyncStats
 from replication.stream.source import Stream
-from router.worker.worker import NO_REFUSALS, Worker
+from router.worker.worker import Worker
 from sessions.core.session import Session
 
 TICK_SECONDS: Final = 0.1
@@ -44,7 +44,6 @@ _log = logging.getLogger("shardis")
 class Replicator(Worker):
     def __init__(self, boot: Boot, table: NativeTable) -> None:
         super().__init__(boot, table)
-        self.settings["refusals"] = NO_REFUSALS
         before = Status.decode(self.settings.pop("replication"))
         self.history = History()
         self.history.replid, self.history.offset = before.replid, before.offset
@@ -198,6 +197,7 @@ class Replicator(Worker):
             failover=primary.failover,
             was_primary=primary.was_primary,
             on_change=self._link_changed,
+            health=self.boot.health,
         )
         self.link.start()
 
@@ -298,6 +298,7 @@ class Replicator(Worker):
 
     def _report(self) -> None:
         link, replicas = self._link_status, self.replicas
+        self.boot.health.set_good_replicas(replicas.good_count)
         facts = link.state, link.failover, len(replicas.all), replicas.good_count, self._is_unused
         if facts != self._reported and self.control is not None:
             self._reported = facts
@@ -306,6 +307,7 @@ class Replicator(Worker):
     def _status(self, *, drained: bool = False) -> Status:
         history, replicas, link = self.history, self.replicas, self._link_status
         self._version += 1
+        self.boot.health.set_good_replicas(replicas.good_count)
         replicas.trim()
         return Status(
             version=self._version,

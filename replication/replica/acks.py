@@ -10,6 +10,7 @@ from replication.replica.errors import LinkError
 from replication.replica.loading import ask_router
 
 if TYPE_CHECKING:
+    from actors.ipc.health import Health
     from replication.history import History
     from replication.replica.connection import Connection
     from router.worker.host import Host
@@ -19,9 +20,12 @@ ACK_AND_FACK: Final = b"*5" + ACK[2:] + b"$4\r\nFACK\r\n$%d\r\n%b\r\n"
 
 
 class Acks:
-    """Lives as long as one connection's stream."""
+    """Lives as long as one connection's stream. Silent while the server has a fault."""
 
-    def __init__(self, host: Host, history: History, connection: Connection) -> None:
+    def __init__(
+        self, host: Host, history: History, connection: Connection, health: Health
+    ) -> None:
+        self._health = health
         self._host = host
         self._history = history
         self._connection = connection
@@ -41,7 +45,7 @@ class Acks:
             self._fsync = self._host.spawn(self._confirm())
 
     def _send(self) -> None:
-        if not self._history.resumable:
+        if not self._history.resumable or self._health.culprit is not None:
             return
         offset = b"%d" % self._history.offset
         if self._fsynced >= 0 and self._host.settings["appendonly"]:

@@ -20,6 +20,7 @@ from replication.replica.tasks import uninterrupted
 from replication.status import LinkState, LinkStatus
 
 if TYPE_CHECKING:
+    from actors.ipc.health import Health
     from replication.history import History
     from router.worker.host import Host
 
@@ -49,7 +50,9 @@ class PrimaryLink:
         failover: bool,
         was_primary: bool,
         on_change: Callable[[], None],
+        health: Health,
     ) -> None:
+        self._health = health
         self._host = host
         self._history = history
         self._address = address
@@ -90,6 +93,9 @@ class PrimaryLink:
     async def _run(self) -> None:
         status = self.status
         while not status.stopped:
+            # A replica that has just connected counts as good, without having acknowledged.
+            while self._health.fault:  # noqa: ASYNC110
+                await asyncio.sleep(RECONNECT_SECONDS)
             started = time.monotonic()
             try:
                 await self._attempt()
@@ -171,7 +177,7 @@ class PrimaryLink:
 
     async def _follow(self) -> None:
         connection, status = self._connection, self.status
-        self._acks = Acks(self._host, self._history, connection)
+        self._acks = Acks(self._host, self._history, connection, self._health)
         self._applier = Applier(self._host, self._history, status, connection, self._acks.send)
         status.read_offset = self._history.offset + connection.unread_bytes
         status.error, status.down_since = "", None

@@ -97,6 +97,7 @@ OWN: Final = (
     Directive("spin-microseconds", Integer(0, 1_000_000), "0", IMMUTABLE),
     Directive("worker-stuck-timeout", Integer(0, STUCK_SECONDS_MAX), "10"),
     Directive("shard-stuck-timeout", Integer(0, STUCK_SECONDS_MAX), "0"),
+    Directive("health-grace-period", Integer(0, STUCK_SECONDS_MAX), "5"),
     Directive("waitaof-forces-fsync", Bool(), "yes"),
     Directive("shard-loss-policy", Choice(("stop", "continue")), "stop"),
     Directive("key-survey", Choice(("on-demand", "always")), "on-demand"),

@@ -289,7 +289,12 @@ async def _run_until(
         say_ready(listeners, config["shards"], config["io-workers"])
         await admin.upgrade.predecessor.relieve()
         supervision.tell(STATUS_READY, READY)
-        watchdog = Watchdog(supervisor, lambda: stuck_timeouts(config))
+        watchdog = Watchdog(
+            supervisor,
+            lambda: stuck_timeouts(config),
+            lambda: config["health-grace-period"] if admin.replication.is_replicated else 0,
+        )
+        admin.replication.on_update = watchdog.configure_health
         upkeep = (
             admin.sample(),
             watchdog.run(),

@@ -38,6 +38,7 @@ from sessions.core.session import Session
 from sessions.host import clients
 from sessions.host.clients import sessions_of
 from sessions.host.draining import drain, has_clients
+from sessions.host.guard import NO_REFUSALS, Guard
 from sessions.net.admission import Admission
 from sessions.net.balancer import Balancer
 from sessions.net.connections import Connections
@@ -55,7 +56,6 @@ SHUTDOWN_POLL_SECONDS = 0.002
 LEAVE_POLL_SECONDS = 0.05
 LEAVE_GRACE_SECONDS = 1.0
 """For clients of a worker that has to go to end what they have begun."""
-NO_REFUSALS = {"loading": False, "writes": b""}
 
 logger = logging.getLogger("shardis")
 
@@ -110,6 +110,9 @@ class Worker(Host):
         self.monitor = Monitor(boot.page.next_slow_id)
         self.cron_paused = False  # DEBUG PAUSE-CRON
         self.leaving: asyncio.Task[None] | None = None
+        self.guard: Guard | None = None  # the replicator refuses nothing to its primary
+        if boot.index != REPLICATOR:
+            self.guard = Guard(boot.health, self.settings, self.scripts, self.reactor)
 
     def run(self) -> None:
         run_process(self.loop, self._start())
@@ -119,9 +122,9 @@ class Worker(Host):
         self.clients.set_pause(*self.settings.pop("client-pause", ("", 0.0)))
         self.clients.hold(self.settings.pop("held-slots", None))
         refusals = self.settings.pop("refusals", NO_REFUSALS)
-        self.scripts.refused_data = refusals.get("data") or None
-        self.scripts.refused_writes = refusals["writes"] or None
-        self.dispatcher.set_refusals(**refusals)
+        if self.guard is not None:
+            self.guard.order(refusals)
+        self.boot.health.keep_beating(self.boot.index, self.loop, self._refresh_guard)
         self.monitors.set_on(bool(self.settings.pop("monitored", False)))
         self.dispatcher.change_users(self.settings.pop("users"))
         self.dispatcher.renames = use_renames(self.native_table, self.settings.pop("renames"))
@@ -254,10 +257,8 @@ class Worker(Host):
                     self.leaving.cancel()
             case "end-commits":
                 return self.transactions.end_commits()
-            case "refuse":
-                self.scripts.refused_data = message.get("data") or None
-                self.scripts.refused_writes = message["writes"] or None
-                clients.apply_refusals(self.dispatcher, message)
+            case "refuse" if self.guard is not None:
+                self.guard.order(message)
             case "open-slots":
                 self.set_open_slots(message["slots"])
                 return self.clients.settle()
@@ -286,6 +287,7 @@ class Worker(Host):
 
     def _apply(self, changes: dict[str, Any]) -> None:
         self.settings.update(changes)
+        self._refresh_guard()
         apply_diagnosis(changes)
         self.connections.apply(changes)
         self.coordinator.orders_events = orders_events(self.settings)
@@ -296,6 +298,10 @@ class Worker(Host):
         self.dispatcher.set_client_limit(self.boot.page, False, self.boot.index, limit)
         self.monitor.apply(self.settings)
         self.dispatcher.set_monitor(self.monitor, bool(self.settings["latency-tracking"]))
+
+    def _refresh_guard(self) -> None:
+        if self.guard is not None:
+            self.guard.refresh()
 
     async def _shut_down(self, at_once: bool) -> None:
         """Accept nobody, finish what was admitted, end.

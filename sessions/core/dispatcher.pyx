@@ -56,6 +56,22 @@ cdef uint8_t PLACE_HOST = Place.HOST.value
 logger = logging.getLogger("shardis")
 
 
+cdef bint awaits_write(DispatcherBase dispatcher, Session session) noexcept:
+    """Whether a reply that is still to come may acknowledge a write."""
+    cdef const Pending *pending
+    cdef uint32_t i
+    cdef int32_t last = session.last_command
+    if session.state & STATE_CLOSED or session.is_link:
+        return False
+    for i in range(ring_count(&session.ring)):
+        pending = ring_at(&session.ring, session.ring.head + i)
+        if pending.writes or pending.shard < -1:    # a cross-shard command does not say
+            return True
+    if session.waits_for_barrier or not session.state & (STATE_BARRIER | STATE_BLOCKED) or last < 0:
+        return False
+    return last == dispatcher.exec_id or dispatcher.table.specs[last].flags & FLAGS_MAY_WRITE != 0
+
+
 cdef class Dispatcher(DispatcherBase):
     """Where the sessions of one process send their commands; subclasses say how.
 
@@ -274,6 +290,18 @@ cdef class Dispatcher(DispatcherBase):
             self.loads_briefly = loads_briefly
             self.retry_paused()
             self.host.schedule_flush()
+
+    def disconnect_writers(self):
+        """Close every client that may have a write in flight. Returns how many. O(clients)"""
+        cdef Session session
+        writers = [
+            session for session in self.sessions
+            if session is not None and session.id and awaits_write(self, session)
+        ]
+        for session in writers:
+            session.abort()
+        self.host.schedule_flush()
+        return len(writers)
 
     def set_feed(self, bint on):
         """Note in the feed what clients run from here on, or no longer. O(clients)"""

@@ -8,7 +8,7 @@ from operator import itemgetter
 
 from protocol.commands import F, Place
 from protocol.errors import (
-    BUSY, INTERNAL_ERROR, LOADING, OUT_OF_MEMORY, CommandError, quoted, unknown_command,
+    BUSY, INTERNAL_ERROR, LOADING, OUT_OF_MEMORY, STUCK, CommandError, quoted, unknown_command,
     unknown_subcommand, wrong_count,
 )
 from sessions.acl.accounts import Accounts, sort_denial
@@ -1063,6 +1063,9 @@ cdef class Session:
             if (self.attention & ATTENTION_MULTI and self.dispatcher.refused_writes
                     and queues_writing_script(self, spec, raw)):
                 flags |= FLAG_WRITE
+            if (flags & FLAG_SCRIPT and flags & FLAGS_PAUSED
+                    and self.dispatcher.refused_writes.startswith(STUCK)):
+                flags |= FLAG_WRITE     # it could wait in a stuck shard, and write after the fault
             if self._refuse_for_now(spec, flags):
                 return REFUSED
         if unlikely(self.viewer is not None):

@@ -59,11 +59,6 @@ FACTS: Final[dict[str, Callable[[Session], Any]]] = {
 """What CLIENT KILL's filters are about."""
 
 
-def apply_refusals(dispatcher: Dispatcher, message: dict[str, Any]) -> None:
-    """Handle {"op": "refuse"}."""
-    dispatcher.set_refusals(**{name: value for name, value in message.items() if name != "op"})
-
-
 def holds_only_writes(slots: bytes | None) -> bool:
     """Whether keys of these slots, which are held, may be read."""
     return slots is not None and WRITES_HELD in slots

@@ -47,7 +47,12 @@ cdef class Reactor:
     cdef public uint64_t cycle_ns       # how long all of them took
     cdef public uint64_t cycle_ns_max   # the longest
     cdef public int rounds_max  # of a tick, as long as each has found many clients ready
+    cdef object word_owner      # see `poll_word`
+    cdef const int64_t *word
+    cdef int64_t word_value
+    cdef object on_word
     cdef int serve(self, const epoll_event *events, int count) except -1
+    cpdef int check_word(self) except -1
     cdef void _end_cycle(self, int64_t started) noexcept
     cdef int _handle(self, const epoll_event *events, int count) except -1
     cdef int _open(self, connection, peer, take) except -1

@@ -14,11 +14,13 @@ from functools import partial
 
 from sessions.net.admission import TOO_MANY
 
+from cpython.buffer cimport PyBUF_SIMPLE, PyBuffer_Release, PyObject_GetBuffer
 from cpython.ref cimport PyObject
 from libc.errno cimport EAGAIN, EINTR, errno
 from libc.stdint cimport int32_t, int64_t, uint32_t, uint64_t
 from libc.stdlib cimport free, malloc
 
+from actors.ipc.page cimport atomic_load
 from protocol.buffer cimport buffer_reserve
 from protocol.native cimport CLOCK_MONOTONIC, clock_ns, likely, unlikely
 from sessions.buffers.arrival cimport keep_arrivals_apart, receive_stamped, stamp_arrivals
@@ -103,6 +105,7 @@ cdef class Reactor:
     def __cinit__(self, *args, **kwargs):
         self.epoll_fd = -1
         self.spare = -1
+        self.word = &self.word_value
 
     def __dealloc__(self):
         free(self.buffer)
@@ -138,6 +141,21 @@ cdef class Reactor:
     def wait_for(self, link, int32_t shard):
         """Look at this link to a shard along with the clients (ZmtpLink)."""
         link.join(self.epoll_fd, <uint64_t>shard << 2 | 2)
+
+    def poll_word(self, word, on_change):
+        """Call `on_change()` before any client is served once this shared word has changed."""
+        cdef Py_buffer view
+        PyObject_GetBuffer(word, &view, PyBUF_SIMPLE)
+        self.word = <const int64_t *>view.buf
+        PyBuffer_Release(&view)
+        self.word_owner, self.word_value, self.on_word = word, word[0], on_change
+
+    cpdef int check_word(self) except -1:
+        cdef int64_t value = atomic_load(self.word)
+        if unlikely(value != self.word_value):
+            self.word_value = value
+            self.on_word()
+        return 0
 
     def stop_listening(self):
         """Accept from nobody any more; the caller closes the listeners."""
@@ -177,6 +195,7 @@ cdef class Reactor:
     def collect(self):
         """Answers may have come: the tick without reading from clients."""
         cdef int64_t started = clock_ns(CLOCK_MONOTONIC)
+        Reactor.check_word(self)
         self.dispatcher.receive()
         self._flush_dirty()
         self._end_cycle(started)
@@ -196,6 +215,7 @@ cdef class Reactor:
         self.dispatcher.now_ms = clock_ns(CLOCK_MONOTONIC) // 1_000_000
         self.pumping = True
         try:
+            Reactor.check_word(self)
             for i in range(count):
                 if unlikely(events[i].data.u64 & 3):        # no Session is at such an address
                     if events[i].data.u64 & 1:

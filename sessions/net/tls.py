@@ -270,6 +270,7 @@ class TlsConnection(asyncio.BufferedProtocol):
         assert session is not None
         assert tls is not None
         reactor = driver.host.reactor
+        reactor.check_word()
         read: Any = tls.read  # into a buffer it gives a number, which its declaration does not know
         while not self._closed:
             if not session.wants_input:

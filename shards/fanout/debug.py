@@ -128,9 +128,6 @@ async def debug(shards: Targets, args: list[bytes]) -> bytes:
         return await shards.ask_router([b"SHARDIS.DEBUG", *args[1:]])
     if subcommand == b"SLEEP" and len(args) == 3 and shards.settings.get("has-replicator"):
         await shards.ask_router([b"SHARDIS.DEBUG", *args[1:]])
-        reply = await shards.everywhere([args] * shards.count)
-        await shards.ask_router([b"SHARDIS.DEBUG", b"AWAKE"])
-        return reply
     here = HERE.get(subcommand)
     if here is not None:
         return await here(shards, args)

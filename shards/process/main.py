@@ -12,6 +12,7 @@ import uvloop
 
 from actors.ipc.boot import Boot, Topology
 from actors.ipc.control import ControlLink
+from actors.ipc.vitals import FIRST_SHARD
 from actors.system.failure import run_process
 from actors.system.scheduling import apply_scheduling
 from persistence.files import layout
@@ -26,6 +27,7 @@ from sessions.cluster.messages import BOOT_VIEW
 from sessions.core.session import Session
 from sessions.host import clients
 from sessions.host.draining import drain
+from sessions.host.guard import NO_REFUSALS, Guard
 from sessions.push import monitors
 from sessions.push.monitors import Monitors
 from sessions.stats import slowlog
@@ -113,7 +115,7 @@ class ShardProcess:
             ask=self.router.ask if len(boot.topology.shards) > 1 else None,
         )
         self.paused = self.values.pop("client-pause", ("", 0.0))  # mode and end when it started
-        refusals = self.values.pop("refusals", {})
+        refusals = self.values.pop("refusals", NO_REFUSALS)
         self.monitored = bool(self.values.pop("monitored", False))
         self.held = self.values.pop("held-slots", None)  # they change their shard
         users = self.values.pop("users")
@@ -173,10 +175,9 @@ class ShardProcess:
             self.port.dropped = self.values.pop("dropped-slots", {}).get(boot.index)
             self.port.install(boot.topology)
             self.port.dispatcher.renames = renames
-            if refusals:
-                self.port.dispatcher.set_refusals(**refusals)
-        self.scripts.refused_data = refusals.get("data") or None
-        self.scripts.refused_writes = refusals.get("writes") or None
+        reactor = None if self.port is None else self.port.reactor
+        self.guard = Guard(boot.health, self.values, self.scripts, reactor)
+        self.guard.order(refusals)
         self._set_open_slots(self.values.pop("open-slots", ()), self.values.pop("closing-slot", -1))
         self.accounts = Accounts(table) if self.port is None else self.port.dispatcher.accounts
         self.executor.serving.accounts = self.scripts.accounts = self.accounts
@@ -242,6 +243,7 @@ class ShardProcess:
 
     async def _start(self) -> None:
         self.config.apply(self.boot.config)
+        self.boot.health.keep_beating(FIRST_SHARD + self.boot.index, self.loop, self.guard.refresh)
         # What the link brings is newer, and may come before it is there.
         mode, until = self.paused
         self.cron.set_client_pause(mode, until)
@@ -299,6 +301,7 @@ class ShardProcess:
                 self.scheduler.serve_more()
             case "config":
                 self.config.apply(message["changes"])
+                self.guard.refresh()
                 if self.port is not None:
                     self.port.connections.apply_tls(message["changes"])
             case "stream-switch" if message["on"]:
@@ -348,10 +351,7 @@ class ShardProcess:
                 self.executor.serving.leave_slots(ALL_SLOTS, self._moved)
                 self.scheduler.serve_more()
             case "refuse":
-                self.scripts.refused_data = message.get("data") or None
-                self.scripts.refused_writes = message["writes"] or None
-                if self.port is not None:
-                    clients.apply_refusals(self.port.dispatcher, message)
+                self.guard.order(message)
             case operation if operation in MOVING:
                 return self.moving.answer(message)
             case operation if operation in SAVING:

@@ -20,7 +20,7 @@ def test_both_ends_report_their_offset_at_once(monkeypatch: pytest.MonkeyPatch) 
         replication = AsyncMock()
         reports = asyncio.Queue[ServerStatus]()
         role = role_module.NodeRole(AsyncMock(), replication)
-        role.on_change = lambda: reports.put_nowait(role.status(shards_are_up=True))
+        role.on_change = lambda: reports.put_nowait(role.status(is_awake=True))
         polling = asyncio.create_task(role.poll())
 
         replication.pause_writes.return_value = 7

@@ -18,6 +18,8 @@ from typing import Any
 from unittest.mock import patch
 
 from actors.ipc.control import Message
+from actors.ipc.health import Health
+from actors.ipc.vitals import Vitals
 from protocol.errors import CommandError
 from protocol.reply import Reply
 from replication import orders
@@ -36,6 +38,7 @@ from router.control.replication.role import Replication
 from router.control.supervisor.child import Role
 from router.control.supervisor.supervisor import Supervisor
 from router.worker.worker import Worker
+from sessions.host.guard import Guard
 from shards.replica.replica import ShardReplica
 from tests.sim import world
 from tests.sim.primary import Script
@@ -65,6 +68,7 @@ class WorkerProcess(Worker, SimHost):
         self.boot = boot
         self.settings.update(server.config.values, **server.replication.boot_settings)
         self.control = Requests(self.loop, server.loop, server.answer)
+        self.guard = Guard(boot.health, self.settings, self.scripts, self.reactor)
 
     def _apply(self, changes: dict[str, Any]) -> None:
         self.settings.update(changes)
@@ -156,7 +160,7 @@ class Server(World):
     # Processes
 
     def _start_processes(self) -> None:
-        children = []
+        children, health = [], Health(Vitals(clock=lambda: 1))
         for index, role in enumerate([Role.WORKER, Role.WORKER, Role.REPLICATOR]):
             worker = SimWorker(self, index)
             boot = SimpleNamespace(
@@ -164,6 +168,7 @@ class Server(World):
                 epoch=1,
                 directory=self.sockets.name,
                 rounds=self.rounds,
+                health=health,
                 topology=self.topology(),
                 page=SimpleNamespace(next_client_id=lambda: 10**6),
             )

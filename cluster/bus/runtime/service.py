@@ -18,6 +18,7 @@ from typing import Any, Final, cast
 import uvloop
 
 from actors.ipc.control import ControlLink, Message
+from actors.ipc.health import Health
 from actors.ipc.page import SharedPage
 from actors.system.diagnosis import apply_diagnosis
 from cluster.bus import commands
@@ -38,8 +39,6 @@ from protocol.errors import CommandError
 from sessions.cluster.messages import Deliver, Published
 from sessions.net.tls_context import TlsError
 
-REPORT_AGE_MS_MAX: Final = 1000
-"""Without a report for this long, the router counts as stuck."""
 CLOCK_STEP_MS_MIN: Final = 100
 """Smaller changes of the wall clock are ignored, so that displayed times do not jitter."""
 
@@ -51,6 +50,7 @@ class BusBoot:
     control: socket.socket
     listeners: Sequence[socket.socket]
     page: SharedPage
+    health: Health
     values: dict[str, Any]
     tls: TlsContexts
     node_id: str  # empty for the server's first bus process
@@ -85,7 +85,7 @@ class Service:
         self._network = Network(self._enter, boot.tls)
         self._inbox = Relay("local subscribers", self._send_publications)
         self._commit_due = False
-        self._reported_at = NEVER
+        self._reported = ServerStatus()
         self._served_at = boot.served_at
         self._state = state = self._load()
         self._initial_slots = state.myself.slots
@@ -121,8 +121,9 @@ class Service:
             offset_ms = (time.time_ns() - time.monotonic_ns()) // 1_000_000
             if abs(offset_ms - state.unix_offset_ms) > CLOCK_STEP_MS_MIN:
                 state.unix_offset_ms = offset_ms
-            if state.now - self._reported_at > REPORT_AGE_MS_MAX:
-                state.server = state.server._replace(healthy=False)
+            self._boot.health.look()
+            if self._server_status() != state.server:
+                machine.report(state, self._server_status())
             self._network.limit_strangers(state)
             machine.tick(state)
             await asyncio.sleep(machine.TICK_MS / 1000)
@@ -169,9 +170,12 @@ class Service:
         return None
 
     def _report(self, status: list[Any]) -> None:
-        state = self._enter()
-        self._reported_at = state.now
-        machine.report(state, ServerStatus(*status))
+        self._reported = ServerStatus(*status)
+        machine.report(self._enter(), self._server_status())
+
+    def _server_status(self) -> ServerStatus:
+        healthy = self._reported.healthy and not self._boot.health.fault
+        return self._reported._replace(healthy=healthy)
 
     def _configure(self, state: State, values: dict[str, Any]) -> None:
         os.chdir(values["dir"])

@@ -132,9 +132,16 @@ class Bus:
         # lease only if that cannot matter, and otherwise rejoins like a restarted node.
         inherits = self.process.failures <= 1 and not self._role.is_pausing
         served_at = self.status.served_at if inherits else 0
-        page = self._supervisor.plan.page
+        plan, values = self._supervisor.plan, self._values()
         return BusBoot(
-            control, self._listeners, page, self._values(), self._tls, self._node_id, served_at
+            control,
+            self._listeners,
+            plan.page,
+            plan.health,
+            values,
+            self._tls,
+            self._node_id,
+            served_at,
         )
 
     def _values(self) -> dict[str, Any]:
@@ -205,9 +212,7 @@ class Bus:
         return False
 
     def _server_status(self) -> ServerStatus:
-        shards = (shard for shard in self._supervisor.shards if shard.joined)
-        serves = all(shard.ready and not shard.is_stuck for shard in shards)
-        return self._role.status(shards_are_up=serves and time.monotonic() >= self._wakes_at)
+        return self._role.status(is_awake=time.monotonic() >= self._wakes_at)
 
     def _report_message(self) -> Report:
         return Report(op="report", status=list(self._server_status()))

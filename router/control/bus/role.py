@@ -40,8 +40,8 @@ class NodeRole:
     def is_pausing(self) -> bool:
         return self._draining is not None
 
-    def status(self, *, shards_are_up: bool) -> ServerStatus:
-        healthy = shards_are_up and self.is_loaded and not self._replication.damaged
+    def status(self, *, is_awake: bool) -> ServerStatus:
+        healthy = is_awake and self.is_loaded and not self._replication.damaged
         status = ServerStatus(healthy, self._is_replica, self._offset, serves=self._serves)
         if self._draining is not None and self._draining.done():
             return status._replace(offset=self._draining.result(), paused_until=self._pause_until)

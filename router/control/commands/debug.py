@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
 import re
 from typing import TYPE_CHECKING
@@ -15,7 +14,6 @@ from router.common.log import logger
 from router.control.commands.config import rewrite_config
 from router.control.durability import reloading
 from router.control.durability.errors import SaveError
-from router.control.supervisor.watchdog import HEARTBEAT
 from shards.arguments.options import word
 
 if TYPE_CHECKING:
@@ -71,11 +69,6 @@ async def debug(admin: Admin, caller: Caller, args: list[bytes], reply: Reply) -
             admin.replication.replicator.tell(orders.Sleep(float(args[2])))
             if admin.bus is not None:
                 admin.bus.sleep(float(args[2]))
-    elif subcommand == b"AWAKE":  # ends a SLEEP, so that the client's next PING does not get STUCK
-        links = [one.link for one in admin.supervisor.shards if one.is_stuck and one.link]
-        heartbeats = [link.start_request(HEARTBEAT) for link in links]
-        await asyncio.gather(*heartbeats, return_exceptions=True)
-        await admin.replication.reconfigure()
     elif subcommand == b"AOF-FLUSH-SLEEP":
         number = LEADING_INTEGER.match(args[2])
         pause_us = max(int(number[1]), 0) if number is not None else 0

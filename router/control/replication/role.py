@@ -18,6 +18,7 @@ from typing import Any, Final
 
 from actors.ipc.control import ControlClosed, ControlFailure
 from protocol.cluster_mode import is_cluster_node
+from protocol.errors import NO_REPLICAS
 from replication import orders
 from replication.history import Position
 from replication.status import LinkStatus, Status
@@ -38,7 +39,6 @@ SETTLE_SECONDS_MAX: Final = 5.0
 """After this long a snapshot goes ahead without a position: a round may be waiting for it."""
 ROLE_CHANGE: Final = "role change"
 READ_ONLY: Final = b"READONLY You can't write against a read only replica."
-NO_REPLICAS: Final = b"NOREPLICAS Not enough good replicas to write."
 LINK_DOWN: Final = (
     b"MASTERDOWN Link with MASTER is down and replica-serve-stale-data is set to 'no'."
 )
@@ -46,7 +46,6 @@ DAMAGED: Final = (
     b"DAMAGED A shard has lost its data. Sync from another server with REPLICAOF, or run "
     b"'shardctl accept-loss'"
 )
-STUCK: Final = b"STUCK Shard %d is not responding"
 
 Address = tuple[str, int]
 
@@ -76,6 +75,7 @@ class Replication:
         host, _, port = config["replicaof"].rpartition(" ")
         self.primary: Address | None = (host, int(port)) if port else None
         self.on_role: Callable[[bool], None] = lambda is_replica: None
+        self.on_update: Callable[[], None] = lambda: None  # `is_replicated` may have changed
         self.crashes = 0  # of shards
         self._in_force = self.primary  # as the workers and shards know it
         self._is_failover = False
@@ -330,9 +330,8 @@ class Replication:
             writes = b"" if has_enough else NO_REPLICAS
         if self.damaged:
             writes = data = ping = DAMAGED
-        elif self.is_replicated:
-            ping = next((STUCK % one.index for one in self._supervisor.shards if one.is_stuck), b"")
         self._refusals.restrict(Restrictions(writes, data, ping, saving=self.damaged))
+        self.on_update()
 
     async def reconfigure(self) -> None:
         """After CONFIG SET."""

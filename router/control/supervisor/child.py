@@ -9,6 +9,7 @@ from enum import Enum
 from multiprocessing.context import ForkProcess
 
 from actors.ipc.control import ControlLink
+from actors.ipc.vitals import FIRST_SHARD
 
 
 class Role(Enum):
@@ -37,6 +38,7 @@ class Child:
     restarts: int = 0  # after it has died
     retires: bool = False  # it has been told to end, for a successor: that is no death
     failures: int = 0  # deaths in a row before STABLE_SECONDS
+    exits_since_ready: int = 0
     started: float = 0.0
     process: ForkProcess | None = None
     link: ControlLink | None = None
@@ -48,6 +50,11 @@ class Child:
         if self.role is Role.REPLICATOR:
             return "replicator"
         return f"{self.role.value} {self.index}"
+
+    @property
+    def number(self) -> int:
+        """Among all processes, as actors/ipc/vitals counts them."""
+        return FIRST_SHARD + self.index if self.role is Role.SHARD else self.index
 
     @property
     def state(self) -> str:

@@ -10,6 +10,7 @@ from actors.ipc.accept_board import AcceptBoard
 from actors.ipc.boot import Boot
 from actors.ipc.control import Message
 from actors.ipc.eviction_board import EvictionBoard
+from actors.ipc.health import Health
 from actors.ipc.listening import Listener
 from actors.ipc.notes import Notes
 from actors.ipc.page import SharedPage
@@ -52,4 +53,5 @@ class Plan:
     rounds: Rounds = field(default_factory=Rounds)
     accept_board: AcceptBoard = field(default_factory=AcceptBoard)
     eviction_board: EvictionBoard = field(default_factory=EvictionBoard)
+    health: Health = field(default_factory=Health)
     nodes: list[list[Any]] = field(default_factory=list)  # cluster mode: fields of each node

@@ -46,6 +46,8 @@ STABLE_SECONDS: Final = 5.0
 """A process that lived this long restarts at once; one that died sooner waits ever longer."""
 BACKOFF_FIRST_SECONDS: Final = 0.05
 BACKOFF_SECONDS_MAX: Final = 5.0
+EXITS_MAX: Final = 2
+"""After more exits without getting ready, a process no longer counts as making progress."""
 READY_SECONDS_MAX: Final = 60.0
 """How long the first start of a process may take before the server gives up."""
 SHORT_LOAD_SECONDS: Final = 0.5
@@ -547,6 +549,7 @@ class Supervisor:
             passage=plan.passage,
             rounds=plan.rounds,
             eviction_board=plan.eviction_board,
+            health=plan.health,
             config=plan.configuration(),
             hash_seed=plan.hash_seed,
             run_id=plan.run_id,
@@ -567,6 +570,7 @@ class Supervisor:
         child.process, child.link, child.descriptors = process, link, ours
         child.pid = process.pid or 0
         child.started = time.monotonic()
+        plan.health.vitals.started(child.number, child.pid)
         asyncio.get_running_loop().add_reader(process.sentinel, self._died, child)
 
     async def _first_ready(self, child: Child) -> None:
@@ -591,7 +595,8 @@ class Supervisor:
         if message.get("op") != "ready":
             return self.plan.on_request(child, message)
         if child.epoch == epoch and not child.ready:
-            child.ready, child.loading = True, False
+            child.ready, child.loading, child.exits_since_ready = True, False, 0
+            self.plan.health.set_failing(child.number, False)
             self.plan.on_ready(child)
             if child.role is not Role.SHARD:
                 self._beginning.discard(child)
@@ -620,6 +625,10 @@ class Supervisor:
         child.unloadable = child.loading and code is not None and code >= 0
         child.loading = False
         child.epoch += 1
+        child.exits_since_ready += 1
+        self.plan.health.vitals.exited(child.number)
+        if child.unloadable or child.exits_since_ready > EXITS_MAX:
+            self.plan.health.set_failing(child.number, True)
         if link is not None:
             link.close()
         if child.descriptors is not None:

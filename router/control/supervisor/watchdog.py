@@ -1,14 +1,10 @@
-"""Finds processes that no longer turn: `Watchdog`, run by the supervisor.
+"""Classifies the children by their signs of life (actors/ipc/vitals), and kills stuck ones.
 
-Every LOOK_SECONDS each process is sent a heartbeat over its control link. Its event loop answers
-between two batches of commands, so one that has not answered for STALE_LOOKS looks is either *busy*
-with one long command, or *stuck*: then it does not even use processor time (it is stopped, say, or
-waits for a disk). Looks are counted, not seconds: when the whole machine was suspended, nobody is
-to blame.
+A process whose event loop has not run for SILENT_MS is *busy* if it is still active, as with one
+long command, and *stuck* if it is not: it is stopped, say, or waits for a disk.
 
-What to do about a stuck process is the configuration's: `worker-stuck-timeout` and
-`shard-stuck-timeout`, after which it is killed, and so started again. A worker owns no data, but
-may hold locks for its transactions; a shard without persistence has its keys in memory only.
+`worker-stuck-timeout` and `shard-stuck-timeout` say when a stuck process is killed and restarted.
+A worker owns no data, but may hold locks; a shard without persistence has its keys in memory only.
 """
 
 from __future__ import annotations
@@ -20,122 +16,117 @@ from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
+from actors.ipc.vitals import BEAT_MS, ROUTER
+
 if TYPE_CHECKING:
     from router.control.supervisor.child import Child
     from router.control.supervisor.supervisor import Supervisor
 
-LOOK_SECONDS: Final = 0.5
-STALE_LOOKS: Final = 3
+SILENT_MS: Final = 1500
 """So that a stuck process is known within two seconds."""
-HEARTBEAT: Final = {"op": "heartbeat"}
+INACTIVE_MS: Final = 1000
 
 _log = logging.getLogger("shardis")
-_TICKS: Final = os.sysconf("SC_CLK_TCK")
 
 
-def processor_ticks(pid: int) -> int:
-    """The processor time that a process and its threads have used, in clock ticks; 0 without it."""
-    try:
-        with open(f"/proc/{pid}/stat", "rb") as file:
-            fields = file.read().rpartition(b")")[2].split()
-    except OSError:
-        return 0
-    return int(fields[11]) + int(fields[12])
-
-
-class Pulse:
-    """What is known of one incarnation of a process."""
+class Record:
+    """What has been said about, and to, one incarnation of a process."""
 
     def __init__(self, child: Child) -> None:
         self.epoch = child.epoch
-        self.answer: asyncio.Future[Any] | None = None
-        self.missed = 0  # looks in a row without the answer
-        self.still = 0  # of those, looks in a row without processor time
-        self.ticks = 0
-        self.told = False
+        self.is_logged = False  # as stuck
         self.stuck: list[int] = []  # the shards that a worker knows to be stuck
-
-    def look(self, child: Child, ticks: int) -> str:
-        """One look, and the next heartbeat; "up", "busy" or "stuck"."""
-        if self.answer is not None and not self.answer.done():
-            self.missed += 1
-            self.still = self.still + 1 if ticks == self.ticks else 0
-        else:
-            self.missed = self.still = 0
-            if self.answer is not None:
-                self.answer.exception()  # nobody else asks
-            assert child.link is not None
-            self.answer = child.link.start_request(HEARTBEAT)
-        self.ticks = ticks
-        if self.missed < STALE_LOOKS:
-            return "up"
-        return "stuck" if self.still >= STALE_LOOKS - 1 else "busy"
 
 
 class Watchdog:
-    """Looks after the children of a supervisor. `timeouts` gives seconds by role; 0: never."""
+    """`timeouts` gives seconds by role, 0 for never. `grace` gives the period for Health."""
 
     def __init__(
         self,
         supervisor: Supervisor,
         timeouts: Callable[[], dict[str, int]],
-        ticks: Callable[[int], int] = processor_ticks,
+        grace: Callable[[], int],
     ) -> None:
         self._supervisor = supervisor
+        self._health = supervisor.plan.health
         self._timeouts = timeouts
-        self._ticks = ticks
-        self._pulses: dict[Child, Pulse] = {}
+        self._grace = grace
+        self._records: dict[Child, Record] = {}
+        self._is_running = False
+        self._fault = ""
 
     async def run(self) -> None:
-        """Look for as long as the server runs."""
-        while True:
-            await asyncio.sleep(LOOK_SECONDS)
-            self.look()
-            self._supervisor.relinker.repair_directory()
+        """Look for as long as the server serves. There are no faults before or after."""
+        self._health.vitals.started(ROUTER, os.getpid())
+        self._is_running = True
+        try:
+            while True:
+                self.look()
+                await asyncio.sleep(BEAT_MS / 1000)
+                self._supervisor.relinker.repair_directory()
+        finally:
+            self._is_running = False
+            self.configure_health()
+
+    def configure_health(self) -> None:
+        shards = sum(shard.joined for shard in self._supervisor.shards)
+        self._health.configure(self._grace() * 1000 if self._is_running else 0, shards)
 
     def look(self) -> None:
         """Look at all processes once. O(processes)."""
-        for child in self._supervisor.everyone:
-            if not child.ready or child.link is None:
-                self._pulses.pop(child, None)
-                continue
-            pulse = self._pulses.get(child)
-            if pulse is None or pulse.epoch != child.epoch:
-                pulse = self._pulses[child] = Pulse(child)
-            before, heartbeat = child.health, pulse.answer
-            child.health = pulse.look(child, self._ticks(child.pid))
-            if child.health == "stuck":
-                if before != "stuck" and heartbeat is not None:
-                    heartbeat.add_done_callback(partial(self._resumed, child))
-                self._stuck(child, pulse)
-            elif pulse.told and child.health == "up":
-                pulse.told = False
-                _log.warning("%s (pid %d) is responding again", child.name, child.pid)
-            if child.health != before or child.health == "busy":  # maybe with a script by now
-                self._supervisor.health_changed.set()
+        children = [one for one in self._supervisor.everyone if one.ready and one.link is not None]
+        self._health.vitals.beat(ROUTER)
+        self._health.vitals.observe(child.number for child in children)
+        self._records = {child: self._record_of(child) for child in children}
+        for child in children:
+            self._look_at(child, self._records[child])
         self._tell_workers()
+        self.configure_health()
+        self._health.look()
+        self._log_fault()
+
+    def _record_of(self, child: Child) -> Record:
+        record = self._records.get(child)
+        return record if record is not None and record.epoch == child.epoch else Record(child)
+
+    def _look_at(self, child: Child, record: Record) -> None:
+        vitals, before = self._health.vitals, child.health
+        inactive_ms = vitals.inactive_ms(child.number)
+        if vitals.silent_ms(child.number) < SILENT_MS:
+            child.health = "up"
+        else:
+            child.health = "stuck" if inactive_ms >= INACTIVE_MS else "busy"
+        if child.health == "stuck":
+            if before != "stuck" and child.link is not None:
+                answer = child.link.start_request({"op": "heartbeat"})
+                answer.add_done_callback(partial(self._resumed, child))
+            self._stuck(child, record, inactive_ms / 1000)
+        elif record.is_logged and child.health == "up":
+            record.is_logged = False
+            _log.warning("%s (pid %d) is responding again", child.name, child.pid)
+        if child.health != before or child.health == "busy":  # maybe with a script by now
+            self._supervisor.health_changed.set()
 
     def _resumed(self, child: Child, heartbeat: asyncio.Future[Any]) -> None:
         """Stop refusing commands as soon as a stuck process answers, not at the next look."""
-        if not heartbeat.cancelled() and heartbeat.exception() is None:
-            child.health = "up"
-            self._supervisor.health_changed.set()
+        if not heartbeat.cancelled() and heartbeat.exception() is None and child in self._records:
+            self._health.vitals.beat(child.number)
+            self._look_at(child, self._records[child])
             self._tell_workers()
 
     def _tell_workers(self) -> None:
         """Let workers know which shards are stuck, so that nobody else waits for those."""
         stuck = [shard.index for shard in self._supervisor.shards if shard.is_stuck]
         for worker in self._supervisor.coordinators:
-            pulse = self._pulses.get(worker)
-            if pulse is not None and pulse.stuck != stuck and worker.link is not None:
-                pulse.stuck = stuck
+            record = self._records.get(worker)
+            if record is not None and record.stuck != stuck and worker.link is not None:
+                record.stuck = stuck
                 worker.link.notify({"op": "stuck", "shards": stuck})
 
-    def _stuck(self, child: Child, pulse: Pulse) -> None:
+    def _stuck(self, child: Child, record: Record, seconds: float) -> None:
         limit = self._timeouts()[child.role.value]
-        seconds = pulse.missed * LOOK_SECONDS
-        if not pulse.told:
-            pulse.told = True
+        if not record.is_logged:
+            record.is_logged = True
             _log.warning(
                 "%s (pid %d) is stuck: no heartbeat for %.1f seconds and no CPU activity%s",
                 child.name,
@@ -146,3 +137,10 @@ class Watchdog:
         if limit and seconds >= limit:
             _log.warning("Killing %s (pid %d) because it is stuck", child.name, child.pid)
             self._supervisor.kill_child(child)
+
+    def _log_fault(self) -> None:
+        before, self._fault = self._fault, self._health.fault
+        if self._fault and self._fault != before:
+            _log.warning("%s. Refusing PING and writes until it recovers", self._fault)
+        elif before and not self._fault:
+            _log.warning("The server has recovered and accepts PING and writes again")

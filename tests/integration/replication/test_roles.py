@@ -24,7 +24,6 @@ from tests.support.replicas import (
     follow,
     full_syncs,
     info,
-    pid_of,
     restart,
     running,
     until,
@@ -203,15 +202,6 @@ def test_a_crash_ends_a_failover_that_is_in_progress(ours: Shardis, redis: Serve
         await_info(ours, master_failover_state="failover-in-progress")
         crash(ours, "replicator")
         await_info(ours, role="slave", master_failover_state="no-failover")
-
-
-@pytest.mark.distributed
-def test_ping_fails_while_a_shard_is_stuck(ours: Shardis, redis: Server) -> None:
-    follow(redis, ours)
-    with processes.stopped(pid_of(ours, "shard1")):
-        until(lambda: call(ours, "PING") == b"-STUCK Shard 1 is not responding\r\n")
-        assert info(ours)["connected_slaves"] == "1"
-    until(ours.answers)
 
 
 @pytest.mark.parametrize("files", [AOF, pytest.param(SNAPSHOTS, marks=pytest.mark.distributed)])

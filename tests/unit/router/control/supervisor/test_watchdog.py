@@ -4,12 +4,19 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
+from actors.ipc.health import Health
+from actors.ipc.vitals import Vitals
+from actors.system.activity import Activity
 from router.control.supervisor.child import Child, Role
-from router.control.supervisor.watchdog import STALE_LOOKS, Watchdog
+from router.control.supervisor.watchdog import SILENT_MS, Watchdog
+
+LOOK_MS = 500
+STALE_LOOKS = SILENT_MS // LOOK_MS - 1
 
 
 class FakeLink:
@@ -34,7 +41,8 @@ class FakeLink:
 
 
 class FakeSupervisor:
-    def __init__(self) -> None:
+    def __init__(self, health: Health) -> None:
+        self.plan = SimpleNamespace(health=health)
         self.loop = asyncio.new_event_loop()
         self.shards = [self.child(Role.SHARD, 0)]
         self.workers = self.coordinators = [self.child(Role.WORKER, 0)]
@@ -53,24 +61,27 @@ class FakeSupervisor:
 
 class Scene:
     def __init__(self, **timeouts: int) -> None:
-        self.supervisor = FakeSupervisor()
-        self.ticks = 0
+        self.now_ms = 1
         self.runs = False  # whether processes use processor time
+        self.vitals = Vitals(lambda: self.now_ms, self.sample)
+        self.supervisor = FakeSupervisor(Health(self.vitals))
         self.dog = Watchdog(
             self.supervisor,  # type: ignore[arg-type]
             lambda: {"worker": 0, "shard": 0} | timeouts,
-            self.read_ticks,
+            lambda: 0,
         )
         self.shard, self.worker = self.supervisor.shards[0], self.supervisor.workers[0]
+        for child in self.supervisor.everyone:
+            self.vitals.started(child.number, child.pid)
 
-    def read_ticks(self, pid: int) -> int:
-        self.ticks += self.runs
-        return self.ticks
+    def sample(self, pid: int) -> Activity:
+        return Activity("waiting", self.now_ms if self.runs else 0)
 
     def look(self, times: int, *answering: Child) -> None:
         for _ in range(times):
+            self.now_ms += LOOK_MS
             for child in answering:
-                child.link.answer()  # type: ignore[union-attr]
+                self.vitals.beat(child.number)
             self.dog.look()
 
 
@@ -125,7 +136,7 @@ def test_one_with_a_long_command_is_busy_and_never_killed(scene: Any) -> None:
 
 def test_who_is_stuck_for_too_long_is_killed(scene: Any) -> None:
     one = scene(worker=10)
-    one.look(20)
+    one.look(19)
     assert one.supervisor.killed == []
     one.look(1)
     assert one.supervisor.killed == ["worker 0"]
@@ -136,6 +147,7 @@ def test_a_new_incarnation_begins_anew(scene: Any) -> None:
     one = scene()
     one.look(10)
     one.shard.epoch += 1
+    one.vitals.started(one.shard.number, 2)
     one.shard.link = FakeLink(one.supervisor.loop)
     one.look(1)
     assert one.shard.state == "up"

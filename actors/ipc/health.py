@@ -1,0 +1,131 @@
+"""The server's one state of health, in shared memory.
+
+A replicated server has a *fault* while its router, its replicator or a shard has been inactive
+(actors/ipc/vitals) for longer than the grace period, or while a shard keeps failing to load. PING,
+write admission, a replica's acknowledgements and the cluster bus all follow this state.
+
+Every process evaluates it on its own timer and publishes the result, so it depends on none of them.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from typing import Final
+
+from actors.ipc.vitals import (
+    BEAT_MS,
+    FIRST_SHARD,
+    PROCESSES,
+    REPLICATOR,
+    ROUTER,
+    Vitals,
+    name_of,
+    shared_words,
+)
+
+RECOVERY_MS: Final = BEAT_MS
+"""A fault outlasts its cause by this long, so that a resumed process refuses its queued writes."""
+LOOK_MS_MIN: Final = 100
+"""The processes take turns, so that the cost does not grow with their number."""
+CULPRIT_BITS: Final = 16
+CULPRIT_MASK: Final = (1 << CULPRIT_BITS) - 1
+
+_GRACE_MS, _SHARDS, _LOOKED_AT, _FAULT_SEEN_AT, _GOOD_REPLICAS, _FIELDS = range(6)
+
+
+class Health:
+    """Created before the first fork."""
+
+    def __init__(self, vitals: Vitals | None = None) -> None:
+        self.vitals = vitals or Vitals()
+        # The number of faults so far, and in the low bits 1 + the process that causes this one.
+        self.state = shared_words(1)
+        self._fields = shared_words(_FIELDS)
+        self._failing_since = shared_words(PROCESSES)
+
+    @property
+    def culprit(self) -> int | None:
+        """The process that causes the fault, if there is one."""
+        culprit = self.state[0] & CULPRIT_MASK
+        return culprit - 1 if culprit else None
+
+    @property
+    def fault(self) -> str:
+        """A description of the fault; "" if there is none."""
+        culprit = self.culprit
+        if culprit is None:
+            return ""
+        is_down = self._failing_since[culprit] or not self.vitals.is_running(culprit)
+        return f"{name_of(culprit).capitalize()} is {'down' if is_down else 'not responding'}"
+
+    @property
+    def faults(self) -> int:
+        """How many have begun."""
+        return self.state[0] >> CULPRIT_BITS
+
+    # What the router and the replicator publish
+
+    def configure(self, grace_ms: int, shards: int) -> None:
+        """With a grace period of 0 there are no faults."""
+        if (grace_ms, shards) != (self._fields[_GRACE_MS], self._fields[_SHARDS]):
+            self._fields[_GRACE_MS], self._fields[_SHARDS] = grace_ms, shards
+            self._evaluate()
+
+    def set_failing(self, process: int, is_failing: bool) -> None:
+        """A shard has failed to load, so that further attempts do not count as progress."""
+        since = self._failing_since[process] or self.vitals.clock()
+        self._failing_since[process] = since if is_failing else 0
+
+    def set_good_replicas(self, count: int) -> None:
+        self._fields[_GOOD_REPLICAS] = count
+
+    def good_replicas(self, lag_ms_max: int) -> int:
+        """For min-replicas-to-write. The count expires if the replicator does not renew it."""
+        is_current = self.vitals.silent_ms(REPLICATOR) <= lag_ms_max
+        return self._fields[_GOOD_REPLICAS] if is_current else 0
+
+    # Evaluation
+
+    def keep_beating(
+        self, process: int, loop: asyncio.AbstractEventLoop, after: Callable[[], None]
+    ) -> None:
+        """Beat and look for as long as the loop runs, and call `after` each time."""
+        loop.call_later(BEAT_MS / 1000, self.keep_beating, process, loop, after)
+        self.vitals.beat(process)
+        self.look()
+        after()
+
+    def look(self) -> None:
+        """Bring the state up to date, unless another process has just done so. O(shards)"""
+        now = self.vitals.clock()
+        if self._fields[_GRACE_MS] and now - self._fields[_LOOKED_AT] >= LOOK_MS_MIN:
+            self._fields[_LOOKED_AT] = now
+            self._evaluate()
+
+    def _evaluate(self) -> None:
+        before, grace_ms, now = self.state[0], self._fields[_GRACE_MS], self.vitals.clock()
+        faults, had_fault = before >> CULPRIT_BITS, bool(before & CULPRIT_MASK)
+        culprit = self._find_culprit(grace_ms) if grace_ms else None
+        if culprit is not None:
+            self._fields[_FAULT_SEEN_AT] = now
+            after = (faults + (not had_fault)) << CULPRIT_BITS | culprit + 1
+        elif grace_ms and now - self._fields[_FAULT_SEEN_AT] < RECOVERY_MS:
+            return
+        else:
+            after = faults << CULPRIT_BITS
+        if after != before == self.state[0]:  # else another process has a newer verdict
+            self.state[0] = after
+
+    def _find_culprit(self, grace_ms: int) -> int | None:
+        vitals = self.vitals
+        needed = [ROUTER, *range(FIRST_SHARD, FIRST_SHARD + self._fields[_SHARDS])]
+        if vitals.is_running(REPLICATOR):
+            needed.append(REPLICATOR)
+        vitals.observe(needed)
+        for process in needed:
+            since = self._failing_since[process]
+            failing_ms = vitals.clock() - since if since else 0
+            if max(vitals.inactive_ms(process), failing_ms) > grace_ms:
+                return process
+        return None

@@ -1,0 +1,105 @@
+"""Each process's signs of life, in shared memory, so that any process can judge any other.
+
+A process *beats* from its event loop. When its beat is overdue, an observer asks the kernel whether
+it is still *active*: running, waiting for a CPU, or having used one since the last sample. A long
+command or a saturated machine therefore delays the beat but not the activity.
+
+Contract
+1. Times are CLOCK_MONOTONIC milliseconds. Every field is one aligned word, and there are no locks,
+   because a process can be stopped anywhere. The next look corrects a stale write.
+2. Time in which no process ran at all, as on a suspended machine, counts against nobody.
+"""
+
+from __future__ import annotations
+
+import mmap
+import time
+from collections.abc import Callable, Iterable
+from typing import Final
+
+from actors.ipc.page import ROOM_FOR_SHARDS, ROOM_FOR_WORKERS
+from actors.system.activity import Activity, activity_of
+
+BEAT_MS: Final = 250
+OVERDUE_MS: Final = BEAT_MS * 3 // 2
+SUSPENDED_MS: Final = 1000
+"""If no process runs for this long, the whole server was suspended."""
+
+FIRST_SHARD: Final = ROOM_FOR_WORKERS
+"""Processes are numbered: the workers by index, then the shards, then the router."""
+REPLICATOR: Final = FIRST_SHARD - 1
+ROUTER: Final = FIRST_SHARD + ROOM_FOR_SHARDS
+PROCESSES: Final = ROUTER + 1
+
+
+def monotonic_ms() -> int:
+    return time.monotonic_ns() // 1_000_000
+
+
+def shared_words(count: int) -> memoryview:
+    """Zeroed 64-bit integers that are shared with every process forked later."""
+    return memoryview(mmap.mmap(-1, 8 * count)).cast("q")
+
+
+def name_of(process: int) -> str:
+    if process >= FIRST_SHARD:
+        return "router" if process == ROUTER else f"shard {process - FIRST_SHARD}"
+    return "replicator" if process == REPLICATOR else f"worker {process}"
+
+
+class Vitals:
+    """Created before the first fork."""
+
+    def __init__(
+        self,
+        clock: Callable[[], int] = monotonic_ms,
+        sample: Callable[[int], Activity] = activity_of,
+    ) -> None:
+        self.clock = clock
+        self._sample = sample
+        self._ran_at = shared_words(1)  # when any process last beat or observed
+        self._pid = shared_words(PROCESSES)
+        self._beat_at = shared_words(PROCESSES)
+        self._active_at = shared_words(PROCESSES)
+        self._cpu_ns = shared_words(PROCESSES)
+
+    def started(self, process: int, pid: int) -> None:
+        self._pid[process] = pid
+        self.beat(process)
+
+    def exited(self, process: int) -> None:
+        self._pid[process] = 0
+
+    def is_running(self, process: int) -> bool:
+        return self._pid[process] != 0
+
+    def beat(self, process: int) -> None:
+        self._beat_at[process] = self._active_at[process] = self._now()
+
+    def observe(self, processes: Iterable[int]) -> None:
+        """Sample those whose beat is overdue. O(processes)"""
+        now = self._now()
+        for process in processes:
+            if now - self._beat_at[process] > OVERDUE_MS and (pid := self._pid[process]):
+                state, cpu_ns = self._sample(pid)
+                has_run = state == "waiting" and cpu_ns != self._cpu_ns[process]
+                self._cpu_ns[process] = cpu_ns
+                if has_run or state == "runnable":
+                    self._active_at[process] = self.clock()
+
+    def silent_ms(self, process: int) -> int:
+        """For how long its event loop has not run."""
+        return self.clock() - self._beat_at[process]
+
+    def inactive_ms(self, process: int) -> int:
+        """For how long it had done nothing at all when the server last ran. `observe` it first."""
+        return self._ran_at[0] - self._active_at[process]
+
+    def _now(self) -> int:
+        last, now = self._ran_at[0], self.clock()
+        if last and now - last > SUSPENDED_MS:
+            for process, active_at in enumerate(self._active_at):
+                if 0 < active_at <= last:
+                    self._active_at[process] = active_at + now - last
+        self._ran_at[0] = now
+        return now

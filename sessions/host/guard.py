@@ -1,0 +1,76 @@
+"""Decides what one process refuses: what the router has ordered, and what its health rules out.
+
+The second part needs no router. See actors/ipc/health.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Mapping
+from typing import Any, Final, Protocol
+
+from actors.ipc.health import Health
+from protocol.errors import NO_REPLICAS, STUCK
+from sessions.net.reactor import Reactor
+
+NO_REFUSALS: Final = {"loading": False, "writes": b""}
+LASTING_ERRORS: Final = (b"DAMAGED", b"READONLY")
+"""These take precedence over a fault, because they tell the client more."""
+
+logger = logging.getLogger("shardis")
+
+
+class Scripts(Protocol):
+    refused_writes: bytes | None
+    refused_data: bytes | None
+
+
+class Guard:
+    """`reactor` serves this process's clients, if it has any. `settings` is live."""
+
+    def __init__(
+        self, health: Health, settings: Mapping[str, Any], scripts: Scripts, reactor: Reactor | None
+    ) -> None:
+        self._health = health
+        self._settings = settings
+        self._scripts = scripts
+        self._reactor = reactor
+        self._ordered: Mapping[str, Any] = NO_REFUSALS
+        self._applied: Mapping[str, Any] = NO_REFUSALS
+        self._faults = health.faults
+        if reactor is not None:
+            reactor.poll_word(health.state, self.refresh)
+
+    def order(self, refusals: Mapping[str, Any]) -> None:
+        """Take the router's refusals: see router/control/clients/refusals."""
+        self._ordered = {name: value for name, value in refusals.items() if name != "op"}
+        self.refresh()
+
+    def refresh(self) -> None:
+        refusals = dict(self._ordered)
+        if not refusals["writes"] and self._lacks_replicas():
+            refusals["writes"] = NO_REPLICAS
+        self._scripts.refused_writes = refusals["writes"] or None
+        self._scripts.refused_data = refusals.get("data") or None
+        if self._reactor is None:
+            return
+        dispatcher, faults = self._reactor.dispatcher, self._health.faults
+        if fault := self._health.fault:
+            for name in ("writes", "ping"):
+                if not refusals.get(name, b"").startswith(LASTING_ERRORS):
+                    refusals[name] = STUCK + fault.encode()
+        if refusals != self._applied:
+            self._applied = refusals
+            dispatcher.set_refusals(**refusals)
+        if faults != self._faults:
+            self._faults = faults
+            # These writes may still be executed, so an error would be as wrong as a late OK.
+            if count := dispatcher.disconnect_writers():
+                logger.warning("Disconnected %d clients whose writes were in flight", count)
+
+    def _lacks_replicas(self) -> bool:
+        settings = self._settings
+        wanted, lag_max = settings["min-replicas-to-write"], settings["min-replicas-max-lag"]
+        if not wanted or not lag_max or settings["replicaof"]:
+            return False
+        return bool(self._health.good_replicas(lag_max * 1000) < wanted)

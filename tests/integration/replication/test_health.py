@@ -1,0 +1,180 @@
+"""A replicated server that is half dead acts dead, and one that is only busy does not."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import signal
+import time
+from collections.abc import Iterator
+
+import pytest
+
+from tests.support.processes import stopped
+from tests.support.replicas import (
+    OK,
+    PATIENCE_SECONDS,
+    await_info,
+    await_sync,
+    call,
+    follow,
+    info,
+    pid_of,
+    running,
+    until,
+)
+from tests.support.resp_client import encode
+from tests.support.servers import Shardis
+
+GRACE = ("--health-grace-period", "1")
+PONG = b"+PONG\r\n"
+KEYS = ("b", "a")  # of shards 0 and 1
+SET = "return redis.call('SET', KEYS[1], 'script')"
+
+
+@pytest.fixture(scope="module")
+def pair() -> Iterator[tuple[Shardis, Shardis]]:
+    with running(*GRACE, "--appendonly", "yes") as primary, running(*GRACE) as replica:
+        follow(replica, primary)
+        yield primary, replica
+
+
+@pytest.fixture
+def primary(pair: tuple[Shardis, Shardis]) -> Iterator[Shardis]:
+    yield pair[0]
+    until(lambda: call(pair[0], "PING") == call(pair[1], "PING") == PONG)
+    call(pair[0], "CONFIG", "SET", "min-replicas-to-write", 0, "health-grace-period", 1)
+    await_sync(*pair)
+
+
+def await_fault(server: Shardis, cause: str) -> bytes:
+    error = b"-STUCK %b\r\n" % cause.encode()
+    until(lambda: call(server, "PING") == error)
+    return error
+
+
+@contextlib.contextmanager
+def no_fault(server: Shardis) -> Iterator[None]:
+    """Even the briefest fault would disconnect a client that is blocked in a write."""
+    with server.client(PATIENCE_SECONDS) as blocked:
+        blocked.send(encode("BLPOP", "{b}canary", 0))
+        await_info(server, "clients", blocked_clients=1)
+        yield
+        assert call(server, "RPUSH", "{b}canary", "alive") == b":1\r\n"
+        assert blocked.read_reply().endswith(b"alive\r\n")
+
+
+def assert_pongs_for(server: Shardis, seconds: float) -> None:
+    deadline = time.monotonic() + seconds
+    while time.monotonic() < deadline:
+        assert call(server, "PING") == PONG
+        time.sleep(0.05)
+
+
+@pytest.mark.parametrize(
+    ("process", "name"), [("shard1", "Shard 1"), ("router", "Router"), ("replicator", "Replicator")]
+)
+def test_a_stopped_process_fails_ping_and_every_write(
+    primary: Shardis, process: str, name: str
+) -> None:
+    call(primary, "MSET", "a", "old", "b", "old")
+    with primary.client(PATIENCE_SECONDS) as queued:
+        assert queued.pipeline([("MULTI",), ("SET", "b", "new")]) == [OK, b"+QUEUED\r\n"]
+        with stopped(primary.pid if process == "router" else pid_of(primary, process)):
+            error = await_fault(primary, f"{name} is not responding")
+            for key in KEYS:
+                assert call(primary, "SET", key, "new") == error
+                assert call(primary, "EVAL", SET, 1, key) == error
+            assert call(primary, "MSET", "a", "new", "b", "new") == error
+            assert queued.call("EXEC").startswith(b"-EXECABORT")
+            assert call(primary, "GET", "b") == b"$3\r\nold\r\n"
+    until(lambda: call(primary, "PING") == PONG)
+    assert call(primary, "MGET", *KEYS) == b"*2\r\n$3\r\nold\r\n$3\r\nold\r\n"
+    assert call(primary, "MSET", "a", "new", "b", "new") == OK
+
+
+def test_writes_in_flight_are_never_acknowledged(primary: Shardis) -> None:
+    requests = [
+        encode("SET", "a", 1),
+        encode("EVAL", SET, 1, "a"),
+        encode("MULTI") + encode("SET", "a", 1) + encode("EXEC"),
+        encode("GET", "a") + encode("SET", "b", 1),
+        encode("BLPOP", "{b}queue", 0),
+    ]
+    with contextlib.ExitStack() as stack:
+        reader, *writers = (
+            stack.enter_context(primary.client(PATIENCE_SECONDS)) for _ in range(len(requests) + 1)
+        )
+        with stopped(pid_of(primary, "shard1")):
+            reader.send(encode("EXISTS", "{a}missing"))
+            for writer, request in zip(writers, requests, strict=True):
+                writer.send(request)
+            for writer in writers:
+                assert writer.read_to_end() in (b"", OK + b"+QUEUED\r\n")
+        assert reader.read_reply() == b":0\r\n"
+
+
+def test_min_replicas_to_write_needs_no_router(
+    primary: Shardis, pair: tuple[Shardis, Shardis]
+) -> None:
+    settings = ("min-replicas-to-write", 1, "min-replicas-max-lag", 1, "health-grace-period", 0)
+    assert call(primary, "CONFIG", "SET", *settings) == OK
+    with stopped(primary.pid):
+        with stopped(pid_of(pair[1], "replicator")):
+            until(lambda: call(primary, "SET", "a", 1).startswith(b"-NOREPLICAS"))
+            until(lambda: b"NOREPLICAS" in call(primary, "EVAL", SET, 1, "a"))
+            assert call(primary, "PING") == PONG
+        until(lambda: call(primary, "SET", "a", 1) == OK)
+
+
+def test_a_replica_with_a_stopped_shard_stops_acknowledging(
+    primary: Shardis, pair: tuple[Shardis, Shardis]
+) -> None:
+    call(primary, "CONFIG", "SET", "min-replicas-to-write", 1, "min-replicas-max-lag", 2)
+    with stopped(pid_of(pair[1], "shard1")):
+        await_fault(pair[1], "Shard 1 is not responding")
+        await_info(primary, min_slaves_good_slaves=0)
+        assert call(primary, "SET", "b", 1).startswith(b"-NOREPLICAS")
+    until(lambda: call(primary, "SET", "b", 1) == OK)
+
+
+@pytest.mark.parametrize("command", [("DEBUG", "SLEEP", 2), ("EVAL", "while true do end", 1, "a")])
+def test_a_long_command_is_no_fault(primary: Shardis, command: tuple[str | int, ...]) -> None:
+    call(primary, "CONFIG", "SET", "busy-reply-threshold", 100)
+    with primary.client(PATIENCE_SECONDS) as client, no_fault(primary):
+        client.send(encode(*command))
+        time.sleep(2)
+        if command[0] == "EVAL":
+            until(lambda: call(primary, "SCRIPT", "KILL") == OK)
+        assert client.read_reply().startswith((OK, b"-ERR Script killed"))
+
+
+def test_a_pause_of_all_processes_is_no_fault(primary: Shardis) -> None:
+    with no_fault(primary):
+        with contextlib.ExitStack() as stack:
+            for pid in {primary.pid, *primary.pids()}:
+                stack.enter_context(stopped(pid))
+            time.sleep(2)
+        assert_pongs_for(primary, 0.5)
+
+
+def test_a_shard_that_cannot_load_is_down_until_it_can(primary: Shardis) -> None:
+    assert call(primary, "SET", "a", "kept") == OK
+    (path,) = primary.directory.glob("shard-1/appendonlydir/*.incr.aof")
+    pid = pid_of(primary, "shard1")
+    with stopped(pid):
+        intact = path.read_bytes()
+        path.write_bytes(b"garbage" + intact)
+        os.kill(pid, signal.SIGKILL)
+    error = await_fault(primary, "Shard 1 is down")
+    assert call(primary, "SET", "b", 1) == error
+    path.write_bytes(intact)
+    until(lambda: call(primary, "PING") == PONG)
+    assert call(primary, "GET", "a") == b"$4\r\nkept\r\n"
+
+
+def test_a_server_without_replication_keeps_serving_its_healthy_shards() -> None:
+    with running(*GRACE) as server, stopped(pid_of(server, "shard1")):
+        until(lambda: "state=stuck" in info(server, "everything")["shard1"])
+        assert_pongs_for(server, 0.5)
+        assert call(server, "SET", "b", 1) == OK
