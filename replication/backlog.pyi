@@ -1,6 +1,7 @@
 from typing import Final, final
 
 BLOCK_BYTES: Final[int]
+SHARED_BYTES_MIN: Final[int]
 
 @final
 class Backlog:

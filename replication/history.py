@@ -38,6 +38,7 @@ class History:
         self.second_offset = -1  # the highest PSYNC offset that is valid with replid2
         self.backlog: Backlog | None = None
         self.on_append: Callable[[bytes], None] = lambda data: None
+        self.bytes_needed: Callable[[int], int] = lambda length: length  # of the end of new data
         self.on_new_id: Callable[[], None] = lambda: None  # replicas must reconnect
 
     @property
@@ -54,6 +55,13 @@ class History:
             self.offset += len(data)
             self.backlog.append(data)
             self.on_append(data)
+
+    def skip(self, length: int) -> None:
+        """Count bytes that were executed but not kept. A replica that has come since needs them."""
+        if self.backlog is not None:
+            self.offset += length
+            self.backlog = Backlog(self.offset)
+            self.on_new_id()
 
     def begin(self) -> None:
         """Start a history of our own from the current dataset."""

@@ -19,7 +19,7 @@ from libc.stdio cimport snprintf
 from libc.string cimport memcmp, memmove, memset
 
 from persistence.files.disk cimport Disk, file_calls, write_all
-from protocol.buffer cimport Buffer, buffer_append, buffer_free, buffer_reserve
+from protocol.buffer cimport Buffer, buffer_append, buffer_consume, buffer_free, buffer_reserve
 from protocol.native cimport CLOCK_MONOTONIC, CLOCK_REALTIME, clock_ns, likely, unlikely
 from shards.keyspace.keyspace cimport Keyspace
 from shards.keyspace.store cimport LISTEN_RECORDS
@@ -29,6 +29,7 @@ assert PARTICIPANTS_MASK == PARTICIPANTS_MAX
 
 cdef enum:
     KEEP_BYTES = 1 << 20                # a larger buffer is given back once it is written
+    DIRECT_BYTES_MIN = 4 << 20          # a larger record is written at once instead of copied
     LINE_BYTES_MAX = 96
     AHEAD_BYTES = 8 << 20               # reserved on the disk at a time
     AHEAD_BYTES_MIN = 4 << 20           # with less left, more is reserved
@@ -51,7 +52,7 @@ cdef size_t write_select(char *target, uint32_t database) noexcept nogil:
 
 
 cdef void on_record(void *owner, const Record *record) noexcept nogil:
-    cdef Records *log = <Records *>owner
+    cdef Records *log = &(<Log>owner).records
     cdef Buffer *target = &log.pending
     cdef char select[LINE_BYTES_MAX]
     cdef size_t before = target.used, selects = 0, head = 0
@@ -59,7 +60,7 @@ cdef void on_record(void *owner, const Record *record) noexcept nogil:
     # One that is alone, too: should its shard die unanswered, the log has to say that it has run.
     cdef bint is_part = participants > 0
     cdef int64_t now
-    buffer_reserve(target, 3 * LINE_BYTES_MAX + record.length)
+    buffer_reserve(target, 3 * LINE_BYTES_MAX)
     if unlikely(log.timestamps):
         now = clock_ns(CLOCK_REALTIME) // 1_000_000_000
         if now > log.stamped:
@@ -76,11 +77,43 @@ cdef void on_record(void *owner, const Record *record) noexcept nogil:
         head = MULTI_BYTES      # since Redis 7.2, SELECT comes inside of it
     buffer_append(target, record.data, head)
     buffer_append(target, select, selects)
-    buffer_append(target, record.data + head, record.length - head)
     if record.length:
         # Without the part, who comes after it must find the database that it names itself.
         log.selected = -1 if is_part else <int64_t>record.last_database
-    log.logged += target.used - before
+    log.logged += target.used - before + record.length - head
+    if unlikely(record.length >= DIRECT_BYTES_MIN):
+        write_directly(<Log>owner, record.data + head, record.length - head)
+    else:
+        buffer_append(target, record.data + head, record.length - head)
+
+
+cdef void write_directly(Log log, const char *data, size_t n) noexcept nogil:
+    """Write what is pending, then these bytes. After any trouble they are pending too.
+
+    This runs inside a command and cannot tell anybody, so reporting is left to `Log.write`.
+    """
+    cdef Records *records = &log.records
+    cdef int fd = log.fd
+    cdef int64_t size = log.size, length = records.pending.used + n
+    cdef size_t done = 0, more = 0
+    cdef bint reserves = log.reserved != INT64_MAX
+    if (fd < 0 or log.failing or log.full
+            or (reserves and file_calls().reserve(fd, size, length + AHEAD_BYTES) < 0)):
+        buffer_append(&records.pending, data, n)
+    elif (write_all(fd, records.pending.data, records.pending.used, &done)
+            or write_all(fd, data, n, &more)):
+        buffer_append(&records.pending, data, n)
+        if done + more and file_calls().truncate(fd, size) < 0:
+            buffer_consume(&records.pending, done + more)
+            log.size += done + more
+            log.written += done + more
+    else:
+        records.pending.used = 0
+        records.selected_before = records.selected
+        log.size += length
+        log.written = records.logged
+        if reserves:
+            log.reserved = size + length + AHEAD_BYTES
 
 
 @cython.final
@@ -94,7 +127,7 @@ cdef class Log:
         self.fd = -1
         self.records.selected = self.records.selected_before = -1
         memset(&self.consumer, 0, sizeof(self.consumer))
-        self.consumer.owner = &self.records
+        self.consumer.owner = <void *>self
         self.consumer.wants = LISTEN_RECORDS
         self.consumer.record = on_record
 

@@ -36,8 +36,10 @@ from protocol.slots cimport SLOTS, key_slot
 from shards.keyspace.entry cimport EXPIRE_NONE, TYPE_STRING, Entry
 from shards.keyspace.keyspace cimport Key, Keyspace, Store, store_hash, store_set_string
 from shards.keyspace.store cimport (
-    FORM_SHORTEST, LISTEN_BEFORE, store_set_usage, store_set_value,
+    FORM_SHORTEST, LISTEN_BEFORE, store_set_blob, store_set_usage, store_set_value,
 )
+from shards.memory.blob cimport Blob, blob_new
+from shards.memory.moves cimport MOVE_BYTES_MIN, move_bytes
 
 cdef enum:
     KEYS_PER_CLOCK = 32         # between two looks at the clock
@@ -263,6 +265,7 @@ cdef class RdbLoader:
         cdef Store *store = self.keyspace.store
         cdef Decoded decoded
         cdef Entry *entry
+        cdef Blob *blob
         cdef uint64_t before
         if not decode_value(store, key.database, value_type(self.version, type), &self.reader,
                             &decoded):
@@ -271,7 +274,13 @@ cdef class RdbLoader:
             self.empty.append(PyBytes_FromStringAndSize(key.data, key.length))
             return 0
         before = size_of(store, key.database)
-        if decoded.type == TYPE_STRING:
+        if (decoded.type == TYPE_STRING and decoded.text.owned != NULL
+                and decoded.text.n >= MOVE_BYTES_MIN):
+            blob = blob_new(decoded.text.n, decoded.text.n, False)
+            move_bytes(<char *>blob.data, <const char *>decoded.text.owned, decoded.text.n)
+            text_free(&decoded.text)
+            entry = store_set_blob(store, key, blob, self.expire_ms)
+        elif decoded.type == TYPE_STRING:
             entry = store_set_string(
                 store, key, <const char *>decoded.text.data, decoded.text.n, self.expire_ms,
                 FORM_SHORTEST)

@@ -82,7 +82,7 @@ cdef bint read_string(Reader *reader, Text *text) noexcept nogil:
             text_of_integer(text, <int32_t>load32(p))
     elif n == STRING_LZF:
         n = read_length(reader)
-        length = read_length(reader)
+        length = read_claim(reader)
         p = take(reader, n)
         if p != NULL and 0 < length <= n * LZF_RATIO_MAX:
             text.owned = <uint8_t *>malloc(length)

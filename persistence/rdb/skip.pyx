@@ -9,7 +9,9 @@ from persistence.rdb.encode cimport (
     RDB_STREAM_LISTPACKS_3, RDB_ZSET, RDB_ZSET_2, STRING_INT8, STRING_INT32, STRING_LZF,
 )
 from persistence.rdb.hash_ttls cimport RDB_HASH_VALKEY, has_base, has_field_ttls, is_listpack_ex
-from persistence.rdb.reader cimport Reader, length_or_form, read_double_text, read_length, take
+from persistence.rdb.reader cimport (
+    Reader, length_or_form, read_claim, read_double_text, read_length, take,
+)
 from shards.types.idtree cimport Id
 from shards.types.kinds cimport TYPE_STREAM, EntryType
 
@@ -20,7 +22,7 @@ cdef void skip_string(Reader *reader) noexcept nogil:
     if form:
         if n == STRING_LZF:
             n = read_length(reader)
-            read_length(reader)
+            read_claim(reader)
         elif n <= STRING_INT32:
             n = <uint64_t>1 << (n - STRING_INT8)
         else:
@@ -44,7 +46,7 @@ cdef void skip_lengths(Reader *reader, int count) noexcept nogil:
 
 
 cdef void skip_ids(Reader *reader) noexcept nogil:
-    cdef uint64_t count = read_length(reader)
+    cdef uint64_t count = read_claim(reader)
     if count > UINT64_MAX // sizeof(Id):
         reader.failed = True
     take(reader, count * sizeof(Id))
@@ -53,11 +55,11 @@ cdef void skip_ids(Reader *reader) noexcept nogil:
 cdef void skip_producers(Reader *reader) noexcept nogil:
     cdef uint64_t producers, records
     skip_lengths(reader, 2)             # IDMP-DURATION and IDMP-MAXSIZE
-    producers = read_length(reader)
+    producers = read_claim(reader)
     while producers and not reader.failed:
         producers -= 1
         skip_string(reader)
-        records = read_length(reader)
+        records = read_claim(reader)
         while records and not reader.failed:
             records -= 1
             skip_string(reader)
@@ -68,19 +70,19 @@ cdef void skip_producers(Reader *reader) noexcept nogil:
 cdef void skip_stream(uint8_t type, Reader *reader) noexcept nogil:
     cdef bint counted = type != RDB_STREAM_LISTPACKS
     cdef uint64_t groups, consumers, pending
-    skip_strings(reader, read_length(reader), 2)
+    skip_strings(reader, read_claim(reader), 2)
     skip_lengths(reader, 8 if counted else 3)
-    groups = read_length(reader)
+    groups = read_claim(reader)
     while groups and not reader.failed:
         groups -= 1
         skip_string(reader)
         skip_lengths(reader, 3 if counted else 2)
-        pending = read_length(reader)
+        pending = read_claim(reader)
         while pending and not reader.failed:
             pending -= 1
             take(reader, sizeof(Id) + 8)
             read_length(reader)
-        consumers = read_length(reader)
+        consumers = read_claim(reader)
         while consumers and not reader.failed:
             consumers -= 1
             skip_string(reader)
@@ -98,7 +100,7 @@ cdef void skip_timed_hash(uint8_t type, Reader *reader) noexcept nogil:
     if is_listpack_ex(type):
         skip_string(reader)
         return
-    cdef uint64_t count = read_length(reader)
+    cdef uint64_t count = read_claim(reader)
     while count and not reader.failed:
         count -= 1
         if type != RDB_HASH_VALKEY:
@@ -116,13 +118,13 @@ cdef bint skip_value(uint8_t type, Reader *reader) noexcept nogil:
     if found == TYPE_STREAM:
         skip_stream(type, reader)
     elif type == RDB_LIST or type == RDB_SET or type == RDB_LIST_QUICKLIST:
-        skip_strings(reader, read_length(reader), 1)
+        skip_strings(reader, read_claim(reader), 1)
     elif has_field_ttls(type):
         skip_timed_hash(type, reader)
     elif type == RDB_HASH:
-        skip_strings(reader, read_length(reader), 2)
+        skip_strings(reader, read_claim(reader), 2)
     elif type == RDB_ZSET or type == RDB_ZSET_2 or type == RDB_LIST_QUICKLIST_2:
-        count = read_length(reader)
+        count = read_claim(reader)
         while count and not reader.failed:
             count -= 1
             if type == RDB_LIST_QUICKLIST_2:

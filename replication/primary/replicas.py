@@ -53,6 +53,7 @@ class Replicas:
         self._waiting: list[Replica] = []  # for a snapshot to begin
         self._syncs: dict[FullSync, asyncio.Task[None]] = {}
         history.on_append = self._feed
+        history.bytes_needed = self._bytes_needed
 
     @property
     def online(self) -> list[Replica]:
@@ -228,6 +229,9 @@ class Replicas:
         self._untrimmed_bytes += len(data)
         if self._untrimmed_bytes >= BLOCK_BYTES:
             self.trim()
+
+    def _bytes_needed(self, length: int) -> int:
+        return length if self.all else min(length, int(self._settings["repl-backlog-size"]))
 
     def trim(self) -> None:
         """Free what is older than repl-backlog-size and has been sent to all replicas."""

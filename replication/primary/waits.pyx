@@ -19,6 +19,7 @@ GETACK = encode([b"REPLCONF", b"GETACK", b"*"])
 
 cdef enum:
     STREAK_MIN = 16             # WAITs without an idle tick before the next one is expected
+    JOINED_BYTES_MAX = 256 << 10    # of writes that are copied to share a packet with GETACK
 
 
 @cython.final
@@ -139,6 +140,9 @@ cdef class Waits:
         return not (self.is_frozen or self.replicas.is_chained or self.history.backlog is None)
 
     cdef _ask(self, bytes writes):
+        if len(writes) > JOINED_BYTES_MAX:
+            self.history.append(writes)
+            writes = b""
         self.history.append(writes + GETACK)
         self.asked_offset = self.history.offset
 

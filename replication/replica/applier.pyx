@@ -5,6 +5,7 @@ It is driven by callbacks, because every turn of the event loop delays the prima
 
 import asyncio
 import logging
+from functools import partial
 
 from replication.replica.errors import BadData, LinkError, PartlyApplied, printable
 from replication.replica.loading import ask_router
@@ -92,6 +93,8 @@ cdef class Applier:
             raise
         finally:
             self._session.closed_by_driver()
+            if self._running is None:   # reference cycles keep the rest until the next collection
+                self._splitter.clear()
 
     async def between_rounds(self):
         if self._running is not None:
@@ -161,7 +164,7 @@ cdef class Applier:
             self._commit(round)
             return
         is_simple = round.waves == 1 and not round.sorts and not self._splitter.may_fail
-        if is_simple and len(round.shards) == 1:
+        if is_simple and len(round.shards) == 1 and not round.is_large:
             if self._dispatcher.absence_of(round.shards) is not None:
                 raise NotStarted
             self._session.pinned, part = round.parts(0).popitem()
@@ -194,7 +197,8 @@ cdef class Applier:
 
     async def _run_transaction(self, round):
         runner = RoundRunner(
-            self._host.transactions, round, self._check, may_fail=self._splitter.may_fail)
+            self._host.transactions, round, self._check, partial(self._consume, round),
+            may_fail=self._splitter.may_fail)
         try:
             self._check_committed(await runner.run())
         except Exception as error:
@@ -219,10 +223,20 @@ cdef class Applier:
             self._history.invalidate()      # so that the next sync does not repeat the command
             self._stop(LinkError(SHARD_FAILED) if isinstance(error, ShardLost) else error)
 
+    cpdef _consume(self, Round round):
+        dispatcher = self._dispatcher
+        self._splitter.report(round, dispatcher.counts, dispatcher.feed, self._source)
+        if round.is_large:
+            self._splitter.consume(round, self._history.bytes_needed(round.length))
+        else:
+            self._splitter.consume(round)
+
     cdef _commit(self, Round round):
-        dispatcher, status, splitter = self._dispatcher, self._status, self._splitter
-        splitter.report(round, dispatcher.counts, dispatcher.feed, self._source)
-        splitter.consume(round)
+        status, splitter = self._status, self._splitter
+        if not round.is_large or round.raw is None:
+            self._consume(round)
+        if <size_t>len(round.raw) < round.length:
+            self._history.skip(round.length - len(round.raw))
         self._history.database = round.database
         self._history.append(round.raw)
         status.rounds += 1

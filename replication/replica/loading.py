@@ -18,7 +18,6 @@ from router.worker.transactions.shard_client import ShardLost
 if TYPE_CHECKING:
     from router.worker.host import Host
 
-PIECE_BYTES_MAX: Final = 4 << 20
 PROGRESS_SECONDS: Final = 0.1
 INTERRUPTED: Final = "The full sync was interrupted: a shard is unavailable"
 
@@ -65,14 +64,12 @@ class Loading:
     async def feed(self, data: bytes) -> None:
         """Load more of the file; b"" is its end. Also raises RdbError."""
         before = self.rdb.loaded
-        files = self.rdb.feed(data)  # while the shards load the previous chunk
-        for start in range(0, max(map(len, files.values()), default=0), PIECE_BYTES_MAX):
+        self.rdb.feed(data)  # while the shards load the previous chunk
+        while pieces := self.rdb.take_pieces():
             await self._wait_for_shards()
-            end = start + PIECE_BYTES_MAX
-            for shard, file in files.items():
-                if start < len(file):
-                    stage = [b"SHARDIS.STAGE", file[start:end], b"%d" % (end >= len(file))]
-                    self._in_flight.append(self._host.shard_client.call(shard, stage))
+            for shard, piece, is_last in pieces:
+                stage = [b"SHARDIS.STAGE", piece, b"%d" % is_last]
+                self._in_flight.append(self._host.shard_client.call(shard, stage))
         await asyncio.sleep(0)
         await self._report()
         await self._delay(self.rdb.loaded - before)

@@ -1,5 +1,6 @@
 """Parses an RDB file as it arrives, and either validates it or divides it among the shards."""
 
+from actors.system.container import memory_bytes
 from persistence.rdb.loader import RdbError
 
 cimport cython
@@ -17,18 +18,21 @@ from persistence.rdb.rdb cimport (
 )
 from persistence.rdb.reader cimport Reader, Text, read_string, text_free
 from persistence.rdb.skip cimport skip_value
-from protocol.buffer cimport Buffer, buffer_append, buffer_consume, buffer_free
+from protocol.buffer cimport Buffer, buffer_append, buffer_free
 from protocol.slots cimport SLOTS, key_slot
 from shards.keyspace.keyspace cimport Key, Keyspace
+from shards.memory.moves cimport MOVE_BYTES_MIN, buffer_append_moved, buffer_discard, take_piece
 
 VALUE_BYTES_MAX = 32 << 30
-"""A value is buffered until it is complete."""
+"""A value is buffered until it is complete. It must also fit in this machine's memory."""
+PIECE_BYTES_MAX = 2 << 20
 cdef bytes UNCHECKED_END = bytes([OPCODE_EOF]) + bytes(<int>CHECKSUM_BYTES)
 
 
 @cython.final
 cdef class Output:
     cdef Buffer records
+    cdef size_t taken
     cdef uint32_t database
 
     def __dealloc__(self):
@@ -41,6 +45,7 @@ cdef class RdbSplitter(RdbLoader):
 
     cdef Buffer input
     cdef uint64_t consumed
+    cdef uint64_t value_bytes_max
     cdef size_t retry_bytes             # of input before an incomplete value is parsed again
     cdef const uint8_t *record          # where the current key begins, with its expiry and LRU
     cdef bytes signature
@@ -51,6 +56,7 @@ cdef class RdbSplitter(RdbLoader):
         cdef uint32_t first, last, slot
         RdbLoader.__init__(self, Keyspace(databases), b"", preamble=True, checked=checked)
         self.keyspace.replica = True
+        self.value_bytes_max = min(VALUE_BYTES_MAX, memory_bytes())
         self.outputs = []
         for first, last, shard in ranges:
             assert last < SLOTS
@@ -68,25 +74,38 @@ cdef class RdbSplitter(RdbLoader):
     def feed(self, bytes data not None):
         """Parse more input; b"" is its end. Raises RdbError. Amortized O(bytes)
 
-        Returns the keys that are now complete, as one small RDB file per shard.
+        The keys that are now complete form one small RDB file per shard. Call `take_pieces` until
+        all of them are taken.
         """
         cdef Output output
         buffer_append(&self.input, <const char *>data, len(data))
-        if self.input.used > VALUE_BYTES_MAX:
-            raise RdbError(f"A value exceeds {VALUE_BYTES_MAX} bytes")
+        self._check_size(self.input.used)
         if self.input.used and (self.input.used >= self.retry_bytes or not data):
             self._parse(not data)
         if self.done and self.input.used:
             raise RdbError("Unexpected data after the end of the RDB file")
         if not data and not self.done:
             raise self.short_read()
-        files = {}
-        for shard, output in enumerate(self.outputs):
+        for output in self.outputs:
             if output.records.used:
                 buffer_append(&output.records, <const char *>UNCHECKED_END, len(UNCHECKED_END))
-                files[shard] = output.records.data[:output.records.used]
-                output.records.used = output.database = 0
-        return files
+                output.database = 0
+
+    def take_pieces(self):
+        """(shard, the next piece of its file, whether that is the last) for each file left."""
+        cdef Output output
+        pieces = []
+        for shard, output in enumerate(self.outputs):
+            if output.records.used:
+                piece = take_piece(&output.records, &output.taken, PIECE_BYTES_MAX)
+                pieces.append((shard, piece, output.records.used == 0))
+        return pieces
+
+    cdef int _check_size(self, uint64_t size) except -1:
+        if size > self.value_bytes_max:
+            raise RdbError(
+                f"A value needs at least {size} bytes, but the limit is {self.value_bytes_max}")
+        return 0
 
     cdef int _parse(self, bint is_last) except -1:
         cdef uint8_t opcode
@@ -109,14 +128,15 @@ cdef class RdbSplitter(RdbLoader):
                 ):
                     self.record = self.reader.p
         except RdbError:
+            self._check_size(self.reader.claimed)
             if not self.reader.starved:
                 raise
         self.reader.p = self.record
         self.sum_up()
         self.consumed += self.record - self.start
-        buffer_consume(&self.input, self.record - self.start)
+        buffer_discard(&self.input, self.record - self.start)
         self.reader.p = self.start
-        self.retry_bytes = 2 * self.input.used
+        self.retry_bytes = self.input.used + self.input.used // 4
         return 0
 
     cdef int read_key(self, uint8_t type) except -1:
@@ -131,6 +151,7 @@ cdef class RdbSplitter(RdbLoader):
         try:
             if not skip_value(value_type(self.version, type), &self.reader):
                 self.refuse(type, &key)
+            self._check_size(self.reader.claimed)
             if self.outputs:
                 self._copy(self.outputs[self.owners[key_slot(key.data, key.length)]])
             else:
@@ -159,5 +180,7 @@ cdef class RdbSplitter(RdbLoader):
             output.database = self.database
             buffer_append(&output.records, &opcode, 1)
             encode_length(&output.records, self.database)
-        buffer_append(&output.records, self.record, self.reader.p - self.record)
+        if self.reader.p - self.record >= MOVE_BYTES_MIN:
+            self.sum_up()   # before the move destroys it
+        buffer_append_moved(&output.records, <const char *>self.record, self.reader.p - self.record)
         return 0

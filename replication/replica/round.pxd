@@ -21,7 +21,9 @@ cdef class Part:
     cdef list imports           # (start, end) in `text`, and (first, count) in Round.values
 
 cdef class Round:
-    cdef readonly bytes raw             # the commands as the primary sent them
+    cdef readonly bytes raw             # the commands as the primary sent them; see `is_large`
+    cdef readonly size_t length         # of those
+    cdef readonly bint is_large         # `raw` is None until it is consumed, and then only its end
     cdef readonly int32_t database      # selected after them
     cdef readonly bint wants_ack
     cdef readonly uint32_t waves

@@ -1,3 +1,4 @@
+from collections.abc import Iterator
 from typing import final
 
 @final
@@ -8,11 +9,14 @@ class Round:
     """Consecutive commands of the primary's stream, divided among the shards; see round.pxd."""
 
     raw: bytes
+    length: int
+    is_large: bool
     database: int
     wants_ack: bool
     waves: int
     shards: set[int]
     sorts: dict[int, tuple[int, int, list[bytes]]]
     def parts(self, wave: int) -> dict[int, bytes]: ...
+    def take_pieces(self, wave: int) -> Iterator[tuple[int, bytes]]: ...
     def answered(self, wave: int, shard: int, replies: list[bytes]) -> None: ...
     def check(self) -> None: ...

@@ -10,6 +10,10 @@ from libc.stdlib cimport calloc, free
 from protocol.buffer cimport buffer_append, buffer_free
 from protocol.native cimport unlikely
 from protocol.slots cimport SLOTS
+from shards.memory.moves cimport take_piece
+
+cdef enum:
+    PIECE_BYTES = 1 << 20
 
 
 @cython.final
@@ -64,6 +68,16 @@ cdef class Round:
         return {
             shard: complete(part, self.values) for shard, part in enumerate(row) if part is not None
         }
+
+    def take_pieces(self, uint32_t wave):
+        """Yield (shard, piece) for a wave's large parts without imports, which end up empty."""
+        cdef Part part
+        cdef size_t taken = 0
+        for shard in range(self.shard_count):
+            part = self.table[wave * self.shard_count + shard]
+            if part is not None and not part.imports and part.text.used > PIECE_BYTES:
+                while part.text.used:
+                    yield shard, take_piece(&part.text, &taken, PIECE_BYTES)
 
     def answered(self, uint32_t wave, uint32_t shard, list replies not None):
         """Record the raw replies of a part's exports."""

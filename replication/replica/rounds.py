@@ -15,6 +15,8 @@ from router.worker.transactions.shard_client import ShardLost
 from router.worker.transactions.transactions import EXCLUSIVE, Step, Transaction
 
 APPLY: Final = b"SHARDIS.APPLY"
+ADD_PIECE: Final = b"SHARDIS.ADDPIECE"
+APPLY_PIECES: Final = b"SHARDIS.APPLYPIECES"
 
 
 class NotStarted(Exception):
@@ -38,20 +40,25 @@ def failures_in(reply: bytes) -> Failures:
 
 
 class RoundRunner:
-    """Runs one round as a transaction. `check` raises BadData if a failure is fatal."""
+    """Runs one round as a transaction. `check` raises BadData if a failure is fatal.
+
+    A large round calls `release_input` once it holds its locks, and so will not be retried.
+    """
 
     def __init__(
         self,
         context: TransactionContext,
         round: Round,
         check: Callable[[Failures], object],
+        release_input: Callable[[], None],
         *,
         may_fail: bool,
     ) -> None:
         self._context = context
         self._round = round
         self._check = check
-        self._is_undoable = may_fail or is_dependent(round)
+        self._release_input = release_input
+        self._is_undoable = may_fail or is_dependent(round) or round.is_large
         self.failures: Failures = []
 
     async def run(self) -> Failures:
@@ -68,18 +75,34 @@ class RoundRunner:
         return self.failures
 
     async def _run_wave(self, transaction: Transaction, wave: int) -> None:
-        steps: list[Step] = [(at, [APPLY, part]) for at, part in self._round.parts(wave).items()]
+        sent = await self._send_pieces(transaction, wave) if self._round.is_large else {}
+        steps: list[Step] = [
+            (at, [APPLY_PIECES, b"%d" % sent[at]] if at in sent else [APPLY, part])
+            for at, part in self._round.parts(wave).items()
+        ]
         run = transaction.run if self._is_undoable else transaction.write
         for (shard, _), reply in zip(steps, await run(steps), strict=True):
             exported, *failures = _strings(reply)
             self._round.answered(wave, shard, replies(exported))
             self.failures += zip(failures[::2], failures[1::2], strict=True)
 
+    async def _send_pieces(self, transaction: Transaction, wave: int) -> dict[int, int]:
+        """Move the large parts to their shards. Returns their lengths."""
+        sent: dict[int, int] = {}
+        for shard, piece in self._round.take_pieces(wave):
+            offset = sent.get(shard, 0)
+            transaction.forgo_redo(shard)
+            await transaction.run([(shard, [ADD_PIECE, b"%d" % offset, piece])])
+            sent[shard] = offset + len(piece)
+        return sent
+
     async def _run_transaction(self, transaction: Transaction) -> None:
         if not self._is_undoable:
             await self._run_wave(transaction, 0)
             return
         await transaction.look()
+        if self._round.is_large:
+            self._release_input()
         transaction.begin_undo()
         for wave in range(self._round.waves):
             await self._run_wave(transaction, wave)

@@ -10,15 +10,18 @@ before a bad one are handed out before `split` raises.
 An option that we do not know only shows when a shard runs the command. So the first use of each
 command with a given number of arguments gets a round of its own, which `may_fail`. So may a round
 with a RESTORE, whose payload only a shard can check.
+
+A large round is consumed as soon as it holds its locks, so that its input is freed before the
+shards make their copies.
 """
 
 from replication.replica.errors import BadData, printable
 
 cimport cython
-from libc.stdint cimport int32_t, int64_t, uint16_t, uint32_t
+from libc.stdint cimport SIZE_MAX, int32_t, int64_t, uint16_t, uint32_t
 from libc.string cimport memset
 
-from protocol.buffer cimport Buffer, buffer_append, buffer_consume, buffer_free
+from protocol.buffer cimport Buffer, buffer_append, buffer_free
 from protocol.native cimport likely, unlikely
 from protocol.numbers cimport parse_int64
 from protocol.resp cimport (
@@ -29,6 +32,7 @@ from replication.replica.round cimport Round
 from replication.replica.routing cimport Routing
 from sessions.stats.counts cimport CommandCounts
 from sessions.stats.feed cimport Feed
+from shards.memory.moves cimport MOVE_BYTES_MIN, buffer_discard, moved_to_bytes
 
 cdef enum:
     ROUND_BYTES = 256 << 10     # readers wait for one round at most
@@ -36,7 +40,6 @@ cdef enum:
     UNIT_BYTES_MAX = 1 << 30
     LINE_BYTES_MAX = 64 << 10
     SHAPES = 32                 # per command
-    INPUT_KEEP_BYTES = 4 << 20
 
 
 @cython.final
@@ -85,11 +88,17 @@ cdef class Splitter:
         return self.input.used - self.consumed
 
     def feed(self, bytes data not None):
-        buffer_consume(&self.input, self.consumed)
-        self.consumed = 0
-        if self.input.used == 0 and self.input.size > INPUT_KEEP_BYTES:
-            buffer_free(&self.input)
+        self._compact()
         buffer_append(&self.input, <const char *>data, len(data))
+
+    def clear(self):
+        """Free the input. The splitter cannot be used afterwards."""
+        buffer_free(&self.input)
+        self.consumed = 0
+
+    cdef void _compact(self) noexcept:
+        buffer_discard(&self.input, self.consumed)
+        self.consumed = 0
 
     def split(self):
         """The next round; None until a unit is complete. Raises BadData. O(its bytes)"""
@@ -105,12 +114,18 @@ cdef class Splitter:
             if self.pending > UNIT_BYTES_MAX:
                 raise BadData(f"a command or transaction exceeds {UNIT_BYTES_MAX} bytes")
             return None
-        round.raw = self.input.data[self.consumed:self.consumed + length]
+        round.length, round.is_large = length, length >= MOVE_BYTES_MIN
+        if not round.is_large:
+            round.raw = self.input.data[self.consumed:self.consumed + length]
         return round
 
-    def consume(self, Round round not None):
-        """Move past the round that `split` returned last."""
-        self.consumed += len(round.raw)
+    def consume(self, Round round not None, size_t keep_bytes=SIZE_MAX):
+        """Move past the round that `split` returned last. A large one keeps so much of its end."""
+        self.consumed += round.length
+        if round.is_large:
+            keep_bytes = min(keep_bytes, round.length)
+            round.raw = moved_to_bytes(self.input.data + self.consumed - keep_bytes, keep_bytes)
+            self._compact()
         self.database = round.database
         for shape in self.new_shapes:
             self.shapes[shape] = 1
@@ -125,7 +140,7 @@ cdef class Splitter:
         for at in range(round.uncounted.used // sizeof(uint16_t)):
             counts.count_call((<const uint16_t *>round.uncounted.data)[at], 0)
         at = 0
-        while feed.on and at < <size_t>len(round.raw):
+        while feed.on and at < round.length:
             raw = self._rescan(at)
             spans = self.scanned.spans
             at += self.scanned.length

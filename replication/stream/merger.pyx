@@ -13,12 +13,12 @@ Contract
 """
 
 cimport cython
-from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize
+from cpython.bytes cimport PyBytes_AS_STRING
 from libc.stdint cimport INT64_MAX, int64_t, uint32_t, uint64_t
 from libc.string cimport memcmp, memmove, strncasecmp, strncmp
 
 from persistence.aof.log cimport PARTICIPANTS_MAX
-from protocol.buffer cimport Buffer, buffer_append, buffer_consume, buffer_free
+from protocol.buffer cimport Buffer, buffer_append, buffer_free, buffer_reserve
 from protocol.native cimport likely, unlikely
 from protocol.numbers cimport format_int64
 from protocol.reply cimport reply_bulk
@@ -27,6 +27,9 @@ from replication.stream.ring cimport (
 )
 from shards.lane.records cimport (
     EXEC_BYTES, MULTI_BYTES, SELECT_BYTES, command_length, is_multi, read_length, read_select,
+)
+from shards.memory.moves cimport (
+    MOVE_BYTES_MIN, buffer_append_moved, buffer_discard, moved_to_bytes,
 )
 
 cdef enum:
@@ -67,7 +70,7 @@ cdef class Queue:
         if self.start == self.end:
             self.largest = 0
         if self.start > self.frames.used // 2:
-            buffer_consume(&self.frames, self.start)
+            buffer_discard(&self.frames, self.start)
             self.end -= self.start
             self.start = 0
         if self.frames.used == 0 and self.frames.size > KEEP_BYTES:
@@ -185,7 +188,7 @@ cdef class Merger:
         self.idle &= self.merged == INT64_MAX
         if queued > self.queue_bytes_max:
             raise StreamBroken("too many writes are queued behind a slow shard")
-        data = PyBytes_FromStringAndSize(self.out.data, self.out.used)
+        data = moved_to_bytes(self.out.data, self.out.used)
         self.out.used = 0
         if self.out.size > KEEP_BYTES:
             buffer_free(&self.out)
@@ -203,6 +206,9 @@ cdef class Merger:
         while queue.frames.used - queue.end >= sizeof(Frame):
             frame = <const Frame *>(queue.frames.data + queue.end)
             if queue.frames.used - queue.end - sizeof(Frame) < frame.length:
+                if frame.length >= MOVE_BYTES_MIN:  # growing in steps would leave copies behind
+                    buffer_reserve(
+                        &queue.frames, queue.end + sizeof(Frame) + frame.length - queue.frames.used)
                 break
             queue.end += sizeof(Frame) + frame.length
             queue.last_stamp = frame.stamp
@@ -228,7 +234,7 @@ cdef class Merger:
         if n:
             part = Part.__new__(Part)
             part.queue = queue
-            part.commands = PyBytes_FromStringAndSize(data, n)
+            part.commands = moved_to_bytes(data, n)
             part.database = frame.database
             transaction.parts.append(part)
         elif not transaction.missing and not transaction.parts:
@@ -305,7 +311,7 @@ cdef class Merger:
                 head = MULTI_BYTES      # Redis 7.2 puts SELECT after MULTI
                 buffer_append(&self.out, data, head)
             self._select(frame.database)
-        buffer_append(&self.out, data + head, frame.length - head)
+        buffer_append_moved(&self.out, data + head, frame.length - head)
         self.database = frame.last_database
 
     cdef int _emit_transaction(self, list parts) except -1:
@@ -351,7 +357,7 @@ cdef class Merger:
     cdef void _emit_command(self, Part part, size_t n) noexcept:
         if <int64_t>part.database != self.database:
             self._select(part.database)
-        buffer_append(&self.out, PyBytes_AS_STRING(part.commands) + part.at, n)
+        buffer_append_moved(&self.out, PyBytes_AS_STRING(part.commands) + part.at, n)
         self.commands += 1
 
     cdef void _select(self, uint32_t database) noexcept:

@@ -6,12 +6,13 @@ Contract
 2. The shard never waits. What does not fit is spilled to private memory until the next `flush`.
 3. Beyond the spill limit all records are discarded and the ring is marked as overflowed. The
    largest record does not count, so a value of any size can be replicated.
+4. The last consumer of a record may destroy it, so a large one is moved and not copied.
 """
 
 cimport cython
 from libc.stdint cimport int64_t, uint32_t, uint64_t
 
-from protocol.buffer cimport Buffer, buffer_append, buffer_consume, buffer_free
+from protocol.buffer cimport Buffer, buffer_append, buffer_free
 from protocol.native cimport likely, unlikely
 from replication.stream.ring cimport (
     RING_BEHIND, RING_CLOSED, RING_CURRENT, RING_OVERFLOWED, Frame, Ring, RingView, load_acquire,
@@ -21,6 +22,9 @@ from shards.keyspace.keyspace cimport Keyspace
 from shards.keyspace.store cimport LISTEN_RECORDS, Store
 from shards.lane.effects cimport (
     LISTEN_PUBLISHED, LISTEN_REPLICAS, Consumer, Record, effects_attach, effects_detach,
+)
+from shards.memory.moves cimport (
+    MOVE_BYTES_MIN, buffer_append_moved, buffer_discard, release_range,
 )
 
 cdef extern from "<sys/socket.h>" nogil:
@@ -33,6 +37,7 @@ cdef enum:
 
 cdef struct Output:
     const Store *store
+    const Consumer *consumer
     RingView ring
     int wakeup_fd
     Buffer spill
@@ -49,17 +54,18 @@ cdef void on_record(void *owner, const Record *record) noexcept nogil:
     frame.length = record.length
     frame.database = record.database
     frame.last_database = record.last_database
-    publish(output, &frame, record.data)
+    publish(output, &frame, record.data, output.consumer.next == NULL)
 
 
-cdef inline void publish(Output *output, const Frame *frame, const char *data) noexcept nogil:
+cdef inline void publish(Output *output, const Frame *frame, const char *data,
+                         bint may_move) noexcept nogil:
     cdef RingView *ring = &output.ring
     if likely(ring.shared.state == RING_CURRENT
               and sizeof(Frame) + frame.length <= ring_room(ring)):
         ring_write(ring, frame, sizeof(Frame))
         ring_write(ring, data, frame.length)
     elif ring.shared.state <= RING_BEHIND:
-        spill(output, frame, data)
+        spill(output, frame, data, may_move)
     if unlikely(load_acquire(&ring.shared.sleeping)):
         wake(output)
 
@@ -70,25 +76,31 @@ cdef void wake(Output *output) noexcept nogil:
         send(output.wakeup_fd, b"!", 1, MSG_DONTWAIT | MSG_NOSIGNAL)
 
 
-cdef void spill(Output *output, const Frame *frame, const char *data) noexcept nogil:
+cdef void spill(Output *output, const Frame *frame, const char *data, bint may_move) noexcept nogil:
     output.largest = max(output.largest, <size_t>frame.length)
     if output.spill.used - output.flushed + frame.length > output.spill_max + output.largest:
         end_spill(output, RING_OVERFLOWED)
         return
     store_release(&output.ring.shared.state, RING_BEHIND)
     buffer_append(&output.spill, frame, sizeof(Frame))
-    buffer_append(&output.spill, data, frame.length)
+    if may_move:
+        buffer_append_moved(&output.spill, data, frame.length)
+    else:
+        buffer_append(&output.spill, data, frame.length)
     flush_spill(output)
 
 
 cdef void flush_spill(Output *output) noexcept nogil:
     cdef size_t n = min(output.spill.used - output.flushed, ring_room(&output.ring))
-    ring_write(&output.ring, output.spill.data + output.flushed, n)
+    cdef const char *first = output.spill.data + output.flushed
+    ring_write(&output.ring, first, n)
+    if n and output.largest >= MOVE_BYTES_MIN:
+        release_range(output.spill.data, first, first + n)
     output.flushed += n
     if output.flushed == output.spill.used:
         end_spill(output, RING_CURRENT)
     elif output.flushed > output.spill.used // 2:
-        buffer_consume(&output.spill, output.flushed)
+        buffer_discard(&output.spill, output.flushed)
         output.flushed = 0
 
 
@@ -109,6 +121,7 @@ cdef class Producer:
     def __cinit__(self, Ring ring not None, size_t spill_bytes_max=SPILL_BYTES_MAX):
         self.ring = ring
         self.output.ring = ring.view
+        self.output.consumer = &self.consumer
         self.output.wakeup_fd = -1
         self.output.spill_max = spill_bytes_max
         self.consumer.owner = &self.output
@@ -138,7 +151,7 @@ cdef class Producer:
     def add(self, int64_t stamp, uint64_t transaction, uint32_t database, uint32_t last_database,
             bytes data not None):
         cdef Frame frame = Frame(stamp, transaction, len(data), database, last_database)
-        publish(&self.output, &frame, data)
+        publish(&self.output, &frame, data, False)
 
     def flush(self):
         if self.output.spill.used and ring_room(&self.output.ring):

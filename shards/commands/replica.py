@@ -26,6 +26,19 @@ def apply(ctx: Context, args: list[bytes], reply: Reply) -> None:
     reply.bulks(ctx.replica.apply(args[1]))
 
 
+@command("SHARDIS.ADDPIECE", arity=3, flags=WRITES)
+def add_piece(ctx: Context, args: list[bytes], reply: Reply) -> None:
+    """Receive a piece of a large part: its offset and its bytes. O(N)"""
+    ctx.replica.add_piece(int(args[1]), args[2])
+    reply.ok()
+
+
+@command("SHARDIS.APPLYPIECES", arity=2, flags=WRITES)
+def apply_pieces(ctx: Context, args: list[bytes], reply: Reply) -> None:
+    """Like SHARDIS.APPLY, for the part of this length that was sent in pieces. O(N)"""
+    reply.bulks(ctx.replica.apply_pieces(int(args[1])))
+
+
 @command("SHARDIS.STAGE", arity=3, flags=READS)
 def stage(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Load a piece of an RDB file beside the dataset: piece, and 1 if it is the last. O(N)"""

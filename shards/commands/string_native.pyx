@@ -9,7 +9,7 @@ from libc.stdint cimport INT64_MAX, INT64_MIN, int64_t, uint32_t, uint64_t
 from libc.stdlib cimport free, malloc
 from libc.string cimport memset
 
-from actors.ipc.mailbox cimport message_move_zmq, zmq_message_close
+from actors.ipc.mailbox cimport Message, message_move_zmq, zmq_message_close
 from protocol.buffer cimport Buffer, buffer_append
 from protocol.native cimport likely, out_of_memory, prefetch, unlikely
 from protocol.numbers cimport parse_int64
@@ -23,6 +23,7 @@ from shards.lane.handler cimport (
     NATIVE_BLOB, NATIVE_DECLINED, NATIVE_DONE, Arg, Argv, NativeLane, Shard, key_at, shard_changed,
     shard_log, shard_log_arg, shard_log_number, shard_logs, shard_notify,
 )
+from shards.memory.assembly cimport Assembly, blob_slice
 from shards.keyspace.entry cimport part_of
 from shards.keyspace.keyspace cimport (
     EXPIRE_KEEP, EXPIRE_NONE, INLINE_BYTES_MAX, TYPE_STRING, Blob, Database, Entry, Key,
@@ -86,20 +87,29 @@ cdef void release_adopted(Blob *blob) noexcept nogil:
     free(blob)
 
 
+cdef Blob *adopt_value(Message *message, const Arg *value) noexcept:
+    """The only holder that may be adopted is the Assembly of a large replicated part."""
+    cdef Blob *blob
+    if message.holder != NULL:
+        return blob_slice((<Assembly>message.holder).blob, value.data, value.length)
+    blob = <Blob *>malloc(sizeof(Blob))
+    if blob == NULL:
+        out_of_memory(sizeof(Blob))
+    memset(blob, 0, sizeof(Blob))
+    blob.references = 1
+    blob.data = value.data
+    blob.length = value.length
+    blob.release = release_adopted
+    message_move_zmq(message, blob.context)
+    return blob
+
+
 cdef void set_value(Shard *shard, const Key *key, const Arg *value, int64_t expire_ms) noexcept:
     """Store a value; a large one that came in a message of its own, and fills it, is kept there."""
     cdef Blob *blob
     if unlikely(shard.adopt != NULL and value.length > INLINE_BYTES_MAX
                 and value.length > shard.adopt.size // 4 * 3):
-        blob = <Blob *>malloc(sizeof(Blob))
-        if blob == NULL:
-            out_of_memory(sizeof(Blob))
-        memset(blob, 0, sizeof(Blob))
-        blob.references = 1
-        blob.data = value.data
-        blob.length = value.length
-        blob.release = release_adopted
-        message_move_zmq(shard.adopt, blob.context)
+        blob = adopt_value(shard.adopt, value)
         shard.adopt = NULL
         store_set_blob(shard.store, key, blob, expire_ms)
     else:

@@ -233,7 +233,9 @@ cdef void effects_attach(Store *store, Consumer *consumer) noexcept nogil:
     cdef EffectsState *state = <EffectsState *>store.hooks.effects
     cdef Consumer **last = &state.consumers
     # The undo log goes first: a deleted value that may come back must not go to a snapshot.
-    while last[0] != NULL and not is_undo_log(store, consumer):
+    # The replicas' consumer stays last, so that it can take the pages of a large record.
+    while (last[0] != NULL and not is_undo_log(store, consumer)
+           and not last[0].wants & LISTEN_REPLICAS):
         last = &last[0].next
     consumer.next = last[0]
     last[0] = consumer

@@ -14,6 +14,7 @@ from protocol.errors import LOADING, CommandError
 from shards.execution.batch.replay import run_replicated
 from shards.execution.call.runner import Runner
 from shards.keyspace.staging import Staging
+from shards.memory.assembly import Assembly
 from shards.replica.local_expiry import LocalExpiry
 
 LOAD_STEP_US = 1_000_000
@@ -33,6 +34,7 @@ class ShardReplica:
         self._keyspace = runner.keyspace
         self._staging: Staging | None = None
         self._pieces = bytearray()
+        self._large_part = Assembly()
         self._lazy_flush = False
         self.loaded = 0  # keys, by the last full sync
         self.local_expiry = LocalExpiry(self._keyspace)
@@ -44,8 +46,24 @@ class ShardReplica:
         self.local_expiry.track(is_replica and not values["replica-read-only"])
         if not is_replica:
             self.local_expiry.clear()
+            self._large_part = Assembly()
 
     def apply(self, part: bytes) -> list[bytes]:
+        return run_replicated(self._runner, part)
+
+    def add_piece(self, offset: int, piece: bytes) -> None:
+        """Receive more of a large part. Raises CommandError if the earlier pieces are gone."""
+        if offset == 0:
+            self._large_part = Assembly()
+        if offset != len(self._large_part):
+            raise CommandError(LOADING)
+        self._large_part.append(piece)
+
+    def apply_pieces(self, length: int) -> list[bytes]:
+        """Run the large part. Raises CommandError if it is incomplete."""
+        part, self._large_part = self._large_part, Assembly()
+        if len(part) != length:
+            raise CommandError(LOADING)
         return run_replicated(self._runner, part)
 
     def stage(self, piece: bytes, *, is_last: bool) -> None:
@@ -97,7 +115,7 @@ class ShardReplica:
         self.local_expiry.clear()
 
     def _abort(self) -> None:
-        self._pieces = bytearray()
+        self._pieces, self._large_part = bytearray(), Assembly()
         if self._staging is not None:
             self._staging.discard()
             self._staging = None

@@ -203,9 +203,10 @@ def test_an_rdb_file_is_staged_in_the_shards_that_own_its_keys(family: machine.F
         replica.answer({"step": "begin"})
     rdb = RdbSplitter(16, RANGES)
     for piece in [*pieces_of(primary.rdb(), Random(family.name)), b""]:
-        for index, file in rdb.feed(piece).items():
+        rdb.feed(piece)
+        for index, file, is_last in rdb.take_pieces():
             replicas[index].stage(file[:11], is_last=False)
-            replicas[index].stage(file[11:], is_last=True)
+            replicas[index].stage(file[11:], is_last=is_last)
     for shard, replica, (first, last, _) in zip(shards, replicas, RANGES, strict=True):
         assert shard.keyspace.total_size == 1
         replica.answer({"step": "commit", "libraries": []})

@@ -333,6 +333,10 @@ class Transaction:
             raise ShardLost
         return replies
 
+    def forgo_redo(self, shard: int) -> None:
+        """Keep no commands for this shard. Its crash during the commit leaves that in doubt."""
+        self._redo_bytes[shard] = REDO_BYTES_MAX + 1
+
     def _keep_for_redo(self, shard: int, commands: Commands) -> None:
         self._redo_bytes[shard] += sum(len(word) for command in commands for word in command)
         redo = self._redo.setdefault(shard, [])

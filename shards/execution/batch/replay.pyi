@@ -2,6 +2,7 @@ from mmap import mmap
 from typing import final
 
 from shards.execution.call.runner import Runner
+from shards.memory.assembly import Assembly
 
 class ReplayError(Exception):
     """The log can't be right from `offset` on; the text says what is there."""
@@ -21,7 +22,7 @@ def run_followed(runner: Runner, raw: bytes, database: int, key: bytes) -> bool:
     the key is not here any more, and would have come back as a part of itself.
     """
 
-def run_replicated(runner: Runner, raw: bytes) -> list[bytes]:
+def run_replicated(runner: Runner, raw: bytes | Assembly) -> list[bytes]:
     """Run commands from the primary; the exported replies, then (name, error) of each failure."""
 
 @final

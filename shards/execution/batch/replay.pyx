@@ -12,9 +12,11 @@ from protocol.commands import F, Place
 cimport cython
 from cpython.buffer cimport PyBUF_SIMPLE, PyBuffer_Release, PyObject_GetBuffer
 from cpython.bytes cimport PyBytes_FromStringAndSize
+from cpython.ref cimport PyObject
 from libc.stdint cimport INT64_MAX, int32_t, int64_t, uint8_t, uint16_t, uint32_t, uint64_t
 from libc.string cimport memchr, memcmp, memset
 
+from actors.ipc.mailbox cimport Message
 from protocol.buffer cimport Buffer, buffer_append, buffer_free
 from protocol.envelope cimport RUN_INTERNAL
 from protocol.native cimport CLOCK_MONOTONIC, clock_ns, likely, unlikely
@@ -31,6 +33,7 @@ from shards.keyspace.keyspace cimport (
 )
 from shards.lane.effects cimport effects_begin, effects_end
 from shards.lane.handler cimport Shard
+from shards.memory.assembly cimport Assembly
 
 cdef enum:
     WINDOW = 16                 # commands whose keys are prefetched together
@@ -97,11 +100,12 @@ def run_followed(Runner runner not None, bytes raw not None, uint32_t database, 
     return commands.errors == 0
 
 
-def run_replicated(Runner runner not None, bytes raw not None):
+def run_replicated(Runner runner not None, raw):
     """Run commands from the primary inside the current command. O(these)
 
     Unlike those of an AOF they count in the stats, unless the annotation `#-` precedes them.
     Returns the joined replies of those annotated `#>`, then the name and error of each failure.
+    If `raw` is an Assembly, a string that fills most of it is stored without a copy.
     """
     cdef Replay part = Replay(runner, raw)
     cdef Shard outer = runner.shard
@@ -109,6 +113,8 @@ def run_replicated(Runner runner not None, bytes raw not None):
     limited, functions.limited = functions.limited, False
     part.replicated = part.counts_next = True
     part.failures = {}
+    if isinstance(raw, Assembly):
+        part.adoptable.holder, part.adoptable.size = <PyObject *>raw, part.size
     runner.depth += 1
     try:
         part.step(0)
@@ -156,6 +162,7 @@ cdef class Replay:
     cdef bint exports_next
     cdef Buffer exported
     cdef dict failures                  # an ordered set of (command name, error)
+    cdef Message adoptable              # its holder is borrowed; NULL: values are copied
     cdef int32_t select_id
     cdef int32_t multi_id
     cdef int32_t exec_id
@@ -409,7 +416,7 @@ cdef class Replay:
         for i in range(self.count):
             if likely(self.steps[i].call.keyed):
                 store_prefetch_entry(self.store, &self.steps[i].call.argv.key)
-        runner.shard.adopt = NULL
+        runner.shard.adopt = &self.adoptable if self.adoptable.holder != NULL else NULL
         for i in range(self.count):
             call = &self.steps[i].call
             call.argv.key.database = self.store.physical[call.database]    # SWAPDB may have run

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import resource
 from pathlib import Path
 
 from persistence.aof.log import Log
@@ -58,3 +59,43 @@ def test_the_only_part_of_a_transaction_shows_that_it_has_run(tmp_path: Path) ->
     disk.close()
     ((found, participants, *_),) = find_parts((tmp_path / "one").read_bytes())[1]
     assert (found, participants) == (number, 1)
+
+
+def logging_shard(path: Path, disk: Disk) -> tuple[Shard, Log]:
+    shard = Shard()
+    log = Log(shard.keyspace, disk)
+    log.switch(open_for_append(path))
+    log.attach()
+    return shard, log
+
+
+def test_a_large_record_goes_to_the_file_without_a_copy(tmp_path: Path) -> None:
+    disk, large = Disk(), ("SET", "large", bytes(5 << 20))
+    shard, log = logging_shard(tmp_path / "one", disk)
+    shard.call("INCR", "before")
+    shard.call(*large)
+    assert (log.buffered, log.written) == (0, log.logged)
+    shard.call("INCR", "after")
+    log.flush()
+    calls = ("SELECT", 0), ("INCR", "before"), large, ("INCR", "after")
+    expected = b"".join(encode(*call) for call in calls)
+    assert log.file_size == log.written == len(expected)
+    log.close()
+    disk.close()
+    assert (tmp_path / "one").read_bytes() == expected
+
+
+def test_a_large_record_that_does_not_fit_stays_pending_as_a_whole(tmp_path: Path) -> None:
+    disk, large = Disk(), ("SET", "large", bytes(5 << 20))
+    shard, log = logging_shard(tmp_path / "one", disk)
+    expected = encode("SELECT", 0) + encode(*large)
+    limits = resource.getrlimit(resource.RLIMIT_FSIZE)
+    resource.setrlimit(resource.RLIMIT_FSIZE, (4 << 20, limits[1]))
+    try:
+        shard.call(*large)
+    finally:
+        resource.setrlimit(resource.RLIMIT_FSIZE, limits)
+    assert (log.buffered, log.written, (tmp_path / "one").stat().st_size) == (len(expected), 0, 0)
+    log.close()
+    disk.close()
+    assert (tmp_path / "one").read_bytes() == expected

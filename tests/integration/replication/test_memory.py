@@ -1,0 +1,70 @@
+"""A large value costs each end less than three times its size, over all of its processes."""
+
+from __future__ import annotations
+
+import contextlib
+import mmap
+import threading
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from random import Random
+
+import pytest
+
+from tests.support.replicas import OK, PATIENCE_SECONDS, await_info, call, follow, running
+from tests.support.servers import Server
+
+SIZE = 48 << 20
+SAMPLE_SECONDS = 0.002
+
+pytestmark = pytest.mark.usefixtures("ours_only")
+
+
+def resident_bytes(pids: list[int]) -> int:
+    return mmap.PAGESIZE * sum(
+        int(Path(f"/proc/{pid}/statm").read_text().split()[1]) for pid in pids
+    )
+
+
+@contextlib.contextmanager
+def growing_less_than(limit: int, server: Server) -> Iterator[None]:
+    pids, done = server.pids(), threading.Event()
+    before = resident_bytes(pids)
+
+    def peak() -> int:
+        highest = before
+        while not done.wait(SAMPLE_SECONDS):
+            highest = max(highest, resident_bytes(pids))
+        return highest
+
+    with ThreadPoolExecutor() as pool:
+        sampled = pool.submit(peak)
+        try:
+            yield
+        finally:
+            done.set()
+    assert sampled.result() - before < limit
+
+
+def test_a_large_value_in_the_stream_and_in_a_full_sync() -> None:
+    value = Random(1).randbytes(SIZE)
+    with running("--appendonly", "yes") as primary, running("--appendonly", "yes") as replica:
+        follow(replica, primary)
+        with (
+            primary.client(PATIENCE_SECONDS) as client,
+            growing_less_than(3 * SIZE, primary),
+            growing_less_than(3 * SIZE, replica),
+        ):
+            assert client.call("SET", "large", value) == OK
+            assert client.call("WAIT", 1, 0) == b":1\r\n"
+        assert call(replica, "CLIENT", "KILL", "TYPE", "master") == b":1\r\n"
+        await_info(primary, "stats", sync_full=1, sync_partial_ok=1)
+        assert call(replica, "DEBUG", "LOADAOF") == OK
+        assert call(replica, "DEBUG", "DIGEST") == call(primary, "DEBUG", "DIGEST")
+
+        assert call(replica, "REPLICAOF", "NO", "ONE") == call(replica, "FLUSHALL", "SYNC") == OK
+        with growing_less_than(SIZE, primary), growing_less_than(3 * SIZE, replica):
+            assert call(replica, "REPLICAOF", "127.0.0.1", primary.port) == OK
+            await_info(replica, master_link_status="up")
+        assert call(replica, "DEBUG", "DIGEST") == call(primary, "DEBUG", "DIGEST")
