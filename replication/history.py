@@ -2,10 +2,14 @@
 
 A history is *resumable* while every change to the dataset is accounted for in the offset. Only then
 is there a backlog, and only then may the id and offset be offered to another server or saved.
+
+The cluster bus and Sentinel compare bare offsets. So when a history ends, the offset moves past
+every position in it, and a stale replica can neither look caught up nor outrank a resynced one.
 """
 
 from __future__ import annotations
 
+import mmap
 import os
 from collections.abc import Callable
 from typing import Final, NamedTuple
@@ -27,10 +31,19 @@ def new_id() -> str:
     return os.urandom(20).hex()
 
 
-class History:
-    """Owned by the replicator. Whoever sets `on_append` trims the backlog."""
+def shared_offset() -> memoryview:
+    """One integer that survives a crash of the forked process that writes it."""
+    return memoryview(mmap.mmap(-1, 8)).cast("q")
 
-    def __init__(self) -> None:
+
+class History:
+    """Owned by the replicator. Whoever sets `on_append` trims the backlog.
+
+    `next_start` is kept at the offset where a new history has to start if this process dies.
+    """
+
+    def __init__(self, next_start: memoryview | None = None) -> None:
+        self._next_start = shared_offset() if next_start is None else next_start
         self.replid = new_id()
         self.offset = 0
         self.database = -1  # selected in the stream at `offset`; -1: a SELECT comes next
@@ -53,6 +66,7 @@ class History:
         """Add whole commands that have been executed here."""
         if self.backlog is not None:
             self.offset += len(data)
+            self._next_start[0] = self.offset + 1
             self.backlog.append(data)
             self.on_append(data)
 
@@ -68,12 +82,14 @@ class History:
         self.change_id()
         self.database = -1
         self.backlog = Backlog(self.offset)
+        self._next_start[0] = self.offset + 1
 
     def adopt(self, replid: str, offset: int, database: int) -> None:
         """The dataset has been replaced by a snapshot that was taken at this position."""
         self.change_id()
         self.replid, self.offset, self.database = replid, offset, database
         self.backlog = Backlog(offset)
+        self._next_start[0] = offset + 1
         self.on_new_id()
 
     def continue_as(self, replid: str) -> None:
@@ -86,6 +102,8 @@ class History:
     def invalidate(self) -> None:
         """The dataset no longer matches the offset, so only a full sync can follow."""
         self.change_id()
+        if self.backlog is not None:
+            self.offset += 1
         self.backlog = None
         self.on_new_id()
 

@@ -45,6 +45,10 @@ class ReplicaStatus:
     lag_seconds: int
     pending_bytes: int
     acknowledges: bool  # not so after SYNC, or when it only wants the RDB
+    is_synced: bool = False  # it has acknowledged an offset of the current history
+
+    def has_reached(self, offset: int) -> bool:
+        return self.is_synced and self.offset >= offset
 
 
 @dataclass(slots=True)

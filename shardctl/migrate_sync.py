@@ -47,12 +47,15 @@ def sync(source: Server, target: Server, progress: Progress) -> dict[str, str]:
 
 def catch_up(source: Server, target: Server) -> int:
     """Wait until the target has applied all that the source has executed so far; that offset."""
-    offset = source.replication().offset
+    goal = source.replication()
+    offset = goal.offset
     deadline = time.monotonic() + target.address.timeout_seconds
     while (lag := offset - _applied(source, target)) > 0:
         if time.monotonic() > deadline:
             raise MigrationError(f"The target is still {human(lag)} behind. Raise --timeout.")
         time.sleep(CATCH_UP_POLL_SECONDS)
+    if target.replication().id != goal.id:  # a restart also lifts the source's fence
+        raise MigrationError("The source began a new replication history during the cutover.")
     return offset
 
 

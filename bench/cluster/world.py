@@ -33,6 +33,7 @@ class Member:
         self.is_healthy = self.is_electable = True
         self.offset = 1
         self.data_age_ms: int | None = 0
+        self.synced_replicas: list[tuple[str, int]] | None = None  # None: all of them
         self.boot(Table.create(world.rng))
 
     @property
@@ -71,6 +72,11 @@ class Member:
             role = state.myself.is_replica
             status = ServerStatus(self.is_healthy, role, self.offset, self.data_age_ms, paused)
             status = status._replace(electable=self.is_electable)
+            synced = self.synced_replicas
+            if synced is None:
+                synced = [(one.address.ip, one.address.port) for one in state.myself.replicas]
+            is_linked = self.data_age_ms is not None
+            status = status._replace(is_linked=is_linked, synced_replicas=synced if paused else ())
             if status != state.server:
                 self.handle(machine.report, status)
             self.handle(machine.tick)

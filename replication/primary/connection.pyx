@@ -84,6 +84,7 @@ cdef class Replica:
             lag_seconds=self.lag_seconds,
             pending_bytes=self.pending_bytes,
             acknowledges=self.acknowledges,
+            is_synced=self.state == "online" and self.acked >= 0,
         )
 
     # Output

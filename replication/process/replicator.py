@@ -45,7 +45,7 @@ class Replicator(Worker):
     def __init__(self, boot: Boot, table: NativeTable) -> None:
         super().__init__(boot, table)
         before = Status.decode(self.settings.pop("replication"))
-        self.history = History()
+        self.history = History(self.settings.pop("replication-next-start"))
         self.history.replid, self.history.offset = before.replid, before.offset
         self.history.on_new_id = self._history_changed
         self.stream = Stream(boot, self.loop, self._emit, self._stream_broken, self._ask)

@@ -29,6 +29,7 @@ class Replication:
     priority: int = 100
     offset: int = 0
     announced: bool = True
+    replid: str = ""  # the history that `offset` belongs to
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,6 +63,7 @@ class Report:
             priority=number("slave_priority", 100),
             offset=number("slave_repl_offset"),
             announced=bool(number("replica_announced", 1)),
+            replid=fields.get("master_replid", "")[:ID_LENGTH],
         )
         return cls(fields.get("run_id", ""), fields.get("role", ""), replicas, replication)
 

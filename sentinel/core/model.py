@@ -67,6 +67,7 @@ class Server(Node):
     role_since: int
     upstream_since: int
     replication: Replication = field(default_factory=Replication)
+    replids: tuple[str, ...] = ()  # the last ones it has reported as a primary, oldest first
     info: str | None = None
     polled_at: int = NEVER
     answered_at: int | None = NEVER  # None while an INFO is in flight

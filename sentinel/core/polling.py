@@ -14,6 +14,7 @@ from sentinel.core.model import Group, Server
 from sentinel.core.state import State
 
 URGENT_PERIOD_MS: Final = 1000
+REPLIDS_MAX: Final = 16
 
 
 def poll(state: State, group: Group, server: Server, on_report: Callable[[], None]) -> None:
@@ -66,6 +67,8 @@ def _record(state: State, group: Group, server: Server, report: Report) -> None:
         # It keeps its rank, so a leader that crashed after promoting it is followed by one
         # that makes the same choice.
         server.replication = replace(server.replication, link_down_ms=0)
+        if (replid := report.replication.replid) and replid not in server.replids:
+            server.replids = (*server.replids, replid)[-REPLIDS_MAX:]
     if server is group.primary:
         _discover(state, group, report)
 

@@ -16,12 +16,20 @@ LINK_DOWN_FACTOR: Final = 10
 
 
 def best_replica(state: State, group: Group) -> Server | None:
-    """The eligible replica with the lowest priority, then highest offset, then lowest run ID."""
-    return min(
-        (replica for replica in group.replicas if _is_eligible(state, group, replica)),
-        key=lambda one: (one.replication.priority, -one.replication.offset, one.endpoint.run_id),
-        default=None,
-    )
+    """The eligible replica with the lowest priority, then highest offset, then lowest run ID.
+
+    A restarted primary counts from a lower offset again. So a replica that holds one of the
+    primary's earlier histories ranks behind the others if any of them holds a later one.
+    """
+    candidates = [replica for replica in group.replicas if _is_eligible(state, group, replica)]
+    held = {one.replication.replid for one in candidates if one.replication.offset}
+    superseded = [replid for replid in group.primary.replids if replid in held][:-1]
+
+    def rank(one: Server) -> tuple[int, bool, int, str]:
+        link = one.replication
+        return link.priority, link.replid in superseded, -link.offset, one.endpoint.run_id
+
+    return min(candidates, key=rank, default=None)
 
 
 def _is_eligible(state: State, group: Group, replica: Server) -> bool:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import os
 import signal
+import time
 from collections.abc import Iterator
 
 import pytest
@@ -83,6 +84,32 @@ def test_manual_failovers_lose_no_write(fleet: Fleet, other: str) -> None:
         assert int(replica.ask("GET n") or 0) == count
         fleet.until(lambda old=primary, new=replica: old.follows(new) and fleet.agrees())
         primary, replica = replica, primary
+
+
+@pytest.mark.distributed
+@pytest.mark.parametrize(("other", "name"), [(OURS, "shardis-s0"), ("redis72", "shardis-s1")])
+def test_a_manual_failover_after_a_crash_waits_for_the_full_sync(
+    fleet: Fleet, other: str, name: str
+) -> None:
+    primary, replica = fleet.launch(Member(OURS), Member(other))
+    fleet.join(primary)
+    replicate(fleet, (primary, replica))
+    fleet.until(lambda: primary.ask("SET n 0") == "OK")
+    assert primary.ask("WAIT 1 0") == "1"
+    primary.ask("CONFIG SET repl-diskless-sync-delay 3600")
+    os.kill(primary.child(name), signal.SIGKILL)
+    fleet.until(lambda: "state=wait_bgsave" in primary.ask("INFO replication"))
+    fleet.until(lambda: all(primary.ask(f"SET {key} 1") == "OK" for key in KEYS))
+
+    assert replica.ask("CLUSTER FAILOVER") == "OK"
+    fleet.until(lambda: "Manual failover requested" in primary.log(200))
+    time.sleep(1)  # a few heartbeats, in which the stale replica must not be elected
+    assert replica.ask("ROLE")[0] == "slave"
+    primary.ask("CONFIG SET repl-diskless-sync-delay 0")
+    fleet.until(lambda: replica.follows(primary) or primary.follows(replica))
+    replica.ask("CLUSTER FAILOVER")  # the first one may have timed out
+    fleet.until(lambda: primary.follows(replica))
+    assert replica.ask("DBSIZE") == str(len(KEYS) + 1)
 
 
 @pytest.mark.distributed

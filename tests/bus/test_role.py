@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import asyncio
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
 from cluster.bus.core.assignment import Assignment
 from cluster.bus.core.state import ServerStatus
+from replication.status import Status
 from router.control.bus import role as role_module
 from sessions.cluster.routes import NO_CLUSTER
 
@@ -23,13 +24,14 @@ def test_both_ends_report_their_offset_at_once(monkeypatch: pytest.MonkeyPatch) 
         role.on_change = lambda: reports.put_nowait(role.status(is_awake=True))
         polling = asyncio.create_task(role.poll())
 
-        replication.pause_writes.return_value = 7
+        replication.position_of = Mock()
+        replication.pause_writes.return_value = replication.status.return_value = Status(offset=7)
         await role.apply(Assignment(NO_CLUSTER, False, "", 0, 5000, [], False))
         paused = await reports.get()
         assert (paused.offset, paused.paused_until) == (7, 5000)
 
         await role.apply(Assignment(NO_CLUSTER, True, "", 0, 0, [], False))
-        status = replication.status.return_value
+        status = replication.status.return_value = Status(has_backlog=True)
         status.link.state, status.link.last_io = "connected", 0.0
         role.hurry(3600)
         for offset in (8, 9):

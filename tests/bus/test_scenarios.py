@@ -77,6 +77,32 @@ def test_a_manual_failover_waits_for_the_final_offset(world: CheckedWorld) -> No
     assert assignment.take(primary.state)[1:5] == (True, replica.ip, 6379, 0)
 
 
+@pytest.mark.parametrize("doubter", ["primary", "replica"])
+def test_equal_offsets_need_a_shared_history(world: CheckedWorld, doubter: str) -> None:
+    primary, replica = world.members[::3]
+    primary.offset = replica.offset = 50
+    if doubter == "primary":
+        primary.synced_replicas = []
+    else:
+        replica.data_age_ms = None
+    replica.command("FAILOVER")
+    world.run(manual.TIMEOUT_MS // 2)
+    assert not world.winners
+    primary.synced_replicas, replica.data_age_ms = None, 0
+    world.until(lambda: follows(primary, replica))
+
+
+@pytest.mark.parametrize(("connections", "promoted"), [(1, False), (2, True)])
+def test_behind_nat_a_manual_failover_needs_all_replicas(connections: int, promoted: bool) -> None:
+    world = CheckedWorld(3, 4)
+    primary, replica = world.members[0], world.members[3]
+    assert len(primary.state.myself.replicas) == 2
+    primary.synced_replicas = [("192.0.2.1", 6379)] * connections
+    replica.command("FAILOVER")
+    world.run(manual.TIMEOUT_MS)
+    assert follows(primary, replica) == promoted
+
+
 def test_a_replica_that_missed_its_primarys_last_epoch_is_elected(world: CheckedWorld) -> None:
     primary, replica = world.members[::3]
     world.isolated = {replica.ip}

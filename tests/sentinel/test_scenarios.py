@@ -48,6 +48,28 @@ def test_the_best_replica_is_promoted(worse: dict[str, object], better: dict[str
     assert [server for server in world.servers[1:] if not server.upstream] == [world.servers[2]]
 
 
+@pytest.mark.parametrize(
+    ("worse", "better"),
+    [
+        ({"replid": "old", "offset": 900}, {"replid": "new", "offset": 5}),
+        ({"replid": "new", "offset": 900}, {"replid": "not yet seen", "offset": 901}),
+        ({"replid": "never synced", "offset": 0}, {"replid": "old", "offset": 900}),
+    ],
+)
+def test_offsets_rank_replicas_only_within_the_latest_history(
+    worse: dict[str, object], better: dict[str, object]
+) -> None:
+    world = World()
+    for replid in ("old", "new"):
+        world.servers[0].replid = replid
+        world.run(11_000)
+    vars(world.servers[1]).update(worse)
+    vars(world.servers[2]).update(better)
+    world.servers[0].kill()
+    world.until(lambda: world.seen("+promoted-slave"))
+    assert [server for server in world.servers[1:] if not server.upstream] == [world.servers[2]]
+
+
 def test_a_minority_cannot_fail_over_even_with_a_quorum() -> None:
     world = World(sentinels=5, quorum=2)
     world.isolate(*world.sentinels[:2], world.servers[1])

@@ -25,6 +25,7 @@ class Redis(Host):
         self.link_down_seconds = 1  # reported while the link is down
         self.sync_ms, self.synced_at = 200, 0
         self.pong: Value = "PONG"
+        self.replid = ""
         self.start()
 
     def start(self) -> None:
@@ -62,6 +63,7 @@ class Redis(Host):
 
     def _info(self) -> str:
         lines = [f"run_id:{self.run_id}", f"role:{'slave' if self.upstream else 'master'}"]
+        lines.append(f"master_replid:{self.replid}")
         if self.upstream:
             lines += [f"master_host:{IP}", f"master_port:{self.upstream}"]
             lines += [f"slave_priority:{self.priority}", f"slave_repl_offset:{self.offset}"]

@@ -49,7 +49,7 @@ def send(state: State, links: Iterable[Link | None], kind: Kind, body: Body = No
     targets = [link for link in links if link]
     if not targets or not state.is_healthy:
         return
-    myself, handover = state.myself, state.handover
+    myself = state.myself
     packet = Packet(
         kind,
         myself.id,
@@ -61,7 +61,7 @@ def send(state: State, links: Iterable[Link | None], kind: Kind, body: Body = No
         state.offset,
         myself.leader.slots,
         cluster_down=not state.ok,
-        paused=handover is not None and handover.pause_until == state.server.paused_until,
+        paused=state.offers_handover,
         forced=kind is Kind.AUTH_REQ and state.manual is not None,
         body=body,
     )

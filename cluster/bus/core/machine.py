@@ -50,7 +50,7 @@ def tick(state: State) -> None:
 
 def report(state: State, status: ServerStatus) -> None:
     had_offset, before, state.server = bool(state.offset), state.server, status
-    if status.paused_until != before.paused_until:
+    if status.paused_until and status != before:
         manual.report_offset(state)
     if status.is_replica and bool(status.offset) != had_offset:
         state.must_announce = True  # CLUSTER SLOTS lists a replica only while it has an offset

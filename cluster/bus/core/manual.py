@@ -44,7 +44,7 @@ def on_paused(state: State, sender: Node) -> None:
 
 def report_offset(state: State) -> None:
     """Send the replica our final offset, once the server has paused."""
-    if state.handover and state.handover.pause_until == state.server.paused_until:
+    if state.handover and state.offers_handover:
         links.ping(state, state.handover.replica)
 
 
@@ -55,5 +55,5 @@ def advance(state: State) -> None:
         state.manual = state.handover = None
         state.version += 1
     elif manual and not manual.caught_up and manual.target_offset == state.server.offset:
-        # Before the first sync, equal offsets say nothing about the data.
-        manual.caught_up = state.server.data_age_ms is not None
+        # Without a link, our offset may belong to a history that the primary has left.
+        manual.caught_up = state.server.is_linked

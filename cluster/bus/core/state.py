@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import logging
 from collections import Counter
+from collections.abc import Sequence
 from dataclasses import dataclass, field
 from random import Random
 from typing import NamedTuple, Protocol
 
 from cluster.bus.core.model import NEVER, Connection, Link, Node, Table
+from cluster.bus.core.packets import FAIL
 from cluster.bus.core.settings import Settings
 
 
@@ -35,6 +37,8 @@ class ServerStatus(NamedTuple):
     paused_until: int = 0  # echoes `Handover.pause_until` once `offset` is final
     serves: bool = True  # all its processes have a view in which the cluster is up
     electable: bool = True  # False: a replica that has stopped applying its primary's stream
+    is_linked: bool = False  # to its primary, so `offset` is in the primary's current history
+    synced_replicas: Sequence[tuple[str, int]] = ()  # while paused: those in our current history
 
 
 @dataclass(slots=True)
@@ -124,6 +128,27 @@ class State:
     def offset(self) -> int:
         """As advertised. A demoted node's own offset would make it look like a synced replica."""
         return 0 if self.myself.is_replica and not self.server.is_replica else self.server.offset
+
+    @property
+    def offers_handover(self) -> bool:
+        """Whether `offset` is final, and in the history of the replica that waits for it.
+
+        Packets carry no replication ID, so a replica would take an equal offset on trust.
+        """
+        handover = self.handover
+        if handover is None or handover.pause_until != self.server.paused_until:
+            return False
+        unmatched = [(ip, port) for ip, port in self.server.synced_replicas]
+        missing = []
+        for node in self.myself.replicas:
+            address = node.address
+            own = (address.ip, address.port), (address.ip, address.other_port)
+            if found := next((one for one in unmatched if one in own), None):
+                unmatched.remove(found)
+            elif node is handover.replica or not node.flags & FAIL:
+                missing.append(node)
+        # Behind NAT the addresses differ. It is then enough that no live replica can be absent.
+        return handover.replica not in missing or len(missing) <= len(unmatched)
 
     def changed(self) -> None:
         self.dirty = True

@@ -30,11 +30,13 @@ class NodeRole:
         self._is_replica = False
         self._serves = False
         self._offset = 0
+        self._is_linked = False
         self._contact_at: float | None = None  # with the primary whose data we hold
         self._hurried_until = 0.0
         self._poll_due = asyncio.Event()
         self._pause_until = 0
-        self._draining: asyncio.Task[int] | None = None
+        self._draining: asyncio.Task[None] | None = None
+        self._final: tuple[int, list[tuple[str, int]]] | None = None  # offset, synced replicas
 
     @property
     def is_pausing(self) -> bool:
@@ -43,11 +45,14 @@ class NodeRole:
     def status(self, *, is_awake: bool) -> ServerStatus:
         healthy = is_awake and self.is_loaded and not self._replication.damaged
         status = ServerStatus(healthy, self._is_replica, self._offset, serves=self._serves)
-        if self._draining is not None and self._draining.done():
-            return status._replace(offset=self._draining.result(), paused_until=self._pause_until)
+        if self._final is not None:
+            offset, synced = self._final
+            status = status._replace(offset=offset, synced_replicas=synced)
+            return status._replace(paused_until=self._pause_until)
         if not self._is_replica:
             return status
         status = status._replace(electable=self._replication.is_electable)
+        status = status._replace(is_linked=self._is_linked)
         if self._contact_at is None:
             return status._replace(offset=0)
         return status._replace(data_age_ms=int((time.monotonic() - self._contact_at) * 1000))
@@ -70,14 +75,16 @@ class NodeRole:
                     await self._poll_due.wait()
             self._poll_due.clear()
             status = await self._replication.status(drain=False)
-            before, self._offset = self._offset, status.offset
+            before = self._offset, self._is_linked
+            self._offset = status.offset
+            self._is_linked = status.has_backlog and status.link.state == "connected"
             if not status.has_backlog:
                 self._contact_at = None
             elif status.link.state == "connected":
                 self._contact_at = status.link.last_io
             elif status.link.down_since is not None:
                 self._contact_at = status.link.down_since
-            if self._is_replica and self._offset != before:
+            if self._is_replica and (self._offset, self._is_linked) != before:
                 self.on_change()
 
     async def apply(self, assignment: Assignment) -> None:
@@ -97,6 +104,7 @@ class NodeRole:
         if all(address) and address != self._replication.primary:
             if _replicated_slots(before) != _replicated_slots(assignment.view):
                 self._contact_at = None
+            self._is_linked = False
             self._replication.follow(*address)
             await self._role_in_force()
 
@@ -120,13 +128,25 @@ class NodeRole:
             return
         if self._draining is not None:
             self._draining.cancel()
-        self._pause_until, self._draining = until_ms, None
+        self._pause_until, self._draining, self._final = until_ms, None, None
         if until_ms:
             seconds = (until_ms - now_ms()) / 1000
-            self._draining = asyncio.create_task(self._replication.pause_writes(seconds))
-            self._draining.add_done_callback(lambda task: task.cancelled() or self.on_change())
+            self._draining = asyncio.create_task(self._hand_over(seconds))
         else:
             await self._replication.resume_writes()
+
+    async def _hand_over(self, seconds: float) -> None:
+        """Report the final offset and the replicas that share its history, until cancelled."""
+        replication = self._replication
+        status = await replication.pause_writes(seconds)
+        while True:
+            replicas = status.replicas if replication.position_of(status) else []
+            final = status.offset, [(one.ip, one.port) for one in replicas if one.is_synced]
+            if final != self._final:
+                self._final = final
+                self.on_change()
+            await asyncio.sleep(HURRIED_POLL_SECONDS)
+            status = await replication.status()
 
 
 def _replicated_slots(view: ClusterView) -> bytearray:

@@ -87,7 +87,8 @@ class Continuity:
             self.deadline = deadline
             replication.replicator.tell(orders.RequestAcks())
             status = await replication.status(drain=False)
-        while _lagging(status, offset) and time.monotonic() < deadline and not interrupt.is_set():
+        first = self._final
+        while _is_behind(status, first) and time.monotonic() < deadline and not interrupt.is_set():
             await asyncio.sleep(POLL_SECONDS)
             status = await replication.status(drain=False)
         self._final, self.deadline = status, None
@@ -117,7 +118,14 @@ class Continuity:
 
 
 def _lagging(status: Status, offset: int) -> list[ReplicaStatus]:
-    return [one for one in status.replicas if one.acknowledges and one.offset < offset]
+    return [one for one in status.replicas if one.acknowledges and not one.has_reached(offset)]
+
+
+def _is_behind(status: Status, final: Status) -> bool:
+    """The end of a history drops all replicas, so those that were lagging have to come back."""
+    has_ended = final.has_backlog and status.replid != final.replid
+    is_missing = has_ended and len(status.replicas) < len(final.replicas)
+    return is_missing or bool(_lagging(status, final.offset))
 
 
 def _log_replicas(status: Status, offset: int) -> None:

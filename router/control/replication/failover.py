@@ -70,7 +70,11 @@ class Failover:
         replication = self._replication
         try:
             async with asyncio.timeout(timeout_ms / 1000 or None):
-                self._target = await self._synced_replica()
+                target = await self._synced_replica()
+            if target is None:
+                self.abort("The replication history has ended, so the replicas need a full sync")
+                return
+            self._target = target
             logger.info("Failover target %s is synced, failing over.", self._target_name)
         except TimeoutError:
             if not force:
@@ -100,12 +104,17 @@ class Failover:
                 return
             await asyncio.sleep(POLL_SECONDS)
 
-    async def _synced_replica(self) -> Address:
+    async def _synced_replica(self) -> Address | None:
+        """None if the history ends: no replica can sync while a failover runs."""
         status = await self._replication.final_status()
-        while True:
+        while self._replication.position_of(status) or _awaits_snapshot(status):
             for replica in replicas_at(status, self._target):
-                is_online = replica.state == "online" and replica.acknowledges
-                if is_online and replica.offset == status.offset:
+                if replica.has_reached(status.offset):
                     return replica.ip, replica.port
             await asyncio.sleep(POLL_SECONDS)
             status = await self._replication.status()
+        return None
+
+
+def _awaits_snapshot(status: Status) -> bool:
+    return any(replica.state == "wait_bgsave" for replica in status.replicas)

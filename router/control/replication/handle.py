@@ -8,6 +8,7 @@ from typing import Any, Final
 
 from actors.ipc.control import ControlClosed
 from replication import orders
+from replication.history import shared_offset
 from replication.status import Status
 from router.control.supervisor.child import Child
 from router.control.supervisor.supervisor import Supervisor
@@ -26,6 +27,7 @@ class ReplicatorHandle:
         self._orders_sent = 0
         self.ready = asyncio.Event()
         self.status = Status()
+        self.next_start = shared_offset()  # see History
 
     @property
     def child(self) -> Child | None:
@@ -93,7 +95,8 @@ class ReplicatorHandle:
         return status
 
     def died(self, crashes: int) -> None:
-        """Its history has ended with it. The successor goes on from this offset and these stats."""
+        """Its history has ended with it. The successor goes on from a later offset."""
         self.ready.clear()
-        self.status = Status(offset=self.status.offset, stats=self.status.stats, crashes=crashes)
+        offset = max(self.status.offset, self.next_start[0])
+        self.status = Status(offset=offset, stats=self.status.stats, crashes=crashes)
         self._on_status()

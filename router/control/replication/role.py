@@ -116,8 +116,11 @@ class Replication:
     @property
     def boot_settings(self) -> dict[str, Any]:
         """For a process that is forked now."""
-        status = self.replicator.status.encode()
-        return {"replicaof": _as_directive(self._in_force), "replication": status}
+        return {
+            "replicaof": _as_directive(self._in_force),
+            "replication": self.replicator.status.encode(),
+            "replication-next-start": self.replicator.next_start,
+        }
 
     async def status(self, *, drain: bool = True) -> Status:
         """With `drain` the offset covers all acknowledged writes, unless a shard is held up."""
@@ -271,10 +274,10 @@ class Replication:
             return await self.replicator.order(orders.Settle())
         return Status(offset=self.replicator.status.offset)
 
-    async def pause_writes(self, seconds: float) -> int:
-        """For a manual cluster failover. Returns the offset that the replica has to reach."""
+    async def pause_writes(self, seconds: float) -> Status:
+        """For a manual cluster failover. The status has the offset that the replica must reach."""
         self.hold_writes("cluster failover", seconds)
-        return (await self.final_status()).offset
+        return await self.final_status()
 
     async def resume_writes(self) -> None:
         self.release_writes("cluster failover")

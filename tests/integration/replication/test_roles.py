@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import json
 import os
+import re
 import signal
 from collections.abc import Iterator
 from pathlib import Path
@@ -24,6 +25,7 @@ from tests.support.replicas import (
     follow,
     full_syncs,
     info,
+    pid_of,
     restart,
     running,
     until,
@@ -183,6 +185,45 @@ def test_a_shard_crash_with_an_aof_starts_a_new_history(ours: Shardis) -> None:
     assert info(ours)["master_replid2"] == "0" * 40
     with ManualReplica(ours) as again:
         assert again.psync(replica.replid, replica.offset) == "+FULLRESYNC"
+
+
+@pytest.mark.parametrize("process", ["shard0", "replicator"])
+def test_a_new_history_starts_past_every_offset_of_the_old_one(ours: Shardis, process: str) -> None:
+    """Elections and Sentinel compare offsets without their IDs."""
+    with ManualReplica(ours) as stale:
+        stale.sync()
+        pid = pid_of(ours, process)
+        write(ours)  # the router has not seen this offset
+        stale.read_through(b"EXEC")
+        os.kill(pid, signal.SIGKILL)
+        stale.await_close()
+    until(lambda: re.match(rf"state=up,pid=(?!{pid},)", info(ours, "everything")[process]))
+    ours.wait_until_loaded()
+    assert int(info(ours)["master_repl_offset"]) > stale.offset
+    with ManualReplica(ours) as fresh:
+        assert fresh.sync().offset > stale.offset
+
+
+def test_a_failover_is_aborted_when_no_replica_can_catch_up_any_more(ours: Shardis) -> None:
+    with ManualReplica(ours) as replica:
+        replica.sync()
+        write(ours)
+        assert call(ours, "FAILOVER") == OK
+        crash(ours, "shard0")
+    await_info(ours, role="master", master_failover_state="no-failover")
+    ours.wait_until_loaded()
+    write(ours)
+
+
+def test_shutdown_waits_for_a_replica_whose_offset_is_equal_only_by_default() -> None:
+    with running("--repl-diskless-sync-delay", "3600", "--shutdown-timeout", "3600") as server:
+        write(server)
+        with ManualReplica(server, "capa", "eof") as replica, server.client() as client:
+            replica.request_psync()
+            await_info(server, connected_slaves=1, master_repl_offset=0)
+            client.send(encode("SHUTDOWN"))
+            until(lambda: "Waiting for replicas" in server.log(20))
+            assert call(server, "SHUTDOWN", "ABORT") == OK
 
 
 @pytest.mark.parametrize("process", ["shard0", "replicator"])
