@@ -5,7 +5,7 @@ python -m bench.macro --publish              the same, and update bench/results 
 python -m bench.macro --scenario throughput  SET, GET and INCR at several pipeline depths
 python -m bench.macro --scenario keys10m     the same over ten million loaded keys
 python -m bench.macro --scenario shapes      more workers and shards, in processor time
-python -m bench.macro --scenario scaling     measured and projected throughput by shape, as a plot
+python -m bench.macro --scenario scaling     throughput by CPU count, measured or projected
 python -m bench.macro --scenario memory      bytes per key
 python -m bench.macro --scenario startup     time to PONG, idle CPU, PSS
 python -m bench.macro --scenario types       hot commands of every data type, depth by depth
@@ -55,6 +55,7 @@ from bench.macro import (
     publish,
     pubsub,
     report,
+    report_scaling,
     scaling,
     scenarios,
     shapes,
@@ -112,7 +113,7 @@ RESULTS = machine.ROOT / "build" / "bench"
 # Scenario -> rounds, seconds of a run, depths: what they are unless the command line says more.
 SCENARIOS: dict[str, tuple[int, float, str]] = {
     "overview": (3, 0.6, ""),
-    "scaling": (5, 1.0, ""),
+    "scaling": (3, 1.0, ""),
     "throughput": (7, 1.5, "1,16,50"),
     "keys10m": (7, 1.5, "1,16,50"),
     "shapes": (7, 1.5, "16"),
@@ -263,7 +264,8 @@ def measure(chosen: argparse.Namespace) -> dict[str, Any]:
         if chosen.rows or chosen.cases:
             return result
     if chosen.scenario in ("overview", "scaling"):
-        swept = scaling.sweep(options, select_cases(chosen, scaling.CASES))
+        cases = select_cases(chosen, scaling.CASES if chosen.cases else scaling.DEFAULT_CASES)
+        swept = scaling.sweep(options, cases)
         return {**result, "scaling": swept, "failed": result.get("failed", {}) | swept["failed"]}
     if chosen.scenario in CASES:
         survey = SURVEYS.get(chosen.scenario, types.rounds_of_all)
@@ -287,7 +289,7 @@ def save(result: dict[str, Any]) -> Path:
     path = RESULTS / name
     path.write_text(json.dumps(result, indent=1) + "\n")
     if "scaling" in result:
-        path.with_suffix(".svg").write_text(scaling.Report(result["scaling"]).svg())
+        path.with_suffix(".svg").write_text(report_scaling.Report(result["scaling"]).svg())
         scenarios.say(f"scaling plot: {path.with_suffix('.svg')}")
     return path
 

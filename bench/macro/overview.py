@@ -8,7 +8,7 @@ import shlex
 import subprocess
 import tempfile
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from functools import cache, partial
 from pathlib import Path
@@ -24,6 +24,9 @@ from scripts import oracles
 BACKGROUND_CLIENTS = 4
 PRELOAD_BATCH = 500
 ROLES = {"shardis-w": "workers", "shardis-s": "shards"}
+
+Meter = Callable[[Server], dict[str, float]]
+"""Reads cumulative counters."""
 
 
 def overview(
@@ -59,16 +62,28 @@ def overview(
 
 
 def measure(
-    generator: Path, server: Server, workload: Workload, options: Options, generators: int = 1
+    generator: Path,
+    server: Server,
+    workload: Workload,
+    options: Options,
+    *,
+    generators: int = 1,
+    clients: int = load.CLIENTS,
+    meters: Sequence[Meter] = (),
 ) -> dict[str, float]:
-    """Run a workload once and empty the server. Raises ServerFailed on any error reply."""
+    """Run a workload once and empty the server. Raises ServerFailed on any error reply.
+
+    Each meter's growth is reported per operation, and excludes the cost of reading earlier meters.
+    The default is CPU time by role.
+    """
+    meters = meters or [_cpu_by_role]
     if workload.preload:
         load.pipeline(server, _preload(options.keys))
     drive = partial(drive_script, generator, server, options.seconds, options.keys)
-    before = _cpu_by_role(server)
+    before = {name: value for meter in meters for name, value in meter(server).items()}
     with ThreadPoolExecutor(generators) as pool:
         foreground = [
-            pool.submit(drive, workload.commands, load.CLIENTS, workload.depth)
+            pool.submit(drive, workload.commands, clients, workload.depth)
             for _ in range(generators)
         ]
         if workload.background:
@@ -78,8 +93,9 @@ def measure(
     seconds, p50_ms, p99_ms = map(max, times)
     sample = {"rate": operations / seconds, "p50_ms": p50_ms, "p99_ms": p99_ms}
     if not workload.background:  # its CPU time cannot be told apart from the foreground's
-        for role, used in _cpu_by_role(server).items():
-            sample[f"{role}_us"] = (used - before[role]) * 1e6 / operations
+        for meter in reversed(meters):
+            for name, value in meter(server).items():
+                sample[name] = (value - before.get(name, 0)) / operations
     load.pipeline(server, [(encode([b"FLUSHALL", b"SYNC"]), 1)])
     for path in server.directory.rglob("*.aof"):  # or writeback would slow down the next server
         with path.open("rb") as file:
@@ -127,7 +143,7 @@ def _cpu_by_role(server: Server) -> dict[str, float]:
         seconds[role] = seconds.get(role, 0) + process.own_cpu_seconds(pid)
     seconds["total"] = sum(seconds.values())
     del seconds["other"]
-    return seconds
+    return {f"{role}_us": used * 1e6 for role, used in seconds.items()}
 
 
 def _label(name: str, server: Server) -> str:

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from html import escape
 from itertools import count
 
-COLOURS = ("#0072b2", "#d55e00", "#555555")
+COLOURS = ("#0072b2", "#d55e00", "#555555", "#009e73", "#cc79a7")
 WIDTH, HEIGHT = 320, 300  # of one panel
 LEFT, RIGHT, TOP, BOTTOM = 55, 295, 40, 220
 GRID_LINES_MAX = 5

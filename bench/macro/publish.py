@@ -6,7 +6,7 @@ import json
 from pathlib import Path
 from typing import Any
 
-from bench.macro import report, scaling
+from bench.macro import report, report_scaling
 from bench.macro.report_overview import Overview
 
 RESULT = Path("bench/results/overview.json")
@@ -22,8 +22,8 @@ def pages(root: Path) -> dict[Path, str]:
         result = json.loads((root / RESULT).read_text())
         summary, details = Overview(result).summary(), report.render(result).strip()
         if "scaling" in result:
-            texts[root / PLOT] = scaling.Report(result["scaling"]).svg()
-            details += f"\n\n![Measured and projected throughput by shape]({PLOT.name})"
+            texts[root / PLOT] = report_scaling.Report(result["scaling"]).svg()
+            details += f"\n\n![Throughput by CPU count]({PLOT.name})"
     for path, block in ((root / "README.md", summary), (root / "docs/benchmarks.md", details)):
         text = path.read_text()
         texts[path] = f"{text[: text.index(BEGIN)]}{BEGIN}\n{block}\n{text[text.index(END) :]}"
@@ -31,13 +31,19 @@ def pages(root: Path) -> dict[Path, str]:
 
 
 def publish(result: dict[str, Any], root: Path) -> None:
-    """Replace the published result and update the pages. Exits if the run is unsuitable."""
-    if result["scenario"] != "overview":
-        raise SystemExit("Not published: only the overview scenario can be published.")
+    """Replace the published result and update the pages. Exits if the run is unsuitable.
+
+    A run of the scaling scenario replaces only that part.
+    """
+    is_part = result["scenario"] == "scaling" and (root / RESULT).exists()
+    if result["scenario"] != "overview" and not is_part:
+        raise SystemExit("Not published: only the overview, or its scaling part, can be published.")
     if result["failed"]:
         raise SystemExit(f"Not published: {', '.join(result['failed'])} failed.")
     if result["machine"]["dirty"]:
         raise SystemExit("Not published: the tree had uncommitted changes.")
+    if is_part:
+        result = json.loads((root / RESULT).read_text()) | {"scaling": result["scaling"]}
     (root / RESULT).parent.mkdir(parents=True, exist_ok=True)
     (root / RESULT).write_text(json.dumps(result, indent=1) + "\n")
     for path, text in pages(root).items():

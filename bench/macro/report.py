@@ -8,8 +8,8 @@ from typing import Any
 from bench.macro import (
     full_memory,
     persistence,
+    report_scaling,
     report_types,
-    scaling,
     shapes,
     transactions,
     under_move,
@@ -129,7 +129,7 @@ def render(result: dict[str, Any]) -> str:
     elif result["scenario"] == "startup":
         body = _startup(result)
     elif result["scenario"] == "scaling":
-        body = scaling.Report(result["scaling"]).markdown()
+        body = report_scaling.Report(result["scaling"]).markdown()
     elif result["scenario"] in TABLES:
         body = TABLES[result["scenario"]](result)
     else:

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from statistics import median
 from typing import Any
 
-from bench.macro import scaling
+from bench.macro import report_scaling
 from bench.macro.load import CLIENTS
 from bench.macro.scenarios import MEMORY_VALUE_BYTES
 from bench.macro.servers import AOF_SUFFIX, DEFAULT
@@ -45,7 +45,10 @@ class Overview:
             self._footprint(),
         ]
         if "scaling" in self.result:
-            parts += ["### Scaling", scaling.Report(self.result["scaling"]).markdown()]
+            parts += [
+                "### Scaling results",
+                report_scaling.Report(self.result["scaling"]).markdown(),
+            ]
         return "\n\n".join(parts)
 
     def summary(self) -> str:

@@ -187,12 +187,12 @@ def start_redis(
     return server
 
 
-def compiled(name: str, directory: Path) -> Path:
+def compiled(name: str, directory: Path, *flags: str) -> Path:
     """A program of this folder, compiled into a directory."""
     source = Path(__file__).with_name(name)
     program = directory / source.stem
     made = subprocess.run(
-        [*shlex.split(os.environ.get("CC", "cc")), "-O2", str(source), "-o", str(program)],
+        [*shlex.split(os.environ.get("CC", "cc")), "-O2", str(source), "-o", str(program), *flags],
         capture_output=True,
         text=True,
         check=False,
@@ -239,10 +239,13 @@ def start_twemproxy(backends: int = 2) -> Server:
     return server
 
 
-def start_shardis(workers: int, shards: int, *options: str, tree: Path = ROOT) -> Server:
+def start_shardis(
+    workers: int, shards: int, *options: str, tree: Path = ROOT, prefix: tuple[str, ...] = ()
+) -> Server:
     with _stopped_on_failure(_server()) as server:
         server.tree = tree
         server.launch(
+            *prefix,
             *(sys.executable, "-m", "router.main", "--port", str(server.port)),
             *("--bind", "127.0.0.1", "--shards", str(shards), "--io-workers", str(workers)),
             *("--save", "", *options),

@@ -13,18 +13,18 @@ SHARD_CPU_SHARE: Final = 0.4
 pipelines of 16 (redis-benchmark: SET, GET, LPUSH, HSET, ZADD). The workers use the rest."""
 
 
-def default_shards(*, cluster: bool = False) -> int:
+def default_shards(*, cluster: bool = False, cpus: int = 0) -> int:
     """The shard count for a new data directory.
 
     In cluster mode clients connect to the shards directly, so there is one per CPU.
     """
-    cpus = processors()
+    cpus = cpus or processors()
     return cpus if cluster else max(min(cpus, 2), round(cpus * SHARD_CPU_SHARE))
 
 
-def default_workers() -> int:
+def default_workers(*, cpus: int = 0) -> int:
     """One worker for each CPU outside the shards' share."""
-    return max(1, processors() - default_shards())
+    return max(1, (cpus or processors()) - default_shards(cpus=cpus))
 
 
 def resolve_sizing(config: Config, stored_shards: int = 0) -> None:

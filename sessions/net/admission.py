@@ -13,6 +13,7 @@ import contextlib
 import ipaddress
 import socket
 from collections.abc import Callable, Mapping
+from functools import lru_cache
 from typing import TYPE_CHECKING, Any, Final
 
 if TYPE_CHECKING:
@@ -137,9 +138,12 @@ def keep_alive(connection: socket.socket, seconds: int) -> None:
 
 
 def is_loopback(family: int, peer: Any) -> bool:
-    if family == socket.AF_UNIX:
-        return True
-    address = ipaddress.ip_address(peer[0].partition("%")[0])
+    return family == socket.AF_UNIX or _is_loopback_host(peer[0])
+
+
+@lru_cache(maxsize=256)  # parsing an address costs more than accepting the connection
+def _is_loopback_host(host: str) -> bool:
+    address = ipaddress.ip_address(host.partition("%")[0])
     mapped = getattr(address, "ipv4_mapped", None)
     return bool((mapped or address).is_loopback)
 

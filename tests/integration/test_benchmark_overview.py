@@ -2,18 +2,20 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Iterator
-from dataclasses import asdict
+from dataclasses import asdict, replace
 from pathlib import Path
 from typing import Any
 
 import pytest
 
-from bench.macro import machine, overview, publish
+from bench.macro import machine, overview, publish, scaling
 from bench.macro.scenarios import Options
 from bench.macro.servers import DEFAULT, Server, ServerFailed, compiled, start_shardis
 from bench.macro.targets import BASELINE
 from bench.macro.workloads import WORKLOADS, Workload
+from scripts import oracles
 from tests.unit.bench.test_scaling import SWEPT
 
 OPTIONS = Options(
@@ -91,6 +93,32 @@ def test_publishing_replaces_only_the_marked_blocks(result: dict[str, Any], tmp_
         assert path.read_text() == text
     for path in (readme, page):
         assert {"before", "stale", "after"} & set(path.read_text().split()) == {"before", "after"}
+
+
+def test_the_scaling_part_can_be_published_alone(result: dict[str, Any], tmp_path: Path) -> None:
+    page = tmp_path / "docs/benchmarks.md"
+    page.parent.mkdir()
+    for path in (tmp_path / "README.md", page):
+        path.write_text(publish.BEGIN + publish.END)
+    publish.publish(result, tmp_path)
+    publish.publish(result | {"scenario": "scaling", "scaling": SWEPT, "samples": []}, tmp_path)
+    assert "| x-one | **4.0k** 5.0 µs |" in page.read_text()
+    assert "| replicator |" in page.read_text()
+
+
+@pytest.mark.skipif(oracles.find() is None, reason="needs redis-server")
+def test_the_sweep_counts_calls_and_messages_of_pinned_servers() -> None:
+    cpus = sorted(os.sched_getaffinity(0))
+    options = replace(OPTIONS, rounds=1, seconds=0.1)
+    swept = scaling.sweep(options, [scaling.REPLICATED], [scaling.Point(2, cpus[:2], cpus[-2:])])
+    assert not swept["failed"]
+    samples = {sample["row"]: sample for sample in swept["points"][0]["samples"]}
+    assert samples.keys() == swept["labels"].keys()
+    for sample in samples.values():  # two round trips, each a read and a write
+        assert sample["system_calls"] >= 4
+    ours = samples[scaling.OURS]
+    assert ours["messages"] > 0
+    assert ours["total_us"] / 5 <= ours["busiest_us"] < ours["total_us"]
 
 
 @pytest.mark.parametrize(
