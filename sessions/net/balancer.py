@@ -32,7 +32,8 @@ RECHECK_SECONDS: Final = 0.02
 """How often a worker checks on the connections that it left to others."""
 REQUEUE_INTERVAL_NS: Final = 10_000_000
 STREAK_PER_EXTRA_ACCEPT: Final = 16
-LISTENER_EVENTS: Final = select.EPOLLIN | select.EPOLLET | select.EPOLLEXCLUSIVE
+EPOLLEXCLUSIVE: Final = 1 << 28  # Pythons that are built for old C libraries lack the constant
+LISTENER_EVENTS: Final = select.EPOLLIN | select.EPOLLET | EPOLLEXCLUSIVE
 TCP_INFO_QUEUE: Final = struct.Struct("24xI")
 """For a listener, tcpi_unacked is the length of the accept queue."""
 
