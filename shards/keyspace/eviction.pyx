@@ -123,7 +123,8 @@ cdef class Evictor:
             return INT64_MAX - entry_expire_ms(entry)
         if self.store.lfu:
             return 255 - store_frequency(self.store, entry)
-        return <uint64_t>(INT64_MAX - self.store.now_ms // 1000) + store_idle_seconds(self.store, entry)
+        cdef int64_t last_used = self.store.now_ms // 1000 - store_idle_seconds(self.store, entry)
+        return <uint64_t>INT64_MAX - <uint64_t>last_used
 
     cdef bint _draw(self) noexcept:
         """Draw keys of each database, and offer them to the pool; whether there are any."""
