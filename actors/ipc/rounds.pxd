@@ -9,11 +9,15 @@ shared counter, and every shard admits its rounds by position (shards/execution/
 Nothing here blocks. If a worker stops in the middle of a round, a shard numbers the round for it
 and reads the message from the copy in the worker's outbox. A shard depends on the worker only for a
 message that is too large for the copy, or that is still queued behind a full socket.
+
+Each shard has a row with every worker's last position for it, so it reads only the outboxes that
+concern it. The same mapping holds the counters that order pub/sub messages
+(sessions/push/ordering).
 """
 
 from libc.stdint cimport int64_t, uint32_t
 
-from actors.ipc.page cimport SHARDS_MAX
+from actors.ipc.page cimport SHARDS_MAX, WORKERS_MAX, atomic_load
 
 cdef enum:
     COPY_BYTES_MAX = 224 << 10  # of one round, for all shards together
@@ -36,6 +40,8 @@ cdef struct Outbox:             # of one worker
     int64_t span                # positions that the round takes
     int64_t epoch               # the worker's; 0: it has never started
     size_t used                 # of `copy`
+    int64_t worker              # its index
+    char padding[16]            # outboxes and addresses begin at cache lines
     Address addresses[SHARDS_MAX]
     char copy[COPY_BYTES_MAX]
 
@@ -51,12 +57,15 @@ cdef class Rounds:
     cdef int64_t *joins         # changes whenever a worker starts
     cdef char *joined           # by worker
     cdef Progress *progress     # by shard
+    cdef int64_t *addressed     # [shard][worker]: the last position; INT64_MAX until it is sent
+    cdef int64_t *announcements  # [receiver][shard]; receivers are workers, then shards' ports
     cdef Outbox *outboxes       # by worker
 
     cpdef int64_t latest(self) noexcept
     # A position of its own, for a write that belongs to no round.
     cdef int64_t take(self) noexcept nogil
     cdef int64_t version(self) noexcept nogil
+    cdef int64_t *announcements_for(self, int receiver) except NULL
     cdef Outbox *join(self, int worker, uint32_t epoch) except NULL
     cdef void begin(self, Outbox *outbox) noexcept nogil
     cdef void add(self, Outbox *outbox, int shard, uint32_t epoch, const char *data,
@@ -72,3 +81,12 @@ cdef class Rounds:
                       int64_t before, int64_t *position) noexcept nogil
     # None if the worker has moved on meanwhile.
     cdef bytes fetch(self, Outbox *outbox, int shard, int64_t position)
+
+
+cdef inline int64_t *addressed_at(Rounds rounds, int shard, int64_t worker) noexcept nogil:
+    return rounds.addressed + <size_t>shard * <size_t>WORKERS_MAX + worker
+
+
+cdef inline bint may_have_round(Rounds rounds, int shard, int worker, int64_t after) noexcept nogil:
+    """False: the worker's next round for this shard will follow every position taken so far."""
+    return atomic_load(addressed_at(rounds, shard, worker)) > after

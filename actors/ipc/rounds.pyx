@@ -2,13 +2,13 @@
 
 cimport cython
 from cpython.bytes cimport PyBytes_FromStringAndSize
-from libc.stdint cimport int64_t, uint32_t
+from libc.stdint cimport INT64_MAX, int64_t, uint32_t
 from libc.string cimport memcpy
 from posix.mman cimport (
     MAP_ANONYMOUS, MAP_FAILED, MAP_NORESERVE, MAP_SHARED, PROT_READ, PROT_WRITE, mmap, munmap,
 )
 
-from actors.ipc.page cimport LINE_BYTES, SHARDS_MAX, WORKERS_MAX, atomic_add
+from actors.ipc.page cimport LINE_BYTES, SHARDS_MAX, WORKERS_MAX, atomic_add, atomic_store
 
 cdef extern from * nogil:
     """
@@ -21,6 +21,15 @@ cdef extern from * nogil:
     void fence "ROUNDS_FENCE"()
     bint swap_if "__sync_bool_compare_and_swap"(int64_t *at, int64_t old, int64_t new)
 
+cdef size_t RECEIVERS_MAX = <size_t>WORKERS_MAX + <size_t>SHARDS_MAX
+
+assert sizeof(Outbox) % <size_t>LINE_BYTES == 0
+
+
+def port_receiver(int shard):
+    """The receiver index of a shard's own port. That of a worker is its own index."""
+    return <int>WORKERS_MAX + shard
+
 
 @cython.final
 cdef class Rounds:
@@ -28,7 +37,10 @@ cdef class Rounds:
 
     def __cinit__(self):
         cdef size_t header = 2 * <size_t>LINE_BYTES + <size_t>WORKERS_MAX
+        cdef size_t addressed = <size_t>SHARDS_MAX * <size_t>WORKERS_MAX
+        cdef size_t announcements = RECEIVERS_MAX * <size_t>SHARDS_MAX
         self.size = (header + <size_t>SHARDS_MAX * sizeof(Progress)
+                     + (addressed + announcements) * sizeof(int64_t)
                      + <size_t>WORKERS_MAX * sizeof(Outbox))
         cdef void *base = mmap(NULL, self.size, PROT_READ | PROT_WRITE,
                                MAP_SHARED | MAP_ANONYMOUS | MAP_NORESERVE, -1, 0)
@@ -39,7 +51,9 @@ cdef class Rounds:
         self.joins = <int64_t *>(self.base + <size_t>LINE_BYTES)
         self.joined = self.base + 2 * <size_t>LINE_BYTES
         self.progress = <Progress *>(self.base + header)
-        self.outboxes = <Outbox *>(self.progress + <size_t>SHARDS_MAX)
+        self.addressed = <int64_t *>(self.progress + <size_t>SHARDS_MAX)
+        self.announcements = self.addressed + addressed
+        self.outboxes = <Outbox *>(self.announcements + announcements)
 
     def __dealloc__(self):
         if self.base != NULL:
@@ -68,8 +82,10 @@ cdef class Rounds:
         for shard in range(min(shards, <int>SHARDS_MAX)):
             done = load(&self.progress[shard].admitted)
             for worker in workers:
-                if self.look(&self.outboxes[worker], shard, <uint32_t>self.progress[shard].epoch,
-                             done, lowest + 1, &position) != NOTHING:
+                if may_have_round(self, shard, worker, done) and self.look(
+                    &self.outboxes[worker], shard, <uint32_t>self.progress[shard].epoch, done,
+                    lowest + 1, &position,
+                ) != NOTHING:
                     lowest = min(lowest, done)
         return lowest
 
@@ -87,6 +103,11 @@ cdef class Rounds:
             raise ValueError(f"invalid worker index {worker}")
         return self.number(&self.outboxes[worker])
 
+    cdef int64_t *announcements_for(self, int receiver) except NULL:
+        if not 0 <= receiver < <int>RECEIVERS_MAX:
+            raise ValueError(f"invalid receiver index {receiver}")
+        return self.announcements + <size_t>receiver * <size_t>SHARDS_MAX
+
     # The worker's side
 
     cdef Outbox *join(self, int worker, uint32_t epoch) except NULL:
@@ -95,6 +116,7 @@ cdef class Rounds:
             raise ValueError(f"invalid worker index {worker}")
         cdef Outbox *outbox = &self.outboxes[worker]
         store(&outbox.epoch, epoch)     # first: a shard that misses the old rounds sees this
+        outbox.worker = worker
         if self.joined[worker]:
             for shard in range(<int>SHARDS_MAX):
                 self.forget(outbox, shard)
@@ -111,6 +133,7 @@ cdef class Rounds:
     cdef void add(self, Outbox *outbox, int shard, uint32_t epoch, const char *data,
                   size_t n) noexcept nogil:
         cdef Address *address = &outbox.addresses[shard]
+        atomic_store(addressed_at(self, shard, outbox.worker), INT64_MAX)  # `seal` publishes it
         address.serial = outbox.serial
         address.epoch = epoch
         address.length = 0
@@ -135,6 +158,7 @@ cdef class Rounds:
 
     cdef void mark_sent(self, Outbox *outbox, int shard, int64_t position) noexcept nogil:
         store(&outbox.addresses[shard].sent, position)
+        atomic_store(addressed_at(self, shard, outbox.worker), position)
 
     cdef void forget(self, Outbox *outbox, int shard) noexcept nogil:
         store(&outbox.state, 0)

@@ -4,6 +4,9 @@ GREETING: bytes
 READY: bytes
 HELLO: bytes
 
+def link_stats() -> dict[str, int]: ...
+def reset_link_stats() -> None: ...
+
 class ProtocolError(ConnectionError): ...
 
 class ZmtpLink(Link):

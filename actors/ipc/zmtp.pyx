@@ -87,6 +87,18 @@ GREETING = (b"\xff" + bytes(8) + b"\x7f\3\1" + b"NULL" + bytes(17)).ljust(GREETI
 READY = b"\5READY" + b"\x0bSocket-Type\0\0\0\6DEALER" + b"\x08Identity\0\0\0\0"
 HELLO = GREETING + bytes([COMMAND, len(READY)]) + READY
 
+cdef uint64_t messages_sent = 0, reads = 0      # by all links of this process
+
+
+def link_stats():
+    """How many messages this process has sent, and how often it has read from a link's socket."""
+    return {"link_messages": messages_sent, "link_reads": reads}
+
+
+def reset_link_stats():
+    global messages_sent, reads
+    messages_sent = reads = 0
+
 
 class ProtocolError(ConnectionError):
     """The peer of a link does not speak as a DEALER socket of ZeroMQ does."""
@@ -293,8 +305,10 @@ cdef class ZmtpLink(Link):
         cdef msghdr message
         cdef ssize_t sent = 0
         cdef int i
+        global messages_sent
         if unlikely(self.deaf):
             return 0
+        messages_sent += 1
         if likely(n > SHORT_BYTES_MAX):
             header_bytes = HEADER_BYTES_MAX
             header[0] = LONG
@@ -449,6 +463,8 @@ cdef class ZmtpLink(Link):
         """Read what the socket has; whether there was anything."""
         cdef size_t size = READ_BYTES
         cdef ssize_t n
+        global reads
+        reads += 1
         if self.taken == self.input.used:
             self.taken = self.input.used = 0
             if unlikely(self.input.size > INPUT_KEEP_BYTES):

@@ -36,6 +36,7 @@ cdef class LoggedLink(Link):
         self.name = inner.name
         self.log = log
         self.open = True
+        self.wakes = inner.wakes
         self.waiting = deque()
 
     cdef int send(self, const char *data, size_t n) except -1:
@@ -56,20 +57,20 @@ cdef class LoggedLink(Link):
         return self.inner.receive(message)
 
     def release(self):
-        """Send what need not wait any more; True: there was some, and the link must be served."""
+        """Send what need not wait any more; True: that may have consumed the link's wake-up."""
         cdef bint sent = False
         while self.waiting and self.waiting[0][0] <= self.log.synced:
             message = self.waiting.popleft()[1]
             self.inner.send(PyBytes_AS_STRING(message), PyBytes_GET_SIZE(message))
             sent = True
-        return sent
+        return sent and not self.wakes
 
     def hold(self):
         """Send nothing more until `let_go` was called as often."""
         self.waiting.append(HELD)
 
     def let_go(self):
-        """True: something was sent, and the link must be served."""
+        """Undo one `hold`, then `release`."""
         if HELD in self.waiting:
             self.waiting.remove(HELD)
         return self.release()

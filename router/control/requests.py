@@ -58,8 +58,8 @@ class Requests:
         if message.get("op") == "cluster-relay" and self.node_data is not None:
             self.node_data.relay(message["messages"])
             return None
-        if message.get("op") == "unite":
-            self.uniting.unite(message["slots"], message["shard"])
+        if message.get("op") == "slot-samples":
+            self.uniting.note(message["samples"])
             return None
         if message.get("op") == "libraries":
             return libraries_beside(supervisor, child)

@@ -23,7 +23,6 @@ from protocol.run_flags import REPLY_OFF
 from protocol.table import NativeTable
 from router.worker.batching.batcher import Batcher
 from router.worker.batching.sampling import Sampler
-from router.worker.batching.uniting import Uniting
 from router.worker.commands.exec import execute
 from router.worker.commands.multi_shard import run_multi_shard
 from router.worker.dispatch.dispatch import WorkerDispatcher
@@ -98,8 +97,7 @@ class Host(Barriers):
         self.clients.on_held = self.blocked.hold
         self.tracking = TrackingSync(self, self.shard_client)
         self.scripts = ScriptHost(self.shard_client, self.new_interpreter)
-        uniting = Uniting(self.dispatcher.shard_of, loop.time, self.unite)
-        self.sampler = Sampler(table, uniting, loop.time)
+        self.sampler = Sampler(table, self.report_sample, loop.time)
         self.batcher = Batcher(self, self.sampler)
         self.transactions.asking.add(self.batcher)
         self.services = Services(
@@ -140,8 +138,8 @@ class Host(Barriers):
         if len(self.slow_clients) > SLOW_CLIENTS_MAX:
             del self.slow_clients[next(iter(self.slow_clients))]
 
-    def unite(self, slots: list[int], shard: int) -> None:
-        """Ask the router to co-locate slots whose keys are often used together."""
+    def report_sample(self, keys: list[bytes]) -> None:
+        """Tell the router of keys that were used together, so that it may co-locate them."""
 
     # Topology
 

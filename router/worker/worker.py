@@ -16,7 +16,7 @@ import zmq
 from actors.ipc.boot import REPLICATOR, Boot, Topology, coordinator, link_path
 from actors.ipc.control import ControlLink
 from actors.ipc.links import SocketLink, open_links
-from actors.ipc.zmtp import ZmtpLink
+from actors.ipc.zmtp import ZmtpLink, link_stats, reset_link_stats
 from actors.system.container import processors
 from actors.system.diagnosis import apply_diagnosis
 from actors.system.failure import run_process
@@ -24,10 +24,12 @@ from actors.system.figures import process_figures
 from actors.system.scheduling import apply_scheduling, has_spare_cpus
 from lua.hosted import HostedScripts
 from protocol.replica_mode import enforced_maxmemory
+from protocol.slots import key_slot
 from protocol.table import NativeTable
 from replication.primary.relay import relay_replica
 from router.worker import node
 from router.worker.batching.batcher import orders_events
+from router.worker.batching.sampling import KEYS_MAX
 from router.worker.commands import key_moves
 from router.worker.host import Host
 from sessions.acl import accounts, denials
@@ -56,6 +58,8 @@ SHUTDOWN_POLL_SECONDS = 0.002
 LEAVE_POLL_SECONDS = 0.05
 LEAVE_GRACE_SECONDS = 1.0
 """For clients of a worker that has to go to end what they have begun."""
+SLOT_SAMPLES_MAX = 128
+"""Of all workers together in one cron period, which bounds the router's work."""
 
 logger = logging.getLogger("shardis")
 
@@ -107,6 +111,8 @@ class Worker(Host):
         self.collected_at = time.monotonic()
         self.published_input_bytes = 0
         self.cron_us = 0
+        self.worker_count = len(boot.topology.workers)
+        self.slot_samples: list[list[int]] = []  # sent to the router by the cron
         self.monitor = Monitor(boot.page.next_slow_id)
         self.cron_paused = False  # DEBUG PAUSE-CRON
         self.leaving: asyncio.Task[None] | None = None
@@ -182,9 +188,9 @@ class Worker(Host):
         if self.control is not None:
             self.control.notify({"op": "broken", "shard": shard})
 
-    def unite(self, slots: list[int], shard: int) -> None:
-        assert self.control is not None
-        self.control.notify({"op": "unite", "slots": slots, "shard": shard})
+    def report_sample(self, keys: list[bytes]) -> None:
+        if len(self.slot_samples) * self.worker_count < SLOT_SAMPLES_MAX:
+            self.slot_samples.append(list(map(key_slot, keys[:KEYS_MAX])))
 
     def new_interpreter(self) -> HostedScripts:
         scripts = super().new_interpreter()
@@ -224,6 +230,7 @@ class Worker(Host):
                 topology = Topology.of(message)
                 self.install(topology)
                 self._set_spin(topology)
+                self.worker_count = len(topology.workers)
             case "links":
                 self._reconnect(message["shard"], message["epoch"], message["turn"])
             case "config":
@@ -242,6 +249,7 @@ class Worker(Host):
                 self.connections.reset_statistics()
                 self.cron_us = self.coordinator.commands = 0
                 self.sampler.clear()
+                reset_link_stats()
                 self.batcher.reset_stats()
             case "histograms":
                 return self.histograms()
@@ -353,6 +361,7 @@ class Worker(Host):
         """The answer to {"op": "stats"}: router.stats.WorkerStats."""
         return {
             **process_figures(),
+            **link_stats(),
             **self.connections.statistics(),
             "blocked_clients": len(self.blocked.tasks) + len(self.acks.blocked),
             "migrate_sockets": len(self.targets.idle),
@@ -387,6 +396,9 @@ class Worker(Host):
             self.connections.balancer.poll()
         self.dispatcher.evict_clients()
         self.transactions.give_up()
+        if self.slot_samples and self.control is not None:
+            self.control.notify({"op": "slot-samples", "samples": self.slot_samples})
+            self.slot_samples = []
         if now - self.collected_at > GARBAGE_INTERVAL_SECONDS:
             self.collected_at = now
             gc.collect()

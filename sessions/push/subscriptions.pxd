@@ -14,8 +14,8 @@ Contract
    The time of arrival makes up for a SUBSCRIBE that was slow on its way: a shard also sends what it
    has published since (shards/lane/recent).
 3. With several shards, what has come from all of them is delivered in the order in which it was
-   published (`deliver`): of two messages of which one was published because of the other, nobody
-   sees the second one first.
+   published (`deliver`, ordering.pxd): of two messages of which one was published because of the
+   other, nobody sees the second one first.
 4. A push comes after all that its shard has answered to the same client (Session.push_output).
 5. Messages in a row that the same clients hear, and not few, may be gathered, so that a publisher
    does not have to touch each client for each message. `release` puts them into the outputs. It is
@@ -28,6 +28,7 @@ from libc.stdint cimport int32_t, int64_t, uint8_t, uint32_t
 from protocol.buffer cimport Buffer
 from protocol.envelope cimport ForwardEntry
 from sessions.core.session cimport Session
+from sessions.push.ordering cimport MessageOrder
 
 cdef class Change:              # of what one client hears, which not all shards know of yet
     cdef Session session
@@ -46,7 +47,8 @@ cdef class Subscriptions:
     cdef uint32_t number                # of the last one
     cdef public bint sorts              # there are several shards
     cdef int64_t time_ns                # when the message that is being delivered was published
-    cdef list waiting                   # (time, place, shard, head, body) of entries to sort
+    cdef readonly MessageOrder order    # entries to sort
+    cdef bint watches_order             # `_check_order` is scheduled
     cdef Buffer forms[2]                # a message as RESP2 and, if anybody wants it so, as RESP3
     cdef public bint gathers            # the driver calls `release` as soon as it can write
     cdef Buffer gathered[2]             # messages as RESP2 and as RESP3

@@ -3,6 +3,7 @@ from typing import Any, final
 
 from protocol.reply import Reply
 from sessions.core.session import Session
+from sessions.push.ordering import MessageOrder
 
 @final
 class Subscriptions:
@@ -28,6 +29,8 @@ class Subscriptions:
     def shard_up(self, shard: int, awaited: bool = False) -> None: ...
     def shard_down(self, shard: int) -> None: ...
     def close_all(self) -> None: ...
+    @property
+    def order(self) -> MessageOrder: ...
     @property
     def by_kind(self) -> list[dict[bytes, dict[Session, Any]]]: ...
     @property

@@ -26,6 +26,7 @@ from sessions.buffers.ring cimport ring_is_empty
 from sessions.core.session cimport (
     ATTENTION_SUBSCRIBED, CLASS_NORMAL, CLASS_PUBSUB, STATE_CLOSED, Session, Subscribed,
 )
+from sessions.push.ordering cimport FORWARD_SERIAL, MessageOrder
 
 cdef enum:
     MESSAGE_KEEP_BYTES = 65536
@@ -34,6 +35,9 @@ cdef enum:
     GATHERED_BYTES_MAX = 65536
     GATHERED_SHARED_MIN = 1024  # of what was gathered: a copy for each of many takes longer
     LEFT_MAX = 1000             # names that a client has unsubscribed from are remembered
+
+ORDER_CHECK_SECONDS = 0.25
+"""Messages stop waiting for another shard's after two such periods without progress."""
 
 cdef dict WORDS = {             # -> kind, and whether it is one more
     b"subscribe": (TO_CHANNEL, True),
@@ -92,7 +96,7 @@ cdef class Subscriptions:
         self.dispatcher = dispatcher
         self.by_kind = [{}, {}, {}]
         self.changes = {}
-        self.waiting = []
+        self.order = MessageOrder()
         self.speaking = set()
 
     def __dealloc__(self):
@@ -172,6 +176,9 @@ cdef class Subscriptions:
                 since = max(since, mine.left.pop((change.kind, name), 0))
         for shard in list(change.missing):
             self.dispatcher.send_subscriptions(shard, change.number, entries, since)
+        for shard in range(self.order.shards if self.order.waiting else 0):
+            if shard not in change.missing and self.order.confirm_last(shard, change.number):
+                change.missing.add(shard)
 
     def confirm(self, Session session not None, bytes reply not None):
         """Answer a command that has changed what a client hears; even with CLIENT REPLY OFF."""
@@ -278,6 +285,7 @@ cdef class Subscriptions:
         cdef int kind
         cdef Change change
         cdef list entries = []
+        self.order.skip(shard)
         for kind in range(3):
             for name, receivers in (<dict>self.by_kind[kind]).items():
                 clients = 0
@@ -291,8 +299,9 @@ cdef class Subscriptions:
     def shard_down(self, int32_t shard):
         """What it has not answered yet, nobody waits for."""
         cdef Change change
+        self.order.skip(shard)
         for change in list(self.changes.values()):
-            if shard in change.missing:
+            if shard in change.missing and not self.order.confirm_last(shard, change.number):
                 self._known(change, shard)
 
     # -- messages
@@ -309,12 +318,10 @@ cdef class Subscriptions:
             if unlikely(size > n - sizeof(ForwardEntry)):
                 raise ValueError("pub/sub entry is longer than its message")
             data += sizeof(ForwardEntry)
-            if self.sorts:
-                self.waiting.append((
-                    entry.time_ns, len(self.waiting), shard,
-                    PyBytes_FromStringAndSize(<const char *>&entry, sizeof(entry)),
-                    PyBytes_FromStringAndSize(data, size),
-                ))
+            if entry.kind == FORWARD_SERIAL:
+                self.order.received[shard] = entry.number
+            elif self.sorts or self.order.waiting:
+                self.order.add(shard, &entry, data)
             else:
                 self._entry(shard, &entry, data)
             data += size
@@ -337,15 +344,31 @@ cdef class Subscriptions:
         self.deliver()
 
     cdef int deliver(self) except -1:
-        """What has come from all shards, in the order in which it was published."""
-        cdef list waiting = self.waiting
+        """Deliver, in publication order, what no message in flight can precede."""
         cdef ForwardEntry entry
-        self.waiting = []
-        waiting.sort()
-        for _, _, shard, head, body in waiting:
-            memcpy(&entry, PyBytes_AS_STRING(head), sizeof(ForwardEntry))
-            self._entry(shard, &entry, PyBytes_AS_STRING(body))
+        for _, shard, _, whole in self.order.take_ready():
+            memcpy(&entry, PyBytes_AS_STRING(whole), sizeof(ForwardEntry))
+            self._entry(shard, &entry, PyBytes_AS_STRING(whole) + sizeof(ForwardEntry))
+        if unlikely(len(self.order.waiting) > 0) and not self.watches_order:
+            self._check_order(-1, False)
         return 0
+
+    def _check_order(self, int64_t delivered_ns, bint was_stalled):
+        """Stop waiting for a shard that is stopped, or busy with a long command.
+
+        It takes two checks, because the first may follow a pause of this process itself.
+        """
+        cdef bint is_stalled = delivered_ns == self.order.delivered_ns
+        host = self.dispatcher.host
+        if is_stalled and was_stalled:
+            for shard in self.order.awaited():
+                self.order.skip(shard)
+            self.deliver()
+            host.schedule_flush()
+        self.watches_order = len(self.order.waiting) > 0
+        if self.watches_order:
+            host.loop.call_later(
+                ORDER_CHECK_SECONDS, self._check_order, self.order.delivered_ns, is_stalled)
 
     cdef int _entry(self, int32_t shard, const ForwardEntry *entry, const char *body) except -1:
         cdef Change change
@@ -561,6 +584,7 @@ cdef class Subscriptions:
         """Raise AssertionError if an invariant is broken. O(all)"""
         cdef Session session
         cdef bint hears, joins
+        self.order.check()
         for kind, names in enumerate(self.by_kind):
             for name, receivers in (<dict>names).items():
                 assert receivers

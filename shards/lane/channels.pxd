@@ -11,6 +11,10 @@ forward entries), however many clients it has for it, and finds these itself.
 Contract: after a command, or whatever else publishes, somebody sends what members are `due`
 (shards/execution/batch/answers). What may have to be undone is not sent before it is certain:
 `mark` before a command, `take_since` after it, and `put` in the end, or nothing.
+
+Each batch of entries is announced in shared memory, so that its member can merge the shards'
+messages (sessions/push/ordering). That happens before anything is sent that could reveal it. A
+message for several members is announced before it gets its time, so all of them agree on the order.
 """
 
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
@@ -20,7 +24,9 @@ from shards.lane.recent cimport Recent
 
 cdef struct Member:
     Buffer out                  # entries that have not been sent
-    bint due                    # there are some
+    bint due                    # there are some, or it has been told so
+    bint is_announced
+    int64_t *counter            # of announced batches, in shared memory; NULL: it has none
     bint receives               # the message that is being published
     bint neighbour              # the port of another shard: it hears no keyspace events from here
     bint overrun                # it has not read for too long, and hears nothing until it does
@@ -57,6 +63,9 @@ cdef class Channels:
     # How many clients hear a channel. Their members are marked (`receives`), until the caller
     # takes that back.
     cdef int64_t find_receivers(self, uint8_t kind, const char *channel, size_t n) except -1
+    cdef int set_counter(self, uint32_t member, int64_t *counter) except -1
+    # Announce what is due, and end each batch with its serial number. The caller sends them all.
+    cdef void seal(self) noexcept
     cdef list mark(self)
     cdef list take_since(self, list mark)
     cdef int put(self, list taken) except -1

@@ -6,6 +6,7 @@ from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 from libc.stdlib cimport free, realloc
 from libc.string cimport memset
 
+from actors.ipc.page cimport atomic_add, atomic_load
 from protocol.buffer cimport buffer_append, buffer_free
 from protocol.envelope cimport (
     FORWARD_KNOWN, FORWARD_LOST, TO_CHANNEL, TO_PATTERN, TO_SHARD_CHANNEL, ForwardEntry,
@@ -13,6 +14,7 @@ from protocol.envelope cimport (
 )
 from protocol.glob cimport glob_match
 from protocol.native cimport CLOCK_MONOTONIC, clock_ns, out_of_memory, unlikely
+from sessions.push.ordering cimport FORWARD_SERIAL
 
 # What the channels of keyspace events begin with.
 cdef bytes BY_KEY = b"__keyspace@"
@@ -31,6 +33,32 @@ cdef bint may_begin(bytes name, bint pattern, bytes beginning):
         if data[i] != beginning[i]:
             return False
     return n >= <size_t>len(beginning)
+
+
+cdef inline void announce(Member *member) noexcept:
+    if member.counter != NULL and not member.is_announced:
+        member.is_announced = True
+        atomic_add(member.counter, 1)
+
+
+cdef inline ForwardEntry new_entry(uint8_t kind, uint32_t number, size_t n, size_t m) noexcept:
+    cdef ForwardEntry entry
+    memset(&entry, 0, sizeof(entry))
+    entry.time_ns = clock_ns(CLOCK_MONOTONIC)
+    entry.channel = <uint32_t>n
+    entry.message = <uint32_t>m
+    entry.number = number
+    entry.kind = kind
+    return entry
+
+
+cdef inline void append_entry(Channels channels, Member *member, const ForwardEntry *entry,
+                              const char *channel, const char *message) noexcept:
+    buffer_append(&member.out, entry, sizeof(ForwardEntry))
+    buffer_append(&member.out, channel, entry.channel)
+    buffer_append(&member.out, message, entry.message)
+    member.due = True
+    channels.due = True
 
 
 def forwarded(bytes data not None):
@@ -149,9 +177,7 @@ cdef class Channels:
                     self.change(member, kind, interest.name, -interest.by_member[member])
         if member < self.count:
             buffer_free(&self.members[member].out)
-            self.members[member].due = False
-            self.members[member].overrun = False
-            self.members[member].neighbour = False
+            memset(&self.members[member], 0, sizeof(Member))
         return 0
 
     cdef int lose(self, uint32_t member) except -1:
@@ -172,41 +198,50 @@ cdef class Channels:
 
     cdef void _append(self, Member *member, uint8_t kind, uint32_t number, const char *channel,
                       size_t n, const char *message, size_t m) noexcept:
-        cdef ForwardEntry entry
-        memset(&entry, 0, sizeof(entry))
-        entry.time_ns = clock_ns(CLOCK_MONOTONIC)
-        entry.channel = <uint32_t>n
-        entry.message = <uint32_t>m
-        entry.number = number
-        entry.kind = kind
-        buffer_append(&member.out, &entry, sizeof(entry))
-        buffer_append(&member.out, channel, n)
-        buffer_append(&member.out, message, m)
-        member.due = True
-        self.due = True
+        cdef ForwardEntry entry = new_entry(kind, number, n, m)
+        append_entry(self, member, &entry, channel, message)
 
     cdef int64_t publish(self, uint8_t kind, const char *channel, size_t n, const char *message,
                          size_t m, bint event=False) except -1:
         """How many clients receive a message. O(patterns + members)"""
         cdef int64_t clients = self.find_receivers(kind, channel, n)
-        cdef uint32_t i
-        cdef ForwardEntry entry
+        cdef uint32_t i, receivers = 0
+        cdef Member *member
+        for i in range(self.count if clients else 0):
+            member = &self.members[i]
+            member.receives &= not member.overrun and not (event and member.neighbour)
+            receivers += member.receives
+        for i in range(self.count if receivers > 1 else 0):
+            if self.members[i].receives:
+                announce(&self.members[i])
+        cdef ForwardEntry entry = new_entry(kind, 0, n, m)
         if not event:
-            memset(&entry, 0, sizeof(entry))
-            entry.time_ns = clock_ns(CLOCK_MONOTONIC)
-            entry.channel = <uint32_t>n
-            entry.message = <uint32_t>m
-            entry.kind = kind
             self.recent.note(&entry, channel, message)
         if unlikely(self.has_bus) and not event and not self.members[self.bus].overrun:
-            self._append(&self.members[self.bus], kind, 0, channel, n, message, m)
-        if clients:
-            for i in range(self.count):
-                if self.members[i].receives:
-                    self.members[i].receives = False
-                    if not self.members[i].overrun and not (event and self.members[i].neighbour):
-                        self._append(&self.members[i], kind, 0, channel, n, message, m)
+            append_entry(self, &self.members[self.bus], &entry, channel, message)
+        for i in range(self.count if receivers else 0):
+            if self.members[i].receives:
+                self.members[i].receives = False
+                append_entry(self, &self.members[i], &entry, channel, message)
         return clients
+
+    cdef int set_counter(self, uint32_t member, int64_t *counter) except -1:
+        self._member(member).counter = counter
+        return 0
+
+    cdef void seal(self) noexcept:
+        cdef Member *member
+        cdef ForwardEntry entry
+        cdef uint32_t i
+        memset(&entry, 0, sizeof(entry))
+        entry.kind = FORWARD_SERIAL
+        for i in range(self.count):
+            member = &self.members[i]
+            if member.due and member.counter != NULL:
+                announce(member)
+                member.is_announced = False
+                entry.number = <uint32_t>atomic_load(member.counter)
+                buffer_append(&member.out, &entry, sizeof(entry))
 
     cdef int64_t find_receivers(self, uint8_t kind, const char *channel, size_t n) except -1:
         cdef dict names = self.by_kind[kind]
@@ -246,7 +281,7 @@ cdef class Channels:
                 taken.append((i, PyBytes_FromStringAndSize(
                     member.out.data + before, member.out.used - before)))
                 member.out.used = before
-                member.due = before != 0
+                member.due = before != 0 or member.is_announced
         return taken
 
     cdef int put(self, list taken) except -1:
@@ -336,5 +371,6 @@ cdef class Channels:
                 assert interest.clients == sum(by_member)
         for i in range(self.count):
             assert not self.members[i].receives
-            assert self.members[i].due == (self.members[i].out.used != 0)
+            assert self.members[i].due == (
+                self.members[i].out.used != 0 or self.members[i].is_announced)
             assert self.due or not self.members[i].due

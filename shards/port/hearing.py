@@ -19,10 +19,7 @@ READ_BYTES_MIN: Final = 2 << 20
 
 
 class Hearing:
-    """`connect(shard, epoch)` gives a link to another shard, `disconnect` takes it back.
-
-    `wake()` lets our own shard look at its links, as the one in memory wakes nobody.
-    """
+    """`connect(shard, epoch)` gives a link to another shard, `disconnect` takes it back."""
 
     def __init__(self, host: Barriers, index: int) -> None:
         self.host = host
@@ -33,7 +30,6 @@ class Hearing:
         self.subscriptions.sorts = True
         self.connect: Callable[[int, int], Any] = lambda shard, epoch: None
         self.disconnect: Callable[[Any], None] = lambda link: None
-        self.wake: Callable[[], object] = lambda: None
 
     # For Subscriptions
 
@@ -47,10 +43,6 @@ class Hearing:
         """Tell a shard what clients here want to hear; it answers if `number` is not 0."""
         epoch, link = self.links[shard]
         link.post(subscribe_message(epoch, number, entries, since_ns))
-        if shard == self.index:
-            self.wake()
-        else:
-            self.host.loop.call_soon(self.look)  # sending may have taken in what has come
 
     # Links
 
@@ -75,25 +67,22 @@ class Hearing:
             if up and shard not in self.links:
                 self.up(shard, epoch, self.connect(shard, epoch))
 
-    def look(self) -> None:
-        """Deliver what has come.
-
-        All links are looked at once more after the first message, so that what was published before
-        it is here, too.
-        """
-        if self._take():
-            self._take()
+    def look(self, shard: int) -> None:
+        """A link is readable: deliver its messages, after any earlier ones of other shards."""
+        self._take(shard)
+        if self.subscriptions.order:
+            for other in self.subscriptions.order.awaited():
+                self._take(other)
             self.subscriptions.deliver_all()
             self.host.schedule_flush()
 
-    def _take(self) -> bool:
-        found = False
-        for shard, (epoch, link) in list(self.links.items()):
-            while (message := link.fetch()) is not None:
-                found = True
-                self.subscriptions.hear(shard, epoch, message)
-                self.unread[shard] += len(message)
-            if self.unread[shard] >= READ_BYTES_MIN:
-                link.post(read_message(epoch, self.unread[shard]))
-                self.unread[shard] = 0
-        return found
+    def _take(self, shard: int) -> None:
+        if shard not in self.links:
+            return
+        epoch, link = self.links[shard]
+        while (message := link.fetch()) is not None:
+            self.subscriptions.hear(shard, epoch, message)
+            self.unread[shard] += len(message)
+        if self.unread[shard] >= READ_BYTES_MIN:
+            link.post(read_message(epoch, self.unread[shard]))
+            self.unread[shard] = 0

@@ -65,7 +65,7 @@ class FlushGate:
         self.flushes.discard(flush)
         for number, link in held:
             if link.let_go() and self.appendonly.links.get(number) is link:
-                self.scheduler.serve(self.executor.serve, number)
+                self.scheduler.wake(number)
 
     def release(self) -> None:
         """What has to end before anything is saved may wait for an answer."""

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import errno
 import os
-from functools import partial
 from typing import Any, Final
 
 import zmq
@@ -13,6 +12,7 @@ import zmq
 from actors.ipc.boot import Boot, Topology, coordinator, link_path
 from actors.ipc.links import SocketLink, open_links
 from actors.ipc.mailbox import MemoryLink
+from actors.ipc.rounds import port_receiver
 from actors.ipc.zmtp import ZmtpLink
 from shards.durability.appendonly import AppendOnly
 from shards.execution.batch.executor import Executor
@@ -88,13 +88,21 @@ class ShardLinks:
 
     def link_port(self, hearing: Hearing) -> None:
         """Let the clients of our own port hear what is published, here and in other shards."""
-        link, own = MemoryLink.pair("port")
-        bulk, _ = MemoryLink.pair("port-bulk")
-        self.executor.add_links(link, bulk)
+        index = self.boot.index
+
+        def carry(sender: MemoryLink, data: bytes) -> None:
+            sender.peer.deliver(data)
+            if sender is own:
+                self.scheduler.wake(number)
+            else:
+                self.loop.call_soon(hearing.look, index)
+
+        link, own = MemoryLink.pair("port", carry)
+        number = self.executor.add_links(link, MemoryLink("port-bulk"), port=index)
+        hearing.subscriptions.order.join(self.boot.rounds, port_receiver(index))
         hearing.connect = self._connect_port
         hearing.disconnect = self._disconnect_port
-        hearing.wake = partial(self.loop.call_soon, self.scheduler.serve_rest)
-        hearing.up(self.boot.index, self.boot.epoch, own)
+        hearing.up(index, self.boot.epoch, own)
         hearing.install(self.boot.topology)
 
     def _connect_port(self, shard: int, epoch: int) -> SocketLink:
@@ -102,7 +110,7 @@ class ShardLinks:
         index, own_epoch = PORTS + self.boot.index, self.boot.epoch
         link = ZmtpLink(link_path(self.boot.directory, shard, epoch, index, own_epoch), False)
         assert self.port is not None
-        self.loop.add_reader(link.fileno(), self.port.hearing.look)
+        self.loop.add_reader(link.fileno(), self.port.hearing.look, shard)
         return link
 
     def _disconnect_port(self, link: SocketLink) -> None:
@@ -126,14 +134,16 @@ class ShardLinks:
             return
         main, bulk = bound
         link = self.appendonly.wrap(main)
-        number = self.executor.add_links(link, bulk, worker if worker < PORTS else None, epoch)
+        if worker < PORTS:
+            number = self.executor.add_links(link, bulk, worker, epoch)
+        else:
+            number = self.executor.add_links(link, bulk, port=worker - PORTS)
+            self.runner.context.channels.set_neighbour(number)
         self.appendonly.links[number] = link
         self.links[worker] = epoch, number
         self._bound[number] = bound
-        if worker >= PORTS:
-            self.runner.context.channels.set_neighbour(number)
-        self.loop.add_reader(link.fileno(), self.scheduler.serve, self.executor.serve, number)
-        self.loop.add_reader(bulk.fileno(), self.scheduler.serve, self.executor.serve_bulk, number)
+        self.loop.add_reader(link.fileno(), self.scheduler.wake, number)
+        self.loop.add_reader(bulk.fileno(), self.scheduler.wake_bulk, number)
 
     def _epoch_of(self, worker: int) -> int:
         """The epoch of a peer's open or deferred link; 0 if there is none."""
@@ -153,9 +163,10 @@ class ShardLinks:
     def _rebind(self) -> None:
         """The socket directory was recreated: listen again for peers that have not connected."""
         for number, (main, bulk) in list(self._bound.items()):
-            for link, serve in ((main, self.executor.serve), (bulk, self.executor.serve_bulk)):
-                link.rebind()
-                self.scheduler.serve(serve, number)
+            main.rebind()
+            bulk.rebind()
+            self.scheduler.wake(number)
+            self.scheduler.wake_bulk(number)
         for worker in list(self._deferred):
             self._link(worker, *self._deferred.pop(worker))
 
@@ -168,7 +179,7 @@ class ShardLinks:
         for link in self.executor.remove_links(number):
             self.loop.remove_reader(link.fileno())
             link.close()
-        self.scheduler.serve_rest()  # those who waited for keys that it held have been let go on
+        self.scheduler.serve_ready()  # requests may have waited for its rounds or locks
 
     def _fence(self, worker: int, epoch: int, parts: list[Any]) -> list[tuple[int, int]]:
         """Hear nothing more of a dead worker; its transactions, and whether they were executed."""

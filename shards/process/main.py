@@ -109,7 +109,7 @@ class ShardProcess:
             self.runner,
             self.values,
             Path(str(self.values.pop("log-place"))),
-            on_released=partial(self.loop.call_soon, self.scheduler.serve, self.executor.serve),
+            on_released=self.scheduler.wake,
             index=boot.index,
             shards=boot.shards_at_start,
             ask=self.router.ask if len(boot.topology.shards) > 1 else None,
@@ -171,7 +171,6 @@ class ShardProcess:
                 loop=self.loop,
                 tls=boot.tls,
             )
-            self.scheduler.hearing = self.port.hearing
             self.port.dropped = self.values.pop("dropped-slots", {}).get(boot.index)
             self.port.install(boot.topology)
             self.port.dispatcher.renames = renames

@@ -114,4 +114,4 @@ class ShardNode:
         if not request.cancelled():
             request.exception()
         self._link.deliver(read_message(self._router.boot.epoch, size))
-        self._scheduler.serve(self._executor.serve, self._number)
+        self._scheduler.wake(self._number)

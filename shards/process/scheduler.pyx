@@ -3,7 +3,7 @@
 import time
 
 cimport cython
-from libc.stdint cimport int64_t
+from libc.stdint cimport int64_t, uint32_t
 
 from shards.execution.batch.executor cimport Executor
 
@@ -14,9 +14,8 @@ cdef class Scheduler:
 
     cdef object loop
     cdef readonly Executor executor
-    cdef public object hearing              # of the shard's own port, if it has one
     cdef public int64_t commands_at_once   # the most that one wake-up has brought
-    cdef bint serve_due                     # a call of `serve_rest` is scheduled
+    cdef bint serve_due                     # a call of `serve_ready` is scheduled
     cdef object deadline_timer              # of commands that wait; or None
 
     def __init__(self, loop, Executor executor not None):
@@ -24,27 +23,36 @@ cdef class Scheduler:
         self.executor = executor
         self.executor.serving.on_deadline = self._await_deadline
 
-    def serve(self, serve, link):
-        cdef int64_t before = self.executor.runner.commands_processed
-        serve(link)
-        self.commands_at_once = max(
-            self.commands_at_once, <int64_t>self.executor.runner.commands_processed - before)
-        self.serve_more()
+    def wake(self, uint32_t link):
+        """A main link is readable. All links that are ready together are served in one pass."""
+        self.executor.wake(link)
+        self._serve_soon()
+
+    def wake_bulk(self, uint32_t link):
+        self.executor.wake_bulk(link)
+        self._serve_soon()
 
     def serve_all(self):
         self.executor.serve_all()
         self.serve_more()
 
     cpdef serve_more(self):
-        if self.executor.has_more and not self.serve_due:
-            self.serve_due = True
-            self.loop.call_soon(self.serve_rest)
+        if self.executor.has_more:
+            self._serve_soon()
 
-    def serve_rest(self):
+    cdef int _serve_soon(self) except -1:
+        if not self.serve_due:
+            self.serve_due = True
+            self.loop.call_soon(self.serve_ready)
+        return 0
+
+    def serve_ready(self):
+        cdef int64_t before = self.executor.runner.commands_processed
         self.serve_due = False
-        self.serve(lambda _: self.executor.service(), 0)
-        if self.hearing is not None:
-            self.hearing.look()
+        self.executor.serve_ready()
+        self.commands_at_once = max(
+            self.commands_at_once, <int64_t>self.executor.runner.commands_processed - before)
+        self.serve_more()
 
     def _await_deadline(self):
         """Wake up when the first of those that wait has waited long enough."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any, Final
 
+from actors.ipc.zmtp import link_stats, reset_link_stats
 from actors.system.figures import process_figures
 from shards.durability.appendonly import AppendOnly
 from shards.durability.saving import Saving
@@ -73,6 +74,7 @@ class StatsReporter:
                 self.cron.expire_cycle_us = 0
                 self.cron.cron_us = 0
                 self.scheduler.commands_at_once = 0
+                reset_link_stats()
                 if self.port is not None:
                     self.port.connections.reset_statistics()
         return None
@@ -86,6 +88,7 @@ class StatsReporter:
         memory["overhead_memory"] += self.executor.tracking.figures[-1]
         return {
             **process,
+            **link_stats(),
             **memory,
             "processed": self.runner.commands_processed,
             "commands": self.runner.command_statistics(),

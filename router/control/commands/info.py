@@ -625,6 +625,8 @@ def batching(figures: Figures) -> Fields:
         ("batched_requests", total(figures.workers, "batched")),
         ("batches", total(figures.workers, "batches")),
         ("batch_usec", total(figures.workers, "batch_us")),
+        ("link_messages", total(figures.processes, "link_messages")),
+        ("link_reads", total(figures.processes, "link_reads")),
     ]
 
 

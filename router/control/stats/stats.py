@@ -30,6 +30,8 @@ class ProcessStats(TypedDict, total=False):
     rss: int
     cpu_user: float
     cpu_system: float
+    link_messages: int  # sent on main links
+    link_reads: int  # system calls on them, including those that found nothing
     processed: int  # commands
     commands: dict[str, CommandFigures]
     errors: dict[str, int]

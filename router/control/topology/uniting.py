@@ -1,6 +1,6 @@
 """The auto-unite directive: co-locates hot slots whose keys are used together.
 
-Workers report the groups (router/worker/batching/uniting), and their slots migrate like any others.
+The groups are found in the workers' samples (hot_slots.py), and migrate like any other slots.
 A group stays pinned for a while and attracts groups that overlap with it, so slots do not bounce.
 Nothing moves in cluster mode, where the operator and the clients care who owns a slot.
 """
@@ -10,10 +10,11 @@ from __future__ import annotations
 import logging
 import time
 from collections import Counter
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import TYPE_CHECKING, Final
 
 from protocol.slots import SLOTS
+from router.control.topology.hot_slots import HotSlots
 from router.control.topology.job import Job
 from router.control.topology.retry import MoveError
 
@@ -40,6 +41,12 @@ class Uniting:
         self._pinned_until: dict[int, float] = {}
         self._last: tuple[Job, Sequence[int]] | None = None  # a move, and its whole group
         self._advised = False
+        self._hot = HotSlots(lambda slot: moves.owners[slot], time.monotonic, self.unite)
+
+    def note(self, samples: Iterable[Sequence[int]]) -> None:
+        """Count a worker's samples, each the slots of one cross-shard request."""
+        for slots in samples:
+            self._hot.note(slots)
 
     def unite(self, slots: Sequence[int], shard: int, now: float | None = None) -> None:
         """Move a group of slots to one shard: where one of them is pinned, or else `shard`."""
@@ -57,7 +64,7 @@ class Uniting:
         if 0 < self._config["maxmemory"] < 2 * self._used_memory():
             return
         if not all(job.has_ended.is_set() for job in self._moves.jobs):
-            return  # the owners are about to change; the workers will ask again
+            return  # the owners are about to change; the group will be found again
         now = time.monotonic() if now is None else now
         self._pin_last()
         owners = self._moves.owners

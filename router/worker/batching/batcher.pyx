@@ -487,7 +487,7 @@ cdef class Batcher:
         if reviews or self.sampler.interval == DENSE:
             if batch.lacking and member.has_scripts and not member.is_exec:
                 self.hints.learn(member.args, batch.lacking, command_count(batch.members) == 1)
-            self.sampler.uniting.note([*member.keys, *batch.undeclared])
+            self.sampler.report([*member.keys, *batch.undeclared])
         for member in batch.members:
             # Skip the attempt on a single shard, except now and then.
             member.session.gathers_scripts = member.has_scripts and not (member.is_exec or reviews)

@@ -8,8 +8,8 @@ from itertools import islice
 from typing import Final
 
 from protocol.table import NativeTable
-from router.worker.batching.uniting import KEYS_MAX, Uniting
 
+KEYS_MAX: Final = 24
 DENSE: Final = 7
 SPARSE: Final = 127
 """Requests per sample; primes, so that a repeating sequence is seen whole."""
@@ -22,10 +22,15 @@ KEY_BYTES_MAX: Final = 256
 
 
 class Sampler:
-    """Approximate counts in bounded memory: when the table is full, its rarer half is dropped."""
+    """Approximate counts in bounded memory: when the table is full, its rarer half is dropped.
 
-    def __init__(self, table: NativeTable, uniting: Uniting, clock: Callable[[], float]) -> None:
-        self.uniting = uniting
+    `report` gets the keys of each sample, for auto-unite.
+    """
+
+    def __init__(
+        self, table: NativeTable, report: Callable[[list[bytes]], None], clock: Callable[[], float]
+    ) -> None:
+        self.report = report
         self.interval = DENSE
         self._table = table
         self._clock = clock
@@ -37,7 +42,7 @@ class Sampler:
     def note(self, commands: Iterable[list[bytes]]) -> None:
         """Count the keys of one request. The next sample is due after `interval` requests."""
         keys = list(islice(self._keys_of(commands), KEYS_MAX))
-        self.uniting.note(keys)
+        self.report(keys)
         for key in {key[:KEY_BYTES_MAX] for key in keys}:
             self._counts[key] += 1
             self._requests[key] += self.interval

@@ -25,6 +25,8 @@ cdef struct ShardState:
     uint32_t bulk_sent          # number of the last bulk message to it
     uint32_t bulk_received
     bint up
+    bint has_slots              # otherwise it is being added or removed
+    bint coupled                # the batch shares a client with another one, so they form one round
     bint leaves                 # the batch is part of the round being flushed
     bint stuck                  # it does not turn (router/control/supervisor/watchdog)
     bint due                    # its link has to be looked at: a wake-up came, or may have been eaten
@@ -45,7 +47,8 @@ cdef class Batches(Dispatcher):
     cdef public bint strict_order       # pipeline-order strict: one shard after the other
     cdef public uint64_t shard_bytes_max    # with more under way to a shard, its clients wait
     cdef uint32_t order                 # of the next run
-    cdef bint coupled                   # the batches share a client or a transaction, so they form one round
+    cdef bint coupled                   # the batches share a transaction, so all of them form one round
+    cdef size_t batched_bytes           # of all runs in the batches
     cdef public Journal journal         # or None: every commit needs a PREPARE
     cdef size_t last_run_size
     cdef list full                      # (session, shard with too much in flight for which it waits)

@@ -15,6 +15,7 @@ from protocol.envelope cimport (
 )
 from protocol.native cimport likely, unlikely
 from protocol.resp cimport SCAN_COMMAND, Limits, Progress, scan
+from protocol.slots cimport SLOTS
 from protocol.table cimport NativeTable
 from sessions.buffers.queue cimport split_command
 from sessions.core.dispatcher cimport Dispatcher
@@ -44,6 +45,7 @@ cdef class Batches(Dispatcher):
         if self.shards == NULL:
             raise MemoryError
         self.shard_bytes_max = SHARD_BYTES_IN_FLIGHT_MAX
+        self.shards[0].has_slots = True     # all of them, until `set_slots`
         self.full = []
 
     def __dealloc__(self):
@@ -57,10 +59,14 @@ cdef class Batches(Dispatcher):
         """Install a slot map: `ranges` of (first, last, shard)."""
         cdef int slot
         cdef bint changed = False
+        for slot in range(SLOTS):
+            self.shards[self.owner[slot]].has_slots = False
         for first, last, shard in ranges:
             for slot in range(first, last + 1):
                 changed |= self.owner[slot] != <uint16_t>shard
                 self.owner[slot] = shard
+        for slot in range(SLOTS):
+            self.shards[self.owner[slot]].has_slots = True
         if changed:
             self.recheck_queues()
 
@@ -136,6 +142,7 @@ cdef class Batches(Dispatcher):
         if run.bytes:
             memcpy(place + run.commands * sizeof(CommandHeader), raw, run.bytes)
         state.batch.used += size
+        self.batched_bytes += size
         self.last_run_size = size
         state.runs += 1
         state.commands += run.commands

@@ -46,8 +46,7 @@ cdef class WorkerDispatcher(Batches):
     cdef dict early_bulks               # (shard, bulk number) -> bulk that came before its part
     cdef int32_t scan_id
     cdef int32_t publish_id
-    cdef int passes                     # over all shards since a published message came
-    cdef Py_ssize_t messages_found      # before the last of these
+    cdef uint32_t last_client           # slot of the session that submitted last
     cdef readonly uint64_t unreachable  # commands refused because their shard was not up
     cdef int _submit_single(self, Session session, int32_t shard, const CommandHeader *header,
                             const char *raw, bint blocks) except -1
@@ -83,6 +82,8 @@ cdef class WorkerDispatcher(Batches):
     cdef int _send_cancels(self, int32_t shard) except -1
     cdef int _send_control(self, int32_t shard, const void *message, size_t n) except -1
     cdef int _take_push(self, int32_t shard, uint32_t kind, const char *data, size_t n) except -1
-    cdef bint _deliver(self) except -1
-    cdef int _publish(self, Session session) except -2
+    cdef bint _wake_publishers(self) noexcept
+    cdef int32_t _place_keyless(self, Session session, const CommandSpec *spec, const char *raw) noexcept
+    cdef void _couple(self, Session session, int32_t shard) noexcept
+    cdef int _limit_round(self, Session session) except -1
     cdef int _report_read(self) except -1

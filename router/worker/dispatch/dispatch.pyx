@@ -22,7 +22,7 @@ from actors.ipc.mailbox cimport (
     Link, Message, message_move_zmq, message_release, release_memory, zmq_message_close,
 )
 from actors.ipc.page cimport SHARDS_MAX
-from actors.ipc.rounds cimport Rounds
+from actors.ipc.rounds cimport COPY_BYTES_MAX, Rounds
 from protocol.buffer cimport Buffer, buffer_append, buffer_free
 from protocol.envelope cimport (
     BULK_BYTES_MIN, FORWARDS, INVALIDATIONS, CANCEL_ENDED, CANCEL_ERROR, CANCEL_GONE, CANCEL_TIMEOUT, MESSAGE_CANCEL, MESSAGE_CLAIM, MESSAGE_FORWARD,
@@ -52,20 +52,21 @@ from sessions.core.session cimport (
     ATTENTION_ASKING, ATTENTION_CACHING, ATTENTION_SCRIPT, ATTENTION_SKIP, HOLD, STATE_BLOCKED,
     STATE_CLOSED, STATE_BARRIER, STATE_SHARD_FULL, TAKEN, WAIT, Session,
 )
+from sessions.push.ordering cimport MessageOrder, is_in_flight
 from sessions.push.subscriptions cimport Subscriptions
 from sessions.push.tracking cimport Trackers
 
 cdef enum:
     RUN_COMMANDS_MAX = 1024
     KEY_INDEXES_MAX = 1024              # more keys than this are looked at by the host, in Python
-    DELIVERY_PASSES_MAX = 4             # over all shards, so that constant publishing cannot starve clients
+    CLIENT_STRIDE = 10125               # slots between consecutive client IDs: the golden ratio
     LONE_SCRIPTS = 63                   # of a client, after one that has come back with what was behind it
     BATCH_KEEP_BYTES = 1 << 20          # a larger empty batch buffer is given back
     BATCH_BYTES_KEPT_MAX = 8192         # a smaller batch waits while the shard has a message unanswered
 
 cdef int32_t ANY_SHARD = 0
 cdef int32_t SEVERAL_SHARDS = -1
-cdef int32_t PUBLISHES = -2             # no key says where: see `_publish`
+cdef int32_t KEYLESS = -2               # it may publish, and no key says where: see `_place_keyless`
 cdef int32_t WATCH_LOST = -3            # see `_exec_shard`
 cdef uint32_t FLAG_WRITE = F.WRITE
 cdef uint32_t FLAG_PROTECTED = F.PROTECTED
@@ -118,7 +119,6 @@ cdef class WorkerDispatcher(Batches):
         self.headers = <CommandHeader *>calloc(RUN_COMMANDS_MAX + 1, sizeof(CommandHeader))
         if self.headers == NULL:
             raise MemoryError
-        self.join(Rounds(), 0, 1)
         self.coordinator = Coordinator(self)
         self.links = [None] * SHARDS_MAX
         self.bulk_links = [None] * SHARDS_MAX
@@ -138,6 +138,7 @@ cdef class WorkerDispatcher(Batches):
         self.publish_id = table.table["PUBLISH"].id if "PUBLISH" in table.table else -1
         self.subscriptions = Subscriptions(self)
         (<Subscriptions>self.subscriptions).sorts = shard_count > 1
+        self.join(Rounds(), 0, 1)
 
     def __dealloc__(self):
         free(self.headers)
@@ -148,6 +149,7 @@ cdef class WorkerDispatcher(Batches):
         """Share one order with the other workers. Call this before anything is sent."""
         self.outbox = rounds.join(worker, epoch)
         self.sequencer = rounds
+        (<Subscriptions>self.subscriptions).order.join(rounds, worker)
 
     def set_shard_count(self, int32_t count):
         """There are more shards from now on, which are not up yet, or fewer: the last ones have been left."""
@@ -191,7 +193,7 @@ cdef class WorkerDispatcher(Batches):
         self.links[shard] = None
         self.bulk_links[shard] = None
         self.sequencer.forget(self.outbox, shard)
-        state.up = False
+        state.up = state.coupled = False
         state.batch.used = 0
         state.runs = 0
         self.cancels.pop(shard, None)
@@ -264,7 +266,9 @@ cdef class WorkerDispatcher(Batches):
         elif spec.key_mode == KEYS_DECLARED:
             found = self.table.key_indexes(spec.id, raw, self.scan.spans, argc, indexes, KEY_INDEXES_MAX)
             if found <= 0:
-                return ANY_SHARD if session.pinned < 0 else session.pinned
+                if session.pinned >= 0:
+                    return session.pinned
+                return KEYLESS if spec.flags & FLAG_SCRIPT and self.shard_count > 1 else ANY_SHARD
             if (found > KEY_INDEXES_MAX and self.gate is None) or (
                     unlikely(spec.extractor == EXTRACT_MIGRATE) and session.pinned < 0):
                 return SEVERAL_SHARDS       # the host speaks to the other server
@@ -276,7 +280,7 @@ cdef class WorkerDispatcher(Batches):
                 return shard_of_argument(self, raw, 1)
             return SEVERAL_SHARDS       # the host decides, by the arguments
         elif spec.id == <uint32_t>self.publish_id and self.shard_count > 1:
-            return PUBLISHES
+            return KEYLESS
         else:
             return ANY_SHARD
         header.key_offset = self.scan.spans[first].offset
@@ -309,20 +313,23 @@ cdef class WorkerDispatcher(Batches):
     cdef int submit(self, Session session, const CommandSpec *spec, const char *raw, size_t length) except -1:
         cdef CommandHeader *header = &self.headers[self.run_count]
         cdef int32_t shard = self._place(session, spec, raw, length, header)
+        if unlikely(shard == KEYLESS):
+            shard = self._place_keyless(session, spec, raw)
+            if shard < 0:
+                self.finish(session)
+                await_replies(session)
+                return WAIT
         cdef bint alone = unlikely(spec.flags & FLAGS_ALONE) and session.pinned < 0 and (
             self._goes_alone(session, shard, spec, raw, length))
         if unlikely(alone or shard != self.run_shard or raw != self.run_end
                     or self.run_count == RUN_COMMANDS_MAX or length > BULK_BYTES_MIN):
             self.finish(session)
+            self._limit_round(session)
             if unlikely(alone) and spec.flags & FLAG_SCRIPT:
                 if self._hosts_script(session, shard):
                     return HOLD
                 if unlikely(self.open_slots is not None):
                     shard = SEVERAL_SHARDS      # it may need keys that nobody has named
-            if unlikely(shard == PUBLISHES):
-                shard = self._publish(session)
-                if shard < 0:
-                    return WAIT
             if unlikely(shard < 0):
                 if spec.flags & FLAG_DENYOOM and session.pinned < 0 and self.memory_full():
                     session._refuse(spec.id, OUT_OF_MEMORY)
@@ -378,24 +385,38 @@ cdef class WorkerDispatcher(Batches):
             session._refuse(id, error)
         return error is not None
 
-    cdef int _publish(self, Session session) except -2:
-        """The shard in which a client's message is published: after all that the client has sent before.
+    cdef int32_t _place_keyless(self, Session session, const CommandSpec *spec, const char *raw) noexcept:
+        """The shard of a PUBLISH, or of a script or EXEC (`spec` NULL) without keys. O(runs in flight)
 
-        Who hears it may look at once at what was written then. -1: the client waits for its answers.
+        It must follow the client's earlier commands, whose effects a subscriber may read at once. So it
+        goes where they are, or waits for them (-1) if they are on several shards. Otherwise messages are
+        spread by channel, which batches a hot channel's deliveries, and the rest by client.
         """
         cdef uint32_t i
-        cdef int32_t shard, found = -1
+        cdef int32_t step, shard, found = self.run_shard
         cdef const Pending *pending
         for i in range(ring_count(&session.ring)):
             pending = ring_at(&session.ring, session.ring.head + i)
-            shard = pending.shard
             if pending.done:
                 continue
-            if shard < 0 or (found >= 0 and shard != found):
-                await_replies(session)
+            if pending.shard < 0 or (found >= 0 and pending.shard != found):
                 return -1
-            found = shard
-        return found if found >= 0 else ANY_SHARD
+            found = pending.shard
+        if found >= 0:
+            return found if self.shards[found].has_slots else -1
+        for shard in range(self.shard_count if some_are_busy(self) else 0):
+            if self.busy(shard) is not None:
+                return shard            # it gets BUSY, whichever shard the slow script is on
+        # The cluster bus relays each shard's messages separately, so there a client keeps to one shard.
+        if spec != NULL and spec.id == self.publish_id and self.gate is None:
+            found = shard_of_argument(self, raw, 1)
+        else:
+            found = self.owner[<uint64_t>session.id * CLIENT_STRIDE % SLOTS]
+        for step in range(self.shard_count):
+            shard = (found + step) % self.shard_count
+            if self.shards[shard].has_slots and self.shards[shard].up and not self.shards[shard].stuck:
+                return shard
+        return found
 
     # -- MULTI
 
@@ -409,7 +430,7 @@ cdef class WorkerDispatcher(Batches):
             spec.place == PLACE_FANOUT and self.single and not spec.flags & FLAG_PROTECTED
         ):
             shard = self._place(session, spec, raw, length, &header)
-            if (shard < 0 and shard != PUBLISHES) or (spec.flags & FLAG_SCRIPT and not self.single):
+            if (shard < 0 and shard != KEYLESS) or (spec.flags & FLAG_SCRIPT and not self.single):
                 queue.mixed = True      # nobody knows which keys a script will need
             elif header.key_offset:
                 if self._refuses(session, spec.id, shard, False):
@@ -429,6 +450,7 @@ cdef class WorkerDispatcher(Batches):
         cdef int submitted
         if queue.mixed or queue.rechecks or self.open_slots is not None or (unlikely(self.feed.on) and session.watched):
             return HOLD                 # MONITOR shows what runs, and only the shard knows whether it does
+        self._limit_round(session)
         if session.watched:
             shard = self._exec_shard(session)
         if shard == WATCH_LOST or (shard == MANY_SHARDS and queue.count == 0):
@@ -443,8 +465,8 @@ cdef class WorkerDispatcher(Batches):
                 session.end_multi()
                 session.reply_here(b"*0\r\n", 4)
                 return TAKEN
-            shard = ANY_SHARD
-        if self._must_wait(session, shard):
+            shard = ANY_SHARD if self.single else self._place_keyless(session, NULL, NULL)
+        if shard < 0 or self._must_wait(session, shard):
             return HOLD
         if self._refuses(session, self.exec_id, shard, True):
             return TAKEN
@@ -610,9 +632,12 @@ cdef class WorkerDispatcher(Batches):
         A renamed one would come back under its original name, which the session does not accept.
         """
         cdef CommandHeader header
+        cdef int32_t shard = self._place(session, spec, raw, 0, &header)
+        if unlikely(shard == KEYLESS):
+            shard = self._place_keyless(session, spec, raw)
         return (
             not (spec.flags & FLAG_BLOCKING or spec.renamed) and self.scan.length <= BULK_BYTES_MIN
-            and self._place(session, spec, raw, 0, &header) == session.script_shard
+            and shard == session.script_shard
             and (self.gate is None or (<Gate>self.gate).check_command(
                 spec, raw, &self.scan, session.cluster_flags, self.now_ms, None) is None)
         )
@@ -735,7 +760,8 @@ cdef class WorkerDispatcher(Batches):
             run.bulk = state.bulk_sent
             size = bulk_counted(size)
             state.bytes_in_flight += size
-        self.coupled |= not ring_is_empty(&session.ring)
+        if not ring_is_empty(&session.ring):
+            self._couple(session, shard)
         if unlikely(session.attention & ATTENTION_SCRIPT):
             run.round = session.round
         if unlikely(flags & RUN_ATOMIC and session.watched is not None):
@@ -753,6 +779,26 @@ cdef class WorkerDispatcher(Batches):
         # A prepared run is only stored.
         session.open_pending(shard, count, size, writes and not flags & RUN_PREPARE)
         self.hold_back(session, shard)
+        return 0
+
+    cdef void _couple(self, Session session, int32_t shard) noexcept:
+        """Keep a client's next run from leaving before its previous one, which may still be held."""
+        cdef const Pending *last = ring_last(&session.ring)
+        cdef int32_t previous = last.shard
+        if previous < 0 or last.done:   # a transaction or a local reply hides the earlier runs
+            self.coupled = True
+        elif previous != shard and self.shards[previous].batch.used:
+            self.shards[previous].coupled = self.shards[shard].coupled = True
+
+    cdef int _limit_round(self, Session session) except -1:
+        """Send a large round before another client adds to it, so that it fits into the outbox.
+
+        Shards have to wait for this worker if a round does not (actors/ipc/rounds).
+        """
+        if session.slot != self.last_client and session.pinned < 0:
+            self.last_client = session.slot
+            if unlikely(self.batched_bytes > COPY_BYTES_MAX // 2):
+                self.receive_due |= self._send_round(True)
         return 0
 
     cdef int _wake_full(self) except -1:
@@ -803,10 +849,17 @@ cdef class WorkerDispatcher(Batches):
         cdef int32_t i
         cdef ShardState *state
         cdef RequestHeader *header
+        cdef bint group_leaves = False
         for state in self.shards[:self.shard_count]:
-            state.leaves |= self.coupled and state.batch.used != 0
+            group_leaves |= state.leaves and state.coupled
+        self.batched_bytes = 0
+        for state in self.shards[:self.shard_count]:
+            state.leaves |= (self.coupled or group_leaves and state.coupled) and state.batch.used != 0
             if state.leaves:
+                state.coupled = False
                 span = max(span, <uint32_t>(self.order - state.first))
+            else:
+                self.batched_bytes += state.batch.used
         self.coupled = False
         self.sequencer.begin(self.outbox)
         for i in range(self.shard_count):
@@ -941,8 +994,9 @@ cdef class WorkerDispatcher(Batches):
 
     cdef int _send_control(self, int32_t shard, const void *message, size_t n) except -1:
         """Send a message that is not part of a round."""
-        (<Link>self.links[shard]).send(<const char *>message, n)
-        self.shards[shard].due = True
+        cdef Link link = self.links[shard]
+        link.send(<const char *>message, n)
+        self.shards[shard].due |= not link.wakes
         return 0
 
     def trim_idle(self):
@@ -984,7 +1038,7 @@ cdef class WorkerDispatcher(Batches):
         then: the clients' output, and its limits, are looked at in between.
         """
         cdef int32_t i
-        cdef bint more = True
+        cdef bint more = True, has_looked = False
         self.receive_due = False
         while more:
             for i in range(self.shard_count):
@@ -998,8 +1052,11 @@ cdef class WorkerDispatcher(Batches):
                 except EnvelopeError as error:
                     logger.error("Disconnecting from shard %d after a protocol error: %s", i, error)
                     self.host.link_broken(i)
-            if unlikely(len((<Subscriptions>self.subscriptions).waiting) > 0) and not self._deliver():
-                continue
+            if unlikely(len((<Subscriptions>self.subscriptions).order.waiting) > 0):
+                if not has_looked and self._wake_publishers():
+                    has_looked = True   # only once: what is still missing will wake this process
+                    continue
+                (<Subscriptions>self.subscriptions).deliver()
             self._wake_full()
             self.coordinator.wake()
             more = self.flush()
@@ -1020,23 +1077,15 @@ cdef class WorkerDispatcher(Batches):
                 message_release(&message)
         return 0
 
-    cdef bint _deliver(self) except -1:
-        """Deliver what was published in several shards; False: these must be looked at first.
-
-        What led to a message that has come was published before it, and is here by now. The same goes
-        for a message found during that pass, so passes repeat until one finds nothing new.
-        """
+    cdef bint _wake_publishers(self) noexcept:
+        """Mark the links on which published messages are in flight; whether there are any."""
+        cdef MessageOrder order = (<Subscriptions>self.subscriptions).order
+        cdef bint found = False
         cdef int32_t i
-        cdef Py_ssize_t found = len((<Subscriptions>self.subscriptions).waiting)
-        if found > self.messages_found and self.passes < DELIVERY_PASSES_MAX:
-            self.messages_found = found
-            self.passes += 1
-            for i in range(self.shard_count):
-                self.shards[i].due = self.shards[i].up
-            return False
-        self.messages_found = self.passes = 0
-        (<Subscriptions>self.subscriptions).deliver()
-        return True
+        for i in range(self.shard_count):
+            if is_in_flight(order, i):
+                found = self.shards[i].due = True
+        return found
 
     # -- subscriptions
 

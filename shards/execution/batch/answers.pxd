@@ -17,8 +17,9 @@ Contract
 2. A push leaves after what was answered before it, never inside a part.
 3. An invalidation follows all earlier replies, including the read of the key. The worker of the
    client that changed the key gets it between that client's reply and the next.
-4. Published messages (shards/lane/channels) leave with `send`. Other workers get them before the
-   replies are sent, so no reply overtakes them. `out_link` gets them behind its replies.
+4. Published messages (shards/lane/channels) are announced and leave with `send`, before the replies
+   that could reveal them. `out_link` gets them behind its replies.
+5. `send` hands messages to outgoing.pxd, which may hold them until the executor's pass ends.
 """
 
 from libc.stdint cimport uint8_t, uint16_t, uint32_t, uint64_t
@@ -26,6 +27,7 @@ from libc.stdint cimport uint8_t, uint16_t, uint32_t, uint64_t
 from actors.ipc.mailbox cimport Link
 from protocol.buffer cimport Buffer
 from protocol.envelope cimport CommandHeader, RunHeader
+from shards.execution.batch.outgoing cimport Outgoing, Outlet
 from shards.execution.state.locks cimport Ticket
 from shards.execution.call.runner cimport Call, Runner
 from shards.execution.call.serving cimport Answerer, Serving
@@ -37,6 +39,7 @@ from shards.keyspace.keyspace cimport Key, Store
 cdef class Peer:                # the state of one pair of links
     cdef Link link              # None: the worker has gone
     cdef Link bulk_link
+    cdef Outlet outlet          # for sending on `link`
     cdef uint32_t bulk_sent     # number of the last bulk message
     cdef uint32_t bulk_received
     cdef uint64_t unread        # bytes sent and not known to be read
@@ -80,8 +83,8 @@ cdef class Answers(Answerer):
     cdef Ticket running                 # of the running command, if it waited for its keys; or None
     cdef list served_peers              # those with `served_parts`
     cdef Buffer message                 # for messages that are sent on their own
-    cdef bint sent_elsewhere            # on links that may have eaten their wake-ups by that
-    cdef bint bulk_used                 # sent to since it was last looked at
+    cdef Outgoing outgoing
+    cdef set unpolled_bulk              # numbers of bulk links that must be read; see Outgoing
 
     cdef uint32_t add_links(self, Link link, Link bulk_link) except? 0xFFFFFFFF
     cdef int execute(self, const CommandHeader *header, const Key *key, const char *raw) except -1

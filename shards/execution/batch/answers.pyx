@@ -17,6 +17,7 @@ from protocol.envelope cimport (
 from protocol.native cimport out_of_memory, unlikely
 from protocol.reply cimport reply_error, reply_header, reply_null_array
 from sessions.cluster.gate cimport Gate
+from shards.execution.batch.outgoing cimport Outgoing, Outlet
 from shards.execution.call.runner cimport (
     GUARD_MEMORY, RAN_BLOB, RAN_BLOCKED, RAN_ELSEWHERE, RAN_SLOW, RAN_UNBLOCKED, Call, Runner,
     load_client, load_key, parse_command,
@@ -39,8 +40,9 @@ cdef enum:
 
 @cython.final
 cdef class Peer:
-    def __cinit__(self, Link link, Link bulk_link):
+    def __cinit__(self, Link link, Link bulk_link, uint32_t number):
         self.link = link
+        self.outlet = Outlet(link, number)
         self.bulk_link = bulk_link
         self.returned = {}
         self.runs = {}
@@ -84,10 +86,9 @@ cdef void append_entries(Buffer *out, uint32_t client, Buffer *entries) noexcept
     clear(entries)
 
 
-cdef int send_to(Answers answers, Peer peer, const void *data, size_t n) except -1:
+cdef int send_to(Answers answers, Peer peer, const void *data, size_t n, bint is_push) except -1:
     if peer.link is not None:
-        peer.link.send(<const char *>data, n)
-        peer.unread += n
+        peer.unread += answers.outgoing.send(peer.outlet, <const char *>data, n, is_push)
         peer.stalled |= peer.unread > answers.unread_bytes_max
     return 0
 
@@ -105,10 +106,9 @@ cdef int send_alone(Answers answers, Peer peer, const void *header, size_t n,
     buffer_append(&answers.message, header, n)
     buffer_append(&answers.message, body.data, body.used)
     try:
-        send_to(answers, peer, answers.message.data, answers.message.used)
+        send_to(answers, peer, answers.message.data, answers.message.used, True)
     finally:
         clear(&answers.message)
-    answers.sent_elsewhere = True
     return 0
 
 
@@ -120,8 +120,7 @@ cdef int send_claims(Answers answers) except -1:
     header.epoch = answers.epoch
     claims, answers.claims = answers.claims, []
     for peer, header.id in claims:
-        send_to(answers, peer, &header, sizeof(header))
-        answers.sent_elsewhere |= peer is not peer_of(answers, answers.out_link)
+        send_to(answers, peer, &header, sizeof(header), False)
     return 0
 
 
@@ -187,7 +186,7 @@ cdef int send_bulk(Answers answers, Peer peer, char *data, size_t n, release_fun
     peer.bulk_link.send_owned(data, n, release, hint)
     peer.bulk_sent += 1
     peer.unread += bulk_counted(n)
-    answers.bulk_used = True
+    answers.unpolled_bulk.add(peer.outlet.number)
     return 0
 
 
@@ -361,6 +360,9 @@ cdef class Answers(Answerer):
         runner.context.tracking = self.tracking
         self.channels = runner.context.channels
         self.peers = []
+        self.outgoing = Outgoing()
+        self.outgoing.store = self.store
+        self.unpolled_bulk = set()
         self.claims = []
         self.served_peers = []
         self.serving = runner.context.serving = Serving(runner, self)
@@ -381,7 +383,7 @@ cdef class Answers(Answerer):
         else:
             i = len(self.peers)
             self.peers.append(None)
-        self.peers[i] = Peer(link, bulk_link)
+        self.peers[i] = Peer(link, bulk_link, i)
         self.tracking.add_link(i)
         return i
 
@@ -475,6 +477,8 @@ cdef class Answers(Answerer):
             return 0
         if unlikely(self.tracking.table.due or self.tracking.table.later):
             invalidate_rest(self)
+        if unlikely(self.channels.due):
+            self.channels.seal()
         if unlikely(len(self.served_peers) > 0):
             send_served(self)
         if unlikely(self.channels.due):
@@ -488,7 +492,7 @@ cdef class Answers(Answerer):
         header[0] = header_for(self, self.parts)
         header.messages = self.taken
         self.taken = 0
-        send_to(self, peer_of(self, self.out_link), self.out.data, self.out.used)
+        send_to(self, peer_of(self, self.out_link), self.out.data, self.out.used, False)
         clear(&self.out)
         if unlikely(len(self.claims) > 0):
             send_claims(self)
@@ -563,7 +567,6 @@ cdef class Answers(Answerer):
             part.bulk = peer.bulk_sent
             part.bytes = 0
             part.flags |= PART_BULK
-            self.sent_elsewhere = True
         buffer_append(add_served(self, peer), &part, sizeof(part))
         buffer_append(&peer.served, reply.data, part.bytes)
         return 0

@@ -33,6 +33,10 @@ cdef class Executor:
     cdef object on_marker
 
     cdef int _admit_orphans(self, int64_t before) except -1
+    cpdef int wake(self, uint32_t link) except -1
+    cpdef int wake_bulk(self, uint32_t link) except -1
+    cpdef int serve_ready(self) except -1
+    cdef int _poll_again(self) except -1
     cdef bint _is_at_marker(self, Source next) noexcept
     cdef int _serve(self, int64_t ms_max=*) except -1
     cdef int _reply(self, uint32_t link, uint16_t answered) except -1

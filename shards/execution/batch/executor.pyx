@@ -3,7 +3,7 @@
     for each window of up to 16 commands, across runs:
         pass 1  hash the first key, prefetch its slot's place; then the table; its bucket; the entry
         pass 2  run_one (runner.pxd), by way of answers.pxd
-    one reply message per link and batch
+    one reply message per link and pass over the ready links
 
 inbox.pxd decides which message is next; answers.pxd has what is sent, parked.pxd the runs
 that must wait for keys or bytes.
@@ -13,6 +13,8 @@ still execute: others may wait for what only they can end.
 """
 
 from operator import itemgetter
+
+from actors.ipc.rounds import port_receiver
 
 cimport cython
 from cpython.bytes cimport PyBytes_FromStringAndSize
@@ -65,6 +67,10 @@ cdef Ticket request(Locks locks, dict keys, uint8_t mode, owner):
     return ticket
 
 
+cdef inline bint has_unpolled(Answers answers) except -1:
+    return len(answers.outgoing.unpolled) != 0 or len(answers.unpolled_bulk) != 0
+
+
 @cython.final
 cdef class Executor:
     """The executor of one shard incarnation: its workers' links, and what came by them."""
@@ -89,13 +95,17 @@ cdef class Executor:
         self.inbox.join(rounds, shard, self.epoch)
         self.take_position()
 
-    def add_links(self, Link link, Link bulk_link, worker=None, uint32_t epoch=0):
-        """A peer's two links, with its index and epoch if it is a worker.
+    def add_links(self, Link link, Link bulk_link, worker=None, uint32_t epoch=0, port=None):
+        """A peer's two links, with its index and epoch if it is a worker, or the shard whose port it is.
 
         Returns their number, maybe one that has become free.
         """
         cdef uint32_t number = self.answers.add_links(link, bulk_link)
         self.inbox.add(number, link, worker, epoch)
+        receiver = worker if port is None else port_receiver(port)
+        if receiver is not None and self.inbox.rounds is not None:
+            self.answers.channels.set_counter(
+                number, self.inbox.rounds.announcements_for(receiver) + self.inbox.shard)
         return number
 
     def remove_links(self, uint32_t link):
@@ -105,7 +115,7 @@ cdef class Executor:
         """
         cdef Peer peer = peer_of(self.answers, link)
         links = peer.link, peer.bulk_link
-        peer.link = peer.bulk_link = None
+        peer.link = peer.bulk_link = peer.outlet.link = None
         self.inbox.remove(link)
         self.parked.remove_links(link)
         self.watches.forget_link(link)
@@ -218,8 +228,8 @@ cdef class Executor:
 
     @property
     def has_more(self):
-        """Whether `service` has left messages behind."""
-        return self.parked.has_more or self.answers.sent_elsewhere
+        """Whether `serve_ready` is due although no link may become readable."""
+        return self.parked.has_more or has_unpolled(self.answers)
 
     @property
     def unfinished(self):
@@ -245,38 +255,60 @@ cdef class Executor:
 
     # -- batches
 
-    def service(self):
-        """Execute what has come on all links, and answer. Returns how many messages there were.
+    cpdef int wake(self, uint32_t link) except -1:
+        """A main link has become readable. `serve_ready` is due."""
+        return self.inbox.wake(link)
 
-        After either SERVICE limit, and after `run_granted`, `has_more` is true: the caller
-        owes another call, as no wake-up for the rest will come.
-        """
-        self.parked.has_more = False
-        self.answers.sent_elsewhere = False
-        for link in range(len(self.answers.peers)):
-            if peer_of(self.answers, link).link is not None:
-                self.parked.receive_bulk(link)
-                self.inbox.wake(link)
-        total = self._serve()
-        if len(self.locks.granted) > 0:
-            self.parked.run_granted()
-            self.answers.send()
-        return total
+    cpdef int wake_bulk(self, uint32_t link) except -1:
+        """The same for a bulk link."""
+        self.answers.unpolled_bulk.add(link)
+        return 0
 
     def serve(self, uint32_t link):
-        """A worker's link has become readable: execute what has come on it, and answer.
+        """`wake`, then `serve_ready`."""
+        self.wake(link)
+        self.serve_ready()
 
-        Asking a link that has nothing costs system calls (four inside libzmq), so no other one is asked.
+    def service(self):
+        """`serve_ready` for all links, readable or not. O(links)"""
+        for link in range(len(self.answers.peers)):
+            self.wake(link)
+            self.wake_bulk(link)
+        total = self.serve_ready()
+        while has_unpolled(self.answers) and total < SERVICE_MESSAGES_MAX:
+            total += self.serve_ready()
+        return total
+
+    cpdef int serve_ready(self) except -1:
+        """One pass: execute what has come on the woken links, and answer. Returns the message count.
+
+        No other link is read. If `has_more` is true afterwards, as after either SERVICE limit,
+        the caller owes another call.
         """
-        self.inbox.wake(link)
-        self._serve()
+        cdef int total
+        self.parked.has_more = False
+        self.answers.outgoing.begin()
+        try:
+            if unlikely(has_unpolled(self.answers)):
+                self._poll_again()
+            total = self._serve()
+            if unlikely(len(self.locks.granted) > 0):
+                self.parked.run_granted()
+                self.answers.send()
+        finally:
+            self.answers.outgoing.end()
+        return total
 
-    def serve_bulk(self, uint32_t link):
-        """A worker's bulk link has become readable."""
-        if peer_of(self.answers, link).bulk_link is not None:
-            self.parked.receive_bulk(link)
-            # What was unparked has been answered on the main link, whose wake-up that can have eaten.
-            self.serve(link)
+    cdef int _poll_again(self) except -1:
+        """Read the links that give no wake-up for what they have (actors/ipc/mailbox, rule 4)."""
+        cdef Answers answers = self.answers
+        while answers.unpolled_bulk:
+            link = answers.unpolled_bulk.pop()
+            if peer_of(answers, link).bulk_link is not None:
+                self.parked.receive_bulk(link)
+        while answers.outgoing.unpolled:
+            self.inbox.wake(answers.outgoing.unpolled.pop())
+        return 0
 
     def catch_up(self):
         """Admit the rounds numbered so far, also those that a dead worker never finished sending."""
@@ -343,11 +375,7 @@ cdef class Executor:
         self.answers.send()
         if unlikely(len(self.locks.granted) > 0):
             self.parked.run_granted()
-        while unlikely(self.answers.bulk_used):
-            # Sending can have eaten the wake-up of either link.
-            self.answers.bulk_used = False
-            self.parked.receive_bulk(link)
-        return self.inbox.wake(link)
+        return 0
 
     cdef bint _take(self, uint32_t link, const char *data, size_t n, int64_t position) except -1:
         """A message has come. Whether it is one that is answered."""

@@ -16,6 +16,7 @@ cdef class Source:
     cdef Link link              # None: not added yet, or removed
     cdef uint32_t number        # of the link
     cdef Outbox *outbox         # NULL: the peer is not a worker
+    cdef int worker             # its index, if it is one
     cdef int64_t epoch          # of the worker that the link belongs, or belonged, to
     cdef bint due               # the link may have messages
     cdef bint holds             # `message` is valid

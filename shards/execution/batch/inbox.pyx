@@ -4,7 +4,7 @@ cimport cython
 from libc.stdint cimport int64_t, uint8_t, uint32_t
 
 from actors.ipc.mailbox cimport Link, message_release
-from actors.ipc.rounds cimport NOTHING, ON_THE_LINK, Finding, Rounds
+from actors.ipc.rounds cimport NOTHING, ON_THE_LINK, Finding, Rounds, may_have_round
 from protocol.envelope cimport MESSAGE_RUNS, RequestHeader
 from protocol.native cimport unlikely
 
@@ -62,6 +62,7 @@ cdef class Inbox:
         if source is None:
             source = self.by_worker[worker] = Source()
             source.outbox = &self.rounds.outboxes[worker]
+            source.worker = worker
             source.seen = self.started
             self.sources.append(source)
         return source
@@ -120,7 +121,10 @@ cdef class Inbox:
         return first
 
     cdef int _find_earlier(self, int64_t before) except -1:
-        """Bring in requests that are not held yet and may come before this position. O(workers)"""
+        """Bring in requests that are not held yet and may come before this position.
+
+        Scans this shard's row of positions, and reads only the outboxes that have something for it.
+        """
         cdef Source source
         cdef Finding finding
         cdef int64_t position = 0
@@ -131,6 +135,8 @@ cdef class Inbox:
                 self._of_worker(worker)
         for source in self.sources:
             if source.holds or source.outbox == NULL:
+                continue
+            if not may_have_round(self.rounds, self.shard, source.worker, source.seen):
                 continue
             finding = self.rounds.look(
                 source.outbox, self.shard, self.epoch, source.seen, before, &position)

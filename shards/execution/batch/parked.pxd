@@ -37,7 +37,7 @@ cdef class ParkedRuns:
     cdef dict transactions
     cdef list spare                     # empty deques, which are expensive to create
     cdef int32_t commit_id              # of SHARDIS.COMMIT; -1 where the table has no such command
-    cdef bint has_more                  # `run_granted` may have eaten the wake-up of a link
+    cdef bint has_more                  # the executor has work that no link will announce
 
     cdef int run_or_park(self, uint32_t link, const RunHeader *run) except -1
     cdef int run_rest_or_park(self, uint32_t link, const RunHeader *run, uint32_t done,

@@ -584,22 +584,15 @@ cdef class ParkedRuns:
         return resume(self, link, header.client) if header.action == CANCEL_GONE else 0
 
     cdef int run_granted(self) except -1:
-        """Resume the owners of granted tickets. Call this after releasing locks, once it is safe.
-
-        Sending on another link than the one being served can consume its wake-up. `has_more` then
-        says so, wherever this was called from.
-        """
+        """Resume the owners of granted tickets. Call it after releasing locks, once it is safe."""
         cdef Ticket ticket
         cdef ParkedRun parked
-        cdef Peer peer
         cdef bint unsent = False
         while self.locks.granted:
             ticket = self.locks.granted.popleft()
             if isinstance(ticket.owner, ParkedRun):
                 parked = ticket.owner
                 resume(self, parked.link, run_of(parked).client)
-                peer = peer_of(self.answers, parked.link)
-                self.has_more |= peer.link is None or not peer.link.wakes
                 unsent = True
             else:
                 if unsent:

@@ -1,21 +1,17 @@
 """Finds hot keys that cross-shard commands keep using together, such as the lists of a job queue.
 
-On one shard they would need no transaction. The router decides whether to co-locate their slots
-(router/control/topology/uniting). Keys that are used once, or with different partners each time,
-never qualify. A cooler key does if it is mostly used with one hot key, such as a consumer's own
-list with the queue that all consumers share.
+On one shard they would need no transaction; uniting.py decides whether to co-locate their slots.
+The samples of all workers count together (router/worker/batching/sampling). Keys that are used
+once, or with different partners each time, never qualify. A cooler key does if it is mostly used
+with one hot key, such as a consumer's own list with the queue that all consumers share.
 """
 
 from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable
-from itertools import islice
 from typing import Final
 
-from protocol.slots import key_slot
-
-KEYS_MAX: Final = 24
 WINDOW_SECONDS: Final = 10.0
 WINDOW_SAMPLES_MAX: Final = 1024
 HOT_SAMPLES_MIN: Final = 16
@@ -26,8 +22,8 @@ PARTNER_SAMPLES_MIN: Final = 8
 """Samples per window that a cooler slot must share with a hot one to be moved to it."""
 
 
-class Uniting:
-    """The counts of one worker. `ask` gets a group of slots and the shard that they belong on."""
+class HotSlots:
+    """The counts of one server. `ask` gets a group of slots and the shard that they belong on."""
 
     def __init__(
         self,
@@ -44,8 +40,8 @@ class Uniting:
         self._window_ends = 0.0
         self._samples = 0
 
-    def note(self, keys: Iterable[bytes]) -> None:
-        """Count the keys of one sampled command."""
+    def note(self, sample: Iterable[int]) -> None:
+        """Count the slots of one sampled command."""
         now = self._clock()
         if now > self._window_ends or self._samples == WINDOW_SAMPLES_MAX:
             if now < self._window_ends + WINDOW_SECONDS:  # else the traffic has stopped since
@@ -55,7 +51,7 @@ class Uniting:
             self._groups.clear()
             self._sampled.clear()
         self._samples += 1
-        slots = frozenset(map(key_slot, islice(keys, KEYS_MAX)))
+        slots = frozenset(sample)
         self._sampled[slots] += 1
         self._slots.update(slots)
         group = frozenset(slot for slot in slots if self._slots[slot] >= HOT_SAMPLES_MIN)

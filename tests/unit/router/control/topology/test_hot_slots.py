@@ -6,16 +6,16 @@ from itertools import count
 from random import Random
 
 from protocol.slots import key_slot
-from router.worker.batching.uniting import Uniting
+from router.control.topology.hot_slots import HotSlots
 
 WAIT = key_slot(b"wait")
 
 
 def asked_after(commands, shard_of=lambda slot: int(slot != WAIT), seconds_apart=0):
     asked = []
-    uniting = Uniting(shard_of, count(1, seconds_apart).__next__, lambda *what: asked.append(what))
+    hot = HotSlots(shard_of, count(1, seconds_apart).__next__, lambda *what: asked.append(what))
     for keys in commands:
-        uniting.note(keys)
+        hot.note(map(key_slot, keys))
     return asked
 
 

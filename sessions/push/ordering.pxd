@@ -1,0 +1,38 @@
+"""Merges the pub/sub messages of all shards into publication order, without polling any link.
+
+A shard increments a shared counter for this process before anybody can observe what it is about
+to forward (shards/lane/channels), and ends each batch of entries with that counter's value. If the
+counter differs from the last value received, a batch is in flight. Its entries are newer than
+those already received from that shard, so everything up to that time can still be delivered.
+
+The wait is bounded: by WAITING_BYTES_MAX here, and by a timer in sessions/push/subscriptions.
+"""
+
+from libc.stdint cimport int32_t, int64_t, uint32_t, uint64_t
+
+from actors.ipc.page cimport SHARDS_MAX, atomic_load
+from protocol.envelope cimport ForwardEntry
+
+cdef enum:
+    FORWARD_SERIAL = 5      # an envelope.ForwardKind: ends a batch, and has the counter in `number`
+
+cdef class MessageOrder:
+    cdef object rounds                  # owns the counters
+    cdef const int64_t *announced       # by shard; NULL: nothing is ever awaited
+    cdef int32_t shards                 # no higher one has been linked
+    cdef uint32_t received[SHARDS_MAX]  # the last serial number of each shard
+    cdef int64_t newest_ns[SHARDS_MAX]  # and the time of its newest entry
+    cdef list waiting                   # (time, shard, arrival, entry with its body)
+    cdef size_t waiting_bytes
+    cdef uint64_t arrivals
+    cdef int64_t delivered_ns           # entries up to this time have been handed out
+
+    cdef int add(self, int32_t shard, const ForwardEntry *entry, const char *body) except -1
+    # Remove and return the entries that nothing in flight can precede, sorted. O(shards + entries)
+    cdef list take_ready(self)
+
+
+cdef inline bint is_in_flight(MessageOrder order, int32_t shard) noexcept:
+    """Whether a shard has announced a batch that has not been received."""
+    return (order.announced != NULL
+            and <uint32_t>atomic_load(&order.announced[shard]) != order.received[shard])
