@@ -32,6 +32,9 @@ RECHECK_SECONDS: Final = 0.02
 """How often a worker checks on the connections that it left to others."""
 REQUEUE_INTERVAL_NS: Final = 10_000_000
 STREAK_PER_EXTRA_ACCEPT: Final = 16
+CHURN_TURNOVERS_MIN: Final = 16
+CHURN_GAP_NS_MAX: Final = 100_000_000
+CHURN_SLACK_MAX: Final = 3
 EPOLLEXCLUSIVE: Final = 1 << 28  # Pythons that are built for old C libraries lack the constant
 LISTENER_EVENTS: Final = select.EPOLLIN | select.EPOLLET | EPOLLEXCLUSIVE
 TCP_INFO_QUEUE: Final = struct.Struct("24xI")
@@ -65,6 +68,34 @@ class Watched:
         return 1 + self.streak // STREAK_PER_EXTRA_ACCEPT * workers
 
 
+@dataclass(slots=True)
+class Churn:
+    """Lets a worker with a steady turnover of short-lived connections run a little ahead.
+
+    Exact placement gains nothing for those, and costs a wake-up each. Every accepted connection
+    uses up one unit of slack, which only a closed connection earns back.
+    """
+
+    load: int = 0  # after the last accept
+    turnovers: int = 0  # recent accepts that followed a close
+    turned_ns: int = 0
+    credit: int = 0
+
+    def slack(self, load: int, now_ns: int) -> int:
+        if now_ns - self.turned_ns > CHURN_GAP_NS_MAX:
+            self.turnovers = 0
+        if load < self.load:
+            self.credit = min(self.credit + self.load - load, CHURN_SLACK_MAX)
+            self.turnovers += 1
+            self.turned_ns = now_ns
+        self.load = load
+        return CHURN_SLACK_MAX if self.credit and self.turnovers >= CHURN_TURNOVERS_MIN else 0
+
+    def accepted(self) -> None:
+        self.load += 1
+        self.credit = max(self.credit - 1, 0)
+
+
 class Balancer:
     """Accepts one worker's share. `loads()` returns the connection counts of all workers."""
 
@@ -86,6 +117,7 @@ class Balancer:
         self._loop = loop
         self._clock_ns = clock_ns
         self._watched: list[Watched] = []
+        self._churn = Churn()
         self._recheck: asyncio.Handle | None = None
         self._bell = self._open_bell()
 
@@ -132,16 +164,18 @@ class Balancer:
         for _ in range(ACCEPT_BATCH):
             loads = self._loads()
             own = loads[self._index]
-            if own > min(loads) and (behind := self._available(loads, below=own)):
+            level = own - self._churn.slack(own, self._clock_ns())
+            if level > min(loads) and (behind := self._available(loads, below=level)):
                 waiting = watched.queue_length(len(loads))
                 if not waiting:
                     break
-                if waiting <= sum(own - loads[index] for index in behind):
+                if waiting <= sum(level - loads[index] for index in behind):
                     self._leave_to(behind[:waiting], watched)
                     return
             try:
                 if not self._reactor.accept(watched.listener, watched.take):
                     break
+                self._churn.accepted()
             except OSError:  # out of descriptors
                 self._states[self._index] = CLOSED  # until the next poll
                 if not watched.poll.poll(0):  # accept fails before it looks at the queue

@@ -12,7 +12,7 @@ from unittest.mock import Mock
 import pytest
 
 from actors.ipc.accept_board import OPEN, AcceptBoard
-from sessions.net.balancer import PATIENCE_NS, Balancer
+from sessions.net.balancer import CHURN_GAP_NS_MAX, CHURN_SLACK_MAX, PATIENCE_NS, Balancer
 from tests.support.rig import Rig
 
 WORKERS = 4
@@ -124,6 +124,35 @@ def test_the_first_worker_to_start_leaves_the_others_their_share(server: Server)
         server.run(*range(index + 1), rounds=2)
         server.now_ns += 2 * PATIENCE_NS[OPEN]
     assert server.loads == [10] * WORKERS
+
+
+def churn(server: Server) -> None:
+    """Waves of short-lived connections."""
+    for _ in range(20):
+        server.connect(12)
+        server.run(rounds=3)
+        assert sum(server.loads) == 12
+        server.loads[:] = [0] * WORKERS
+
+
+def test_churn_buys_a_bounded_lead_that_long_lived_connections_even_out(server: Server) -> None:
+    server.start()
+    churn(server)
+    for _ in range(40):
+        server.connect(1)
+        server.run(rounds=2)
+        assert max(server.loads) - min(server.loads) <= CHURN_SLACK_MAX
+    assert server.loads == [10] * WORKERS
+
+
+@pytest.mark.parametrize(("pause_ns", "lead"), [(0, CHURN_SLACK_MAX), (2 * CHURN_GAP_NS_MAX, 1)])
+def test_placement_is_exact_again_when_churn_ends(server: Server, pause_ns: int, lead: int) -> None:
+    server.start()
+    churn(server)
+    server.now_ns += pause_ns
+    server.connect(WORKERS)
+    server.run(0, rounds=2)
+    assert server.loads[0] == lead
 
 
 def test_a_worker_that_stops_listening_is_not_waited_for(server: Server) -> None:
