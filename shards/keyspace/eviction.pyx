@@ -1,7 +1,7 @@
 """Eviction; the contract is in eviction.pxd."""
 
 cimport cython
-from libc.stdint cimport INT64_MAX, uint32_t, uint64_t
+from libc.stdint cimport INT64_MAX, int64_t, uint32_t, uint64_t
 
 from protocol.native cimport likely, prefetch
 from protocol.slots cimport SLOTS
