@@ -142,10 +142,14 @@ class Saving:
         granted = self.granted = asyncio.get_running_loop().create_future()
         lock = self.executor.lock_alone if alone else self.executor.lock_reads
 
-        def request() -> None:
-            self.ticket = lock(lambda _: granted.done() or granted.set_result(None))
-            if self.ticket.granted:
+        def on_granted(_: object = None) -> None:
+            if not granted.done():  # else it was released
                 granted.set_result(None)
+
+        def request() -> None:
+            self.ticket = lock(on_granted)
+            if self.ticket.granted:
+                on_granted()
             else:
                 self.on_late()
 

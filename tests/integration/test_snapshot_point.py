@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import re
 import threading
 from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
@@ -116,3 +117,18 @@ def test_a_snapshot_has_a_prefix_of_each_pipeline(tmp_path: Path) -> None:
             a, b, c = (int(call(server, "INCRBY", key, 0)[1:]) for key in counters)
             assert a >= b >= c >= a - 1
             call(server, "DEL", *counters)
+
+
+def test_a_read_only_transaction_is_on_one_side_of_an_aof_cut(tmp_path: Path) -> None:
+    """After a power failure, recovery truncates an AOF at its first incomplete transaction."""
+    options = "--appendonly", "yes", "--appendfsync", "no", "--auto-unite", "no"
+    block = [("MULTI",), ("GET", A), ("GET", B), ("GET", C), ("EXEC",)]
+    with started(ours(tmp_path, *options, shards=3)) as server:
+        for rewrites in range(1, 11):
+            with traffic(server, [block * 20] * 3):
+                assert call(server, "BGREWRITEAOF").startswith(b"+")
+                await_info(server, "persistence", aof_rewrite_in_progress=0, aof_rewrites=rewrites)
+            logs = [path.read_bytes() for path in tmp_path.glob("**/*.incr.aof")]
+            assert len(logs) == 3
+            first, second, third = (set(re.findall(rb"#TXN (\d+)", log)) for log in logs)
+            assert first == second == third != set()

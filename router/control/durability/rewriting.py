@@ -184,7 +184,9 @@ class Rewriter:
             }
 
         # What follows must never be on the disk without what was before.
-        await self._barrier.at_one_moment({"op": "settle-log"}, cut, epochs=epochs)
+        # Even a read-only transaction logs parts, which must all be on one side of the cut.
+        alone = len(self._supervisor.shards) > 1
+        await self._barrier.at_one_moment({"op": "settle-log"}, cut, alone=alone, epochs=epochs)
         return epochs
 
     async def begin_era(self) -> None:

@@ -1,9 +1,9 @@
 """Saving the data of all shards: on request, by save points, at the end.
 
-    writes pause -> every shard is held -> each makes its cut -> all go on -> all files are on disk
+    every shard is held -> each makes its cut -> all go on -> all files are on disk
     -> they count, together (persistence/files/snapshot_set)
 
-See barrier.py for the pause, and shards/durability/saving for a shard's part.
+See barrier.py for the hold, and shards/durability/saving for a shard's part.
 """
 
 from __future__ import annotations
