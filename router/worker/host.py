@@ -24,11 +24,12 @@ from protocol.table import NativeTable
 from router.worker.batching.batcher import Batcher
 from router.worker.batching.sampling import Sampler
 from router.worker.commands.exec import execute
-from router.worker.commands.multi_shard import run_multi_shard
+from router.worker.commands.multi_shard import run_multi_shard, wait_for_keys
 from router.worker.dispatch.dispatch import WorkerDispatcher
 from router.worker.scripts.debugging import debug, is_debugged
 from router.worker.scripts.scripts import ScriptHost
 from router.worker.transactions.context import TransactionContext
+from router.worker.transactions.handover import REROUTE, Handover
 from router.worker.transactions.scope import Services, Shards
 from router.worker.transactions.shard_client import ShardClient
 from router.worker.transactions.tracking import TrackingSync
@@ -95,6 +96,8 @@ class Host(Barriers):
         self.transactions = TransactionContext(self, self.shard_client)
         self.blocked = BlockedClients(self, self.transactions, self.barriers)
         self.clients.on_held = self.blocked.hold
+        self.handover = Handover(self.blocked)
+        self.clients.on_handover = self.handover.answer
         self.tracking = TrackingSync(self, self.shard_client)
         self.scripts = ScriptHost(self.shard_client, self.new_interpreter)
         self.sampler = Sampler(table, self.report_sample, loop.time)
@@ -294,6 +297,14 @@ class Host(Barriers):
         return reply
 
     async def _ask_shards(self, session: Session, command: Command, args: list[bytes]) -> bytes:
+        if queued_ns := self.handover.returned.pop(session, 0):
+            shards = Shards(self.services, session)
+            shards.act_for(command)
+            reply = await wait_for_keys(shards, command, args, queued_ns)
+            if reply is REROUTE:
+                self.loop.call_soon(self.resubmit, session, args)
+                raise asyncio.CancelledError  # this task must not complete the command
+            return reply
         await self.clients.admit()
         shards = Shards(self.services, session)
         if command.name == "EXEC":
@@ -311,6 +322,16 @@ class Host(Barriers):
         return reply
 
     # Clients that wait for keys of several shards
+
+    def wait_again(
+        self, session: Session, command: Command, args: list[bytes], queued_ns: int
+    ) -> None:
+        """Take over a blocked command that its shard has returned, with its place in line."""
+        if self.handover.keeps(args[(self.native_table.keys(command.id, args) or [1])[0]]):
+            self.handover.returned[session] = queued_ns
+            self.run_alone(session, command, args)
+        else:
+            self.loop.call_soon(self.resubmit, session, args)
 
     def end_waiting(self, session: Session, reply: bytes) -> None:
         if not self.acks.end(session, reply):

@@ -14,6 +14,7 @@ hold connections, workers and shards alike, by control messages:
                                           these slots (a byte for each), which are in that shard, or
                                           in several (-1); None: what waits goes on. With
                                           WRITES_HELD it is True at once: some may still change
+    {"op": "handover", "step"}         see router/worker/transactions/handover.py
     {"op": "settle"}                   -> True when all that runs now has ended
     {"op": "leave-shard", "shard"}     -> when nothing of this process is open in that shard
     {"op": "has-client", "id"}         -> whether this client is here
@@ -43,7 +44,7 @@ POLL_SECONDS: Final = 0.001
 OPERATIONS: Final = frozenset(
     {
         *("clients", "kill", "pause", "hold-slots", "settle", "leave-shard", "unblock"),
-        *("has-client", "redirected", "redirection-broken", "demoted"),
+        *("has-client", "redirected", "redirection-broken", "demoted", "handover"),
     }
 )
 PAUSE_MODES: Final = ("", "write", "all")  # each forbids more than the one before
@@ -155,6 +156,7 @@ class ClientControl:
         self.waiting: set[Any] = set()  # the tasks of those that do
         self.heard: asyncio.Event | None = None  # see `_hear_shards`
         self.on_held: Callable[[bytes | None], None] = lambda slots: None
+        self.on_handover: Callable[[dict[str, Any]], Any] = lambda message: None
 
     def answer(self, message: dict[str, Any]) -> Any:
         """The answer to a message whose "op" is one of OPERATIONS, or what yields it."""
@@ -176,6 +178,8 @@ class ClientControl:
                 return self._pause(message["mode"], message["until"], message.get("at_once", False))
             case "hold-slots":
                 return self._hold(message["slots"], message["shard"])
+            case "handover":
+                return self.on_handover(message)
             case "settle":
                 return self.settle()
             case "leave-shard":

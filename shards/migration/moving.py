@@ -6,6 +6,7 @@
                           (into actors/ipc/passage; what is too long for that comes in parts, each
                           "cut" but for the last one). With "seals": all of them, and then the slots
                           are refused, and hidden. After the time "until" it does nothing
+            slots-awaited the slots in which clients wait that have a blocked command in these
             slots-left    the slots of the keys that have changed since; all, if these are many
     target  slots-await   when all is deleted that these slots have left here; how many keys there
                           are all the same, which no move has brought
@@ -46,6 +47,7 @@ from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
 from enum import IntEnum
 from functools import partial
 from itertools import islice
+from struct import Struct
 from typing import Any, Final
 
 from actors.ipc.control import cut
@@ -68,6 +70,7 @@ from shards.migration.leaving import Changes
 OPERATIONS: Final = frozenset(
     {
         *("slots-leave", "slots-read", "slots-left", "slots-unseal", "slots-stay"),
+        "slots-awaited",
         *("slots-await", "slots-put", "slots-drop", "slots-size", "slots-count", "slots-have"),
     }
 )
@@ -84,6 +87,8 @@ HURRY_BYTES: Final = 16 << 20
 WEIGHED_MAX: Final = 256
 """So many changed keys are weighed to know how much there is to be sent again."""
 
+TIMES: Final = Struct("=qq")
+
 ALL_SLOTS: Final = b"\1" * SLOTS
 
 
@@ -95,6 +100,7 @@ class Kind(IntEnum):
     LAST = 2  # it is complete
     GIVEN_UP = 3  # it has another value by now, and comes again
     COMMANDS = 4  # that have changed a large one since it was copied
+    LOCAL_TTL = 5  # TIMES of a key that a writable replica has to expire by itself
 
 
 def without(slots: bytes, others: bytes) -> bytes:
@@ -128,6 +134,8 @@ class Leaving:
         self.slots = slots
         self.keyspace = runner.keyspace
         self.locks = locks
+        replica = runner.context.replica
+        self.local_expiry = None if replica is None else replica.local_expiry
         self.changes = Changes(runner.keyspace)
         self.following = Following(self.changes, runner)
         self.cargo = Cargo(runner.keyspace)
@@ -212,6 +220,7 @@ class Leaving:
                     yield True
                     if cursor == 0:
                         break
+        yield from self._list_local_ttls()
         self.listed = True
         locked = 0  # large keys that were passed over, one after the other
         while True:
@@ -219,6 +228,7 @@ class Leaving:
             if commands is not None:
                 database, key, text = commands
                 self.cargo.add(database, key, Kind.COMMANDS, text)
+                self._add_local_ttl(database, key)
                 yield True
                 continue
             if locked >= len(changes.keys):
@@ -227,6 +237,7 @@ class Leaving:
                 continue
             database, key = next(iter(changes.keys))
             del changes.keys[database, key]
+            self._add_local_ttl(database, key)
             if self.cargo.add_key(database, key):
                 yield True
             elif self._is_locked(key):
@@ -236,6 +247,20 @@ class Leaving:
             else:
                 yield from self._send_large(database, key)
             locked = 0
+
+    def _list_local_ttls(self) -> Iterator[bool]:
+        if not self.local_expiry:
+            return
+        leaves = mask_of(self.slots)
+        for count, (physical, key) in enumerate(self.local_expiry.names(), 1):
+            if leaves[key_slot(key)]:
+                self._add_local_ttl(self.local_expiry.logical(physical), key)
+            if count % KEYS_AT_ONCE == 0:
+                yield True
+
+    def _add_local_ttl(self, database: int, key: bytes) -> None:
+        if self.local_expiry and (times := self.local_expiry.times(database, key)):
+            self.cargo.add(database, key, Kind.LOCAL_TTL, TIMES.pack(*times))
 
     def _is_locked(self, key: bytes) -> bool:
         """Whether it may have changes that are not logged yet, or will be undone."""
@@ -315,6 +340,7 @@ class Moving:
         self._parcel: Parcel | None = None  # a large key on its way in,
         self._parcel_of = 0, b""  # its database and name
         self._parts: list[bytes] = []  # of what is too long for the passage
+        self._local_ttls: dict[tuple[int, bytes], tuple[int, ...]] = {}  # of the keys that come
         self._coming: list[int] = []  # the slots of `slots-await`
         self._arrived = False  # they are served, though the topology does not say so yet
         self._hidden: set[int] = set()  # slots whose keys are not counted
@@ -390,6 +416,8 @@ class Moving:
                 return self._begin(message["slots"], message["keys"])
             case "slots-read":
                 return self._read(message)
+            case "slots-awaited":
+                return self._executor.serving.awaited_slots(message["slots"])
             case "slots-left":
                 return self._leaving.left_slots() if self._leaving is not None else []
             case "slots-unseal":
@@ -475,14 +503,14 @@ class Moving:
         # Who waits for these keys is sent to the target; at our own port, when the topology says
         # where that is.
         sealed = mask_of(leaving.slots)
-        self._let_go(sealed)
+        self._let_go(sealed, handed_over=True)
         self._executor.serving.leave_slots(sealed)
         self._executor.serve_waiters()
         return True
 
-    def _let_go(self, slots: bytes) -> None:
+    def _let_go(self, slots: bytes, *, handed_over: bool = False) -> None:
         """What clients have read of these slots is no longer looked after here. O(such keys)"""
-        self._executor.watches.leave_slots(slots)
+        self._executor.watches.leave_slots(slots, handed_over=handed_over)
         self._executor.tracking.leave_slots(slots)
 
     def _stay(self) -> None:
@@ -517,6 +545,7 @@ class Moving:
     async def _await(self, slots: list[int]) -> int:
         self._give_up_parcel()
         self._parts.clear()
+        self._local_ttls.clear()
         self._exchanges = -1
         await self.free(slots)
         # A FLUSHALL of a transaction that has the whole shard may be logged later than what comes.
@@ -564,12 +593,18 @@ class Moving:
             self._show(self._coming)
             self._arrived = True
             self._tell_runner()
+            self._executor.watches.take_slots(mask_of(self._coming))
+            for (database, key), times in self._local_ttls.items():
+                self._context.replica.local_expiry.adopt(database, key, times)
         return True
 
     def _keep_piece(self, database: int, key: bytes, kind: int, data: bytes) -> bool:
         self._place.database = database
         if kind == Kind.GIVEN_UP:
             self._give_up_parcel()
+            return True
+        if kind == Kind.LOCAL_TTL:
+            self._local_ttls[database, key] = TIMES.unpack(data)
             return True
         if kind == Kind.COMMANDS:
             return run_followed(self._runner, data, database, key)
@@ -608,6 +643,7 @@ class Moving:
         self._unseal()
         self._give_up_parcel()
         self._parts.clear()
+        self._local_ttls.clear()
         self._exchanges = -1
         self._forget(slot for slot in slots if slot in self._hidden)
 
@@ -621,6 +657,7 @@ class Moving:
         self.owned = owned
         sealed = mask_of(self._sealed)  # of these nobody has read anything since
         self._stay()
+        self._local_ttls.clear()
         self._exchanges = -1
         lost, won = without(before, now), without(now, before)
         gone = named(lost)

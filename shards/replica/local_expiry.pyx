@@ -6,10 +6,11 @@ The primary never will. A key is left to the primary once that changes when it i
 from collections import OrderedDict
 
 cimport cython
-from libc.stdint cimport int64_t
+from libc.stdint cimport int64_t, uint32_t
 
 from shards.keyspace.entry cimport EXPIRE_NONE, Entry, entry_expire_ms
 from shards.keyspace.field_index cimport entry_field_deadline
+from shards.keyspace.hidden cimport is_hidden
 from shards.keyspace.keyspace cimport Keyspace
 from shards.keyspace.store cimport (
     LISTEN_CHANGED, Key, Store, store_delete, store_find, store_is_expired,
@@ -71,6 +72,21 @@ cdef class LocalExpiry:
     def clear(self):
         self.keys.clear()
 
+    def names(self):
+        """The tracked keys, with their physical databases. O(keys)"""
+        return list(self.keys)
+
+    def times(self, int database, bytes key not None):
+        """What another shard needs to `adopt` a key; None if it is not tracked."""
+        return self.keys.get((self.keyspace.number(database), key))
+
+    def adopt(self, int database, bytes key not None, tuple times not None):
+        """Track a key that has come from another shard."""
+        self.keys[self.keyspace.number(database), key] = times
+
+    def logical(self, uint32_t physical):
+        return logical_database(self.keyspace.store, physical)
+
     def step(self):
         """Check the next few keys in turn."""
         cdef Store *store = self.keyspace.store
@@ -83,7 +99,8 @@ cdef class LocalExpiry:
             entry = store_find(store, &key)
             if entry == NULL or times_of(entry) != times:
                 continue
-            if not (store.locked != NULL and store.locked(store.locks, key.hash, key.slot)):
+            if not (is_hidden(store.databases[key.database].keys_tree, key.slot)
+                    or store.locked != NULL and store.locked(store.locks, key.hash, key.slot)):
                 if store_is_expired(store, entry):
                     store_delete(store, &key)
                     continue

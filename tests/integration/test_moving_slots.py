@@ -95,17 +95,17 @@ def test_a_client_that_waits_is_served_in_the_new_shard(own_server) -> None:
         assert waits.read_reply(PATIENCE_SECONDS) == b"*-1\r\n"
 
 
-def test_a_watched_key_that_moves_counts_as_changed(own_server) -> None:
+def test_a_watched_key_that_moves_has_not_changed(own_server) -> None:
     server = own_server(shards=2, workers=1)
     slot = str(key_slot(b"k"))
     with server.client() as client:
-        for key, reply in ((b"k", b"*-1\r\n"), (b"other", b"*1\r\n+OK\r\n")):
+        for key in (b"k", b"other"):
             client.call("WATCH", key)
             client.call("MULTI")
             client.call("SET", "k", 1)
             for shard in (0, 1):
                 assert move(server, slot, shard)["state"] == "done"
-            assert client.call("EXEC") == reply
+            assert client.call("EXEC") == b"*1\r\n+OK\r\n"
 
 
 def test_clients_at_the_shards_ports_are_redirected(own_server) -> None:

@@ -119,6 +119,9 @@ class Rig:
     def run_barrier(self, session: Any, command: Command, args: list[bytes]) -> None:
         self.barriers.append((session, command, args))
 
+    def wait_again(self, session: Any, command: Command, args: list[bytes], queued_ns: int) -> None:
+        self.barriers.append((session, command, args))
+
     def closed(self, session: Any) -> None:
         self.gone += 1
 

@@ -92,6 +92,8 @@ class Cutover:
         except BaseException:
             await self._unseal(giver, taker)  # before anybody goes on
             raise
+        else:
+            await self._holds.requeue([giver])
         finally:
             await self._holds.release()
             job.pauses.append(time.monotonic() - began)
@@ -105,7 +107,7 @@ class Cutover:
         self, job: Job, giver: Child, taker: Child, slots: list[int], *, logged: bool
     ) -> None:
         """Have the target hold all there is of these slots, while nobody uses them."""
-        await self._holds.hold(slots, giver.index, idle=(giver, taker))
+        await self._holds.hold_for_move(slots, giver, taker)
         await self._copier.copy_rest(job, giver, taker, time.monotonic() + HELD_SECONDS_MAX)
         if logged:
             # What is logged after a transaction that others lack is lost with it in a power

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Iterable, Sequence
-from typing import Final
+from typing import Any, Final
 
 from actors.ipc.control import Message
 from protocol.slots import mask_of
@@ -20,6 +20,8 @@ from sessions.core.dispatcher import WRITES_HELD
 
 HELD_SECONDS_MAX: Final = 0.2
 """How long what had begun may take to end, or a shard to answer; then commands go on."""
+REQUEUE_SECONDS_MAX: Final = 1.0
+"""After so long commands go on, and may overtake a slow worker's blocked clients."""
 
 
 class Holds:
@@ -34,6 +36,33 @@ class Holds:
     ) -> None:
         self.held = mask_of(slots, how)  # whoever starts meanwhile holds them, too
         await self.settle({"op": "hold-slots", "slots": self.held, "shard": shard}, idle)
+
+    async def hold_for_move(self, slots: list[int], giver: Child, taker: Child) -> None:
+        """Hold slots that are about to move, and have the workers prepare. Raises Again, Lost.
+
+        A client that is blocked on one of them must not be overtaken on its other keys, so their
+        slots are held too.
+        """
+        mask = mask_of(slots)
+        question = {"op": "handover", "step": "awaited", "slots": mask}
+        answers = await self._ask_workers(question, HELD_SECONDS_MAX)
+        answers.append(await ask(giver, {"op": "slots-awaited", "slots": mask}))
+        others = {slot for answer in answers for slot in answer or () if not mask[slot]}
+        await self.hold([*slots, *others], -1 if others else giver.index, idle=(giver, taker))
+        await self.settle({"op": "handover", "step": "watch", "slots": mask, "shard": taker.index})
+
+    async def requeue(self, sources: Iterable[Child]) -> None:
+        """Before `release`: put blocked clients back in line, then wake those that have data.
+
+        These shards have returned their blocked commands to the workers.
+        """
+        shards = [shard.index for shard in sources]
+        message = {"op": "handover", "step": "requeue", "shards": shards}
+        if any(await self._ask_workers(message, REQUEUE_SECONDS_MAX)):
+            await self._ask_workers({"op": "handover", "step": "resume"}, REQUEUE_SECONDS_MAX)
+
+    async def _ask_workers(self, message: Message, seconds_max: float) -> list[Any]:
+        return await self._supervisor.ask(self._supervisor.coordinators, message, seconds_max)
 
     async def hold_writes(self, slots: set[int]) -> None:
         """Have commands wait that name keys of these slots and may change them, and no others."""

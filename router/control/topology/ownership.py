@@ -116,6 +116,7 @@ class Ownership:
             try:
                 await insist(partial(self._holds.drain_shard, shard, mask))
                 yield
+                await self._holds.requeue([])
             finally:
                 await self._holds.release()
 
@@ -169,6 +170,7 @@ class Ownership:
             await self.sync_logs()
             await self.apply(change)
             await self._supervisor.informed(self._supervisor.shards)
+            await self._holds.requeue(self._supervisor.shards)
         finally:
             await self._holds.release()
         change.finish()

@@ -20,6 +20,7 @@ from router.worker.transactions.needs import Needs, is_script, names_all_keys
 from router.worker.transactions.routing import LockedRoute
 from router.worker.transactions.scope import Shards
 from router.worker.transactions.shard_client import ShardAbsent
+from router.worker.transactions.watches import COPY
 
 ABORTED: Final = b"EXECABORT Transaction discarded because of: "
 
@@ -33,7 +34,8 @@ async def execute(shards: Shards, exec_args: list[bytes]) -> bytes:
     queued, watched = session.take_queue()
     try:
         # A watch is lost if its key has changed shards, or its shard has restarted.
-        if any(shards.of(key) != shard and db != ALSO for (db, key), shard in watched.items()):
+        homes = [(key, at) for (db, key), at in watched.items() if db != ALSO and db > COPY]
+        if any(shards.of(key) != shard for key, shard in homes):
             return null(session.resp)
         block = Block(shards, queued, watched)
         return await shards.transact(block.needs, block.run)
@@ -58,6 +60,7 @@ class Block:
         self._shown: list[tuple[int, int, list[bytes]]] = []  # for MONITOR, after the commit
         commands = [(shards.session.table.by_id[id], args) for id, args in queued]
         self.needs = Needs({key: False for _, key in watched})
+        self.needs.shards.update(self._watching)
         for command, args in commands:
             self.needs.add(command, shards.keys(command, args))
         if any(is_script(command) for command, _ in commands):  # any shard may have its text

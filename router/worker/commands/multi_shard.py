@@ -20,6 +20,7 @@ from router.worker.transactions.merge import (
     is_null,
     items,
     merge,
+    null,
     random_key,
 )
 from router.worker.transactions.needs import Needs, is_script, names_all_keys
@@ -123,8 +124,13 @@ async def fan_out(shards: Shards, command: Command, args: list[bytes]) -> bytes:
     return merge(command.response, replies)
 
 
-async def wait_for_keys(shards: Shards, command: Command, args: list[bytes]) -> bytes:
-    """Try a blocking command, and again each time it is woken, until it finds something."""
+async def wait_for_keys(
+    shards: Shards, command: Command, args: list[bytes], queued_ns: int = 0
+) -> bytes:
+    """Try a blocking command, and again each time it is woken, until it finds something.
+
+    queued_ns: a shard has returned it, where it has waited since then. It waits for its turn.
+    """
     keys, plan = shards.keys(command, args), PLANS[command.name]
     reads = command.name == "XREAD"
     moves = not reads and plan is not pop_first
@@ -147,7 +153,10 @@ async def wait_for_keys(shards: Shards, command: Command, args: list[bytes]) -> 
         wait.stop(b"")
     try:
         shards.check_acl(args)  # it may have been blocked in a shard that lost the slot
-        reply = await try_once()
+        if queued_ns:
+            wait.begin(*blocks_on(command, args, keys), queued_ns)
+            wait.blocked.take_over(wait)
+        reply = null(shards.resp) if queued_ns else await try_once()
         while is_null(reply):
             answer = await wait.turn()
             if answer is not None:

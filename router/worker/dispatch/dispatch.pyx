@@ -677,6 +677,8 @@ cdef class WorkerDispatcher(Batches):
             id = self._returned(raw, part.bytes)
             if self.scan.length != part.bytes:
                 raise EnvelopeError("more than one command returned for rerouting")
+            if not split_command(raw).pop().isdigit():
+                raise EnvelopeError("command returned for rerouting lacks its start time")
             self.scripts[session.slot] = id, raw[:part.bytes]
         session.state |= STATE_BARRIER
         if pending.muted and not session.reply_off:     # CLIENT REPLY SKIP was said before it
@@ -707,8 +709,9 @@ cdef class WorkerDispatcher(Batches):
         cdef bint is_script = self.table.specs[<uint32_t>id].flags & FLAG_SCRIPT
         if not is_script and (session.input_ended or session.state & STATE_CLOSED):
             session.complete_barrier(b"")       # as in Redis it waits no longer
-        elif not is_script and self.gate is not None:
-            self.host.loop.call_soon(self.host.resubmit, session, args)
+        elif not is_script:
+            queued_ns = int(args.pop())
+            self.host.wait_again(session, self.table.table.by_id[id], args, queued_ns)
         else:
             session.last_command = id
             self.host.run_barrier(session, self.table.table.by_id[id], args)

@@ -79,9 +79,10 @@ class ShardClient:
         """
         if shard >= 0:  # else it is none: LOST_WATCH
             self.dispatcher.unwatches.add((session.id, shard))
-            self.host.loop.call_soon(self._unwatch, session.id, shard)
+            self.host.loop.call_soon(self.send_unwatch, session.id, shard)
 
-    def _unwatch(self, client_id: int, shard: int) -> None:
+    def send_unwatch(self, client_id: int, shard: int) -> None:
+        """Send what `unwatch` has put off, if anything."""
         if (client_id, shard) not in self.dispatcher.unwatches:
             return  # it was sent ahead of the client's next WATCH
         self.dispatcher.unwatches.remove((client_id, shard))

@@ -14,6 +14,8 @@ Nothing is taken before all locks are granted, and none of it for a client that 
 in the queues stay until the end, whatever ends it: a reply, the time, CLIENT UNBLOCK, the client,
 or one of the shards. A claim that comes later is let go by `BlockedClients.claimed`. When this
 process dies, the shards forget its places and its turns (router/control/supervisor/fence).
+
+While one of its slots is held for a move, a wait is *displaced* and takes no turn (handover.py).
 """
 
 from __future__ import annotations
@@ -21,7 +23,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections import Counter
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from typing import Any, Final
 from weakref import WeakValueDictionary
 
@@ -32,6 +34,7 @@ from router.worker.transactions.context import TransactionContext
 from router.worker.transactions.merge import null
 from router.worker.transactions.shard_client import WORKER, Line, ShardLost
 from router.worker.transactions.transactions import Transaction
+from sessions.core.dispatcher import SHARD_AWAY
 from sessions.core.session import Session
 from sessions.host.barriers import Barriers
 
@@ -69,6 +72,10 @@ class Wait:
         self.queue: tuple[int | bytes, ...] = ()  # its database, and the keys that it waits for
         self.keys = keys
         self.slots: frozenset[int] = frozenset()  # of all its keys, while it waits
+        self.wanted: list[bytes] = []  # SHARDIS.WAIT's options,
+        self.awaited: list[bytes] = []  # and its keys
+        self.queued_ns = 0  # monotonic; a shard's queues are ordered by it
+        self.is_returned = False  # it was blocked in a shard before
         self.paused = False
         self.since_ns = 0  # when its client was last blocked
         self.has_turn = False  # a shard has told so, and it has not been tried since
@@ -96,20 +103,36 @@ class Wait:
         """Join the wait queues of these keys, if it has not, while the transaction holds them."""
         if self.shards:
             return
+        self.begin(wanted, keys, timeout_ms, time.monotonic_ns())
+        if places := self.take_places():
+            await transaction.run([(at, [b"SHARDIS.WAIT", *words]) for at, words in places.items()])
+
+    def begin(
+        self, wanted: list[bytes], keys: list[bytes], timeout_ms: int, queued_ns: int
+    ) -> None:
+        """Note what it waits for, and start its timeout."""
+        self.wanted, self.awaited, self.queued_ns = wanted, keys, queued_ns
         self.slots = frozenset(map(key_slot, self.keys))
         if timeout_ms and self.timer is None:
             self.timer = self.loop.call_later(timeout_ms / 1000, self.stop, null(self.session.resp))
+
+    def take_places(self) -> dict[int, list[bytes]]:
+        """SHARDIS.WAIT's arguments by shard, for the caller to send. It leaves all other shards."""
         if self.context.dispatcher.open_slots is not None:
             self.put_off(POLL_SECONDS)
-            return
-        waits: dict[int, list[bytes]] = {}
-        for key in dict.fromkeys(keys):
+            return {}
+        places: dict[int, list[bytes]] = {}
+        for key in dict.fromkeys(self.awaited):
             shard = self.context.shard_client.shard_of(key)
-            waits.setdefault(shard, [b"SHARDIS.WAIT", *wanted, b"KEYS"]).append(key)
-        self.shards = sorted(waits)
-        self.queue = (self.session.database, *keys)
-        self.blocked.queues[self.queue] += 1
-        await transaction.run(list(waits.items()))
+            places.setdefault(shard, [*self.wanted, b"KEYS"]).append(key)
+        for shard in self.shards:
+            if shard not in places:
+                self.context.dispatcher.send_turn(shard, self.id, True)
+        if not self.shards:
+            self.queue = (self.session.database, *self.awaited)
+            self.blocked.queues[self.queue] += 1
+        self.shards = sorted(places)
+        return places
 
     def pause(self, transaction: Transaction, granted: Iterable[int]) -> None:
         """It will wait for locks, and so must not be given turns, which are locks, elsewhere."""
@@ -141,8 +164,9 @@ class Wait:
                     if not future.done():
                         future.set_result(True)
                         return answer
-                if self.has_turn and self._is_held:
-                    self.leave()
+                self.hold()
+                if self.has_turn and self in self.blocked.displaced:
+                    self._decline()
                 if self.has_turn:
                     if self.reads:
                         self.leave()  # it tries like one that comes anew
@@ -161,21 +185,24 @@ class Wait:
     # Keys that change their shard
 
     @property
-    def _is_held(self) -> bool:
+    def is_held(self) -> bool:
         held = self.blocked.held
         return held is not None and any(held[slot] for slot in self.slots)
 
     def hold(self) -> None:
-        """Some slots change their shard: if they are its own, it has no turn until they have."""
-        if self._is_held and self.changed is not None:  # else it is being tried, and ends that
-            self.leave()
+        """If one of its slots is held, take no turn. It keeps its places in shards that stay."""
+        held = self.blocked.held
+        if held is not None and self.is_held and self not in self.blocked.displaced:
+            self.blocked.displaced[self] = False
+            if any(held[slot] == SHARD_AWAY for slot in self.slots):
+                self.leave()
 
-    def settle(self) -> None:
-        """They have, or not: wait for them where they are now. `hold` came before."""
-        if self._is_held:
-            self.leave()
-            self.has_turn = True
-            self._change()
+    def _decline(self) -> None:
+        """Release a turn. Those behind it in line wait until it is resumed."""
+        for shard in self.shards:
+            self.context.dispatcher.send_turn(shard, self.id, False)
+        self.woken_by = None
+        self.has_turn = False
 
     def leave(self) -> None:
         """Leave the queues, and any turn."""
@@ -225,6 +252,7 @@ class Wait:
     def end(self) -> None:
         """It waits no more: leave the queues, and any turn."""
         self.blocked.waits.pop(self.id, None)
+        self.blocked.displaced.pop(self, None)
         self.blocked.waits_by_slot.pop(self.session.slot, None)
         if self.timer is not None:
             self.timer.cancel()
@@ -249,6 +277,8 @@ class BlockedClients:
         self.queues: Counter[tuple[int | bytes, ...]] = Counter()  # how many wait for the same keys
         self.woken_readers: WeakValueDictionary[object, asyncio.Semaphore] = WeakValueDictionary()
         self.held: bytes | None = None  # slots paused for a migration, a byte for each
+        self.displaced: dict[Wait, bool] = {}  # whether each has been requeued
+        self.on_released: Callable[[], object] = lambda: None  # displaced waits may go on
 
     def begin_waiting(self, wait: Wait) -> None:
         """Mark the client blocked, so CLIENT PAUSE and shutdown do not wait for it."""
@@ -289,7 +319,7 @@ class BlockedClients:
         """Wake the command this shard reserved keys for. If it is gone, release the locks."""
         wait = self.waits.get(id)
         if wait is not None:
-            wait.woken_by = shard if wait.shards else None
+            wait.woken_by = shard if shard in wait.shards else None
             wait.claimed()
             return
         line = Line(self.context.shard_client, shard)
@@ -298,12 +328,22 @@ class BlockedClients:
 
     def hold(self, slots: bytes | None) -> None:
         """Let nobody have a turn for keys of slots that change their shard, until they have."""
-        if slots is None:
-            for wait in list(self.waits.values()):
-                wait.settle()
         self.held = slots
-        for wait in list(self.waits.values()) if slots is not None else ():
-            wait.hold()
+        if slots is not None:
+            for wait in self.tasks.values():  # not those that are being tried
+                if wait.is_held:
+                    self.displaced.pop(wait, None)
+                    wait.hold()
+        if self.displaced:
+            self.on_released()
+
+    def take_over(self, wait: Wait) -> None:
+        """Queue a command that was blocked in a shard, once its slots are no longer held."""
+        wait.is_returned = True
+        wait.hold()
+        self.displaced[wait] = False
+        if not wait.is_held:
+            self.on_released()
 
     def lose(self, shard: int) -> None:
         """Fail the commands that are blocked on a shard that has died."""

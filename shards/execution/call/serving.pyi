@@ -28,8 +28,16 @@ class Serving:
     def forget_link(self, link: int) -> None:
         """The worker has gone, and all its clients with it. O(waiters)"""
     def register(
-        self, id: int, link: int, database: int, wants: int, group: bytes | None, keys: list[bytes]
+        self,
+        id: int,
+        link: int,
+        database: int,
+        wants: int,
+        group: bytes | None,
+        keys: list[bytes],
+        since_ns: int = 0,
     ) -> None: ...
+    def awaited_slots(self, slots: bytes) -> list[int]: ...
     def pause(self, id: int, paused: bool) -> None: ...
     def take_answered(self) -> list[Session]:
         """The sessions at the port that may go on."""

@@ -48,8 +48,12 @@ def with_time_left(list args not None, int64_t left_ms):
     """A blocking command that waits for so long; 0: for ever. O(arguments)"""
     name = args[0].upper()
     if name in (b"XREAD", b"XREADGROUP"):
-        at = [word.upper() for word in args].index(b"BLOCK") + 1
-        return [*args[:at], b"%d" % left_ms, *args[at + 1:]]
+        args, at = args.copy(), 1
+        while (option := args[at].upper()) != b"STREAMS":       # a group may be named "block"
+            if option == b"BLOCK":
+                args[at + 1] = b"%d" % left_ms
+            at += {b"GROUP": 3, b"NOACK": 1}.get(option, 2)
+        return args
     at = 1 if name in (b"BLMPOP", b"BZMPOP") else len(args) - 1
     return [*args[:at], b"%d.%03d" % divmod(left_ms, 1000), *args[at + 1:]]
 
@@ -299,14 +303,22 @@ cdef class Serving:
 
     # -- workers that wait for keys on several shards; see shards/commands/internal.py
 
-    def register(self, uint64_t id, uint32_t link, uint32_t database, int wants, bytes group, list keys not None):
+    def register(self, uint64_t id, uint32_t link, uint32_t database, int wants, bytes group,
+                 list keys not None, int64_t since_ns=0):
         """Let a worker's transaction leave a place in the queues of these keys.
 
         `group` is XREADGROUP's, which is told as well when a key of it goes; or None.
+        With `since_ns` it has waited before: it replaces its old places, and starts out paused.
         """
-        cdef Waiter *waiter
-        if blocking_find(self.table, claim_owner(id)) == NULL:
-            waiter = waiter_on(self.table, database, keys, wants, group is not None, group or b"")
+        cdef Waiter *waiter = blocking_find(self.table, claim_owner(id))
+        if waiter != NULL and since_ns:
+            self._withdraw(waiter)
+            free(waiter)
+            waiter = NULL
+        if waiter == NULL:
+            waiter = waiter_on(
+                self.table, database, keys, wants, group is not None, group or b"", since_ns)
+            waiter.paused = since_ns != 0
             waiter.owner = claim_owner(id)
             waiter.transaction = id
             waiter.link = link
@@ -455,9 +467,31 @@ cdef class Serving:
         A worker gets the command back, with the time that is left, and has it wait elsewhere. Clients at the
         shard's port get the error that `moved(slot, session)` makes; without it they stay. O(keys waited for)
         """
+        cdef Waiter *waiter
+        for owner, slot in self._waiting_in(slots).items():
+            waiter = blocking_find(self.table, owner)
+            if waiter.session == NULL:
+                self._leave(waiter)
+            elif moved is not None:
+                self._fail(waiter, moved(slot, <Session>waiter.session), 0)
+        self.serve(None)
+
+    def awaited_slots(self, bytes slots not None):
+        """All slots in which those wait whom `leave_slots` would let go. O(keys waited for)"""
+        cdef Waiter *waiter
+        cdef Place place
+        cdef set found = set()
+        for owner in self._waiting_in(slots):
+            waiter = blocking_find(self.table, owner)
+            for place in places_of(waiter)[:waiter.count]:
+                if place.queue != NULL:
+                    found.add(key_slot(key_of(place.queue), place.queue.length))
+        return sorted(found)
+
+    def _waiting_in(self, bytes slots):
+        """{owner: one of these slots} of the commands that are blocked here with a key in it."""
         cdef KeyQueue *queue = next_queue(self.table, NULL)
         cdef Place *place
-        cdef Waiter *waiter
         cdef uint16_t slot
         cdef int32_t other
         cdef dict found = {}
@@ -471,13 +505,7 @@ cdef class Serving:
                         found.setdefault(place.waiter.owner, other)
                 place = place.next
             queue = next_queue(self.table, queue)
-        for owner, slot in found.items():
-            waiter = blocking_find(self.table, owner)
-            if waiter.session == NULL:
-                self._leave(waiter)
-            elif moved is not None:
-                self._fail(waiter, moved(slot, <Session>waiter.session), 0)
-        self.serve(None)
+        return found
 
     cdef int32_t _target_in(self, bytes slots, Waiter *waiter) except -2:
         """The slot of the key that BLMOVE and BRPOPLPUSH push to, if it is one of these; else -1. O(1)"""
@@ -493,9 +521,10 @@ cdef class Serving:
         return slot if slots[slot] else -1
 
     cdef int _leave(self, Waiter *waiter) except -1:
-        """Hand a command back to its worker, with the time that is left."""
+        """Hand a command back to its worker, with the time that is left, and `since_ns` appended."""
         left_ms = waiter.deadline_ms and max(waiter.deadline_ms - monotonic_ms(self.runner), 1)
-        cdef bytes command = encode(with_time_left(split_command(raw_of(waiter)), left_ms))
+        args = with_time_left(split_command(raw_of(waiter)), left_ms)
+        cdef bytes command = encode([*args, b"%d" % waiter.since_ns])
         if len(command) > BULK_BYTES_MIN:       # it would have to go as a large reply
             return self._fail(waiter, UNBLOCKED, 0)
         self._withdraw(waiter)

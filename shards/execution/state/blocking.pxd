@@ -37,6 +37,7 @@ cdef struct Waiter:             # one allocation: then its places, and its comma
     uint64_t owner              # link << 32 | the client's slot; or claim_owner()
     uint32_t link               # its worker's, or LINK_PORT
     int64_t deadline_ms         # 0: none
+    int64_t since_ns            # monotonic: when it began to wait, here or in another shard
     uint32_t count              # places
     uint8_t wants               # shards.lane.handler.Wanted
     bint on_removal             # it wants to be run as well when a key of it goes
@@ -103,11 +104,11 @@ cdef inline const char *key_of(const KeyQueue *queue) noexcept nogil:
 # A waiter with room for so many keys, and a copy of its command; not in the table yet.
 # Free it with free().
 cdef Waiter *waiter_new(uint32_t keys, const char *raw, size_t n) noexcept nogil
-# Queue it for one more key, at the end; one that it has been queued for already is passed over.
+# Queue it for one more key, by `since_ns`; one that it has been queued for already is passed over.
 cdef void blocking_queue(BlockingTable *table, Waiter *waiter, const char *key, size_t n) noexcept nogil
 # Both steps, for a list of keys.
 cdef Waiter *waiter_on(BlockingTable *table, uint32_t database, list keys, int wants,
-                       bint on_removal, bytes raw) except NULL
+                       bint on_removal, bytes raw, int64_t since_ns=*) except NULL
 # All its keys are queued: it waits from now on.
 cdef void blocking_add(BlockingTable *table, Waiter *waiter) noexcept nogil
 cdef void blocking_remove(BlockingTable *table, Waiter *waiter) noexcept nogil

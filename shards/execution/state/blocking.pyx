@@ -5,7 +5,7 @@ from libc.stdint cimport int64_t, uint32_t, uint64_t
 from libc.stdlib cimport free, malloc
 from libc.string cimport memcmp, memcpy, memset
 
-from protocol.native cimport out_of_memory, unlikely
+from protocol.native cimport CLOCK_MONOTONIC, clock_ns, out_of_memory, unlikely
 from protocol.slots cimport key_slot
 from shards.keyspace.entry cimport Entry, entry_type
 from shards.keyspace.keyspace cimport Keyspace
@@ -149,6 +149,7 @@ cdef Waiter *waiter_new(uint32_t keys, const char *raw, size_t n) noexcept nogil
     cdef Waiter *waiter = <Waiter *>allocate(sizeof(Waiter) + keys * sizeof(Place) + n)
     memset(waiter, 0, sizeof(Waiter))
     waiter.count = keys
+    waiter.since_ns = clock_ns(CLOCK_MONOTONIC)
     memcpy(raw_of(waiter), raw, n)
     waiter.command.length = <uint32_t>n
     memset(places_of(waiter), 0, keys * sizeof(Place))
@@ -162,19 +163,26 @@ cdef void free_waiter(void *context, Id id, void *waiter) noexcept nogil:
 cdef void blocking_queue(BlockingTable *table, Waiter *waiter, const char *key, size_t n) noexcept nogil:
     cdef KeyQueue *queue = open_queue(table, waiter.run.database, key, n)
     cdef Place *place = places_of(waiter)
-    if queue.last != NULL and queue.last.waiter == waiter:
+    cdef Place *previous = queue.last
+    while previous != NULL and unlikely(previous.waiter.since_ns > waiter.since_ns):
+        previous = previous.previous
+    if previous != NULL and previous.waiter == waiter:
         return                  # named twice
     while place.queue != NULL:
         place += 1
     place.waiter = waiter
     place.queue = queue
-    place.previous = queue.last
-    if queue.last != NULL:
-        queue.last.next = place
+    place.previous = previous
+    place.next = queue.first if previous == NULL else previous.next
+    if previous != NULL:
+        previous.next = place
     else:
         queue.first = place
-        table.waited_keys += 1
-    queue.last = place
+    if place.next != NULL:
+        place.next.previous = place
+    else:
+        queue.last = place
+    table.waited_keys += queue.waiters == 0
     queue.waiters += 1
     if waiter.on_removal:
         if queue.on_removal == 0:
@@ -183,8 +191,9 @@ cdef void blocking_queue(BlockingTable *table, Waiter *waiter, const char *key, 
 
 
 cdef Waiter *waiter_on(BlockingTable *table, uint32_t database, list keys, int wants,
-                       bint on_removal, bytes raw) except NULL:
+                       bint on_removal, bytes raw, int64_t since_ns=0) except NULL:
     cdef Waiter *waiter = waiter_new(<uint32_t>len(keys), raw, len(raw))
+    waiter.since_ns = since_ns or waiter.since_ns
     waiter.run.database = database
     waiter.wants = wants
     waiter.on_removal = on_removal
@@ -472,6 +481,7 @@ cdef class Blocking:
             while place != NULL:
                 assert place.queue == queue and place.previous == previous
                 assert place.waiter.run.database == queue.database
+                assert previous == NULL or previous.waiter.since_ns <= place.waiter.since_ns
                 count += 1
                 on_removal += place.waiter.on_removal
                 previous = place

@@ -193,14 +193,27 @@ cdef class Watches:
             self.forget(watcher)
         return 0
 
-    def leave_slots(self, bytes slots not None):
-        """These slots (a byte for each) have another shard: a key there counts as changed. O(keys)"""
+    def leave_slots(self, bytes slots not None, *, bint handed_over=False):
+        """These slots (a byte for each) have another shard: a key there counts as changed. O(keys)
+
+        handed_over: the workers' clients watch their keys in the new shard as well.
+        """
         cdef Watched watched
-        cdef bytes key
-        for database, key in list(self.by_key):
-            if slots[key_slot(key, len(key))]:
-                for watched in list(self.by_key.get((database, key), ())):
-                    self.make_dirty(watched)
+        for watched in self._in_slots(slots):
+            if not handed_over or watched.watcher.link == LINK_PORT:
+                self.make_dirty(watched)
+
+    def take_slots(self, bytes slots not None):
+        """These slots have arrived. Their keys were watched before they had their values. O(keys)"""
+        cdef Watched watched
+        for watched in self._in_slots(slots):
+            watched.expired = False
+
+    def _in_slots(self, bytes slots):
+        return [
+            watched for (_, key), found in self.by_key.items() if slots[key_slot(key, len(key))]
+            for watched in found
+        ]
 
     def forget_link(self, uint32_t link):
         """A worker has gone, and its clients with it. O(clients that watch)"""

@@ -29,6 +29,10 @@ def mask(*keys: bytes) -> bytes:
         ("BLMOVE a b LEFT LEFT 7", "BLMOVE a b LEFT LEFT 1.500"),
         ("BLMPOP 7 1 a LEFT", "BLMPOP 1.500 1 a LEFT"),
         ("XREAD COUNT 1 BLOCK 0 STREAMS BLOCK 1-1", "XREAD COUNT 1 BLOCK 1500 STREAMS BLOCK 1-1"),
+        (
+            "XREADGROUP GROUP block streams NOACK BLOCK 0 STREAMS a >",
+            "XREADGROUP GROUP block streams NOACK BLOCK 1500 STREAMS a >",
+        ),
     ],
 )
 def test_a_command_goes_on_with_the_time_that_is_left(command: str, left: str) -> None:
@@ -43,8 +47,11 @@ def test_waiters_leave_in_their_order_with_what_they_wait_for() -> None:
     shard.executor.serving.leave_slots(mask(b"gone"), lambda slot, session: b"")
     shard.executor.serve_waiters()
     parts = shard.parts()
+    first, second = (int(part.data.split()[-1]) for part in parts)
+    assert first < second
     assert [(part.client, part.elsewhere, part.data) for part in parts] == [
-        (client, True, encode("BLPOP", "gone", "0.000")) for client in (0, 2)
+        (client, True, encode("BLPOP", "gone", "0.000", since_ns))
+        for client, since_ns in ((0, first), (2, second))
     ]
 
 
@@ -60,7 +67,7 @@ def test_who_would_push_there_leaves_too(command: str) -> None:
     shard.executor.serve_waiters()
     (part,) = shard.parts()
     assert (part.client, part.elsewhere) == (0, True)
-    assert part.data == encode(*command.format("gone").split())
+    assert part.data == encode(*command.format("gone").split(), part.data.split()[-1])
 
 
 def test_a_watched_key_counts_as_changed() -> None:

@@ -183,14 +183,16 @@ def test_the_target_serves_with_the_last_keys_until_that_is_taken_back(pair: Pai
         side.shard.keyspace.check()
 
 
-def test_a_watched_key_counts_as_changed_once_its_slot_is_sealed(pair: Pair) -> None:
-    pair.source.call("SET", "k", 1)
+def test_sealing_a_slot_ends_only_the_watches_at_the_shard_port(pair: Pair) -> None:
+    """A worker's client watches the key in the target too."""
+    watches = pair.source.shard.executor.watches
+    watches.watch(1, 0, b"k")  # before any worker's run, so as at the port
+    pair.source.call("SHARDIS.WATCH", 2, "k")
     pair.begin()
     pair.copy()
-    watches = pair.source.shard.executor.watches
-    watches.watch(1, 0, b"k")
+    assert watches.unchanged(1)
     pair.seal()
-    assert not watches.unchanged(1)
+    assert (watches.unchanged(1), watches.unchanged(2)) == (False, True)
 
 
 def test_a_move_that_is_given_up_leaves_nothing_behind(pair: Pair) -> None:

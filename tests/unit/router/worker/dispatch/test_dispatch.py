@@ -540,7 +540,7 @@ def give_back(rig: Rig, client: Client, *commands: Sequence[bytes | str | int]) 
     """Send these behind a GET on shard 0, and have shard 1 give its one back; the GET's answer."""
     rig.send(client, ["GET", rig.key(0)], *commands)
     (read,), (run,) = rig.shards[0].runs(), rig.shards[1].runs()
-    data = run.raw if b"BLPOP" in run.raw else b""
+    data = encode(*commands[0], 123) if b"BLPOP" in run.raw else b""
     rig.shards[1].answer(reply_to(run, data, elsewhere=True))
     rig.tick()
     assert not rig.barriers  # what it does must not be seen by what was sent before it

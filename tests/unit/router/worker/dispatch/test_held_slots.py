@@ -87,7 +87,7 @@ def test_a_command_that_waited_is_back_when_its_keys_have_gone(rig: Rig) -> None
     client, key = rig.client(), rig.key(0)
     rig.send(client, ["BLPOP", key, 0])
     (run,) = rig.shards[0].runs()
-    back = encode("BLPOP", key, "1.5")
+    back = encode("BLPOP", key, "1.5", 123)
     rig.shards[0].answer(reply_to(run, back, elsewhere=True))
     rig.tick()
     assert client.take() == b""
@@ -99,6 +99,6 @@ def test_it_is_forgotten_if_its_client_has_gone(rig: Rig) -> None:
     rig.send(client, ["BLPOP", key, 0])
     (run,) = rig.shards[0].runs()
     client.session.abort()
-    rig.shards[0].answer(reply_to(run, encode("BLPOP", key, 0), elsewhere=True))
+    rig.shards[0].answer(reply_to(run, encode("BLPOP", key, 0, 123), elsewhere=True))
     rig.tick()
     assert not rig.barriers

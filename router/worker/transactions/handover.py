@@ -1,0 +1,140 @@
+"""A worker's steps in a slot move, which keep it invisible to blocked and watching clients.
+
+    awaited   -> all slots of the clients that are blocked on the moving ones
+    watch     with the slots held: watch their keys in the target too (watches.py)
+    requeue   after the cutover: put displaced waits back in line, by the time at which they began
+              to wait. They are paused there. -> whether there are any
+    resume    once all workers have requeued, and before the held commands go on
+
+If the slots are released without the last two steps, the worker takes them by itself.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections import defaultdict
+from typing import Any, Final
+
+from actors.ipc.control import Message
+from protocol.errors import CommandError
+from protocol.slots import key_slot
+from router.worker.transactions.shard_client import ShardLost
+from router.worker.transactions.transactions import Step, Transaction
+from router.worker.transactions.waiting import BlockedClients
+from router.worker.transactions.watches import follow_moved_keys, watch_in_target
+from sessions.core.session import Session
+
+REROUTE: Final = b"reroute"
+"""In place of a reply: the command is to be parsed again."""
+
+
+class Handover:
+    def __init__(self, blocked: BlockedClients) -> None:
+        self._blocked = blocked
+        self._context = blocked.context
+        self._in_order = asyncio.Lock()
+        self._is_resuming = False
+        # Commands that a shard has returned, until their tasks start: when they began to wait.
+        self.returned: dict[Session, int] = {}
+        blocked.on_released = self._resume_soon
+
+    def answer(self, message: Message) -> Any:
+        """Handle {"op": "handover"}."""
+        shards = self._context.shard_client
+        match message["step"]:
+            case "awaited":
+                moves = message["slots"].__getitem__
+                waits = [one for one in self._blocked.waits.values() if any(map(moves, one.slots))]
+                return list({slot for wait in waits for slot in wait.slots})
+            case "watch":
+                return watch_in_target(shards, message["slots"], message["shard"])
+            case "requeue":
+                follow_moved_keys(shards)
+                return self._collect(message["shards"])
+            case "resume":
+                self._blocked.held = None
+                return self._resume()
+            case step:
+                raise ValueError(f"unknown handover step {step!r}")
+
+    def keeps(self, key: bytes) -> bool:
+        """Whether a command that a shard has returned may wait on. A cluster node may redirect."""
+        gate = self._context.dispatcher.gate
+        if gate is None:
+            return True
+        view = gate.routes.view
+        return bool(view.ok and view.owner(key_slot(key)) == view.myself)
+
+    def redirect(self) -> None:
+        """The cluster view has changed: end the waits whose commands have to be routed anew."""
+        for wait in self._blocked.waits.values():
+            if wait.is_returned and not self.keeps(wait.keys[0]):
+                wait.stop(REROUTE)
+
+    async def _collect(self, sources: list[int]) -> bool:
+        # The commands that a shard has returned arrive before its next reply.
+        with (
+            contextlib.suppress(CommandError, ShardLost),
+            Transaction(self._context, {shard: {} for shard in sources}) as transaction,
+        ):
+            await transaction.look()
+        while self.returned:  # noqa: ASYNC110 - their tasks start in the next turn of the loop
+            await asyncio.sleep(0)
+        async with self._in_order:
+            await self._requeue(even_held=True)
+        return bool(self._blocked.displaced)
+
+    def _resume_soon(self) -> None:
+        if not self._is_resuming:
+            self._is_resuming = True
+            self._blocked.host.spawn(self._resume())
+
+    async def _resume(self) -> None:
+        displaced = self._blocked.displaced
+        async with self._in_order:
+            self._is_resuming = False
+            await self._requeue(even_held=False)
+            waits = [wait for wait, queued in displaced.items() if queued and not wait.is_held]
+            ids = defaultdict(list)
+            for wait in waits:
+                del displaced[wait]
+                if not wait.shards:  # it polls, since slots are open
+                    wait.claimed()
+                for shard in wait.shards:
+                    ids[shard].append(b"%d" % wait.id)
+            if not await self._run([(at, [b"SHARDIS.TURN", b"RESUME", *ids[at]]) for at in ids]):
+                for wait in waits:
+                    wait.put_off()
+
+    async def _requeue(self, *, even_held: bool) -> None:
+        displaced = self._blocked.displaced
+        waits = [
+            wait
+            for wait, queued in displaced.items()
+            if not queued and (even_held or not wait.is_held)
+        ]
+        steps: list[Step] = []
+        places = []
+        for wait in sorted(waits, key=lambda wait: wait.queued_ns):
+            displaced[wait] = True
+            head = [b"%d" % number for number in (wait.id, wait.session.database, wait.queued_ns)]
+            for shard, words in wait.take_places().items():
+                steps.append((shard, [b"SHARDIS.REQUEUE", *head, *words]))
+                places.append((wait, shard))
+        if not await self._run(steps):
+            for wait in waits:
+                displaced.pop(wait, None)
+                wait.put_off()
+        for wait, shard in places:
+            if shard not in wait.shards:  # it has left meanwhile, maybe ahead of its own request
+                self._context.dispatcher.send_turn(shard, wait.id, True)
+
+    async def _run(self, steps: list[Step]) -> bool:
+        """False if a shard is unavailable."""
+        try:
+            with Transaction(self._context, {shard: {} for shard, _ in steps}) as transaction:
+                await transaction.look(steps)
+        except (CommandError, ShardLost):
+            return False
+        return True

@@ -1,0 +1,52 @@
+"""Keeps WATCH working across a slot move.
+
+Before the cutover, clients watch the moving keys in the target too. The source reports changes up
+to the cutover and the target those after it, and EXEC asks both.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import defaultdict
+from typing import Final
+
+from protocol.errors import CommandError
+from protocol.slots import key_slot
+from router.worker.transactions.merge import first_error
+from router.worker.transactions.shard_client import Caller, ShardClient
+from sessions.host.clients import sessions_of
+
+COPY: Final = -3
+"""`Session.watched[COPY - shard, key]` says that this shard watches the key besides its owner."""
+
+
+async def watch_in_target(shards: ShardClient, slots: bytes, target: int) -> None:
+    """The slots must be held, with nothing in flight. Raises CommandError, ShardLost."""
+    calls = []
+    for session in sessions_of(shards.dispatcher):
+        if not session.watched:
+            continue
+        moving: defaultdict[int, list[bytes]] = defaultdict(list)
+        for database, key in session.watched:
+            if database >= 0 and slots[key_slot(key)]:
+                moving[database].append(key)
+        for database, keys in moving.items():
+            caller = Caller()
+            caller.database = database
+            shards.send_unwatch(session.id, target)
+            watch = [b"SHARDIS.WATCHNOW", b"%d" % session.id, *keys]
+            calls.append(shards.call(target, watch, caller))
+            session.note_watched({(COPY - target, key): target for key in keys})
+    if error := first_error(await asyncio.gather(*calls)):
+        raise CommandError(error[1:-2])
+
+
+def follow_moved_keys(shards: ShardClient) -> None:
+    """After the cutover. Without this step, EXEC takes a moved key for changed."""
+    for session in sessions_of(shards.dispatcher):
+        if not session.watched:
+            continue
+        for (database, key), source in list(session.watched.items()):
+            owner = shards.shard_of(key)
+            if database >= 0 and owner != source and (COPY - owner, key) in session.watched:
+                session.note_watched({(database, key): owner, (COPY - source, key): source})
