@@ -31,7 +31,9 @@ def update_sdown(state: State, group: Group, node: Node) -> None:
     now, since = state.now, node.endpoint.waiting_since
     silent = since is not None and now - since > group.policy.down_after_milliseconds
     down = silent or (node is group.primary and _is_unfit_primary(state, group))
-    if down:
+    # A server that is down but replies, as with DAMAGED, can and must be reconfigured.
+    is_replying = now - node.endpoint.replied_at <= 2 * state.timings.ping_period
+    if down and not (node.is_down and is_replying):
         node.last_down_at = now
     if down != node.is_down:
         node.down_since = now if down else None

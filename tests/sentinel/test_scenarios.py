@@ -27,6 +27,14 @@ def test_a_returning_primary_becomes_a_replica() -> None:
     assert world.seen("+convert-to-slave")
 
 
+@pytest.mark.parametrize("error", ["DAMAGED data was lost", "STUCK Shard 1 is down"])
+def test_a_primary_that_fails_ping_is_replaced_and_demoted(error: str) -> None:
+    world = World()
+    world.servers[0].pong = ErrorReply(error)
+    world.until(lambda: world.seen("+convert-to-slave") and world.servers[0].upstream)
+    assert world.seen("+switch-master")
+
+
 @pytest.mark.parametrize(
     ("worse", "better"),
     [
