@@ -59,6 +59,7 @@ from dataclasses import dataclass, field
 from typing import Any, Final
 
 from actors.ipc.accept_board import AcceptBoard
+from actors.ipc.aof_records import AofRecord
 from actors.ipc.eviction_board import EvictionBoard
 from actors.ipc.health import Health
 from actors.ipc.listening import Listener
@@ -138,6 +139,7 @@ class Boot:
     topology: Topology
     rounds: Rounds = field(default_factory=Rounds)
     eviction_board: EvictionBoard = field(default_factory=EvictionBoard)
+    aof_record: AofRecord | None = None  # a shard's
     health: Health = field(default_factory=Health)
     listeners: list[Listener] = field(default_factory=list)  # bound and listening
     accept_board: AcceptBoard = field(default_factory=AcceptBoard)

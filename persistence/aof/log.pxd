@@ -57,6 +57,8 @@ cdef class Log:
     cdef bint attached
     cdef int fd                         # owned; -1: none
     cdef int64_t size                   # of the file, as far as it is written
+    cdef int64_t *shared_size           # a copy of it; see `publish_size`
+    cdef object shared_owner
     cdef int64_t reserved               # up to there it has room on the disk
     cdef bint full                      # there was none for more
     cdef readonly uint64_t written      # positions

@@ -12,6 +12,7 @@ own anew. So a part can be taken out of a log without a change to anything else
 from persistence.aof.recovery import PARTICIPANTS_MASK
 
 cimport cython
+from cpython.buffer cimport PyBUF_WRITABLE, PyBuffer_Release, PyObject_GetBuffer
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_GET_SIZE
 from libc.errno cimport EDQUOT, EINTR, EIO, ENOSPC, errno
 from libc.stdint cimport INT64_MAX, int64_t, uint32_t, uint64_t
@@ -125,6 +126,7 @@ cdef class Log:
         self.store = keyspace.store
         self.disk = disk
         self.fd = -1
+        self.shared_size = &self.size
         self.records.selected = self.records.selected_before = -1
         memset(&self.consumer, 0, sizeof(self.consumer))
         self.consumer.owner = <void *>self
@@ -133,6 +135,13 @@ cdef class Log:
 
     def __dealloc__(self):
         buffer_free(&self.records.pending)
+
+    def publish_size(self, word):
+        """Store the file's size in this 64-bit buffer after every write."""
+        cdef Py_buffer view
+        PyObject_GetBuffer(word, &view, PyBUF_WRITABLE)
+        self.shared_size, self.shared_owner = <int64_t *>view.buf, word
+        PyBuffer_Release(&view)
 
     def attach(self):
         """Log what changes from now on."""
@@ -265,6 +274,7 @@ cdef class Log:
         if unlikely(problem):
             return self._write_failed(problem, done)
         self.size += done
+        self.shared_size[0] = self.size
         self.records.pending.used = 0
         self.written = self.records.logged
         self.records.selected_before = self.records.selected

@@ -24,6 +24,7 @@ from router.common.log import logger
 from router.config import Config
 from router.control.admin import Admin
 from router.control.clients.refusals import Refusals
+from router.control.durability.audit import AofAudit
 from router.control.durability.log_place import LogPlace
 from router.control.durability.recovery import Recovery
 from router.control.durability.rewriting import Rewriter
@@ -43,6 +44,7 @@ from router.control.replication.resync import Resync
 from router.control.replication.role import Replication
 from router.control.requests import Requests
 from router.control.settings import RouterSettings
+from router.control.supervisor.child import Child
 from router.control.supervisor.plan import Plan
 from router.control.supervisor.supervisor import LoadFailed, StartError, Supervisor
 from router.control.supervisor.watchdog import Watchdog
@@ -153,7 +155,13 @@ async def serve(config: Config, program: Program, acl: Acl, startup: Startup) ->
         lambda: rewriter.is_on and rewriter.is_whole.is_set(),
     )
     supervisor.plan.on_ready = replication.process_ready
-    supervisor.plan.on_exit = replication.process_exited
+    audit = AofAudit(config, supervisor.plan, rewriter, replication.data_lost)
+
+    def process_exited(child: Child, planned: bool) -> None:
+        audit.process_exited(child)
+        replication.process_exited(child, planned)
+
+    supervisor.plan.on_exit = process_exited
     saver.position = replication.position
     continuity = Continuity(config, supervisor, replication, saver, rewriter)
     shutdown = Shutdown(config, saver, rewriter, continuity)

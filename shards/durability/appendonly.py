@@ -24,6 +24,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
+from actors.ipc.aof_records import AofRecord
 from actors.ipc.mailbox import Link
 from persistence.aof import manifest as manifests
 from persistence.aof.commands import commands_of
@@ -89,7 +90,9 @@ class AppendOnly:
         index: int = 0,
         shards: int = 1,
         ask: Callable[[dict[str, Any]], Awaitable[Any]] | None = None,
+        record: AofRecord | None = None,
     ) -> None:
+        self._record = record or AofRecord()
         self._runner = runner
         self._values = values
         self.root = self._next_root = directory  # of all shards; and to which the log moves
@@ -106,6 +109,7 @@ class AppendOnly:
         )
         self.disk = Disk()
         self.log = Log(keyspace, self.disk)
+        self.log.publish_size(self._record.size)
         self.log.on_synced = self._synced
         self.log.on_room = self._room_ended
         self.log.on_problem = self._write_ended
@@ -310,7 +314,7 @@ class AppendOnly:
             )
             raise LoadError(str(error)) from None
         self.manifest = manifest
-        self.log.switch(descriptor, os.fstat(descriptor).st_size)
+        self._switch(descriptor, os.fstat(descriptor).st_size)
         self._begin_era()
         self.log.attach()
         self.on = self.has_base = True
@@ -323,6 +327,12 @@ class AppendOnly:
         self.log.flush()
         if not self._values["appendonly"]:
             self.stop()  # it was switched off while the files were loaded
+
+    def _switch(self, descriptor: int, size: int) -> None:
+        """Write to the manifest's last incr file from now on."""
+        self._record.begin_file(0)  # the switch still writes to the previous one
+        self.log.switch(descriptor, size)
+        self._record.begin_file(self.manifest.increments[-1].sequence, size)
 
     def _begin_era(self) -> None:
         """Say whose transactions follow, and what a power failure may leave of them."""
@@ -385,7 +395,7 @@ class AppendOnly:
         self.older_size += self.log.file_size
         descriptor, self.manifest = self._next
         self._next = None
-        self.log.switch(descriptor)
+        self._switch(descriptor, 0)
         self.log.attach()
         self.on = True
         self.era = era
@@ -528,7 +538,8 @@ class AppendOnly:
         if self.on:
             self.finish()
             self.log.close()
-            self.on = self.has_base = False
+            self._record.begin_file(0)
+            self.on = self.has_base = self._record.has_gap = False
             self.write_error = self.room_error = self.sync_error = 0
             self.tell_trouble()
 
@@ -606,9 +617,11 @@ class AppendOnly:
         """A write has failed, or (0) the first one after that has not."""
         if problem == 0:
             logger.info("AOF write error looks solved, shardis can write again.")
-            self.write_error = 0
+            self.write_error, self._record.has_gap = 0, False
             self.tell_trouble()
             return
+        if not self.log.always:  # the replies go out all the same
+            self._record.has_gap = True
         self._complain(problem)
         if self.write_error != problem:
             self.write_error = problem

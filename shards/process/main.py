@@ -113,6 +113,7 @@ class ShardProcess:
             index=boot.index,
             shards=boot.shards_at_start,
             ask=self.router.ask if len(boot.topology.shards) > 1 else None,
+            record=boot.aof_record,
         )
         self.paused = self.values.pop("client-pause", ("", 0.0))  # mode and end when it started
         refusals = self.values.pop("refusals", NO_REFUSALS)

@@ -7,6 +7,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
+from actors.ipc.aof_records import LOG_LOST
 from actors.ipc.boot import Boot
 from actors.ipc.control import ControlClosed, ControlFailure, ControlLink
 from actors.ipc.page import ROOM_FOR_WORKERS
@@ -14,8 +15,6 @@ from protocol.errors import INTERNAL_ERROR
 
 SCRIPT_SECONDS_MAX = 10.0
 """How long a script waits for the router."""
-LOG_LOST = "log-lost"
-"""The note that a shard leaves its successor whose log may lack something."""
 
 logger = logging.getLogger("shardis")
 

@@ -43,7 +43,8 @@ class Damage:
             try:
                 durable.replace_file(path, reason + "\n")
             except OSError as error:
-                logger.warning("Cannot write %s: %s. A restart will hide the loss", path, error)
+                logger.warning("Cannot write %s: %s", path, error)
+                _create_empty(path)
 
     def clear(self) -> None:
         self.reason = ""
@@ -108,6 +109,15 @@ def _fingerprint(directory: Path, config: Config) -> dict[str, list[int]]:
         str(path.relative_to(directory)): [(stat := path.stat()).st_size, stat.st_mtime_ns]
         for path in files_of_logs(directory, config["appenddirname"], config["appendfilename"])
     }
+
+
+def _create_empty(path: Path) -> None:
+    """A full disk usually has room for that."""
+    try:
+        path.touch()
+        durable.sync_directory(path.parent)
+    except OSError as error:
+        logger.warning("Cannot create %s: %s. A restart will hide the loss", path, error)
 
 
 def _remove(path: Path) -> None:

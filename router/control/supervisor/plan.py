@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from actors.ipc.accept_board import AcceptBoard
+from actors.ipc.aof_records import AofRecords
 from actors.ipc.boot import Boot
 from actors.ipc.control import Message
 from actors.ipc.eviction_board import EvictionBoard
@@ -53,5 +54,6 @@ class Plan:
     rounds: Rounds = field(default_factory=Rounds)
     accept_board: AcceptBoard = field(default_factory=AcceptBoard)
     eviction_board: EvictionBoard = field(default_factory=EvictionBoard)
+    aof_records: AofRecords = field(default_factory=AofRecords)
     health: Health = field(default_factory=Health)
     nodes: list[list[Any]] = field(default_factory=list)  # cluster mode: fields of each node

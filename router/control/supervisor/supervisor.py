@@ -550,6 +550,7 @@ class Supervisor:
             rounds=plan.rounds,
             eviction_board=plan.eviction_board,
             health=plan.health,
+            aof_record=None if is_worker else plan.aof_records[child.index],
             config=plan.configuration(),
             hash_seed=plan.hash_seed,
             run_id=plan.run_id,

@@ -1,0 +1,52 @@
+"""What each shard's AOF must contain, in shared memory, where it outlives a crash of the shard.
+
+A shard updates its record before it acknowledges a write. The router reads it while the shard is
+not serving: see router/control/durability/audit.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from actors.ipc.page import ROOM_FOR_SHARDS
+from actors.ipc.vitals import shared_words
+
+LOG_LOST: Final = "log-lost"
+"""The note (actors/ipc/notes) of a shard whose fsync has failed, until the router has been told."""
+
+_SEQUENCE, _SIZE, _HAS_GAP, _FIELDS = range(4)
+_RECORD_WORDS: Final = 8  # a cache line
+
+
+class AofRecord:
+    def __init__(self, words: memoryview | None = None) -> None:
+        self._words = shared_words(_FIELDS) if words is None else words
+        self.size = self._words[_SIZE : _SIZE + 1]  # of the incr file; the AOF writer updates it
+
+    @property
+    def sequence(self) -> int:
+        """Of the incr file that is being written; 0 if there is none."""
+        return self._words[_SEQUENCE]
+
+    @property
+    def has_gap(self) -> bool:
+        """Whether writes have been acknowledged that are not in the file."""
+        return bool(self._words[_HAS_GAP])
+
+    @has_gap.setter
+    def has_gap(self, has_gap: bool) -> None:
+        self._words[_HAS_GAP] = has_gap
+
+    def begin_file(self, sequence: int, size: int = 0) -> None:
+        self.size[0] = size
+        self._words[_SEQUENCE] = sequence
+
+
+class AofRecords:
+    """Created before the first fork, and indexed by shard."""
+
+    def __init__(self) -> None:
+        self._words = shared_words(ROOM_FOR_SHARDS * _RECORD_WORDS)
+
+    def __getitem__(self, shard: int) -> AofRecord:
+        return AofRecord(self._words[shard * _RECORD_WORDS : (shard + 1) * _RECORD_WORDS])

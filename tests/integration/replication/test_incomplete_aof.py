@@ -1,0 +1,114 @@
+"""A shard that comes back without acknowledged writes must not erase them on the replicas."""
+
+from __future__ import annotations
+
+import errno
+import os
+import shutil
+import signal
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from tests.support.processes import stopped
+from tests.support.replicas import (
+    OK,
+    PATIENCE_SECONDS,
+    await_info,
+    await_sync,
+    call,
+    crash,
+    follow,
+    info,
+    pid_of,
+    running,
+    until,
+)
+from tests.support.servers import Shardis
+
+FULL_DISK = f"write {errno.ENOSPC} appendonlydir\n"
+
+
+@pytest.fixture(scope="module")
+def faults(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    return tmp_path_factory.mktemp("trace") / "faults"
+
+
+@pytest.fixture(scope="module")
+def servers(faults: Path) -> Iterator[tuple[Shardis, Shardis]]:
+    with running() as replica, pytest.MonkeyPatch.context() as patch:
+        patch.setenv("SHARDIS_DISK_TRACE", str(faults.parent))
+        with running("--appendonly", "yes") as primary:
+            patch.undo()
+            follow(replica, primary)
+            yield primary, replica
+
+
+@pytest.fixture
+def primary(servers: tuple[Shardis, Shardis], faults: Path) -> Iterator[Shardis]:
+    primary = servers[0]
+    yield primary
+    faults.unlink(missing_ok=True)
+    call(primary, "SHARDIS", "ACCEPT-LOSS")
+    until(lambda: call(primary, "SET", "a", "reset") == OK)
+    await_sync(*servers)
+
+
+def write_confirmed(server: Shardis, value: str) -> None:
+    with server.client(PATIENCE_SECONDS) as client:
+        assert client.pipeline([("SET", "a", value), ("WAIT", 1, 0)]) == [OK, b":1\r\n"]
+
+
+def assert_protects(servers: tuple[Shardis, Shardis], reason: str) -> None:
+    until(lambda: reason in info(servers[0]).get("damaged_reason", ""))
+    assert call(servers[0], "PING").startswith(b"-DAMAGED")
+    assert call(servers[1], "GET", "a") == b"$9\r\nconfirmed\r\n"
+
+
+def test_a_full_disk_and_then_a_crash(primary, servers, faults) -> None:
+    faults.write_text(FULL_DISK)
+    write_confirmed(primary, "confirmed")
+    crash(primary, "shard1")
+    assert_protects(servers, "missing from its AOF")
+
+
+def test_the_router_need_not_have_heard_of_the_failed_write(primary, servers, faults) -> None:
+    write_confirmed(primary, "before")
+    pid = pid_of(primary, "shard1")
+    with stopped(primary.pid):
+        faults.write_text(FULL_DISK)
+        assert call(primary, "SET", "a", "confirmed") == OK
+        until(lambda: b"confirmed" in call(servers[1], "GET", "a"))
+        os.kill(pid, signal.SIGKILL)
+    assert_protects(servers, "missing from its AOF")
+
+
+def test_a_crash_after_the_disk_has_recovered_loses_nothing(primary, faults) -> None:
+    faults.write_text(FULL_DISK)
+    write_confirmed(primary, "confirmed")
+    await_info(primary, "persistence", aof_last_write_status="err")
+    faults.unlink()
+    await_info(primary, "persistence", aof_last_write_status="ok")
+    crash(primary, "shard1")
+    assert until(lambda: call(primary, "GET", "a") == b"$9\r\nconfirmed\r\n")
+
+
+def test_a_crash_after_a_rewrite_loses_nothing(primary) -> None:
+    write_confirmed(primary, "confirmed")
+    assert call(primary, "BGREWRITEAOF").startswith(b"+")
+    await_info(primary, "persistence", aof_rewrite_in_progress=0)
+    crash(primary, "shard1")
+    assert until(lambda: call(primary, "GET", "a") == b"$9\r\nconfirmed\r\n")
+
+
+@pytest.mark.parametrize("accident", ["truncated", "deleted"])
+def test_an_aof_that_has_shrunk(primary, servers, accident) -> None:
+    write_confirmed(primary, "confirmed")
+    (path,) = primary.directory.glob("shard-1/appendonlydir/*.incr.aof")
+    if accident == "truncated":
+        os.truncate(path, path.stat().st_size - 1)
+    else:
+        shutil.rmtree(path.parent)
+    crash(primary, "shard1")
+    assert_protects(servers, "truncated or deleted")
