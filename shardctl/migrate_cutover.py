@@ -54,7 +54,12 @@ def cut_over(source: Server, target: Server, busy: dict[int, list[str]]) -> Cuto
                 "still rejects writes. To finish, run REPLICAOF NO ONE on the target. To go back, "
                 f"run {undo} on the source."
             ) from None
-    return Cutover(keys, offset, round((time.monotonic() - started) * 1000), undo)
+    paused_ms = round((time.monotonic() - started) * 1000)
+    # Unlike after a failover, the source will not come back as a replica. Without this, the
+    # target merely expects one for repl-backlog-ttl.
+    with suppress(OSError, ProtocolError, ServerError):
+        target.call("SHARDIS", "FORGET-REPLICAS")
+    return Cutover(keys, offset, paused_ms, undo)
 
 
 @contextmanager

@@ -17,6 +17,7 @@ from shardctl.migrate_servers import MigrationError, Source
 from tests.support.browsing import Browser
 from tests.support.datasets import ask, contents, fill
 from tests.support.fake_server import eventually
+from tests.support.replicas import crash
 from tests.support.servers import Configuration, Oracle, Server, Shardis, free_port
 
 pytestmark = pytest.mark.usefixtures("ours_only")
@@ -82,6 +83,17 @@ def test_all_types_arrive_by_full_sync_and_by_the_stream(
     assert contents(target) == contents(source)
     run(target, "DEBUG LOADAOF")
     assert contents(target) == contents(source)
+
+
+@pytest.mark.parametrize("release", ["redis72"])
+def test_the_target_expects_no_replicas_afterwards(source: Server, target: Shardis) -> None:
+    run(source, "MSET a 1 b 2")
+    migrate(source, target, "--yes")
+    run(target, "CONFIG SET appendonly no")
+    assert run(target, "SAVE") == b"OK"
+    crash(target, "shard1")
+    assert "shardis_health:ok" in target.info("server")
+    assert eventually(lambda: run(target, "MGET a b") == [b"1", b"2"], PATIENCE_SECONDS)
 
 
 @pytest.mark.parametrize(

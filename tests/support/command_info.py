@@ -32,6 +32,7 @@ BEYOND_72 = frozenset(
             "SHARDIS",
             "SHARDIS|HELP",
             "SHARDIS|ACCEPT-LOSS",
+            "SHARDIS|FORGET-REPLICAS",
             "SHARDIS|KEY-GROUPS",
             "SHARDIS|SET-KEY-GROUPS",
             *(f"SHARDIS|{name}" for name in ALIASES),

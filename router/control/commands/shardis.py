@@ -55,6 +55,8 @@ HELP: Final = (
     b"    Start replacing the running server with the installed version.",
     b"UPGRADE-STATUS",
     b"    Return the state of the current or last upgrade as JSON.",
+    b"FORGET-REPLICAS",
+    b"    Stop protecting replicas that are not connected: none will come back.",
     b"ACCEPT-LOSS",
     b"    Let a damaged server serve its remaining data. Its replicas lose the same keys.",
 )
@@ -163,6 +165,15 @@ async def shardis_accept_loss(
     if not admin.replication.damaged:
         raise CommandError(b"ERR The dataset is not damaged")
     await admin.replication.accept_loss()
+    reply.ok()
+
+
+@command("SHARDIS|FORGET-REPLICAS", arity=2, flags=LIFECYCLE, **SERVER)
+async def shardis_forget_replicas(
+    admin: Admin, caller: Caller, args: list[bytes], reply: Reply
+) -> None:
+    """Stop protecting replicas that are not connected: none will come back."""
+    await admin.replication.forget_replicas()
     reply.ok()
 
 

@@ -360,6 +360,12 @@ class Replication:
         self.update_refusals()
         return self._refusals.tell()
 
+    def forget_replicas(self) -> Awaitable[None]:
+        """No replica will come back. Those that are connected still count."""
+        self._expects_replicas = self._has_served = False
+        self._status_changed()
+        return self._refusals.tell()
+
     def process_ready(self, child: Child) -> None:
         if child.role is Role.REPLICATOR:
             self.replicator.ready.set()
