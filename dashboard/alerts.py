@@ -230,7 +230,25 @@ RULES: Final = (
         lambda facts: bool(facts.now.status.replication.damaged),
         *(1, 1),
         "A shard lost its data, and the server has stopped serving to protect its replicas",
-        "Promote a replica, or run shardctl accept-loss.",
+        "Promote a server that still has the data, or run shardctl accept-loss.",
+    ),
+    Rule(
+        "stuck",
+        lambda facts: bool(facts.now.status.replication.stuck),
+        *(1, 1),
+        lambda facts: printable(
+            f"The server refuses PING and writes: {facts.now.status.replication.stuck}"
+        ),
+        "It resumes by itself when that process does.",
+    ),
+    Rule(
+        "stalled",
+        lambda facts: facts.now.status.replication.stalled_seconds,
+        *(2, 10),
+        lambda facts: printable(
+            f"Replication is not advancing: {facts.now.status.replication.stalled}"
+        ),
+        "A failover would lose the latest writes. Look for a busy or stuck process.",
     ),
     Rule(
         "link",

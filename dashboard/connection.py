@@ -11,6 +11,7 @@ from typing import Any, Final
 
 from protocol.polling import DASHBOARD_CLIENT_NAME, poll_name
 from shardctl.escaping import printable
+from shardctl.replication import STUCK
 
 TIMEOUT_SECONDS: Final = 10.0
 """Longer than INFO waits for a process that is busy."""
@@ -165,6 +166,8 @@ class Connection:
         kind, text = line[:1], line[1:-2]
         if kind == b"+":
             return text
+        if kind == b"-" and text.startswith(STUCK.encode()):
+            raise ConnectionRefusedError(printable(text))  # as good as down
         if kind == b"-":
             return Refusal(printable(text))
         number = int(text)

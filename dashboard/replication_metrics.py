@@ -17,6 +17,16 @@ def replication_metrics(replication: Replication, read_only: str) -> Iterator[Me
         "1 if a shard lost its data and the server has stopped serving to protect its replicas.",
         value=bool(replication.damaged),
     )
+    yield GaugeMetricFamily(
+        "shardis_replication_stuck",
+        "1 while the server refuses PING and writes because a process is down or stuck.",
+        value=bool(replication.stuck),
+    )
+    yield GaugeMetricFamily(
+        "shardis_replication_stalled_seconds",
+        "For how long the replication stream has not advanced although it has input.",
+        value=replication.stalled_seconds,
+    )
     if replication.link is not None:
         yield from _link(replication.link, replication.offset, read_only)
     if replication.replicas:

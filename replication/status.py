@@ -3,13 +3,23 @@
 from __future__ import annotations
 
 from dataclasses import asdict, dataclass, field
-from typing import Any, Literal
+from typing import Any, Final, Literal, NamedTuple
 
 from replication.backlog import BLOCK_BYTES
 from replication.history import NO_ID, new_id
 
 LinkState = Literal["connect", "connecting", "handshake", "sync", "connected"]
 ReplicaState = Literal["wait_bgsave", "send_bulk", "online"]
+
+STALL_SECONDS_MIN: Final = 2
+"""Longer than the second between a replica's acknowledgements."""
+
+
+class Stall(NamedTuple):
+    """The stream has input, but is not advancing."""
+
+    seconds: int
+    reason: str
 
 
 @dataclass(slots=True)
@@ -82,6 +92,7 @@ class Status:
     crashes: int = 0  # the shard crashes that the history accounts for
     is_unused: bool = False
     sends_snapshot: bool = False  # a diskless transfer, which outlasts the shards' part in it
+    stall: Stall | None = None
     replicas: list[ReplicaStatus] = field(default_factory=list)
     link: LinkStatus = field(default_factory=LinkStatus)
     stats: SyncStats = field(default_factory=SyncStats)
@@ -100,5 +111,6 @@ class Status:
         status = cls(**fields)
         status.replicas = [ReplicaStatus(**one) for one in fields["replicas"]]
         status.link = LinkStatus(**fields["link"])
+        status.stall = status.stall and Stall(*status.stall)
         status.stats = SyncStats(**fields["stats"])
         return status

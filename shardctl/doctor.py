@@ -12,14 +12,14 @@ from typing import Any, Final
 import click
 
 from shardctl import render, worker_skew
-from shardctl.client import Client, ProtocolError, Target
+from shardctl.client import Client, ProtocolError, ServerError, Target
 from shardctl.cross_shard import SECTIONS, CrossShard
 from shardctl.figures import Status, parse_info, process_name, status_from
 from shardctl.key_slots import SLOTS
 from shardctl.nodes import ClusterStatus, visible_cluster
 from shardctl.options import EXIT_NO, print_json, server_command
 from shardctl.render import human, number
-from shardctl.replication import LAG_BYTES_HIGH, LAG_SECONDS_HIGH, address
+from shardctl.replication import LAG_BYTES_HIGH, LAG_SECONDS_HIGH, STUCK, address
 from shardctl.slowlog import Entry, entries
 
 NEARLY_FULL: Final = 0.9
@@ -172,14 +172,35 @@ def primary_link(facts: Facts) -> Iterator[Finding]:
         yield risk(what, "This replica is falling behind. Look for a busy shard in 'shardctl top'.")
 
 
-def replicas(facts: Facts) -> Iterator[Finding]:
+def stuck(cause: str) -> Finding:
+    return wrong(
+        f"The server refuses PING and writes: {cause}.",
+        "It resumes by itself when that process does. Check whether the process is stopped or "
+        "blocked on disk I/O, and see the server log.",
+    )
+
+
+def health(facts: Facts) -> Iterator[Finding]:
     replication = facts.status.replication
     if replication.damaged:
         yield wrong(
             f"The server has stopped serving to protect its replicas: {replication.damaged}.",
-            "Promote a replica and point this server to it, or run 'shardctl accept-loss' to "
-            "continue without the lost keys.",
+            "If another server still has the data, make it the primary and point this server to "
+            "it. Otherwise run 'shardctl accept-loss' to continue without the lost keys.",
         )
+    if replication.stuck:
+        yield stuck(replication.stuck)
+    if replication.stalled:
+        yield wrong(
+            f"Replication has not advanced for {render.duration(replication.stalled_seconds)}: "
+            f"{replication.stalled}.",
+            "A failover would lose the latest writes. Look for a busy or stuck process with "
+            "'shardctl status' on both servers, and check the network.",
+        )
+
+
+def replicas(facts: Facts) -> Iterator[Finding]:
+    replication = facts.status.replication
     needed = int(facts.settings.get("min-replicas-to-write", 0))
     good = int(facts.info.get("min_slaves_good_slaves", needed))
     if replication.link is None and good < needed:
@@ -389,6 +410,7 @@ def machine(facts: Facts) -> Iterator[Finding]:
 
 
 CHECKS: Final[tuple[Callable[[Facts], Iterator[Finding]], ...]] = (
+    health,
     processes,
     unloaded_data,
     disk,
@@ -442,12 +464,20 @@ def doctor(target: Target, as_json: bool, strict: bool) -> None:
     Exits with 1 if it finds a problem. On the server's host it also checks kernel settings.
     """
     with Client(target) as client:
-        facts, found = examine(client)
-        cross_shard = CrossShard.from_info(str(client.call("INFO", *SECTIONS)))
+        try:
+            facts, found = examine(client)
+        except ServerError as error:
+            if not str(error).startswith(STUCK):
+                raise
+            title, found = "The server cannot be examined.", [stuck(str(error).removeprefix(STUCK))]
+            cross_shard = CrossShard.from_info("")
+        else:
+            title = render.title(target, facts.status)
+            cross_shard = CrossShard.from_info(str(client.call("INFO", *SECTIONS)))
     if as_json:
         print_json({"findings": [asdict(one) for one in found], "cross_shard": asdict(cross_shard)})
     else:
-        click.echo(f"{render.title(target, facts.status)}\n")
+        click.echo(f"{title}\n")
         show_findings(found)
         if cross_shard.commands:
             click.echo(f"note   {render.wrapped(cross_shard.describe(), 7)}\n")

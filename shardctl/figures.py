@@ -49,7 +49,7 @@ class Status:
     @property
     def healthy(self) -> bool:
         is_up = all(process["state"] in SERVING for process in self.processes)
-        return is_up and not self.replication.damaged
+        return is_up and not (self.replication.damaged or self.replication.stuck)
 
     @property
     def owned(self) -> int:

@@ -199,6 +199,11 @@ def replication_section(replication: Replication) -> list[RenderableType]:
     parts: list[RenderableType] = []
     if replication.damaged:
         parts.append(Text(printable(f"damaged: {replication.damaged}"), "red"))
+    if replication.stuck:
+        parts.append(Text(printable(f"stuck: {replication.stuck}"), "red"))
+    if replication.stalled:
+        text = f"stalled for {duration(replication.stalled_seconds)}: {replication.stalled}"
+        parts.append(Text(printable(text), "red"))
     if link:
         text = f"replica of {address(link)} at offset {replication.offset}, {link_summary(link)}"
         parts.append(Text(printable(text), "" if link.state in ("up", "syncing") else "red"))

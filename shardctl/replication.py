@@ -9,6 +9,9 @@ from typing import Final, Literal
 LAG_SECONDS_HIGH: Final = 10
 LAG_BYTES_HIGH: Final = 16 << 20
 
+STUCK: Final = "STUCK "
+"""Begins the error that even INFO gets while the router is stuck."""
+
 LinkState = Literal["up", "syncing", "down", "stopped"]
 
 
@@ -47,6 +50,9 @@ class Replication:
     link: Link | None = None
     replicas: list[Replica] = field(default_factory=list)
     damaged: str = ""  # why the server refuses to serve its data
+    stuck: str = ""  # why it refuses PING and writes for now
+    stalled: str = ""  # why the stream is not advancing
+    stalled_seconds: int = 0
 
     @property
     def lag_bytes(self) -> int | None:
@@ -73,6 +79,9 @@ def replication_from(info: Mapping[str, str]) -> Replication:
             if name.startswith("slave") and name.removeprefix("slave").isdecimal()
         ],
         damaged=info.get("damaged_reason", ""),
+        stuck=info.get("stuck_reason", ""),
+        stalled=info.get("stalled_reason", ""),
+        stalled_seconds=_count(info, "stalled_seconds") or 0,
     )
 
 

@@ -26,6 +26,7 @@ from replication.primary.replicas import Replicas
 from replication.primary.request import sync_path, waits_path
 from replication.primary.waits import GETACK, ClientsLink, Waits
 from replication.process.primary_client import PrimaryClient
+from replication.process.progress import Progress
 from replication.replica.link import PrimaryLink
 from replication.status import LinkStatus, Status, SyncStats
 from replication.stream.source import Stream
@@ -56,6 +57,7 @@ class Replicator(Worker):
         self.replicas.is_chained = bool(self.settings["replicaof"])
         self.waits = Waits(self.replicas, self.stream)
         self.replicas.on_ack = self.waits.recount
+        self.progress = Progress(self.stream)
         self.link: PrimaryLink | None = None
         self._primary: orders.Follow | None = None
         self._primary_client: PrimaryClient | None = None
@@ -260,6 +262,7 @@ class Replicator(Worker):
             self.replicas.every_second()
             self._ping()
             self._expire_backlog()
+            self.progress.check(self._status())
         self._report()
 
     def _ping(self) -> None:
@@ -309,7 +312,7 @@ class Replicator(Worker):
         self._version += 1
         self.boot.health.set_good_replicas(replicas.good_count)
         replicas.trim()
-        return Status(
+        status = Status(
             version=self._version,
             replid=history.replid,
             replid2=history.replid2,
@@ -332,6 +335,7 @@ class Replicator(Worker):
             link=link,
             stats=replace(replicas.stats, input_bytes=self.traffic()[0]),
         )
+        return replace(status, stall=self.progress.longest_stall(status))
 
 
 def replicator_main(boot: Boot, table: NativeTable) -> None:

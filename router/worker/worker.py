@@ -16,6 +16,7 @@ import zmq
 from actors.ipc.boot import REPLICATOR, Boot, Topology, coordinator, link_path
 from actors.ipc.control import ControlLink
 from actors.ipc.links import SocketLink, open_links
+from actors.ipc.vitals import ROUTER
 from actors.ipc.zmtp import ZmtpLink, link_stats, reset_link_stats
 from actors.system.container import processors
 from actors.system.diagnosis import apply_diagnosis
@@ -23,6 +24,7 @@ from actors.system.failure import run_process
 from actors.system.figures import process_figures
 from actors.system.scheduling import apply_scheduling, has_spare_cpus
 from lua.hosted import HostedScripts
+from protocol.errors import STUCK
 from protocol.replica_mode import enforced_maxmemory
 from protocol.slots import key_slot
 from protocol.table import NativeTable
@@ -223,6 +225,14 @@ class Worker(Host):
         return await relay_replica(self, session, args, path)
 
     # Control
+
+    async def ask_router(
+        self, session: Session, args: list[bytes], *, in_exec: bool = False, resp: int = 0
+    ) -> bytes:
+        """Monitors learn of a stuck router at once. Other commands, such as REPLICAOF, wait."""
+        if args[0].upper() == b"INFO" and self.boot.health.culprit == ROUTER:
+            return b"-%b%b\r\n" % (STUCK, self.boot.health.fault.encode())
+        return await super().ask_router(session, args, in_exec=in_exec, resp=resp)
 
     def _on_control(self, message: dict[str, Any]) -> Any:
         match message["op"]:

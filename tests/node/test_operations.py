@@ -32,6 +32,24 @@ def fleet() -> Iterator[Nodes]:
         yield fleet
 
 
+@pytest.mark.parametrize("process", ["router", "shard"])
+def test_a_half_dead_primary_is_replaced(fleet: Nodes, process: str) -> None:
+    primary = fleet.node("shardis", "health-grace-period 1")
+    replica, *voters = (fleet.node("redis") for _ in range(3))
+    fleet.join([primary, *voters, replica], ["0 16381", "16382 16382", "16383 16383"])
+    fleet.settle([primary, *voters, replica])
+    fleet.replicate(replica, primary)
+    with primary.client(PATIENCE_SECONDS) as client:
+        assert client.pipeline([("SET", "a", 1), ("WAIT", 1, 0)])[1] == b":1\r\n"
+    status = as_json(primary, "status", "--sample", 0)
+    with processes.stopped((status["shards"][0] if process == "shard" else status[process])["pid"]):
+        for node in (replica, *voters):
+            node.ask("CONFIG SET cluster-node-timeout 2000")
+        fleet.until(lambda: replica.ask("GET a") == "1")
+        assert primary.ask("SET a 2").startswith(("STUCK", "CLUSTERDOWN"))
+    fleet.until(lambda: "master_link_status:up" in primary.ask("INFO replication"))
+
+
 def test_redis_cli_manages_a_mixed_cluster_under_load(fleet: Nodes) -> None:
     # redis-cli fails if a node that it has emptied turns into a replica.
     stays = "cluster-allow-replica-migration no"

@@ -3,6 +3,9 @@
 from __future__ import annotations
 
 import contextlib
+import os
+import re
+import signal
 
 import pytest
 import redis
@@ -63,3 +66,29 @@ def test_a_client_keeps_working_after_kill_9(leading: str, voting: str) -> None:
         fleet.until(lambda: primary.ask("GET after") == "failover")
         assert primary.ask("SET after again").startswith("READONLY")
         assert "Traceback" not in primary.log(1000) + replica.log(1000)
+
+
+@pytest.mark.distributed
+@pytest.mark.parametrize("kind", ["ours", "theirs"])
+@pytest.mark.parametrize("fault", [signal.SIGSTOP, signal.SIGKILL], ids=["stuck", "damaged"])
+def test_a_half_dead_primary_is_replaced_and_demoted(kind: str, fault: signal.Signals) -> None:
+    with Fleet() as fleet:
+        primary = fleet.add("shardis", "shards 2", "health-grace-period 1", "appendonly no")
+        replica = fleet.add("shardis", f"replicaof 127.0.0.1 {primary.port}")
+        sentinel = fleet.add(
+            kind,
+            f"sentinel monitor main 127.0.0.1 {primary.port} 1",
+            "sentinel down-after-milliseconds main 5000",
+        )
+        fleet.ready()
+        fleet.until(lambda: sentinel.healthy("replicas"))
+        primary.ask("MSET a 1 b 1")
+        fleet.until(lambda: replica.ask("GET a") == "1")
+        pid = int(re.findall(r"shard1:state=up,pid=(\d+)", primary.ask("INFO everything"))[0])
+        os.kill(pid, fault)
+        fleet.until(lambda: sentinel.primary_port() == replica.port)
+        assert primary.ask("SET b 2").startswith(("STUCK", "DAMAGED", "READONLY"))
+        if fault == signal.SIGSTOP:
+            os.kill(pid, signal.SIGCONT)
+        replica.ask("SET a 2")
+        fleet.until(lambda: primary.ask("GET a") == "2")

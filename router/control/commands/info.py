@@ -31,7 +31,7 @@ from protocol.version import REDIS_VERSION, SHARDIS_VERSION
 from replication.status import Status
 from router.common import listeners
 from router.control.commands.latency import command_histograms
-from router.control.replication.info import replication_fields
+from router.control.replication.info import health_fields, replication_fields
 from router.control.stats.stats import (
     Histogram,
     SurveyFigures,
@@ -120,6 +120,12 @@ def cpu_seconds(figure: dict[str, Any]) -> str:
     return f"{figure.get('cpu_user', 0.0) + figure.get('cpu_system', 0.0):.6f}"
 
 
+def _health(admin: Admin) -> str:
+    if admin.replication.damaged:
+        return "damaged"
+    return "stuck" if admin.supervisor.plan.health.fault else "ok"
+
+
 def server(figures: Figures) -> Fields:
     admin = figures.admin
     config, now = admin.config, time.time()
@@ -138,6 +144,7 @@ def server(figures: Figures) -> Fields:
             else "standalone",
         ),
         ("shardis_version", SHARDIS_VERSION),
+        ("shardis_health", _health(admin)),
         ("shardis_key_groups", active_groups().encode()),
         ("os", f"{system.sysname} {system.release} {system.machine}"),
         ("arch_bits", struct.calcsize("P") * 8),
@@ -479,9 +486,11 @@ def stats(figures: Figures) -> Fields:
 
 def replication(figures: Figures) -> Fields:
     admin = figures.admin
-    return replication_fields(
-        admin.config, admin.replication, figures.replication, admin.failover.state
-    )
+    status = figures.replication
+    return [
+        *replication_fields(admin.config, admin.replication, status, admin.failover.state),
+        *health_fields(admin.supervisor.plan.health, status),
+    ]
 
 
 def cpu(figures: Figures) -> Fields:

@@ -5,7 +5,9 @@ from __future__ import annotations
 import time
 from typing import Any
 
-from replication.status import LinkStatus, Status
+from actors.ipc.health import Health
+from actors.ipc.vitals import REPLICATOR
+from replication.status import STALL_SECONDS_MIN, LinkStatus, Stall, Status
 from router.config import Config
 from router.control.replication.role import Replication
 
@@ -46,6 +48,19 @@ def replication_fields(
     ]
     if replication.damaged:
         fields += [("damaged", 1), ("damaged_reason", replication.damage.reason)]
+    return fields
+
+
+def health_fields(health: Health, status: Status) -> Fields:
+    """These follow the replication fields, when they apply."""
+    fields: Fields = []
+    if fault := health.fault:
+        fields += [("stuck", 1), ("stuck_reason", fault)]
+    stall, silent_seconds = status.stall, health.vitals.silent_ms(REPLICATOR) // 1000
+    if health.vitals.is_running(REPLICATOR) and silent_seconds >= STALL_SECONDS_MIN:
+        stall = Stall(silent_seconds, "the replicator is not responding")
+    if stall is not None:
+        fields += [("stalled_seconds", stall.seconds), ("stalled_reason", _one_line(stall.reason))]
     return fields
 
 

@@ -14,9 +14,11 @@ from tests.support.processes import stopped
 from tests.support.replicas import (
     OK,
     PATIENCE_SECONDS,
+    ManualReplica,
     await_info,
     await_sync,
     call,
+    crash,
     follow,
     info,
     pid_of,
@@ -25,6 +27,7 @@ from tests.support.replicas import (
 )
 from tests.support.resp_client import encode
 from tests.support.servers import Shardis
+from tests.support.shardctl import shardctl
 
 GRACE = ("--health-grace-period", "1")
 PONG = b"+PONG\r\n"
@@ -171,6 +174,85 @@ def test_a_shard_that_cannot_load_is_down_until_it_can(primary: Shardis) -> None
     path.write_bytes(intact)
     until(lambda: call(primary, "PING") == PONG)
     assert call(primary, "GET", "a") == b"$4\r\nkept\r\n"
+
+
+def test_info_and_doctor_name_a_stuck_shard(primary: Shardis) -> None:
+    with stopped(pid_of(primary, "shard1")):
+        await_info(primary, stuck=1, stuck_reason="Shard 1 is not responding")
+        assert info(primary, "server")["shardis_health"] == "stuck"
+        assert "refuses PING and writes: Shard 1" in shardctl(primary, "doctor").stdout
+    await_info(primary, "server", shardis_health="ok")
+
+
+def test_info_and_doctor_do_not_wait_for_a_stuck_router(primary: Shardis) -> None:
+    with stopped(primary.pid):
+        error = await_fault(primary, "Router is not responding")
+        assert call(primary, "INFO") == error
+        report = shardctl(primary, "doctor")
+    assert report.returncode == 1
+    assert "refuses PING and writes: Router" in report.stdout
+
+
+def test_a_stream_that_is_not_advancing_shows_at_both_ends(
+    primary: Shardis, pair: tuple[Shardis, Shardis]
+) -> None:
+    replica = pair[1]
+    assert call(primary, "SET", "a", 1) == OK
+    await_sync(primary, replica)
+    with stopped(pid_of(replica, "shard1")):
+        assert call(primary, "SET", "a", 2) == OK
+        await_info(primary, stalled_reason=f"replica 127.0.0.1:{replica.port} is not acknowledging")
+        await_info(replica, stalled_reason="the primary's stream is not being applied")
+    until(lambda: "stalled_seconds" not in info(primary) | info(replica))
+
+
+def test_saturation_is_no_fault() -> None:
+    """The router, the replicator and a shard get only what a script leaves of one CPU."""
+    with running(*GRACE, "--busy-reply-threshold", "3000") as server, ManualReplica(server) as one:
+        one.sync()
+        starved = [server.pid, pid_of(server, "shard0"), pid_of(server, "replicator")]
+        with server.client(PATIENCE_SECONDS) as client, no_fault(server):
+            cpu = {min(os.sched_getaffinity(0))}
+            for pid in (*starved, pid_of(server, "shard1")):
+                os.sched_setaffinity(pid, cpu)
+            for pid in starved:
+                os.sched_setscheduler(pid, os.SCHED_IDLE, os.sched_param(0))
+            client.send(encode("EVAL", "while true do end", 1, "a"))
+            until(lambda: call(server, "PING").startswith(b"-BUSY"))
+            assert call(server, "SCRIPT", "KILL") == OK
+
+
+def test_a_slow_save_is_no_fault(primary: Shardis) -> None:
+    call(primary, "MSET", *range(40))
+    call(primary, "CONFIG", "SET", "rdb-key-save-delay", 150_000)
+    with no_fault(primary):
+        assert call(primary, "SAVE") == OK
+    call(primary, "CONFIG", "SET", "rdb-key-save-delay", 0)
+
+
+def test_a_slow_load_is_no_fault() -> None:
+    with running(*GRACE, "--shard-loss-policy", "continue") as server, ManualReplica(server) as one:
+        one.sync()
+        call(server, "MSET", *range(80))
+        assert call(server, "SAVE") == OK
+        call(server, "CONFIG", "SET", "key-load-delay", 100_000)
+        with no_fault(server):
+            crash(server, "shard1")
+        assert call(server, "DBSIZE") == b":40\r\n"
+
+
+def test_shard_ports_follow_the_same_state() -> None:
+    with running(*GRACE, "--cluster-enabled", "yes") as server, ManualReplica(server) as one:
+        one.sync()
+        healthy, stuck = (server.node(shard).client(PATIENCE_SECONDS) for shard in (0, 1))
+        with healthy, stuck:
+            assert stuck.call("PING") == PONG
+            with stopped(pid_of(server, "shard1")):
+                stuck.send(encode("SET", "a", 1))
+                error = await_fault(server, "Shard 1 is not responding")
+                assert healthy.pipeline([("PING",), ("SET", "b", 1)]) == [error, error]
+            assert stuck.read_reply() == error
+            until(lambda: healthy.call("SET", "b", 1) == OK)
 
 
 def test_a_server_without_replication_keeps_serving_its_healthy_shards() -> None:

@@ -56,6 +56,8 @@ def test_status(fields: str, shown: str, capsys: pytest.CaptureFixture[str]) -> 
         (primary(7), {"save": ""}, False, "empties its replicas"),
         ("min_slaves_good_slaves:1", {"min_replicas_to_write": "2"}, True, "1 of 2"),
         ("damaged:1 damaged_reason:shard-1", {}, True, "shard-1"),
+        ("stuck:1 stuck_reason:shard-1", {}, True, "PING and writes: shard-1"),
+        ("stalled_seconds:7 stalled_reason:why", {}, True, "not advanced for 7s: why"),
     ],
 )
 def test_doctor(fields: str, settings: dict[str, str], is_wrong: bool, word: str) -> None:
@@ -71,6 +73,8 @@ def test_metrics_have_one_series_per_address() -> None:
     families = replication_metrics(parsed(primary(7, 7)), "")
     assert [(one.name, one.value) for family in families for one in family.samples] == [
         ("shardis_replication_damaged", 0),
+        ("shardis_replication_stuck", 0),
+        ("shardis_replication_stalled_seconds", 0),
         ("redis_connected_slave_offset_bytes", 400),
         ("redis_connected_slave_lag_seconds", 1),
         ("shardis_connected_replica_lag_bytes", 600),

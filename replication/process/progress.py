@@ -1,0 +1,46 @@
+"""Notices a replication stream that has work to do but is not advancing."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterator
+
+from replication.status import STALL_SECONDS_MIN, Stall, Status
+from replication.stream.source import Stream
+
+
+class Progress:
+    def __init__(self, stream: Stream) -> None:
+        self._stream = stream
+        self._is_draining = False
+        self._waiting: dict[tuple[str, int], float] = {}  # since when, by reason and offset
+
+    def check(self, status: Status) -> None:
+        """Due about once a second."""
+        if not self._is_draining:
+            self._is_draining = True
+            self._stream.after_drain(self._drained)
+        now = time.monotonic()
+        self._waiting = {key: self._waiting.get(key, now) for key in self._pending(status)}
+
+    def longest_stall(self, status: Status) -> Stall | None:
+        now = time.monotonic()
+        stalls = (
+            Stall(int(now - self._waiting.get(key, now)), key[0]) for key in self._pending(status)
+        )
+        return max((one for one in stalls if one.seconds >= STALL_SECONDS_MIN), default=None)
+
+    def _drained(self) -> None:
+        self._is_draining = False
+
+    def _pending(self, status: Status) -> Iterator[tuple[str, int]]:
+        """Each stage that has input, with the offset that it has reached."""
+        if self._is_draining:
+            yield "the shards' writes are not reaching the stream", status.offset
+        if status.link.state == "connected" and status.link.read_offset > status.offset:
+            yield "the primary's stream is not being applied", status.offset
+        for one in status.replicas:
+            is_loading = one.offset == 0 and one.lag_seconds < STALL_SECONDS_MIN
+            is_behind = one.acknowledges and one.offset < status.offset
+            if one.state == "online" and is_behind and not is_loading:
+                yield f"replica {one.ip}:{one.port} is not acknowledging", one.offset
