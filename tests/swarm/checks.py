@@ -8,8 +8,6 @@ from tests.swarm.clients import Load
 from tests.swarm.nodes import PROGRESS_SECONDS, Node
 from tests.swarm.topologies import Group
 
-POSITION = "master_replid", "master_repl_offset"
-
 
 def verify(group: Group, load: Load) -> None:
     """Clients are served, replication advances, no write is lost, and the replicas agree."""
@@ -32,9 +30,9 @@ def _compare_digests(group: Group) -> None:
     """Equal offsets mean equal data, at the first attempt. The pause stops expiry."""
     primary = group.primary
     primary.insist("CLIENT", "PAUSE", 600_000, "WRITE")
-    fields = primary.fields("replication")
+    position = primary.position()
     for replica in group.replicas:
-        replica.await_fields("replication", **{name: fields[name] for name in POSITION})
+        replica.await_position(*position)
         digests = [node.insist("DEBUG", "DIGEST") for node in (primary, replica)]
         assert digests[0] == digests[1], f"{replica.name} differs: {_differences(primary, replica)}"
     primary.insist("CLIENT", "UNPAUSE")

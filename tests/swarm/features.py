@@ -55,9 +55,7 @@ def switchover(group: Group, node: Node, random: Random) -> None:
     group.await_replication()
     with group.disruption(), old.client(PROGRESS_SECONDS) as client:
         assert client.call("CLIENT", "PAUSE", 600_000, "WRITE") == b"+OK\r\n"
-        fields = old.fields("replication")
-        position = {name: fields[name] for name in ("master_replid", "master_repl_offset")}
-        new.await_fields("replication", **position)
+        new.await_position(*old.position())
         new.insist("REPLICAOF", "NO", "ONE")
         block = random.sample([("CLIENT", "UNPAUSE"), ("REPLICAOF", "127.0.0.1", new.port)], 2)
         assert client.pipeline([("MULTI",), *block, ("EXEC",)])[-1] == b"*2\r\n+OK\r\n+OK\r\n"

@@ -95,6 +95,19 @@ class Node(Server):
         items = {name: str(value) for name, value in wanted.items()}.items()
         until(f"{self.name} has {wanted}", lambda: items <= self.fields(section).items())
 
+    def position(self) -> tuple[str, int]:
+        fields = self.fields("replication")
+        return fields["master_replid"], int(fields["master_repl_offset"])
+
+    def await_position(self, replid: str, offset: int) -> None:
+        """It may get further, since even a paused primary sends PINGs."""
+
+        def has_arrived() -> bool:
+            history, reached = self.position()
+            return history == replid and reached >= offset
+
+        until(f"{self.name} reaches offset {offset} of {replid}", has_arrived)
+
     def report(self, subcommand: str) -> Any:
         return json.loads(self.insist("SHARDIS", subcommand))
 
