@@ -6,16 +6,23 @@ The second part needs no router. See actors/ipc/health.
 from __future__ import annotations
 
 import logging
+import time
 from collections.abc import Mapping
 from typing import Any, Final, Protocol
 
 from actors.ipc.health import Health
+from protocol.commands import F
 from protocol.errors import NO_REPLICAS, STUCK
+from sessions.core.dispatcher import Dispatcher
+from sessions.core.session import Session
+from sessions.host.clients import sessions_of
 from sessions.net.reactor import Reactor
 
 NO_REFUSALS: Final = {"loading": False, "writes": b""}
 LASTING_ERRORS: Final = (b"DAMAGED", b"READONLY")
 """These take precedence over a fault, because they tell the client more."""
+DISMISS_SECONDS: Final = 5
+"""During a fault, clients whose writes were refused are disconnected this often."""
 
 logger = logging.getLogger("shardis")
 
@@ -23,6 +30,13 @@ logger = logging.getLogger("shardis")
 class Scripts(Protocol):
     refused_writes: bytes | None
     refused_data: bytes | None
+
+
+def _has_just_written(session: Session) -> bool:
+    name = session.last_command_name.upper()
+    if session.in_multi or session.idle_seconds > DISMISS_SECONDS or name not in session.table:
+        return False
+    return name == "EXEC" or bool(session.table[name].flags & (F.WRITE | F.NO_MANDATORY_KEYS))
 
 
 class Guard:
@@ -38,6 +52,7 @@ class Guard:
         self._ordered: Mapping[str, Any] = NO_REFUSALS
         self._applied: Mapping[str, Any] = NO_REFUSALS
         self._faults = health.faults
+        self._dismiss_at = time.monotonic() + DISMISS_SECONDS
         if reactor is not None:
             reactor.poll_word(health.state, self.refresh)
 
@@ -63,10 +78,22 @@ class Guard:
             self._applied = refusals
             dispatcher.set_refusals(**refusals)
         if faults != self._faults:
-            self._faults = faults
+            self._faults, self._dismiss_at = faults, time.monotonic() + DISMISS_SECONDS
             # These writes may still be executed, so an error would be as wrong as a late OK.
             if count := dispatcher.disconnect_writers():
                 logger.warning("Disconnected %d clients whose writes were in flight", count)
+        if fault and time.monotonic() >= self._dismiss_at:
+            self._dismiss_writers(dispatcher)
+
+    def _dismiss_writers(self, dispatcher: Dispatcher) -> None:
+        """Clients ask the sentinels for the primary only when they reconnect.
+
+        Sentinels disconnect a former primary's clients, but a stuck server may not execute that.
+        """
+        self._dismiss_at = time.monotonic() + DISMISS_SECONDS
+        for session in list(filter(_has_just_written, sessions_of(dispatcher))):
+            session.abort()
+        dispatcher.host.schedule_flush()
 
     def _lacks_replicas(self) -> bool:
         settings = self._settings

@@ -1,0 +1,57 @@
+"""What lets clients and a former primary get past a fault without an operator."""
+
+from __future__ import annotations
+
+import time
+
+import pytest
+
+from tests.support.processes import stopped
+from tests.support.replicas import (
+    OK,
+    PATIENCE_SECONDS,
+    await_info,
+    await_sync,
+    call,
+    crash,
+    follow,
+    restart,
+    running,
+    until,
+)
+
+pytestmark = [pytest.mark.distributed, pytest.mark.usefixtures("ours_only")]
+OPTIONS = ("--health-grace-period", "1", "--appendonly", "yes")
+
+
+def test_a_stuck_server_disconnects_clients_that_keep_writing() -> None:
+    with running(*OPTIONS) as primary, running() as replica:
+        follow(replica, primary)
+        with primary.client() as writer, primary.client() as monitor, stopped(primary.pid):
+            until(lambda: monitor.call("PING").startswith(b"-STUCK"))
+            assert writer.call("SET", "a", 1).startswith(b"-STUCK")
+            with pytest.raises(ConnectionError):  # noqa: PT012
+                deadline = time.monotonic() + PATIENCE_SECONDS
+                while time.monotonic() < deadline:
+                    assert writer.call("SET", "a", 1).startswith(b"-STUCK")
+                    time.sleep(0.1)
+            assert monitor.call("PING").startswith(b"-STUCK")
+
+
+@pytest.mark.parametrize("shards", [1, 2])
+def test_a_replica_replaces_an_aof_that_it_cannot_load(shards: int) -> None:
+    with running() as primary, running(*OPTIONS, shards=shards) as replica:
+        assert call(primary, "MSET", "a", 1, "b", 2) == OK
+        follow(replica, primary)
+        await_info(replica, "persistence", aof_rewrite_in_progress=0, aof_rewrite_scheduled=0)
+        path = min(replica.directory.rglob("*.incr.aof"))
+        path.write_bytes(b"garbage" + path.read_bytes())
+        crash(replica, "shard0")
+        assert call(primary, "MSET", "a", 3, "c", 4) == OK
+        await_sync(primary, replica)
+        until(lambda: call(replica, "PING") == b"+PONG\r\n")
+        kept = path.parent.with_suffix(".unloadable") / path.name
+        assert kept.read_bytes().startswith(b"garbage")
+        await_info(replica, "persistence", aof_rewrite_in_progress=0, aof_rewrite_scheduled=0)
+        restart(replica)
+        assert call(replica, "MGET", "a", "b", "c") == call(primary, "MGET", "a", "b", "c")
