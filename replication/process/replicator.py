@@ -32,6 +32,7 @@ from replication.status import LinkStatus, Status, SyncStats
 from replication.stream.source import Stream
 from router.worker.worker import Worker
 from sessions.core.session import Session
+from sessions.host.clients import EXCLUSIVE
 
 TICK_SECONDS: Final = 0.1
 TICKS_PER_SECOND: Final = 10
@@ -266,6 +267,8 @@ class Replicator(Worker):
         self._report()
 
     def _ping(self) -> None:
+        if self.clients.mode == EXCLUSIVE:  # the offset stands still during an admin block
+            return
         now = time.monotonic()
         if now - self._pinged_at >= self.settings["repl-ping-replica-period"] - TICK_SECONDS:
             self._pinged_at = now

@@ -184,6 +184,10 @@ class Admin:
         self._apply = apply
         self._changing = asyncio.Lock()
 
+    @property
+    def is_configuring(self) -> bool:
+        return self._changing.locked()
+
     async def ask_shards(self, request: Message) -> list[Any]:
         """Send a control request to every shard; their answers in shard order (None: down)."""
         return await self._ask(self.supervisor.shards, request)

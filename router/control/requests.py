@@ -10,6 +10,7 @@ from replication.orders import REPORT
 from replication.primary.request import waits_path
 from replication.replica.messages import ResyncRequest
 from router.control.admin import Admin
+from router.control.clients.admin_blocks import AdminBlocks
 from router.control.clients.refusals import Refusals, log_failure
 from router.control.durability import exporting
 from router.control.durability.libraries import libraries_beside
@@ -17,6 +18,7 @@ from router.control.durability.recovery import OPERATIONS, Recovery
 from router.control.supervisor.child import Child, Role
 from router.control.topology.node_data import NodeData
 from router.control.topology.uniting import Uniting
+from sessions.host import admin_blocks
 
 
 @dataclass(frozen=True, slots=True)
@@ -28,6 +30,7 @@ class Requests:
     refusals: Refusals
     uniting: Uniting
     node_data: NodeData | None
+    blocks: AdminBlocks
 
     def answer(self, child: Child, message: Message) -> Any:
         """The reply, or an awaitable of it. Raises ValueError for an unknown operation."""
@@ -36,6 +39,11 @@ class Requests:
         if message.get("op") == "admin":
             message["caller"]["process"] = child
             return supervisor.to_its_end(admin.dispatch(message))
+        if message.get("op") == admin_blocks.BEGIN:
+            return supervisor.to_its_end(self.blocks.begin(child, message["names"]))
+        if message.get("op") == admin_blocks.END:
+            self.blocks.end(child)
+            return None
         if message.get("op") == "resync":
             return supervisor.to_its_end(admin.resync.answer(child, cast("ResyncRequest", message)))
         if message.get("op") == REPORT:

@@ -23,6 +23,8 @@ from router.common.listeners import Listeners
 from router.common.log import logger
 from router.config import Config
 from router.control.admin import Admin
+from router.control.clients.admin_blocks import AdminBlocks
+from router.control.clients.busy_scripts import require_none
 from router.control.clients.refusals import Refusals
 from router.control.durability.audit import AofAudit
 from router.control.durability.log_place import LogPlace
@@ -192,7 +194,14 @@ async def serve(config: Config, program: Program, acl: Acl, startup: Startup) ->
 
         node_data = NodeData(supervisor, moves)
         admin.bus = Bus(config, supervisor, NodeRole(node_data, replication))
-    requests: Requests = Requests(admin, recovery, refusals, uniting, node_data)
+    blocks = AdminBlocks(
+        supervisor,
+        admin.pause,
+        replication.status,
+        lambda: require_none(supervisor.plan.page),
+        lambda: admin.is_configuring,
+    )
+    requests: Requests = Requests(admin, recovery, refusals, uniting, node_data, blocks)
     admin.resync = Resync(
         config,
         supervisor,

@@ -18,8 +18,6 @@ from lua.flags import declares_writes, only_reads
 from lua.hosted import HostedScripts
 from protocol.commands import Command, F, Place
 from protocol.errors import CommandError
-from protocol.requests import encode
-from protocol.run_flags import REPLY_OFF
 from protocol.table import NativeTable
 from router.worker.batching.batcher import Batcher
 from router.worker.batching.sampling import Sampler
@@ -35,6 +33,7 @@ from router.worker.transactions.shard_client import ShardClient
 from router.worker.transactions.tracking import TrackingSync
 from router.worker.transactions.waiting import BlockedClients
 from sessions.core.session import Session
+from sessions.host.admin_blocks import isolated
 from sessions.host.barriers import Barriers
 from sessions.host.clients import ClientControl
 from sessions.net.reactor import Reactor
@@ -243,15 +242,6 @@ class Host(Barriers):
         else:
             self.run_alone(session, command, args)
 
-    def resubmit(self, session: Session, args: list[bytes]) -> None:
-        """Parse a blocked command again that its shard has returned, so that it is routed anew."""
-        aliases = {name: alias for alias, name in (session.renames or {}).items()}
-        session.put_back(encode([aliases.get(args[0].upper(), args[0]), *args[1:]]))
-        if session.run_flags & REPLY_OFF:
-            session.skip_next_reply()
-        session.complete_barrier(b"")
-        self.schedule_flush()
-
     def run_alone(self, session: Session, command: Command, args: list[bytes]) -> None:
         """The same for one that is not run together with others."""
         task = self.spawn(self.answer_barrier(session, command, args))
@@ -308,7 +298,8 @@ class Host(Barriers):
         await self.clients.admit()
         shards = Shards(self.services, session)
         if command.name == "EXEC":
-            return await execute(shards, args)
+            async with isolated(self.control, self.clients, session):
+                return await execute(shards, args)
         if is_debugged(session, command):
             return await debug(shards, command, args, self.new_interpreter)
         if self.settings.get("has-replicator") and len(self.barriers) == 1:

@@ -373,6 +373,7 @@ class Worker(Host):
             **process_figures(),
             **link_stats(),
             **self.connections.statistics(),
+            **self.clients.stats,
             "blocked_clients": len(self.blocked.tasks) + len(self.acks.blocked),
             "migrate_sockets": len(self.targets.idle),
             **self.batcher.stats,

@@ -76,6 +76,11 @@ cdef class CommandQueue:
         """Each command's arguments. O(bytes)"""
         return iter([arguments for _, arguments in self.commands()])
 
+    def ids(self):
+        """The distinct command IDs. O(commands)"""
+        cdef uint32_t at
+        return {self.header(at).id for at in range(self.count)}
+
     cdef void clear(self) noexcept:
         if self.raw.size > KEEP_BYTES or self.headers.size > KEEP_BYTES:
             buffer_free(&self.headers)

@@ -191,8 +191,11 @@ cdef class Dispatcher(DispatcherBase):
                 if left is not None and not self.accounts.may_listen(session, left):
                     session.abort()
 
-    def set_pause(self, bint writes, bint everything):
-        """Postpone the commands of clients from here on, or no longer. O(clients)."""
+    def set_pause(self, bint writes, bint everything, bint retries=True):
+        """Postpone the commands of clients from here on, or no longer. O(clients).
+
+        `everything` without `writes` postpones even the commands that would be refused.
+        """
         cdef Session session
         cdef uint8_t pause = ATTENTION_PAUSE_WRITE if writes else 0
         if everything:
@@ -201,16 +204,23 @@ cdef class Dispatcher(DispatcherBase):
         for session in self.sessions:
             if session is not None and session.id:
                 session.attention = session.attention & ~ATTENTION_PAUSE | pause
-        self.retry_paused()
+        if retries:
+            self.retry_paused()
 
-    def retry_paused(self):
+    @property
+    def postponed(self):
+        """The clients that a pause holds. `retry_paused` begins a new list."""
+        return self.paused
+
+    def retry_paused(self, keep=()):
         """Let each client that a pause holds look again at its command, and perhaps stop again."""
         cdef Session session
         cdef list waiting = self.paused
-        self.paused = []
+        self.paused = [session for session in waiting if session in keep]
         for session in waiting:
-            session.state &= ~STATE_PAUSED
-            session.resume()
+            if session not in keep:
+                session.state &= ~STATE_PAUSED
+                session.resume()
 
     def hold_slots(self, bytes slots):
         """Postpone what may need keys of these slots from here on: a byte for each, 1: it is one.

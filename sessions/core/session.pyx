@@ -105,6 +105,11 @@ time_of = itemgetter(0)
 logger = logging.getLogger("shardis")
 
 
+cdef inline bint is_suspended(Session session) noexcept:
+    """Whether another client's EXEC has the server to itself; see `Dispatcher.set_pause`."""
+    return not session.attention & ATTENTION_PAUSE_WRITE and session.attention & ATTENTION_PAUSE_ALL
+
+
 cdef bint refuse_busy(Session session, const CommandSpec *spec) except -1:
     """Refuse PING and transactions while any script is past busy-reply-threshold, as Redis does.
 
@@ -773,7 +778,7 @@ cdef class Session:
             if self.state & (STATE_BLOCKED | STATE_BARRIER):
                 # As in Redis it is gone: nothing is taken for it. What is answered already it gets.
                 self.dispatcher.end_blocking(self, CANCEL_ENDED)
-            if self.state & STATE_PAUSED:
+            if self.state & STATE_PAUSED and not is_suspended(self):
                 self.forget_postponed()
         return 0
 
@@ -1038,6 +1043,10 @@ cdef class Session:
     cdef int _admit(self, const CommandSpec *spec, const char *raw, size_t length) except -1:
         """What a password, a pause or MULTI says to this command, which is complete and known."""
         cdef uint32_t flags = spec.flags
+        if unlikely(is_suspended(self)):
+            self.state |= STATE_PAUSED
+            self.dispatcher.paused.append(self)
+            return POSTPONED
         if self.attention & ATTENTION_MULTI and spec.id == <uint32_t>self.dispatcher.exec_id:
             flags |= self.waiting.flags
         if self.attention & ATTENTION_AUTH and not spec.flags & FLAG_NO_AUTH:

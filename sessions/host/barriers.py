@@ -18,12 +18,15 @@ from typing import Any, TypeVar
 from actors.ipc.control import ControlClosed, ControlFailure, ControlLink
 from protocol.commands import Command, F, Place
 from protocol.errors import INTERNAL_ERROR, CommandError
+from protocol.requests import encode
+from protocol.run_flags import REPLY_OFF
 from sessions.cluster.targets import LoopWaits, Targets
 from sessions.commands.tracking import redirections
 from sessions.core.dispatcher import Dispatcher
 from sessions.core.push_state import Send
 from sessions.core.session import Session
 from sessions.host.acks import REPLICAS_AT, Acks
+from sessions.host.admin_blocks import Readmit
 from sessions.host.clients import send_here, sessions_of
 from sessions.net.reactor import Reactor
 from sessions.push.monitors import Monitors
@@ -202,12 +205,24 @@ class Barriers:
                 reply = await self.ask_shards(session, command, args)
                 elapsed = time.perf_counter_ns() - started - self.blocked_ns.get(session, 0)
                 self.dispatcher.count_call(session, command.id, elapsed, args, reply)
+        except Readmit:
+            self.resubmit(session, args)
+            return
         except Exception as error:
             self.fail_barrier(session, command, args, error)
             return
         finally:
             self.blocked_ns.pop(session, None)
         session.complete_barrier(reply)
+        self.schedule_flush()
+
+    def resubmit(self, session: Session, args: list[bytes]) -> None:
+        """Parse a command again that has not run, so that it is admitted and routed anew."""
+        aliases = {name: alias for alias, name in (session.renames or {}).items()}
+        session.put_back(encode([aliases.get(args[0].upper(), args[0]), *args[1:]]))
+        if session.run_flags & REPLY_OFF:
+            session.skip_next_reply()
+        session.complete_barrier(b"")
         self.schedule_flush()
 
     def fail_barrier(

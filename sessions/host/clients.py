@@ -8,7 +8,8 @@ hold connections, workers and shards alike, by control messages:
     {"op": "unblock", "id", "error"}   -> whether this client was blocked here, and is no more
     {"op": "demoted"}                  disconnect the blocked clients: the primary has changed
     {"op": "pause", "mode", "until"}   -> when nothing that the pause forbids runs any more;
-                                          with "at_once" it does not wait for that
+                                          with "at_once" it does not wait for that, and with
+                                          "for_block" not for those that ask to run an admin block
     {"op": "hold-slots", "slots", "shard"}
                                        -> True when nothing runs any more that may need keys of
                                           these slots (a byte for each), which are in that shard, or
@@ -28,7 +29,7 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Container, Iterable, Iterator
 from operator import attrgetter
 from typing import TYPE_CHECKING, Any, Final
 
@@ -47,7 +48,9 @@ OPERATIONS: Final = frozenset(
         *("has-client", "redirected", "redirection-broken", "demoted", "handover"),
     }
 )
-PAUSE_MODES: Final = ("", "write", "all")  # each forbids more than the one before
+EXCLUSIVE: Final = "exclusive"
+"""The pause while an EXEC with admin commands runs: router/control/clients/admin_blocks."""
+PAUSE_MODES: Final = ("", "write", "all", EXCLUSIVE)  # each forbids more than the one before
 DESCRIBING_SECONDS: Final = 0.003
 """After so long others are served."""
 FACTS: Final[dict[str, Callable[[Session], Any]]] = {
@@ -145,6 +148,9 @@ class ClientControl:
         self.barriers = barriers
         self.has_batches = False  # in flight; they hand commands on to tasks
         self.settling = 0  # while not 0, no command may join a batch
+        self.mode = ""  # of the pause
+        self.admin_blocks: set[Any] = set()  # the tasks that wait for the router's permission
+        self._before_block: tuple[str, list[Session], frozenset[Session]] = "", [], frozenset()
         self.timer: asyncio.TimerHandle | None = None
         self.found: dict[int, Session] = {}  # those that were looked for
         # (EVALSHA or FCALL, script) -> whether it says that it only reads: for the present pause
@@ -175,7 +181,7 @@ class ClientControl:
                     self.dispatcher.disconnect_if_blocked(session)
                 self.flush()
             case "pause":
-                return self._pause(message["mode"], message["until"], message.get("at_once", False))
+                return self._pause(message)
             case "hold-slots":
                 return self._hold(message["slots"], message["shard"])
             case "handover":
@@ -226,20 +232,39 @@ class ClientControl:
         if self.timer is not None:
             self.timer.cancel()
             self.timer = None
-        self.readers = {}
-        left = until - time.monotonic()
-        if mode and left > 0:
-            self.dispatcher.set_pause(True, mode == "all")
+        left, dispatcher = until - time.monotonic(), self.dispatcher
+        mode = mode if left > 0 else ""
+        before, self.mode = self.mode, mode
+        if mode:
             self.timer = self.loop.call_later(left, self.set_pause, "", 0.0)
         else:
-            self.dispatcher.set_pause(False, False)
+            self.readers = {}
+        dispatcher.set_pause(mode in ("write", "all"), mode in ("all", EXCLUSIVE), retries=False)
+        if mode == EXCLUSIVE != before:
+            self._before_block = before, dispatcher.postponed, frozenset(dispatcher.postponed)
+        elif PAUSE_MODES.index(mode) < PAUSE_MODES.index(before):
+            dispatcher.retry_paused(self._still_paused() if before == EXCLUSIVE else ())
         self.flush()
 
-    async def _pause(self, mode: str, until: float, at_once: bool) -> None:
+    def _still_paused(self) -> frozenset[Session]:
+        """As in Redis, a postponed command is not even refused until its pause is relaxed."""
+        mode, queue, sessions = self._before_block
+        self._before_block = "", [], frozenset()
+        is_relaxed = not mode or PAUSE_MODES.index(self.mode) < PAUSE_MODES.index(mode)
+        return frozenset() if is_relaxed or queue is not self.dispatcher.postponed else sessions
+
+    @property
+    def stats(self) -> dict[str, int]:
+        """INFO in an admin block must not count the clients that wait for that block."""
+        if self.mode != EXCLUSIVE:
+            return {}
+        return {"paused_clients": sum(one.paused for one in self._before_block[2])}
+
+    async def _pause(self, message: dict[str, Any]) -> None:
         """+OK promises that nothing changes any more: what is on its way is waited for."""
-        self.set_pause(mode, until)
-        if mode and not at_once:
-            await self.settle()
+        self.set_pause(message["mode"], message["until"])
+        if message["mode"] and not message.get("at_once"):
+            await self.settle(ignored=self.admin_blocks if message.get("for_block") else ())
 
     # Slots that change their shard
 
@@ -273,10 +298,11 @@ class ClientControl:
         while self.dispatcher.is_awaited(shard):  # noqa: ASYNC110 - as above
             await asyncio.sleep(POLL_SECONDS)
 
-    async def settle(self, shard: int = -1) -> bool:
+    async def settle(self, shard: int = -1, ignored: Container[Any] = ()) -> bool:
         """Return when all that runs now has ended, but for those that wait for keys.
 
         shard: what others do alone may go on.
+        ignored: tasks that are not waited for.
         """
         self.settling += 1
         try:
@@ -284,7 +310,7 @@ class ClientControl:
                 await self._hear_shards()
         finally:
             self.settling -= 1
-        barriers = list(self.barriers())
+        barriers = [task for task in self.barriers() if task not in ignored]
         marks = self.dispatcher.unanswered_marks(shard)
         while not self.dispatcher.is_answered(marks):
             await self._hear_shards()

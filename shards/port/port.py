@@ -27,6 +27,7 @@ from protocol.slots import SLOTS
 from protocol.table import NativeTable
 from sessions.cluster.cluster import DROPPED, DROPPED_ANOTHERS, Cluster
 from sessions.core.session import Session
+from sessions.host.admin_blocks import isolated
 from sessions.host.barriers import Barriers
 from sessions.host.clients import ClientControl
 from sessions.net.admission import Admission
@@ -217,7 +218,8 @@ class ShardPort(Barriers):
 
     async def ask_shards(self, session: Session, command: Command, args: list[bytes]) -> bytes:
         if command.name == "EXEC":
-            return await execute(self, session, args)
+            async with isolated(self.control, self.clients, session):
+                return await execute(self, session, args)
         if command.name == "MIGRATE":
             return await self.migrator.migrate_keys(args)
         return await debug(Node(self, session), args)
@@ -271,7 +273,8 @@ class ShardPort(Barriers):
 
     def statistics(self) -> dict[str, Any]:
         """Of its clients: router.stats.ClientStats."""
-        return {**self.connections.statistics(), "migrate_sockets": len(self.targets.idle)}
+        stats = {**self.connections.statistics(), **self.clients.stats}
+        return {**stats, "migrate_sockets": len(self.targets.idle)}
 
     def cron(self) -> None:
         """Due a few times a second."""

@@ -30,6 +30,7 @@ from replication.process.replicator import Replicator
 from replication.stream.recording import Recording
 from replication.stream.snapshot import CHUNK_BYTES, Rdb
 from router.config import Config
+from router.control.clients.admin_blocks import AdminBlocks
 from router.control.clients.client_pause import ClientPause
 from router.control.clients.refusals import Refusals
 from router.control.replication.continuity import Continuity
@@ -38,6 +39,7 @@ from router.control.replication.role import Replication
 from router.control.supervisor.child import Role
 from router.control.supervisor.supervisor import Supervisor
 from router.worker.worker import Worker
+from sessions.host import admin_blocks
 from sessions.host.guard import Guard
 from shards.replica.replica import ShardReplica
 from tests.sim import world
@@ -67,8 +69,8 @@ class WorkerProcess(Worker, SimHost):
             SimHost.__init__(self, boot.worker)
         self.boot = boot
         self.settings.update(server.config.values, **server.replication.boot_settings)
-        self.control = Requests(self.loop, server.loop, server.answer)
         self.guard = Guard(boot.health, self.settings, self.scripts, self.reactor)
+        self.control = Requests(self.loop, server.loop, partial(server.answer, boot.worker.index))
 
     def _apply(self, changes: dict[str, Any]) -> None:
         self.settings.update(changes)
@@ -129,6 +131,7 @@ class Server(World):
             self.config, self.supervisor, self.refusals, pause, lambda: self.has_aof
         )
         self.failover = Failover(self.replication)
+        self.blocks = AdminBlocks(self.supervisor, pause, self.replication.status, int, bool)
         self._start_processes()
         files: Any = SimpleNamespace(
             loaded_position=position, place=SimpleNamespace(path=directory)
@@ -226,8 +229,12 @@ class Server(World):
 
     # The router
 
-    async def answer(self, message: Message) -> Any:
+    async def answer(self, sender: int, message: Message) -> Any:
         match message["op"]:
+            case admin_blocks.BEGIN:
+                return await self.blocks.begin(self.supervisor.everyone[sender], message["names"])
+            case admin_blocks.END:
+                return self.blocks.end(self.supervisor.everyone[sender])
             case "admin":
                 return {"reply": await self.admin(message["args"], message["caller"])}
             case orders.REPORT:

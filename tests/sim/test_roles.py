@@ -103,7 +103,7 @@ def test_a_demotion_waits_for_a_stuck_worker(server: Server, replica: ModelRepli
     assert int(primary.psync[1]) == replica.offset + 1
 
 
-def test_replicaof_inside_exec_does_not_wait_for_a_round_that_needs_its_keys(
+def test_a_promotion_inside_exec_drops_the_stream_that_arrives_during_the_block(
     following: tuple[Server, ModelPrimary],
 ) -> None:
     server, primary = following
@@ -113,10 +113,9 @@ def test_replicaof_inside_exec_does_not_wait_for_a_round_that_needs_its_keys(
     server.run_until(lambda: locks.tickets == 1)
     client.worker.stop(server.clock.now_us + SECOND_US)
     primary.transport.write(b"".join(encode(*call) for call in TOGETHER))
-    server.run_until(lambda: locks.tickets == 2)
     server.run_until(lambda: not client.waiting)
-    assert client.replies[-2:] == [b"*3\r\n$-1\r\n$-1\r\n+OK\r\n", b":2\r\n"]
-    assert server.data == {A: 2, B: 1, C: 1}
+    assert client.replies[-2:] == [b"*3\r\n$-1\r\n$-1\r\n+OK\r\n", ONE]
+    assert server.data == {A: 1}
 
 
 def test_a_save_goes_without_a_position_if_a_round_waits_for_the_held_shards(

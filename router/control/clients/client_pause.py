@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+import asyncio
 import time
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import Final
+from typing import Any, Final
 
 from sessions.host.clients import PAUSE_MODES
 
@@ -23,6 +24,8 @@ class ClientPause:
     until: float = 0.0  # by the clock, in seconds
     clock: Callable[[], float] = time.monotonic
     holds: dict[str, float] = field(default_factory=dict)  # the server's own: reason -> end
+    for_block: str = ""  # the mode that an EXEC with admin commands needs while it runs
+    block_ended: asyncio.Event = field(default_factory=asyncio.Event)
 
     @property
     def is_held(self) -> bool:
@@ -37,9 +40,24 @@ class ClientPause:
         """What a process has to be told: mode and end, ("", 0) when nothing is paused."""
         if self.until <= self.clock():
             self.end()
+        if self.for_block:
+            mode = max(self.mode, self.for_block, key=PAUSE_MODES.index)
+            return mode, self.clock() + INDEFINITE_SECONDS
         if self.is_held:
             return self.mode or "write", max(self.until, *self.holds.values())
         return self.mode, self.until
+
+    @property
+    def message(self) -> dict[str, Any]:
+        """Tells a process the state. The answer comes when its commands in flight have ended."""
+        mode, until = self.state
+        return {"op": "pause", "mode": mode, "until": until}
+
+    async def after_block(self) -> None:
+        """Wait for the admin block that runs now, if any, but not for the next one."""
+        if self.for_block:
+            self.block_ended.clear()
+            await self.block_ended.wait()
 
     def extend(self, mode: str, seconds: float) -> None:
         """Pause in this mode for so long from now on."""

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, Final
 from protocol.commands import F, Place, command
 from protocol.errors import NOT_INTEGER, SYNTAX, CommandError, bad_subcommand
 from protocol.numbers import parse_int64
-from router.control.commands.scripting import require_none
+from router.control.clients.busy_scripts import require_none
 from shards.arguments.timeouts import duration_ms
 
 if TYPE_CHECKING:
@@ -131,8 +131,7 @@ def _filters(words: list[bytes], users: Container[bytes]) -> dict[str, Any]:
 async def client_pause(admin: Admin, caller: Caller, args: list[bytes], reply: Reply) -> None:
     """Postpone the commands of all clients for some time, or only those that may write.
 
-    The reply comes when nothing of that kind runs any more, in any process. Inside of an EXEC it
-    can't wait for that: the EXEC itself is under way, and whoever needs what that has locked.
+    The reply comes when nothing of that kind runs any more, in any process.
     """
     mode = "all"
     if len(args) > 4:
@@ -143,9 +142,9 @@ async def client_pause(admin: Admin, caller: Caller, args: list[bytes], reply: R
             raise CommandError(BAD_MODE)
     milliseconds = duration_ms(args[2], int(admin.started * 1000))
     if not caller.get("exec"):
-        require_none(admin)
+        require_none(admin.supervisor.plan.page)
     admin.pause.extend(mode, milliseconds / 1000)
-    await _apply_pause(admin, at_once=bool(caller.get("exec")))
+    await _apply_pause(admin, caller)
     reply.ok()
 
 
@@ -153,7 +152,7 @@ async def client_pause(admin: Admin, caller: Caller, args: list[bytes], reply: R
 async def client_unpause(admin: Admin, caller: Caller, args: list[bytes], reply: Reply) -> None:
     """End the pause; what was postponed runs now."""
     admin.pause.end()
-    await _apply_pause(admin)
+    await _apply_pause(admin, caller)
     reply.ok()
 
 
@@ -174,9 +173,10 @@ async def client_unblock(admin: Admin, caller: Caller, args: list[bytes], reply:
     reply.integer(1 if any(answers) else 0)
 
 
-async def _apply_pause(admin: Admin, *, at_once: bool = False) -> None:
-    mode, until = admin.pause.state
-    await admin.broadcast({"op": "pause", "mode": mode, "until": until, "at_once": at_once})
+async def _apply_pause(admin: Admin, caller: Caller) -> None:
+    """Inside EXEC nothing else runs, and the end of the block announces the pause."""
+    if not caller.get("exec"):
+        await admin.broadcast(admin.pause.message)
 
 
 def _kind(word: bytes) -> str:

@@ -49,6 +49,7 @@ NOT_POSITIVE = b"ERR value is out of range, must be positive"
 FSYNC_POLL_SECONDS = 0.05
 FSYNC_WAIT_SECONDS_MAX = 30.0
 """Then WAITAOF forces an fsync. With appendfsync no, the wait could outlast its client forever."""
+FSYNC_IN_EXEC_SECONDS_MAX = 5.0
 NO_LOG = b"ERR WAITAOF cannot be used when numlocal is set but appendonly is disabled."
 
 
@@ -56,7 +57,7 @@ NO_LOG = b"ERR WAITAOF cannot be used when numlocal is set but appendonly is dis
 async def replicaof(admin: Admin, caller: Caller, args: list[bytes], reply: Reply) -> None:
     """Replicate another server, or with NO ONE become a primary.
 
-    Inside EXEC the change completes after the transaction; writes wait for it.
+    Inside EXEC a demotion completes after the transaction; writes wait for it.
     """
     replication = admin.replication
     if is_cluster_node(admin.config.values) or "node" in caller:
@@ -81,8 +82,7 @@ async def replicaof(admin: Admin, caller: Caller, args: list[bytes], reply: Repl
             raise CommandError(DAMAGED)
         replication.promote()
         logger.info("MASTER MODE enabled (user request from '%s')", _who(caller))
-    if not caller.get("exec"):
-        await replication.settled()
+    await (replication.settled_in_exec() if caller.get("exec") else replication.settled())
     reply.ok()
 
 
@@ -287,6 +287,8 @@ async def wait_for_log(admin: Admin, caller: Caller, args: list[bytes], reply: R
         shards = admin.supervisor.shards
         seconds = timeout_ms / 1000 if timeout_ms else None
         local = 0
+        if caller.get("exec"):  # it must not block, least of all for a rewrite that waits for it
+            seconds = FSYNC_IN_EXEC_SECONDS_MAX if admin.rewriter.is_whole.is_set() else 0
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(seconds):
                 await admin.rewriter.is_whole.wait()

@@ -6,13 +6,12 @@ Who runs one for too long hears nothing but the shared page, and has said there 
 from __future__ import annotations
 
 import time
-from collections.abc import Callable
-from functools import partial
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final
 
 from actors.ipc.page import ROOM_FOR_WORKERS
 from protocol.commands import F, Place, Request, Response, command
 from protocol.errors import BUSY, CommandError
+from router.control.clients.busy_scripts import FUNCTION, HAS_WRITTEN, SCRIPT, running
 
 if TYPE_CHECKING:
     from protocol.reply import Reply
@@ -28,7 +27,6 @@ KILL: dict[str, Any] = {
 }
 ASK_SECONDS_MAX: Final = 1.0
 """How long a shard may take to answer that has begun a long script just now."""
-SCRIPT, FUNCTION, HAS_WRITTEN = 1, 2, 4  # actors/ipc/page.pxd, ScriptState
 UNKILLABLE = (
     b"UNKILLABLE Sorry the script already executed write commands against the dataset. You can "
     b"either wait the script termination or kill the server in a hard way using the SHUTDOWN "
@@ -63,7 +61,7 @@ async def function_kill(admin: Admin, caller: Caller, args: list[bytes], reply: 
 async def function_stats(admin: Admin, caller: Caller, args: list[bytes], reply: Reply) -> None:
     """Say which function runs for too long, if one does, and how many are loaded. O(libraries)"""
     libraries, functions = await count_functions(admin)
-    busy = running(admin)
+    busy = running(admin.supervisor.plan.page)
     notes = [admin.supervisor.plan.notes.read(one.process) for one in busy if one.state & FUNCTION]
     if busy and not notes:
         raise CommandError(BUSY % b"SCRIPT")
@@ -94,7 +92,7 @@ async def function_stats(admin: Admin, caller: Caller, args: list[bytes], reply:
 
 async def count_functions(admin: Admin) -> tuple[int, int]:
     """How many libraries and functions there are, by a shard that can answer; else as it was."""
-    busy = {one.process for one in running(admin)}
+    busy = {one.process for one in running(admin.supervisor.plan.page)}
     free = [
         shard for shard in admin.supervisor.shards if ROOM_FOR_WORKERS + shard.index not in busy
     ]
@@ -105,40 +103,9 @@ async def count_functions(admin: Admin) -> tuple[int, int]:
     return admin.functions
 
 
-class Running(NamedTuple):
-    """A process whose script runs for too long."""
-
-    state: int
-    process: int  # as in actors.notes: room for all workers stands first, then for shards
-    kill: Callable[[], None]
-
-
-def running(admin: Admin) -> list[Running]:
-    """All of them. O(processes)"""
-    page = admin.supervisor.plan.page
-    places = [
-        *((n, page.worker(n, "script"), page.set_worker, n) for n in range(page.workers)),
-        *(
-            (ROOM_FOR_WORKERS + n, page.shard(n, "script"), page.set_shard, n)
-            for n in range(page.shards)
-        ),
-    ]
-    return [
-        Running(state, process, partial(write, index, "kill", 1))
-        for process, state, write, index in places
-        if state
-    ]
-
-
-def require_none(admin: Admin) -> None:
-    """Refuse what would wait for the end of all that runs. Raises CommandError."""
-    for one in running(admin):
-        raise CommandError(BUSY % (b"SCRIPT" if one.state & SCRIPT else b"FUNCTION"))
-
-
 def end(admin: Admin, kind: int) -> None:
     """Ask for the end of what runs. Raises CommandError if nothing can be ended."""
-    busy = running(admin)
+    busy = running(admin.supervisor.plan.page)
     if not busy:
         raise CommandError(b"NOTBUSY No scripts in execution right now.")
     free = [one for one in busy if not one.state & HAS_WRITTEN]

@@ -436,6 +436,7 @@ class Rewriter:
         """Rewrite when the files have grown enough; runs as long as the server."""
         while True:
             await asyncio.sleep(LOOK_SECONDS)
+            await self._saver.barrier.client_pause.after_block()  # which may schedule a rewrite
             if self.in_background or self._saver.in_background:
                 continue
             if not (self._config["appendonly"] or self.scheduled):

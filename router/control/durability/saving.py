@@ -402,6 +402,7 @@ class Saver:
         """Save when a save point is reached; runs as long as the server."""
         while True:
             await asyncio.sleep(SAVE_POINT_SECONDS)
+            await self.barrier.client_pause.after_block()  # which may schedule a save
             if not self._why_now():
                 continue
             await self._busy.acquire()  # in turn: slots that move take it again and again

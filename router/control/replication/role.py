@@ -199,6 +199,15 @@ class Replication:
         """Return when the recorded role is in force. Inside EXEC this would deadlock."""
         await self._settled.wait()
 
+    async def settled_in_exec(self) -> None:
+        """Do as much as EXEC can wait for. A demotion waits for that EXEC in turn."""
+        if self.primary is not None and self._in_force != self.primary:
+            await self._supervisor.ask(self._supervisor.client_holders, {"op": "demoted"})
+        elif self.primary is None and self._in_force is not None:
+            with contextlib.suppress(TimeoutError):  # a full sync may need the block's locks
+                async with asyncio.timeout(SETTLE_SECONDS_MAX):
+                    await self.settled()
+
     def _set_primary(self, primary: Address | None) -> None:
         self.primary = primary
         if not is_cluster_node(self._config.values):  # a node's role is in nodes.conf

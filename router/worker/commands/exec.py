@@ -9,7 +9,6 @@ from __future__ import annotations
 import time
 from collections.abc import Iterator, Mapping
 from itertools import groupby
-from typing import Final
 
 from protocol.commands import Command, F, Place
 from protocol.errors import CommandError
@@ -21,8 +20,7 @@ from router.worker.transactions.routing import LockedRoute
 from router.worker.transactions.scope import Shards
 from router.worker.transactions.shard_client import ShardAbsent
 from router.worker.transactions.watches import COPY
-
-ABORTED: Final = b"EXECABORT Transaction discarded because of: "
+from sessions.host.admin_blocks import ABORTED
 
 Placed = tuple[int | None, Command, list[bytes]]
 """A queued command, with its shard if it has a single one."""

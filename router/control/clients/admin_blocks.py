@@ -1,0 +1,136 @@
+"""Runs an EXEC that contains admin commands while nothing else runs in the server.
+
+Admin commands change or read state that locks on keys do not cover. So before such a block takes
+its locks, the router suspends all other clients, expiry and the primary's stream, and waits for the
+commands in flight. Suspended commands are admitted afresh afterwards, so they meet only the pause,
+role, ACLs and configuration that the block has left. sessions/host/admin_blocks is the other end.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Awaitable, Callable, Collection
+from dataclasses import dataclass
+from typing import Final
+
+from protocol.errors import CommandError
+from router.control.clients.client_pause import ClientPause
+from router.control.supervisor.child import Child
+from router.control.supervisor.supervisor import Supervisor
+from sessions.host.admin_blocks import Grant
+from sessions.host.clients import EXCLUSIVE
+
+POLL_SECONDS: Final = 0.05
+RETRY_SECONDS: Final = 0.01
+SETTLE_SECONDS_MAX: Final = 30.0
+CONFIGURING: Final = frozenset({"CONFIG|SET", "SHARDIS|REMOVE-SHARD"})
+NOT_SETTLED: Final = b"TRYAGAIN Timed out waiting for commands in flight"
+
+
+@dataclass(frozen=True, slots=True, eq=False)
+class Block:
+    process: Child
+    epoch: int
+
+
+class AdminBlocks:
+    """`check_scripts` raises CommandError while a script is past busy-reply-threshold.
+
+    `is_configuring` tells of a CONFIG SET in progress, which may be waiting for the block.
+    """
+
+    def __init__(
+        self,
+        supervisor: Supervisor,
+        pause: ClientPause,
+        drain_stream: Callable[[], Awaitable[object]],
+        check_scripts: Callable[[], None],
+        is_configuring: Callable[[], bool],
+    ) -> None:
+        self._supervisor = supervisor
+        self._pause = pause
+        self._drain_stream = drain_stream
+        self._check_scripts = check_scripts
+        self._is_configuring = is_configuring
+        self._block: Block | None = None
+        self._timer: asyncio.TimerHandle | None = None
+
+    async def begin(self, process: Child, names: Collection[str]) -> Grant:
+        """Requests never queue here: a block that has to wait must be admitted again."""
+        if self._block is not None or self._awaits_config(names):
+            if self._pause.for_block != EXCLUSIVE:  # nothing keeps the client from asking again
+                await asyncio.sleep(RETRY_SECONDS)
+            return Grant(granted=False, error=b"")
+        block = self._block = Block(process, process.epoch)
+        self._pause.for_block = EXCLUSIVE
+        grant = Grant(granted=False, error=b"")
+        try:
+            await self._settle(block, must="CLIENT|PAUSE" in names)
+            grant["granted"] = self._block is block and not self._awaits_config(names)
+        except CommandError as error:
+            grant["error"] = error.message
+        finally:
+            if not grant["granted"]:
+                self._release(block)
+        return grant
+
+    def end(self, process: Child) -> None:
+        if self._block is not None and self._block.process is process:
+            self._release(self._block)
+
+    def _awaits_config(self, names: Collection[str]) -> bool:
+        return not CONFIGURING.isdisjoint(names) and self._is_configuring()
+
+    async def _settle(self, block: Block, *, must: bool) -> None:
+        """Wait for the commands in flight. Raises CommandError.
+
+        A failover needs REPLICAOF most when a process is stuck, so that ends the wait. It does not
+        if the block `must` promise that no write follows.
+        """
+        supervisor, deadline = self._supervisor, time.monotonic() + SETTLE_SECONDS_MAX
+        message = {**self._pause.message, "for_block": True}
+        links = [one.link for one in supervisor.everyone if one.link is not None]
+        asked = [link.start_request(message) for link in links]
+        settled = asyncio.gather(*asked, return_exceptions=True)
+        self._watch(block)
+        while not settled.done() and self._block is block:
+            self._check_scripts()
+            is_late = time.monotonic() > deadline
+            if must and is_late:
+                raise CommandError(NOT_SETTLED)
+            if not must and (is_late or any(one.is_stuck for one in supervisor.everyone)):
+                return
+            await asyncio.wait([settled], timeout=POLL_SECONDS)
+        await self._drain_stream()  # so that the offset covers those commands
+
+    def _watch(self, block: Block) -> None:
+        """End the block of a dead process. Suspend only writes if it may take long.
+
+        PING and SCRIPT KILL then get through, and so do reads of the healthy shards.
+        """
+        if block.process.epoch != block.epoch or block.process.link is None:
+            self._release(block)
+            return
+        if self._pause.for_block == EXCLUSIVE and self._is_held_up():
+            self._suspend("write")
+        self._timer = asyncio.get_running_loop().call_later(POLL_SECONDS, self._watch, block)
+
+    def _is_held_up(self) -> bool:
+        try:
+            self._check_scripts()
+        except CommandError:
+            return True
+        return any(one.state in ("busy", "stuck") for one in self._supervisor.everyone)
+
+    def _release(self, block: Block) -> None:
+        if self._block is block:
+            self._block = None
+            if self._timer is not None:
+                self._timer.cancel()
+            self._suspend("")
+            self._pause.block_ended.set()
+
+    def _suspend(self, mode: str) -> None:
+        self._pause.for_block = mode
+        self._supervisor.notify(self._supervisor.everyone, {**self._pause.message, "at_once": True})

@@ -1,0 +1,62 @@
+"""The client's side of an EXEC with admin commands; see router/control/clients/admin_blocks."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from typing import Final, TypedDict
+
+from actors.ipc.control import ControlLink
+from protocol.commands import Place
+from protocol.errors import CommandError
+from sessions.core.session import Session
+from sessions.host.clients import ClientControl
+
+BEGIN: Final = "begin-admin-block"
+END: Final = "end-admin-block"
+ABORTED: Final = b"EXECABORT Transaction discarded because of: "
+ABOUT_THE_CALLER: Final = frozenset({"WAIT", "WAITAOF"})
+"""These only report on the client's earlier writes, and some clients put one in every block."""
+
+
+class Grant(TypedDict):
+    """The answer to BEGIN. With neither field set, EXEC has to be admitted again."""
+
+    granted: bool
+    error: bytes
+
+
+class Readmit(Exception):
+    """A command has not begun, and what it was admitted under may change before it can."""
+
+
+@asynccontextmanager
+async def isolated(
+    router: ControlLink | None, clients: ClientControl, session: Session
+) -> AsyncIterator[None]:
+    """Have the server to itself if the queued commands need that. Raises CommandError, Readmit."""
+    names = _admin_commands(session) - ABOUT_THE_CALLER
+    if not names or router is None:
+        yield
+        return
+    task = asyncio.current_task()
+    clients.admin_blocks.add(task)
+    try:
+        grant: Grant = await router.request({"op": BEGIN, "names": sorted(names)})
+    finally:
+        clients.admin_blocks.discard(task)
+    if grant["error"]:
+        session.discard()
+        raise CommandError(ABORTED + grant["error"])
+    if not grant["granted"]:
+        raise Readmit
+    try:
+        yield
+    finally:
+        router.notify({"op": END})
+
+
+def _admin_commands(session: Session) -> set[str]:
+    commands = (session.table.by_id[id] for id in session.waiting.ids())
+    return {command.name for command in commands if command.place is Place.ADMIN}
