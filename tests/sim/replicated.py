@@ -59,7 +59,7 @@ class WorkerProcess(Worker, SimHost):
     """A worker's control messages, on a host without sockets."""
 
     connect, disconnect = SimHost.connect, SimHost.disconnect
-    connection_closed = SimHost.connection_closed
+    connection_closed, report_sample = SimHost.connection_closed, SimHost.report_sample
     cluster_node, cron_paused = None, False
     connections = SimpleNamespace(apply_tls=len)
 
