@@ -63,7 +63,12 @@ def connected(rig: Rig, loop: Loop, transport: Transport) -> TlsConnection:
     host = SimpleNamespace(
         loop=loop,
         reactor=SimpleNamespace(
-            reads=0, writes=0, input_bytes=0, output_bytes=0, before_output=None
+            reads=0,
+            writes=0,
+            input_bytes=0,
+            output_bytes=0,
+            before_output=None,
+            check_word=lambda: None,
         ),
         admission=SimpleNamespace(
             refusal=lambda *_: None, register=lambda *_: (1, "there:1", "here:1")
