@@ -125,6 +125,14 @@ def test_a_cluster_node_keeps_the_order_and_still_redirects() -> None:
             assert last.read_reply().startswith(b"-CLUSTERDOWN")
 
 
+def test_a_large_blocked_command_survives_a_move(server: Shardis) -> None:
+    keys = " ".join(f"{{b}}{number:01000}" for number in range(1000))
+    with blocked(server, [f"BLPOP {keys} b 0", "BLPOP b 0"]) as clients:
+        move(server, "b", 1)
+        call(server, "RPUSH", "b", *elements(2))
+        assert_served_in_order(clients)
+
+
 def test_a_moved_client_still_times_out_and_can_be_unblocked(server: Shardis) -> None:
     with blocked(server, ["BLPOP b 0", "XREAD BLOCK 0 STREAMS {b}s $"]) as (popper, reader):
         with server.client(60) as timed:

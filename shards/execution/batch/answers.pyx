@@ -562,7 +562,7 @@ cdef class Answers(Answerer):
         part.flags = (
             (PART_SLOW if ran & RAN_SLOW else 0) | (PART_UNBLOCKED if ran & RAN_UNBLOCKED else 0)
             | (PART_ELSEWHERE if ran & RAN_ELSEWHERE else 0))
-        if n > BULK_BYTES_MIN:
+        if n > BULK_BYTES_MIN and not ran & RAN_ELSEWHERE:      # the worker parses that one
             send_bulk_copy(self, peer, reply.data, n)
             part.bulk = peer.bulk_sent
             part.bytes = 0

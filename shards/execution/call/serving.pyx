@@ -11,8 +11,7 @@ from libc.string cimport memset
 from actors.ipc.mailbox cimport Message
 from protocol.buffer cimport Buffer, buffer_append, buffer_free
 from protocol.envelope cimport (
-    BULK_BYTES_MIN, CANCEL_DEMOTED, CANCEL_ERROR, CANCEL_GONE, CANCEL_TIMEOUT, RUN_REPLY_OFF,
-    RunHeader,
+    CANCEL_DEMOTED, CANCEL_ERROR, CANCEL_GONE, CANCEL_TIMEOUT, RUN_REPLY_OFF, RunHeader,
 )
 from protocol.native cimport CLOCK_MONOTONIC, clock_ns, unlikely
 from protocol.reply cimport reply_error, reply_null_array
@@ -525,8 +524,6 @@ cdef class Serving:
         left_ms = waiter.deadline_ms and max(waiter.deadline_ms - monotonic_ms(self.runner), 1)
         args = with_time_left(split_command(raw_of(waiter)), left_ms)
         cdef bytes command = encode([*args, b"%d" % waiter.since_ns])
-        if len(command) > BULK_BYTES_MIN:       # it would have to go as a large reply
-            return self._fail(waiter, UNBLOCKED, 0)
         self._withdraw(waiter)
         buffer_append(&self.reply, <const char *>command, len(command))
         return self._answer(waiter, RAN_ELSEWHERE)
