@@ -15,6 +15,7 @@ from shardctl import render, worker_skew
 from shardctl.client import Client, ProtocolError, ServerError, Target
 from shardctl.cross_shard import SECTIONS, CrossShard
 from shardctl.figures import Status, parse_info, process_name, status_from
+from shardctl.group_advice import advise
 from shardctl.key_slots import SLOTS
 from shardctl.nodes import ClusterStatus, visible_cluster
 from shardctl.options import EXIT_NO, print_json, server_command
@@ -470,17 +471,27 @@ def doctor(target: Target, as_json: bool, strict: bool) -> None:
             if not str(error).startswith(STUCK):
                 raise
             title, found = "The server cannot be examined.", [stuck(str(error).removeprefix(STUCK))]
-            cross_shard = CrossShard.from_info("")
+            text = ""
         else:
             title = render.title(target, facts.status)
-            cross_shard = CrossShard.from_info(str(client.call("INFO", *SECTIONS)))
+            text = str(client.call("INFO", "cluster", *SECTIONS))
+    cross_shard, advice = CrossShard.from_info(text), advise(target, text)
     if as_json:
-        print_json({"findings": [asdict(one) for one in found], "cross_shard": asdict(cross_shard)})
+        print_json(
+            {
+                "findings": [asdict(one) for one in found],
+                "cross_shard": asdict(cross_shard),
+                "key_groups": [asdict(one) for one in advice],
+            }
+        )
     else:
         click.echo(f"{title}\n")
         show_findings(found)
         if cross_shard.commands:
             click.echo(f"note   {render.wrapped(cross_shard.describe(), 7)}\n")
+        for one in advice:
+            click.echo(f"note   {render.wrapped(one.describe(), 7)}")
+            click.echo(f"           {one.rule}\n       Apply it with: {one.command}\n")
         if not found:
             click.echo("No problems found.")
     is_bad = any(one.is_wrong for one in found) or (strict and bool(found))

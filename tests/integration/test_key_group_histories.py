@@ -10,6 +10,7 @@ import json
 import os
 import re
 import time
+from functools import partial
 from pathlib import Path
 from random import Random
 
@@ -92,7 +93,10 @@ class History:
 
     def cluster(self) -> None:
         mode = self.random.choice((SHARD_PORTS, NODE))
-        with started(self.server("auto" if self.rules == "bull: 2" else "none", *mode)) as server:
+        server = self.server("auto" if self.rules == "bull: 2" else "none", *mode)
+        if mode is NODE:  # it has no shard ports to wait for
+            server.start = partial(Server.start, server)
+        with started(server):
             server.wait_until_loaded()
             if mode is NODE:
                 for slot in self.unassigned(server):

@@ -6,8 +6,10 @@ import shutil
 from pathlib import Path
 
 import pytest
+from click.testing import CliRunner
 
 from protocol.key_groups import BUILT_IN
+from shardctl import key_groups
 from shardctl.key_slots import key_slot
 from tests.support.browsing import Browser
 from tests.support.durable import LOGGED, KeptOracle, ours, started
@@ -124,6 +126,24 @@ def test_a_replica_may_have_other_rules(own_server) -> None:
     check(replica, expected)
 
 
+def test_the_doctor_finds_the_prefixes_behind_transactions_and_scripts(own_server) -> None:
+    server = own_server(shards=3, workers=1)
+    fill(server, DATA)
+    add_job = "redis.call('SET', 'q:job:' .. redis.call('INCR', KEYS[1]), '')"
+    with server.client() as client:
+        for n in range(400):
+            writes = [("SET", f"cart:{n}:{part}", "x" * 1000) for part in "ab"]
+            client.pipeline([("MULTI",), *writes, ("EXEC",)])
+            client.call("EVAL", add_job, 1, "q:id")
+    advice = {one["rule"]: one["size"] for one in as_json(server, "doctor")["key_groups"]}
+    assert {rule: (size["keys"], size["groups"]) for rule, size in advice.items()} == {
+        "key-group cart: 2": (800, 400),
+        "key-group q: 1": (401, 1),
+    }
+    assert 800_000 < advice["key-group cart: 2"]["bytes"] < 1_200_000
+    assert "shardctl key-groups add cart: 2" in shardctl(server, "doctor").stdout
+
+
 def test_one_command_applies_a_rule(own_server) -> None:
     server = own_server(workers=1, extra=LOGGED)
     fill(server, DATA)
@@ -135,6 +155,16 @@ def test_one_command_applies_a_rule(own_server) -> None:
     as_json(server, "upgrade", "--grace", 0)
     assert rules_of(server) == "jobs: 2"
     check(server, DATA)
+
+
+def test_a_rule_is_not_stored_without_room_to_convert(shardis, monkeypatch) -> None:
+    status = key_groups._status
+    monkeypatch.setattr(key_groups, "_status", lambda client: status(client) | {"bytes_free": 0})
+    fill(shardis, DATA)
+    done = CliRunner().invoke(key_groups.key_groups, ["add", "a:", "1", "-p", str(shardis.port)])
+    assert done.exit_code == 1
+    assert "Free some space" in done.output
+    assert as_json(shardis, "key-groups")["next_start"] == [{"prefix": "bull:", "colons": 2}]
 
 
 def test_configured_rules_are_changed_where_they_are_set(tmp_path: Path) -> None:
@@ -150,6 +180,10 @@ def test_configured_rules_are_changed_where_they_are_set(tmp_path: Path) -> None
         assert {"# mine", "key-group jobs: 2", 'key-group "my app:" 3'} <= {
             *path.read_text().splitlines()
         }
+        path.write_text(f"{path.read_text()}hz never\n")
+        done = shardctl(server, "key-groups", "add", "a:", 1)
+        assert "The key groups are unchanged" in done.stderr
+        assert "key-group a: 1" not in path.read_text()
     with started(ours(tmp_path, *JOBS, workers=1)) as server:
         done = shardctl(server, "key-groups", "add", "a:", 1)
         assert done.returncode

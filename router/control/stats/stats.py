@@ -129,6 +129,7 @@ class WorkerStats(ProcessStats, ClientStats, total=False):
     cron_us: int  # periodic work
     cross_shard: int  # commands
     cross_keys: list[tuple[bytes, int]]  # the most frequent keys of `dependent`, with estimates
+    cross_prefixes: list[tuple[bytes, int, int]]  # that their keys share: colons, requests
     dependent: int  # cross-shard requests that the native coordinator did not handle
     batches: int
     batched: int  # requests answered by a batch

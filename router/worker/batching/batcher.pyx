@@ -158,6 +158,7 @@ cdef class Batcher:
         self.host = host
         self.clients = host.clients
         self.sampler = sampler
+        self.dispatcher.coordinator.on_sample = sampler.prefixes.note_exec
         self.handling = bytes([handling_of(command) for command in host.table.by_id])
         self.arrived = []
         self.queues = {}
@@ -169,7 +170,7 @@ cdef class Batcher:
     @property
     def stats(self):
         return {"dependent": self.dependent, "batches": self.batches, "batched": self.batched,
-                "batch_us": self.batch_ns // 1000}
+                "batch_us": self.batch_ns // 1000, "cross_prefixes": self.sampler.prefixes.top()}
 
     def reset_stats(self):
         self.dependent = self.batches = self.batched = self.batch_ns = 0
@@ -488,6 +489,9 @@ cdef class Batcher:
             if batch.lacking and member.has_scripts and not member.is_exec:
                 self.hints.learn(member.args, batch.lacking, command_count(batch.members) == 1)
             self.sampler.report([*member.keys, *batch.undeclared])
+            self.sampler.prefixes.note_script(
+                list(member.keys), batch.undeclared,
+                1 if self.sampler.interval == DENSE else REVIEW_EVERY)
         for member in batch.members:
             # Skip the attempt on a single shard, except now and then.
             member.session.gathers_scripts = member.has_scripts and not (member.is_exec or reviews)

@@ -8,6 +8,7 @@ from itertools import islice
 from typing import Final
 
 from protocol.table import NativeTable
+from router.worker.batching.prefixes import PrefixCounts
 
 KEYS_MAX: Final = 24
 DENSE: Final = 7
@@ -31,6 +32,7 @@ class Sampler:
         self, table: NativeTable, report: Callable[[list[bytes]], None], clock: Callable[[], float]
     ) -> None:
         self.report = report
+        self.prefixes = PrefixCounts(clock)
         self.interval = DENSE
         self._table = table
         self._clock = clock
@@ -43,6 +45,7 @@ class Sampler:
         """Count the keys of one request. The next sample is due after `interval` requests."""
         keys = list(islice(self._keys_of(commands), KEYS_MAX))
         self.report(keys)
+        self.prefixes.note(keys, self.interval)
         for key in {key[:KEY_BYTES_MAX] for key in keys}:
             self._counts[key] += 1
             self._requests[key] += self.interval
@@ -66,3 +69,4 @@ class Sampler:
     def clear(self) -> None:
         self._counts.clear()
         self._requests.clear()
+        self.prefixes.clear()

@@ -74,6 +74,8 @@ cdef class Coordinator:
     cdef public bint replicated         # the server is a primary with replicas, or a replica
     cdef public object debts            # persistence.commit.debts.Debts; None: there is no AOF
     cdef public object clock            # the time in ms; None: the machine's
+    cdef public object on_sample        # gets the keys of an EXEC; returns the next `until_sample`
+    cdef uint32_t until_sample          # EXECs to skip
     cdef public uint64_t incarnation    # actors.boot.coordinator
     cdef uint64_t begun, numbered       # ids and numbers given out, also to the host
     cdef int64_t ended_ns               # when the last transaction was answered

@@ -40,6 +40,8 @@ cdef enum:
     BATCHED_REPLY_BYTES_MAX = 16 << 10  # EXECs are not batched while their replies are larger
     COORDINATED = -2                    # the shard of a transaction's place in its client's ring
     PHASE_BITS = 2                      # a run's sequence is the serial number, then the phase
+    SAMPLED_COMMANDS_MAX = 24           # of one EXEC
+    SAMPLED_KEY_BYTES_MAX = 256
     CACHE_LINE = 64
     PREFETCH_BYTES_MAX = 1024           # of one buffer
 
@@ -334,6 +336,11 @@ cdef class Transaction:
             prefetch_bytes(self.next.items, self.item_count * sizeof(Item))
             prefetch_bytes(self.next.request.data, length)
         coordinator.commands += self.item_count + 2 if is_exec else 1
+        if is_exec:
+            if unlikely(coordinator.until_sample == 0):
+                self.sample(raw)
+            else:
+                coordinator.until_sample -= 1
         self.set_open(True)
         self.was_used = True
         self.started_ns = clock_ns(CLOCK_MONOTONIC)
@@ -359,6 +366,20 @@ cdef class Transaction:
             if self.journaled:
                 participant.journal_at = self.batches.journal_last_run(participant.shard)
         return TAKEN
+
+    cdef int sample(self, const char *raw) except -1:
+        """Report the first key of each command of this EXEC."""
+        cdef Item *item
+        cdef const char *key
+        if self.coordinator.on_sample is None:
+            return 0
+        keys = []
+        for item in self.items[:min(self.item_count, <uint32_t>SAMPLED_COMMANDS_MAX)]:
+            if item.header.key_offset:
+                key = raw + item.offset + item.header.key_offset
+                keys.append(key[:min(item.header.key_length, <uint32_t>SAMPLED_KEY_BYTES_MAX)])
+        self.coordinator.until_sample = self.coordinator.on_sample(keys)
+        return 0
 
     cdef bint fits_journal(self, size_t length) noexcept:
         cdef size_t overhead = sizeof(RunHeader) + sizeof(TransactionHeader)    # of each run

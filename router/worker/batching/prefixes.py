@@ -1,0 +1,82 @@
+"""Counts the prefixes that the keys of cross-shard requests share, for `shardctl doctor`.
+
+A request whose keys agree up to their Nth colon would stay on one shard under a key group with that
+N. The counts are only advice: a rule can also put most of the data into one slot.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Collection
+from typing import Final
+
+from protocol.key_groups import NO_GROUPS, shared_segments
+
+TRACKED_MAX: Final = 256
+REPORTED_MAX: Final = 16
+KEY_BYTES_MAX: Final = 256
+"""Only so much of a key is compared."""
+UNDECLARED_MAX: Final = 32
+DENSE_EXECS: Final = 7
+SPARSE_EXECS: Final = 1021
+DENSE_SAMPLES_MAX: Final = 32
+"""EXECs per sample, before and after so many samples in one second."""
+
+Candidate = tuple[bytes, int]
+"""The first segment of the keys, and how many segments they share."""
+
+
+class PrefixCounts:
+    """Approximate counts in bounded memory: when the table is full, its rarer half is dropped."""
+
+    def __init__(self, clock: Callable[[], float]) -> None:
+        self._clock = clock
+        self._second = 0
+        self._samples = 0  # of EXECs, in that second
+        self._interval = 1
+        self._requests: Counter[Candidate] = Counter()
+        self._prefixes: dict[Candidate, bytes] = {}  # common to all samples; no final colon
+
+    def note(self, keys: Collection[bytes], requests: int) -> None:
+        """Count the keys of one sample, which stands for so many requests."""
+        names = {key[:KEY_BYTES_MAX] for key in keys}
+        if len(names) < 2 or any(NO_GROUPS.hashed_part(name) != name for name in names):
+            return  # a rule does not override hash tags
+        segments = shared_segments(names)
+        if not any(segments):
+            return
+        candidate = segments[0], len(segments)
+        # The last shared segment names the group, so it is no part of the rule's prefix.
+        prefix = b":".join(segments[:-1] or segments)
+        shared = shared_segments([prefix, self._prefixes.get(candidate, prefix)])
+        self._prefixes[candidate] = b":".join(shared)
+        self._requests[candidate] += requests
+        if len(self._requests) > TRACKED_MAX:
+            for rare, _ in self._requests.most_common()[TRACKED_MAX // 2 :]:
+                del self._requests[rare], self._prefixes[rare]
+
+    def note_exec(self, keys: list[bytes]) -> int:
+        """Count an EXEC of the native coordinator, and return how many to skip after it."""
+        self.note(keys, self._interval)
+        second, self._second = self._second, int(self._clock())
+        self._samples = self._samples + 1 if second == self._second else 0
+        self._interval = DENSE_EXECS if self._samples < DENSE_SAMPLES_MAX else SPARSE_EXECS
+        return self._interval - 1
+
+    def note_script(self, declared: list[bytes], undeclared: list[bytes], requests: int) -> None:
+        """Count a script by the closest undeclared key of its batch; the rest may be others'."""
+        candidates = [key for key in undeclared[:UNDECLARED_MAX] if key not in declared]
+        if declared and candidates:
+            candidates = [max(candidates, key=lambda key: len(shared_segments([key, declared[0]])))]
+        self.note([*declared, *candidates], requests)
+
+    def top(self) -> list[tuple[bytes, int, int]]:
+        """The prefix, number of colons and estimated requests of the most useful rules."""
+        return [
+            (self._prefixes[candidate] + b":", candidate[1], requests)
+            for candidate, requests in self._requests.most_common(REPORTED_MAX)
+        ]
+
+    def clear(self) -> None:
+        self._requests.clear()
+        self._prefixes.clear()
