@@ -99,8 +99,8 @@ class History:
         with started(server):
             server.wait_until_loaded()
             if mode is NODE:
-                for slot in self.unassigned(server):
-                    assert call(server, "CLUSTER", "ADDSLOTSRANGE", *slot) == OK
+                if slots := self.unassigned(server):  # it has claimed those that have keys
+                    assert call(server, "CLUSTER", "ADDSLOTS", *slots) == OK
                 until(lambda: b"cluster_state:ok" in call(server, "CLUSTER", "INFO"))
             self.rules = rules_of(server)
             assert not self.rules
@@ -108,15 +108,13 @@ class History:
             self.write(server)
 
     @staticmethod
-    def unassigned(server: Server) -> list[tuple[int, int]]:
+    def unassigned(server: Server) -> list[int]:
         owned = {
             slot
             for span in parse(call(server, "CLUSTER", "SLOTS")).value
             for slot in range(int(span.value[0].value), int(span.value[1].value) + 1)
         }
-        return (
-            [(slot, slot) for slot in range(16384) if slot not in owned] if owned else [(0, 16383)]
-        )
+        return [slot for slot in range(16384) if slot not in owned]
 
     def interrupted(self) -> None:
         server = self.server(self.random.choice(RULES))
