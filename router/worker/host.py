@@ -33,7 +33,7 @@ from router.worker.transactions.shard_client import ShardClient
 from router.worker.transactions.tracking import TrackingSync
 from router.worker.transactions.waiting import BlockedClients
 from sessions.core.session import Session
-from sessions.host.admin_blocks import isolated
+from sessions.host.admin_blocks import Readmit, isolated
 from sessions.host.barriers import Barriers
 from sessions.host.clients import ClientControl
 from sessions.net.reactor import Reactor
@@ -292,8 +292,7 @@ class Host(Barriers):
             shards.act_for(command)
             reply = await wait_for_keys(shards, command, args, queued_ns)
             if reply is REROUTE:
-                self.loop.call_soon(self.resubmit, session, args)
-                raise asyncio.CancelledError  # this task must not complete the command
+                raise Readmit
             return reply
         await self.clients.admit()
         shards = Shards(self.services, session)
