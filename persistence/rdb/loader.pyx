@@ -8,6 +8,8 @@ Nobody is told of the keys that come in but those who keep a copy of what is the
 are no changes, and are neither logged nor announced.
 """
 
+import logging
+
 from persistence.files.rdb_header import REDIS, VALKEY
 from persistence.rdb.unsupported import refusal
 
@@ -30,7 +32,9 @@ from persistence.rdb.rdb cimport (
 )
 from persistence.rdb.reader cimport Reader, Text, read_length, read_string, text_free
 from persistence.rdb.skip cimport skip_value
-from persistence.rdb.unsupported cimport module_name, skip_key_metadata, unsupported_value
+from persistence.rdb.unsupported cimport (
+    module_name, skip_key_metadata, skip_module_fields, unsupported_value,
+)
 from protocol.native cimport CLOCK_MONOTONIC, clock_ns, load32, load64
 from protocol.slots cimport SLOTS, key_slot
 from shards.keyspace.entry cimport EXPIRE_NONE, TYPE_STRING, Entry
@@ -208,9 +212,7 @@ cdef class RdbLoader:
         elif opcode == OPCODE_FUNCTION_PRE_GA:
             raise RdbError(self.at_offset("Pre-release function format not supported."))
         elif opcode == OPCODE_MODULE_AUX:
-            raise RdbError(
-                "The RDB file contains AUX module data I can't load: no matching module "
-                f"'{module_name(self.length())}'")
+            skip_module_aux(self)
         elif opcode == OPCODE_EOF:
             self.read_end()
         else:
@@ -312,6 +314,20 @@ cdef class RdbLoader:
                 f"Unknown RDB type or corrupt value (type {type}): integrity check failed"
             )
         )
+
+
+cdef int skip_module_aux(RdbLoader loader) except -1:
+    """A module's state outside any key. Some modules write it even if they were never used."""
+    name = module_name(loader.length())
+    skip_module_fields(&loader.reader)
+    if loader.reader.starved:
+        raise loader.short_read()
+    if loader.reader.failed:
+        raise RdbError(loader.at_offset(f"Corrupt AUX module data of '{name}'"))
+    logging.getLogger("shardis").warning(
+        "Skipped the auxiliary data of module type '%s' in the RDB file. Module state, such as "
+        "search index definitions, is not loaded", name)
+    return 0
 
 
 cdef inline uint64_t size_of(const Store *store, uint32_t database) noexcept:

@@ -21,6 +21,9 @@ END: Final = b"\xff"
 CHECKSUM_BYTES: Final = 8
 AUX: Final = 0xFA
 LIBRARY: Final = 0xF5
+MODULE_AUX: Final = 0xF7
+MODULE_FLOAT_BYTES: Final = {3: 4, 4: 8}  # by the tag of a module's field
+MODULE_STRING: Final = 5
 HEAD_BYTES_MAX: Final = 64 << 20
 """Of aux fields and libraries; more is no head of a file that a shard has written."""
 PIECE_BYTES: Final = 1 << 20
@@ -122,12 +125,27 @@ def _copy(file: BinaryIO, output: _Output, *, with_head: bool) -> None:
 def _end_of_head(data: bytes) -> int:
     """Where the first key or database is. Raises IndexError."""
     at = SIGNATURE_BYTES
-    while data[at] in (AUX, LIBRARY):
+    while data[at] in (AUX, LIBRARY, MODULE_AUX):
+        if data[at] == MODULE_AUX:
+            at = _after_module_data(data, at + 1)
+            continue
         strings = 2 if data[at] == AUX else 1
         at += 1
         for _ in range(strings):
             at = _after_string(data, at)
     return at
+
+
+def _after_module_data(data: bytes, at: int) -> int:
+    _, at = _length(data, at)  # the module's ID
+    while True:
+        tag, at = _length(data, at)
+        if tag == 0:
+            return at
+        if tag in MODULE_FLOAT_BYTES:
+            at += MODULE_FLOAT_BYTES[tag]
+        else:
+            at = _after_string(data, at) if tag == MODULE_STRING else _length(data, at)[1]
 
 
 def _after_string(data: bytes, at: int) -> int:
