@@ -38,6 +38,7 @@ class Target:
     key_file: str = ""
     verify: bool = True
     timeout_seconds: float = TIMEOUT_SECONDS
+    verify_hostname: bool = True
 
     def __str__(self) -> str:
         return self.path or f"{self.host}:{self.port}"
@@ -45,8 +46,10 @@ class Target:
     def context(self) -> ssl.SSLContext:
         """What TLS needs. Raises OSError for files that cannot be read."""
         context = ssl.create_default_context(cafile=self.ca_file or None)
+        # Python 3.13 made this the default. It rejects a CA from a plain `openssl req -x509`.
+        context.verify_flags &= ~ssl.VERIFY_X509_STRICT
+        context.check_hostname = self.verify and self.verify_hostname
         if not self.verify:
-            context.check_hostname = False
             context.verify_mode = ssl.CERT_NONE
         if self.certificate_file:
             context.load_cert_chain(self.certificate_file, self.key_file or None)
@@ -62,7 +65,7 @@ class Client:
         `exact`: texts that are not UTF-8 can be sent back as they came, but not printed.
         """
         self._errors = "surrogateescape" if exact else "replace"
-        self._socket = _connected(target)
+        self._socket = connect(target)
         self._file = self._socket.makefile("rb")
         if target.password or target.user:
             try:
@@ -151,7 +154,7 @@ def _request(words: Sequence[str]) -> bytes:
     return b"".join(parts)
 
 
-def _connected(target: Target) -> socket.socket:
+def connect(target: Target) -> socket.socket:
     """A connected socket, behind TLS if wanted. Raises OSError."""
     if target.path:
         plain = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)

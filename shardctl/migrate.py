@@ -1,40 +1,42 @@
-"""shardctl migrate: the command line, and what it prints."""
+"""shardctl migrate: the command line, the checks, and the choice of a mode."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from contextlib import closing, contextmanager
+from contextlib import closing
 from dataclasses import asdict, dataclass, field, replace
 from typing import Any
 
 import click
 
+from shardctl import migrate_settings
 from shardctl.client import Target
 from shardctl.doctor import show_findings
-from shardctl.migrate_checks import check
-from shardctl.migrate_cutover import cut_over
-from shardctl.migrate_servers import MigrationError, Progress, Server, Source
-from shardctl.migrate_sync import sync
-from shardctl.migrate_verify import Verifier
+from shardctl.migrate_address import parse_source
+from shardctl.migrate_checkpoint import Checkpoint
+from shardctl.migrate_checks import Plan, check
+from shardctl.migrate_live import LiveMigration
+from shardctl.migrate_report import Report
+from shardctl.migrate_scan import ScanMigration
+from shardctl.migrate_servers import MigrationError, Pacer, Server, Source
+from shardctl.migrate_topology import Topology, connected, discover
 from shardctl.options import EXIT_NO, print_json, refuse, server_command
-from shardctl.render import number
 
 
 def _parse_address(context: click.Context, parameter: click.Parameter, text: str) -> Target:
-    host, _, port = text.rpartition(":")
-    if not host or "/" in host or not port.isdecimal() or not 0 < int(port) < 65536:
-        raise click.BadParameter("expected HOST:PORT")
-    return Target(host.strip("[]"), int(port))
+    try:
+        return parse_source(text)
+    except ValueError as error:
+        raise click.BadParameter(str(error)) from None
 
 
 @click.command()
 @click.option(
     "--from",
     "source",
-    metavar="HOST:PORT",
+    metavar="HOST:PORT|URL",
     required=True,
     callback=_parse_address,
-    help="The source. This address must work both here and on the target's host.",
+    help="The source, or any node of a cluster. URLs start with redis:// or rediss://.",
 )
 @click.option("--from-user", default="", help="ACL username on the source.")
 @click.option(
@@ -47,20 +49,53 @@ def _parse_address(context: click.Context, parameter: click.Parameter, text: str
 @click.option("--from-cacert", default="", help="CA certificate file for the source.")
 @click.option("--from-cert", default="", help="Client certificate file for the source.")
 @click.option("--from-key", default="", help="Client private key file for the source.")
+@click.option(
+    "--mode",
+    default="replica",
+    show_default=True,
+    type=click.Choice(["replica", "scan"]),
+    help="Replicate the source, or copy it with SCAN if it disables PSYNC or CONFIG.",
+)
+@click.option(
+    "--rate",
+    default=0,
+    type=click.IntRange(0),
+    help="With --mode scan: keys to read per second (default: no limit).",
+)
+@click.option(
+    "--relay-host",
+    default="",
+    help="Relay the source through this address of this machine. Clusters are always relayed, "
+    "by default through the address that connects to the target.",
+)
+@click.option(
+    "--copy-config/--no-copy-config",
+    default=None,
+    help="Copy appendonly, maxmemory, maxmemory-policy and notify-keyspace-events to the target "
+    "(default: ask on a terminal).",
+)
 @click.option("--check", "only_check", is_flag=True, help="Only check compatibility.")
 @click.option(
     "--verify-keys",
     default=10_000,
     show_default=True,
     type=click.IntRange(0),
-    help="Keys to compare in each database; 0 for all.",
+    help="Keys to compare in each database; 0 for all. --mode scan always compares all.",
 )
 @click.option("--force", is_flag=True, help="Replace the data on the target.")
-@click.option("--yes", is_flag=True, help="Cut over without asking.")
+@click.option(
+    "--yes",
+    is_flag=True,
+    help="Cut over without asking. With --mode scan: the writers are stopped.",
+)
 @server_command
 def migrate(
     *,
     source: Target,
+    mode: str,
+    rate: int,
+    relay_host: str,
+    copy_config: bool | None,
     only_check: bool,
     verify_keys: int,
     force: bool,
@@ -69,17 +104,19 @@ def migrate(
     as_json: bool,
     **access: Any,
 ) -> None:
-    """Move the data of a running Redis or Valkey to this server.
+    """Move the data of a running Redis or Valkey, or of a whole cluster, to this server.
 
     Checks compatibility, replicates, verifies, and asks before the cutover. The cutover makes the
     source reject writes and then promotes this server, so no acknowledged write is lost. If you
     decline, this server remains a replica, and running the command again resumes.
+
+    With --mode scan, it copies key by key, asks you to stop the writers, and compares every key.
     """
     source = replace(
         source,
-        user=access["from_user"],
-        password=access["from_password"],
-        tls=access["from_tls"],
+        user=access["from_user"] or source.user,
+        password=source.password or access["from_password"],
+        tls=access["from_tls"] or source.tls,
         ca_file=access["from_cacert"],
         certificate_file=access["from_cert"],
         key_file=access["from_key"],
@@ -87,107 +124,101 @@ def migrate(
     )
     if (source.ca_file or source.certificate_file or source.key_file) and not source.tls:
         raise click.UsageError("--from-cacert, --from-cert and --from-key require --from-tls")
-    migration = Migration(source, target, quiet=as_json)
+    if rate and mode != "scan":
+        raise click.UsageError("--rate requires --mode scan")
+    if relay_host and mode == "scan":
+        raise click.UsageError("--relay-host requires --mode replica")
+    report = Report(quiet=as_json, yes=yes, fields={"mode": mode})
+    migration = Migration(source, target, report, mode == "scan", Pacer(rate), relay_host)
     try:
-        migration.check(force=force)
+        topology = migration.check(force=force)
         if not only_check:
-            migration.sync(verify_keys)
-            if yes or migration.confirm():
-                migration.cut_over()
+            migration.run(topology, verify_keys, copy_config)
     except MigrationError as error:
         if not as_json:
             refuse(str(error))
-        print_json({**migration.report, "error": str(error), "exit_code": EXIT_NO})
+        print_json({**report.fields, "error": str(error), "exit_code": EXIT_NO})
         click.get_current_context().exit(EXIT_NO)
     if as_json:
-        print_json(migration.report)
+        print_json(report.fields)
 
 
 @dataclass(slots=True)
 class Migration:
-    """The steps. Each connects anew, because the confirmation may outlast an idle timeout."""
-
     source: Target
     target: Target
-    quiet: bool
-    report: dict[str, Any] = field(default_factory=dict)  # for --json
-    busy: dict[int, list[str]] = field(default_factory=dict)
-    replaced_settings: dict[str, str] = field(default_factory=dict)
+    report: Report
+    is_scan: bool
+    pacer: Pacer
+    relay_host: str
+    differences: migrate_settings.Differences = field(default_factory=dict)
 
-    def check(self, *, force: bool) -> None:
-        with self._servers() as (source, target), self._progress_bar() as progress:
-            findings = check(source, target, progress, replace=force)
-        self.report["findings"] = [asdict(one) for one in findings]
-        if not self.quiet:
+    def check(self, *, force: bool) -> Topology:
+        with closing(Source(self.source)) as seed:
+            topology = discover(seed)
+        self.report.fields["primaries"] = [str(one) for one in topology.primaries]
+        with (
+            connected(topology.primaries) as sources,
+            connected(topology.standbys) as standbys,
+            closing(Server(self.target)) as target,
+            self.report.progress_bar() as progress,
+        ):
+            if not self.is_scan and (topology.is_cluster or self._lacks_tls(target)):
+                self.relay_host = self.relay_host or target.local_host
+            resumes = self.is_scan and Checkpoint.load(target, str(self.source)) is not None
+            plan = Plan(
+                *(topology, sources, standbys, target),
+                is_scan=self.is_scan,
+                relay_host=self.relay_host,
+                replace=force,
+                resumes_scan=resumes,
+                pacer=self.pacer,
+            )
+            findings = check(plan, progress)
+            if not any(one.is_wrong for one in findings):
+                self.differences = migrate_settings.differences(sources, target)
+                findings += migrate_settings.findings(self.differences)
+        self.report.fields["findings"] = [asdict(one) for one in findings]
+        if not self.report.quiet:
             show_findings(findings)
         if any(one.is_wrong for one in findings):
             raise MigrationError("The checks failed. Nothing was changed.")
-        self._reached("checked", f"{self.source} can be migrated to {self.target}.")
+        nodes = f", a cluster of {len(topology.primaries)} primaries," * topology.is_cluster
+        self.report.reached("checked", f"{self.source}{nodes} can be migrated to {self.target}.")
+        return topology
 
-    def sync(self, verify_keys: int) -> None:
-        with self._servers() as (source, target):
-            with self._progress_bar() as progress:
-                self.replaced_settings = sync(source, target, progress)
-            self._reached("synced", f"Synced. {self.target} is a replica of {self.source}.")
-            with self._progress_bar() as progress:
-                compared, self.busy = Verifier(source, target).sample(verify_keys, progress)
-        undecided = sum(map(len, self.busy.values()))
-        self.report |= {"compared_keys": compared, "undecided_keys": undecided}
-        text = f"{number(compared - undecided)} of {number(compared)} compared keys are equal."
-        if undecided:
-            text += " The rest are busy or differ; the cutover rechecks them with writes paused."
-        self._reached("compared", text)
+    def run(self, topology: Topology, verify_keys: int, copy_config: bool | None) -> None:
+        if copy_config is None and self.differences and self.report.is_interactive:
+            copy_config = click.confirm(f"Copy {', '.join(self.differences)} to the target?")
+        if not copy_config:
+            self.differences = {}
+        common = topology, self.target, self.report, self._copy_settings
+        if self.is_scan:
+            ScanMigration(str(self.source), *common, self.pacer).run()
+        else:
+            name = f"cluster {self.source}" if topology.is_cluster else str(self.source)
+            LiveMigration(name, *common, self.relay_host, verify_keys).run()
 
-    def confirm(self) -> bool:
-        if self.quiet:
-            return False
-        confirmed = False
-        try:
-            confirmed = click.confirm(f"Cut over now? {self.source} will reject all writes")
-        finally:
-            if not confirmed:
-                click.echo("The target remains a replica. Run this command again to cut over.")
-        return confirmed
-
-    def cut_over(self) -> None:
-        with self._servers() as (source, target):
-            done = cut_over(source, target, self.busy)
-        self.report |= asdict(done)
-        self._reached(
-            "done",
-            f"Done. {self.target} is the primary, with {number(done.keys)} keys. "
-            f"Writes were paused for {number(done.paused_ms)} ms.\n"
-            f"Point your clients to it now. {self.source} rejects writes until it restarts or you "
-            f"run {done.undo}.",
-        )
-        with closing(Server(self.target)) as target:
-            target.configure(self.replaced_settings)
-
-    def _reached(self, stage: str, text: str) -> None:
-        self.report["stage"] = stage
-        if not self.quiet:
-            click.echo(text)
-
-    @contextmanager
-    def _servers(self) -> Iterator[tuple[Server, Server]]:
-        with closing(Source(self.source)) as source, closing(Server(self.target)) as target:
-            yield source, target
-
-    @contextmanager
-    def _progress_bar(self) -> Iterator[Progress]:
-        from rich import progress
-        from rich.console import Console
-
-        console = Console(stderr=True)
-        columns = (*progress.Progress.get_default_columns()[:3], progress.TimeElapsedColumn())
-        if self.quiet or not console.is_terminal:
-            yield lambda description, done, total: None
+    def _copy_settings(self) -> None:
+        """Runs after the sync, so that a failed sync leaves the target's old data alone."""
+        wanted, self.differences = self.differences, {}
+        if not wanted:
             return
-        with progress.Progress(*columns, console=console, transient=True) as bar:
-            task = bar.add_task("", total=None)
+        with closing(Server(self.target)) as target:
+            errors = migrate_settings.copy(wanted, target)
+        copied = {name: one[0] for name, one in wanted.items() if name not in errors}
+        self.report.fields |= {"copied_settings": copied, "refused_settings": errors}
+        for name, error in errors.items():
+            self.report.say(f"Could not copy {name}: {error}")
+        if copied:
+            self.report.say(f"Copied {', '.join(copied)}. Run CONFIG REWRITE to keep the values.")
 
-            def update(description: str, done: int, total: int | None) -> None:
-                bar.tasks[0].total = total  # update() cannot make a total unknown again
-                bar.update(task, description=description, completed=done)
-
-            yield update
+    def _lacks_tls(self, target: Server) -> bool:
+        """Like Redis, a server needs a certificate and a CA of its own to replicate over TLS."""
+        if not self.source.tls:
+            return False
+        names = ("tls-cert-file", "tls-client-cert-file", "tls-ca-cert-file", "tls-ca-cert-dir")
+        server, client, *authorities = (
+            (target.optional("CONFIG", "GET", name) or [""])[-1] for name in names
+        )
+        return not ((server or client) and any(authorities))

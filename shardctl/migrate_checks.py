@@ -2,14 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from ipaddress import ip_address
 from itertools import islice
 from typing import Final
 
+from shardctl import migrate_probes as probes
 from shardctl.doctor import Finding, risk, wrong
 from shardctl.figures import parse_fields
-from shardctl.migrate_servers import Progress, Server, parse_version
+from shardctl.migrate_functions import libraries
+from shardctl.migrate_servers import MigrationError, Pacer, Progress, Server, parse_version
 from shardctl.migrate_sync import follows
+from shardctl.migrate_topology import Topology
 from shardctl.render import human, number
 
 PAUSES_WRITES: Final = (6, 2)
@@ -21,17 +26,36 @@ IMPLIED_RULES: Final = frozenset({"alldbs", "resetchannels", "sanitize-payload"}
 """Defaults that only some versions list."""
 
 
-def check(source: Server, target: Server, progress: Progress, *, replace: bool) -> list[Finding]:
+@dataclass(frozen=True, slots=True)
+class Plan:
+    """What is to be checked."""
+
+    topology: Topology
+    sources: Sequence[Server]  # the primaries
+    standbys: Sequence[Server]
+    target: Server
+    is_scan: bool
+    relay_host: str
+    replace: bool
+    resumes_scan: bool
+    pacer: Pacer
+
+
+def check(plan: Plan, progress: Progress) -> list[Finding]:
     """Errors, which rule out a migration, and then risks."""
-    found = list(_servers(source, target))
+    found = [one for source in plan.sources for one in _servers(source, plan)]
     if not any(one.is_wrong for one in found):
-        found += _capacity(source, target, replace=replace)
-        found += islice(_types(source, progress), KEYS_SHOWN_MAX)
-        found += _clients(source, target)
-    return sorted(found, key=lambda finding: not finding.is_wrong)
+        found += _commands(plan)
+    if not any(one.is_wrong for one in found):
+        found += _relay(plan)
+        found += _capacity(plan)
+        found += islice(_types(plan, progress), KEYS_SHOWN_MAX)
+        found += _clients(plan.sources, plan.target)
+    return sorted(dict.fromkeys(found), key=lambda finding: not finding.is_wrong)
 
 
-def _servers(source: Server, target: Server) -> Iterator[Finding]:
+def _servers(source: Server, plan: Plan) -> Iterator[Finding]:
+    target = plan.target
     theirs, ours = source.info(), target.info()
     if "shardis_version" not in ours:
         yield wrong(
@@ -41,45 +65,103 @@ def _servers(source: Server, target: Server) -> Iterator[Finding]:
         yield wrong("The source and the target are the same server.", "Check --from and --port.")
     if theirs.get("role") != "master":
         yield wrong("The source is not a primary.", "Pass the server that takes the writes.")
-    if "1" in (theirs.get("cluster_enabled"), ours.get("cluster_enabled")):
-        yield wrong("Both servers must be standalone.", "In a cluster, move the slots instead.")
-    if source.version() < PAUSES_WRITES:
+    if ours.get("cluster_enabled") == "1":
         yield wrong(
-            "The source is older than Redis 6.2, and cannot pause writes for the cutover.",
-            "Use REPLICAOF, and stop the writers yourself before REPLICAOF NO ONE.",
+            "The target must be standalone.",
+            "Start it with cluster-enabled no. To join a cluster, move the slots instead.",
         )
-    elif source.version() < FENCES_SCRIPTS:
-        yield wrong(
-            f"Scripts on Redis {theirs['redis_version']} ignore min-replicas-to-write, so they "
-            "could still write to the source after the cutover.",
-            "Upgrade the source to 6.2.7 or later. Or use REPLICAOF, and stop the writers yourself "
-            "before REPLICAOF NO ONE.",
-        )
+    if not plan.is_scan:
+        yield from _fence(source, theirs.get("redis_version", ""))
     for field, newest in NEWEST.items():
         if parse_version(theirs.get(field, ""))[:2] > newest:
             yield risk(
                 f"Version {theirs[field]} is newer than any that shardis is tested with.",
                 "The sync will stop if the RDB format has changed.",
             )
-    if ours.get("role") != "master" and not follows(target, source):
+    if ours.get("role") != "master" and plan.is_scan:
+        yield wrong("The target is a replica.", "Run REPLICAOF NO ONE on it first.")
+    elif ours.get("role") != "master" and not follows(target, source):
         yield wrong("The target replicates another server.", "Run REPLICAOF NO ONE on it first.")
 
 
-def _capacity(source: Server, target: Server, *, replace: bool) -> Iterator[Finding]:
+def _fence(source: Server, version: str) -> Iterator[Finding]:
+    if source.version() < PAUSES_WRITES:
+        yield wrong(
+            "The source is older than Redis 6.2, and cannot pause writes for the cutover.",
+            "Use --mode scan. Or use REPLICAOF, and stop the writers yourself before REPLICAOF NO "
+            "ONE.",
+        )
+    elif source.version() < FENCES_SCRIPTS:
+        yield wrong(
+            f"Scripts on Redis {version} ignore min-replicas-to-write, so they "
+            "could still write to the source after the cutover.",
+            "Upgrade the source to 6.2.7 or later, or use --mode scan.",
+        )
+
+
+def _commands(plan: Plan) -> Iterator[Finding]:
+    modes = {"replica": probes.missing_for_replication, "scan": probes.missing_for_scan}
+    mode, other = ("scan", "replica") if plan.is_scan else ("replica", "scan")
+    lacking = [(source, modes[mode](source)) for source in plan.sources]
+    if not plan.is_scan:
+        lacking += [(standby, probes.missing_for_fence(standby)) for standby in plan.standbys]
+    for source, missing in lacking:
+        if missing:
+            is_other_possible = not any(map(modes[other], plan.sources))
+            yield wrong(
+                f"Source {source.address} does not allow {', '.join(missing)}, which --mode {mode} "
+                "needs.",
+                "Allow these commands"
+                + (f", or use --mode {other}." if is_other_possible else "."),
+            )
+            return
+    if missing := probes.missing_on_target(plan.target, is_scan=plan.is_scan):
+        yield wrong(f"The target does not allow {', '.join(missing)}.", "Use an admin --user.")
+    elif plan.is_scan or plan.relay_host:
+        try:
+            libraries(plan.sources)
+        except MigrationError as error:
+            yield wrong("The function libraries cannot be copied.", str(error))
+
+
+def _relay(plan: Plan) -> Iterator[Finding]:
+    if not plan.relay_host:
+        return
+    if plan.topology.offline:
+        yield risk(
+            f"These nodes of the source are offline: {', '.join(plan.topology.offline)}.",
+            "The cutover cannot make them reject writes. Do not start them again afterwards.",
+        )
+    if (plan.sources[0].address.tls or plan.target.address.tls) and not _is_local(plan.relay_host):
+        yield risk(
+            f"The target will replicate from this machine ({plan.relay_host}) without TLS.",
+            "Run shardctl on the target's machine, and connect to it over loopback.",
+        )
+
+
+def _is_local(host: str) -> bool:
+    try:
+        return ip_address(host).is_loopback
+    except ValueError:
+        return host == "localhost"
+
+
+def _capacity(plan: Plan) -> Iterator[Finding]:
+    sources, target = plan.sources, plan.target
     keys = sum(target.key_counts().values())
-    if keys and not replace and not follows(target, source):
+    if keys and not (plan.replace or plan.resumes_scan or follows(target, sources[0])):
         yield wrong(
             f"The target is not empty (keys: {number(keys)}), and the sync would delete its data.",
             "Use --force to replace it.",
         )
     settings = target.settings("databases", "maxmemory", "save", "appendonly")
-    last = max(source.key_counts(), default=0)
+    last = max((database for source in sources for database in source.key_counts()), default=0)
     if last >= int(settings["databases"]):
         yield wrong(
             f"The source has keys in database {last}, which the target lacks.",
             f"Restart the target with --databases {last + 1}.",
         )
-    used = int(source.info("memory")["used_memory"])
+    used = sum(int(source.optional_info("memory").get("used_memory", 0)) for source in sources)
     limit = int(settings["maxmemory"]) or int(target.info("memory")["total_system_memory"])
     if used > limit:
         yield risk(
@@ -93,31 +175,37 @@ def _capacity(source: Server, target: Server, *, replace: bool) -> Iterator[Find
         )
 
 
-def _types(source: Server, progress: Progress) -> Iterator[Finding]:
-    has_modules = any(
+def _types(plan: Plan, progress: Progress) -> Iterator[Finding]:
+    if plan.resumes_scan or not (plan.is_scan or any(map(_may_have_other_types, plan.sources))):
+        return
+    counts = [source.key_counts() for source in plan.sources]
+    done, total = 0, sum(sum(node.values()) for node in counts)
+    for source, databases in zip(plan.sources, counts, strict=True):
+        for database in databases:
+            for keys in source.scan(database, plan.pacer):
+                kinds = source.pipeline([("TYPE", key) for key in keys])
+                for key, kind in zip(keys, kinds, strict=True):
+                    if kind not in TYPES:
+                        yield wrong(
+                            f"Key '{key}' in database {database} has the unsupported type {kind}.",
+                            "Delete or convert all keys of this type on the source.",
+                        )
+                done += len(keys)
+                progress("Checking key types", done, total)
+
+
+def _may_have_other_types(source: Server) -> bool:
+    return source.version() >= (8, 0) or any(
         line.startswith("module:") and not line.startswith("module:name=lua,")
         for line in source.call("INFO", "modules").split("\n")
     )
-    if source.version() < (8, 0) and not has_modules:
-        return
-    counts, done = source.key_counts(), 0
-    for database in counts:
-        for keys in source.scan(database):
-            kinds = source.pipeline([("TYPE", key) for key in keys])
-            for key, kind in zip(keys, kinds, strict=True):
-                if kind not in TYPES:
-                    yield wrong(
-                        f"Key '{key}' in database {database} has the unsupported type {kind}.",
-                        "Delete or convert all keys of this type on the source.",
-                    )
-            done += len(keys)
-            progress("Checking key types", done, sum(counts.values()))
 
 
-def _clients(source: Server, target: Server) -> Iterator[Finding]:
+def _clients(sources: Sequence[Server], target: Server) -> Iterator[Finding]:
     used = {
         name.removeprefix("cmdstat_").partition("|")[0].lower()
-        for name, line in source.info("commandstats").items()
+        for source in sources
+        for name, line in source.optional_info("commandstats").items()
         if parse_fields(line).get("calls")
     }
     if missing := sorted(used - target.command_names()):
@@ -125,7 +213,13 @@ def _clients(source: Server, target: Server) -> Iterator[Finding]:
             f"Clients have used commands that the target lacks: {', '.join(missing).upper()}.",
             "They will fail after the cutover.",
         )
-    theirs, ours = _users(source), _users(target)
+    theirs, ours = _users(sources[0]), _users(target)
+    if not theirs or not ours:
+        yield risk(
+            f"Users were not compared: the {'target' if theirs else 'source'} refuses ACL LIST.",
+            "Users are not replicated. Make sure that your clients can log in to the target.",
+        )
+        return
     if changed := sorted(name for name in theirs.keys() & ours if theirs[name] != ours[name]):
         yield risk(
             f"These users have other passwords or permissions on the target: {', '.join(changed)}.",
@@ -139,5 +233,5 @@ def _clients(source: Server, target: Server) -> Iterator[Finding]:
 
 
 def _users(server: Server) -> dict[str, set[str]]:
-    lines = (line.split(" ") for line in server.call("ACL", "LIST"))
+    lines = (line.split(" ") for line in server.optional("ACL", "LIST") or ())
     return {name: {*rules} - IMPLIED_RULES for _, name, *rules in lines}

@@ -4,24 +4,29 @@
 
 The pause only keeps the data still for the comparison, and may time out. Safety comes from the
 fence: the source rejects every write before the offset that the target must reach is read.
+In a cluster the replicas are fenced too, so that a failover does not reopen it for writes.
 """
 
 from __future__ import annotations
 
 import time
-from collections.abc import Iterator
-from contextlib import closing, contextmanager, suppress
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, closing, contextmanager, suppress
 from dataclasses import dataclass
 from typing import Final
 
 from shardctl.client import ProtocolError, ServerError, Target
 from shardctl.migrate_servers import MigrationError, Server, Source
-from shardctl.migrate_sync import catch_up
-from shardctl.migrate_verify import Verifier
+from shardctl.migrate_sync import Link
+from shardctl.migrate_verify import BusyKeys, Verifier
 
 MIN_REPLICAS: Final = "min-replicas-to-write"
 FENCE: Final = {"min-replicas-max-lag": "10", MIN_REPLICAS: "1000000"}
 """Writes fail with NOREPLICAS. Unlike REPLICAOF, this leaves the source's data alone."""
+
+
+class FenceError(MigrationError):
+    """The source may still reject writes, and the operator has to decide how to go on."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -32,27 +37,38 @@ class Cutover:
     undo: str  # the command that lets the source take writes again
 
 
-def cut_over(source: Server, target: Server, busy: dict[int, list[str]]) -> Cutover:
+def cut_over(
+    sources: Sequence[Server],
+    standbys: Sequence[Server],
+    target: Server,
+    link: Link,
+    busy: Sequence[BusyKeys],
+) -> Cutover:
     """Promote the target. After a failure before that, the source takes writes again."""
-    verifier, before = Verifier(source, target), source.settings(*FENCE)
-    undo = f"CONFIG SET {MIN_REPLICAS} {before[MIN_REPLICAS]}"
-    catch_up(source, target)
+    verifier, nodes = Verifier(sources, target, link), (*standbys, *sources)
+    before = {node.address: node.settings(*FENCE) for node in nodes}
+    undo = f"CONFIG SET {MIN_REPLICAS} {before[sources[0].address][MIN_REPLICAS]}"
+    for source in sources:
+        link.catch_up(source, target)
     started = time.monotonic()
-    with _writes_paused(source):
+    with ExitStack() as pauses:
+        for source in sources:
+            pauses.enter_context(_writes_paused(source))
         keys = verifier.finish(busy)
         try:
-            source.configure(FENCE)
-            offset = catch_up(source, target)
+            for node in nodes:
+                node.configure(FENCE)
+            offset = link.finish(sources, target)
         except BaseException:
-            _lift_fence(source.address, before, undo)
+            _lift_fence(before, undo)
             raise
         try:
             target.call("REPLICAOF", "NO", "ONE")
         except (OSError, ProtocolError, ServerError, KeyboardInterrupt) as error:
-            raise MigrationError(
+            raise FenceError(
                 f"The promotion was not confirmed ({str(error) or 'interrupted'}), so the source "
                 "still rejects writes. To finish, run REPLICAOF NO ONE on the target. To go back, "
-                f"run {undo} on the source."
+                f"run {undo} on {'each node of ' * (len(nodes) > 1)}the source."
             ) from None
     paused_ms = round((time.monotonic() - started) * 1000)
     # Unlike after a failover, the source will not come back as a replica. Without this, the
@@ -72,11 +88,15 @@ def _writes_paused(source: Server) -> Iterator[None]:
             source.call("CLIENT", "UNPAUSE")
 
 
-def _lift_fence(address: Target, settings: dict[str, str], undo: str) -> None:
-    """Uses a new connection, because the old one may be in the middle of a reply."""
-    try:
-        with closing(Source(address)) as source:
-            if source.settings(*settings) != settings:
-                source.configure(settings)
-    except MigrationError as error:
-        raise MigrationError(f"{error}. If it rejects writes, run {undo} on it.") from None
+def _lift_fence(before: dict[Target, dict[str, str]], undo: str) -> None:
+    """Uses new connections, because the old ones may be in the middle of a reply."""
+    errors = []
+    for address, settings in before.items():
+        try:
+            with closing(Source(address)) as source:
+                if source.settings(*settings) != settings:
+                    source.configure(settings)
+        except MigrationError as error:
+            errors.append(f"{error}. If it rejects writes, run {undo} on it.")
+    if errors:
+        raise FenceError("\n".join(errors))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from typing import Any, Final
@@ -20,12 +21,56 @@ class MigrationError(Exception):
     """The migration cannot continue. The text is for the operator."""
 
 
+class SourceChanged(MigrationError):
+    """The source's stream cannot be followed any further, but a new sync may succeed."""
+
+
+class Pacer:
+    """Limits a scan to a number of keys per second; 0 is no limit."""
+
+    def __init__(self, keys_per_second: int = 0) -> None:
+        self._keys_per_second = keys_per_second
+        self._next_at = 0.0
+        self.batch = min(keys_per_second // 10 + 1, SCAN_COUNT) if keys_per_second else SCAN_COUNT
+
+    def wait(self, keys: int) -> None:
+        """Wait until the previous batch is paid for, and account for this one."""
+        if self._keys_per_second:
+            time.sleep(max(self._next_at - time.monotonic(), 0))
+            self._next_at = time.monotonic() + keys / self._keys_per_second
+
+
 class Server(Client):
     """A client with the queries that a migration needs."""
 
     def __init__(self, target: Target) -> None:
         self.address = target
+        self._database = 0
         super().__init__(target, exact=True)
+
+    @property
+    def local_host(self) -> str:
+        """This machine's address on the route to the server."""
+        return "127.0.0.1" if self.address.path else str(self._socket.getsockname()[0])
+
+    def refusal(self, *words: str) -> str:
+        """The error that a command gets; empty if it succeeds."""
+        (reply,) = self.call_all([words])
+        return str(reply) if isinstance(reply, ServerError) else ""
+
+    def optional(self, *words: str) -> Any:
+        """The reply to a command that may be disabled; None for an error."""
+        (reply,) = self.call_all([words])
+        return None if isinstance(reply, ServerError) else reply
+
+    def optional_info(self, section: str) -> dict[str, str]:
+        return parse_info(self.optional("INFO", section) or "")
+
+    def select(self, database: int) -> None:
+        """Sends nothing for database 0 of a new connection, as proxies may reject SELECT."""
+        if database != self._database:
+            self.call("SELECT", str(database))
+            self._database = database
 
     def pipeline(self, commands: Sequence[Sequence[str]]) -> list[Any]:
         """Raises the first error except WRONGTYPE, which only means that a key has changed."""
@@ -57,15 +102,20 @@ class Server(Client):
         lines = self.info("keyspace").items()
         return {int(name[2:]): parse_fields(line)["keys"] for name, line in lines}
 
-    def scan(self, database: int) -> Iterator[list[str]]:
+    def scan(self, database: int, pacer: Pacer | None = None) -> Iterator[list[str]]:
         """Select a database and yield its keys in batches."""
-        self.call("SELECT", str(database))
         cursor = "0"
         while True:
-            cursor, keys = self.call("SCAN", cursor, "COUNT", str(SCAN_COUNT))
+            cursor, keys = self.scan_step(database, cursor, pacer or Pacer())
             yield keys
             if cursor == "0":
                 return
+
+    def scan_step(self, database: int, cursor: str, pacer: Pacer) -> tuple[str, list[str]]:
+        self.select(database)
+        cursor, keys = self.call("SCAN", cursor, "COUNT", str(pacer.batch))
+        pacer.wait(len(keys))
+        return cursor, keys
 
     def command_names(self) -> set[str]:
         return {entry[0].lower() for entry in self.call("COMMAND")}
@@ -82,6 +132,10 @@ class Source(Server):
     def call(self, *words: str) -> Any:
         with _blaming(self.address):
             return super().call(*words)
+
+    def call_all(self, commands: Sequence[Sequence[str]]) -> list[Any]:
+        with _blaming(self.address):
+            return super().call_all(commands)
 
     def pipeline(self, commands: Sequence[Sequence[str]]) -> list[Any]:
         with _blaming(self.address):

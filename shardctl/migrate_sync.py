@@ -3,30 +3,65 @@
 from __future__ import annotations
 
 import time
-from typing import Final
+from collections.abc import Sequence
+from typing import Final, Protocol
 
+from shardctl.client import Target
 from shardctl.migrate_servers import MigrationError, Progress, Server
 from shardctl.render import human
-from shardctl.replication import replication_from
+from shardctl.replication import Replication, replication_from
 
 POLL_SECONDS: Final = 0.1
 CATCH_UP_POLL_SECONDS: Final = 0.002
 TRANSFERS_MAX: Final = 3
 LAG_BYTES_MAX: Final = 1 << 20
 """A target that is this close to a busy source counts as synced."""
+RELAY_USER: Final = "shardctl-migrate"
+"""The masteruser of a target that replicates a relay, by which a later run recognizes it."""
+
+
+class Primary(Protocol):
+    """What the target replicates: the source, or a relay."""
+
+    address: Target
+
+    def replication(self) -> Replication: ...
+
+
+class Link(Protocol):
+    """The path of the source's writes to the target."""
+
+    def catch_up(self, source: Server, target: Server) -> int:
+        """Wait until the target has applied all that one primary has executed; its offset."""
+
+    def finish(self, sources: Sequence[Server], target: Server) -> int:
+        """Deliver all that the target still lacks of a fenced source; its offset."""
+
+
+class DirectLink:
+    def catch_up(self, source: Server, target: Server) -> int:
+        return catch_up(source, target)
+
+    def finish(self, sources: Sequence[Server], target: Server) -> int:
+        (source,) = sources
+        return catch_up(source, target)
 
 
 def follows(target: Server, source: Server) -> bool:
+    """Whether the target replicates this source, or the relay of an earlier run."""
     link = target.replication().link
-    return link is not None and (link.host, link.port) == (source.address.host, source.address.port)
+    return link is not None and (
+        (link.host, link.port) == (source.address.host, source.address.port)
+        or target.settings("masteruser")["masteruser"] == RELAY_USER
+    )
 
 
-def sync(source: Server, target: Server, progress: Progress) -> dict[str, str]:
+def sync(source: Primary, target: Server, progress: Progress) -> dict[str, str]:
     """Start or resume replication, and return the target's settings that this replaced.
 
     A link started here is removed if the full sync fails.
     """
-    address, resumed = source.address, follows(target, source)
+    address, resumed = source.address, target.replication().link is not None
     wanted = {"masteruser": address.user, "masterauth": address.password}
     wanted["tls-replication"] = "yes" if address.tls else "no"
     before = {name: old for name, old in target.settings(*wanted).items() if old != wanted[name]}
@@ -45,7 +80,7 @@ def sync(source: Server, target: Server, progress: Progress) -> dict[str, str]:
     return before
 
 
-def catch_up(source: Server, target: Server) -> int:
+def catch_up(source: Primary, target: Server) -> int:
     """Wait until the target has applied all that the source has executed so far; that offset."""
     goal = source.replication()
     offset = goal.offset
@@ -59,7 +94,7 @@ def catch_up(source: Server, target: Server) -> int:
     return offset
 
 
-def _applied(source: Server, target: Server) -> int:
+def _applied(source: Primary, target: Server) -> int:
     """The target's offset in the source's history. Raises MigrationError without a link."""
     ours, theirs = target.replication(), source.replication()
     if ours.link is None or ours.link.state != "up":
@@ -72,7 +107,7 @@ def _applied(source: Server, target: Server) -> int:
     return ours.offset
 
 
-def _wait_for_link(source: Server, target: Server, progress: Progress) -> None:
+def _wait_for_link(source: Primary, target: Server, progress: Progress) -> None:
     """Give up when the link has been down with an error for the timeout, or keeps restarting."""
     failing_seconds, broken_transfers, received = 0.0, 0, 0
     while True:

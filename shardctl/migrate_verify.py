@@ -7,12 +7,13 @@ the target has caught up. The few that keep changing are left for the write paus
 from __future__ import annotations
 
 import re
+from collections import Counter
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final
 
 from shardctl.migrate_servers import MigrationError, Progress, Server
-from shardctl.migrate_sync import catch_up
+from shardctl.migrate_sync import Link
 from shardctl.render import number
 
 ELEMENTS_MAX: Final = 1000
@@ -33,6 +34,9 @@ READS: Final = {  # the command for a value's length, and the one for its first 
 }
 UNORDERED: Final = ("set", "hash")
 
+BusyKeys = dict[int, list[str]]
+"""The keys of one primary that kept changing, by database."""
+
 
 @dataclass(slots=True)
 class Value:
@@ -44,40 +48,48 @@ class Value:
 
 
 class Verifier:
-    def __init__(self, source: Server, target: Server) -> None:
-        self._source = source
+    def __init__(self, sources: Sequence[Server], target: Server, link: Link) -> None:
+        self._sources = sources
         self._target = target
-        self._exact_expiry = source.version() >= (7, 0)
-        self._has_field_ttls = any(map(FIELD_TTLS.search, source.info("keyspace").values()))
+        self._link = link
+        self._exact_expiry = all(source.version() >= (7, 0) for source in sources)
+        lines = (line for source in sources for line in source.info("keyspace").values())
+        self._has_field_ttls = any(map(FIELD_TTLS.search, lines))
 
-    def sample(self, limit: int, progress: Progress) -> tuple[int, dict[int, list[str]]]:
-        """Compare about `limit` keys per database (0: all); how many, and the busy ones."""
-        counts = self._source.key_counts()
-        total = sum(min(count, limit or count) for count in counts.values())
-        compared = 0
-        busy: dict[int, list[str]] = {}
-        for database in counts:
-            enough = compared + limit
-            for keys in self._source.scan(database):
-                busy.setdefault(database, []).extend(self._differing(database, keys))
-                if sum(map(len, busy.values())) > BUSY_KEYS_MAX:
-                    raise MigrationError(f"Verification failed: over {BUSY_KEYS_MAX} keys differ.")
-                compared += len(keys)
-                progress("Verifying keys", compared, total)
-                if limit and compared >= enough:
-                    break
+    def sample(self, limit: int, progress: Progress) -> tuple[int, list[BusyKeys]]:
+        """Compare about `limit` keys per primary and database (0: all); how many, and busy ones."""
+        counts = [source.key_counts() for source in self._sources]
+        total = sum(min(count, limit or count) for node in counts for count in node.values())
+        compared = undecided = 0
+        busy: list[BusyKeys] = [{database: [] for database in node} for node in counts]
+        for source, databases in zip(self._sources, busy, strict=True):
+            for database, found in databases.items():
+                enough = compared + limit
+                for keys in source.scan(database):
+                    differing = self._differing(source, database, keys)
+                    found += differing
+                    compared, undecided = compared + len(keys), undecided + len(differing)
+                    if undecided > BUSY_KEYS_MAX:
+                        reason = f"Verification failed: over {BUSY_KEYS_MAX} keys differ."
+                        raise MigrationError(reason)
+                    progress("Verifying keys", compared, total)
+                    if limit and compared >= enough:
+                        break
         return compared, busy
 
-    def finish(self, busy: dict[int, list[str]]) -> int:
+    def finish(self, busy: Sequence[BusyKeys]) -> int:
         """Compare the busy keys and all key counts while writes are paused; the number of keys."""
-        catch_up(self._source, self._target)
-        for database, keys in busy.items():
-            if differing := self._differing(database, keys):
-                raise MigrationError(
-                    f"Verification failed: key '{differing[0]}' in database {database} differs."
-                )
-        theirs, ours = self._source.key_counts(), self._target.key_counts()
-        for database in sorted(theirs | ours):
+        theirs: Counter[int] = Counter()
+        for source, databases in zip(self._sources, busy, strict=True):
+            self._link.catch_up(source, self._target)
+            for database, keys in databases.items():
+                if differing := self._differing(source, database, keys):
+                    raise MigrationError(
+                        f"Verification failed: key '{differing[0]}' in database {database} differs."
+                    )
+            theirs.update(source.key_counts())
+        ours = self._target.key_counts()
+        for database in sorted({*theirs, *ours}):
             expected, found = theirs.get(database, 0), ours.get(database, 0)
             if expected != found:
                 raise MigrationError(
@@ -86,12 +98,12 @@ class Verifier:
                 )
         return sum(ours.values())
 
-    def _differing(self, database: int, keys: list[str]) -> list[str]:
+    def _differing(self, source: Server, database: int, keys: list[str]) -> list[str]:
         for _ in range(ATTEMPTS):
             if not keys:
                 break
-            theirs = self._read(self._source, database, keys)
-            catch_up(self._source, self._target)
+            theirs = self._read(source, database, keys)
+            self._link.catch_up(source, self._target)
             ours = self._read(self._target, database, keys)
             keys = [key for key in keys if not _match(theirs[key], ours[key])]
         return keys
@@ -100,7 +112,7 @@ class Verifier:
         def each(command: str) -> list[Any]:
             return server.pipeline([(command, key) for key in keys])
 
-        server.call("SELECT", str(database))
+        server.select(database)
         ttls = each("PTTL")
         expiries = each("PEXPIRETIME") if self._exact_expiry else [ttl >= 0 for ttl in ttls]
         values = dict(zip(keys, map(Value, each("TYPE"), ttls, expiries), strict=True))

@@ -6,24 +6,19 @@ import json
 import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from typing import Any
 
 import pytest
-from click.testing import CliRunner, Result
 
-from shardctl import migrate_cutover
-from shardctl.main import main
+from shardctl import migrate_sync
 from shardctl.migrate_servers import MigrationError, Source
 from tests.support.browsing import Browser
 from tests.support.datasets import ask, contents, fill
 from tests.support.fake_server import eventually
+from tests.support.migrations import AT_ONCE, PATIENCE_SECONDS, migrate, run, shardctl
 from tests.support.replicas import crash
 from tests.support.servers import Configuration, Oracle, Server, Shardis, free_port
 
 pytestmark = pytest.mark.usefixtures("ours_only")
-
-PATIENCE_SECONDS = 60
-AT_ONCE = ("--repl-diskless-sync-delay", "0")
 
 
 @pytest.fixture
@@ -53,22 +48,6 @@ def target(running: Shardis, source: Server) -> Iterator[Shardis]:
     yield running
     for line in ("REPLICAOF NO ONE", "FLUSHALL", "CONFIG SET replica-read-only yes"):
         run(running, line)
-
-
-def run(server: Server, line: str) -> Any:
-    with server.client(PATIENCE_SECONDS) as client:
-        return ask(client, *line.split())
-
-
-def shardctl(server: Server, *words: str, answer: str = "", code: int = 0) -> Result:
-    arguments = ["--port", str(server.port), "--timeout", str(PATIENCE_SECONDS), *words]
-    done = CliRunner().invoke(main, arguments, input=answer, catch_exceptions=False)
-    assert done.exit_code == code, (done.output, server.log())
-    return done
-
-
-def migrate(source: Server, target: Server, *words: str, **options: Any) -> str:
-    return shardctl(target, "migrate", f"--from=127.0.0.1:{source.port}", *words, **options).output
 
 
 @pytest.mark.parametrize("release", ["redis8", "valkey9"])
@@ -219,7 +198,7 @@ def test_a_failure_after_the_fence_lifts_it(
         if run(source, "CONFIG GET min-replicas-to-write")[1] != b"0":
             raise MigrationError("The replication link broke.")
 
-    monkeypatch.setattr(migrate_cutover, "catch_up", fail_once_fenced)
+    monkeypatch.setattr(migrate_sync, "catch_up", fail_once_fenced)
     assert "link broke" in migrate(source, target, "--yes", code=1)
     assert (run(source, "SET a 1"), run(target, "ROLE")[0]) == (b"OK", b"slave")
 

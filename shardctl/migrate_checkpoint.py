@@ -1,0 +1,40 @@
+"""How far a scan migration has come. It is a key on the target, so it cannot outlive the data."""
+
+from __future__ import annotations
+
+import json
+from dataclasses import asdict, dataclass, field
+from typing import Final
+
+from shardctl.migrate_servers import Server
+
+KEY: Final = "shardctl:migrate:checkpoint"
+"""In database 0, until the migration succeeds."""
+
+
+@dataclass(slots=True)
+class Checkpoint:
+    """A cursor that a failover has invalidated is harmless: the final comparison scans anew."""
+
+    source: str
+    cursors: dict[str, str] = field(default_factory=dict)  # by "node/database"; "0": finished
+    copied: int = 0
+
+    @classmethod
+    def load(cls, target: Server, source: str) -> Checkpoint | None:
+        """The checkpoint of an unfinished migration from this source."""
+        target.select(0)
+        try:
+            found = cls(**json.loads(target.optional("GET", KEY)))
+        except (TypeError, ValueError):
+            return None
+        return found if found.source == source else None
+
+    def save(self, target: Server) -> None:
+        target.select(0)
+        target.call("SET", KEY, json.dumps(asdict(self)))
+
+    @staticmethod
+    def remove(target: Server) -> None:
+        target.select(0)
+        target.call("DEL", KEY)

@@ -1,0 +1,79 @@
+"""Copies and compares batches of keys with DUMP and RESTORE."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Sequence
+from typing import NamedTuple
+
+from shardctl.client import ServerError
+from shardctl.migrate_servers import MigrationError, Server
+from shardctl.migrate_verify import CLOCK_SKEW_MS_MAX
+
+
+class Dump(NamedTuple):
+    payload: str | None  # None: there is no such key
+    expiry_ms: int  # Unix time; 0: none
+
+
+class Copier:
+    """Works on the database that both servers have selected."""
+
+    def __init__(self, source: Server, target: Server) -> None:
+        from shardctl.migrate_values import Decoder
+
+        self._source = source
+        self._target = target
+        self._decoder = Decoder()
+        self._exact_expiry = source.version() >= (7, 0)
+
+    def copy(self, keys: Sequence[str]) -> None:
+        self._write(self._read(self._source, keys))
+
+    def repair(self, keys: Sequence[str]) -> tuple[int, list[str]]:
+        """Copy the keys that differ; their number, and those that differ even then."""
+        theirs, ours = self._read(self._source, keys), self._read(self._target, keys)
+        stale = {key: one for key, one in theirs.items() if not self._match(one, ours[key], 0)}
+        self._write(stale)
+        ours = self._read(self._target, list(stale))
+        soon = _now_ms() + CLOCK_SKEW_MS_MAX  # the target may rightly have expired these
+        return len(stale), [key for key in stale if not self._match(stale[key], ours[key], soon)]
+
+    def _read(self, server: Server, keys: Sequence[str]) -> dict[str, Dump]:
+        payloads = server.pipeline([("DUMP", key) for key in keys])
+        command, base = ("PEXPIRETIME", 0) if self._exact_expiry else ("PTTL", _now_ms())
+        times = server.pipeline([(command, key) for key in keys])
+        return {
+            key: Dump(None, 0)
+            if payload is None or expiry == -2
+            else Dump(payload, 0 if expiry == -1 else base + expiry)
+            for key, payload, expiry in zip(keys, payloads, times, strict=True)
+        }
+
+    def _write(self, dumps: dict[str, Dump]) -> None:
+        replies = self._target.call_all([self._command(*item) for item in dumps.items()])
+        for key, reply in zip(dumps, replies, strict=True):
+            if isinstance(reply, ServerError):
+                raise MigrationError(f"The target refused key '{key}': {reply}")
+
+    def _command(self, key: str, dump: Dump) -> tuple[str, ...]:
+        if dump.payload is None:
+            return "DEL", key
+        if self._exact_expiry or not dump.expiry_ms:
+            return "RESTORE", key, str(dump.expiry_ms), dump.payload, "REPLACE", "ABSTTL"
+        return "RESTORE", key, str(max(dump.expiry_ms - _now_ms(), 1)), dump.payload, "REPLACE"
+
+    def _match(self, theirs: Dump, ours: Dump, expired_before_ms: int) -> bool:
+        if ours.payload is None and 0 < theirs.expiry_ms < expired_before_ms:
+            return True
+        tolerance_ms = 0 if self._exact_expiry else CLOCK_SKEW_MS_MAX
+        if ours.payload is not None and abs(theirs.expiry_ms - ours.expiry_ms) > tolerance_ms:
+            return False
+        contents = self._decoder.contents
+        return theirs.payload == ours.payload or (
+            contents(theirs.payload, expired_before_ms) == contents(ours.payload, expired_before_ms)
+        )
+
+
+def _now_ms() -> int:
+    return time.time_ns() // 1_000_000

@@ -1,0 +1,30 @@
+"""The function libraries of a source, which each node of a cluster stores for itself."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from shardctl.migrate_servers import MigrationError, Server
+
+
+def libraries(servers: Sequence[Server]) -> dict[str, str]:
+    """The code of all libraries by name. Raises MigrationError if two nodes disagree on one."""
+    found: dict[str, str] = {}
+    for server in servers:
+        if server.version() < (7, 0) or server.refusal("FUNCTION", "LIST").startswith("ERR unk"):
+            continue
+        for entry in server.call("FUNCTION", "LIST", "WITHCODE"):
+            fields = dict(zip(entry[::2], entry[1::2], strict=True))
+            name, code = fields["library_name"], fields["library_code"]
+            if found.setdefault(name, code) != code:
+                raise MigrationError(
+                    f"The function library '{name}' differs between the source's nodes. "
+                    "Load the same version on all of them."
+                )
+    return found
+
+
+def replacing_libraries(sources: Sequence[Server]) -> list[tuple[str, ...]]:
+    """The commands that give a server exactly the libraries of the source."""
+    codes = libraries(sources).values()
+    return [("FUNCTION", "FLUSH"), *(("FUNCTION", "LOAD", code) for code in codes)]

@@ -1,0 +1,137 @@
+"""The steps of a migration by replication: sync, verify and cut over."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Iterator
+from contextlib import closing, contextmanager
+from dataclasses import asdict, dataclass, field
+from typing import Final
+
+from shardctl.client import Target
+from shardctl.migrate_cutover import FenceError, cut_over
+from shardctl.migrate_report import Report
+from shardctl.migrate_servers import MigrationError, Server, SourceChanged
+from shardctl.migrate_sync import POLL_SECONDS, RELAY_USER, DirectLink, Link, sync
+from shardctl.migrate_topology import Topology, connected
+from shardctl.migrate_verify import BusyKeys, Verifier
+from shardctl.render import number
+
+SYNCS_MAX: Final = 3
+SETTLE_TIMEOUTS: Final = 6
+"""How many --timeout periods a failover or resharding of the source may take."""
+STOPPED: Final = "Nothing was cut over, and the source still takes writes. Run this command again."
+
+
+@dataclass(slots=True)
+class LiveMigration:
+    """Each step connects anew, because the confirmation may outlast an idle timeout."""
+
+    name: str  # of the source
+    topology: Topology
+    target: Target
+    report: Report
+    on_synced: Callable[[], None]
+    relay_host: str  # empty: the target replicates the source itself
+    verify_keys: int
+    _replaced_settings: dict[str, str] = field(default_factory=dict)
+
+    def run(self) -> None:
+        """A relayed source that fails over, reshards or drops its link is synced again."""
+        if not self.relay_host:
+            self._finish(self._sync_directly())
+            return
+        from shardctl.migrate_relay import open_relay
+
+        for attempt in range(1, SYNCS_MAX + 1):
+            try:
+                with open_relay(self.topology, self.relay_host) as relay:
+                    with self.report.progress_bar() as progress:
+                        relay.prepare(progress)
+                        with closing(Server(self.target)) as target:
+                            self._remember(sync(relay, target, progress))
+                    self._finish(relay)
+                    return
+            except FenceError:
+                raise
+            except MigrationError as error:
+                if not isinstance(error, SourceChanged) and self._is_unchanged():
+                    raise
+                if attempt == SYNCS_MAX:
+                    reason = f"{error} Giving up after {SYNCS_MAX} syncs.\n{STOPPED}"
+                    raise MigrationError(reason) from None
+                self.report.say(f"{error}\nSyncing again as soon as the source is stable.")
+                self.report.fields["resyncs"] = attempt
+                self.topology = self._settled()
+
+    def _sync_directly(self) -> Link:
+        with self._servers() as ((source,), target), self.report.progress_bar() as progress:
+            self._remember(sync(source, target, progress))
+        return DirectLink()
+
+    def _remember(self, replaced: dict[str, str]) -> None:
+        self._replaced_settings = replaced | self._replaced_settings
+
+    def _finish(self, link: Link) -> None:
+        self.report.reached("synced", f"Synced. {self.target} is a replica of {self.name}.")
+        self.on_synced()
+        busy = self._verify(link)
+        declined = "The target remains a replica. Run this command again to cut over."
+        if self.relay_host:
+            declined = "The target remains a read-only replica, but receives no more writes. "
+            declined += "Run this command again to sync and cut over."
+        if self.report.confirm(f"Cut over now? {self.name} will reject all writes", declined):
+            self._cut_over(link, busy)
+
+    def _verify(self, link: Link) -> list[BusyKeys]:
+        with self._servers() as (sources, target), self.report.progress_bar() as progress:
+            limit = -(-self.verify_keys // len(sources))
+            compared, busy = Verifier(sources, target, link).sample(limit, progress)
+        undecided = sum(len(keys) for node in busy for keys in node.values())
+        self.report.fields |= {"compared_keys": compared, "undecided_keys": undecided}
+        text = f"{number(compared - undecided)} of {number(compared)} compared keys are equal."
+        if undecided:
+            text += " The rest are busy or differ; the cutover rechecks them with writes paused."
+        self.report.reached("compared", text)
+        return busy
+
+    def _cut_over(self, link: Link, busy: list[BusyKeys]) -> None:
+        topology = self.topology.current()  # replicas may have joined, and need the fence too
+        if topology != self.topology:
+            raise SourceChanged("The source cluster failed over or was resharded.")
+        with self._servers() as (sources, target), connected(topology.standbys) as standbys:
+            done = cut_over(sources, standbys, target, link, busy)
+        self.report.fields |= asdict(done)
+        where = " on each node" if topology.is_cluster else ""
+        self.report.reached(
+            "done",
+            f"Done. {self.target} is the primary, with {number(done.keys)} keys. "
+            f"Writes were paused for {number(done.paused_ms)} ms.\n"
+            f"Point your clients to it now. {self.name} rejects writes until it restarts or you "
+            f"run {done.undo}{where}.",
+        )
+        with closing(Server(self.target)) as target:
+            target.configure(self._replaced_settings)
+            if target.settings("masteruser")["masteruser"] == RELAY_USER:  # from an earlier run
+                target.configure({"masteruser": "", "masterauth": ""})
+
+    def _is_unchanged(self) -> bool:
+        try:
+            return self.topology.current() == self.topology
+        except MigrationError:
+            return False
+
+    def _settled(self) -> Topology:
+        deadline = time.monotonic() + SETTLE_TIMEOUTS * self.target.timeout_seconds
+        while True:
+            try:
+                return self.topology.current()
+            except MigrationError as error:
+                if time.monotonic() > deadline:
+                    raise MigrationError(f"{error}\n{STOPPED}") from None
+            time.sleep(POLL_SECONDS)
+
+    @contextmanager
+    def _servers(self) -> Iterator[tuple[list[Server], Server]]:
+        with connected(self.topology.primaries) as sources, closing(Server(self.target)) as target:
+            yield [*sources], target

@@ -1,0 +1,65 @@
+"""Finds out whether a server allows the commands that a migration needs, without running them.
+
+Commands with side effects get an invalid number. A server that then complains about the number
+has found the command and let this user call it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Final
+
+from shardctl.migrate_servers import Server
+from shardctl.migrate_verify import READS
+
+KEY: Final = "shardctl:migrate:probe"
+HARMLESS: Final = ("MOVED", "ASK", "WRONGTYPE")
+INVALID_NUMBER: Final = "x"
+
+
+def missing_for_replication(source: Server) -> list[str]:
+    # Redis 6 starts a full sync after an invalid offset, but a primary always refuses FAILOVER.
+    psync = "PSYNC ? x" if source.version() >= (7, 0) else "PSYNC ? x FAILOVER"
+    probes = {
+        "PSYNC": psync,
+        "REPLCONF": "REPLCONF listening-port x",
+        "CLIENT PAUSE": "CLIENT PAUSE x WRITE",
+        **_key_probes(source),
+    }
+    for read in (line for pair in READS.values() for line in pair):
+        name, *arguments = read.split()
+        probes[name] = " ".join((name, KEY, *arguments))
+    return missing_for_fence(source) + _missing(source, probes.items())
+
+
+def missing_for_fence(source: Server) -> list[str]:
+    missing = _missing(source, [("CONFIG SET", "CONFIG SET min-replicas-to-write x")])
+    is_readable = source.optional("CONFIG", "GET", "min-replicas-to-write")
+    return missing if is_readable else ["CONFIG GET", *missing]
+
+
+def missing_for_scan(source: Server) -> list[str]:
+    probes = {"DUMP": f"DUMP {KEY}", "EXISTS": f"EXISTS {KEY}", **_key_probes(source)}
+    return _missing(source, probes.items())
+
+
+def missing_on_target(target: Server, *, is_scan: bool) -> list[str]:
+    if not is_scan:
+        return _missing(target, [("REPLICAOF", "REPLICAOF localhost x")])
+    return _missing(target, [("RESTORE", f"RESTORE {KEY} x x")]) + missing_for_scan(target)
+
+
+def _key_probes(server: Server) -> dict[str, str]:
+    names = ["TYPE", "PTTL", *(["PEXPIRETIME"] if server.version() >= (7, 0) else [])]
+    return {"SCAN": "SCAN 0 COUNT 1", **{name: f"{name} {KEY}" for name in names}}
+
+
+def _missing(server: Server, probes: Iterable[tuple[str, str]]) -> list[str]:
+    return [name for name, line in probes if not _is_allowed(server, line.split())]
+
+
+def _is_allowed(server: Server, words: list[str]) -> bool:
+    error = server.refusal(*words)
+    if INVALID_NUMBER in words:
+        return any(text in error for text in ("integer", "Invalid master port", "to a master"))
+    return not error or error.startswith(HARMLESS)

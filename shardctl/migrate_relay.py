@@ -1,0 +1,189 @@
+"""Merges the primaries of a source into one replication stream, which the target replicates.
+
+    primaries --PSYNC--> feeds --> merged snapshot, spool <--PSYNC-- target
+
+The target is a real replica, not a server that is sent commands. It therefore never expires a key
+whose TTL is extended by a write still in flight, and rejects other writers.
+
+This module needs the compiled extensions.
+"""
+
+from __future__ import annotations
+
+import hmac
+import secrets
+import select
+import socket
+import threading
+import time
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, closing, contextmanager, suppress
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import Final
+
+from persistence.rdb.merging import MergeError, merge
+from protocol.errors import ProtocolError
+from protocol.requests import encode
+from protocol.resp import Scanner
+from shardctl.client import Target
+from shardctl.migrate_feed import Feed
+from shardctl.migrate_functions import replacing_libraries
+from shardctl.migrate_servers import MigrationError, Progress, Server, SourceChanged
+from shardctl.migrate_spool import Spool
+from shardctl.migrate_sync import CATCH_UP_POLL_SECONDS, POLL_SECONDS, RELAY_USER, catch_up
+from shardctl.migrate_topology import Topology
+from shardctl.render import human
+from shardctl.replication import Replication
+
+PING_SECONDS: Final = 1.0
+HANDSHAKE_SECONDS: Final = 10.0
+REQUEST_BYTES_MAX: Final = 4096
+
+
+@contextmanager
+def open_relay(topology: Topology, host: str) -> Iterator[Relay]:
+    """Start replicating every primary, and listen for the target on a free port of `host`."""
+    with ExitStack() as stack:
+        try:
+            family, *_, address = socket.getaddrinfo(host, 0, type=socket.SOCK_STREAM)[0]
+            listener = stack.enter_context(socket.create_server(address, family=family))
+        except OSError as error:
+            raise MigrationError(f"Cannot listen on {host}: {error}. Check --relay-host.") from None
+        directory = Path(stack.enter_context(TemporaryDirectory(prefix="shardctl-migrate-")))
+        spool = stack.enter_context(closing(Spool(directory / "stream")))
+        feeds = []
+        for index, primary in enumerate(topology.primaries):
+            feed = Feed(primary, directory / f"{index}.rdb", spool, is_cluster=topology.is_cluster)
+            feed.start()
+            feeds.append(stack.enter_context(closing(feed)))
+        with closing(Relay(topology, feeds, spool, listener, directory / "merged.rdb")) as relay:
+            yield relay
+
+
+class Relay:
+    """The target's primary. It serves one full sync, to a client that has its random password."""
+
+    def __init__(
+        self,
+        topology: Topology,
+        feeds: list[Feed],
+        spool: Spool,
+        listener: socket.socket,
+        snapshot: Path,
+    ) -> None:
+        host, port = listener.getsockname()[:2]
+        self.address = Target(host, port, user=RELAY_USER, password=secrets.token_hex(20))
+        self._topology = topology
+        self._feeds = feeds
+        self._spool = spool
+        self._listener = listener
+        self._snapshot = snapshot
+        self._replid = secrets.token_hex(20)
+        self._connection: socket.socket | None = None
+        self._thread = threading.Thread(target=self._serve, daemon=True)
+
+    def prepare(self, progress: Progress) -> None:
+        """Wait for all snapshots, merge them, and accept the target."""
+        while (done := sum(feed.has_snapshot for feed in self._feeds)) < len(self._feeds):
+            self._require_feeds()
+            size = human(sum(feed.snapshot_bytes for feed in self._feeds))
+            progress(f"Receiving snapshots ({size})", done, len(self._feeds))
+            time.sleep(POLL_SECONDS)
+        self._topology.require_unchanged()
+        progress("Merging snapshots", 0, None)
+        try:
+            with ExitStack() as stack:
+                files = [stack.enter_context(feed.snapshot.open("rb")) for feed in self._feeds]
+                merge(files, self._snapshot)
+        except (MergeError, OSError) as error:
+            raise MigrationError(f"Cannot merge the source's snapshots: {error}") from None
+        for feed in self._feeds:
+            feed.snapshot.unlink()
+        self._thread.start()
+
+    def replication(self) -> Replication:
+        self._require_feeds()
+        return Replication(id=self._replid, offset=self._spool.offset)
+
+    def catch_up(self, source: Server, target: Server) -> int:
+        """Wait until the target has applied all that one primary has executed; its offset."""
+        feed = next(one for one in self._feeds if one.address == source.address)
+        goal = source.replication()
+        if goal.link is not None or goal.id != feed.replid:
+            raise SourceChanged(f"Source {source.address} failed over or restarted.")
+        deadline = time.monotonic() + target.address.timeout_seconds
+        while (lag := goal.offset - feed.offset) > 0:
+            self._require_feeds()
+            if time.monotonic() > deadline:
+                raise MigrationError(f"The relay is still {human(lag)} behind. Raise --timeout.")
+            time.sleep(CATCH_UP_POLL_SECONDS)
+        return catch_up(self, target)
+
+    def finish(self, sources: Sequence[Server], target: Server) -> int:
+        """Deliver the last writes of a fenced source, and its functions; the target's offset."""
+        self._topology.require_unchanged()
+        for words in replacing_libraries(sources):
+            self._spool.append(encode([word.encode(errors="surrogateescape") for word in words]))
+        return max(self.catch_up(source, target) for source in sources)
+
+    def close(self) -> None:
+        for one in (self._listener, self._connection):
+            with suppress(OSError):
+                if one is not None:
+                    one.shutdown(socket.SHUT_RDWR)
+        if self._thread.is_alive():
+            self._spool.wake()
+            self._thread.join()
+
+    def _require_feeds(self) -> None:
+        for feed in self._feeds:
+            if feed.error is not None:
+                raise feed.error
+            if not feed.is_alive():
+                raise MigrationError(f"Replication from {feed.address} stopped unexpectedly.")
+
+    def _serve(self) -> None:
+        """Errors only end the link: the target reports them, with its own reason."""
+        with suppress(OSError, MigrationError):
+            while True:
+                self._connection, _ = self._listener.accept()
+                with self._connection as connection:
+                    if self._greet(connection):
+                        self._listener.shutdown(socket.SHUT_RDWR)
+                        self._send(connection)
+                        return
+
+    def _greet(self, connection: socket.socket) -> bool:
+        """Answer a replica's handshake; whether it has authenticated and sent PSYNC."""
+        connection.settimeout(HANDSHAKE_SECONDS)
+        scanner, is_trusted = Scanner(unauthenticated=True), False
+        with suppress(OSError, ProtocolError):
+            while data := connection.recv(REQUEST_BYTES_MAX):
+                for words in scanner.feed(data):
+                    name = words[0].upper()
+                    if name == b"AUTH":
+                        is_trusted = hmac.compare_digest(words[-1], self.address.password.encode())
+                    if not is_trusted and name != b"PING":
+                        connection.sendall(b"-NOAUTH Authentication required.\r\n")
+                        return False
+                    if name == b"PSYNC":
+                        return True
+                    connection.sendall(b"+PONG\r\n" if name == b"PING" else b"+OK\r\n")
+        return False
+
+    def _send(self, connection: socket.socket) -> None:
+        connection.settimeout(None)
+        connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        size = self._snapshot.stat().st_size
+        connection.sendall(b"+FULLRESYNC %b 0\r\n$%d\r\n" % (self._replid.encode(), size))
+        with self._snapshot.open("rb") as file:
+            connection.sendfile(file)
+        self._snapshot.unlink()
+        acknowledgements = select.poll()
+        acknowledgements.register(connection, select.POLLIN)
+        while not acknowledgements.poll(0) or connection.recv(REQUEST_BYTES_MAX):
+            if data := self._spool.take(PING_SECONDS):
+                connection.sendall(data)
+            else:
+                self._spool.append(encode([b"PING"]))

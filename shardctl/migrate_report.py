@@ -1,0 +1,64 @@
+"""What shardctl migrate shows and asks: text and progress, or one JSON report at the end."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass, field
+from typing import Any
+
+import click
+
+from shardctl.escaping import printable
+from shardctl.migrate_servers import Progress
+
+
+@dataclass(slots=True)
+class Report:
+    quiet: bool  # --json
+    yes: bool
+    fields: dict[str, Any] = field(default_factory=dict)
+
+    @property
+    def is_interactive(self) -> bool:
+        """Optional questions need a terminal, so that they never consume a script's answers."""
+        return not self.quiet and not self.yes and sys.stdin.isatty()
+
+    def say(self, text: str) -> None:
+        if not self.quiet:
+            click.echo("\n".join(map(printable, text.split("\n"))))
+
+    def reached(self, stage: str, text: str) -> None:
+        self.fields["stage"] = stage
+        self.say(text)
+
+    def confirm(self, question: str, declined: str) -> bool:
+        """Ask for the cutover, at most once."""
+        if self.yes or self.quiet:
+            return self.yes
+        try:
+            self.yes = click.confirm(question)
+        finally:
+            if not self.yes:
+                self.say(declined)
+        return self.yes
+
+    @contextmanager
+    def progress_bar(self) -> Iterator[Progress]:
+        from rich import progress
+        from rich.console import Console
+
+        console = Console(stderr=True)
+        columns = (*progress.Progress.get_default_columns()[:3], progress.TimeElapsedColumn())
+        if self.quiet or not console.is_terminal:
+            yield lambda description, done, total: None
+            return
+        with progress.Progress(*columns, console=console, transient=True) as bar:
+            task = bar.add_task("", total=None)
+
+            def update(description: str, done: int, total: int | None) -> None:
+                bar.tasks[0].total = total  # update() cannot make a total unknown again
+                bar.update(task, description=description, completed=done)
+
+            yield update

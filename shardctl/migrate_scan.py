@@ -1,0 +1,178 @@
+"""The steps of a migration by SCAN, DUMP and RESTORE, for sources that forbid replication.
+
+The first pass copies while the source takes writes, so it misses some. Once the operator has
+stopped the writers, a second pass compares every key in both directions and repairs differences.
+That pass counts only if the source's write counters stood still throughout.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import closing, contextmanager
+from dataclasses import dataclass
+from typing import Final
+
+from shardctl.client import Target
+from shardctl.figures import parse_fields
+from shardctl.key_slots import key_slot
+from shardctl.migrate_checkpoint import KEY, Checkpoint
+from shardctl.migrate_copy import Copier
+from shardctl.migrate_functions import libraries, replacing_libraries
+from shardctl.migrate_report import Report
+from shardctl.migrate_servers import MigrationError, Pacer, Progress, Server
+from shardctl.migrate_topology import Topology, connected
+from shardctl.render import number
+
+PASSES_MAX: Final = 3
+RESUME: Final = "Run this command again to resume."
+
+
+@dataclass(slots=True)
+class ScanMigration:
+    name: str  # of the source
+    topology: Topology
+    target: Target
+    report: Report
+    on_synced: Callable[[], None]
+    pacer: Pacer
+
+    def run(self) -> None:
+        with self._servers() as (sources, target), self.report.progress_bar() as progress:
+            copied = self._copy(sources, target, progress)
+        self.report.reached("synced", f"Copied {number(copied)} keys to {self.target}.")
+        self.on_synced()
+        question = f"Stop all writers to {self.name} now. Start the final comparison?"
+        if not self.report.confirm(question, f"The copy is not verified. {RESUME}"):
+            return
+        with self._servers() as (sources, target), self.report.progress_bar() as progress:
+            self._converge(sources, target, progress)
+            Checkpoint.remove(target)
+            keys = self.report.fields["keys"] = sum(target.key_counts().values())
+        self.report.reached(
+            "done",
+            f"Done. All {number(keys)} keys are equal on {self.target}.\nPoint your clients to it "
+            f"before they write again: {self.name} still accepts writes, which are not copied.",
+        )
+
+    def _copy(self, sources: Sequence[Server], target: Server, progress: Progress) -> int:
+        checkpoint = Checkpoint.load(target, self.name)
+        self.report.fields["resumed"] = checkpoint is not None
+        if checkpoint is None:
+            checkpoint = Checkpoint(self.name)
+            target.call_patiently("FLUSHALL")
+            checkpoint.save(target)
+        total = sum(sum(source.key_counts().values()) for source in sources)
+        for source in sources:
+            copier = Copier(source, target)
+            for database in source.key_counts():
+                name = f"{source.address}/{database}"
+                while (cursor := checkpoint.cursors.get(name)) != "0":
+                    cursor, keys = source.scan_step(database, cursor or "0", self.pacer)
+                    target.select(database)
+                    copier.copy(_data_keys(database, keys))
+                    checkpoint.cursors[name] = cursor
+                    checkpoint.copied += len(keys)
+                    checkpoint.save(target)
+                    progress("Copying keys", checkpoint.copied, total)
+        return checkpoint.copied
+
+    def _converge(self, sources: Sequence[Server], target: Server, progress: Progress) -> None:
+        clean_passes = 0
+        for _ in range(PASSES_MAX):
+            before, evicted = [_write_counters(one) for one in sources], _evictions(target)
+            repaired = self._repair_keys(sources, target, progress)
+            repaired += self._remove_extra_keys(sources, target, progress)
+            if libraries(sources) != libraries([target]):
+                target.pipeline(replacing_libraries(sources))
+                repaired += 1
+            self.topology.require_unchanged()
+            if _evictions(target) != evicted:
+                raise MigrationError(f"The target evicts keys. Raise its maxmemory. {RESUME}")
+            clean_passes = 0 if repaired else clean_passes + 1
+            # A source without counters must look the same in two whole passes.
+            if before == [_write_counters(one) for one in sources] and (
+                all(before) or clean_passes == 2
+            ):
+                return
+        raise MigrationError(
+            f"The source was written to during {PASSES_MAX} comparisons, so the copy is "
+            f"incomplete. Stop all writers. {RESUME}"
+        )
+
+    def _repair_keys(self, sources: Sequence[Server], target: Server, progress: Progress) -> int:
+        total = sum(sum(source.key_counts().values()) for source in sources)
+        compared = repaired = 0
+        for source in sources:
+            copier = Copier(source, target)
+            for database in source.key_counts():
+                target.select(database)
+                for keys in source.scan(database, self.pacer):
+                    count, differing = copier.repair(_data_keys(database, keys))
+                    if differing:
+                        raise MigrationError(
+                            f"Verification failed: key '{differing[0]}' in database {database} "
+                            "differs right after it was copied. Check the target's clock, "
+                            "maxmemory and clients."
+                        )
+                    compared, repaired = compared + len(keys), repaired + count
+                    progress("Comparing keys", compared, total)
+        self.report.fields["compared_keys"] = compared
+        return repaired
+
+    def _remove_extra_keys(
+        self, sources: Sequence[Server], target: Server, progress: Progress
+    ) -> int:
+        owners, counts = self.topology.owners(), target.key_counts()
+        done = removed = 0
+        for database in counts:
+            has_keys = [database in source.key_counts() for source in sources]
+            for keys in target.scan(database, self.pacer):
+                by_node: dict[int, list[str]] = {}
+                for key in _data_keys(database, keys):
+                    slot = key_slot(key.encode(errors="surrogateescape"))
+                    by_node.setdefault(owners[slot], []).append(key)
+                for node, some in by_node.items():
+                    extra = _absent(sources[node], database, some) if has_keys[node] else some
+                    removed += sum(target.pipeline([("DEL", key) for key in extra]))
+                done += len(keys)
+                progress("Looking for deleted keys", done, sum(counts.values()))
+        return removed
+
+    @contextmanager
+    def _servers(self) -> Iterator[tuple[Sequence[Server], Server]]:
+        with connected(self.topology.primaries) as sources, closing(Server(self.target)) as target:
+            try:
+                yield sources, target
+            except MigrationError as error:
+                if self.topology.is_cluster and any(w in str(error) for w in (" MOVED ", " ASK ")):
+                    reason = f"The source cluster failed over or is being resharded. {RESUME}"
+                    raise MigrationError(reason) from None
+                raise
+
+
+def _data_keys(database: int, keys: list[str]) -> list[str]:
+    return [key for key in keys if database or key != KEY]
+
+
+def _absent(source: Server, database: int, keys: list[str]) -> list[str]:
+    source.select(database)
+    found = source.pipeline([("EXISTS", key) for key in keys])
+    return [key for key, exists in zip(keys, found, strict=True) if not exists]
+
+
+def _write_counters(source: Server) -> list[object]:
+    """Values that change with every write; empty if the source publishes none."""
+    info = source.info()
+    if "rdb_changes_since_last_save" in info:  # a save resets it, so the save counts as a change
+        names = ("rdb_changes_since_last_save", "rdb_last_save_time", "rdb_saves", "run_id")
+        return [info.get(name) for name in names]
+    stats = source.optional_info("commandstats")
+    writes = {entry[0] for entry in source.optional("COMMAND") or () if "write" in entry[2]}
+    if not stats or not writes:
+        return []
+    lines = (stats.get(f"cmdstat_{name}", "") for name in sorted(writes))
+    return [parse_fields(line).get("calls") for line in lines]
+
+
+def _evictions(target: Server) -> str:
+    return target.info("stats")["evicted_keys"]

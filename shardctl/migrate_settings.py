@@ -1,0 +1,53 @@
+"""Settings that change how the data behaves, and that replication does not carry over."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Final
+
+from shardctl.doctor import Finding, risk
+from shardctl.migrate_servers import Server
+
+EVENTS: Final = "notify-keyspace-events"
+NAMES: Final = ("appendonly", "maxmemory", "maxmemory-policy", EVENTS)
+
+Differences = dict[str, tuple[str, str]]
+"""The source's and the target's value of each setting that differs."""
+
+
+def differences(sources: Sequence[Server], target: Server) -> Differences:
+    """A cluster's memory limit is the sum over its primaries; the first one decides the rest."""
+    nodes = [_visible(source) for source in sources]
+    theirs, ours = nodes[0], target.settings(*NAMES)
+    if "maxmemory" in theirs:
+        limits = [int(node.get("maxmemory", 0)) for node in nodes]
+        theirs["maxmemory"] = str(sum(limits) if all(limits) else 0)
+    if sorted(theirs.get(EVENTS, "")) == sorted(ours[EVENTS]):
+        theirs.pop(EVENTS, None)
+    return {name: (value, ours[name]) for name, value in theirs.items() if value != ours[name]}
+
+
+def findings(found: Differences) -> Iterator[Finding]:
+    for name, (theirs, ours) in found.items():
+        yield risk(
+            f"{name} is '{theirs}' on the source, but '{ours}' on the target.",
+            "Use --copy-config to give the target the source's value.",
+        )
+
+
+def copy(found: Differences, target: Server) -> dict[str, str]:
+    """Apply the source's values; the target's error for each that it refuses."""
+    errors = {name: target.refusal("CONFIG", "SET", name, one[0]) for name, one in found.items()}
+    return {name: error for name, error in errors.items() if error}
+
+
+def _visible(source: Server) -> dict[str, str]:
+    """Managed services disable CONFIG, but INFO shows all but the keyspace events."""
+    info: Mapping[str, str] = source.info()
+    values = {
+        "appendonly": {"0": "no", "1": "yes"}.get(info.get("aof_enabled", "")),
+        "maxmemory": info.get("maxmemory"),
+        "maxmemory-policy": info.get("maxmemory_policy"),
+        EVENTS: (source.optional("CONFIG", "GET", EVENTS) or [None])[-1],
+    }
+    return {name: value for name, value in values.items() if value is not None}

@@ -1,0 +1,55 @@
+"""Compares DUMP payloads by their contents, as servers encode and order equal values differently.
+
+This module needs the compiled extensions.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from persistence.aof.commands import made_by
+from persistence.rdb.dump import is_intact, restore
+from shards.keyspace.keyspace import Keyspace
+from shards.lane.context import Context, Settings
+from shards.views.hash import HashView
+
+KEY: Final = b"value"
+
+
+class Decoder:
+    def __init__(self) -> None:
+        self._keyspace = Keyspace(1)
+        self._keyspace.now_ms = 0  # nothing expires here
+        self._context = Context(self._keyspace, Settings({}), None, 1)  # type: ignore[arg-type]
+
+    def contents(self, payload: str | None, expired_before_ms: int) -> object:
+        """A value in a form that can be compared; None without one. O(size)
+
+        Hash fields that expire before the given time are left out.
+        """
+        if payload is None:
+            return None
+        data = payload.encode(errors="surrogateescape")
+        value = restore(self._context, KEY, data) if is_intact(data) else None
+        if value is None:
+            return payload
+        value.put()
+        try:
+            match self._context.type(KEY):
+                case b"hash":
+                    return self._fields(expired_before_ms) or None
+                case b"set":
+                    return {item for words in made_by(self._context, KEY) for item in words[2:]}
+                case _:
+                    return list(made_by(self._context, KEY))
+        finally:
+            self._keyspace.delete(0, KEY)
+
+    def _fields(self, expired_before_ms: int) -> dict[bytes, tuple[bytes, int]]:
+        view = HashView.open(self._context, KEY)
+        fields = ((name, value, view.deadline(name) or 0) for name, value in view.items())
+        return {
+            name: (value, deadline)
+            for name, value, deadline in fields
+            if not 0 < deadline < expired_before_ms
+        }

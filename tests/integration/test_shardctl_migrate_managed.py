@@ -1,0 +1,222 @@
+"""shardctl migrate from sources that restrict commands or need TLS, as managed services do."""
+
+from __future__ import annotations
+
+import json
+import ssl
+from collections.abc import Iterator
+from itertools import count
+
+import pytest
+
+from shardctl import migrate_scan, migrate_servers
+from shardctl.client import Target
+from shardctl.migrate_address import parse_source
+from shardctl.migrate_copy import Copier
+from shardctl.migrate_report import Report
+from shardctl.migrate_servers import MigrationError, Pacer, Source
+from tests.support import certificates
+from tests.support.datasets import contents, fill
+from tests.support.migrations import AT_ONCE, migrate, run, shardctl
+from tests.support.servers import Configuration, Oracle, Server, Shardis, free_port
+
+pytestmark = pytest.mark.usefixtures("ours_only")
+
+DISABLED = ("CONFIG", "PSYNC", "ACL")
+MANAGED = tuple(word for name in DISABLED for word in ("--rename-command", name, ""))
+SCAN = ("--mode=scan", "--yes")
+
+
+@pytest.fixture
+def release() -> str:
+    return "redis72"
+
+
+@pytest.fixture
+def options() -> tuple[str, ...]:
+    return MANAGED
+
+
+@pytest.fixture
+def source(release: str, options: tuple[str, ...]) -> Iterator[Server]:
+    server = Oracle(*AT_ONCE, *options, release=release).start()
+    yield server
+    server.kill()
+
+
+@pytest.fixture(scope="module")
+def running() -> Iterator[Shardis]:
+    server = Shardis(Configuration(shards=3))
+    server.start()
+    yield server
+    server.stop()
+
+
+@pytest.fixture
+def target(running: Shardis) -> Iterator[Shardis]:
+    yield running
+    for line in ("REPLICAOF NO ONE", "FLUSHALL", "FUNCTION FLUSH"):
+        run(running, line)
+
+
+@pytest.mark.parametrize("release", ["redis8", "valkey9"])
+def test_scan_copies_all_types_and_repairs_what_changed_since(
+    source: Server, target: Shardis, release: str
+) -> None:
+    fill(source, release, 1)
+    for line in ("MSET gone 1 changed 1 timed 1 untimed 1", "EXPIRE untimed 5000", "SADD s a b"):
+        run(source, line)
+    assert "not verified" in migrate(source, target, "--mode=scan", answer="n\n")
+    for line in ("DEL gone", "SET changed 2", "EXPIRE timed 5000", "PERSIST untimed", "SREM s a"):
+        run(source, line)
+    run(source, "SWAPDB 5 7")
+    fill(source, release, 2)
+    report = json.loads(migrate(source, target, *SCAN, "--json"))
+    assert (report["stage"], report["resumed"]) == ("done", True)
+    assert contents(target) == contents(source)
+    for server in (source, target):
+        run(server, "SWAPDB 5 7")
+    assert contents(target) == contents(source)
+
+
+def test_scan_resumes_where_it_stopped(
+    source: Server, target: Shardis, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    run(source, "DEBUG POPULATE 1000")
+    real, copied, calls = Copier.copy, [], count()
+
+    def copy(copier: Copier, keys: list[str]) -> None:
+        if next(calls) == 2:
+            raise MigrationError("Interrupted.")
+        copied.extend(keys)
+        real(copier, keys)
+
+    monkeypatch.setattr(Copier, "copy", copy)
+    migrate(source, target, *SCAN, code=1)
+    assert "All 1,000 keys" in migrate(source, target, *SCAN)
+    assert len(copied) == len(set(copied)) == 1000
+    assert "not empty" in migrate(source, target, *SCAN, code=1)
+
+
+@pytest.mark.parametrize("hidden", [(), ("rdb_",), ("rdb_", "cmdstat_")])
+def test_scan_never_succeeds_while_the_source_is_written_to(
+    source: Server, target: Shardis, monkeypatch: pytest.MonkeyPatch, hidden: tuple[str, ...]
+) -> None:
+    real_parse, real_remove = migrate_servers.parse_info, migrate_scan.libraries
+
+    def parse_info(text: str) -> dict[str, str]:
+        return {name: v for name, v in real_parse(text).items() if not name.startswith(hidden)}
+
+    def write_after_the_comparison(servers: list[Source]) -> dict[str, str]:
+        run(source, "INCR late")
+        return real_remove(servers)
+
+    monkeypatch.setattr(migrate_servers, "parse_info", parse_info)
+    with monkeypatch.context() as patch:
+        patch.setattr(migrate_scan, "libraries", write_after_the_comparison)
+        assert "Stop all writers" in migrate(source, target, *SCAN, code=1)
+    assert "Done." in migrate(source, target, *SCAN)
+    assert run(target, "GET late") == run(source, "GET late")
+
+
+def test_scan_keeps_ttls_of_a_source_without_pexpiretime(
+    source: Server, target: Shardis, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(Source, "version", lambda _: (6, 0, 0))
+    run(source, "SET a 1 EX 5000")
+    assert "Done." in migrate(source, target, *SCAN)
+    assert 4800 < int(run(target, "TTL a")) <= 5005
+
+
+def test_the_rate_limit_spaces_batches(monkeypatch: pytest.MonkeyPatch) -> None:
+    pacer, waits = Pacer(100), []
+    with monkeypatch.context() as patch:
+        patch.setattr(migrate_servers.time, "monotonic", lambda: 5.0)
+        patch.setattr(migrate_servers.time, "sleep", waits.append)
+        for keys in (50, 25, 1):
+            pacer.wait(keys)
+    assert waits == [0, 0.5, 0.25]
+
+
+@pytest.mark.parametrize("options", [()])
+@pytest.mark.parametrize("release", ["redis72", "valkey9"])
+def test_check_probes_what_the_mode_needs(source: Server, target: Shardis) -> None:
+    run(target, "SET mine 1")
+    login = ("--from-user=mover", "--from-password=secret", "--force")
+    for command, mode, other in (
+        *((name, "replica", "scan") for name in ("psync", "replconf", "client|pause")),
+        *((name, "replica", "scan") for name in ("config|get", "config|set")),
+        ("dump", "scan", "replica"),
+    ):
+        run(source, f"ACL SETUSER mover reset on >secret ~* &* +@all -acl -{command}")
+        output = " ".join(
+            migrate(source, target, *login, f"--mode={mode}", "--yes", code=1).split()
+        )
+        assert f"allow {command.upper().replace('|', ' ')}," in output
+        assert f"use --mode {other}" in output
+        assert "refuses ACL LIST" in migrate(source, target, *login, f"--mode={other}", "--check")
+    assert run(target, "KEYS *") == [b"mine"]
+    assert "sync_full:0\r" in source.info("stats")
+    assert run(source, "SET a 1") == b"OK"
+
+
+def test_check_notices_renamed_commands(source: Server, target: Shardis) -> None:
+    assert "CONFIG GET, CONFIG SET, PSYNC" in migrate(source, target, "--check", code=1)
+
+
+@pytest.mark.parametrize("options", [()])
+@pytest.mark.parametrize("is_asked", [False, True])
+def test_different_settings_are_reported_and_copied_on_request(
+    source: Server, target: Shardis, monkeypatch: pytest.MonkeyPatch, is_asked: bool
+) -> None:
+    wanted = {"appendonly": "yes", "maxmemory": "900000000", "maxmemory-policy": "allkeys-lfu"}
+    wanted["notify-keyspace-events"] = "xE"
+    for name, value in wanted.items():
+        run(source, f"CONFIG SET {name} {value}")
+    before = {name: run(target, f"CONFIG GET {name}")[1] for name in wanted}
+    output = migrate(source, target, "--json")
+    for name, value in wanted.items():
+        assert f"{name} is '{value}' on the source" in output
+        assert run(target, f"CONFIG GET {name}")[1] == before[name]
+    monkeypatch.setattr(Report, "is_interactive", is_asked)
+    migrate(source, target, *([] if is_asked else ["--copy-config"]), answer="y\ny\n")
+    with target.client() as client:
+        for name, value in wanted.items():
+            assert run(target, f"CONFIG GET {name}")[1] == value.encode()
+            client.call("CONFIG", "SET", name, before[name])
+
+
+@pytest.mark.skipif(not certificates.HAS_OPENSSL, reason="needs openssl")
+@pytest.mark.parametrize("mode", ["replica", "scan"])
+def test_a_tls_source_needs_no_certificate_of_ours(target: Shardis, mode: str) -> None:
+    port = free_port()
+    source = Oracle(*AT_ONCE, "--tls-port", str(port), *certificates.server_options()).start()
+    try:
+        run(source, "SET a 1")
+        run(source, "ACL SETUSER mover on >p@ss ~* &* +@all")
+        words = ("migrate", f"--from=rediss://mover:p%40ss@127.0.0.1:{port}", f"--mode={mode}")
+        assert "CERTIFICATE_VERIFY_FAILED" in shardctl(target, *words, code=1).output
+        authority = f"--from-cacert={certificates.certificates().ca_crt}"
+        assert "p@ss" not in shardctl(target, *words, authority, "--yes").output
+        assert (run(target, "ROLE")[0], run(target, "GET a")) == (b"master", b"1")
+    finally:
+        source.kill()
+
+
+def test_a_plain_openssl_ca_is_accepted_on_every_python(monkeypatch: pytest.MonkeyPatch) -> None:
+    strict = ssl.create_default_context()
+    strict.verify_flags |= ssl.VERIFY_X509_STRICT  # the default since Python 3.13
+    monkeypatch.setattr(ssl, "create_default_context", lambda cafile: strict)
+    context = Target(tls=True).context()
+    assert not context.verify_flags & ssl.VERIFY_X509_STRICT
+    assert (context.verify_mode, context.check_hostname) == (ssl.CERT_REQUIRED, True)
+
+
+def test_source_addresses() -> None:
+    assert parse_source("[::1]:7") == parse_source("redis://[::1]:7/0") == Target("::1", 7)
+    assert parse_source("rediss://:a%2Fb@h") == Target("h", password="a/b", tls=True)
+    assert parse_source("redis://secret@h") == Target("h", password="secret")
+    for text in ("h", "http://h", "redis://", "redis://h:x", "redis://h/2", "redis://:secret?@h"):
+        with pytest.raises(ValueError, match=r"expected|URL") as raised:
+            parse_source(text)
+        assert "secret" not in str(raised.value)
