@@ -9,7 +9,7 @@ from pathlib import Path
 import click
 
 from shardctl.admin import call_admin
-from shardctl.client import Client, Target
+from shardctl.client import Client, ServerError, Target
 from shardctl.options import print_json, refuse, server_command
 from shardctl.running import require_stopped
 
@@ -29,7 +29,12 @@ def backup(directory: Path, target: Target, as_json: bool) -> None:
     if directory.exists() and any(directory.iterdir()):
         refuse(f"{directory} is not empty.")
     with Client(target) as client:
-        made = Path(str(call_admin(client, "BACKUP", patiently=True)))  # waits for a save
+        try:
+            made = Path(str(call_admin(client, "BACKUP", patiently=True)))  # waits for a save
+        except ServerError as error:
+            if "AOF is disabled" not in str(error):
+                raise
+            raise ServerError(f"{error}. Without an AOF, use `shardctl export FILE`.") from None
     try:
         size = check(made)
         directory.parent.mkdir(parents=True, exist_ok=True)

@@ -13,6 +13,8 @@ from typing import Final
 import click
 
 from shardctl.client import Client, ServerError, Target
+from shardctl.escaping import printable
+from shardctl.export_formats import Format, parse_format
 from shardctl.options import print_json, refuse, server_command
 from shardctl.running import require_stopped
 
@@ -65,6 +67,13 @@ def _check_target(path: Path, force: bool) -> None:
         refuse(f"{path} exists and is not an RDB file. Use --force to overwrite it.")
 
 
+def _parse_format(context: click.Context, option: click.Parameter, text: str) -> Format | None:
+    try:
+        return parse_format(text) if text else None
+    except ValueError as error:
+        raise click.BadParameter(str(error)) from None
+
+
 @click.command("export")
 @click.argument("target_path", metavar="DIR|FILE", type=click.Path(path_type=Path))
 @click.option(
@@ -76,24 +85,44 @@ def _check_target(path: Path, force: bool) -> None:
     "--dbfilename", default=FILE, show_default=True, help="The server's dbfilename (with --data)."
 )
 @click.option("--force", is_flag=True, help="Overwrite FILE even if it is not an RDB file.")
+@click.option(
+    "--for",
+    "wanted",
+    metavar="SERVER",
+    default="",
+    callback=_parse_format,
+    help="Write the format of this server, such as redis-7.0, redis-7.2, valkey-8 or valkey-9.",
+)
+@click.option(
+    "--drop-field-ttls",
+    is_flag=True,
+    help="If the --for server has no hash field TTLs, export such fields without them.",
+)
 @server_command
 def export(
+    *,
     target_path: Path,
     data: Path | None,
     dbfilename: str,
     force: bool,
+    wanted: Format | None,
+    drop_field_ttls: bool,
     target: Target,
     as_json: bool,
 ) -> None:
-    """Export the dataset as a single RDB file that Redis 7.2 or later can load.
+    """Export the dataset as a single RDB file for Redis or Valkey.
 
-    A running server must be on this machine; it saves a fresh snapshot first.
+    A running server must be on this machine; it saves a fresh snapshot first. Without --for, the
+    file needs Redis 7.2 or Valkey, or Redis 7.4 if any hash field has a TTL.
     """
     from persistence.files import replacement
     from persistence.files.layout import LayoutError
     from persistence.files.snapshot_set import open_snapshot
-    from persistence.rdb.merging import MergeError, merge
+    from persistence.rdb.merging import MergeError
+    from shardctl.export_writer import write_export
 
+    if drop_field_ttls and wanted is None:
+        raise click.UsageError("--drop-field-ttls requires --for")
     path = target_path / FILE if target_path.is_dir() else target_path
     _check_target(path, force)
     try:
@@ -110,23 +139,42 @@ def export(
         with open_snapshot(data, dbfilename) as files:
             if len(files) > 1 and path.resolve() in {Path(one.name).resolve() for one in files}:
                 refuse(f"{path} is part of the snapshot being exported. Choose another file.")
-            size = merge(files, path)
+            written = write_export(files, path, wanted, drop_field_ttls=drop_field_ttls)
     except (MergeError, LayoutError) as error:
         refuse(str(error))
+    if written.warning:
+        click.echo(f"Warning: {written.warning}", err=True)
     if as_json:
-        print_json({"file": str(path), "bytes": size})
+        details = {"rdb_version": written.version, "dropped_field_ttls": written.dropped_ttls}
+        print_json({"file": str(path), "bytes": written.size, **details})
     else:
-        click.echo(f"{path}: {size} bytes")
+        click.echo(f"{path}: {written.size} bytes")
 
 
 @click.command("import")
-@click.argument("file", type=click.Path(exists=True, path_type=Path))
+@click.argument(
+    "files",
+    metavar="FILE...",
+    nargs=-1,
+    required=True,
+    type=click.Path(exists=True, path_type=Path),
+)
 @click.argument("directory", metavar="DIR", type=click.Path(file_okay=False, path_type=Path))
 @click.option("--dbfilename", default=FILE, show_default=True, help="The server's dbfilename.")
 @click.option("--force", is_flag=True, help="Replace an existing snapshot.")
-def import_(file: Path, directory: Path, dbfilename: str, force: bool) -> None:
-    """Import an RDB file or an AOF into DIR, the data directory of a stopped server.
+@click.option(
+    "--duplicates",
+    default="refuse",
+    show_default=True,
+    type=click.Choice(["refuse", "first", "last"]),
+    help="What to do if several files have the same key: fail, or keep the first or the last.",
+)
+def import_(
+    files: tuple[Path, ...], directory: Path, dbfilename: str, force: bool, duplicates: str
+) -> None:
+    """Import RDB files or AOFs into DIR, the data directory of a stopped server.
 
+    Several files, such as one from each primary of a cluster, are merged.
     FILE may come from Redis or Valkey; for a multi-part AOF, pass its directory. All of it is
     validated first. Start the server with `appendonly no` to load it, then run CONFIG SET
     appendonly yes if you want an AOF.
@@ -134,6 +182,7 @@ def import_(file: Path, directory: Path, dbfilename: str, force: bool) -> None:
     from persistence.aof.backup import BackupError
     from persistence.files import layout, replacement, snapshot_set, unloaded
     from shardctl.aof_import import aof_files, convert
+    from shardctl.import_merge import merge_files
     from shardctl.validation import check_rdb
 
     if Path(dbfilename).name != dbfilename:
@@ -148,7 +197,10 @@ def import_(file: Path, directory: Path, dbfilename: str, force: bool) -> None:
             old += snapshot_set.shard_files(directory, dbfilename)
             if not force and any(path.exists() for path in old):
                 refuse(f"{directory} already contains a snapshot. Use --force to replace it.")
-            if parts := aof_files(file):
+            file = files[0]
+            if len(files) > 1:
+                merge_files(files, staged / dbfilename, duplicates, _warn)
+            elif parts := aof_files(file):
                 convert(parts, staged / dbfilename)
             else:
                 shutil.copyfile(file, staged / dbfilename)
@@ -158,3 +210,7 @@ def import_(file: Path, directory: Path, dbfilename: str, force: bool) -> None:
     except (BackupError, layout.LayoutError, OSError) as error:
         refuse(f"Import failed: {error}")
     click.echo(f"Imported to {plain}. Start the server with `appendonly no` to load it.")
+
+
+def _warn(text: str) -> None:
+    click.echo(printable(text), err=True)

@@ -5,6 +5,7 @@ This module needs the compiled extensions, so the commands import it only when t
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from pathlib import Path
 
 from cluster.slot_map import first_slots
@@ -17,15 +18,18 @@ from persistence.rdb.loader import RdbError
 from persistence.rdb.merging import is_rdb
 from persistence.rdb.validation import validate
 from protocol.errors import CommandError
+from shards.keyspace.keyspace import Keyspace
 
 
-def check_rdb(path: Path, shown: Path) -> None:
+def check_rdb(
+    path: Path, shown: Path, visit: Callable[[Keyspace, int], None] | None = None
+) -> None:
     """Raise BackupError, naming `shown`, unless the server can load this file. Raises OSError."""
     if not is_rdb(path):
         raise BackupError(f"{shown} is not an RDB file")
     try:
         with mapped(path) as data:
-            libraries = validate(data)
+            libraries = validate(data, visit)
         if libraries:
             _compile(libraries)
     except RdbError as error:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from mmap import mmap
 from typing import Final
 
@@ -13,13 +14,21 @@ STEP_US: Final = 100_000
 """Keys are discarded after each step, so memory use does not grow with the file."""
 
 
-def validate(data: bytes | mmap) -> list[bytes]:
-    """Decode every value, and return the function libraries. Raises RdbError."""
+def validate(
+    data: bytes | mmap, visit: Callable[[Keyspace, int], None] | None = None
+) -> list[bytes]:
+    """Decode every value, and return the function libraries. Raises RdbError.
+
+    `visit` sees each key once, in a database of a keyspace that holds a few keys at a time.
+    """
     keyspace = Keyspace(DATABASES_MAX)
     loader = RdbLoader(keyspace, data, preamble=True)
     try:
-        while not loader.step(STEP_US):
+        while not loader.done:
+            loader.step(STEP_US)
             for database in filter(keyspace.size, range(DATABASES_MAX)):
+                if visit is not None:
+                    visit(keyspace, database)
                 keyspace.flush(database)
         return loader.libraries
     finally:

@@ -1,0 +1,42 @@
+"""The RDB formats of the servers that shardctl export can write for."""
+
+from __future__ import annotations
+
+import re
+from dataclasses import dataclass
+from typing import Final
+
+RDB_70: Final = 10
+RDB_72: Final = 11
+RDB_74: Final = 12
+RDB_VALKEY: Final = 80
+NEWEST_FIRST: Final = {
+    "redis": (((7, 4), RDB_74), ((7, 2), RDB_72), ((7, 0), RDB_70)),
+    "valkey": (((9, 0), RDB_VALKEY), ((7, 0), RDB_72)),
+}
+NAME: Final = re.compile(r"(redis|valkey)[-: ]?(\d{1,2})(?:\.(\d{1,3})(?:\.\d{1,3})?)?")
+
+
+@dataclass(frozen=True, slots=True)
+class Format:
+    server: str
+    version: int  # the newest RDB version that it loads and that we write
+
+    @property
+    def has_field_ttls(self) -> bool:
+        return self.version >= RDB_74
+
+    @property
+    def signature(self) -> bytes:
+        return (b"VALKEY%03d" if self.version == RDB_VALKEY else b"REDIS%04d") % self.version
+
+
+def parse_format(text: str) -> Format:
+    """From a name such as redis-7.2 or valkey-9. Raises ValueError."""
+    found = NAME.fullmatch(text.lower())
+    if found is None:
+        raise ValueError("expected a server and its version, such as redis-7.2 or valkey-9")
+    for release, version in NEWEST_FIRST[found[1]]:
+        if (int(found[2]), int(found[3] or 0)) >= release:
+            return Format(text, version)
+    raise ValueError("the oldest supported server is redis-7.0")

@@ -1,0 +1,168 @@
+"""Writes the shards' snapshots as one RDB file, converted if the chosen server needs that.
+
+This module needs the compiled extensions.
+"""
+
+from __future__ import annotations
+
+import mmap
+import os
+import time
+from collections.abc import Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from struct import pack
+from typing import BinaryIO, Final
+
+from persistence.files.crc64 import checksum
+from persistence.files.durable import sync_directory
+from persistence.rdb.dump import dump_to_send
+from persistence.rdb.loader import RdbError
+from persistence.rdb.merging import END, LIBRARY, SIGNATURE_BYTES, MergeError, merge
+from persistence.rdb.validation import DATABASES_MAX, validate
+from shardctl.export_formats import RDB_70, RDB_72, RDB_74, RDB_VALKEY, Format
+from shards.keyspace.keyspace import Keyspace
+from shards.lane.context import Context, Settings
+from shards.views.hash import HashView
+
+SELECT: Final = b"\xfe"
+EXPIRY: Final = b"\xfc"
+HASH: Final = b"\x04"
+VALKEY_TIMED_HASH: Final = b"\x16"
+TYPE_MAX: Final = 21
+"""The last value type that Redis 7.2 and Valkey share."""
+TIMED_HASHES: Final = (24, 25)
+EXPIRY_BYTES: Final = 8
+FOOTER_BYTES: Final = 10
+
+
+@dataclass(frozen=True, slots=True)
+class Export:
+    size: int
+    version: int
+    dropped_ttls: int = 0
+    warning: str = ""
+
+
+def write_export(
+    files: Sequence[BinaryIO], path: Path, wanted: Format | None, *, drop_field_ttls: bool
+) -> Export:
+    """The file is replaced as a whole or not at all. Raises MergeError, OSError."""
+    version = max(map(_version, files), default=RDB_72)
+    if wanted is None:
+        return Export(merge(files, path), version, warning=_requirement(version))
+    if version <= min(wanted.version, RDB_72 if wanted.version == RDB_VALKEY else RDB_74):
+        return Export(merge(files, path), version)
+    temporary = path.with_name(f"temp-{os.getpid()}.rdb")
+    try:
+        with temporary.open("wb") as output:
+            converter = _Converter(output, wanted, drop_field_ttls=drop_field_ttls)
+            converter.convert(files)
+            output.flush()
+            os.fsync(output.fileno())
+        temporary.rename(path)
+    finally:
+        temporary.unlink(missing_ok=True)
+    sync_directory(path.absolute().parent)
+    dropped = converter.dropped_ttls
+    warning = f"{dropped} hash fields lost their TTL and will never expire." if dropped else ""
+    return Export(path.stat().st_size, wanted.version, dropped, warning)
+
+
+def _version(file: BinaryIO) -> int:
+    """0 for a file without a signature, which is refused later."""
+    digits = os.pread(file.fileno(), SIGNATURE_BYTES, 0)[-3:]
+    return int(digits) if digits.isdigit() else 0
+
+
+def _requirement(version: int) -> str:
+    if version <= RDB_72:
+        return ""
+    readers = "Valkey 9" if version == RDB_VALKEY else "Redis 7.4 or later"
+    reason = ", because hash fields have TTLs" if version == RDB_74 else ""
+    return (
+        f"The file is RDB {version}{reason}. It needs {readers}. For another server, pass its "
+        "name, as in --for redis-7.2 or --for valkey-9."
+    )
+
+
+class _Converter:
+    """Decodes a few keys at a time and encodes them again. LRU and LFU data is not kept."""
+
+    def __init__(self, output: BinaryIO, wanted: Format, *, drop_field_ttls: bool) -> None:
+        self._output = output
+        self._wanted = wanted
+        self._drop_field_ttls = drop_field_ttls
+        self._checksum = 0
+        self._now_ms = time.time_ns() // 1_000_000
+        self.dropped_ttls = 0
+
+    def convert(self, files: Sequence[BinaryIO]) -> None:
+        self._write(self._wanted.signature)
+        for index, file in enumerate(files):
+            try:
+                with mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ) as data:
+                    libraries = validate(data, self._write_database)
+            except (RdbError, ValueError) as error:
+                raise MergeError(f"{file.name} is corrupt: {str(error).splitlines()[-1]}") from None
+            for code in libraries if index == 0 else ():  # every shard has them all
+                self._write(bytes([LIBRARY]) + _string(code))
+        self._write(END)
+        self._output.write(pack("<Q", self._checksum))
+
+    def _write_database(self, keyspace: Keyspace, database: int) -> None:
+        context = Context(keyspace, Settings({}), None, DATABASES_MAX)  # type: ignore[arg-type]
+        context.database = database
+        self._write(SELECT + _length(database))
+        for key in list(keyspace.keys(database)):
+            dumped = dump_to_send(context, key, self._wanted.version == RDB_70)
+            assert dumped is not None
+            expiry, value = dumped[:EXPIRY_BYTES], dumped[EXPIRY_BYTES:-FOOTER_BYTES]
+            if value[0] in TIMED_HASHES and self._wanted.version != RDB_74:
+                value = self._timed_hash(HashView.open(context, key), database)
+            elif value[0] > TYPE_MAX and value[0] not in TIMED_HASHES:
+                raise MergeError(f"{self._wanted.server} cannot hold {_name(key, database)}.")
+            if value:
+                label = EXPIRY + expiry if any(expiry) else b""
+                self._write(label + value[:1] + _string(key) + value[1:])
+
+    def _timed_hash(self, view: HashView, database: int) -> bytes:
+        """The type and value; nothing if all fields have expired."""
+        fields = []
+        for name, value in view.items():
+            deadline, pair = view.deadline(name) or 0, _string(name) + _string(value)
+            if 0 < deadline <= self._now_ms:
+                continue
+            if self._wanted.has_field_ttls:
+                pair += pack("<q", deadline or -1)
+            elif deadline and not self._drop_field_ttls:
+                raise MergeError(
+                    f"{self._wanted.server} cannot hold hash field TTLs, which "
+                    f"{_name(view.name, database)} has. Use --drop-field-ttls to export such "
+                    "fields without their TTLs."
+                )
+            elif deadline:
+                self.dropped_ttls += 1
+            fields.append(pair)
+        kind = VALKEY_TIMED_HASH if self._wanted.has_field_ttls else HASH
+        return kind + _length(len(fields)) + b"".join(fields) if fields else b""
+
+    def _write(self, data: bytes) -> None:
+        self._checksum = checksum(data, self._checksum)
+        self._output.write(data)
+
+
+def _name(key: bytes, database: int) -> str:
+    return f"key '{key.decode(errors='surrogateescape')}' in database {database}"
+
+
+def _string(data: bytes) -> bytes:
+    return _length(len(data)) + data
+
+
+def _length(number: int) -> bytes:
+    if number < 1 << 6:
+        return bytes([number])
+    if number < 1 << 14:
+        return pack(">H", 0x4000 | number)
+    return pack(">BI", 0x80, number) if number < 1 << 32 else pack(">BQ", 0x81, number)

@@ -1,0 +1,86 @@
+"""Merges several RDB files or AOFs, such as those of a cluster's primaries, into one snapshot.
+
+It needs the compiled extensions, and as much memory as the dataset. The input is only read.
+"""
+
+from __future__ import annotations
+
+import re
+import time
+from collections.abc import Callable, Sequence
+from pathlib import Path
+from typing import Final
+
+from persistence.aof.backup import BackupError, mapped
+from persistence.rdb.loader import RdbLoader
+from persistence.rdb.validation import DATABASES_MAX, STEP_US
+from persistence.snapshot.snapshot import Snapshot
+from shardctl.aof_import import aof_files, convert
+from shardctl.validation import check_rdb
+from shards.keyspace.keyspace import Keyspace
+from shards.lane.context import Context, Settings
+
+DUPLICATES_SHOWN_MAX: Final = 100
+LIBRARY_NAME: Final = re.compile(rb"#![^\n]*?\sname=[\"']?(\w+)", re.IGNORECASE)
+
+
+def merge_files(
+    files: Sequence[Path], target: Path, duplicates: str, report: Callable[[str], None]
+) -> None:
+    """`duplicates` is refuse, first or last. Raises BackupError, OSError."""
+    merged = _Merged(report)
+    for file in reversed(files) if duplicates == "first" else files:  # later loads overwrite
+        if parts := aof_files(file):
+            convert(parts, target)
+        merged.add(target if parts else file, shown=file)
+    if merged.duplicates and duplicates == "refuse":
+        raise BackupError(
+            f"duplicates in the files: {merged.duplicates}. Pass one file for each primary, or "
+            "choose which copy to keep with --duplicates first or --duplicates last"
+        )
+    if merged.duplicates:
+        report(f"Duplicates in the files: {merged.duplicates}. Kept the {duplicates} of each.")
+    with target.open("wb") as output:
+        aux, libraries = [(b"ctime", b"%d" % time.time())], merged.libraries.values()
+        Snapshot(merged.keyspace, output.write, aux=aux, libraries=libraries).step(0)
+    check_rdb(target, shown=Path("The merged file"))  # two libraries may define one function
+
+
+class _Merged:
+    def __init__(self, report: Callable[[str], None]) -> None:
+        self._report = report
+        self.keyspace = Keyspace(DATABASES_MAX)
+        # A snapshot needs the effects that a context attaches to the keyspace.
+        self._context = Context(self.keyspace, Settings({}), None, DATABASES_MAX)  # type: ignore[arg-type]
+        self.libraries: dict[bytes, bytes] = {}
+        self.duplicates = 0
+
+    def add(self, path: Path, shown: Path) -> None:
+        def find_duplicates(keyspace: Keyspace, database: int) -> None:
+            for key in keyspace.keys(database):
+                if self.keyspace.exists(database, key):
+                    name = key.decode(errors="surrogateescape")
+                    self._duplicate(f"key '{name}' in database {database}", shown)
+
+        check_rdb(path, shown, find_duplicates)
+        for code in self._load(path):
+            found = LIBRARY_NAME.match(code)
+            name = found[1] if found else code
+            if self.libraries.get(name, code) != code:
+                self._duplicate(f"function library '{name.decode(errors='replace')}'", shown)
+            self.libraries[name] = code
+
+    def _load(self, path: Path) -> list[bytes]:
+        with mapped(path) as data:
+            loader = RdbLoader(self.keyspace, data, preamble=True, replace=True)
+            try:
+                while not loader.step(STEP_US):
+                    pass
+                return loader.libraries
+            finally:
+                del loader  # it pins the mapping
+
+    def _duplicate(self, what: str, file: Path) -> None:
+        self.duplicates += 1
+        if self.duplicates <= DUPLICATES_SHOWN_MAX:
+            self._report(f"Duplicate: {what} is in {file} and in another file.")
