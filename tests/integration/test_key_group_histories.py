@@ -10,6 +10,7 @@ import json
 import os
 import re
 import time
+from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 from random import Random
@@ -65,10 +66,11 @@ class History:
         print("start with", shards, "shards", *options)
         return ours(self.directory, *options, shards=shards, workers=1)
 
-    def run(self, starts: int) -> None:
-        self.standalone()
-        rare = (self.cluster, self.interrupted, self.restore, self.downgrade)
-        for step in self.random.choices((*rare, *[self.standalone] * 4), k=starts):
+    def run(self, rounds: int) -> None:
+        self.standalone(self.back_up)
+        steps = [self.cluster, self.interrupted, self.restore, self.downgrade] * rounds
+        steps += [self.standalone] * (3 * rounds - 1)
+        for step in self.random.sample(steps, len(steps)):
             print(step.__name__)
             step()
         with started(self.server("auto")) as server:
@@ -76,7 +78,7 @@ class History:
 
     # What happens to a stopped server
 
-    def standalone(self) -> None:
+    def standalone(self, *required: Callable[[Server], None]) -> None:
         rules = self.random.choice(RULES)
         with started(self.server(rules)) as server:
             check(server, self.data)
@@ -84,7 +86,7 @@ class History:
             self.rules = rules_of(server)
             assert expected in (self.rules, None)
             actions = (self.move, self.resize, self.rewrite, self.switch, self.back_up, self.crash)
-            for action in self.random.choices(actions, k=2):
+            for action in (*required, *self.random.choices(actions, k=2)):
                 self.write(server)
                 print(" ", action.__name__)
                 action(server)
@@ -216,6 +218,6 @@ class History:
         check(server, self.data)
 
 
-@pytest.mark.parametrize("seed", range(*scaled((1, 3), (40,))))
+@pytest.mark.parametrize("seed", scaled((2, 3), range(40)))
 def test_no_history_hides_or_deletes_a_key(seed: int, tmp_path: Path) -> None:
-    History(tmp_path, seed).run(starts=scaled(5, 12))
+    History(tmp_path, seed).run(rounds=scaled(1, 2))
