@@ -15,7 +15,7 @@ from tests.support.browsing import Browser
 from tests.support.durable import LOGGED, KeptOracle, ours, started
 from tests.support.key_groups import check, fill, rules_of, sample_data
 from tests.support.moving import move
-from tests.support.replicas import await_sync, call, follow, info, until
+from tests.support.replicas import await_info, await_sync, call, follow, info, until
 from tests.support.resp_client import bulk, parse
 from tests.support.servers import ServerError, free_port
 from tests.support.shardctl import as_json, shardctl
@@ -91,6 +91,22 @@ def test_conversion_ignores_what_an_aof_has_of_slots_that_moved_away(tmp_path: P
     stale.rename(tmp_path / "shard-0")
     with started(ours(tmp_path, *LOGGED, *JOBS, shards=2)) as server:
         check(server, newer)
+
+
+@pytest.mark.parametrize("shards", [2, 3])
+def test_an_aof_rewritten_while_it_is_off_keeps_its_slot_map(shards: int, tmp_path: Path) -> None:
+    with started(ours(tmp_path, *LOGGED, shards=2, workers=1)) as server:
+        fill(server, DATA)
+        move(server, "0-10", 1)
+        assert call(server, "CONFIG", "SET", "appendonly", "no") == OK
+        assert call(server, "CONFIG", "SET", "shards", shards) == OK
+        until(lambda: b'"changing": false' in call(server, "SHARDIS", "SHARDS"))
+        move(server, "11-4000", 1)
+        assert call(server, "BGREWRITEAOF").startswith(b"+")
+        await_info(server, "persistence", aof_rewrite_in_progress=0, aof_rewrite_scheduled=0)
+        move(server, "9000-16383", 0)
+    with started(ours(tmp_path, *LOGGED, *JOBS, shards=2, workers=1)) as server:
+        check(server, DATA)
 
 
 def test_conversion_survives_a_kill_in_each_phase(tmp_path: Path) -> None:

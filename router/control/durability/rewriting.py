@@ -42,10 +42,12 @@ from persistence.files.durable import replace_file
 from persistence.files.group_file import remember_groups
 from persistence.files.layout import LayoutError, ranges_of
 from persistence.files.slot_files import (
+    LOGGED_MAP,
     MOVED_SLOTS,
     SLOT_MAP,
     copy_slot_map,
     forget_moved,
+    keep_logged_map,
     slot_map,
 )
 from router.config import Config
@@ -263,7 +265,24 @@ class Rewriter:
             self.is_whole.set()
             with contextlib.suppress(OSError):  # the next start does it
                 log_layout.finish_beginning(self._directory)
+            if not self.is_on:
+                self._keep_logged_map()
         self._end(time.monotonic() - began)
+
+    def _keep_logged_map(self) -> None:
+        """Record the slot map of an AOF that was rewritten while `appendonly` is off.
+
+        Loading it under an earlier or later map would delete the keys that look foreign.
+        """
+        plan, shards = self._supervisor.plan, len(self._supervisor.shards)
+        try:
+            if shards == plan.shards:
+                keep_logged_map(self._directory)
+            else:
+                text = slot_map(ranges_of(plan.slots, shards), began=plan.shards)
+                replace_file(self._directory / LOGGED_MAP, text)
+        except OSError as error:
+            _log.warning("Cannot store the slot map of the rewritten AOF: %s", error)
 
     async def _give_up(self) -> None:
         """Return when no shard has anything left of its new base: the disk may be full."""
