@@ -13,13 +13,21 @@ from tests.support import tracebacks
 from tests.swarm.plans import Plan
 from tests.swarm.runs import run
 
-CI_SEEDS = "1002,1018"
+# Each has found a bug. After a change to what seeds mean, check that they still would.
+CI_SEEDS = {
+    67: "an earlier script stalls the first replica's stream",
+    177: "multi-key reads starve saves",
+    344: "a switchover in EXEC loses paused writes",
+    430: "CLUSTER FAILOVER after a shard crash promotes a stale replica",
+    1058: "a shard crash on a full disk loses a confirmed write",
+}
+SEEDS = os.environ.get("SHARDIS_SWARM_SEEDS", "").replace(",", " ").split() or CI_SEEDS
 pytestmark = [pytest.mark.distributed, pytest.mark.usefixtures("ours_only")]
 
 
-@pytest.mark.parametrize("seed", os.environ.get("SHARDIS_SWARM_SEEDS", CI_SEEDS).split(","))
-def test_a_seed(seed: str) -> None:
-    run(Plan(int(seed)))
+@pytest.mark.parametrize("seed", [int(seed) for seed in SEEDS])
+def test_a_seed(seed: int) -> None:
+    run(Plan(seed))
 
 
 @pytest.mark.slow
