@@ -290,7 +290,9 @@ class Host(Barriers):
         if queued_ns := self.handover.returned.pop(session, 0):
             shards = Shards(self.services, session)
             shards.act_for(command)
-            reply = await wait_for_keys(shards, command, args, queued_ns)
+            # Checked here, because a new cluster view only reaches waits that have begun.
+            keeps = self.handover.keeps(shards.keys(command, args)[0])
+            reply = await wait_for_keys(shards, command, args, queued_ns) if keeps else REROUTE
             if reply is REROUTE:
                 raise Readmit
             return reply
@@ -317,11 +319,8 @@ class Host(Barriers):
         self, session: Session, command: Command, args: list[bytes], queued_ns: int
     ) -> None:
         """Take over a blocked command that its shard has returned, with its place in line."""
-        if self.handover.keeps(args[(self.native_table.keys(command.id, args) or [1])[0]]):
-            self.handover.returned[session] = queued_ns
-            self.run_alone(session, command, args)
-        else:
-            self.loop.call_soon(self.resubmit, session, args)
+        self.handover.returned[session] = queued_ns
+        self.run_alone(session, command, args)
 
     def end_waiting(self, session: Session, reply: bytes) -> None:
         if not self.acks.end(session, reply):
