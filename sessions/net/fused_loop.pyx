@@ -1,5 +1,7 @@
 """Makes the reactor's epoll set the only place where a worker sleeps.
 
+A shard does the same with its scheduler's set; either is a `Poller`.
+
 A reactor that is nested in uvloop costs two epoll_wait calls for each wake-up. `FusedLoop` inverts
 the nesting. Just before libuv would sleep, a prepare handle takes over and serves clients and
 shards from the reactor's set, which also holds libuv's descriptor. It hands control back as soon as
@@ -22,7 +24,7 @@ from libc.stdint cimport int64_t, uintptr_t
 from libc.stdlib cimport calloc, free
 
 from protocol.native cimport CLOCK_MONOTONIC, clock_ns, unlikely
-from sessions.net.reactor cimport EVENTS_MAX, Reactor, epoll_event, epoll_wait
+from sessions.net.poller cimport EVENTS_MAX, Poller, epoll_event, epoll_wait
 
 cdef enum:
     UV_VERSION_MIN = 0x012D00   # 1.45: uv_backend_timeout is 0 while watchers await registration
@@ -122,7 +124,7 @@ cdef class FusedLoop:
     cdef Libuv uv
     cdef object loop
     cdef void *uv_loop
-    cdef Reactor reactor
+    cdef Poller reactor
     cdef Handle *prepare
     cdef Handle *idle           # active while libuv has control, so that its poll never blocks
     cdef Handle *check          # uvloop's own; active while a transport has deferred a write
@@ -133,7 +135,7 @@ cdef class FusedLoop:
     cdef int waits_without_spin
     cdef readonly int64_t spins
 
-    def __init__(self, loop, Reactor reactor not None):
+    def __init__(self, loop, Poller reactor not None):
         try:
             load_libuv(&self.uv)
             self.uv_loop = PyCapsule_GetPointer(uvloop.loop.libuv_get_loop_t_ptr(loop), NULL)

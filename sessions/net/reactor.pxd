@@ -1,27 +1,13 @@
 """The native connection driver: an epoll set of its own."""
 
-from libc.stdint cimport int64_t, uint32_t, uint64_t
+from libc.stdint cimport int64_t, uint64_t
 
 from sessions.core.dispatcher cimport Dispatcher
 from sessions.core.session cimport Session
+from sessions.net.poller cimport Poller, epoll_event
 
-cdef extern from "sys/epoll.h" nogil:
-    ctypedef union epoll_data_t:
-        void *ptr
-        int fd
-        uint64_t u64
-    struct epoll_event:
-        uint32_t events
-        epoll_data_t data
-    int epoll_wait(int, epoll_event *, int, int)
-
-cdef enum:
-    EVENTS_MAX = 512
-
-cdef class Reactor:
+cdef class Reactor(Poller):
     cdef readonly Dispatcher dispatcher
-    cdef int epoll_fd
-    cdef dict watchers          # fd -> callback; see `watch`
     cdef list listening         # descriptors of `listen`
     # (socket, peer) -> (client id, address, local address), or None to refuse
     cdef object on_accept
@@ -51,7 +37,6 @@ cdef class Reactor:
     cdef const int64_t *word
     cdef int64_t word_value
     cdef object on_word
-    cdef int serve(self, const epoll_event *events, int count) except -1
     cpdef int check_word(self) except -1
     cdef void _end_cycle(self, int64_t started) noexcept
     cdef int _handle(self, const epoll_event *events, int count) except -1

@@ -30,6 +30,7 @@ from sessions.buffers.ring cimport ring_is_empty
 from sessions.core.session cimport (
     ATTENTION_SUBSCRIBED, CLASS_PUBSUB, CLASS_REPLICA, STATE_CLOSED, STATE_CLOSING, Session,
 )
+from sessions.net.poller cimport EVENTS_MAX, Poller, epoll_event, epoll_wait
 from sessions.push.subscriptions cimport Subscriptions
 
 cdef extern from "sys/socket.h" nogil:
@@ -45,7 +46,6 @@ cdef extern from "unistd.h" nogil:
     int c_close "close"(int)
 
 cdef extern from "sys/epoll.h" nogil:
-    int epoll_create1(int)
     int epoll_ctl(int, int, int, epoll_event *)
     int EPOLLIN
     int EPOLLOUT
@@ -54,7 +54,6 @@ cdef extern from "sys/epoll.h" nogil:
     int EPOLL_CTL_ADD
     int EPOLL_CTL_MOD
     int EPOLL_CTL_DEL
-    int EPOLL_CLOEXEC
 
 cdef enum:
     READ_BYTES = 65536
@@ -78,7 +77,7 @@ EXHAUSTED_ERRORS = frozenset({_errno.EMFILE, _errno.ENFILE})
 logger = logging.getLogger("shardis")
 
 
-cdef class Reactor:
+cdef class Reactor(Poller):
     """`on_accept(connection, peer)` is asked about each new connection.
 
     `on_linger()`, if set, owes a call of `flush_lingering` after a millisecond or so; `on_more()`
@@ -89,7 +88,6 @@ cdef class Reactor:
     def __init__(self, Dispatcher dispatcher, on_accept):
         self.dispatcher = dispatcher
         self.on_accept = on_accept
-        self.watchers = {}
         self.listening = []
         self.lingering = []
         self.hearers = []
@@ -98,12 +96,10 @@ cdef class Reactor:
         self.closed_meanwhile = []
         self._take_spare()
         self.buffer = <char *>malloc(READ_BYTES)
-        self.epoll_fd = epoll_create1(EPOLL_CLOEXEC)
-        if self.epoll_fd < 0 or self.buffer == NULL:
-            raise OSError(errno, "epoll_create1")
+        if self.buffer == NULL:
+            raise MemoryError
 
     def __cinit__(self, *args, **kwargs):
-        self.epoll_fd = -1
         self.spare = -1
         self.word = &self.word_value
 
@@ -111,24 +107,6 @@ cdef class Reactor:
         free(self.buffer)
         if self.spare >= 0:
             c_close(self.spare)
-        if self.epoll_fd >= 0:
-            c_close(self.epoll_fd)
-
-    def fileno(self):
-        return self.epoll_fd
-
-    def watch(self, int fd, uint32_t events, callback):
-        """Call `callback()` in each tick in which epoll reports these events."""
-        cdef epoll_event event
-        event.events = events
-        event.data.u64 = (<uint64_t>fd << 1) | 1
-        if epoll_ctl(self.epoll_fd, EPOLL_CTL_ADD, fd, &event) < 0:
-            raise OSError(errno, "epoll_ctl")
-        self.watchers[fd] = callback
-
-    def unwatch(self, int fd):
-        epoll_ctl(self.epoll_fd, EPOLL_CTL_DEL, fd, NULL)
-        del self.watchers[fd]
 
     def listen(self, listener, take=None):
         """Accept every connection of this non-blocking listening socket.
@@ -162,17 +140,12 @@ cdef class Reactor:
         while self.listening:
             self.unwatch(self.listening.pop())
 
-    def tick(self):
-        """Do all that can be done now, without waiting.
+    cdef int serve(self, const epoll_event *events, int count) except -1:
+        """One tick: do all that can be done now, without waiting.
 
         What clients have sent and what shards have answered since the last time is taken together,
         so that a shard gets one message for it.
         """
-        cdef epoll_event events[EVENTS_MAX]
-        self.serve(events, epoll_wait(self.epoll_fd, events, EVENTS_MAX, 0))
-
-    cdef int serve(self, const epoll_event *events, int count) except -1:
-        """A tick, for events that the caller has just taken from the epoll set."""
         cdef epoll_event more[EVENTS_MAX]
         cdef int64_t started = clock_ns(CLOCK_MONOTONIC)
         cdef int round = 0
@@ -219,9 +192,7 @@ cdef class Reactor:
             for i in range(count):
                 if unlikely(events[i].data.u64 & 3):        # no Session is at such an address
                     if events[i].data.u64 & 1:
-                        callback = self.watchers.get(events[i].data.u64 >> 1)
-                        if callback is not None:
-                            callback()
+                        self.call_watcher(events[i].data.u64)
                     else:
                         self.dispatcher.link_due(<int32_t>(events[i].data.u64 >> 2))
                     continue

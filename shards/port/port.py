@@ -16,7 +16,6 @@ from operator import gt
 from typing import Any, Final
 
 from actors.ipc.boot import Topology
-from actors.ipc.control import ControlLink
 from actors.ipc.page import SharedPage
 from lua.flags import declares_writes, only_reads
 from persistence.files.layout import slots_mask
@@ -124,11 +123,6 @@ class ShardPort(Barriers):
         self.topology: Topology | None = None
         self.dropped: bytes | None = None  # see router/control/topology/claims.py
         self.owned = bytes(SLOTS)  # a byte for each slot, 1: it is this node's
-
-    def serve(self, control: ControlLink) -> None:
-        """Serve clients from now on."""
-        self.control = control
-        self.loop.add_reader(self.reactor.fileno(), self.reactor.tick)
 
     def install(self, topology: Topology) -> None:
         """Redirect by these slots, but for those that the node has dropped."""

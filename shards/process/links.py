@@ -142,8 +142,7 @@ class ShardLinks:
         self.appendonly.links[number] = link
         self.links[worker] = epoch, number
         self._bound[number] = bound
-        self.loop.add_reader(link.fileno(), self.scheduler.wake, number)
-        self.loop.add_reader(bulk.fileno(), self.scheduler.wake_bulk, number)
+        self.scheduler.add_links(main, bulk, number)
 
     def _epoch_of(self, worker: int) -> int:
         """The epoch of a peer's open or deferred link; 0 if there is none."""
@@ -166,7 +165,6 @@ class ShardLinks:
             main.rebind()
             bulk.rebind()
             self.scheduler.wake(number)
-            self.scheduler.wake_bulk(number)
         for worker in list(self._deferred):
             self._link(worker, *self._deferred.pop(worker))
 
@@ -175,9 +173,9 @@ class ShardLinks:
         if self._deferred.pop(worker, None):
             return
         _, number = self.links.pop(worker)
-        del self.appendonly.links[number], self._bound[number]
+        del self.appendonly.links[number]
+        self.scheduler.remove_links(*self._bound.pop(number))
         for link in self.executor.remove_links(number):
-            self.loop.remove_reader(link.fileno())
             link.close()
         self.scheduler.serve_ready()  # requests may have waited for its rounds or locks
 

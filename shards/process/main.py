@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import select
 from collections.abc import Sequence
 from functools import partial
 from pathlib import Path
@@ -28,6 +29,7 @@ from sessions.core.session import Session
 from sessions.host import clients
 from sessions.host.draining import drain
 from sessions.host.guard import NO_REFUSALS, Guard
+from sessions.net.fused_loop import FusedLoop, Unsupported
 from sessions.push import monitors
 from sessions.push.monitors import Monitors
 from sessions.stats import slowlog
@@ -239,6 +241,10 @@ class ShardProcess:
         )
 
     def run(self) -> None:
+        try:
+            FusedLoop(self.loop, self.scheduler)  # the loop keeps it alive
+        except Unsupported:  # the workers log this
+            self.loop.add_reader(self.scheduler.fileno(), self.scheduler.tick)
         run_process(self.loop, self._start())
 
     async def _start(self) -> None:
@@ -267,7 +273,8 @@ class ShardProcess:
             self.port.reactor.before_output = self.appendonly.log.settle_output
             self.port.dispatcher.on_granted = self.scheduler.serve_more
             self.executor.serving.on_answered = self.port.schedule_resume
-            self.port.serve(control)
+            self.port.control = control
+            self.scheduler.watch(self.port.reactor.fileno(), select.EPOLLIN, self.port.reactor.tick)
         self.memory.note_start()
         if not self.boot.joins:
             await self.loader.load()
