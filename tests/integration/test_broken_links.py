@@ -25,7 +25,8 @@ answer = Worker._on_control
 
 def leave_or_answer(worker, message):
     if message["op"] == "pause-cron":
-        worker.link_broken(0)
+        if worker.dispatcher.is_up(0):  # another worker may have been relinked first
+            worker.link_broken(0)
         return None
     return answer(worker, message)
 
