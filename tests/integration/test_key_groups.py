@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import shutil
 from pathlib import Path
 
@@ -204,3 +205,29 @@ def test_configured_rules_are_changed_where_they_are_set(tmp_path: Path) -> None
         done = shardctl(server, "key-groups", "add", "a:", 1)
         assert done.returncode
         assert "Set it to 'a: 1 jobs: 2' there" in done.stderr
+
+
+@pytest.mark.parametrize("left", ["resharding/new", "resharded/moving"])
+def test_a_failed_restart_leaves_no_conversion_half_done(tmp_path: Path, left: str) -> None:
+    directory, converted = tmp_path / "data", tmp_path / "converted"
+    for place, rules in ((converted, JOBS), (directory, ())):
+        place.mkdir()
+        with started(ours(place, *LOGGED, *rules, shards=2, workers=1)) as server:
+            fill(server, DATA)
+    with started(ours(directory, *LOGGED, shards=2, workers=1)) as server:
+        # The successor blocks on this file when its turn has come, and exits on reading it.
+        gate = directory / "shards.groups"
+        gate.unlink()
+        os.mkfifo(gate)
+        assert call(server, "SHARDIS", "UPGRADE", 0).startswith(b"+")
+        with gate.open("w") as pipe:
+            gate.unlink()
+            for log in ("shard-0/appendonlydir", "shard-1/appendonlydir"):
+                os.renames(converted / log, directory / left / log)
+                if left == "resharded/moving":
+                    os.renames(directory / log, directory / "resharded/old" / log)
+            pipe.write("invalid")
+        until(lambda: server.log().count("Ready to accept") > 1 or server.ended)
+        check(server, DATA)
+        assert rules_of(server) == "bull: 2"
+        assert not list(directory.glob("reshard*"))
