@@ -135,6 +135,28 @@ def test_one_write_beyond_the_allowance_does_not_evict_the_hot_keys_beside_it():
     assert shards.has(b"large")
 
 
+@pytest.mark.parametrize("cause", ["lowered-limit", "large-write"])
+def test_small_writes_after_a_sudden_excess_do_not_evict_hot_keys(cause):
+    shards = Shards(2, b"allkeys-lru", 8 * MIB)
+    for number in range(7000):
+        shards.write(1, b"old:%d" % number)
+    shards.running.remove(1)
+    shards.set_time(START_MS + 60_000)
+    if cause == "large-write":
+        shards.write(0, b"large", b"x" * 7 * MIB)
+    else:
+        shards.maximum -= 6 * MIB
+        for limit in shards.limits:
+            limit.configure(shards.maximum, b"allkeys-lru", 5, 100)
+    before = shards.used()
+    for number in range(200):
+        shards.write(0, b"hot:%d" % number)
+    assert shards.limits[0].evictor.evicted == 0
+    for number in range(200):
+        shards.write(0, b"flood:%d" % number, VALUE * 100)
+        assert shards.used() < before + 4 * MIB
+
+
 def test_the_offer_of_a_dead_shard_does_not_count():
     shards = Shards(2, b"allkeys-lru", MIB)
     for number in range(500):

@@ -139,16 +139,19 @@ cdef inline uint64_t allowance(MemoryLimit limit) noexcept:
 cdef bint may_defer(MemoryLimit limit) noexcept:
     """Whether the excess can be left to other shards.
 
-    Past the allowance only further growth counts, so that one large write or a lowered limit does
-    not make every shard evict its hot keys.
+    Past the allowance only further growth counts. After a jump past it, as by one large write or a
+    lowered limit, the shards share some headroom. Otherwise their next writes would evict hot keys,
+    or be refused, before the shard with the best victims could catch up.
     """
     if not limit.peers.can_evict:
         return False
-    if excess(limit) <= <int64_t>allowance(limit):
+    cdef int64_t allowed = <int64_t>allowance(limit)
+    cdef int64_t jump = excess(limit) - allowed
+    if jump <= 0:
         limit.ceiling = 0
         return True
     if limit.ceiling == 0:
-        limit.ceiling = counted(limit)
+        limit.ceiling = counted(limit) + <uint64_t>(min(jump, allowed) // page_shards(limit.page))
     return counted(limit) <= limit.ceiling
 
 
