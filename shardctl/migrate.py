@@ -196,7 +196,7 @@ class Migration:
         if self.is_scan:
             ScanMigration(str(self.source), *common, self.pacer).run()
         else:
-            name = f"cluster {self.source}" if topology.is_cluster else str(self.source)
+            name = f"{self.source}'s cluster" if topology.is_cluster else str(self.source)
             LiveMigration(name, *common, self.relay_host, verify_keys).run()
 
     def _copy_settings(self) -> None:

@@ -47,6 +47,7 @@ def check(plan: Plan, progress: Progress) -> list[Finding]:
     if not any(one.is_wrong for one in found):
         found += _commands(plan)
     if not any(one.is_wrong for one in found):
+        found += _functions(plan)
         found += _relay(plan)
         found += _capacity(plan)
         found += islice(_types(plan, progress), KEYS_SHOWN_MAX)
@@ -117,11 +118,22 @@ def _commands(plan: Plan) -> Iterator[Finding]:
             return
     if missing := probes.missing_on_target(plan.target, is_scan=plan.is_scan):
         yield wrong(f"The target does not allow {', '.join(missing)}.", "Use an admin --user.")
-    elif plan.is_scan or plan.relay_host:
-        try:
-            libraries(plan.sources)
-        except MigrationError as error:
-            yield wrong("The function libraries cannot be copied.", str(error))
+    if plan.is_scan and not all(map(probes.has_known_dump_format, plan.sources)):
+        yield wrong(
+            "The source's DUMP payloads are in a format that shardis cannot read.",
+            "Only Redis, Valkey and services that use their RDB format can be migrated.",
+        )
+
+
+def _functions(plan: Plan) -> Iterator[Finding]:
+    try:
+        if (plan.is_scan or plan.relay_host) and libraries(plan.sources) is None:
+            yield risk(
+                "The source does not allow FUNCTION LIST, so function libraries may be missing.",
+                "If you use functions, load them on the target yourself.",
+            )
+    except MigrationError as error:
+        yield wrong("The function libraries cannot be copied.", str(error))
 
 
 def _relay(plan: Plan) -> Iterator[Finding]:

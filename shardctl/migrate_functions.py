@@ -7,12 +7,17 @@ from collections.abc import Sequence
 from shardctl.migrate_servers import MigrationError, Server
 
 
-def libraries(servers: Sequence[Server]) -> dict[str, str]:
-    """The code of all libraries by name. Raises MigrationError if two nodes disagree on one."""
+def libraries(servers: Sequence[Server]) -> dict[str, str] | None:
+    """The code of all libraries by name; None if FUNCTION is disabled.
+
+    Raises MigrationError if two nodes disagree on a library.
+    """
     found: dict[str, str] = {}
     for server in servers:
-        if server.version() < (7, 0) or server.refusal("FUNCTION", "LIST").startswith("ERR unk"):
+        if server.version() < (7, 0):
             continue
+        if server.refusal("FUNCTION", "LIST").startswith(("ERR", "NOPERM")):
+            return None
         for entry in server.call("FUNCTION", "LIST", "WITHCODE"):
             fields = dict(zip(entry[::2], entry[1::2], strict=True))
             name, code = fields["library_name"], fields["library_code"]
@@ -25,6 +30,8 @@ def libraries(servers: Sequence[Server]) -> dict[str, str]:
 
 
 def replacing_libraries(sources: Sequence[Server]) -> list[tuple[str, ...]]:
-    """The commands that give a server exactly the libraries of the source."""
-    codes = libraries(sources).values()
-    return [("FUNCTION", "FLUSH"), *(("FUNCTION", "LOAD", code) for code in codes)]
+    """The commands that give a server exactly the libraries of the source, if those are known."""
+    found = libraries(sources)
+    if found is None:
+        return []
+    return [("FUNCTION", "FLUSH"), *(("FUNCTION", "LOAD", code) for code in found.values())]

@@ -46,7 +46,17 @@ def missing_for_scan(source: Server) -> list[str]:
 def missing_on_target(target: Server, *, is_scan: bool) -> list[str]:
     if not is_scan:
         return _missing(target, [("REPLICAOF", "REPLICAOF localhost x")])
-    return _missing(target, [("RESTORE", f"RESTORE {KEY} x x")]) + missing_for_scan(target)
+    probes = [("RESTORE", f"RESTORE {KEY} x x"), ("SET", f"SET {KEY} 0 EX x")]
+    return _missing(target, probes) + missing_for_scan(target)
+
+
+def has_known_dump_format(source: Server) -> bool:
+    """Judged by the first key, if there is one."""
+    from persistence.rdb.dump import is_intact
+
+    keys = (key for db in source.key_counts() for batch in source.scan(db) for key in batch)
+    payload = next(filter(None, (source.call("DUMP", key) for key in keys)), None)
+    return payload is None or is_intact(payload.encode(errors="surrogateescape"))
 
 
 def _key_probes(server: Server) -> dict[str, str]:

@@ -82,7 +82,7 @@ class ScanMigration:
             before, evicted = [_write_counters(one) for one in sources], _evictions(target)
             repaired = self._repair_keys(sources, target, progress)
             repaired += self._remove_extra_keys(sources, target, progress)
-            if libraries(sources) != libraries([target]):
+            if libraries(sources) not in (None, libraries([target])):
                 target.pipeline(replacing_libraries(sources))
                 repaired += 1
             self.topology.require_unchanged()
@@ -161,17 +161,19 @@ def _absent(source: Server, database: int, keys: list[str]) -> list[str]:
 
 
 def _write_counters(source: Server) -> list[object]:
-    """Values that change with every write; empty if the source publishes none."""
-    info = source.info()
-    if "rdb_changes_since_last_save" in info:  # a save resets it, so the save counts as a change
-        names = ("rdb_changes_since_last_save", "rdb_last_save_time", "rdb_saves", "run_id")
-        return [info.get(name) for name in names]
+    """Values that change with every write. Empty if all are missing or 0, as a proxy's may be."""
+    commands = source.optional("COMMAND") or []
+    commands += [child for entry in commands for children in entry[9:10] for child in children]
     stats = source.optional_info("commandstats")
-    writes = {entry[0] for entry in source.optional("COMMAND") or () if "write" in entry[2]}
-    if not stats or not writes:
+    lines = (stats.get(f"cmdstat_{entry[0]}", "") for entry in commands if "write" in entry[2])
+    counters: list[object] = [parse_fields(line).get("calls") for line in lines]
+    info = source.info()
+    if any(counters):
+        return [info.get("run_id"), *counters]
+    if info.get("rdb_changes_since_last_save", "0") == "0":
         return []
-    lines = (stats.get(f"cmdstat_{name}", "") for name in sorted(writes))
-    return [parse_fields(line).get("calls") for line in lines]
+    names = ("run_id", "rdb_changes_since_last_save", "rdb_last_save_time")  # a save resets it
+    return [info.get(name) for name in names]
 
 
 def _evictions(target: Server) -> str:

@@ -98,25 +98,27 @@ def test_scan_resumes_where_it_stopped(
     assert "not empty" in migrate(source, target, *SCAN, code=1)
 
 
-@pytest.mark.parametrize("hidden", [(), ("rdb_",), ("rdb_", "cmdstat_")])
+@pytest.mark.parametrize("hidden", [(), ("cmdstat_",), ("rdb_", "cmdstat_")])
 def test_scan_never_succeeds_while_the_source_is_written_to(
     source: Server, target: Shardis, monkeypatch: pytest.MonkeyPatch, hidden: tuple[str, ...]
 ) -> None:
-    real_parse, real_remove = migrate_servers.parse_info, migrate_scan.libraries
+    real_parse, real_libraries = migrate_servers.parse_info, migrate_scan.libraries
+    numbers = count()
+    run(source, "SET early 1")
 
     def parse_info(text: str) -> dict[str, str]:
         return {name: v for name, v in real_parse(text).items() if not name.startswith(hidden)}
 
     def write_after_the_comparison(servers: list[Source]) -> dict[str, str]:
-        run(source, "INCR late")
-        return real_remove(servers)
+        run(source, f"XGROUP CREATE late group{next(numbers)} 0 MKSTREAM")  # a subcommand
+        return real_libraries(servers)
 
     monkeypatch.setattr(migrate_servers, "parse_info", parse_info)
     with monkeypatch.context() as patch:
         patch.setattr(migrate_scan, "libraries", write_after_the_comparison)
         assert "Stop all writers" in migrate(source, target, *SCAN, code=1)
     assert "Done." in migrate(source, target, *SCAN)
-    assert run(target, "GET late") == run(source, "GET late")
+    assert run(target, "XINFO GROUPS late") == run(source, "XINFO GROUPS late")
 
 
 def test_scan_keeps_ttls_of_a_source_without_pexpiretime(
@@ -158,6 +160,22 @@ def test_check_probes_what_the_mode_needs(source: Server, target: Shardis) -> No
     assert run(target, "KEYS *") == [b"mine"]
     assert "sync_full:0\r" in source.info("stats")
     assert run(source, "SET a 1") == b"OK"
+
+
+@pytest.mark.parametrize("options", [("--rename-command", "FUNCTION", "")])
+def test_scan_warns_of_hidden_functions_and_refuses_an_unknown_format(
+    source: Server, target: Shardis, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    run(source, "SET a 1")
+    assert "function libraries may be missing" in migrate(source, target, *SCAN)
+    real = Source.call
+
+    def call(server: Source, *words: str) -> object:
+        return "\0\1b\x63\0checksum" if words[0] == "DUMP" else real(server, *words)
+
+    monkeypatch.setattr(Source, "call", call)
+    assert "cannot read" in migrate(source, target, *SCAN, "--force", code=1)
+    assert run(target, "KEYS *") == [b"a"]
 
 
 def test_check_notices_renamed_commands(source: Server, target: Shardis) -> None:
