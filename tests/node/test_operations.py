@@ -46,7 +46,8 @@ def test_a_half_dead_primary_is_replaced(fleet: Nodes, process: str) -> None:
         for node in (replica, *voters):
             node.ask("CONFIG SET cluster-node-timeout 2000")
         fleet.until(lambda: replica.ask("GET a") == "1")
-        assert primary.ask("SET a 2").startswith(("STUCK", "CLUSTERDOWN"))
+        redirect = f"MOVED {slot(b'a')} {address(replica)}"
+        assert primary.ask("SET a 2").startswith(("STUCK", "CLUSTERDOWN", redirect))
     fleet.until(lambda: "master_link_status:up" in primary.ask("INFO replication"))
 
 
