@@ -1,0 +1,52 @@
+// BullMQ behind sentinels, whose ports are the arguments. It adds and processes jobs, and prints a
+// line for each. When its input ends, it waits until every confirmed job is recorded as completed.
+
+const { setTimeout: sleep } = require("node:timers/promises");
+const { Queue, Worker } = require("bullmq");
+
+const connection = {
+  name: "main",
+  sentinels: process.argv.slice(2).map((port) => ({ host: "127.0.0.1", port: Number(port) })),
+};
+const queue = new Queue("jobs", { connection });
+// A job whose reply was lost in a failover runs again when its lock has expired.
+const recovery = { lockDuration: 4000, stalledInterval: 2000, maxStalledCount: 1000 };
+const worker = new Worker("jobs", () => sleep(20), { connection, concurrency: 4, ...recovery });
+worker.on("completed", (job) => console.log("completed", job.id));
+for (const part of [queue, worker]) part.on("error", (error) => console.log("error", error.message));
+
+let isProducing = true;
+process.stdin.on("end", () => (isProducing = false)).resume();
+
+// WAIT speaks only for the connection that carried the write.
+async function addAndConfirm(jobId, delay) {
+  const client = await queue.client;
+  const stream = client.stream;
+  await queue.add("job", {}, { jobId, delay });
+  return (await client.wait(1, 200)) === 1 && client.stream === stream;
+}
+
+(async () => {
+  const confirmed = [];
+  for (let number = 0; isProducing; number++) {
+    const jobId = `job-${number}`;
+    try {
+      // The delayed half is still in the queue when a fault strikes.
+      if (await addAndConfirm(jobId, (number % 2) * 3000)) {
+        confirmed.push(jobId);
+        console.log("confirmed", jobId);
+      }
+    } catch (error) {
+      console.log("refused", jobId, error.message);
+    }
+    await sleep(50);
+  }
+  for (const jobId of confirmed) {
+    let state;
+    while ((state = await queue.getJobState(jobId)) !== "completed") {
+      if (state === "unknown" || state === "failed") throw new Error(`${jobId} is ${state}`);
+      await sleep(100);
+    }
+  }
+  process.exit(0);
+})();
