@@ -14,7 +14,7 @@ from actors.ipc.vitals import shared_words
 LOG_LOST: Final = "log-lost"
 """The note (actors/ipc/notes) of a shard whose fsync has failed, until the router has been told."""
 
-_SEQUENCE, _SIZE, _HAS_GAP, _FIELDS = range(4)
+_SEQUENCE, _SIZE, _OPENED_SIZE, _HAS_GAP, _FIELDS = range(5)
 _RECORD_WORDS: Final = 8  # a cache line
 
 
@@ -29,6 +29,11 @@ class AofRecord:
         return self._words[_SEQUENCE]
 
     @property
+    def opened_size(self) -> int:
+        """Of that file when the shard opened it, after loading it."""
+        return self._words[_OPENED_SIZE]
+
+    @property
     def has_gap(self) -> bool:
         """Whether writes have been acknowledged that are not in the file."""
         return bool(self._words[_HAS_GAP])
@@ -38,7 +43,7 @@ class AofRecord:
         self._words[_HAS_GAP] = has_gap
 
     def begin_file(self, sequence: int, size: int = 0) -> None:
-        self.size[0] = size
+        self.size[0] = self._words[_OPENED_SIZE] = size
         self._words[_SEQUENCE] = sequence
 
 

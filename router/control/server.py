@@ -157,14 +157,18 @@ async def serve(config: Config, program: Program, acl: Acl, startup: Startup) ->
         saver.barrier.client_pause,
         lambda: rewriter.is_on and rewriter.is_whole.is_set(),
     )
-    supervisor.plan.on_ready = replication.process_ready
     audit = AofAudit(config, supervisor.plan, rewriter, replication.data_lost)
+
+    def process_ready(child: Child) -> None:
+        audit.process_ready(child)
+        replication.process_ready(child)
 
     def process_exited(child: Child, planned: bool) -> None:
         audit.process_exited(child)
         replication.process_exited(child, planned)
         set_aside_unloadable_aof(child, config, supervisor.plan, rewriter, replication)
 
+    supervisor.plan.on_ready = process_ready
     supervisor.plan.on_exit = process_exited
     saver.position = replication.position
     continuity = Continuity(config, supervisor, replication, saver, rewriter)

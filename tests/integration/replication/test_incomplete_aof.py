@@ -112,3 +112,40 @@ def test_an_aof_that_has_shrunk(primary, servers, accident) -> None:
         shutil.rmtree(path.parent)
     crash(primary, "shard1")
     assert_protects(servers, "truncated or deleted")
+
+
+def overwrite(primary: Shardis, old: bytes, new: bytes) -> tuple[Path, int]:
+    """Corrupt shard 1's incr file without changing its size. Returns the file and the offset."""
+    (path,) = primary.directory.glob("shard-1/appendonlydir/*.incr.aof")
+    offset = path.read_bytes().rindex(old)
+    with path.open("r+b") as file:
+        file.seek(offset)
+        file.write(new)
+    return path, offset
+
+
+def test_a_corrupt_length_that_loads_as_a_truncated_aof(primary, servers) -> None:
+    write_confirmed(primary, "confirmed")
+    overwrite(primary, b"$9\r\nconfirmed", b"$99\r\n")
+    crash(primary, "shard1")
+    assert_protects(servers, "loaded only in part")
+
+
+def test_a_repair_that_cuts_off_confirmed_writes(primary, servers) -> None:
+    write_confirmed(primary, "confirmed")
+    path, offset = overwrite(primary, b"*3\r\n$3\r\nSET", b"garbage")
+    os.kill(pid_of(primary, "shard1"), signal.SIGKILL)
+    until(lambda: "Bad file format" in primary.log())
+    os.truncate(path, offset)  # as redis-check-aof --fix does
+    until(lambda: info(primary, "everything")["shard1"].startswith("state=up"))
+    assert_protects(servers, "loaded only in part")
+
+
+def test_an_emptied_base_file(primary, servers) -> None:
+    write_confirmed(primary, "confirmed")
+    assert call(primary, "BGREWRITEAOF").startswith(b"+")
+    await_info(primary, "persistence", aof_rewrite_in_progress=0)
+    for path in primary.directory.glob("shard-1/appendonlydir/*.base.rdb"):
+        os.truncate(path, 0)
+    crash(primary, "shard1")
+    assert_protects(servers, "truncated or deleted")
