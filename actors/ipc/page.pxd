@@ -58,9 +58,8 @@ cdef enum ScriptState:          # bits
 
 cdef enum MemoryState:          # of a shard, with regard to maxmemory
     MEMORY_FITS = 0
-    MEMORY_EVICTS = 1           # it is above its share, and can evict
+    MEMORY_EVICTS = 1           # it has keys to evict; see eviction_board.pxd
     MEMORY_FULL = 2             # all are above the limit, and none has anything to evict
-    MEMORY_COULD_EVICT = 3      # it is below its share, and can evict
 
 cdef class SharedPage:
     cdef char *base                 # owned mapping, shared with every process forked later
