@@ -149,3 +149,13 @@ def test_an_emptied_base_file(primary, servers) -> None:
         os.truncate(path, 0)
     crash(primary, "shard1")
     assert_protects(servers, "truncated or deleted")
+
+
+def test_an_aof_that_has_lost_the_end_of_a_large_record(primary, servers) -> None:
+    """Such a record bypasses the AOF buffer."""
+    write_confirmed(primary, "confirmed")
+    assert call(primary, "SET", "{a}large", bytes(5 << 20)) == OK
+    (path,) = primary.directory.glob("shard-1/appendonlydir/*.incr.aof")
+    os.truncate(path, path.stat().st_size - 1)
+    crash(primary, "shard1")
+    assert_protects(servers, "truncated or deleted")
