@@ -33,9 +33,9 @@ from router.worker.transactions.shard_client import ShardClient
 from router.worker.transactions.tracking import TrackingSync
 from router.worker.transactions.waiting import BlockedClients
 from sessions.core.session import Session
-from sessions.host.admin_blocks import Readmit, isolated
+from sessions.host.admin_blocks import isolated
 from sessions.host.barriers import Barriers
-from sessions.host.clients import ClientControl
+from sessions.host.clients import ClientControl, Readmit
 from sessions.net.reactor import Reactor
 from sessions.push.monitors import Monitors
 

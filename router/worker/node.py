@@ -61,7 +61,7 @@ class WorkerNode:
         """Run a step as a client's command would run, so that slot moves wait for it."""
 
         async def admitted() -> bool:
-            await self._host.clients.admit()
+            await self._host.clients.slots_released()
             return await step()
 
         task: Any = self._host.spawn(admitted())

@@ -11,7 +11,7 @@ from actors.ipc.control import ControlLink
 from protocol.commands import Place
 from protocol.errors import CommandError
 from sessions.core.session import Session
-from sessions.host.clients import ClientControl
+from sessions.host.clients import ClientControl, Readmit
 
 BEGIN: Final = "begin-admin-block"
 END: Final = "end-admin-block"
@@ -25,10 +25,6 @@ class Grant(TypedDict):
 
     granted: bool
     error: bytes
-
-
-class Readmit(Exception):
-    """A command has not begun, and what it was admitted under may change before it can."""
 
 
 @asynccontextmanager

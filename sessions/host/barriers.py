@@ -26,8 +26,7 @@ from sessions.core.dispatcher import Dispatcher
 from sessions.core.push_state import Send
 from sessions.core.session import Session
 from sessions.host.acks import REPLICAS_AT, Acks
-from sessions.host.admin_blocks import Readmit
-from sessions.host.clients import send_here, sessions_of
+from sessions.host.clients import Readmit, send_here, sessions_of
 from sessions.net.reactor import Reactor
 from sessions.push.monitors import Monitors
 

@@ -63,6 +63,10 @@ FACTS: Final[dict[str, Callable[[Session], Any]]] = {
 """What CLIENT KILL's filters are about."""
 
 
+class Readmit(Exception):
+    """A command has not begun, and what it was admitted under may change before it can."""
+
+
 def holds_only_writes(slots: bytes | None) -> bool:
     """Whether keys of these slots, which are held, may be read."""
     return slots is not None and WRITES_HELD in slots
@@ -149,6 +153,7 @@ class ClientControl:
         self.has_batches = False  # in flight; they hand commands on to tasks
         self.settling = 0  # while not 0, no command may join a batch
         self.mode = ""  # of the pause
+        self._pauses_ended = 0
         self.admin_blocks: set[Any] = set()  # the tasks that wait for the router's permission
         self._before_block: tuple[str, list[Session], frozenset[Session]] = "", [], frozenset()
         self.timer: asyncio.TimerHandle | None = None
@@ -235,6 +240,7 @@ class ClientControl:
         left, dispatcher = until - time.monotonic(), self.dispatcher
         mode = mode if left > 0 else ""
         before, self.mode = self.mode, mode
+        self._pauses_ended += bool(before and not mode)
         if mode:
             self.timer = self.loop.call_later(left, self.set_pause, "", 0.0)
         else:
@@ -287,12 +293,23 @@ class ClientControl:
         return slots is None or holds_only_writes(slots) or await self.settle(shard)
 
     async def admit(self) -> None:
-        """Return when a command that goes to several shards may begin: it might need held slots."""
+        """Return when a command that goes to several shards may begin: it might need held slots.
+
+        Raises Readmit if it has waited during a pause, because `settle` has not waited for it.
+        """
+        pauses_ended = self._pauses_ended
+        if await self.slots_released() and (self.mode or self._pauses_ended != pauses_ended):
+            raise Readmit
+
+    async def slots_released(self) -> bool:
+        """Wait while slots are held. Returns whether that was necessary."""
         task = asyncio.current_task()
         while self.released is not None and task not in self.begun:
             self.waiting.add(task)
             await self.released.wait()
+        has_waited = task in self.waiting
         self.waiting.discard(task)
+        return has_waited
 
     async def _leave(self, shard: int) -> None:
         while self.dispatcher.is_awaited(shard):  # noqa: ASYNC110 - as above
