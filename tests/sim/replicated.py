@@ -99,6 +99,9 @@ class SimSupervisor:
     def add_replicator(self) -> None:
         """It always runs here."""
 
+    def is_deaf(self, child: Any) -> bool:
+        return child.is_stuck
+
 
 class Server(World):
     """Starts from `data`, saved at `position`. Directives are given with underscores."""
@@ -126,7 +129,7 @@ class Server(World):
         self.supervisor: Any = SimSupervisor(self.sockets.name)
         self.refusals = Refusals()
         self.refusals.supervisor = self.supervisor
-        pause = ClientPause(clock=self.loop.time)
+        pause = self.pause = ClientPause(clock=self.loop.time)
         self.replication = Replication(
             self.config, self.supervisor, self.refusals, pause, lambda: self.has_aof
         )

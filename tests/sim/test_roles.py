@@ -7,8 +7,10 @@ from pathlib import Path
 
 import pytest
 
+from protocol.slots import mask_of
 from replication.history import Position
 from replication.stream.snapshot import CHUNK_BYTES
+from router.control.durability.barrier import Barrier
 from router.control.replication.markers import DAMAGE_FILE
 from sessions.host.acks import HISTORY_ENDED
 from tests.sim.peer import PORT, ModelPrimary, ModelReplica
@@ -233,3 +235,62 @@ def test_a_shard_that_returns_empty_never_reaches_the_replica(seed: int, tmp_pat
         assert replica.data == dict.fromkeys(KEYS, 1)
         server.result_of(server.replication.accept_loss())
         assert replica.follow(server).data == {}
+
+
+@pytest.mark.parametrize("fence", [("REPLICAOF", "peer", PORT), ("FAILOVER",)])
+def test_a_write_that_waits_for_a_slot_move_does_not_outlive_a_demotion(
+    server: Server, replica: ModelReplica, fence: Call
+) -> None:
+    """The demotion does not wait for it, so it was acknowledged by a replica."""
+    primary, clients = ModelPrimary(server), server.workers[0].host.clients
+    replica.acknowledge_often()
+    clients.hold(mask_of([0]))
+    writer = server.client([("MSETNX", A, 1, B, 1)], worker=0)
+    server.run_until(lambda: clients.waiting)
+    server.client([fence], worker=1)
+    server.run_until(lambda: primary.psync)
+    clients.hold(None)
+    server.run_until(lambda: writer.replies)
+    assert writer.replies[0].startswith(b"-READONLY")
+    assert not server.data
+
+
+def test_the_end_of_an_admin_block_does_not_resume_the_stream_during_a_snapshot(
+    following: tuple[Server, ModelPrimary],
+) -> None:
+    """A round then waited for the held shards, and the snapshot for that round."""
+    server, primary = following
+    barrier = Barrier(server.supervisor)
+    barrier.client_pause = server.pause
+    server.result_of(barrier.pause(True))
+    assert server.call(("MULTI",), ("ROLE",), ("EXEC",))[-1].startswith(b"*1\r\n")
+    primary.transport.write(encode("INCR", A))
+    server.sleep(SECOND_US)
+    assert not server.data
+    server.result_of(barrier.pause(False))
+    server.run_until(lambda: server.data)
+    assert server.call(("INCR", A))[0].startswith(b"-READONLY")
+
+
+def test_blocks_that_only_observe_leave_the_server_to_others_most_of_the_time(
+    server: Server,
+) -> None:
+    monitors = [server.client(*[[("MULTI",), ("ROLE",), ("EXEC",)]] * 5) for _ in range(4)]
+    samples = []
+    while any(one.quota or one.waiting for one in monitors):
+        server.sleep(20)
+        samples.append(bool(server.pause.for_block))
+    assert 0 < sum(samples) < len(samples) / 3
+
+
+def test_a_block_that_only_observes_does_not_hold_up_writes_for_a_busy_shard(
+    server: Server,
+) -> None:
+    server.shards[0].stop(server.clock.now_us + 10 * SECOND_US)
+    server.supervisor.shards[0].state = "busy"
+    slow = server.client([("INCR", A)])
+    server.sleep(10_000)
+    server.client([("MULTI",), ("ROLE",), ("GET", A), ("EXEC",)])
+    server.sleep(10_000)
+    assert server.call(("INCR", B)) == [ONE]
+    assert not slow.replies

@@ -4,6 +4,9 @@ Admin commands change or read state that locks on keys do not cover. So before s
 its locks, the router suspends all other clients, expiry and the primary's stream, and waits for the
 commands in flight. Suspended commands are admitted afresh afterwards, so they meet only the pause,
 role, ACLs and configuration that the block has left. sessions/host/admin_blocks is the other end.
+
+A block that only observes, as monitoring clients send, must not cost the others much. Such blocks
+are spaced out, and give up their isolation when a process is slow.
 """
 
 from __future__ import annotations
@@ -25,13 +28,31 @@ POLL_SECONDS: Final = 0.05
 RETRY_SECONDS: Final = 0.01
 SETTLE_SECONDS_MAX: Final = 30.0
 CONFIGURING: Final = frozenset({"CONFIG|SET", "SHARDIS|REMOVE-SHARD"})
+OBSERVING: Final = frozenset(
+    {"INFO", "ROLE", "LASTSAVE", "LOLWUT", "CONFIG|GET", "CLIENT|LIST", "FUNCTION|STATS"}
+    | {"ACL|CAT", "ACL|DRYRUN", "ACL|GENPASS", "ACL|GETUSER", "ACL|LIST", "ACL|LOG", "ACL|USERS"}
+    | {"CLUSTER|GETSLOTMIGRATIONS", "CLUSTER|SLOT-STATS", "MODULE|LIST", "OBJECT|HOTKEYS"}
+    | {"SHARDIS|KEY-GROUPS", "SHARDIS|MOVES", "SHARDIS|SHARDS", "SHARDIS|SLOT-KEYS"}
+    | {"SHARDIS|RESTARTS", "SHARDIS|UPGRADE-STATUS", "LATENCY", "MEMORY", "SLOWLOG"}
+)
+"""Commands that change nothing but stats, or containers of only such subcommands."""
+SPACING_FACTOR: Final = 4
+SPACING_SECONDS_MAX: Final = 1.0
+"""After an observing block, the next one waits for a multiple of its duration, up to this."""
 NOT_SETTLED: Final = b"TRYAGAIN Timed out waiting for commands in flight"
+
+
+def _only_observes(name: str) -> bool:
+    container, _, subcommand = name.partition("|")
+    return name in OBSERVING or container in OBSERVING or subcommand == "HELP"
 
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Block:
     process: Child
     epoch: int
+    observes: bool
+    began_at: float
 
 
 class AdminBlocks:
@@ -55,14 +76,17 @@ class AdminBlocks:
         self._is_configuring = is_configuring
         self._block: Block | None = None
         self._timer: asyncio.TimerHandle | None = None
+        self._next_observer_at = 0.0
 
     async def begin(self, process: Child, names: Collection[str]) -> Grant:
         """Requests never queue here: a block that has to wait must be admitted again."""
-        if self._block is not None or self._awaits_config(names):
+        observes, now = all(map(_only_observes, names)), self._pause.clock()
+        is_early = observes and now < self._next_observer_at
+        if self._block is not None or is_early or self._awaits_config(names):
             if self._pause.for_block != EXCLUSIVE:  # nothing keeps the client from asking again
                 await asyncio.sleep(RETRY_SECONDS)
             return Grant(granted=False, error=b"")
-        block = self._block = Block(process, process.epoch)
+        block = self._block = Block(process, process.epoch, observes, now)
         self._pause.for_block = EXCLUSIVE
         grant = Grant(granted=False, error=b"")
         try:
@@ -96,6 +120,8 @@ class AdminBlocks:
         self._watch(block)
         while not settled.done() and self._block is block:
             self._check_scripts()
+            if not self._pause.for_block:
+                return
             is_late = time.monotonic() > deadline
             if must and is_late:
                 raise CommandError(NOT_SETTLED)
@@ -105,7 +131,7 @@ class AdminBlocks:
         await self._drain_stream()  # so that the offset covers those commands
 
     def _watch(self, block: Block) -> None:
-        """End the block of a dead process. Suspend only writes if it may take long.
+        """End the block of a dead process. If it may take long, suspend only writes, or nothing.
 
         PING and SCRIPT KILL then get through, and so do reads of the healthy shards.
         """
@@ -113,7 +139,7 @@ class AdminBlocks:
             self._release(block)
             return
         if self._pause.for_block == EXCLUSIVE and self._is_held_up():
-            self._suspend("write")
+            self._suspend("" if block.observes else "write")
         self._timer = asyncio.get_running_loop().call_later(POLL_SECONDS, self._watch, block)
 
     def _is_held_up(self) -> bool:
@@ -128,9 +154,14 @@ class AdminBlocks:
             self._block = None
             if self._timer is not None:
                 self._timer.cancel()
+            if block.observes:
+                now = self._pause.clock()
+                spacing = min((now - block.began_at) * SPACING_FACTOR, SPACING_SECONDS_MAX)
+                self._next_observer_at = now + spacing
             self._suspend("")
-            self._pause.block_ended.set()
 
     def _suspend(self, mode: str) -> None:
         self._pause.for_block = mode
+        if not mode:
+            self._pause.block_ended.set()
         self._supervisor.notify(self._supervisor.everyone, {**self._pause.message, "at_once": True})

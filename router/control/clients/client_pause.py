@@ -25,6 +25,7 @@ class ClientPause:
     clock: Callable[[], float] = time.monotonic
     holds: dict[str, float] = field(default_factory=dict)  # the server's own: reason -> end
     for_block: str = ""  # the mode that an EXEC with admin commands needs while it runs
+    for_snapshot: bool = False  # the dataset must stay at its replication offset
     block_ended: asyncio.Event = field(default_factory=asyncio.Event)
 
     @property
@@ -40,8 +41,8 @@ class ClientPause:
         """What a process has to be told: mode and end, ("", 0) when nothing is paused."""
         if self.until <= self.clock():
             self.end()
-        if self.for_block:
-            mode = max(self.mode, self.for_block, key=PAUSE_MODES.index)
+        if needed := self.for_block or ("write" if self.for_snapshot else ""):
+            mode = max(self.mode, needed, key=PAUSE_MODES.index)
             return mode, self.clock() + INDEFINITE_SECONDS
         if self.is_held:
             return self.mode or "write", max(self.until, *self.holds.values())

@@ -17,7 +17,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from typing import Any, Final
 
 from actors.ipc.control import ControlClosed, ControlFailure, Message
-from router.control.clients.client_pause import INDEFINITE_SECONDS, ClientPause
+from router.control.clients.client_pause import ClientPause
 from router.control.durability.errors import NotNow, SaveError, ShardDown
 from router.control.supervisor.child import Child
 from router.control.supervisor.supervisor import Supervisor
@@ -47,7 +47,6 @@ class Barrier:
     def __init__(self, supervisor: Supervisor) -> None:
         self._supervisor = supervisor
         self.client_pause = ClientPause()
-        self._is_paused = False
 
     def let_go(self, *, abandon: bool = False) -> None:
         """Let all shards go on, and maybe give up what they write."""
@@ -157,17 +156,16 @@ class Barrier:
 
         A replica stops applying its primary's stream, and reads stop deleting expired keys.
         """
-        replicator = self._supervisor.replicator
-        if replicator is None and not self._is_paused:
+        supervisor, replicator = self._supervisor, self._supervisor.replicator
+        if replicator is None and not self.client_pause.for_snapshot:
             return
-        self._is_paused = paused
-        mode, until = self.client_pause.state
-        if paused:
-            mode, until = mode or "write", time.monotonic() + INDEFINITE_SECONDS
-        message = {"op": "pause", "mode": mode, "until": until}
-        self._supervisor.notify(self._supervisor.shards, {**message, "at_once": True})
+        self.client_pause.for_snapshot = paused
+        message = self.client_pause.message
+        # Workers need no pause, but hear of it if anything else announces the state meanwhile.
+        told = supervisor.shards if paused else supervisor.everyone
+        supervisor.notify(told, {**message, "at_once": True})
         if replicator is not None:
-            await self._supervisor.ask([replicator], message, HOLD_SECONDS_MAX, patient=paused)
+            await supervisor.ask([replicator], message, HOLD_SECONDS_MAX, patient=paused)
 
     async def ask(self, shard: Child, message: Message) -> Any:
         epoch = shard.epoch
