@@ -480,7 +480,11 @@ class AppendOnly:
             self.root = self._next_root
         else:
             path = manifests.path_of(self.directory, manifest.name)
-            await self._done(partial(self.disk.rename, next_of(path), path))
+            try:
+                await self._done(partial(self.disk.rename, next_of(path), path))
+            except FileNotFoundError:  # the router installs it if the AOF is switched off just now
+                if manifests.read(self.directory, manifest.name).base != manifest.base:
+                    raise
         self.manifest = manifest
         self.has_base = self.on
         self.base_size = self.older_size = (self.directory / manifest.base.name).stat().st_size

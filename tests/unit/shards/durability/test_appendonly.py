@@ -347,3 +347,20 @@ def test_a_shard_that_cannot_load_its_log_again_ends(
     (logged.log.directory / logged.log.manifest.increments[0].name).unlink()
     with pytest.raises(SystemExit):
         logged.do(logged.log.reload())
+
+
+@pytest.mark.parametrize("is_installed", [True, False])
+def test_committing_a_manifest_that_is_gone(logged: Logged, is_installed: bool) -> None:
+    """`CONFIG SET appendonly no` makes the router install the manifests of a first rewrite."""
+    logged.begin_anew()
+    logged.log.begin_base().write_bytes(b"base")
+    logged.do(logged.log.finish_base())
+    (pending,) = logged.log.directory.glob("*.next")
+    if is_installed:
+        pending.rename(pending.with_suffix(""))
+        logged.do(logged.log.commit_base())
+        assert logged.log.manifest.base.name == "appendonly.aof.2.base.rdb"
+    else:
+        pending.unlink()
+        with pytest.raises(FileNotFoundError):
+            logged.do(logged.log.commit_base())
