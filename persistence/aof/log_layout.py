@@ -23,7 +23,8 @@ When logs are switched on, dir/log-begins says so until each has its first base:
 before may be of a server that is long gone, and the data are in a snapshot. The next start takes
 whichever of the two is younger (`is_younger`). Once all bases are complete, the file
 becomes dir/log-begun: from then on the new logs count, in all shards, and those of an earlier
-number of shards go to dir/before-resharding.
+number of shards go to dir/before-resharding. A rewrite with `appendonly no` commits through
+dir/log-begun too, together with its slot map (`commit_detached`).
 
 CONFIG SET dir leaves the logs where they are, and the next rewrite moves them
 (router/control/durability/log_place). dir/log-elsewhere leads from a directory without them to
@@ -167,9 +168,23 @@ def shards_of_logs(
 
 def note_beginning(directory: Path, manifests: Iterable[Path]) -> None:
     """Logs are begun whose manifests take the place of these by and by. Raises OSError."""
-    lines = [f"{_mark(path)} {path.relative_to(directory)}\n" for path in manifests]
-    replace_file(directory / BEGINS, "".join(lines))
+    next_of(directory / LOGGED_MAP).unlink(missing_ok=True)
+    replace_file(directory / BEGINS, _listing(directory, manifests))
     (directory / BEGUN).unlink(missing_ok=True)
+
+
+def commit_detached(directory: Path, manifests: Iterable[Path], slots: str) -> None:
+    """Atomically commit a rewrite made with `appendonly no`, and the text of its slot map.
+
+    The old AOF may have another map, and loading a base under the wrong one deletes keys.
+    `finish_beginning` puts the files in place. Raises OSError.
+    """
+    replace_file(next_of(directory / LOGGED_MAP), slots)
+    replace_file(directory / BEGUN, _listing(directory, manifests))
+
+
+def _listing(directory: Path, manifests: Iterable[Path]) -> str:
+    return "".join(f"{_mark(path)} {path.relative_to(directory)}\n" for path in manifests)
 
 
 def forget_beginning(directory: Path) -> None:
@@ -216,9 +231,14 @@ def finish_beginning(directory: Path) -> None:
                 kept = directory / BEFORE / log.relative_to(directory)
                 shutil.rmtree(kept, ignore_errors=True)
                 _move(log, kept)
-    (directory / LOGGED_MAP).unlink(missing_ok=True)
+    slots = next_of(directory / LOGGED_MAP)
+    if slots.exists():  # copied, because this step may be repeated after a crash
+        replace_file(directory / LOGGED_MAP, slots.read_text("utf-8"))
+    else:
+        (directory / LOGGED_MAP).unlink(missing_ok=True)
     (directory / BEGUN).unlink()
     sync_directory(directory)
+    slots.unlink(missing_ok=True)
 
 
 def next_of(manifest: Path) -> Path:

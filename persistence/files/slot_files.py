@@ -159,8 +159,13 @@ def go_back(directory: Path, second: int) -> None:
 
 def keep_logged_map(directory: Path) -> None:
     """From now on slots may move without the logs. Raises OSError."""
+    replace_file(directory / LOGGED_MAP, stored_map(directory))
+
+
+def stored_map(directory: Path) -> str:
+    """The text of the slot map, or "" if no slot has moved. Raises OSError."""
     path = directory / SLOT_MAP
-    replace_file(directory / LOGGED_MAP, path.read_text("utf-8") if path.exists() else "")
+    return path.read_text("utf-8") if path.exists() else ""
 
 
 def restore_logged_map(directory: Path) -> None:

@@ -110,6 +110,20 @@ def test_an_aof_rewritten_while_it_is_off_keeps_its_slot_map(shards: int, tmp_pa
         check(server, DATA)
 
 
+@pytest.mark.parametrize(("before", "shards"), [(2, 1), (3, 2)])
+def test_an_aof_rewritten_while_it_is_off_replaces_that_of_more_shards(
+    before: int, shards: int, tmp_path: Path
+) -> None:
+    with started(ours(tmp_path, *LOGGED, shards=before, workers=1)) as server:
+        assert call(server, "SET", "stale", 1) == OK
+    with started(ours(tmp_path, shards=shards, workers=1)) as server:
+        fill(server, DATA)
+        assert call(server, "BGREWRITEAOF").startswith(b"+")
+        await_info(server, "persistence", aof_rewrite_in_progress=0, aof_rewrite_scheduled=0)
+    with started(ours(tmp_path, *LOGGED, shards=before, workers=1)) as server:
+        check(server, DATA)
+
+
 def test_conversion_survives_a_kill_in_each_phase(tmp_path: Path) -> None:
     data = sample_data(2000)
     with started(ours(tmp_path, *LOGGED, shards=2, workers=1)) as server:

@@ -42,13 +42,12 @@ from persistence.files.durable import replace_file
 from persistence.files.group_file import remember_groups
 from persistence.files.layout import LayoutError, ranges_of
 from persistence.files.slot_files import (
-    LOGGED_MAP,
     MOVED_SLOTS,
     SLOT_MAP,
     copy_slot_map,
     forget_moved,
-    keep_logged_map,
     slot_map,
+    stored_map,
 )
 from router.config import Config
 from router.control.durability.errors import SaveError
@@ -145,6 +144,8 @@ class Rewriter:
         try:
             if not self.has_base or directory != self._directory:
                 self._note_beginning(directory)
+            elif not self.is_on:
+                self._finish_last_commit()
             epochs = await self._cut(directory, base=True)
         except BaseException:
             self._barrier.let_go(abandon=True)
@@ -240,6 +241,8 @@ class Rewriter:
                 self._let_begin(switched)
             elif directory != self._directory:
                 await self._move(directory, switched, epochs)
+            elif not self.is_on:
+                self._commit_detached()
             await self._barrier.ask_all({"op": "rewrite-commit"})
         except SaveError as error:
             if not counts:
@@ -265,24 +268,27 @@ class Rewriter:
             self.is_whole.set()
             with contextlib.suppress(OSError):  # the next start does it
                 log_layout.finish_beginning(self._directory)
-            if not self.is_on:
-                self._keep_logged_map()
         self._end(time.monotonic() - began)
 
-    def _keep_logged_map(self) -> None:
-        """Record the slot map of an AOF that was rewritten while `appendonly` is off.
-
-        Loading it under an earlier or later map would delete the keys that look foreign.
-        """
+    def _commit_detached(self) -> None:
+        """Commit all bases and their slot map at once, with `appendonly no`. Raises SaveError."""
         plan, shards = self._supervisor.plan, len(self._supervisor.shards)
+        directory = self._directory
         try:
             if shards == plan.shards:
-                keep_logged_map(self._directory)
+                slots = stored_map(directory)
             else:
-                text = slot_map(ranges_of(plan.slots, shards), began=plan.shards)
-                replace_file(self._directory / LOGGED_MAP, text)
+                slots = slot_map(ranges_of(plan.slots, shards), began=plan.shards)
+            log_layout.commit_detached(directory, self._manifests(directory), slots)
         except OSError as error:
-            _log.warning("Cannot store the slot map of the rewritten AOF: %s", error)
+            raise SaveError(str(error)) from None
+
+    def _finish_last_commit(self) -> None:
+        """A shard may have died during it, and it must not cover this rewrite. Raises SaveError."""
+        try:
+            log_layout.finish_beginning(self._directory)
+        except OSError as error:
+            raise SaveError(str(error)) from None
 
     async def _give_up(self) -> None:
         """Return when no shard has anything left of its new base: the disk may be full."""
@@ -361,6 +367,10 @@ class Rewriter:
             for shard in self._supervisor.shards
         ]
 
+    def _manifests(self, directory: Path) -> list[Path]:
+        name = str(self._config["appendfilename"])
+        return [manifests.path_of(log, name) for log in self._logs(directory)]
+
     def _begin_anew(self) -> None:
         self._switched += 1
         self.has_base = False
@@ -396,12 +406,10 @@ class Rewriter:
 
     def _note_beginning(self, directory: Path) -> None:
         """Have the next start know that the logs there don't count yet. Raises SaveError."""
-        name = str(self._config["appendfilename"])
-        paths = [manifests.path_of(log, name) for log in self._logs(directory)]
         try:
             log_layout.finish_beginning(directory)  # a shard died before it had done so
             remember_groups(directory)
-            log_layout.note_beginning(directory, paths)
+            log_layout.note_beginning(directory, self._manifests(directory))
             if directory == self._directory:
                 log_layout.forget_place(directory)
                 self.place.hold()

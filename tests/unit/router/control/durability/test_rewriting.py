@@ -76,6 +76,7 @@ class Shards:
             "appenddirname": "appendonlydir",
             "appendfilename": "appendonly.aof",
         }
+        self.config = config
         self.recovery = Mock(era=1)
         self.saver = Saver(config, supervisor, Refusals())
         place = LogPlace(config)
@@ -254,6 +255,34 @@ def test_logs_begin_in_all_shards_or_in_none(tmp_path: Path) -> None:
     assert loads_log(tmp_path)
     assert [path.read_text() for path in paths] == ["new", "new"]
     assert not list(tmp_path.glob("log-*"))
+
+
+@pytest.mark.parametrize("renamed", [0, 1, 2])
+def test_a_rewrite_with_the_aof_off_commits_atomically_with_its_slot_map(
+    tmp_path: Path, renamed: int
+) -> None:
+    """A crash left new bases under the old map, or beside old ones, and loading deleted keys."""
+    paths = [
+        path_of(tmp_path / f"shard-{index}" / "appendonlydir", "appendonly.aof")
+        for index in range(2)
+    ]
+    for path in paths:
+        path.parent.mkdir(parents=True)
+        path.write_text("old")
+        log_layout.next_of(path).write_text("new")
+    (tmp_path / "shards.logged").write_text("old map")
+    (tmp_path / "shards.slots").write_text("map of the rewrite")
+    shards = Shards(tmp_path)
+    shards.config["appendonly"] = False
+    shards.dies_at = "rewrite-commit"
+    asyncio.run(rewrite(shards))
+    for path in paths[:renamed]:
+        log_layout.next_of(path).rename(path)
+    (tmp_path / "shards.slots").write_text("later map")
+    assert loads_log(tmp_path)
+    assert [path.read_text() for path in paths] == ["new", "new"]
+    assert (tmp_path / "shards.slots").read_text() == "map of the rewrite"
+    assert {path.name for path in tmp_path.iterdir()} == {"shard-0", "shard-1", "shards.slots"}
 
 
 def test_logs_of_another_number_of_shards_count_no_more_once_new_ones_have_begun(
