@@ -87,6 +87,7 @@ class Shards:
         if message["op"] == self.switched_at:
             self.rewriter.switched(False)
         if (shard.index, message["op"]) == (1, self.dies_at):
+            self.dies_at = ""
             shard.epoch += 1
             if not self.is_back:
                 raise ControlClosed
