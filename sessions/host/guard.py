@@ -22,7 +22,9 @@ NO_REFUSALS: Final = {"loading": False, "writes": b""}
 LASTING_ERRORS: Final = (b"DAMAGED", b"READONLY")
 """These take precedence over a fault, because they tell the client more."""
 DISMISS_SECONDS: Final = 5
-"""During a fault, clients whose writes were refused are disconnected this often."""
+"""During a fault, a primary disconnects the clients that use its data this often."""
+AFTER_WRITES: Final = frozenset({"EXEC", "WAIT", "WAITAOF"})
+DATA_FLAGS: Final = F.WRITE | F.READONLY | F.NO_MANDATORY_KEYS
 
 logger = logging.getLogger("shardis")
 
@@ -32,11 +34,17 @@ class Scripts(Protocol):
     refused_data: bytes | None
 
 
-def _has_just_written(session: Session) -> bool:
+def _needs_primary(session: Session) -> bool:
+    """Whether it uses the data. Its last command can be a read or WAIT after a refused write."""
     name = session.last_command_name.upper()
-    if session.in_multi or session.idle_seconds > DISMISS_SECONDS or name not in session.table:
+    is_active = session.idle_seconds <= DISMISS_SECONDS or session.blocked or session.unanswered
+    if not is_active or name not in session.table:
         return False
-    return name == "EXEC" or bool(session.table[name].flags & (F.WRITE | F.NO_MANDATORY_KEYS))
+    return name in AFTER_WRITES or bool(session.table[name].flags & DATA_FLAGS)
+
+
+def _has_just_read(session: Session) -> bool:
+    return bool(session.table[session.last_command_name.upper()].flags & F.READONLY)
 
 
 class Guard:
@@ -83,16 +91,18 @@ class Guard:
             if count := dispatcher.disconnect_writers():
                 logger.warning("Disconnected %d clients whose writes were in flight", count)
         if fault and time.monotonic() >= self._dismiss_at:
-            self._dismiss_writers(dispatcher)
+            self._dismiss_clients(dispatcher)
 
-    def _dismiss_writers(self, dispatcher: Dispatcher) -> None:
+    def _dismiss_clients(self, dispatcher: Dispatcher) -> None:
         """Clients ask the sentinels for the primary only when they reconnect.
 
         Sentinels disconnect a former primary's clients, but a stuck server may not execute that.
         """
         self._dismiss_at = time.monotonic() + DISMISS_SECONDS
-        for session in list(filter(_has_just_written, sessions_of(dispatcher))):
-            session.abort()
+        is_replica = bool(self._settings["replicaof"])
+        for session in list(filter(_needs_primary, sessions_of(dispatcher))):
+            if not (is_replica and _has_just_read(session)):
+                session.abort()
         dispatcher.host.schedule_flush()
 
     def _lacks_replicas(self) -> bool:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import time
 
 import pytest
@@ -19,6 +20,7 @@ from tests.support.replicas import (
     running,
     until,
 )
+from tests.support.resp_client import encode
 
 pytestmark = [pytest.mark.distributed, pytest.mark.usefixtures("ours_only")]
 OPTIONS = ("--health-grace-period", "1", "--appendonly", "yes")
@@ -36,6 +38,26 @@ def test_a_stuck_server_disconnects_clients_that_keep_writing() -> None:
                     assert writer.call("SET", "a", 1).startswith(b"-STUCK")
                     time.sleep(0.1)
             assert monitor.call("PING").startswith(b"-STUCK")
+
+
+def test_a_stuck_primary_disconnects_writers_whose_last_command_is_no_write() -> None:
+    with running(*OPTIONS) as primary, running() as replica:
+        follow(replica, primary)
+        with (
+            primary.client(PATIENCE_SECONDS) as waiting,
+            primary.client(PATIENCE_SECONDS) as reading,
+            stopped(primary.pid),
+        ):
+            until(lambda: call(primary, "PING").startswith(b"-STUCK"))
+            assert waiting.call("SET", "a", 1).startswith(b"-STUCK")
+            waiting.send(encode("WAIT", 1, 0))
+            with pytest.raises(ConnectionError):  # noqa: PT012
+                deadline = time.monotonic() + PATIENCE_SECONDS
+                while time.monotonic() < deadline:
+                    reading.pipeline([("SET", "a", 1), ("GET", "a")])
+                    time.sleep(0.1)
+            with contextlib.suppress(ConnectionError):
+                assert waiting.read_to_end() == b""
 
 
 @pytest.mark.parametrize("shards", [1, 2])
