@@ -174,11 +174,14 @@ def primary_link(facts: Facts) -> Iterator[Finding]:
 
 
 def stuck(cause: str) -> Finding:
-    return wrong(
-        f"The server refuses PING and writes: {cause}.",
-        "It resumes by itself when that process does. Check whether the process is stopped or "
-        "blocked on disk I/O, and see the server log.",
+    remedy = (
+        "That process keeps failing to start; the server log says why. If a shard cannot load its "
+        "files, promote a replica and run REPLICAOF here, or repair the files."
+        if cause.endswith(" is down")
+        else "It resumes by itself when that process does. Check whether the process is stopped or "
+        "blocked on disk I/O, and see the server log."
     )
+    return wrong(f"The server refuses PING and writes: {cause}.", remedy)
 
 
 def health(facts: Facts) -> Iterator[Finding]:

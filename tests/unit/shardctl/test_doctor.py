@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from shardctl.client import ProtocolError
-from shardctl.doctor import CHECKS, Facts, Finding, _is_public, cluster_nodes
+from shardctl.doctor import CHECKS, Facts, Finding, _is_public, cluster_nodes, stuck
 from shardctl.figures import parse_info, status_from
 from shardctl.nodes import parse_cluster
 from shardctl.slowlog import Entry
@@ -151,3 +151,8 @@ def test_a_cluster_that_is_down_is_an_error() -> None:
 def test_a_sentinel_is_recognised() -> None:
     with pytest.raises(ProtocolError, match="this is a sentinel"):
         status_from("redis_mode:sentinel\r\n")
+
+
+def test_a_shard_that_cannot_start_is_not_expected_to_resume() -> None:
+    assert "promote a replica" in stuck("Shard 1 is down").remedy
+    assert "resumes by itself" in stuck("Shard 1 is not responding").remedy
