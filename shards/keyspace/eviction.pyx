@@ -9,8 +9,8 @@ from shards.keyspace.entry cimport Entry, entry_expire_ms, entry_key
 from shards.keyspace.fenwick cimport fenwick_find, fenwick_next
 from shards.keyspace.keyspace cimport Keyspace
 from shards.keyspace.store cimport (
-    REMOVED_EVICTED, Database, Key, Store, store_frequency, store_hash, store_idle_seconds,
-    store_random, store_remove,
+    REMOVED_EVICTED, Database, Key, Store, store_entry_footprint, store_frequency, store_hash,
+    store_idle_seconds, store_random, store_remove,
 )
 from shards.keyspace.table cimport (
     Table, bucket_entry, table_find_bits, table_knows_homes, table_neighbours, table_prefetch,
@@ -18,6 +18,7 @@ from shards.keyspace.table cimport (
 
 cdef enum:
     TRIES_MAX = 4               # before all keys are taken to be locked
+    LARGE_KEY_SHARE = 16        # a large key takes more than 1/16 of its shard's memory
 
 
 @cython.final
@@ -105,6 +106,8 @@ cdef class Evictor:
                 score < bar or self.count and score < self.pool[self.count - 1].score):
             best.score = score          # it has been used since it was drawn
             self._offer(&best)
+            return False
+        if self.count and score == self.pool[self.count - 1].score and wins_tie(self, entry):
             return False
         key.data = entry_key(entry, &key.length)
         key.hash = store_hash(store, key.data, key.length)
@@ -220,6 +223,17 @@ cdef class Evictor:
         assert self.count <= CANDIDATES_MAX
         for i in range(1, self.count):
             assert self.pool[i - 1].score <= self.pool[i].score
+
+
+cdef inline bint wins_tie(Evictor evictor, const Entry *entry) noexcept:
+    """Whether a key is large and in use.
+
+    The LRU clock counts seconds, so all keys tie when the cache turns over faster than that.
+    """
+    cdef Store *store = evictor.store
+    return (not (evictor.random or evictor.by_ttl or store.lfu)
+            and store_idle_seconds(store, entry) == 0
+            and store_entry_footprint(store, entry) > store.used_memory // LARGE_KEY_SHARE)
 
 
 cdef uint64_t count_keys(const Store *store, bint expiring) noexcept nogil:

@@ -46,6 +46,19 @@ def test_the_keys_that_nobody_used_for_longest_go_first() -> None:
     assert sum(number < KEYS // 2 for number in gone) > len(gone) * 0.95
 
 
+def test_a_large_key_in_use_outlasts_small_ones_of_the_same_second() -> None:
+    keyspace, evictor = filled(b"allkeys-lru", samples=5)
+    keyspace.now_ms = 1_000_000_000
+    keyspace.set_string(0, b"large", b"x" * 1_000_000)
+    for number in range(KEYS * 20):
+        keyspace.set_string(0, key(number), b"value")
+        assert number < KEYS or evictor.evict()
+    assert keyspace.look(0, b"large")
+    while evictor.evict():
+        pass
+    assert keyspace.total_size == 0
+
+
 def test_the_keys_with_the_nearest_expiry_go_first_and_others_stay() -> None:
     keyspace, evictor = filled(b"volatile-ttl")
     keyspace.now_ms = 1_000_000_000
