@@ -95,6 +95,7 @@ class Host(Barriers):
         self.transactions = TransactionContext(self, self.shard_client)
         self.blocked = BlockedClients(self, self.transactions, self.barriers)
         self.clients.on_held = self.blocked.hold
+        self.clients.on_pause = self.blocked.set_paused
         self.handover = Handover(self.blocked)
         self.clients.on_handover = self.handover.answer
         self.tracking = TrackingSync(self, self.shard_client)

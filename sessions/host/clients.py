@@ -167,6 +167,7 @@ class ClientControl:
         self.waiting: set[Any] = set()  # the tasks of those that do
         self.heard: asyncio.Event | None = None  # see `_hear_shards`
         self.on_held: Callable[[bytes | None], None] = lambda slots: None
+        self.on_pause: Callable[[bool], None] = lambda is_paused: None
         self.on_handover: Callable[[dict[str, Any]], Any] = lambda message: None
 
     def answer(self, message: dict[str, Any]) -> Any:
@@ -245,6 +246,7 @@ class ClientControl:
             self.timer = self.loop.call_later(left, self.set_pause, "", 0.0)
         else:
             self.readers = {}
+        self.on_pause(bool(mode))
         dispatcher.set_pause(mode in ("write", "all"), mode in ("all", EXCLUSIVE), retries=False)
         if mode == EXCLUSIVE != before:
             self._before_block = before, dispatcher.postponed, frozenset(dispatcher.postponed)

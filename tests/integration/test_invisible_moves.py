@@ -9,7 +9,7 @@ import pytest
 
 from tests.support import moving
 from tests.support.durable import started
-from tests.support.replicas import OK, await_info, call, follow, running, until
+from tests.support.replicas import OK, await_info, call, follow, info, running, until
 from tests.support.resp_client import RespClient, encode
 from tests.support.servers import Configuration, Oracle, Server, Shardis, free_port
 from tests.support.slots import slot
@@ -18,6 +18,7 @@ pytestmark = pytest.mark.usefixtures("ours_only")
 
 # Of three shards, b and f start on the first, c on the second, and a on the third.
 WAITERS = 8
+PAUSE = ["CLIENT", "PAUSE", 60000, "WRITE"]
 
 
 @pytest.fixture(scope="module")
@@ -106,6 +107,63 @@ def test_pushes_during_moves_go_to_the_longest_waiting_client(server: Shardis, k
                 pusher.call("RPUSH", key, left.pop(0))
             moving.finished(pusher, job)
         assert_served_in_order(clients)
+
+
+SLOW_PUSH = "for _ = 1, 2e7 do end return redis.call('RPUSH', KEYS[1], 'element')"
+
+
+def test_a_pop_that_a_move_resumes_waits_for_the_end_of_a_pause(server: Shardis) -> None:
+    """The push is in flight when the move holds the slots, and when the pause begins."""
+    for shard in (1, 0, 1):
+        with blocked(server, ["BLPOP a b 0"]) as (popper,), server.client(60) as admin:
+            with server.client(60) as pusher:
+                pusher.send(encode("EVAL", SLOW_PUSH, 1, "a"))
+                pusher.is_quiet(0.02)
+                job = int(admin.call("SHARDIS", "MOVE", shard, slot(b"b"))[1:])
+                pusher.is_quiet(0.04)
+                try:
+                    paused, length = admin.pipeline([PAUSE, ["LLEN", "a"]])
+                    assert paused == OK
+                    moving.finished(admin, job)
+                    popper.is_quiet(0.1)
+                    assert admin.call("LLEN", "a") == length
+                finally:
+                    admin.call("CLIENT", "UNPAUSE")
+                assert pusher.read_reply() == b":1\r\n"
+            assert b"element" in popper.read_reply()
+
+
+def test_pops_that_a_pause_postpones_keep_their_order(server: Shardis) -> None:
+    commands = ["BLPOP a b 0", "BLPOP a b 0", "BLPOP b 0", "BLMOVE b c LEFT LEFT 0"]
+    with blocked(server, commands) as (gone, *clients), server.client(60) as admin:
+        block = ["RPUSH", "b", *elements(3)], PAUSE
+        admin.pipeline([["MULTI"], *block, ["EXEC"]])
+        try:
+            assert admin.call("LLEN", "b") == b":3\r\n"
+            move(server, "b", 1)
+            gone.close()
+            await_info(server, "clients", blocked_clients=3)
+            assert admin.call("LLEN", "b") == b":3\r\n"
+        finally:
+            admin.call("CLIENT", "UNPAUSE")
+        assert_served_in_order(clients)
+
+
+def test_a_pop_that_a_pause_postpones_is_not_lost_in_a_demotion() -> None:
+    """Nor is the one behind it, which waits in the shard, when the first client leaves."""
+    with (
+        running("--auto-unite", "no", shards=3) as server,
+        blocked(server, ["BLPOP a b 0", "BLPOP b 0", "BLPOP a b 0"]) as (gone, *clients),
+        server.client(60) as admin,
+    ):
+        block = ["RPUSH", "b", "element"], PAUSE
+        admin.pipeline([["MULTI"], *block, ["EXEC"]])
+        gone.close()
+        until(lambda: int(info(server, "clients")["blocked_clients"]) < 3)
+        assert admin.call("REPLICAOF", "127.0.0.1", free_port()) == OK
+        assert admin.call("CLIENT", "UNPAUSE") == OK
+        assert [client.read_reply()[:10] for client in clients] == [b"-UNBLOCKED"] * 2
+        assert admin.call("LLEN", "b") == b":1\r\n"
 
 
 class Node(Shardis):

@@ -16,6 +16,7 @@ or one of the shards. A claim that comes later is let go by `BlockedClients.clai
 process dies, the shards forget its places and its turns (router/control/supervisor/fence).
 
 While one of its slots is held for a move, a wait is *displaced* and takes no turn (handover.py).
+So is one whose turn comes while writes are paused, until the pause ends.
 """
 
 from __future__ import annotations
@@ -45,6 +46,8 @@ ABSENCE_SECONDS: Final = 0.1
 """Between two looks for a shard that can't take part now."""
 POLL_SECONDS: Final = 0.02
 """Between attempts while slots are migrating, when a key can appear in either of two shards."""
+PAUSED_TURN_SECONDS: Final = 0.05
+"""How long a turn's locks are kept in a pause, so that a short one lets nobody overtake it."""
 
 
 class Wait:
@@ -85,6 +88,7 @@ class Wait:
         self.is_barrier = False  # a pause has to wait for its task when that does not wait
         self.changed: asyncio.Future[None] | None = None
         self.timer: asyncio.TimerHandle | None = None
+        self.turn_timer: asyncio.TimerHandle | None = None  # while it has a turn in a pause
         task = asyncio.current_task()
         assert task is not None
         self.task = task
@@ -167,7 +171,10 @@ class Wait:
                 self.hold()
                 if self.has_turn and self in self.blocked.displaced:
                     self._decline()
-                if self.has_turn:
+                if self.has_turn and self.is_postponed:
+                    if self.turn_timer is None:
+                        self.turn_timer = self.loop.call_later(PAUSED_TURN_SECONDS, self._step_back)
+                elif self.has_turn:
                     if self.reads:
                         self.leave()  # it tries like one that comes anew
                     self.has_turn = False
@@ -176,11 +183,32 @@ class Wait:
                 await self.changed
         finally:
             self.changed = None
+            if self.turn_timer is not None:
+                self.turn_timer.cancel()
+                self.turn_timer = None
             self.blocked.end_waiting(self)
 
     def _change(self) -> None:
         if self.changed is not None and not self.changed.done():
             self.changed.set_result(None)
+
+    # Pauses
+
+    @property
+    def is_postponed(self) -> bool:
+        """A pause does not wait for blocked clients, so they must not write until it ends."""
+        return self.blocked.is_paused and not self.reads
+
+    def _step_back(self) -> None:
+        """The pause goes on: unlock the keys for readers, but stay in line."""
+        self.turn_timer = None
+        if self.has_turn and self.is_postponed:
+            self.blocked.displaced.setdefault(self, True)
+            self._decline()
+
+    def pause_ended(self) -> None:
+        if self.has_turn:
+            self._change()
 
     # Keys that change their shard
 
@@ -259,7 +287,11 @@ class Wait:
         for _, future in self.asked:
             if not future.done():
                 future.set_result(False)
-        self.leave()
+        if self.is_postponed and self.shards:  # a turn may still be in flight
+            self._decline()  # if it left now, a shard would serve the next client in line
+            self.blocked.leaving.append(self)
+        else:
+            self.leave()
 
 
 class BlockedClients:
@@ -279,6 +311,18 @@ class BlockedClients:
         self.held: bytes | None = None  # slots paused for a migration, a byte for each
         self.displaced: dict[Wait, bool] = {}  # whether each has been requeued
         self.on_released: Callable[[], object] = lambda: None  # displaced waits may go on
+        self.is_paused = False  # writes are
+        self.leaving: list[Wait] = []  # ended in this pause, and still in the shards' queues
+
+    def set_paused(self, is_paused: bool) -> None:
+        was_paused, self.is_paused = self.is_paused, is_paused
+        if was_paused and not is_paused:
+            while self.leaving:
+                self.leaving.pop().leave()
+            for wait in self.tasks.values():
+                wait.pause_ended()
+            if self.displaced:
+                self.on_released()
 
     def begin_waiting(self, wait: Wait) -> None:
         """Mark the client blocked, so CLIENT PAUSE and shutdown do not wait for it."""
@@ -349,3 +393,6 @@ class BlockedClients:
         """Fail the commands that are blocked on a shard that has died."""
         for wait in list(self.waits.values()):
             wait.lose(shard)
+        for wait in self.leaving:
+            if shard in wait.shards:  # which may be gone when the pause ends
+                wait.leave()
