@@ -420,6 +420,24 @@ cdef class Session:
         return bool(self.input_ended or self.state & STATE_CLOSED)
 
     @property
+    def waits_indefinitely(self):
+        """Whether it is blocked or paused. As in Redis, its commands are dropped if it leaves."""
+        return bool(
+            self.blocked or self.waits_for_keys or self.reader is not None
+            or (self.state & STATE_PAUSED and self.attention & ATTENTION_PAUSE_WRITE)
+        )
+
+    @property
+    def has_commands_due(self):
+        """Whether commands that Redis would have run by now are held up; see net/orphans."""
+        return bool(
+            self.state & (STATE_BARRIER | STATE_PAUSED)
+            and not self.state & (STATE_CLOSING | STATE_CLOSED)
+            and (input_size(&self.input) or self.attention & ATTENTION_MULTI)
+            and not self.is_link and not self.waits_indefinitely
+        )
+
+    @property
     def input_bytes(self):
         return input_size(&self.input)
 
@@ -778,7 +796,7 @@ cdef class Session:
             if self.state & (STATE_BLOCKED | STATE_BARRIER):
                 # As in Redis it is gone: nothing is taken for it. What is answered already it gets.
                 self.dispatcher.end_blocking(self, CANCEL_ENDED)
-            if self.state & STATE_PAUSED and not is_suspended(self):
+            if self.state & STATE_PAUSED and self.attention & ATTENTION_PAUSE_WRITE:
                 self.forget_postponed()
         return 0
 

@@ -13,6 +13,7 @@ import time
 from functools import partial
 
 from sessions.net.admission import TOO_MANY
+from sessions.net.orphans import Orphan
 
 from cpython.buffer cimport PyBUF_SIMPLE, PyBuffer_Release, PyObject_GetBuffer
 from cpython.ref cimport PyObject
@@ -197,10 +198,10 @@ cdef class Reactor(Poller):
                         self.dispatcher.link_due(<int32_t>(events[i].data.u64 >> 2))
                     continue
                 session = <Session>events[i].data.ptr
-                if session.state & STATE_CLOSED:
+                if session.state & STATE_CLOSED or unlikely(session.fd < 0):
                     continue
                 if unlikely(session.input_ended and events[i].events & (EPOLLHUP | EPOLLERR)):
-                    self._close(session)
+                    self._connection_lost(session)
                     continue
                 if unlikely(events[i].events & EPOLLOUT):
                     session.mark_dirty()
@@ -340,7 +341,7 @@ cdef class Reactor(Poller):
             if n == 0:
                 self._end_of_input(session)
             elif errno != EAGAIN and errno != EINTR:
-                self._close(session)
+                self._connection_lost(session)
             return 0
         self.reads += 1
         self.input_bytes += n
@@ -411,7 +412,7 @@ cdef class Reactor(Poller):
                 if errno == EINTR:
                     continue
                 if errno != EAGAIN:
-                    self._close(session)
+                    self._connection_lost(session)
                     return 0
                 break
             self.writes += 1
@@ -571,6 +572,16 @@ cdef class Reactor(Poller):
             c_close(session.fd)
             session.fd = -1
         session.closed_by_driver()
+
+    def _connection_lost(self, Session session):
+        if not session.has_commands_due:
+            self._close(session)
+            return
+        epoll_ctl(self.epoll_fd, EPOLL_CTL_DEL, session.fd, NULL)
+        c_close(session.fd)
+        session.fd = -1
+        Orphan(session, self.dispatcher.host.loop, self.close_session)
+        session.mark_dirty()
 
     def lend(self, Session session not None):
         """Stop polling a connection, because another process uses its socket from now on.

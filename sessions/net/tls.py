@@ -28,6 +28,7 @@ from typing import Any, Final, Protocol, cast
 from sessions.core.dispatcher import Dispatcher
 from sessions.core.session import Session
 from sessions.net.admission import Admission
+from sessions.net.orphans import Orphan
 from sessions.net.reactor import Reactor
 
 READ_BYTES: Final = 65536
@@ -184,7 +185,7 @@ class TlsConnection(asyncio.BufferedProtocol):
     def connection_lost(self, exc: Exception | None) -> None:
         if self._closed:
             return
-        self._forget()
+        self._forget(is_lost=True)
 
     # Driver of a session
 
@@ -385,7 +386,7 @@ class TlsConnection(asyncio.BufferedProtocol):
         if transport is not None:
             transport.abort()
 
-    def _forget(self) -> None:
+    def _forget(self, *, is_lost: bool = False) -> None:
         """The connection counts no more. Cycles end here: this process seldom collects them."""
         self._closed = True
         if self._timer is not None:
@@ -395,6 +396,8 @@ class TlsConnection(asyncio.BufferedProtocol):
         session, self.session = self.session, None
         if session is None:
             self._driver.host.admission.release()
+        elif is_lost and session.has_commands_due:
+            Orphan(session, self._driver.host.loop, Session.closed_by_driver)
         else:
             session.closed_by_driver()
             session.driver = None

@@ -277,6 +277,32 @@ def test_a_client_that_half_closes_during_a_block_gets_its_replies(ours: Side) -
         assert ours.admin.read_reply().endswith(OK)
 
 
+@pytest.mark.parametrize("command", ["ROLE", UNFENCE])
+def test_blocks_run_although_their_clients_close_at_once(
+    sides: tuple[Side, Side], command: str
+) -> None:
+    lines = ["INCR b", *["MULTI", command, "INCR a", "EXEC"] * 2, "INCR b"]
+    for side in sides:
+        for _ in range(10):
+            with side.server.client(PATIENCE_SECONDS) as client:
+                client.send(b"".join(encode(*line.split()) for line in lines))
+        until(lambda side=side: side.ask("MGET a b") == encode(20, 20))
+        until(lambda side=side: side.field("clients", "connected_clients") == 1)
+        side.reset()
+
+
+def test_a_closed_client_does_not_wait_for_the_pause_of_its_block(sides: tuple[Side, Side]) -> None:
+    lines = ["MULTI", "ROLE", "EXEC", "MULTI", "INCR a", PAUSE, "EXEC", "INCR a"]
+    for side in sides:
+        with side.server.client(PATIENCE_SECONDS) as client:
+            client.send(b"".join(encode(*line.split()) for line in lines))
+        until(lambda side=side: side.ask("GET a") == b"$1\r\n1\r\n")
+        until(lambda side=side: side.field("clients", "connected_clients") == 1)
+        side.ask(UNPAUSE)
+        assert side.ask("GET a") == b"$1\r\n1\r\n"
+        side.reset()
+
+
 def test_a_script_in_a_block_can_be_killed(ours: Side) -> None:
     with ours.writer() as other:
         ours.admin.pipeline(

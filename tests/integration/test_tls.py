@@ -240,6 +240,18 @@ def test_replies_follow_a_client_that_said_farewell(server: Shardis) -> None:
     bare.socket.close()
 
 
+def test_blocks_run_although_their_clients_close_at_once(
+    server: Shardis, plain: RespClient
+) -> None:
+    block = encode("MULTI") + encode("ROLE") + encode("INCR", "a") + encode("EXEC")
+    for _ in range(5):
+        with server.client() as client:
+            assert client.call("PING") == PONG
+            client.send(block * 3)
+    eventually(lambda: plain.call("GET", "a") == bulk(b"15"), 60)
+    eventually(lambda: b"connected_clients:1\r" in plain.call("INFO", "clients"), 60)
+
+
 def test_handshakes_that_never_end_hold_up_nobody(server: Shardis) -> None:
     started = time.monotonic()
     silent = [socket.create_connection(("127.0.0.1", server.tls_port)) for _ in range(50)]

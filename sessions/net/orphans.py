@@ -1,0 +1,38 @@
+"""Runs the remaining commands of a client whose connection has been reset.
+
+Redis executes all that it has read before it writes a reply. Here a command may have to wait for
+the router or for another client's EXEC, while an earlier reply already finds the connection closed.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Final
+
+if TYPE_CHECKING:
+    from sessions.core.session import Session
+
+ORPHAN_SECONDS_MAX: Final = 60.0
+
+
+class Orphan:
+    """Replaces a session's driver, and discards the replies. `close` ends the session."""
+
+    def __init__(
+        self, session: Session, loop: asyncio.AbstractEventLoop, close: Callable[[Session], object]
+    ) -> None:
+        self._close = close
+        self._timer = loop.call_later(ORPHAN_SECONDS_MAX, session.abort)
+        session.driver = self
+        session.end_input()
+
+    def flush_session(self, session: Session) -> None:
+        session.take_output()
+        if session.ended or session.waits_indefinitely:
+            self.close_session(session)
+
+    def close_session(self, session: Session) -> None:
+        self._timer.cancel()
+        self._close(session)
+        session.driver = None
