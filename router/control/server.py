@@ -44,7 +44,7 @@ from router.control.replication.continuity import Continuity
 from router.control.replication.failover import Failover
 from router.control.replication.resync import Resync
 from router.control.replication.role import Replication
-from router.control.replication.unloadable import set_aside_unloadable_aof
+from router.control.replication.unloadable import set_aside_unloadable
 from router.control.requests import Requests
 from router.control.settings import RouterSettings
 from router.control.supervisor.child import Child
@@ -166,7 +166,7 @@ async def serve(config: Config, program: Program, acl: Acl, startup: Startup) ->
     def process_exited(child: Child, planned: bool) -> None:
         audit.process_exited(child)
         replication.process_exited(child, planned)
-        set_aside_unloadable_aof(child, config, supervisor.plan, rewriter, replication)
+        set_aside_unloadable(child, config, supervisor.plan, saver, rewriter, replication)
 
     supervisor.plan.on_ready = process_ready
     supervisor.plan.on_exit = process_exited

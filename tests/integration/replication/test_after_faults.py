@@ -77,3 +77,23 @@ def test_a_replica_replaces_an_aof_that_it_cannot_load(shards: int) -> None:
         await_info(replica, "persistence", aof_rewrite_in_progress=0, aof_rewrite_scheduled=0)
         restart(replica)
         assert call(replica, "MGET", "a", "b", "c") == call(primary, "MGET", "a", "b", "c")
+
+
+@pytest.mark.parametrize(("shards", "saves"), [(1, True), (2, True), (2, False)])
+def test_a_replica_replaces_a_snapshot_that_it_cannot_load(shards: int, saves: bool) -> None:
+    """Unless it saves, its snapshot is the file of the full sync, which all shards load."""
+    options = "--health-grace-period", "1", "--save", ""
+    with running() as primary, running(*options, shards=shards) as replica:
+        assert call(primary, "MSET", "a", 1, "b", 2) == OK
+        follow(replica, primary)
+        if saves:
+            assert call(replica, "SAVE") == OK
+        path = replica.directory / ("shard-0" if saves and shards > 1 else "") / "dump.rdb"
+        path.write_bytes(b"garbage" + path.read_bytes())
+        crash(replica, "shard0")
+        assert call(primary, "MSET", "a", 3, "c", 4) == OK
+        await_sync(primary, replica)
+        until(lambda: call(replica, "PING") == b"+PONG\r\n")
+        assert path.with_name("dump.rdb.unloadable").read_bytes().startswith(b"garbage")
+        restart(replica, "SAVE")
+        assert call(replica, "MGET", "a", "b", "c") == call(primary, "MGET", "a", "b", "c")
