@@ -52,6 +52,7 @@ def pfcount(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Estimate how many different elements were added to one or more HyperLogLogs. O(N) for N keys.
 
     The estimate of a single one is kept with it, so that counting it changes the key.
+    A replica keeps it only when its primary does, or their data would differ at equal offsets.
     """
     if len(args) > 2:
         maxima = bytearray(REGISTERS)
@@ -69,9 +70,10 @@ def pfcount(ctx: Context, args: list[bytes], reply: Reply) -> None:
     counted = hll.cached
     if counted is None:
         counted = hll.estimate()
-        hll.cache(counted)
-        hll.store()
-        ctx.changed(args[1], NO_EVENT)
+        if ctx.replaying or not ctx.keyspace.replica:
+            hll.cache(counted)
+            hll.store()
+            ctx.changed(args[1], NO_EVENT)
     reply.integer(counted)
 
 

@@ -81,6 +81,27 @@ def test_failover_swaps_roles_both_ways_without_a_full_sync(ours: Shardis, redis
     assert (full_syncs(ours), full_syncs(redis)) == (1, 0)
 
 
+def test_pfcount_changes_a_replica_only_through_its_primary(ours: Shardis, redis: Server) -> None:
+    """A PFCOUNT that FAILOVER pauses runs on a replica, where it must not cache its result."""
+    follow(redis, ours)
+    call(ours, "PFADD", "visitors", "a", "b")
+    await_sync(ours, redis)
+    with ours.client(PATIENCE_SECONDS) as client:
+        with processes.stopped(redis.pid):
+            call(ours, "INCR", "unacknowledged")
+            assert call(ours, "FAILOVER", "TO", "127.0.0.1", redis.port) == OK
+            client.send(encode("PFCOUNT", "visitors"))
+            until(lambda: info(ours, "clients")["blocked_clients"] == "1")
+        assert client.read_reply() == b":2\r\n"
+    await_info(ours, role="slave", master_failover_state="no-failover")
+    assert call(ours, "GET", "visitors") == call(redis, "GET", "visitors")
+    assert call(ours, "PFCOUNT", "visitors") == b":2\r\n"
+    assert call(ours, "GET", "visitors") == call(redis, "GET", "visitors")
+    call(redis, "PFCOUNT", "visitors")
+    await_sync(redis, ours)
+    assert call(ours, "GET", "visitors") == call(redis, "GET", "visitors")
+
+
 def test_replicaof_works_inside_a_transaction_that_holds_keys(ours: Shardis, redis: Server) -> None:
     write(redis)
     with ours.client(PATIENCE_SECONDS) as client:
