@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import contextlib
+import errno
+import json
 import re
 import time
 
@@ -11,7 +13,7 @@ import pytest
 from protocol.slots import key_slot
 from tests.support.fake_server import eventually
 from tests.support.moving import PATIENCE_SECONDS, Load
-from tests.support.resp_client import encode
+from tests.support.resp_client import encode, parse
 from tests.support.retrying import Retrying
 from tests.support.servers import Shardis
 from tests.support.shardctl import as_json
@@ -170,3 +172,52 @@ def test_clients_of_a_shards_own_port_lose_nothing(own_server) -> None:
         assert plain.call("GET", shard) == b"$1\r\nv\r\n"
     with node.client() as client:
         assert client.call("GET", shard) == b"$1\r\nv\r\n"
+
+
+def restart_during(server: Shardis, job: tuple[str, ...], *meanwhile: tuple[str, ...]) -> dict:
+    """Restart shard 0 while a background job is held up, and return the finished restart job."""
+    with server.client(PATIENCE_SECONDS) as client:
+
+        def restart() -> dict:
+            return json.loads(parse(client.call("SHARDIS", "RESTARTS")).value)[-1]
+
+        client.pipeline([("SET", f"key:{number}", "x") for number in range(KEYS)])
+        client.call("CONFIG", "SET", "rdb-key-save-delay", 50_000)
+        assert client.call(*job).startswith(b"+")
+        begin(server, 1, "shard 0")
+        eventually(lambda: "Restarting shard 0" in server.log())
+        for command in meanwhile:
+            assert client.call(*command) == b"+OK\r\n"
+        client.call("CONFIG", "SET", "rdb-key-save-delay", 0)
+        eventually(lambda: restart()["state"] in ("done", "failed"), PATIENCE_SECONDS)
+        return restart()
+
+
+@pytest.mark.parametrize(
+    ("extra", "job", "meanwhile"),
+    [
+        ((), ("CONFIG", "SET", "appendonly", "yes"), ()),
+        ((), ("BGSAVE",), [("CONFIG", "SET", "appendonly", "yes")]),
+        (LOGGED, ("BGSAVE",), [("CONFIG", "SET", "appendonly", "no")]),
+    ],
+    ids=["initial rewrite", "AOF switched on", "AOF switched off"],
+)
+def test_a_shard_restart_waits_for_a_change_of_the_aof(own_server, extra, job, meanwhile) -> None:
+    server = own_server(shards=2, workers=1, extra=extra)
+    late = [("SET", f"late:{number}", "x") for number in range(20)]
+    assert restart_during(server, job, *meanwhile, *late)["error"] == ""
+    with server.client(PATIENCE_SECONDS) as client:
+        assert client.call("DBSIZE") == b":%d\r\n" % (KEYS + len(late))
+        assert client.call("SET", "b", "after") == b"+OK\r\n"
+
+
+def test_a_shard_is_not_restarted_if_the_initial_rewrite_fails(
+    own_server, tmp_path, monkeypatch
+) -> None:
+    monkeypatch.setenv("SHARDIS_DISK_TRACE", str(tmp_path))
+    server = own_server(shards=1, workers=1)
+    (tmp_path / "faults").write_text(f"write {errno.ENOSPC} temp-rewriteaof\n")
+    job = restart_during(server, ("CONFIG", "SET", "appendonly", "yes"))
+    assert "the last rewrite failed" in job["error"]
+    with server.client() as client:
+        assert client.call("DBSIZE") == b":%d\r\n" % KEYS

@@ -15,7 +15,7 @@ import contextlib
 import logging
 import time
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import AsyncIterator, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final
@@ -34,6 +34,8 @@ from sessions.host.draining import FAREWELL_SECONDS
 
 HELD_SECONDS_MAX: Final = 30.0
 """How long commands wait for a shard that loads its data; then they are answered LOADING."""
+REWRITE_WAIT_SECONDS_MAX: Final = 30.0
+"""How long a restart waits for a scheduled AOF rewrite. One that has started may take longer."""
 JOBS_KEPT: Final = 100
 """Finished ones that can still be asked about."""
 _log = logging.getLogger("shardis")
@@ -146,12 +148,27 @@ class Restarts:
         answers = await self._supervisor.ask(processes, message, seconds_max)
         return [answer for answer in answers if answer]
 
+    @contextlib.asynccontextmanager
+    async def _files_loadable(self) -> AsyncIterator[None]:
+        """Exclude saves and rewrites, once the AOF is complete or off. Raises RestartError."""
+        rewriter = self._rewriter
+        while True:
+            async with self._saver.busy:
+                if rewriter.is_whole.is_set():
+                    yield
+                    return
+                if rewriter.failed:
+                    raise RestartError("its AOF is incomplete, and the last rewrite failed")
+            try:
+                await asyncio.wait_for(rewriter.is_whole.wait(), REWRITE_WAIT_SECONDS_MAX)
+            except TimeoutError:
+                if not (rewriter.in_background or rewriter.failed):
+                    raise RestartError("its AOF is incomplete, and no rewrite started") from None
+
     async def _restart_shard(self, shard: Child) -> float:
         """For how long commands had to wait. Raises RestartError: it goes on."""
-        logged = bool(self._config["appendonly"])
-        if logged and not self._rewriter.is_whole.is_set():
-            raise RestartError("its initial AOF rewrite is still in progress")
-        async with self._saver.busy:
+        async with self._files_loadable():
+            logged = self._rewriter.is_on
             unsaved = 0
             snapshot: Path | None = None
             if logged:
