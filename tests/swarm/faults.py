@@ -8,7 +8,7 @@ from random import Random
 
 from tests.support import processes
 from tests.swarm.features import Action
-from tests.swarm.nodes import TITLES, Node
+from tests.swarm.nodes import TITLES, Node, until
 from tests.swarm.topologies import Group
 
 FAULTS: dict[str, Action] = {}
@@ -82,9 +82,16 @@ def cut_links(group: Group, node: Node, random: Random) -> None:
 
 
 def _any_process(node: Node, random: Random, *roles: str) -> int:
-    """Of the first role, in random order, that has a process."""
-    found = (node.pids_of(role) for role in random.sample(roles, len(roles)))
-    return random.choice(next(filter(None, found)))
+    """Of the first role, in random order, that has a process.
+
+    There may be none for a moment: with `appendfsync always`, a full disk makes shards exit.
+    """
+    order = random.sample(roles, len(roles))
+
+    def candidates() -> list[int]:
+        return next(filter(None, map(node.pids_of, order)), [])
+
+    return random.choice(until(f"{node.name} has a process among {order}", candidates))
 
 
 def _prepare_crash(group: Group, node: Node, *, is_durable: bool) -> float | None:
