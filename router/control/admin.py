@@ -272,7 +272,9 @@ class Admin:
         self, pairs: list[tuple[bytes, bytes]], local: bool, in_exec: bool
     ) -> dict[str, Any]:
         """The new values. Raises SetError if they can't be had."""
-        is_loading = self.supervisor.is_loading or self.resync.is_active
+        is_loading = (
+            self.supervisor.is_loading or self.resync.is_active or self.restarts.is_reloading_shard
+        )
         changes = self.config.prepare(pairs, local, is_loading)
         self.workers.check(changes, in_exec)
         self.growth.check(changes, in_exec)

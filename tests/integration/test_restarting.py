@@ -13,6 +13,8 @@ import pytest
 from protocol.slots import key_slot
 from tests.support.fake_server import eventually
 from tests.support.moving import PATIENCE_SECONDS, Load
+from tests.support.processes import stopped
+from tests.support.replicas import pid_of
 from tests.support.resp_client import encode, parse
 from tests.support.retrying import Retrying
 from tests.support.servers import Shardis
@@ -221,3 +223,18 @@ def test_a_shard_is_not_restarted_if_the_initial_rewrite_fails(
     assert "the last rewrite failed" in job["error"]
     with server.client() as client:
         assert client.call("DBSIZE") == b":%d\r\n" % KEYS
+
+
+def test_the_aof_cannot_be_switched_off_under_a_restarting_shard(own_server) -> None:
+    """Its successor would look for a snapshot, and start empty."""
+    server = own_server(shards=1, workers=1, extra=LOGGED)
+    switch_off = ("CONFIG", "SET", "appendonly", "no")
+    with server.client(PATIENCE_SECONDS) as client:
+        client.call("SET", "k", "v")
+        with stopped(pid_of(server, "shard0")):
+            begin(server, 1, "shard 0")
+            eventually(lambda: "Restarting shard 0" in server.log())
+            assert client.call(*switch_off).startswith(b"-LOADING")
+        eventually(lambda: client.call(*switch_off) == b"+OK\r\n", PATIENCE_SECONDS)
+        wait_for_epoch(server, "shard0", 2)
+        assert client.call("GET", "k") == b"$1\r\nv\r\n"

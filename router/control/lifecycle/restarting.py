@@ -84,6 +84,8 @@ class Restarts:
         self._rewriter = rewriter
         self._moves = moves
         self.turn = asyncio.Lock()  # held while processes are made to end
+        # While set, `appendonly` must not change: it decides which files the successor loads.
+        self.is_reloading_shard = False
         self._tasks: set[asyncio.Task[None]] = set()
         self._count = 0
         self.jobs: deque[Job] = deque(maxlen=JOBS_KEPT)
@@ -155,7 +157,11 @@ class Restarts:
         while True:
             async with self._saver.busy:
                 if rewriter.is_whole.is_set():
-                    yield
+                    self.is_reloading_shard = True
+                    try:
+                        yield
+                    finally:
+                        self.is_reloading_shard = False
                     return
                 if rewriter.failed:
                     raise RestartError("its AOF is incomplete, and the last rewrite failed")
