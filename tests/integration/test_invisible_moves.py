@@ -23,7 +23,8 @@ PAUSE = ["CLIENT", "PAUSE", 60000, "WRITE"]
 
 @pytest.fixture(scope="module")
 def shared() -> Iterator[Shardis]:
-    with running("--auto-unite", "no", "--save", "", shards=3) as server:
+    options = "--auto-unite", "no", "--save", "", "--busy-reply-threshold", "60000"
+    with running(*options, shards=3) as server:
         yield server
 
 
@@ -109,7 +110,7 @@ def test_pushes_during_moves_go_to_the_longest_waiting_client(server: Shardis, k
         assert_served_in_order(clients)
 
 
-SLOW_PUSH = "for _ = 1, 2e7 do end return redis.call('RPUSH', KEYS[1], 'element')"
+SLOW_PUSH = "for _ = 1, 1e8 do end return redis.call('RPUSH', KEYS[1], 'element')"
 
 
 def test_a_pop_that_a_move_resumes_waits_for_the_end_of_a_pause(server: Shardis) -> None:
