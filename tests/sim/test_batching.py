@@ -18,7 +18,10 @@ A, B, C, D, E, F = keys_of_all_shards(6)
 
 
 def stats(world):
-    return sum((Counter(worker.host.batcher.stats) for worker in world.workers), Counter())
+    total: Counter[str] = Counter()
+    for worker in world.workers:
+        total.update({k: v for k, v in worker.host.batcher.stats.items() if k != "cross_prefixes"})
+    return total
 
 
 def direct(world, command, key, *args):

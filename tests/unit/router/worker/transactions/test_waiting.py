@@ -19,8 +19,8 @@ async def nothing(*_: object) -> None:
     pass
 
 
-@pytest.mark.parametrize(("held", "leaves"), [(b"source", 1), (b"target", 1), (b"other", 0)])
-def test_it_has_no_turn_while_any_of_its_keys_moves(held: bytes, leaves: int) -> None:
+@pytest.mark.parametrize(("held", "declines"), [(b"source", 1), (b"target", 1), (b"other", 0)])
+def test_it_has_no_turn_while_any_of_its_keys_moves(held: bytes, declines: int) -> None:
     """With a turn it would have asked the shard of the target, which refuses the slot by then."""
     turns: list[tuple[int, int, bool]] = []
     context: Any = SimpleNamespace(
@@ -39,7 +39,11 @@ def test_it_has_no_turn_while_any_of_its_keys_moves(held: bytes, leaves: int) ->
         waiting = asyncio.create_task(wait.turn())
         await asyncio.sleep(0)
         blocked.hold(mask_of([key_slot(held)]))
-        assert turns == [(3, 7, True)] * leaves
+        wait.claimed()
+        await asyncio.sleep(0)
+        assert waiting.done() == (not declines)
+        assert turns == [(3, 7, False)] * declines  # it releases the turn, and keeps its place
+        assert wait.shards == [3]
         wait.stop(b"")
         await waiting
         wait.end()
