@@ -180,6 +180,7 @@ def test_info_and_doctor_name_a_stuck_shard(primary: Shardis) -> None:
     with stopped(pid_of(primary, "shard1")):
         await_info(primary, stuck=1, stuck_reason="Shard 1 is not responding")
         assert info(primary, "server")["shardis_health"] == "stuck"
+        assert info(primary)["connected_slaves"] == "1"
         assert "refuses PING and writes: Shard 1" in shardctl(primary, "doctor").stdout
     await_info(primary, "server", shardis_health="ok")
 
