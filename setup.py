@@ -104,10 +104,12 @@ def refuse_without_compiler() -> None:
         sys.exit("\n".join(["shardis has to be compiled, which is not possible here:", *missing]))
 
 
-if COMPILING.intersection(sys.argv) and "--skip-build" not in sys.argv:
-    refuse_without_compiler()
-setup(
-    license="BSD-3-Clause",
-    cmdclass={"install_lib": InstallUnderOneName, "build_ext": Build},
-    ext_modules=kernels(),
-)
+# From Python 3.14 on, Cython's parallel jobs start from a fork server, which imports this file.
+if __name__ == "__main__":
+    if COMPILING.intersection(sys.argv) and "--skip-build" not in sys.argv:
+        refuse_without_compiler()
+    setup(
+        license="BSD-3-Clause",
+        cmdclass={"install_lib": InstallUnderOneName, "build_ext": Build},
+        ext_modules=kernels(),
+    )
