@@ -12,7 +12,7 @@ RESULT_BYTES_MAX = 1024 * 1024  # raw samples of a benchmark
 LINE_CHARACTERS_MAX = 100  # as ruff holds for .py
 WITH_LONG_LINES = re.compile(  # to shrink, never to grow
     r"shards/execution/.*|shards/migration/(leaving|following)\.p..|sessions/core/session\.p..|"
-    r"router/worker/dispatch/(dispatch|batches|coordinator)\.p..|"
+    r"router/worker/dispatch/(batches|coordinator)\.p..|"
     r"shards/port/dispatcher\.p..|protocol/envelope\.pxd"
 )
 MAY_PRINT = ("shardctl/", "router/main.py")

@@ -13,7 +13,7 @@ from itertools import groupby
 from protocol.commands import Command, F, Place
 from protocol.errors import CommandError
 from router.worker.commands.multi_shard import home_of, run_nested
-from router.worker.dispatch.dispatch import ALSO
+from router.worker.dispatch.multi import ALSO
 from router.worker.transactions.merge import array, integer, null
 from router.worker.transactions.needs import Needs, is_script, names_all_keys
 from router.worker.transactions.routing import LockedRoute

@@ -9,9 +9,6 @@ from router.worker.dispatch.coordinator import Coordinator
 from sessions.core.dispatcher import Dispatcher
 from sessions.core.session import Session
 
-ALSO: int  # in place of a database: a key of an open slot is watched in a second shard
-LOST_WATCH: dict[tuple[int, bytes], int]  # among the keys that a session watches: one is lost
-
 class WorkerDispatcher(Dispatcher):
     """The Dispatcher of an I/O worker."""
 

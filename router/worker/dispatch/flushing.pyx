@@ -1,0 +1,169 @@
+"""Sends batches to the shards, in rounds that have a position in the global order."""
+
+from libc.stdint cimport int32_t, int64_t, uint32_t
+
+from actors.ipc.mailbox cimport Link
+from actors.ipc.rounds cimport COPY_BYTES_MAX
+from protocol.buffer cimport buffer_free
+from protocol.envelope cimport (
+    CANCEL_GONE, MESSAGE_CANCEL, MESSAGE_RUNS, CancelHeader, ReplyHeader, RequestHeader,
+)
+from protocol.native cimport CLOCK_MONOTONIC, clock_ns, unlikely
+from router.worker.dispatch.batches cimport ShardState
+from router.worker.dispatch.group_commit cimport group_answered, group_waits
+from router.worker.dispatch.state cimport WorkerState
+from sessions.core.session cimport STATE_BLOCKED, STATE_CLOSED, Session
+
+cdef enum:
+    BATCH_KEEP_BYTES = 1 << 20  # a larger empty batch buffer is freed
+
+
+cdef bint send_batches(WorkerState worker) except -1:
+    """Send the batches that are ready. Return whether `receive` is due.
+
+    Sending can consume a link's wake-up (actors/ipc/mailbox, rule 4).
+    """
+    cdef int32_t shard
+    if worker.on_flush is not None:
+        worker.on_flush()
+    cdef bint due = send_round(worker, worker.is_urgent)
+    worker.is_urgent = False
+    for shard in sorted(worker.cancels) if worker.cancels else ():
+        if worker.shards[shard].batch.used == 0:
+            send_cancels(worker, shard)
+            due = True
+    return due
+
+
+cdef int limit_round(WorkerState worker, Session session) except -1:
+    """Send a large round before another client adds to it, so that it fits into the outbox.
+
+    Shards have to wait for this worker if a round does not (actors/ipc/rounds).
+    """
+    if session.slot != worker.last_client and session.pinned < 0:
+        worker.last_client = session.slot
+        if unlikely(worker.batched_bytes > COPY_BYTES_MAX // 2):
+            worker.receive_due |= send_round(worker, True)
+    return 0
+
+
+cdef bint should_delay(WorkerState worker, ShardState *state) except -1:
+    """Whether a batch should wait for more commands."""
+    if state.messages_in_flight and state.batch.used < worker.batch_bytes_kept_max:
+        # Send it when the reply arrives: a message costs tens of microseconds in both processes,
+        # and another command in it a fraction of one.
+        return True
+    if unlikely(state.group.runs_awaited) and group_waits(
+            &state.group, now_ns(worker), state.runs):
+        worker.host.flush_later()
+        return True
+    return False
+
+
+cdef int64_t number_round(WorkerState worker) noexcept:
+    """Finish the batches that are sent now, and return their position in the global order."""
+    cdef uint32_t span = 0
+    cdef int32_t i
+    cdef ShardState *state
+    cdef RequestHeader *header
+    cdef bint group_leaves = False
+    for state in worker.shards[:worker.shard_count]:
+        group_leaves |= state.leaves and state.coupled
+    worker.batched_bytes = 0
+    for state in worker.shards[:worker.shard_count]:
+        state.leaves |= (worker.coupled or group_leaves and state.coupled) and state.batch.used != 0
+        if state.leaves:
+            state.coupled = False
+            span = max(span, <uint32_t>(worker.order - state.first))
+        else:
+            worker.batched_bytes += state.batch.used
+    worker.coupled = False
+    worker.sequencer.begin(worker.outbox)
+    for i in range(worker.shard_count):
+        state = &worker.shards[i]
+        if state.leaves:
+            header = <RequestHeader *>state.batch.data
+            header.kind = MESSAGE_RUNS
+            header.epoch = state.epoch
+            header.runs = state.runs
+            header.first = worker.order - span
+            worker.sequencer.add(worker.outbox, i, state.epoch, state.batch.data, state.batch.used)
+    if worker.journal is not None:
+        worker.journal.seal()
+    worker.sequencer.seal(worker.outbox, span)
+    cdef int64_t position = worker.sequencer.number(worker.outbox)
+    if worker.journal is not None:
+        worker.journal.stamp(position)
+    return position
+
+
+cdef bint send_round(WorkerState worker, bint urgent) except -1:
+    """Send the batches that need not wait, or all if `urgent`; whether `receive` is due."""
+    cdef bint due = False, leaves = False
+    cdef int32_t i
+    cdef ShardState *state
+    cdef Link link
+    for state in worker.shards[:worker.shard_count]:
+        state.leaves = state.batch.used != 0 and (urgent or not should_delay(worker, state))
+        leaves |= state.leaves
+    if not leaves:
+        return False
+    cdef int64_t position = number_round(worker)
+    for i in range(worker.shard_count):
+        state = &worker.shards[i]
+        if not state.leaves:
+            continue
+        (<RequestHeader *>state.batch.data).position = position
+        link = worker.links[i]
+        link.send(state.batch.data, state.batch.used)
+        worker.sequencer.mark_sent(worker.outbox, i, position)
+        if unlikely(not link.wakes):
+            due = state.due = True
+        if unlikely(state.syncs):
+            state.group.sent_ns = now_ns(worker)
+        state.messages += 1
+        state.messages_in_flight += 1
+        state.runs = 0
+        state.batch.used = 0
+        if state.batch.size > BATCH_KEEP_BYTES:
+            buffer_free(&state.batch)
+    return due
+
+
+cdef int64_t now_ns(WorkerState worker) except -1:
+    return clock_ns(CLOCK_MONOTONIC) if worker.clock is None else worker.clock()
+
+
+cdef int note_synced(WorkerState worker, ShardState *state, const ReplyHeader *header) except -1:
+    """Track whether the shard fsyncs its AOF before each reply, for group commit."""
+    cdef bint synced = header.durable != state.durable
+    state.durable = header.durable
+    if not synced:
+        state.syncs = False
+    elif not state.syncs:
+        state.syncs = True
+        state.group.sent_ns = now_ns(worker)
+    elif worker.single and state.messages_in_flight == 0:
+        # With several shards, a client's next command may go to any of them.
+        group_answered(&state.group, now_ns(worker), header.parts, state.runs)
+    return 0
+
+
+cdef int send_cancels(WorkerState worker, int32_t shard) except -1:
+    cdef CancelHeader header
+    cdef uint32_t slot
+    for slot, action, sequence in worker.cancels.pop(shard):
+        if worker.slots[slot] != NULL and (<Session>worker.slots[slot]).state & (
+                STATE_CLOSED if action == CANCEL_GONE else STATE_BLOCKED):
+            header = CancelHeader(
+                MESSAGE_CANCEL, action, [0, 0], worker.shards[shard].epoch, slot, sequence)
+            send_control(worker, shard, &header, sizeof(header))
+    return 0
+
+
+cdef int send_control(WorkerState worker, int32_t shard, const void *message, size_t n) except -1:
+    """Send a message that is not part of a round."""
+    cdef Link link = worker.links[shard]
+    link.send(<const char *>message, n)
+    worker.shards[shard].due |= not link.wakes
+    return 0

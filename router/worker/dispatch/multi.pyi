@@ -1,0 +1,2 @@
+ALSO: int  # in place of a database: a key of a migrating slot is watched in a second shard
+LOST_WATCH: dict[tuple[int, bytes], int]  # among the keys that a session watches: one is lost

@@ -1,0 +1,156 @@
+"""MULTI, EXEC and WATCH: queues commands, and decides where a block runs."""
+
+from protocol.commands import F, Place
+
+from libc.stdint cimport int32_t, uint8_t, uint16_t, uint32_t
+
+from protocol.envelope cimport RUN_ATOMIC, RUN_INTERNAL, RUN_REPLY_OFF, CommandHeader
+from protocol.native cimport unlikely
+from protocol.resp cimport Span
+from protocol.slots cimport key_slot
+from protocol.table cimport CommandSpec
+from router.worker.dispatch.batches cimport await_replies, some_are_busy
+from router.worker.dispatch.flushing cimport limit_round
+from router.worker.dispatch.routing cimport (
+    ANY_SHARD, KEYLESS, must_wait, refuse_if_unavailable, route, route_keyless,
+)
+from router.worker.dispatch.state cimport WorkerState
+from sessions.buffers.queue cimport MANY_SHARDS, NO_SHARD, CommandQueue, add_command, split_command
+from sessions.buffers.ring cimport ring_is_empty, ring_last
+from sessions.core.session cimport HOLD, TAKEN, Session
+
+cdef enum:
+    WATCH_LOST = -3  # in place of a shard: a watched key has moved
+
+cdef uint32_t FLAG_PROTECTED = F.PROTECTED
+cdef uint8_t PLACE_SHARD = Place.SHARD.value
+cdef uint8_t PLACE_FANOUT = Place.FANOUT.value
+cdef uint32_t FLAG_SCRIPT = F.NO_MANDATORY_KEYS  # EVAL, FCALL and their relatives
+
+ALSO = -1
+"""In place of a database in a watched key: its slot is migrating, and the target watches it too."""
+LOST_WATCH = {(-2, b""): -1}
+"""Among a session's watched keys: a shard has lost one of them, so EXEC must fail."""
+
+
+cdef int queue_command(WorkerState worker, Session session, const CommandSpec *spec,
+                       const char *raw, size_t length) except -1:
+    cdef CommandQueue queue = session.waiting
+    cdef CommandHeader header = CommandHeader(length, 0, 0, spec.id, 0)
+    cdef size_t argument_bytes = 0      # as Redis counts them
+    cdef Span span
+    cdef int32_t shard
+    if spec.place == PLACE_SHARD or (
+        spec.place == PLACE_FANOUT and worker.single and not spec.flags & FLAG_PROTECTED
+    ):
+        shard = route(worker, session, spec, raw, length, &header)
+        if (shard < 0 and shard != KEYLESS) or (spec.flags & FLAG_SCRIPT and not worker.single):
+            queue.mixed = True      # a script may use undeclared keys
+        elif header.key_offset:
+            if refuse_if_unavailable(worker, session, spec.id, shard, False):
+                return HOLD
+            queue.note_shard(shard)
+    else:
+        queue.mixed = True
+    for span in worker.scan.spans[:worker.scan.argc]:
+        argument_bytes += sizeof(void *) + span.length
+    queue.add(&header, raw, spec.flags, argument_bytes)
+    return TAKEN
+
+
+cdef int route_exec(WorkerState worker, Session session, const char *raw) except -1:
+    """Send a block as one run if its queued and watched keys share a shard."""
+    cdef CommandQueue queue = session.waiting
+    cdef int32_t shard = queue.shard
+    cdef int submitted
+    if queue.mixed or queue.rechecks or worker.open_slots is not None:
+        return HOLD
+    if unlikely(worker.feed.on) and session.watched:
+        return HOLD     # MONITOR shows the block only if it runs, which only the shard knows
+    limit_round(worker, session)
+    if session.watched:
+        shard = exec_shard(worker, session)
+    if shard == WATCH_LOST or (shard == MANY_SHARDS and queue.count == 0):
+        return HOLD
+    if shard == MANY_SHARDS:
+        submitted = worker.coordinator.begin_exec(session, queue, <uint16_t>worker.exec_id)
+        if submitted == TAKEN:
+            session.end_multi()
+        return submitted
+    if shard == NO_SHARD:
+        if queue.count == 0:
+            session.end_multi()
+            session.reply_here(b"*0\r\n", 4)
+            return TAKEN
+        shard = ANY_SHARD if worker.single else route_keyless(worker, session, NULL, NULL)
+    if shard < 0 or must_wait(worker, session, shard):
+        return HOLD
+    if refuse_if_unavailable(worker, session, worker.exec_id, shard, True):
+        return TAKEN
+    worker._append_queue(session, shard, queue, session.run_flags | RUN_ATOMIC, 1)
+    if session.watched:
+        session.end_watches()           # the shard forgets them, too
+    session.end_multi()
+    return TAKEN
+
+
+cdef int32_t exec_shard(WorkerState worker, Session session) except? -3:
+    """The shard of all queued and watched keys, MANY_SHARDS or WATCH_LOST."""
+    cdef int32_t home, shard = session.waiting.shard
+    cdef bytes key
+    for (_, key), home in session.watched.items():
+        if home != worker.owner[key_slot(key, len(key))]:
+            return WATCH_LOST
+        shard = home if shard == NO_SHARD or shard == home else MANY_SHARDS
+    return shard
+
+
+cdef int route_watch(WorkerState worker, Session session, const CommandSpec *spec,
+                     const char *raw) except -1:
+    """Watch each key in its shard. The session stops until all shards have answered."""
+    cdef dict homes = {}, watched = {}
+    cdef bytes key
+    cdef int32_t shard
+    cdef uint32_t slot
+    if not ring_is_empty(&session.ring):
+        return HOLD
+    cdef list args = split_command(raw)
+    cdef bytes id = b"%d" % session.id
+    for key in args[1:]:
+        slot = key_slot(key, len(key))
+        watched[session.database, key] = worker.owner[slot]
+        if unlikely(worker.open_slots is not None) and slot in worker.open_slots:
+            watched[ALSO, key] = worker.open_slots[slot]
+    for (_, key), shard in watched.items():
+        absence = worker.own_absence(shard)
+        if absence is not None:
+            session._fail(spec.id, absence)
+            return TAKEN
+        if shard in homes:
+            (<list>homes[shard]).append(key)
+        else:
+            homes[shard] = [
+                b"SHARDIS.WATCHNOW" if some_are_busy(worker) else b"SHARDIS.WATCH", id, key]
+    cdef Py_ssize_t left = len(homes)
+    for shard, words in homes.items():
+        if worker.unwatches and (session.id, shard) in worker.unwatches:
+            worker.unwatches.remove((session.id, shard))
+            send_watch(worker, session, shard, [b"SHARDIS.UNWATCH", id], True)
+        left -= 1
+        send_watch(worker, session, shard, words, left > 0)
+    if session.watched and any(
+            [session.watched.get(name, home) != home for name, home in watched.items()]):
+        watched.update(LOST_WATCH)      # a key has moved since it was first watched
+    session.note_watched(watched)
+    session._count_here(spec.id, 0, args)
+    await_replies(session)
+    return TAKEN
+
+
+cdef int send_watch(WorkerState worker, Session session, int32_t shard, list args,
+                    bint muted) except -1:
+    cdef CommandQueue queue = add_command(None, worker.table, args, 0)
+    cdef uint16_t flags = session.run_flags | RUN_INTERNAL | (RUN_REPLY_OFF if muted else 0)
+    worker._append_queue(session, shard, queue, flags, 1)
+    ring_last(&session.ring).muted |= muted
+    return 0

@@ -1,0 +1,287 @@
+"""Reads the shards' messages, and passes replies to sessions and transactions."""
+
+import logging
+
+from router.worker.dispatch.coordinator import EnvelopeError
+
+from libc.stdint cimport int32_t, uint8_t, uint32_t, uintptr_t
+from libc.string cimport memcpy
+
+from actors.ipc.mailbox cimport Link, Message, message_move_zmq, message_release, zmq_message_close
+from protocol.buffer cimport buffer_append
+from protocol.envelope cimport (
+    FORWARDS, INVALIDATIONS, MESSAGE_CLAIM, MESSAGE_FORWARD, MESSAGE_READ, MESSAGE_REPLIES,
+    PART_BLOCKED, PART_BULK, PART_DONE, PART_ELSEWHERE, PART_SLOW, PART_UNBLOCKED, ClaimHeader,
+    ForwardHeader, PartHeader, ReadHeader, ReplyHeader, bulk_counted,
+)
+from protocol.native cimport likely, unlikely
+from router.worker.dispatch.batches cimport ShardState
+from router.worker.dispatch.cancellation cimport resolve_unblocks
+from router.worker.dispatch.flushing cimport note_synced, send_batches, send_control
+from router.worker.dispatch.rerouting cimport take_returned, take_returned_pipeline
+from router.worker.dispatch.state cimport WorkerState, duplicate
+from sessions.buffers.output cimport (
+    Block, Output, _release_buffer, block_free, block_new, output_append_block,
+)
+from sessions.buffers.ring cimport Pending, ring_at, ring_has
+from sessions.core.session cimport (
+    ATTENTION_SCRIPT, STATE_BLOCKED, STATE_CLOSED, STATE_SHARD_FULL, Session,
+)
+from sessions.push.ordering cimport MessageOrder, is_in_flight
+from sessions.push.subscriptions cimport Subscriptions
+from sessions.push.tracking cimport Trackers
+
+logger = logging.getLogger("shardis")
+
+
+cdef void release_zmq_block(void *block) noexcept nogil:
+    zmq_message_close((<Block *>block).context)
+
+
+cdef int receive_replies(WorkerState worker) except -1:
+    """Read the links that are due, and send the batches that were waiting for these replies.
+
+    Other links are skipped, because polling an empty link costs system calls (four inside libzmq).
+
+    Replies that a shard holds back until these are acknowledged are left for the next call, so that
+    the clients' output is written, and its limits are checked, in between.
+    """
+    cdef int32_t i
+    cdef bint more = True, has_polled = False
+    worker.receive_due = False
+    while more:
+        for i in range(worker.shard_count):
+            if not worker.shards[i].up:
+                continue
+            try:
+                if unlikely(worker.shards[i].bulk_due):
+                    receive_bulk(worker, i, worker.bulk_links[i])
+                if worker.shards[i].due:
+                    receive_main(worker, i, worker.links[i])
+            except EnvelopeError as error:
+                logger.error("Disconnecting from shard %d after a protocol error: %s", i, error)
+                worker.host.link_broken(i)
+        if unlikely(len((<Subscriptions>worker.subscriptions).order.waiting) > 0):
+            if not has_polled and wake_publishers(worker):
+                has_polled = True   # only once: what is still missing will wake this process
+                continue
+            (<Subscriptions>worker.subscriptions).deliver()
+        resume_throttled(worker)
+        worker.coordinator.wake()
+        more = send_batches(worker)
+    report_read(worker)
+    if unlikely(worker.on_received is not None):
+        worker.on_received()
+    return 0
+
+
+cdef int resume_throttled(WorkerState worker) except -1:
+    """Resume the sessions whose shard has room again."""
+    cdef Session session
+    cdef list waiting = worker.full
+    if not waiting:
+        return 0
+    worker.full = []
+    for session, shard in waiting:
+        if worker.shards[<int32_t>shard].bytes_in_flight > worker.shard_bytes_max // 2:
+            worker.full.append((session, shard))
+            continue
+        session.state &= ~STATE_SHARD_FULL
+        session.resume()
+    return 0
+
+
+cdef int receive_main(WorkerState worker, int32_t shard, Link link) except -1:
+    cdef Message message
+    worker.shards[shard].due = False
+    while link.receive(&message):
+        worker.shards[shard].stuck = False    # before the supervisor has found out
+        worker.shards[shard].bytes_read += message.size
+        try:
+            demux(worker, shard, message.data, message.size)
+        finally:
+            message_release(&message)
+    return 0
+
+
+cdef bint wake_publishers(WorkerState worker) noexcept:
+    """Mark the links on which published messages are in flight; whether there are any."""
+    cdef MessageOrder order = (<Subscriptions>worker.subscriptions).order
+    cdef bint found = False
+    cdef int32_t i
+    for i in range(worker.shard_count):
+        if is_in_flight(order, i):
+            found = worker.shards[i].due = True
+    return found
+
+
+cdef int take_push(WorkerState worker, int32_t shard, uint32_t kind, const char *data,
+                   size_t n) except -1:
+    """Take published messages (FORWARDS), or changes to keys that clients have read."""
+    try:
+        if kind == FORWARDS:
+            (<Subscriptions>worker.subscriptions).take(shard, data, n)
+        else:
+            (<Trackers>worker.trackers).take(shard, data, n)
+    except ValueError as error:
+        raise EnvelopeError(str(error)) from None
+    return 0
+
+
+cdef int report_read(WorkerState worker) except -1:
+    """Acknowledge the bytes read from each shard, once they reach `read_bytes_min`."""
+    cdef int32_t i
+    cdef ReadHeader header
+    cdef ShardState *state
+    for i in range(worker.shard_count):
+        state = &worker.shards[i]
+        if unlikely(state.bytes_read >= worker.read_bytes_min) and state.up and state.bytes_read:
+            header = ReadHeader(MESSAGE_READ, [0, 0, 0], state.epoch, state.bytes_read)
+            state.bytes_read = 0
+            send_control(worker, i, &header, sizeof(header))
+            worker.receive_due = True
+    return 0
+
+
+cdef int demux(WorkerState worker, int32_t shard, const char *data, size_t n) except -1:
+    cdef ShardState *state = &worker.shards[shard]
+    cdef const char *end = data + n
+    cdef ReplyHeader header
+    cdef PartHeader part
+    cdef Output *output
+    if unlikely(n < sizeof(ForwardHeader)):     # the shortest one
+        raise EnvelopeError(f"invalid message ({n} bytes)")
+    if unlikely(<uint8_t>data[0] == MESSAGE_CLAIM):     # keys are locked for a blocked command
+        if n != sizeof(ClaimHeader):
+            raise EnvelopeError(f"invalid wake-up message ({n} bytes)")
+        if (<const ClaimHeader *>data).epoch == state.epoch:
+            worker.host.claimed(shard, (<const ClaimHeader *>data).id)
+        return 0
+    if unlikely(<uint8_t>data[0] == MESSAGE_FORWARD):
+        if (<const ForwardHeader *>data).epoch != state.epoch:
+            return 0
+        data += sizeof(ForwardHeader)
+        return take_push(worker, shard, FORWARDS, data, end - data)
+    if unlikely(n < sizeof(ReplyHeader)):
+        raise EnvelopeError(f"invalid message ({n} bytes)")
+    memcpy(&header, data, sizeof(ReplyHeader))
+    if header.epoch != state.epoch or header.kind != MESSAGE_REPLIES:
+        return 0
+    state.messages_in_flight -= min(state.messages_in_flight, <uint32_t>header.messages)
+    if unlikely(state.syncs or header.durable != state.durable):
+        note_synced(worker, state, &header)
+    data += sizeof(ReplyHeader)
+    while data < end:
+        if unlikely(<size_t>(end - data) < sizeof(PartHeader)):
+            raise EnvelopeError("truncated reply chunk header")
+        memcpy(&part, data, sizeof(PartHeader))
+        data += sizeof(PartHeader)
+        if unlikely(part.bytes > <size_t>(end - data)):
+            raise EnvelopeError("reply chunk is longer than its message")
+        if likely(part.client < worker.slots_size and worker.slots[part.client] != NULL):
+            take_reply(worker, <Session>worker.slots[part.client], shard, &part, data)
+        elif part.client == <uint32_t>INVALIDATIONS or part.client == <uint32_t>FORWARDS:
+            take_push(worker, shard, part.client, data, part.bytes)
+        else:
+            output = worker.coordinator.take(shard, &part, data)
+            if output != NULL and append_block(worker, part.client, output, shard, part.bulk):
+                worker.coordinator.take_block(part.client, shard)
+        data += part.bytes
+    return 0
+
+
+cdef int take_reply(WorkerState worker, Session session, int32_t shard, PartHeader *part,
+                    const char *data) except -1:
+    cdef ShardState *state = &worker.shards[shard]
+    cdef Output *output
+    if unlikely(not ring_has(&session.ring, part.sequence)):
+        raise EnvelopeError(f"reply to request {part.sequence}, which is not in flight")
+    cdef Pending *pending = ring_at(&session.ring, part.sequence)
+    if unlikely(pending.shard != shard or pending.done or part.commands > pending.commands):
+        raise EnvelopeError(f"wrong shard or status in reply to request {part.sequence}")
+    if unlikely(part.flags & PART_ELSEWHERE):
+        if session.attention & ATTENTION_SCRIPT and part.bytes:
+            part.flags &= ~<uint8_t>PART_ELSEWHERE
+            take_returned_pipeline(worker, session, data, part.bytes)
+        else:
+            take_returned(worker, session, pending, part, data)
+    elif likely(not session.state & STATE_CLOSED):
+        output = session.output_for(part.sequence)
+        buffer_append(&output.tail, data, part.bytes)
+    if unlikely(part.flags):
+        if part.flags & PART_SLOW and session.pinned < 0:
+            worker.host.note_slow_client(session)
+        if part.flags & PART_UNBLOCKED:
+            resolve_unblocks(worker, session, True)
+        if part.flags & PART_BULK:
+            output = NULL if session.state & STATE_CLOSED else session.output_for(part.sequence)
+            append_block(worker, session.slot, output, shard, part.bulk)
+            pending.writes = True   # a reply that has begun can't become an error any more
+    pending.commands -= part.commands
+    if likely(part.status == PART_DONE):
+        state.bytes_in_flight -= pending.bytes
+        if (
+            unlikely(session.state & STATE_BLOCKED) and part.sequence == session.ring.tail - 1
+            and not part.flags & PART_ELSEWHERE
+        ):
+            worker.scripts.pop(session.slot, None)        # it has run, and may be large
+        if unlikely(session.blocked) and worker.unblocking:
+            resolve_unblocks(worker, session, False)
+        session.complete_pending(part.sequence)
+    elif part.status == PART_BLOCKED:
+        # It may block for long, so it must not count towards backpressure.
+        session.blocked = not session.state & STATE_CLOSED
+        state.bytes_in_flight -= pending.bytes
+        session.ring.bytes -= pending.bytes
+        pending.bytes = 0
+    return 0
+
+
+cdef bint append_block(WorkerState worker, uint32_t slot, Output *output, int32_t shard,
+                       uint32_t bulk) except -1:
+    """Add the large reply `bulk` to an output (NULL: drop it). Return whether it has arrived."""
+    cdef Block *block = <Block *><uintptr_t>worker.early_bulks.pop((shard, bulk), 0)
+    cdef bint ready = block != NULL
+    if not ready:
+        block = block_new()
+        worker.blocks[shard, bulk] = <uintptr_t>block
+    block.slot = slot
+    block.shard = shard
+    if output != NULL:
+        output_append_block(output, block)
+    elif ready:
+        block_free(block)
+    else:
+        block.orphan = True
+    return ready
+
+
+cdef int receive_bulk(WorkerState worker, int32_t shard, Link link) except -1:
+    cdef Message message
+    cdef Block *block
+    worker.shards[shard].bulk_due = False
+    while link.receive(&message):
+        worker.shards[shard].bulk_received += 1
+        worker.shards[shard].bytes_read += bulk_counted(message.size)
+        key = shard, worker.shards[shard].bulk_received
+        waiting = worker.blocks.pop(key, None)
+        block = block_new() if waiting is None else <Block *><uintptr_t>waiting
+        block.size = message.size
+        if message.holder == NULL:
+            block.data = <char *>message.data
+            message_move_zmq(&message, block.context)
+            block.release = release_zmq_block
+        else:
+            block.data = duplicate(message.data, message.size)
+            block.release = _release_buffer
+            message_release(&message)
+        block.ready = True
+        if waiting is None:
+            worker.early_bulks[key] = <uintptr_t>block
+        elif block.orphan:
+            block_free(block)
+        elif unlikely(worker.slots[block.slot] == NULL):
+            worker.coordinator.take_block(block.slot, shard)
+        else:
+            (<Session>worker.slots[block.slot]).mark_dirty()
+    return 0

@@ -1,0 +1,21 @@
+"""Chooses the shard of a command."""
+
+from libc.stdint cimport int32_t, uint16_t
+
+from protocol.envelope cimport CommandHeader
+from protocol.table cimport CommandSpec
+from router.worker.dispatch.state cimport WorkerState
+from sessions.core.session cimport Session
+
+cdef enum:                      # in place of a shard
+    ANY_SHARD = 0
+    SEVERAL_SHARDS = -1
+    KEYLESS = -2                # it may publish, and no key says where: see `route_keyless`
+
+cdef int32_t route(WorkerState worker, Session session, const CommandSpec *spec, const char *raw,
+                   size_t length, CommandHeader *header) noexcept
+cdef int32_t route_keyless(WorkerState worker, Session session, const CommandSpec *spec,
+                           const char *raw) noexcept
+cdef bint refuse_if_unavailable(WorkerState worker, Session session, uint16_t id, int32_t shard,
+                                bint if_busy) except -1
+cdef bint must_wait(WorkerState worker, Session session, int32_t shard) noexcept

@@ -1,0 +1,151 @@
+"""Chooses the shard of a command."""
+
+from protocol.commands import F
+from protocol.errors import LOADING
+
+from libc.stdint cimport int32_t, uint16_t, uint32_t, uint64_t
+from libc.string cimport memchr
+
+from protocol.envelope cimport CommandHeader
+from protocol.native cimport likely, unlikely
+from protocol.resp cimport Span
+from protocol.slots cimport SLOTS, key_slot
+from protocol.table cimport EXTRACT_MIGRATE, KEYS_DECLARED, KEYS_RANGE, CommandSpec, has_one_key
+from router.worker.dispatch.batches cimport Batches, some_are_busy
+from router.worker.dispatch.state cimport WorkerState
+from sessions.buffers.ring cimport Pending, ring_at, ring_count, ring_is_empty, ring_last
+from sessions.core.session cimport Session
+
+cdef enum:
+    KEY_INDEXES_MAX = 1024  # the host routes commands with more keys
+    CLIENT_STRIDE = 10125  # slots between consecutive client IDs: the golden ratio
+
+cdef uint32_t FLAG_PUBSUB = F.PUBSUB
+cdef uint32_t FLAG_SCRIPT = F.NO_MANDATORY_KEYS  # EVAL, FCALL and their relatives
+
+
+cdef inline int32_t shard_of_argument(Batches batches, const char *raw, uint32_t index) noexcept:
+    """The shard that owns a key of the scanned command."""
+    cdef const Span *span = &batches.scan.spans[index]
+    return batches.owner[key_slot(raw + span.offset, span.length)]
+
+
+cdef int32_t route(WorkerState worker, Session session, const CommandSpec *spec, const char *raw,
+                   size_t length, CommandHeader *header) noexcept:
+    """Fill in a command's header and return its shard, or SEVERAL_SHARDS if its keys differ."""
+    cdef uint32_t argc = worker.scan.argc
+    cdef uint32_t first = 0, index
+    cdef int32_t last, shard, found = 0
+    cdef uint32_t indexes[KEY_INDEXES_MAX]
+    header[0] = CommandHeader(length, 0, 0, spec.id, 0)
+    if likely(spec.key_mode == KEYS_RANGE):
+        first = spec.key_first
+        if first >= argc:
+            return ANY_SHARD if session.pinned < 0 else session.pinned
+    elif spec.key_mode == KEYS_DECLARED:
+        found = worker.table.key_indexes(
+            spec.id, raw, worker.scan.spans, argc, indexes, KEY_INDEXES_MAX)
+        if found <= 0:
+            if session.pinned >= 0:
+                return session.pinned
+            return KEYLESS if spec.flags & FLAG_SCRIPT and worker.shard_count > 1 else ANY_SHARD
+        if (found > KEY_INDEXES_MAX and worker.gate is None) or (
+                unlikely(spec.extractor == EXTRACT_MIGRATE) and session.pinned < 0):
+            return SEVERAL_SHARDS       # the host connects to the other server
+        first = indexes[0]
+    elif session.pinned >= 0:
+        return session.pinned
+    elif worker.shard_count > 1 and (spec.route_at or spec.id == worker.scan_id):
+        if spec.flags & FLAG_PUBSUB:
+            return shard_of_argument(worker, raw, 1)
+        return SEVERAL_SHARDS       # the host decides, by the arguments
+    elif spec.id == <uint32_t>worker.publish_id and worker.shard_count > 1:
+        return KEYLESS
+    else:
+        return ANY_SHARD
+    header.key_offset = worker.scan.spans[first].offset
+    header.key_length = worker.scan.spans[first].length
+    header.slot = key_slot(raw + header.key_offset, header.key_length)
+    if unlikely(session.pinned >= 0):
+        return session.pinned
+    shard = worker.owner[header.slot]
+    cdef bint one_key = has_one_key(spec)
+    if worker.open_slots is not None and (not one_key or header.slot in worker.open_slots):
+        return SEVERAL_SHARDS       # the host finds out where its keys are
+    if likely(one_key) or worker.shard_count == 1 or worker.gate is not None:
+        return shard                # a gate admits one slot only
+    if spec.key_mode == KEYS_DECLARED:
+        for index in range(2, argc if spec.incomplete else 0):
+            if memchr(raw + worker.scan.spans[index].offset, c"*", worker.scan.spans[index].length):
+                return SEVERAL_SHARDS   # a SORT pattern
+        for index in indexes[1:found]:
+            if shard_of_argument(worker, raw, index) != shard:
+                return SEVERAL_SHARDS
+        return shard
+    last = spec.key_last if spec.key_last >= 0 else <int32_t>argc + spec.key_last
+    index = first + spec.key_step
+    while <int32_t>index <= last and index < argc:
+        if shard_of_argument(worker, raw, index) != shard:
+            return SEVERAL_SHARDS
+        index += spec.key_step
+    return shard
+
+
+cdef int32_t route_keyless(WorkerState worker, Session session, const CommandSpec *spec,
+                           const char *raw) noexcept:
+    """The shard of a PUBLISH, or of a script or EXEC (`spec` NULL) without keys. O(runs in flight)
+
+    It must follow the client's earlier commands, whose effects a subscriber may read at once. So it
+    goes to their shard, or waits for them (-1) if they are on several. Otherwise messages are
+    spread by channel, which batches a hot channel's deliveries, and the rest by client.
+    """
+    cdef uint32_t i
+    cdef int32_t step, shard, found = worker.run_shard
+    cdef const Pending *pending
+    for i in range(ring_count(&session.ring)):
+        pending = ring_at(&session.ring, session.ring.head + i)
+        if pending.done:
+            continue
+        if pending.shard < 0 or (found >= 0 and pending.shard != found):
+            return -1
+        found = pending.shard
+    if found >= 0:
+        return found if worker.shards[found].has_slots else -1
+    for shard in range(worker.shard_count if some_are_busy(worker) else 0):
+        if worker.busy(shard) is not None:
+            return shard            # it gets BUSY, whichever shard the slow script is on
+    # The cluster bus relays each shard's messages separately, so there a client keeps to one shard.
+    if spec != NULL and spec.id == worker.publish_id and worker.gate is None:
+        found = shard_of_argument(worker, raw, 1)
+    else:
+        found = worker.owner[<uint64_t>session.id * CLIENT_STRIDE % SLOTS]
+    for step in range(worker.shard_count):
+        shard = (found + step) % worker.shard_count
+        if (worker.shards[shard].has_slots and worker.shards[shard].up
+                and not worker.shards[shard].stuck):
+            return shard
+    return found
+
+
+cdef bint refuse_if_unavailable(WorkerState worker, Session session, uint16_t id, int32_t shard,
+                                bint if_busy) except -1:
+    """Refuse a command if its shard is down or, with `if_busy`, runs a script for too long."""
+    cdef bytes error = worker.busy(shard) if if_busy else None
+    if unlikely(not worker.shards[shard].up):
+        worker.unreachable += 1
+        error = LOADING
+    if unlikely(error is not None):
+        session._refuse(id, error)
+    return error is not None
+
+
+cdef bint must_wait(WorkerState worker, Session session, int32_t shard) noexcept:
+    """Whether the session needs its replies from another shard before it sends to this one.
+
+    A bulk command has no place in the order until its bytes have arrived.
+    """
+    if ring_is_empty(&session.ring):
+        session.sent_bulk = False
+        return False
+    return (unlikely(worker.strict_order or session.sent_bulk)
+            and ring_last(&session.ring).shard != shard)

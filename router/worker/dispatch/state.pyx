@@ -1,0 +1,157 @@
+"""The state that the parts of the dispatcher share, and appending runs to batches."""
+
+from protocol.commands import F
+from router.worker.dispatch.coordinator import EnvelopeError
+
+from libc.stdint cimport int32_t, uint16_t, uint32_t
+from libc.stdlib cimport calloc, free
+from libc.string cimport memcpy, memset
+
+from actors.ipc.mailbox cimport Link, release_memory
+from actors.ipc.page cimport SHARDS_MAX
+from protocol.buffer cimport Buffer
+from protocol.envelope cimport (
+    BULK_BYTES_MIN, READ_BYTES_MIN, RUN_ATOMIC, RUN_BULK, RUN_INTERNAL, RUN_LOCKS, RUN_PREPARE,
+    RUN_TRANSACTION, CommandHeader, RunHeader, TransactionHeader, bulk_counted,
+)
+from protocol.native cimport likely, unlikely
+from protocol.slots cimport SLOTS
+from protocol.table cimport NativeTable
+from router.worker.dispatch.batches cimport Batches, ShardState, describe_client
+from router.worker.dispatch.coordinator cimport Coordinator
+from sessions.buffers.queue cimport CommandQueue
+from sessions.buffers.ring cimport Pending, ring_is_empty, ring_last
+from sessions.core.session cimport ATTENTION_SCRIPT, Session
+
+cdef enum:
+    BATCH_BYTES_KEPT_MAX = 8192  # a smaller batch waits while the shard has a message unanswered
+
+cdef uint32_t FLAG_WRITE = F.WRITE
+
+
+cdef class WorkerState(Batches):
+    """See state.pxd."""
+
+    def __cinit__(self, NativeTable table, int shard_count):
+        self.headers = <CommandHeader *>calloc(RUN_COMMANDS_MAX + 1, sizeof(CommandHeader))
+        if self.headers == NULL:
+            raise MemoryError
+        self.coordinator = Coordinator(self)
+        self.links = [None] * SHARDS_MAX
+        self.bulk_links = [None] * SHARDS_MAX
+        self.batch_bytes_kept_max = BATCH_BYTES_KEPT_MAX
+        self.read_bytes_min = READ_BYTES_MIN
+        self.run_shard = -1
+        self.single = shard_count == 1
+        self.cancels = {}
+        self.unblocking = {}
+        self.unwatches = set()
+        self.blocks = {}
+        self.scripts = {}
+        self.script_backoff = {}
+        self.early_bulks = {}
+        self.scan_id = table.table["SCAN"].id if "SCAN" in table.table else -1
+        self.publish_id = table.table["PUBLISH"].id if "PUBLISH" in table.table else -1
+
+    def __dealloc__(self):
+        free(self.headers)
+
+    cdef int finish(self, Session session) except -1:
+        """Close the open run: copy it into its shard's batch."""
+        if self.run_shard < 0:
+            return 0
+        self._append_run(
+            session, self.run_shard, self.run_count, self.headers, self.run_start,
+            self.run_end - self.run_start, NULL, session.run_flags, self.run_writes)
+        self.run_shard = -1
+        self.run_count = 0
+        self.run_end = NULL
+        return 0
+
+    cdef int _append_run(self, Session session, int32_t shard, uint32_t count,
+                         const CommandHeader *headers, const char *raw, size_t size, char *memory,
+                         uint16_t flags, bint writes) except -1:
+        """Add a run to its shard's batch, and reserve the place of its replies.
+
+        Unless `memory` is NULL, `raw` lies in it and goes by the bulk link, which frees it.
+        """
+        cdef ShardState *state = &self.shards[shard]
+        cdef RunHeader run
+        cdef TransactionHeader label
+        describe_client(&run, session)
+        run.client = session.slot
+        run.sequence = session.ring.tail
+        run.commands = count
+        run.flags = flags
+        if likely(memory == NULL):
+            run.bytes = size
+        else:
+            (<Link>self.bulk_links[shard]).send_owned(<char *>raw, size, release_memory, memory)
+            state.bulk_sent += 1
+            state.bulk_due = session.sent_bulk = True
+            run.flags |= RUN_BULK
+            run.bulk = state.bulk_sent
+            size = bulk_counted(size)
+            state.bytes_in_flight += size
+        if not ring_is_empty(&session.ring):
+            self._couple(session, shard)
+        if unlikely(session.attention & ATTENTION_SCRIPT):
+            run.round = session.round
+        if unlikely(flags & RUN_ATOMIC and session.watched is not None):
+            run.watches = len(session.watched) != 0
+        if unlikely(session.pinned >= 0):
+            run.flags |= RUN_INTERNAL
+            run.client_id = session.behalf
+            run.user = session.run_user
+            if session.transaction is not None:
+                run.flags |= RUN_TRANSACTION
+                label.id, label.number, label.time_ms = session.transaction
+        elif unlikely(self.gate is not None):
+            run.cluster = session.cluster_flags
+        self.append(shard, &run, &label, headers, raw)
+        # A prepared run is only stored.
+        session.open_pending(shard, count, size, writes and not flags & RUN_PREPARE)
+        self.hold_back(session, shard)
+        return 0
+
+    cdef void _couple(self, Session session, int32_t shard) noexcept:
+        """Keep a client's next run from leaving before its previous one, which may be delayed."""
+        cdef const Pending *last = ring_last(&session.ring)
+        cdef int32_t previous = last.shard
+        if previous < 0 or last.done:   # a transaction or a local reply hides the earlier runs
+            self.coupled = True
+        elif previous != shard and self.shards[previous].batch.used:
+            self.shards[previous].coupled = self.shards[shard].coupled = True
+
+    cdef int _append_queue(self, Session session, int32_t shard, CommandQueue queue, uint16_t flags,
+                           uint32_t replies) except -1:
+        cdef Buffer raw = queue.raw
+        cdef bint is_bulk = raw.used > BULK_BYTES_MIN and not flags & RUN_LOCKS
+        if unlikely(is_bulk):
+            memset(&queue.raw, 0, sizeof(Buffer))
+        self._append_run(
+            session, shard, queue.count, <const CommandHeader *>queue.headers.data, raw.data,
+            raw.used, raw.data if is_bulk else NULL, flags, queue.flags & FLAG_WRITE)
+        ring_last(&session.ring).commands = replies
+        return 0
+
+    cdef dict parts_of(self, bytes headers, bytes raw):
+        """Split single-shard commands into {shard: CommandQueue}. O(bytes)"""
+        cdef const char *data = raw
+        cdef const char *end = data + len(raw)
+        cdef CommandHeader header
+        cdef CommandQueue queue
+        cdef dict parts = {}
+        cdef size_t i
+        for i in range(len(headers) // sizeof(CommandHeader)):
+            memcpy(&header, <const char *>headers + i * sizeof(header), sizeof(header))
+            if (header.length > <size_t>(end - data) or header.slot >= SLOTS
+                    or header.id >= self.table.count):
+                raise EnvelopeError("malformed command headers")
+            shard = self.owner[header.slot]
+            queue = parts.get(shard)
+            if queue is None:
+                queue = parts[shard] = CommandQueue.__new__(CommandQueue)
+            queue.add(&header, data, self.table.specs[header.id].flags, 0)
+            data += header.length
+        return parts
