@@ -9,7 +9,7 @@ python -m bench.macro --scenario scaling     throughput by CPU count, measured o
 python -m bench.macro --scenario memory      bytes per key
 python -m bench.macro --scenario startup     time to PONG, idle CPU, PSS
 python -m bench.macro --scenario types       hot commands of every data type, depth by depth
-python -m bench.macro --scenario commands    every command of the data types, slowest first
+python -m bench.macro --scenario commands    CPU time of every command beside Redis 8
 python -m bench.macro --scenario several     commands over several keys, on two shards
 python -m bench.macro --scenario scripts     EVAL and EVALSHA
 python -m bench.macro --scenario bigzset     a sorted set of a million members
@@ -59,6 +59,7 @@ from bench.macro import (
     scaling,
     scenarios,
     shapes,
+    sweep,
     transactions,
     types,
     under_move,
@@ -67,6 +68,7 @@ from bench.macro import (
 from bench.macro.cases import Case
 from bench.macro.every_command import COMMANDS
 from bench.macro.servers import (
+    DEFAULT,
     OPT_IN,
     OVERVIEW,
     SHAPES,
@@ -92,7 +94,7 @@ CASES = {
     "always": LOGGED,
 }
 SURVEYS = {
-    "commands": types.case_by_case,
+    "commands": sweep.sweep,
     "everysec": persistence.logged("everysec"),
     "always": persistence.logged("always"),
 }
@@ -120,7 +122,7 @@ SCENARIOS: dict[str, tuple[int, float, str]] = {
     "memory": (1, 0.0, ""),
     "startup": (1, 0.0, ""),
     "types": (5, 0.7, "1,16,50"),
-    "commands": (3, 0.3, "16"),
+    "commands": (3, 0.015, "50"),
     "bigzset": (5, 1.0, "16"),
     "several": (5, 1.0, "1,16"),
     "scripts": (5, 0.5, "1,16,50"),
@@ -181,11 +183,14 @@ def arguments(args: list[str] | None) -> argparse.Namespace:
 
 
 def select(chosen: argparse.Namespace) -> list[Variant]:
-    """The rows to measure, redis-server first. Exits on an unknown name."""
+    """The rows to measure, the baseline first. Exits on an unknown name."""
     trees = of_tree(chosen.tree.resolve()) if chosen.tree else ()
     known = {variant.name: variant for variant in (*STANDARD, *OPT_IN, *OVERVIEW, *trees)}
     names = [variant.name for variant in STANDARD]
-    if chosen.scenario == "overview":
+    baseline = sweep.REFERENCE if chosen.scenario == "commands" else BASELINE
+    if chosen.scenario == "commands":
+        names = [baseline, DEFAULT]
+    elif chosen.scenario == "overview":
         names = [BASELINE, *(variant.name for variant in OVERVIEW)]
         for release in ("redis8", "valkey9"):
             if oracles.find(release) is None:
@@ -211,7 +216,7 @@ def select(chosen: argparse.Namespace) -> list[Variant]:
     if chosen.scenario in ("memory", "startup"):
         names.remove("floor")  # it keeps nothing and has no INFO
     if chosen.rows:
-        names = [BASELINE, *(name for name in chosen.rows.split(",") if name != BASELINE)]
+        names = [baseline, *(name for name in chosen.rows.split(",") if name != baseline)]
     names += [name for name in chosen.opt_in.split(",") if name and name not in names]
     unknown = [name for name in names if name not in known]
     if unknown:

@@ -1,5 +1,6 @@
-"""Every command of the data types, each with data and arguments that a benchmark can repeat.
+"""The cases of the command sweep: every data command and the common server commands.
 
+Each comes with data and arguments that a benchmark can repeat.
 A case starts on an emptied server with its fills. Where a request takes something away the case
 drains: its data is renewed before each run. Integer arguments are fixed, because a placeholder
 becomes a number with leading zeros, which only scores, stream IDs and parts of names may have.
@@ -7,8 +8,10 @@ becomes a number with leading zeros, which only scores, stream IDs and parts of 
 
 from __future__ import annotations
 
+import hashlib
+
 from bench.macro.cases import Case, Fill
-from bench.macro.type_cases import words
+from bench.macro.type_cases import script, words
 
 GROUPS = (
     *("string", "hash", "list", "set", "zset"),
@@ -25,12 +28,16 @@ LEFT_OUT = {
     "XINFO": "only a container of subcommands",
     "OBJECT|FREQ": "an error under the shipped eviction policy",
     "PFDEBUG": "a tool of tests",
-    "RESTORE": "its payload has zero bytes, where an argument of redis-benchmark ends",
+    "DELIFEQ": "Redis has no such command; DELEX IFEQ is the same",
+    "XCFGSET": "it configures a stream once",
+    "XIDMPRECORD": "only sent to replicas",
     "PFSELFTEST": "a tool of tests, and seconds long",
 }
 
 R = "__rand_int__"
 TEXT = "the-quick-brown-fox-jumps-over-the-lazy-dog." * 3
+
+DUMPED = "\x00\x05\x76\x61\x6c\x75\x65\x08\x00\x38\xdb\x2d\x87\x68\xb3\x11\x56"
 
 KEYS = Fill(f"SET key:{R} value", 10_000)
 INTEGERS = Fill(f"SET key:{R} 1000", 10_000)
@@ -57,9 +64,12 @@ STRING_CASES = (
     Case("APPEND", f"APPEND key:{R} x", (KEYS,)),
     Case("DECR", f"DECR key:{R}", (INTEGERS,)),
     Case("DECRBY", f"DECRBY key:{R} 7", (INTEGERS,)),
+    Case("DELEX IFEQ", f"DELEX key:{R} IFEQ value", (Fill(f"SET key:{R} value"),), drain=2),
+    Case("DIGEST", f"DIGEST key:{R}", (TEXTS,)),
     Case("GET", f"GET key:{R}", (KEYS,)),
     Case("GETDEL", f"GETDEL key:{R}", (Fill(f"SET key:{R} value"),), drain=2),
     Case("GETEX", f"GETEX key:{R} EX 100", (KEYS,)),
+    Case("GETEX PERSIST", f"GETEX key:{R} PERSIST", (KEYS,)),
     Case("GETRANGE", f"GETRANGE key:{R} 10 50", (TEXTS,)),
     Case("GETSET", f"GETSET key:{R} other", (KEYS,)),
     Case("INCR", f"INCR key:{R}", (INTEGERS,)),
@@ -68,10 +78,14 @@ STRING_CASES = (
     Case("LCS", f"LCS key:{R} other", (TEXTS, Fill("SET other a-quick-dog-jumps-over-it", 1))),
     Case("MGET", f"MGET {words('key:' + R, 10)}", (KEYS,)),
     Case("MSET", "MSET " + words(f"key:{R} value", 10), (KEYS,)),
+    Case("MSETEX", f"MSETEX 10 {words(f'key:{R} value', 10)} EX 100", (KEYS,)),
     Case("MSETNX", "MSETNX " + words(f"key:{R} value", 10), (KEYS,)),
     Case("PSETEX", f"PSETEX key:{R} 100000 value", (KEYS,)),
     Case("SET", f"SET key:{R} value", (KEYS,)),
     Case("SET EX GET", f"SET key:{R} value EX 100 GET", (KEYS,)),
+    Case("SET IFEQ", f"SET key:{R} value IFEQ value", (KEYS,)),
+    Case("SET KEEPTTL", f"SET key:{R} value XX KEEPTTL", (KEYS,)),
+    Case("SET NX PX", f"SET key:{R} value NX PX 100000"),
     Case("SETEX", f"SETEX key:{R} 100 value", (KEYS,)),
     Case("SETNX", f"SETNX key:{R} value", (KEYS,)),
     Case("SETRANGE", f"SETRANGE key:{R} 20 value", (TEXTS,)),
@@ -79,6 +93,8 @@ STRING_CASES = (
     Case("SUBSTR", f"SUBSTR key:{R} 10 50", (TEXTS,)),
 )
 
+_FIELD = f"FIELDS 1 field:{R}"
+_FIELD_TTLS = (HASH, Fill(f"HEXPIRE hash 10000 {_FIELD}", 10_000))
 HASH_CASES = (
     Case("HDEL", f"HDEL hash field:{R}", (Fill("HSET hash", 0, f"field:{R} x"),), drain=2),
     Case("HEXISTS", f"HEXISTS hash field:{R}", (HASH,)),
@@ -92,10 +108,24 @@ HASH_CASES = (
     Case("HMSET", "HMSET hash " + words(f"field:{R} value", 5), (HASH,)),
     Case("HRANDFIELD", f"HRANDFIELD hash:{R} 5 WITHVALUES", (HASHES,)),
     Case("HSCAN", "HSCAN hash 0 COUNT 10", (HASH,)),
+    Case("HSCAN MATCH", "HSCAN hash 0 MATCH *5 COUNT 100 NOVALUES", (HASH,)),
     Case("HSET", f"HSET hash field:{R} value", (HASH,)),
     Case("HSETNX", f"HSETNX hash field:{R} value", (HASH,)),
     Case("HSTRLEN", f"HSTRLEN hash field:{R}", (HASH,)),
     Case("HVALS", f"HVALS hash:{R}", (HASHES,)),
+    Case("HEXPIRE", f"HEXPIRE hash 1000 {_FIELD}", (HASH,)),
+    Case("HEXPIRE NX", f"HEXPIRE hash:{R} 1000 NX FIELDS 2 field1 field2", (HASHES,)),
+    Case("HEXPIREAT", f"HEXPIREAT hash 9000000000 {_FIELD}", (HASH,)),
+    Case("HEXPIRETIME", f"HEXPIRETIME hash {_FIELD}", _FIELD_TTLS),
+    Case("HGETDEL", f"HGETDEL hash {_FIELD}", (Fill("HSET hash", 0, f"field:{R} x"),), drain=2),
+    Case("HGETEX", f"HGETEX hash EX 1000 {_FIELD}", (HASH,)),
+    Case("HPERSIST", f"HPERSIST hash {_FIELD}", _FIELD_TTLS),
+    Case("HPEXPIRE", f"HPEXPIRE hash 1000000 {_FIELD}", (HASH,)),
+    Case("HPEXPIREAT", f"HPEXPIREAT hash 9000000000000 {_FIELD}", (HASH,)),
+    Case("HPEXPIRETIME", f"HPEXPIRETIME hash {_FIELD}", _FIELD_TTLS),
+    Case("HPTTL", f"HPTTL hash {_FIELD}", _FIELD_TTLS),
+    Case("HSETEX", f"HSETEX hash:{R} EX 1000 FIELDS 1 token value"),
+    Case("HTTL", f"HTTL hash {_FIELD}", _FIELD_TTLS),
 )
 
 LIST_CASES = (
@@ -110,7 +140,9 @@ LIST_CASES = (
     Case("LMOVE", "LMOVE list list LEFT RIGHT", (LIST,)),
     Case("LMPOP", "LMPOP 1 list LEFT", (Fill("RPUSH list", 0, "item"),), drain=1),
     Case("LPOP", "LPOP list", (Fill("RPUSH list", 0, "item"),), drain=1),
+    Case("LPOP count", "LPOP list 5", (Fill("RPUSH list", 0, "item"),), drain=5),
     Case("LPOS", f"LPOS list:{R} item10", (LISTS,)),
+    Case("LPOS RANK COUNT", f"LPOS list:{R} item10 RANK -1 COUNT 0", (LISTS,)),
     Case("LPUSH", f"LPUSH list:{R} x", (LISTS,)),
     Case("LPUSHX", f"LPUSHX list:{R} x", (LISTS,)),
     Case("LRANGE", "LRANGE list 0 99", (LIST,)),
@@ -150,6 +182,8 @@ ZSET_CASES = (
     Case("BZPOPMAX", "BZPOPMAX zset 1", _POPPED, drain=1),
     Case("BZPOPMIN", "BZPOPMIN zset 1", _POPPED, drain=1),
     Case("ZADD", f"ZADD zset {R} member:{R}", (ZSET,)),
+    Case("ZADD GT CH", f"ZADD zset GT CH {R} member:{R}", (ZSET,)),
+    Case("ZADD INCR", f"ZADD zset XX INCR 1 member:{R}", (ZSET,)),
     Case("ZCARD", f"ZCARD zset:{R}", (ZSETS,)),
     Case("ZCOUNT", f"ZCOUNT zset {R} +inf", (ZSET,)),
     Case("ZDIFF", f"ZDIFF 2 zset:{R} other:{R}", _TWO),
@@ -164,6 +198,7 @@ ZSET_CASES = (
     Case("ZPOPMAX", "ZPOPMAX zset", _POPPED, drain=1),
     Case("ZPOPMIN", "ZPOPMIN zset", _POPPED, drain=1),
     Case("ZRANDMEMBER", f"ZRANDMEMBER zset:{R} 5", (ZSETS,)),
+    Case("ZRANDMEMBER of many", "ZRANDMEMBER zset 5 WITHSCORES", (ZSET,)),
     Case("ZRANGE", "ZRANGE zset 5000 5099", (ZSET,)),
     Case("ZRANGE BYSCORE", f"ZRANGE zset {R} +inf BYSCORE LIMIT 0 20", (ZSET,)),
     Case("ZRANGE BYLEX", f"ZRANGE lex [member:{R} + BYLEX LIMIT 0 20", (LEX,)),
@@ -172,6 +207,7 @@ ZSET_CASES = (
     Case("ZRANGEBYSCORE", f"ZRANGEBYSCORE zset {R} +inf LIMIT 0 20", (ZSET,)),
     Case("ZRANGESTORE", f"ZRANGESTORE to zset:{R} 0 9", (ZSETS,)),
     Case("ZRANK", f"ZRANK zset member:{R}", (ZSET,)),
+    Case("ZRANK WITHSCORE", f"ZRANK zset member:{R} WITHSCORE", (ZSET,)),
     Case("ZREM", f"ZREM zset member:{R}", _POPPED, drain=2),
     Case("ZREMRANGEBYLEX", "ZREMRANGEBYLEX lex [absent [absent", (LEX,)),
     Case("ZREMRANGEBYRANK", "ZREMRANGEBYRANK zset 0 0", _POPPED, drain=1),
@@ -184,15 +220,23 @@ ZSET_CASES = (
     Case("ZSCORE", f"ZSCORE zset member:{R}", (ZSET,)),
     Case("ZUNION", f"ZUNION 2 zset:{R} other:{R} WITHSCORES", _TWO),
     Case("ZUNIONSTORE", f"ZUNIONSTORE to 2 zset:{R} other:{R}", _TWO),
+    Case(
+        "ZUNIONSTORE WEIGHTS",
+        f"ZUNIONSTORE to 2 zset:{R} other:{R} WEIGHTS 2 0.5 AGGREGATE MAX",
+        _TWO,
+    ),
 )
 
 _ENTRIES = Fill(f"XADD stream 1{R}-1 field value")
 STREAM_CASES = (
     Case("XACK", f"XACK stream group 1{R}-1", (STREAM, GROUP, READ)),
+    Case("XACKDEL", f"XACKDEL stream group IDS 1 1{R}-1", (STREAM, GROUP, READ)),
+    Case("XADD NOMKSTREAM MINID", f"XADD stream NOMKSTREAM MINID ~ 1 * field {R}", (STREAM,)),
     Case("XADD", f"XADD stream MAXLEN ~ 10000 * field {R}", (STREAM,)),
     Case("XAUTOCLAIM", f"XAUTOCLAIM stream group other 0 1{R}-1 COUNT 10", (STREAM, GROUP, READ)),
     Case("XCLAIM", f"XCLAIM stream group other 0 1{R}-1", (STREAM, GROUP, READ)),
     Case("XDEL", f"XDEL stream 1{R}-1", (STREAM,)),
+    Case("XDELEX", f"XDELEX stream DELREF IDS 1 1{R}-1", (STREAM, GROUP, READ)),
     # A name drawn twice is an error here, so it is of several numbers, and old groups go away.
     Case(
         "XGROUP|CREATE",
@@ -210,6 +254,7 @@ STREAM_CASES = (
     Case("XINFO|HELP", "XINFO HELP"),
     Case("XINFO|STREAM", "XINFO STREAM stream", (STREAM, GROUP)),
     Case("XLEN", "XLEN stream", (STREAM,)),
+    Case("XNACK", f"XNACK stream group FAIL IDS 1 1{R}-1", (STREAM, GROUP, READ)),
     Case("XPENDING", "XPENDING stream group - + 10", (STREAM, GROUP, READ)),
     Case("XPENDING summary", "XPENDING stream group", (STREAM, GROUP, READ)),
     Case("XRANGE", f"XRANGE stream 1{R}-1 + COUNT 20", (STREAM,)),
@@ -236,6 +281,7 @@ STREAM_CASES = (
 
 BITMAP_CASES = (
     Case("BITCOUNT", f"BITCOUNT bits:{R}", (BITS,)),
+    Case("BITCOUNT BIT", f"BITCOUNT bits:{R} 5 500 BIT", (BITS,)),
     Case("BITFIELD", f"BITFIELD bits:{R} INCRBY u8 8 3 GET i16 24", (BITS,)),
     Case("BITFIELD_RO", f"BITFIELD_RO bits:{R} GET u8 8 GET i16 24", (BITS,)),
     Case("BITOP", f"BITOP AND to bits:{R} bits:{R}", (BITS,)),
@@ -260,6 +306,7 @@ GEO_CASES = (
 
 HYPERLOGLOG_CASES = (
     Case("PFADD", f"PFADD hll:{R} element{R}", (HLL,), 1000),
+    Case("PFADD dense", f"PFADD hll element{R}", (Fill("PFADD hll", 20_000, R),), 1_000_000),
     Case("PFCOUNT", f"PFCOUNT hll:{R}", (HLL,), 1000),
     Case("PFCOUNT of 2", f"PFCOUNT hll:{R} hll:{R}", (HLL,), 1000),
     Case("PFMERGE", f"PFMERGE to:{R} hll:{R} hll:{R}", (HLL,), 1000),
@@ -273,6 +320,8 @@ GENERIC_CASES = (
     Case("DUMP", f"DUMP hash:{R}", (HASHES,)),
     Case("EXISTS", f"EXISTS key:{R}", (KEYS,)),
     Case("EXPIRE", f"EXPIRE key:{R} 1000", (KEYS,)),
+    Case("EXPIRE NX", f"EXPIRE key:{R} 1000 NX", (KEYS,)),
+    Case("EXPIRE GT", f"EXPIRE key:{R} 20000 GT", (_TTL,)),
     Case("EXPIREAT", f"EXPIREAT key:{R} 9000000000", (KEYS,)),
     Case("EXPIRETIME", f"EXPIRETIME key:{R}", (_TTL,)),
     Case("KEYS", "KEYS key:*5", (Fill(f"SET key:{R} value", 100),)),
@@ -289,13 +338,46 @@ GENERIC_CASES = (
     Case("RANDOMKEY", "RANDOMKEY", (KEYS,)),
     Case("RENAME", "RENAME key:000000000001 key:000000000001", (KEYS,)),
     Case("RENAMENX", f"RENAMENX key:{R} key:{R}", (KEYS,)),
+    Case("RESTORE", f"RESTORE key:{R} 0 {DUMPED} REPLACE"),
+    Case("SCAN MATCH", "SCAN 0 MATCH key:*5 COUNT 100", (KEYS,)),
     Case("SCAN", "SCAN 0 COUNT 10", (KEYS,)),
     Case("SORT", f"SORT list:{R} ALPHA LIMIT 0 10", (LISTS,)),
+    Case("SORT BY GET", f"SORT list:{R} BY nosort LIMIT 0 5 GET key:*", (LISTS,)),
     Case("SORT_RO", f"SORT_RO list:{R} ALPHA LIMIT 0 10", (LISTS,)),
     Case("TOUCH", f"TOUCH key:{R}", (KEYS,)),
     Case("TTL", f"TTL key:{R}", (_TTL,)),
     Case("TYPE", f"TYPE key:{R}", (KEYS,)),
     Case("UNLINK", f"UNLINK key:{R}", _GONE, drain=2),
+)
+
+_SCRIPT = script("return redis.call('get', KEYS[1])")
+_SHA = hashlib.sha1(_SCRIPT.encode(), usedforsecurity=False).hexdigest()
+_LOADED = (KEYS, Fill(f"SCRIPT LOAD {_SCRIPT}", 1))
+SERVER_CASES = (
+    Case("CLIENT|GETNAME", "CLIENT GETNAME"),
+    Case("CLIENT|ID", "CLIENT ID"),
+    Case("CLIENT|SETINFO", "CLIENT SETINFO LIB-NAME sweep"),
+    Case("CLIENT|SETNAME", "CLIENT SETNAME sweep"),
+    Case("CONFIG|GET", "CONFIG GET maxmemory"),
+    Case("DBSIZE", "DBSIZE", (KEYS,)),
+    Case("ECHO", "ECHO hello"),
+    Case("EVAL", f"EVAL {_SCRIPT} 1 key:{R}", (KEYS,)),
+    Case("EVAL_RO", f"EVAL_RO {_SCRIPT} 1 key:{R}", (KEYS,)),
+    Case("EVALSHA", f"EVALSHA {_SHA} 1 key:{R}", _LOADED),
+    Case("EVALSHA_RO", f"EVALSHA_RO {_SHA} 1 key:{R}", _LOADED),
+    Case("HELLO", "HELLO 2"),
+    Case("INFO", "INFO"),
+    Case("MEMORY|USAGE", f"MEMORY USAGE key:{R}", (KEYS,)),
+    Case("PING", "PING"),
+    Case("PUBLISH", f"PUBLISH channel:{R} hello"),
+    Case("PUBSUB|NUMSUB", "PUBSUB NUMSUB channel"),
+    Case("ROLE", "ROLE"),
+    Case("SCRIPT|EXISTS", f"SCRIPT EXISTS {_SHA}"),
+    Case("SCRIPT|LOAD", f"SCRIPT LOAD {_SCRIPT}"),
+    Case("SELECT", "SELECT 0"),
+    Case("SPUBLISH", f"SPUBLISH channel:{R} hello"),
+    Case("TIME", "TIME"),
+    Case("UNWATCH", "UNWATCH"),
 )
 
 COMMANDS: tuple[Case, ...] = (
@@ -309,6 +391,7 @@ COMMANDS: tuple[Case, ...] = (
     *GEO_CASES,
     *HYPERLOGLOG_CASES,
     *GENERIC_CASES,
+    *SERVER_CASES,
 )
 
 

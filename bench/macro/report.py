@@ -11,6 +11,7 @@ from bench.macro import (
     report_scaling,
     report_types,
     shapes,
+    sweep,
     transactions,
     under_move,
     under_save,
@@ -21,6 +22,8 @@ from bench.macro.throughput import TESTS, Throughput, table
 
 
 def _head(result: dict[str, Any]) -> str:
+    if result["scenario"] == "commands":
+        return ""
     machine = result["machine"]
     options = result["options"]
     lines = [
@@ -102,7 +105,7 @@ def _startup(result: dict[str, Any]) -> str:
 TABLES: dict[str, Callable[[dict[str, Any]], str]] = {
     "overview": lambda result: Overview(result).details(),
     "types": report_types.types,
-    "commands": report_types.commands,
+    "commands": sweep.render,
     "bigzset": report_types.big_zset,
     "several": report_types.several_keys,
     "scripts": report_types.scripts,

@@ -11,7 +11,6 @@ from bench.macro.targets import (
     SCRIPTS,
     SEVERAL_KEYS,
     TYPES,
-    WORST_COMMAND,
     Goal,
 )
 from bench.macro.throughput import Throughput, table
@@ -143,26 +142,3 @@ def scripts(result: dict[str, Any]) -> str:
 
 def big_zset(result: dict[str, Any]) -> str:
     return by_depth(result, dict.fromkeys(result["options"]["depths"], Goal(1.0, 1.0)))
-
-
-def commands(result: dict[str, Any]) -> str:
-    """All cases, slowest first; the failed ones lead."""
-    cases = Cases(result)
-    parts = []
-    goals: dict[int, Goal] = {}
-    for row in cases.rows:
-        for depth in cases.figures.depths:
-            goals[depth] = WORST_COMMAND
-            known = {case: cases.ratio(row, depth, case) for case in cases.commands}
-            slowest = sorted(known, key=lambda case, known=known: known[case] or 0.0)  # type: ignore[misc]
-            lines = [
-                [
-                    case.replace("|", " "),
-                    f"`{cases.commands[case][:60]}`",
-                    *cases.cell(row, depth, case),
-                ]
-                for case in slowest
-            ]
-            header = [f"{row}, P={depth}", "command", "redis-server k/s", "own k/s", "ratio"]
-            parts.append(table(header, lines))
-    return "\n\n".join([*parts, "\n".join([*cases.verdicts(goals), *cases.failures()])])

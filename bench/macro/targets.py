@@ -45,8 +45,6 @@ LOGGED: dict[str, dict[int, Goal]] = {
 }
 # Pipeline depth -> goal for a script of one call.
 SCRIPTS: dict[int, Goal] = {1: Goal(0.9, 0.9), 16: Goal(1.2, 1.2), 50: Goal(1.3, 1.3)}
-# No command at all may be slower than this, at P=16.
-WORST_COMMAND = Goal(0.35, 1.0)
 # Growth of memory by the same data.
 MEMORY_RATIO_MAX = 1.02
 # Row and case of the scenarios `transactions` and `pubsub`.

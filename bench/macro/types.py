@@ -173,21 +173,3 @@ def rounds_of_all(
             took = time.monotonic() - begin
             say(f"round {number + 1} of {options.rounds}: {took:.0f} s")
         return comparison.result(cases)
-
-
-def case_by_case(
-    variants: Sequence[Variant], options: Options, cases: Sequence[Case]
-) -> dict[str, Any]:
-    """All rounds of one case, then the next on emptied servers: for a survey of many cases."""
-    with session() as opened:
-        comparison = Comparison(opened, options)
-        comparison.start(variants)
-        for done, case in enumerate(cases):
-            if done % 25 == 0:
-                say(f"{done} of {len(cases)} commands")
-            comparison.load(case, emptied=True)
-            for depth in options.depths:
-                comparison.calibrate(case, depth)
-                for number in range(options.rounds):
-                    comparison.round(number, case, depth)
-        return comparison.result(cases)

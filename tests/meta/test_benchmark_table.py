@@ -1,26 +1,24 @@
-"""The survey of commands leaves none out: a new one needs its line in the benchmark's table."""
+"""The command sweep leaves none out: a new one needs its line in the benchmark's table."""
 
 from __future__ import annotations
 
 import importlib
 from collections import Counter
 
-from bench.macro.every_command import COMMANDS, GROUPS, LEFT_OUT, command_of
+from bench.macro.every_command import COMMANDS, GROUPS, LEFT_OUT, SERVER_CASES, command_of
 from bench.macro.type_cases import BIG_ZSET, TYPES
 from protocol.commands import CommandTable, F
-from tests.support.command_info import BEYOND_72
 
 
 def declared() -> set[str]:
-    """The commands of the data types that a client can also send to the baseline, Redis 7.2."""
+    """The commands of the data types that a client can send."""
     importlib.import_module("shards.commands")
     table: CommandTable = importlib.import_module("router.table").full_table()
-    names = {c.name for c in table if c.group in GROUPS and F.INTERNAL not in c.flags}
-    return names - BEYOND_72
+    return {c.name for c in table if c.group in GROUPS and F.INTERNAL not in c.flags}
 
 
 def test_every_command_of_the_data_types_is_measured() -> None:
-    measured = {command_of(case) for case in COMMANDS}
+    measured = {command_of(case) for case in COMMANDS if case not in SERVER_CASES}
     assert not declared() - measured - LEFT_OUT.keys()
     assert not (measured | LEFT_OUT.keys()) - declared()
     assert not measured & LEFT_OUT.keys()

@@ -68,15 +68,6 @@ def test_a_broken_case_is_below_every_must() -> None:
     assert cases.failures() == ["- shardis-1+1, GET: it said no"]
 
 
-def test_the_survey_lists_the_slowest_first() -> None:
-    survey = measured(0.5, {})
-    for sample in survey["samples"]:
-        if sample["row"] != "redis-server" and sample["test"] == "SET":
-            sample["rps"] *= 3
-    text = report.render({**survey, "scenario": "commands"})
-    assert text.index("| GET |") < text.index("| SET |")
-
-
 def test_memory_above_the_ratio_is_missed() -> None:
     grown = {"redis-server": {"a set": {"used": 100.0, "rss": 100.0}}}
     own = {"shardis-1+1": {"a set": {"used": 90.0, "rss": 110.0}}}
