@@ -23,6 +23,7 @@ from protocol.slots cimport SLOTS, key_slot
 from protocol.table cimport KEYS_NONE, KEYS_RANGE, CommandSpec, NativeTable
 from sessions.buffers.input cimport INPUT_KEEP_BYTES, input_compact, input_free, input_size
 from sessions.buffers.ring cimport Pending, ring_at, ring_count, ring_is_empty
+from sessions.core.parser cimport consume
 from sessions.core.session cimport (
     ATTENTION_ACL, ATTENTION_AUTH, ATTENTION_FEED, ATTENTION_HELD, ATTENTION_MULTI, ATTENTION_PAUSE,
     ATTENTION_PAUSE_ALL, ATTENTION_PAUSE_WRITE, ATTENTION_REFUSE, STATE_BLOCKED,
@@ -89,6 +90,9 @@ cdef class Dispatcher(DispatcherBase):
     def __dealloc__(self):
         free(self.slots)
 
+    cdef int parse(self, Session session, const char *data, size_t n, size_t *consumed) except -1:
+        return consume(session, data, n, consumed)
+
     cdef bint flush(self) except -1:
         return False
 
@@ -104,7 +108,7 @@ cdef class Dispatcher(DispatcherBase):
         session.slot = self.take_slot()
         self.sessions[session.slot] = session
         self.slots[session.slot] = <PyObject *>session
-        session.dispatcher = self
+        session.rules = session.dispatcher = self
         session.id = client_id
         session.created_ms = time.time_ns() // 1_000_000
         session.active_ms = self.now_ms

@@ -11,7 +11,7 @@ FILE_BYTES_MAX = 256 * 1024
 RESULT_BYTES_MAX = 1024 * 1024  # raw samples of a benchmark
 LINE_CHARACTERS_MAX = 100  # as ruff holds for .py
 WITH_LONG_LINES = re.compile(  # to shrink, never to grow
-    r"shards/execution/.*|shards/migration/(leaving|following)\.p..|sessions/core/session\.p..|"
+    r"shards/execution/.*|shards/migration/(leaving|following)\.p..|"
     r"router/worker/dispatch/(batches|coordinator)\.p..|"
     r"shards/port/dispatcher\.p..|protocol/envelope\.pxd"
 )

@@ -1,0 +1,279 @@
+"""The input loop: parse a session's commands and send each to where it runs."""
+
+from protocol.commands import F, Place
+from protocol.errors import quoted, unknown_command, unknown_subcommand, wrong_count
+
+from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
+from libc.stdint cimport int32_t, int64_t, uint32_t, uint8_t
+from libc.string cimport memset
+
+from protocol.buffer cimport Buffer, buffer_append
+from protocol.native cimport CLOCK_MONOTONIC, clock_ns, likely, unlikely
+from protocol.reply cimport Reply
+from protocol.resp cimport SCAN_COMMAND, SCAN_MORE, Limits, ScanResult, scan
+from protocol.table cimport UNKNOWN_COMMAND, UNKNOWN_SUBCOMMAND, CommandSpec, has_one_key, takes
+from sessions.buffers.ring cimport ring_is_empty
+from sessions.core.admission cimport (
+    ADMITTED, HOSTED, POSTPONED, QUEUED, admit, note_command, refuse_busy,
+)
+from sessions.core.multi cimport host_command, queue_command
+from sessions.core.session cimport DispatcherBase, Session
+from sessions.core.state cimport (
+    ATTENTION_AUTH, ATTENTION_CACHING, ATTENTION_CLIENT, ATTENTION_FEED, ATTENTION_MULTI,
+    ATTENTION_SCRIPT, ATTENTION_SUBSCRIBED, HOLD, STATE_BARRIER, STATE_CLOSING, TAKEN, WAIT,
+)
+
+cdef enum:
+    GATHERED_MIN = 4            # scripts, by the size of the first one
+
+cdef uint8_t PLACE_SESSION = Place.SESSION.value
+cdef uint8_t PLACE_SHARD = Place.SHARD.value
+cdef uint8_t PLACE_FANOUT = Place.FANOUT.value
+cdef uint8_t PLACE_HOST = Place.HOST.value
+cdef uint32_t FLAG_INTERNAL = F.INTERNAL
+cdef uint32_t FLAG_PROTECTED = F.PROTECTED
+cdef uint32_t FLAG_SCRIPT = F.NO_MANDATORY_KEYS     # EVAL, FCALL and their relatives have it
+
+
+cdef int consume(Session session, const char *data, size_t n, size_t *consumed) except -1:
+    """Parse and dispatch commands until the input ends or the session has to wait."""
+    cdef DispatcherBase dispatcher = session.dispatcher
+    # What the process itself sends has passed a client's limits, or come from another shard.
+    cdef const Limits *limits = (
+        &dispatcher.limits if likely(session.pinned < 0) else &dispatcher.no_limits)
+    cdef size_t position = 0
+    cdef size_t length
+    cdef const char *raw
+    cdef ScanResult result
+    cdef const CommandSpec *spec
+    cdef int32_t id = session.last_command
+    cdef int admission, submitted
+    cdef bint gated = dispatcher.gate is not None and session.id != 0
+    session.chunk = data
+    session.wanted = 0
+    dispatcher.limits.unauthenticated = session.attention & ATTENTION_AUTH
+    if unlikely(session.attention & ATTENTION_SCRIPT) and ring_is_empty(&session.ring):
+        session.attention &= ~ATTENTION_SCRIPT
+    while position < n and session.state == 0:
+        result = scan(
+            &dispatcher.scan, &session.input.progress, limits, data + position, n - position)
+        if unlikely(result != SCAN_COMMAND):
+            if result == SCAN_MORE:
+                session.wanted = dispatcher.scan.wanted
+            elif session.attention & ATTENTION_SCRIPT and waits_for_script(session, -1, NULL):
+                memset(&session.input.progress, 0, sizeof(session.input.progress))
+            else:
+                dispatcher.finish(session)
+                protocol_error(session)
+                position = n
+            break
+        if unlikely(dispatcher.scan.is_inline):
+            raw = dispatcher.scan.inline_.data
+            length = dispatcher.scan.inline_.used
+        else:
+            raw = data + position
+            length = dispatcher.scan.length
+        if unlikely(dispatcher.scan.argc == 0):
+            position += dispatcher.scan.length
+            if session.attention:
+                session._command_ended()
+            continue
+        id = dispatcher.table.lookup(raw, dispatcher.scan.spans, dispatcher.scan.argc)
+        if unlikely(dispatcher.renames is not None) and session.pinned < 0 and (
+            id < 0 or dispatcher.table.specs[id].renamed
+        ):
+            id = translate(session, id, &raw, &length)
+        if unlikely(session.attention & ATTENTION_SCRIPT) and waits_for_script(session, id, raw):
+            # If more follows, the host may run the scripts as one batch.
+            session.gathers_scripts = (
+                id >= 0 and session.attention == ATTENTION_SCRIPT and dispatcher.renames is None
+                and not gated and dispatcher.table.specs[id].flags & FLAG_SCRIPT != 0
+                and n - position > <size_t>GATHERED_MIN * dispatcher.scan.length
+            )
+            break
+        if unlikely(id < 0):
+            dispatcher.finish(session)
+            reject_unknown(session, raw, id)
+            session._check_output()
+            position += dispatcher.scan.length
+            if session.attention:
+                session._command_ended()
+            continue
+        spec = &dispatcher.table.specs[id]
+        if unlikely(
+            not takes(spec, dispatcher.scan.argc)
+            or (spec.flags & FLAG_INTERNAL and session.pinned < 0)
+        ):
+            dispatcher.finish(session)
+            reject(session, spec, raw)
+            session._check_output()
+        elif unlikely(session.attention or (gated and not has_one_key(spec))) and (
+                admission := admit(session, spec, raw)) != ADMITTED:
+            if admission == QUEUED:
+                queue_command(session, spec, raw, length)
+            elif admission == POSTPONED or (
+                    admission == HOSTED and session._barrier(spec, raw) == HOLD):
+                break
+            session._check_output()
+        elif likely(
+            spec.place == PLACE_SHARD
+            or (
+                spec.place == PLACE_FANOUT
+                # What is protected (DEBUG) has to be allowed by the host first.
+                and (session.pinned >= 0 or (dispatcher.single and not spec.flags & FLAG_PROTECTED))
+            )
+        ):
+            submitted = dispatcher.submit(session, spec, raw, length)
+            if unlikely(submitted != TAKEN):
+                if submitted == WAIT or session._barrier(spec, raw) == HOLD:
+                    break
+            elif unlikely(session.input_replaced):
+                if session.attention:
+                    session._command_ended()
+                break
+            elif unlikely(dispatcher.scan.is_inline):
+                dispatcher.finish(session)
+        elif unlikely(refuse_busy(session, spec)):
+            session._check_output()
+        elif (
+            id == dispatcher.ping_id and dispatcher.scan.argc == 1 and dispatcher.slow_us > 0
+            and not session.attention & ATTENTION_SUBSCRIBED
+        ):
+            # Too fast to be timed, unless the slow log wants every command.
+            dispatcher.finish(session)
+            dispatcher.counts.calls[id] += 1
+            dispatcher.counts.commands += 1
+            session.reply_here(b"+PONG\r\n", 7)
+        elif id == dispatcher.multi_id and not session.attention & ATTENTION_MULTI:
+            dispatcher.finish(session)
+            if unlikely(session.state & STATE_CLOSING):
+                break
+            dispatcher.counts.calls[id] += 1
+            dispatcher.counts.commands += 1
+            session.begin_multi()
+            session.reply_here(b"+OK\r\n", 5)
+        elif spec.place == PLACE_SESSION:
+            dispatcher.finish(session)
+            if unlikely(session.state & STATE_CLOSING):
+                break       # a command in front of this one was its last
+            run_here(session, spec, raw)
+            session._check_output()
+        elif spec.place == PLACE_HOST:
+            if host_command(session, spec, raw) == HOLD:
+                break
+            session._check_output()
+        elif session._barrier(spec, raw) == HOLD:
+            break
+        position += dispatcher.scan.length
+        if unlikely(session.attention):
+            session._command_ended()
+    dispatcher.finish(session)
+    if unlikely(session.attention & ATTENTION_FEED):
+        dispatcher.feed.retract()       # of the command at which it has stopped
+    session.last_command = id
+    consumed[0] = position
+    return 0
+
+
+cdef bint waits_for_script(Session session, int32_t id, const char *raw) except -1:
+    """Stop the session if the next command could overtake a script that may be returned.
+
+    `id` is negative for an invalid command.
+    """
+    cdef DispatcherBase dispatcher = session.dispatcher
+    cdef const CommandSpec *spec
+    if id >= 0 and session.attention == ATTENTION_SCRIPT:
+        spec = &dispatcher.table.specs[id]
+        if spec.place == PLACE_SHARD and dispatcher.follows(session, spec, raw):
+            return False
+    dispatcher.finish(session)
+    if ring_is_empty(&session.ring):
+        session.attention &= ~ATTENTION_SCRIPT
+        return False
+    session.waits_for_barrier = True
+    session.state |= STATE_BARRIER
+    return True
+
+
+cdef int32_t translate(Session session, int32_t id, const char **raw, size_t *length) except? -3:
+    """Rewrite a command's rename-command alias to its real name. Returns the command ID."""
+    cdef DispatcherBase dispatcher = session.dispatcher
+    cdef Buffer *out = &dispatcher.scan.inline_
+    cdef list words = session._arguments(raw[0])
+    cdef bytes name = dispatcher.renames.get(words[0].upper()), word
+    cdef uint32_t i
+    session.argument_bytes = 0
+    if name is None:
+        return id
+    if not name:
+        return UNKNOWN_COMMAND
+    words[0] = name
+    # From here on it is as if it had come inline: its bytes are in that buffer.
+    dispatcher.finish(session)
+    out.used = 0
+    head = b"*%d\r\n" % len(words)
+    buffer_append(out, PyBytes_AS_STRING(head), PyBytes_GET_SIZE(head))
+    for i in range(dispatcher.scan.argc):
+        word = words[i]
+        head = b"$%d\r\n" % len(word)
+        buffer_append(out, PyBytes_AS_STRING(head), PyBytes_GET_SIZE(head))
+        dispatcher.scan.spans[i].offset = out.used
+        dispatcher.scan.spans[i].length = PyBytes_GET_SIZE(word)
+        buffer_append(out, PyBytes_AS_STRING(word), PyBytes_GET_SIZE(word))
+        buffer_append(out, b"\r\n", 2)
+    dispatcher.scan.is_inline = True
+    raw[0] = out.data
+    length[0] = out.used
+    return dispatcher.table.lookup(out.data, dispatcher.scan.spans, dispatcher.scan.argc)
+
+
+cdef int run_here(Session session, const CommandSpec *spec, const char *raw) except -1:
+    cdef DispatcherBase dispatcher = session.dispatcher
+    cdef Reply reply = Reply(session.resp)
+    cdef int64_t started = clock_ns(CLOCK_MONOTONIC)
+    cdef list arguments = session._arguments(raw)
+    cdef int database = session.database
+    command = dispatcher.table.table.by_id[spec.id]
+    session.last_command = spec.id
+    session.running_bytes = 0 if session.input.buffer.used else dispatcher.scan.length
+    session._call(command, arguments, reply)
+    if unlikely(session.attention & ATTENTION_CACHING) and command.container == "CLIENT":
+        session.attention |= ATTENTION_CLIENT
+    if unlikely(session.attention & ATTENTION_FEED and session.database != database):
+        note_command(session, spec, raw)    # again: Redis shows SELECT in the new database
+    session._count_here(spec.id, clock_ns(CLOCK_MONOTONIC) - started, arguments)
+    session.running_bytes = 0
+    session.argument_bytes = 0
+    data = reply.take()
+    session.reply_here(PyBytes_AS_STRING(data), PyBytes_GET_SIZE(data))
+    return 0
+
+
+cdef int reject(Session session, const CommandSpec *spec, const char *raw) except -1:
+    command = session.dispatcher.table.table.by_id[spec.id]
+    if F.INTERNAL in command.flags and session.pinned < 0:
+        return reject_unknown(session, raw, UNKNOWN_COMMAND)
+    if session.attention & ATTENTION_FEED and <int32_t>spec.id == session.dispatcher.exec_id:
+        note_command(session, spec, raw)           # it ends its MULTI all the same
+    return session._refuse(spec.id, wrong_count(command.name.encode()).message)
+
+
+cdef int reject_unknown(Session session, const char *raw, int32_t id) except -1:
+    cdef list arguments = session._arguments(raw)
+    if quoted(arguments[0]).lower() in (b"post", b"host:"):
+        # A browser was made to speak to us: whoever did that may not learn or change anything.
+        session.dispatcher.warn_of_http(session.address)
+        session.abort()
+        return 0
+    if id != UNKNOWN_SUBCOMMAND:
+        return session._refuse(-1, unknown_command(arguments).message)
+    return session._refuse(-1, unknown_subcommand(arguments).message)
+
+
+cdef int protocol_error(Session session) except -1:
+    message = PyBytes_FromStringAndSize(
+        session.dispatcher.scan.error, session.dispatcher.scan.error_length
+    )
+    session._refuse(-1, message)
+    session.close_after_reply()
+    return 0

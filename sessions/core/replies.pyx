@@ -1,0 +1,170 @@
+"""A session's output: replies in request order, and client-output-buffer-limit."""
+
+import logging
+
+cimport cython
+from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
+from libc.stdint cimport int32_t, uint32_t, uint64_t
+
+from protocol.buffer cimport buffer_append
+from protocol.envelope cimport RUN_REPLY_OFF
+from protocol.native cimport likely, unlikely
+from sessions.buffers.output cimport Output, output_clear_tail, output_empty, output_pop_block
+from sessions.buffers.ring cimport Pending, ring_at, ring_is_empty, ring_last, ring_open
+from sessions.core.client_list cimport OUTPUT_FREE_BYTES, ClientListEntry
+from sessions.core.rules cimport CLASS_REPLICA, ClientRules
+from sessions.core.state cimport (
+    ATTENTION_AUTH, STATE_BARRIER, STATE_BLOCKED, STATE_CLOSING, STATE_THROTTLED, STATE_WAITS,
+)
+
+cdef enum:
+    # Beyond it, so much is for a client that has never said AUTH: as Redis since April 2025.
+    OUTPUT_UNAUTHENTICATED_BYTES_MAX = 1024
+    OUTPUT_UNCHECKED_BYTES_MAX = 65536  # of replies made here between two looks at the limits
+
+logger = logging.getLogger("shardis")
+
+
+@cython.no_gc_clear
+cdef class ClientOutput(ClientListEntry):
+    """The layer of Session that queues replies; see session.pxd."""
+
+    cdef void reply_here(self, const char *data, size_t n) noexcept:
+        """Queue a reply that was made in this process, after all that is still open."""
+        cdef Pending *last
+        if unlikely(n == 0 or self.run_flags & RUN_REPLY_OFF):
+            return
+        self.unchecked += n
+        if ring_is_empty(&self.ring):
+            buffer_append(&self.output.tail, data, n)
+            self.mark_dirty()
+            return
+        last = ring_last(&self.ring)
+        if last.shard >= 0 or not last.done:
+            last = self.open_pending(-1, 0, 0, False)
+            last.done = True
+        buffer_append(&last.output.tail, data, n)
+
+    cdef int _fail(self, int32_t id, bytes message) except -1:
+        """Answer with an error of a command that has run here."""
+        cdef bytes data = b"-%b\r\n" % message
+        self.rules.counts.calls[id] += 1
+        self.rules.counts.commands += 1
+        self.rules.counts.count_failure(id, message)
+        self.reply_here(PyBytes_AS_STRING(data), PyBytes_GET_SIZE(data))
+        return 0
+
+    cdef Pending *open_pending(self, int32_t shard, uint32_t commands, uint32_t bytes,
+                               bint writes) noexcept:
+        """Append a ring entry. Its sequence number is `ring.tail` before the call."""
+        cdef Pending *pending = ring_open(&self.ring, shard, commands, bytes, writes)
+        pending.muted = self.run_flags & RUN_REPLY_OFF != 0
+        if unlikely(self.ring.bytes > SESSION_BYTES_IN_FLIGHT_MAX) and self.pinned < 0:
+            self.state |= STATE_THROTTLED
+        return pending
+
+    cdef Output *output_for(self, uint32_t sequence) noexcept:
+        """The buffer for this entry's replies: the socket's if it is the oldest, else its own."""
+        if likely(sequence == self.ring.head):
+            if not self.is_dirty:
+                self.mark_dirty()
+            return &self.output
+        return &ring_at(&self.ring, sequence).output
+
+    def take_output(self, size_t bytes_max=<size_t>-1):
+        """What can be sent now, up to so many bytes; for drivers in Python. O(bytes)."""
+        cdef Output *output = &self.output
+        cdef list parts = []
+        cdef const char *data
+        cdef size_t size, n
+        while bytes_max:
+            if output.first != NULL:
+                if not output.first.ready:
+                    break
+                data = output.first.data
+                size = output.first.size
+            else:
+                data = output.tail.data
+                size = output.tail.used
+                if size == 0:
+                    break
+            n = min(size - output.sent, bytes_max)
+            parts.append(PyBytes_FromStringAndSize(data + output.sent, n))
+            bytes_max -= n
+            output.sent += n
+            if output.sent < size:
+                break
+            if output.first != NULL:
+                output_pop_block(output)
+            else:
+                output_clear_tail(output)
+        if parts:
+            self.active_ms = self.rules.now_ms
+        return parts[0] if len(parts) == 1 else b"".join(parts)
+
+    cdef bint finished(self) noexcept:
+        """Nothing is left to answer or to send."""
+        return (
+            ring_is_empty(&self.ring)
+            and output_empty(&self.output)
+            and not self.state & STATE_BLOCKED
+            and not (self.state & STATE_BARRIER and not self.waits_for_barrier)
+        )
+
+    cdef bint ends(self) noexcept:
+        """Whether to close now: nothing more will come, and everything is answered and sent."""
+        if self.input_ended and not self.state & STATE_WAITS:
+            self.state |= STATE_CLOSING
+        return self.state & STATE_CLOSING and self.finished()
+
+    @property
+    def ended(self):
+        """Whether a driver should close the connection; see `ends`."""
+        return bool(self.ends())
+
+    # -- limits
+
+    cpdef bint close_over_limit(self) except -1:
+        """Close the connection if it exceeds client-output-buffer-limit; whether it did."""
+        if likely(not self.exceeds_output_limit()):
+            return False
+        logger.warning(
+            "Client %s scheduled to be closed ASAP for overcoming of output buffer limits.",
+            self.description(),
+        )
+        self.abort()
+        return True
+
+    cdef bint exceeds_output_limit(self) noexcept:
+        """Whether unsent replies exceed the hard limit, or the soft limit for too long."""
+        cdef ClientRules rules = self.rules
+        cdef uint64_t hard = rules.output_hard[self.output_class]
+        cdef uint64_t soft = rules.output_soft[self.output_class]
+        cdef bint stranger = self.attention & ATTENTION_AUTH and not self.ever_authenticated
+        cdef size_t unsent
+        if likely(hard == 0 and soft == 0 and not stranger) or self.output_class == CLASS_REPLICA:
+            return False
+        unsent = self.unsent()
+        if unsent <= OUTPUT_FREE_BYTES:
+            unsent = 0
+        if unlikely(stranger and unsent > OUTPUT_UNAUTHENTICATED_BYTES_MAX):
+            return True
+        if hard and unsent >= hard:
+            return True
+        if soft == 0 or unsent < soft:
+            self.over_soft_ms = 0
+        elif self.over_soft_ms == 0:
+            self.over_soft_ms = rules.now_ms
+        else:
+            return rules.now_ms - self.over_soft_ms > rules.output_soft_ms[self.output_class]
+        return False
+
+    cdef int _check_output(self) except -1:
+        """Check the output limits after a local reply, because one read can produce many.
+
+        An unauthenticated client is checked after each reply, others periodically.
+        """
+        if unlikely(self.attention & ATTENTION_AUTH or self.unchecked > OUTPUT_UNCHECKED_BYTES_MAX):
+            self.unchecked = 0
+            self.close_over_limit()
+        return 0
