@@ -15,6 +15,9 @@ from enum import Enum, IntFlag, auto
 from types import ModuleType
 from typing import Any, TypeVar
 
+from protocol.strategies import Compute, PerKey, Strategy
+from protocol.strategies import Response as Response
+
 Handler = TypeVar("Handler", bound=Callable[..., Any])
 
 
@@ -67,20 +70,6 @@ class Request(Enum):
     SPECIAL = "special"
 
 
-class Response(Enum):
-    """Redis's response_policy tip."""
-
-    DEFAULT = None
-    ONE_SUCCEEDED = "one_succeeded"
-    ALL_SUCCEEDED = "all_succeeded"
-    AGG_LOGICAL_AND = "agg_logical_and"
-    AGG_LOGICAL_OR = "agg_logical_or"
-    AGG_MIN = "agg_min"
-    AGG_MAX = "agg_max"
-    AGG_SUM = "agg_sum"
-    SPECIAL = "special"
-
-
 @dataclass(frozen=True, slots=True)
 class Keys:
     """One key specification: where keys are, and how they are accessed.
@@ -105,6 +94,12 @@ class Keys:
         return self.first if self.last is None else self.last
 
 
+def has_several(keys: Iterable[Keys]) -> bool:
+    """Whether these specifications can name more than one key."""
+    real = [spec for spec in keys if "not_key" not in spec.flags.lower().split()]
+    return len(real) > 1 or any(spec.count_at or spec.last_index != spec.first for spec in real)
+
+
 @dataclass(frozen=True, slots=True)
 class Command:
     """The declaration of one command or subcommand."""
@@ -124,6 +119,7 @@ class Command:
     # A log may have the call as it came. Else the handler says what is to be logged once it has
     # changed something: chance, clocks and waiting are nothing to repeat.
     verbatim: bool = False
+    cross: Strategy | None = None  # how it runs when its keys are on different shards
     id: int = -1  # index in the table
     subcommands: tuple[Command, ...] = field(default=())
 
@@ -150,6 +146,7 @@ def command(
     route_at: int = 0,
     verbatim: bool = False,
     group: str = "",
+    cross: Strategy | None = None,
 ) -> Callable[[Handler], Handler]:
     """Declare the decorated function as the handler of a command.
 
@@ -157,6 +154,14 @@ def command(
     (CONFIG, OBJECT, ...) are declared like any other, with a handler that is run when no
     subcommand matches, or without subcommand.
     """
+    specs = (keys,) if isinstance(keys, Keys) else tuple(keys)
+    is_exempt = place is not Place.SHARD or flags & (F.INTERNAL | F.NO_MANDATORY_KEYS)
+    if cross is None and has_several(specs) and not is_exempt:
+        if F.WRITE in flags:
+            raise DeclarationError(f"{name}: a multi-key write needs a strategy (cross=...)")
+        cross = Compute()
+    if isinstance(cross, PerKey):
+        request, response = Request.MULTI_SHARD, cross.merge
 
     def declare(handler: Handler) -> Handler:
         if not handler.__doc__:
@@ -171,7 +176,7 @@ def command(
             name=name,
             arity=arity,
             flags=flags,
-            keys=(keys,) if isinstance(keys, Keys) else tuple(keys),
+            keys=specs,
             place=place,
             request=request,
             response=response,
@@ -181,6 +186,7 @@ def command(
             handler=handler,
             route_at=route_at,
             verbatim=verbatim,
+            cross=cross,
         )
         declarations = getattr(handler, "commands", ())
         handler.commands = (*declarations, declared)  # type: ignore[attr-defined]

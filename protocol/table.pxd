@@ -24,7 +24,8 @@ cdef struct CommandSpec:
     int16_t key_step
     uint8_t route_at
     uint8_t incomplete      # its specs do not name all keys: with options it may need any
-    uint8_t multi_shard     # its request policy is MULTI_SHARD
+    uint8_t strategy        # Strategy (cross.pxd)
+    uint8_t traits          # Trait bits (cross.pxd)
     uint8_t is_container    # has subcommands: argument 1 selects one
     uint8_t is_subcommand   # its name is "container|sub": never found by argument 0 alone
     uint8_t extractor       # KeyExtractor

@@ -12,8 +12,10 @@ from libc.string cimport memcpy, memset
 
 from collections.abc import Iterable
 
+from protocol import strategies
 from protocol.command_info import NOT_KEY, legacy_range
-from protocol.commands import DeclarationError, F, Request
+from protocol.commands import DeclarationError, F
+from protocol cimport cross
 from protocol.native cimport likely, load32, load64, out_of_memory, unlikely
 from protocol.numbers cimport parse_int64
 from protocol.resp cimport Span
@@ -33,6 +35,25 @@ cdef dict CHANNELS = {
     "SSUBSCRIBE": CHANNELS_ALL,
     "PSUBSCRIBE": CHANNELS_PATTERNS,
 }
+cdef dict STRATEGIES = {
+    strategies.PerKey: cross.CROSS_PER_KEY,
+    strategies.AllOrNone: cross.CROSS_ALL_OR_NONE,
+    strategies.FirstNonEmpty: cross.CROSS_FIRST_NON_EMPTY,
+    strategies.Move: cross.CROSS_MOVE,
+    strategies.Rename: cross.CROSS_RENAME,
+    strategies.Compute: cross.CROSS_COMPUTE,
+    strategies.PerStream: cross.CROSS_PER_STREAM,
+    strategies.FanOut: cross.CROSS_FAN_OUT,
+    strategies.Nondeterministic: cross.CROSS_NONDETERMINISTIC,
+    strategies.InPlace: cross.CROSS_IN_PLACE,
+    strategies.Stepwise: cross.CROSS_STEPWISE,
+}
+
+
+cdef int traits_of(compute) except -1:
+    return ((cross.TRAIT_SELECTIVE if compute.selective and not compute.only_if else 0)
+            | (cross.TRAIT_CONVERTS if compute.converts else 0)
+            | (cross.TRAIT_MAY_LEAVE_DATABASE if compute.leaves_database else 0))
 
 
 cdef inline uint64_t upper(uint64_t word) noexcept nogil:
@@ -159,7 +180,10 @@ cdef class NativeTable:
         spec.route_at = declared.route_at
         spec.logging = (LOG_VERBATIM if declared.verbatim else 0) | (
             LOG_APART if F.TOUCHES_ARBITRARY_KEYS in declared.flags else 0)
-        spec.multi_shard = declared.request is Request.MULTI_SHARD
+        spec.strategy = cross.CROSS_NONE if declared.cross is None else STRATEGIES[
+            type(declared.cross)]
+        if spec.strategy == cross.CROSS_COMPUTE:
+            spec.traits = traits_of(declared.cross)
         spec.is_container = bool(declared.subcommands)
         spec.is_subcommand = declared.container is not None
         spec.key_spec_first = <uint16_t>first_spec

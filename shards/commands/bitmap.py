@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 
 from protocol.commands import F, Keys, command
 from protocol.errors import SYNTAX, CommandError, quoted
+from protocol.strategies import Compute
 from shards.arguments.options import INT64_MAX, int64, word
 from shards.kernels import bits
 from shards.lane.effects import NO_EVENT
@@ -186,6 +187,7 @@ def combined(name: bytes, strings: list[bytes]) -> bytes:
     flags=F.WRITE | F.DENYOOM,
     verbatim=True,
     keys=(Keys(2, flags="OW update"), Keys(3, -1, flags="RO access")),
+    cross=Compute(),
 )
 def bitop(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Combine strings bit by bit and store the result. O(N) for N bytes."""

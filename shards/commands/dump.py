@@ -17,6 +17,7 @@ from persistence.rdb.unsupported import payload_refusal
 from protocol.commands import F, Keys, command
 from protocol.errors import CommandError
 from protocol.slots import key_slot
+from protocol.strategies import Stepwise
 from sessions.cluster.targets import BlockingWaits, Migration, Targets, Value, finish_now, migrate
 from sessions.net.tls_context import migration_context
 from shards.arguments.options import Option, Options, int64
@@ -107,6 +108,7 @@ class OwnKeys:
     acl=("keyspace", "dangerous"),
     tips=("nondeterministic_output",),
     group="generic",
+    cross=Stepwise(),
 )
 def migrate_(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Move keys to another server, as a script asks for it: the shard does nothing else meanwhile.

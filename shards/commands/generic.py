@@ -20,6 +20,7 @@ from protocol.glob import matching
 from protocol.help import help_reply
 from protocol.numbers import parse_int64
 from protocol.slots import SLOTS
+from protocol.strategies import Compute, PerKey, Rename, Stepwise
 from shards.arguments.options import (
     INT64_MAX,
     INT64_MIN,
@@ -66,8 +67,7 @@ LFU_NOT_SELECTED = (
     flags=F.WRITE,
     verbatim=True,
     keys=Keys(1, -1, flags="RM delete"),
-    request=Request.MULTI_SHARD,
-    response=Response.AGG_SUM,
+    cross=PerKey(merge=Response.AGG_SUM),
 )
 @command(
     "UNLINK",
@@ -75,8 +75,7 @@ LFU_NOT_SELECTED = (
     flags=F.WRITE | F.FAST,
     verbatim=True,
     keys=Keys(1, -1, flags="RM delete"),
-    request=Request.MULTI_SHARD,
-    response=Response.AGG_SUM,
+    cross=PerKey(merge=Response.AGG_SUM),
 )
 def delete(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Delete keys and return how many there were. O(N) for N keys."""
@@ -93,8 +92,7 @@ def delete(ctx: Context, args: list[bytes], reply: Reply) -> None:
     arity=-2,
     flags=F.READONLY | F.FAST,
     keys=Keys(1, -1, flags="RO"),
-    request=Request.MULTI_SHARD,
-    response=Response.AGG_SUM,
+    cross=PerKey(merge=Response.AGG_SUM),
 )
 def exists(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Count the keys that exist; one named twice counts twice. O(N) for N keys."""
@@ -106,8 +104,7 @@ def exists(ctx: Context, args: list[bytes], reply: Reply) -> None:
     arity=-2,
     flags=F.READONLY | F.FAST,
     keys=Keys(1, -1, flags="RO"),
-    request=Request.MULTI_SHARD,
-    response=Response.AGG_SUM,
+    cross=PerKey(merge=Response.AGG_SUM),
 )
 def touch(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Count the keys that exist, and note them as just used. O(N) for N keys."""
@@ -131,6 +128,7 @@ def type_(ctx: Context, args: list[bytes], reply: Reply) -> None:
     flags=F.WRITE,
     verbatim=True,
     keys=(Keys(1, flags="RW access delete"), Keys(2, flags="OW update")),
+    cross=Rename(overwrites=True),
 )
 def rename(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Give a key another name, overwriting a key of that name. O(1)."""
@@ -148,6 +146,7 @@ def rename(ctx: Context, args: list[bytes], reply: Reply) -> None:
     flags=F.WRITE | F.FAST,
     verbatim=True,
     keys=(Keys(1, flags="RW access delete"), Keys(2, flags="OW insert")),
+    cross=Rename(overwrites=False),
 )
 def renamenx(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Give a key another name, unless a key of that name exists. O(1)."""
@@ -202,6 +201,9 @@ def copy_options(args: list[bytes], databases: int, current: int) -> CopyOptions
     flags=F.WRITE | F.DENYOOM,
     verbatim=True,
     keys=(Keys(1, flags="RO access"), Keys(2, flags="OW update")),
+    cross=Compute(
+        keeps_target=lambda args: len(args) == 3, leaves_database=lambda args: len(args) > 4
+    ),
 )
 def copy(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Copy a key with its expiry to another name or database. O(N) for N nested items."""
@@ -225,6 +227,7 @@ def copy(ctx: Context, args: list[bytes], reply: Reply) -> None:
     flags=F.WRITE | F.FAST,
     verbatim=True,
     keys=Keys(1, flags="RW access update"),
+    cross=Stepwise(),
 )
 def move(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Move a key to another database, unless that has a key of this name. O(1)."""

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING
 
 from protocol.commands import F, Keys, command
 from protocol.errors import SYNTAX, CommandError, quoted
+from protocol.strategies import Compute, Selection
 from shards.arguments.options import int64, word
 from shards.arguments.ranges import Range
 from shards.commands.zset import add as add_scores
@@ -348,6 +349,7 @@ def geosearch(ctx: Context, args: list[bytes], reply: Reply) -> None:
     flags=F.WRITE | F.DENYOOM,
     verbatim=True,
     keys=(Keys(1, flags="OW update"), Keys(2, flags="RO access")),
+    cross=Compute(selective=Selection.RANGE),
 )
 def geosearchstore(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Store the members within a circle or a box. O(n log n + log m)."""
@@ -372,6 +374,7 @@ def stored_at(index: int) -> tuple[Keys, ...]:
     flags=F.WRITE | F.DENYOOM,
     verbatim=True,
     keys=stored_at(6),
+    cross=Compute(selective=Selection.RANGE, event=b"georadiusstore"),
 )
 def georadius(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Return or store the members around a position. O(n + log m)."""
@@ -395,6 +398,7 @@ def georadius_ro(ctx: Context, args: list[bytes], reply: Reply) -> None:
     flags=F.WRITE | F.DENYOOM,
     verbatim=True,
     keys=stored_at(5),
+    cross=Compute(selective=Selection.RANGE, event=b"georadiusstore"),
 )
 def georadiusbymember(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Return or store the members around a member. O(n + log m)."""

@@ -10,6 +10,7 @@ from protocol.commands import F, Keys, command
 from protocol.errors import NAN_OR_INFINITY, NOT_FLOAT, SYNTAX, CommandError, wrong_count
 from protocol.glob import match
 from protocol.numbers import add_long_doubles, parse_int64
+from protocol.strategies import InPlace
 from shards.arguments.options import INT64_MAX, INT64_MIN, Option, Options, as_is, int64, word
 from shards.commands.drawing import NOT_A_COUNT, check_count, drawn
 from shards.commands.generic import SCAN_COUNT, count_of_keys, scan_cursor
@@ -347,6 +348,7 @@ def write_pairs(reply: Reply, pairs: Iterable[Pair], with_values: bool) -> None:
     flags=F.READONLY,
     keys=READ,
     tips=("nondeterministic_output",),
+    cross=InPlace(),
 )
 def hscan(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Iterate over the fields of a hash in small steps. O(1) for each call.

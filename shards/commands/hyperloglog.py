@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING
 
 from protocol.commands import F, Keys, command
 from protocol.errors import CommandError, quoted
+from protocol.strategies import Compute
 from shards.arguments.options import word
 from shards.kernels.hll import REGISTERS, estimate, self_test
 from shards.lane.effects import NO_EVENT
@@ -47,6 +48,7 @@ def pfadd(ctx: Context, args: list[bytes], reply: Reply) -> None:
         notes="RW because it may change the internal representation of the key,"
         " and propagate to replicas",
     ),
+    cross=Compute(),
 )
 def pfcount(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Estimate how many different elements were added to one or more HyperLogLogs. O(N) for N keys.
@@ -83,6 +85,7 @@ def pfcount(ctx: Context, args: list[bytes], reply: Reply) -> None:
     flags=F.WRITE | F.DENYOOM,
     verbatim=True,
     keys=(Keys(1, flags="RW access insert"), Keys(2, -1, flags="RO access")),
+    cross=Compute(),
 )
 def pfmerge(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Merge HyperLogLogs into the first one. O(N) for N keys."""

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING
 
 from protocol.commands import F, Keys, command
 from protocol.errors import NO_SUCH_KEY, SYNTAX, CommandError, wrong_count
+from protocol.strategies import FirstNonEmpty, Move
 from shards.arguments.options import INT64_MAX, INT64_MIN, Option, Options, int64, word
 from shards.arguments.timeouts import timeout_ms
 from shards.views.list import ListView
@@ -390,12 +391,29 @@ def move(
     reply.bulk_or_null(value)
 
 
+BETWEEN_SIDES = Move(
+    type=b"list",
+    peek=lambda args: [b"LINDEX", args[1], b"-1" if side(args[3]) else b"0"],
+    take=lambda args: [b"SHARDIS.POP", args[1], b"RIGHT" if side(args[3]) else b"LEFT"],
+    give=lambda args: [b"RPUSH" if side(args[4]) else b"LPUSH", args[2]],
+    replicated_as=b"LMOVE",
+)
+TAIL_TO_HEAD = Move(
+    type=b"list",
+    peek=lambda args: [b"LINDEX", args[1], b"-1"],
+    take=lambda args: [b"SHARDIS.POP", args[1], b"RIGHT"],
+    give=lambda args: [b"LPUSH", args[2]],
+    replicated_as=b"RPOPLPUSH",
+)
+
+
 @command(
     "LMOVE",
     arity=5,
     flags=F.WRITE | F.DENYOOM,
     verbatim=True,
     keys=MOVED,
+    cross=BETWEEN_SIDES,
 )
 def lmove(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Move an element from an end of one list to an end of another. O(1)."""
@@ -408,6 +426,7 @@ def lmove(ctx: Context, args: list[bytes], reply: Reply) -> None:
     flags=F.WRITE | F.DENYOOM,
     verbatim=True,
     keys=MOVED,
+    cross=TAIL_TO_HEAD,
 )
 def rpoplpush(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Move the last element of one list to the front of another. O(1)."""
@@ -419,6 +438,7 @@ def rpoplpush(ctx: Context, args: list[bytes], reply: Reply) -> None:
     arity=6,
     flags=F.WRITE | F.DENYOOM | F.BLOCKING,
     keys=MOVED,
+    cross=BETWEEN_SIDES,
 )
 def blmove(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Move an element as LMOVE does, and wait for one if there is none. O(1)."""
@@ -432,6 +452,7 @@ def blmove(ctx: Context, args: list[bytes], reply: Reply) -> None:
     arity=4,
     flags=F.WRITE | F.DENYOOM | F.BLOCKING,
     keys=MOVED,
+    cross=TAIL_TO_HEAD,
 )
 def brpoplpush(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Move an element as RPOPLPUSH does, and wait for one if there is none. O(1)."""
@@ -481,6 +502,7 @@ def pop_many(
     arity=-4,
     flags=F.WRITE,
     keys=Keys(2, count_at=1, flags="RW access delete"),
+    cross=FirstNonEmpty(type=b"list"),
 )
 def lmpop(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Take elements off the first of several lists that has any. O(N+M) for N keys, M elements."""
@@ -492,6 +514,7 @@ def lmpop(ctx: Context, args: list[bytes], reply: Reply) -> None:
     arity=-5,
     flags=F.WRITE | F.BLOCKING,
     keys=Keys(3, count_at=2, flags="RW access delete"),
+    cross=FirstNonEmpty(type=b"list"),
 )
 def blmpop(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Take elements as LMPOP does, and wait for some if there are none. O(N+M)."""
@@ -516,6 +539,7 @@ def blocking_pop(ctx: Context, args: list[bytes], reply: Reply, at_tail: bool) -
     arity=-3,
     flags=F.WRITE | F.BLOCKING,
     keys=Keys(1, -2, flags="RW access delete"),
+    cross=FirstNonEmpty(type=b"list"),
 )
 def blpop(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Take the first element of the first list that has one, or wait for it. O(N) for N keys."""
@@ -527,6 +551,7 @@ def blpop(ctx: Context, args: list[bytes], reply: Reply) -> None:
     arity=-3,
     flags=F.WRITE | F.BLOCKING,
     keys=Keys(1, -2, flags="RW access delete"),
+    cross=FirstNonEmpty(type=b"list"),
 )
 def brpop(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Take the last element of the first list that has one, or wait for it. O(N) for N keys."""

@@ -13,6 +13,7 @@ from protocol.errors import NO_SUCH_KEY, SYNTAX, CommandError, bad_subcommand, u
 from protocol.glob import match
 from protocol.help import help_reply
 from protocol.numbers import parse_int64
+from protocol.strategies import InPlace
 from shards.arguments.options import INT32_MAX, Option, Options, int64, word
 from shards.commands.generic import references
 from shards.inspect.digest import of_value
@@ -294,6 +295,7 @@ USAGE_OPTIONS = Options(Option(b"SAMPLES", samples))
     arity=-3,
     flags=F.READONLY,
     keys=Keys(2, flags="RO"),
+    cross=InPlace(),
 )
 def memory_usage(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Return how many bytes a key and its value take. O(N) for N samples.

@@ -7,6 +7,8 @@ from typing import TYPE_CHECKING
 from protocol.commands import F, Keys, command
 from protocol.errors import SYNTAX, CommandError
 from protocol.glob import matching
+from protocol.replies import elements
+from protocol.strategies import Compute, InPlace, Move, Nondeterministic, Selection
 from shards.arguments.options import INT64_MAX, Option, Options, as_is, int64
 from shards.commands.drawing import NOT_A_COUNT, check_count, drawn
 from shards.commands.generic import scan_cursor
@@ -135,12 +137,19 @@ def smembers(ctx: Context, args: list[bytes], reply: Reply) -> None:
     reply_set(reply, SetView.open(ctx, args[1]).members())
 
 
+def remove_popped(args: list[bytes], reply: bytes) -> list[bytes]:
+    """The SREM that has the effect of an SPOP with this raw reply."""
+    popped = [reply] if len(args) == 2 else elements(b"*" + reply[1:])
+    return [b"SREM", args[1], *(bulk.partition(b"\n")[2][:-2] for bulk in popped)]
+
+
 @command(
     "SPOP",
     arity=-2,
     flags=F.WRITE | F.FAST,
     keys=Keys(1, flags="RW access delete"),
     tips=("nondeterministic_output",),
+    cross=Nondeterministic(effect=remove_popped),
 )
 def spop(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Remove members chosen by chance from a set and return them. O(N) for N of them.
@@ -210,6 +219,13 @@ def srandmember(ctx: Context, args: list[bytes], reply: Reply) -> None:
     flags=F.WRITE | F.FAST,
     verbatim=True,
     keys=(Keys(1, flags="RW access delete"), Keys(2, flags="RW insert")),
+    cross=Move(
+        type=b"set",
+        peek=lambda args: [b"SISMEMBER", args[1], args[3]],
+        take=lambda args: [b"SREM", args[1], args[3]],
+        give=lambda args: [b"SADD", args[2]],
+        element_at=3,
+    ),
 )
 def smove(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Move a member from one set to another. O(1).
@@ -240,6 +256,9 @@ def smove(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 # Several sets
 
+INTERSECTS = Compute(selective=Selection.INTERSECTION, type=b"set")
+SUBTRACTS = Compute(selective=Selection.DIFFERENCE, type=b"set")
+
 
 def open_all(ctx: Context, keys: list[bytes]) -> list[SetView]:
     """The sets at several keys. Raises WRONGTYPE if any of them is something else."""
@@ -260,6 +279,7 @@ def store(ctx: Context, key: bytes, result: SetResult, event: bytes, reply: Repl
     flags=F.READONLY,
     keys=SOURCES,
     tips=("nondeterministic_output_order",),
+    cross=INTERSECTS,
 )
 def sinter(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Return the members that all of several sets have. O(N*M) for N in the smallest of M."""
@@ -274,6 +294,7 @@ SINTERCARD_OPTIONS = Options(Option(b"LIMIT", lambda argument: positive(argument
     arity=-3,
     flags=F.READONLY,
     keys=Keys(2, count_at=1, flags="RO access"),
+    cross=INTERSECTS,
 )
 def sintercard(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Count the members that all of several sets have. O(N*M) for N in the smallest of M."""
@@ -291,6 +312,7 @@ def sintercard(ctx: Context, args: list[bytes], reply: Reply) -> None:
     flags=F.WRITE | F.DENYOOM,
     verbatim=True,
     keys=(Keys(1, flags="RW update"), STORED_SOURCES),
+    cross=INTERSECTS,
 )
 def sinterstore(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Store the members that all of several sets have. O(N*M) for N in the smallest of M."""
@@ -303,6 +325,7 @@ def sinterstore(ctx: Context, args: list[bytes], reply: Reply) -> None:
     flags=F.READONLY,
     keys=SOURCES,
     tips=("nondeterministic_output_order",),
+    cross=Compute(),
 )
 def sunion(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Return the members that any of several sets has. O(N) for N in all of them."""
@@ -315,6 +338,7 @@ def sunion(ctx: Context, args: list[bytes], reply: Reply) -> None:
     flags=F.WRITE | F.DENYOOM,
     verbatim=True,
     keys=(REPLACED, STORED_SOURCES),
+    cross=Compute(),
 )
 def sunionstore(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Store the members that any of several sets has. O(N) for N in all of them."""
@@ -327,6 +351,7 @@ def sunionstore(ctx: Context, args: list[bytes], reply: Reply) -> None:
     flags=F.READONLY,
     keys=SOURCES,
     tips=("nondeterministic_output_order",),
+    cross=SUBTRACTS,
 )
 def sdiff(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Return the members of a set that no other of several has. O(N) for N in all of them."""
@@ -339,6 +364,7 @@ def sdiff(ctx: Context, args: list[bytes], reply: Reply) -> None:
     flags=F.WRITE | F.DENYOOM,
     verbatim=True,
     keys=(REPLACED, STORED_SOURCES),
+    cross=SUBTRACTS,
 )
 def sdiffstore(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Store the members of a set that no other of several has. O(N) for N in all of them."""
@@ -365,6 +391,7 @@ SSCAN_OPTIONS = Options(Option(b"COUNT", count_of_members), Option(b"MATCH", as_
     flags=F.READONLY,
     keys=READ,
     tips=("nondeterministic_output",),
+    cross=InPlace(),
 )
 def sscan(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Iterate over the members of a set in small steps. O(1) for each call.

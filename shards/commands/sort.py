@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 from protocol.commands import F, Keys, command
 from protocol.errors import SYNTAX, WRONG_TYPE, CommandError
 from protocol.numbers import parse_int64
+from protocol.strategies import Compute, Selection
 from shards.arguments.options import int64, word
 from shards.views.hash import HashView
 from shards.views.list import ListView
@@ -254,6 +255,15 @@ def sort_key(ctx: Context, wanted: Sorting, key: bytes, reply: Reply) -> None:
     reply.integer(len(result))
 
 
+def stores_without_patterns(args: list[bytes]) -> bool:
+    return b"STORE" in map(bytes.upper, args[2:]) and not any(b"*" in arg for arg in args[2:])
+
+
+def sort_nothing(key: bytes) -> list[bytes]:
+    """A SORT whose only effect is to convert a sorted set to a skiplist."""
+    return [b"SORT_RO", key, b"BY", b"nosort", b"LIMIT", b"0", b"0"]
+
+
 @command(
     "SORT",
     arity=-2,
@@ -276,6 +286,12 @@ def sort_key(ctx: Context, wanted: Sorting, key: bytes, reply: Reply) -> None:
     ),
     acl=("set", "sortedset", "list", "dangerous"),
     group="generic",
+    cross=Compute(
+        selective=Selection.RANGE,
+        only_if=stores_without_patterns,
+        event=b"sortstore",
+        converts=sort_nothing,
+    ),
 )
 def sort(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Sort a list, set or sorted set, and optionally store the result. O(N*log(N))."""
@@ -297,6 +313,7 @@ def sort(ctx: Context, args: list[bytes], reply: Reply) -> None:
     ),
     acl=("set", "sortedset", "list", "dangerous"),
     group="generic",
+    cross=Compute(converts=sort_nothing),
 )
 def sort_ro(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Sort a list, set or sorted set. O(N*log(N))."""

@@ -19,6 +19,7 @@ from protocol.errors import (
 from protocol.help import help_reply
 from protocol.numbers import parse_int64
 from protocol.reply import Reply
+from protocol.strategies import PerStream
 from shards.arguments.options import INT64_MAX, INT64_MIN, int64, word
 from shards.commands.stream_references import POLICIES, References
 from shards.lane.effects import GROUP_STATE
@@ -607,6 +608,7 @@ def look_again(ctx: Context, reading: Reading) -> None:
     arity=-4,
     flags=F.READONLY | F.BLOCKING,
     keys=Keys(1, -1, keyword="STREAMS", limit=2, flags="RO access"),
+    cross=PerStream(),
 )
 def xread(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Return the entries of streams after given ids. O(log(S) + N) for N entries out of S."""
@@ -703,6 +705,7 @@ def log_position(ctx: Context, view: StreamView, key: bytes, group: bytes) -> No
     arity=-7,
     flags=F.WRITE | F.BLOCKING,
     keys=Keys(4, -1, keyword="STREAMS", limit=2, flags="RO access"),
+    cross=PerStream(),
 )
 def xreadgroup(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Return what a group has not read yet, or what is pending for a consumer of it.

@@ -5,10 +5,11 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
-from protocol.commands import F, Keys, Request, Response, command
+from protocol.commands import F, Keys, Response, command
 from protocol.errors import WRONG_TYPE, CommandError, wrong_count
 from protocol.key_specs import COMPARISONS
 from protocol.numbers import add_long_doubles
+from protocol.strategies import AllOrNone, Compute, PerKey
 from shards.arguments.fields import EXPIRIES, positive
 from shards.arguments.options import INT32_MAX, INT64_MAX, INT64_MIN, Option, Options, as_is, int64
 from shards.commands.propagation import propagate_deletion
@@ -442,7 +443,7 @@ def incrbyfloat(ctx: Context, args: list[bytes], reply: Reply) -> None:
     arity=-2,
     flags=F.READONLY | F.FAST,
     keys=Keys(1, -1, flags="RO access"),
-    request=Request.MULTI_SHARD,
+    cross=PerKey(),
 )
 def mget(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Return the strings that several keys hold; null for a key without one. O(N) for N keys."""
@@ -468,8 +469,7 @@ def pairs(args: list[bytes]) -> list[tuple[bytes, bytes]]:
     flags=F.WRITE | F.DENYOOM,
     verbatim=True,
     keys=Keys(1, -1, 2, flags="OW update"),
-    request=Request.MULTI_SHARD,
-    response=Response.ALL_SUCCEEDED,
+    cross=PerKey(merge=Response.ALL_SUCCEEDED),
 )
 def mset(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Set several keys to strings. O(N) for N keys."""
@@ -478,12 +478,19 @@ def mset(ctx: Context, args: list[bytes], reply: Reply) -> None:
     reply.ok()
 
 
+def none_may_exist(args: list[bytes], now_ms: int) -> bool:
+    """Validate an MSETNX and return its condition."""
+    pairs(args)
+    return False
+
+
 @command(
     "MSETNX",
     arity=-3,
     flags=F.WRITE | F.DENYOOM,
     verbatim=True,
     keys=Keys(1, -1, 2, flags="OW insert"),
+    cross=AllOrNone(must_exist=none_may_exist, write=lambda args, part: [b"MSET", *part]),
 )
 def msetnx(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Set several keys to strings, unless one of them exists. O(N) for N keys."""
@@ -506,6 +513,12 @@ def parse_msetex(args: list[bytes], now_ms: int) -> tuple[int, bool | None, int]
     return end, must_exist, expiry_of(given_expiry(now_ms, b"msetex", options), options)
 
 
+def unconditional_msetex(args: list[bytes], part: list[bytes]) -> list[bytes]:
+    """An MSETEX of some of the pairs, with the same expiry but without NX or XX."""
+    options = [arg for arg in args[2 + 2 * int(args[1]) :] if arg.upper() not in (b"NX", b"XX")]
+    return [b"MSETEX", b"%d" % (len(part) // 2), *part, *options]
+
+
 @command(
     "MSETEX",
     arity=-4,
@@ -513,6 +526,9 @@ def parse_msetex(args: list[bytes], now_ms: int) -> tuple[int, bool | None, int]
     keys=Keys(2, step=2, count_at=1, flags="OW update"),
     # For clients only: the server must not split a conditional write as it does MSET.
     tips=("request_policy:multi_shard", "response_policy:all_succeeded"),
+    cross=AllOrNone(
+        must_exist=lambda args, now_ms: parse_msetex(args, now_ms)[1], write=unconditional_msetex
+    ),
 )
 def msetex(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Set several keys with one expiry, optionally if all or none exist. O(N) for N keys."""
@@ -534,6 +550,7 @@ def msetex(ctx: Context, args: list[bytes], reply: Reply) -> None:
     arity=-3,
     flags=F.READONLY,
     keys=Keys(1, 2, flags="RO access"),
+    cross=Compute(),
 )
 def lcs(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Find the longest common subsequence of two strings. O(N*M) for strings of N and M bytes.

@@ -11,6 +11,7 @@ from protocol.commands import F, Keys, command
 from protocol.errors import NOT_FLOAT, SYNTAX, CommandError, quoted, wrong_count
 from protocol.glob import matching
 from protocol.numbers import parse_double
+from protocol.strategies import Compute, FirstNonEmpty, InPlace, Selection
 from shards.arguments.options import INT64_MAX, Option, Options, as_is, int64, word
 from shards.arguments.ranges import Range
 from shards.arguments.timeouts import timeout_ms
@@ -427,6 +428,7 @@ def zrevrangebylex(ctx: Context, args: list[bytes], reply: Reply) -> None:
     flags=F.WRITE | F.DENYOOM,
     verbatim=True,
     keys=(STORE, Keys(2, flags="RO access")),
+    cross=Compute(selective=Selection.RANGE),
 )
 def zrangestore(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Store the members of a range in another key. O(log n + m log m)."""
@@ -605,6 +607,7 @@ def pop_many_keys(ctx: Context, args: list[bytes], reply: Reply, at: int) -> Non
     arity=-4,
     flags=F.WRITE,
     keys=Keys(2, count_at=1, flags="RW access delete"),
+    cross=FirstNonEmpty(type=b"zset"),
 )
 def zmpop(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Remove and return members at one end of the first sorted set that has any. O(k + m log n)."""
@@ -616,6 +619,7 @@ def zmpop(ctx: Context, args: list[bytes], reply: Reply) -> None:
     arity=-5,
     flags=F.WRITE | F.BLOCKING,
     keys=Keys(3, count_at=2, flags="RW access delete"),
+    cross=FirstNonEmpty(type=b"zset"),
 )
 def bzmpop(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """ZMPOP that waits for members if there are none. O(k + m log n)."""
@@ -643,6 +647,7 @@ def pop_or_wait(ctx: Context, args: list[bytes], reply: Reply, last: bool) -> No
     arity=-3,
     flags=F.WRITE | F.BLOCKING | F.FAST,
     keys=Keys(1, -2, flags="RW access delete"),
+    cross=FirstNonEmpty(type=b"zset"),
 )
 def bzpopmin(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """ZPOPMIN of the first sorted set that is there, or wait for one. O(log n)."""
@@ -654,6 +659,7 @@ def bzpopmin(ctx: Context, args: list[bytes], reply: Reply) -> None:
     arity=-3,
     flags=F.WRITE | F.BLOCKING | F.FAST,
     keys=Keys(1, -2, flags="RW access delete"),
+    cross=FirstNonEmpty(type=b"zset"),
 )
 def bzpopmax(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """ZPOPMAX of the first sorted set that is there, or wait for one. O(log n)."""
@@ -724,6 +730,7 @@ SCAN_COUNT = 10
     flags=F.READONLY,
     keys=READ,
     tips=("nondeterministic_output",),
+    cross=InPlace(),
 )
 def zscan(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Iterate over members and scores in small steps. O(1) for each call.
@@ -935,11 +942,16 @@ def difference(operands: Operands) -> list[Item]:
     return in_order(items)
 
 
+INTERSECTS = Compute(selective=Selection.INTERSECTION, type=b"zset")
+SUBTRACTS = Compute(selective=Selection.DIFFERENCE, type=b"zset")
+
+
 @command(
     "ZUNION",
     arity=-3,
     flags=F.READONLY,
     keys=READ_MANY,
+    cross=Compute(),
 )
 def zunion(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Return the members of any of several sorted sets. O(n log n)."""
@@ -953,6 +965,7 @@ def zunion(ctx: Context, args: list[bytes], reply: Reply) -> None:
     flags=F.WRITE | F.DENYOOM,
     verbatim=True,
     keys=STORE_MANY,
+    cross=Compute(),
 )
 def zunionstore(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Store the members of any of several sorted sets. O(n log n)."""
@@ -965,6 +978,7 @@ def zunionstore(ctx: Context, args: list[bytes], reply: Reply) -> None:
     arity=-3,
     flags=F.READONLY,
     keys=READ_MANY,
+    cross=INTERSECTS,
 )
 def zinter(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Return the members that several sorted sets have in common. O(n k)."""
@@ -978,6 +992,7 @@ def zinter(ctx: Context, args: list[bytes], reply: Reply) -> None:
     flags=F.WRITE | F.DENYOOM,
     verbatim=True,
     keys=STORE_MANY,
+    cross=INTERSECTS,
 )
 def zinterstore(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Store the members that several sorted sets have in common. O(n k)."""
@@ -990,6 +1005,7 @@ def zinterstore(ctx: Context, args: list[bytes], reply: Reply) -> None:
     arity=-3,
     flags=F.READONLY,
     keys=READ_MANY,
+    cross=INTERSECTS,
 )
 def zintercard(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Count the members that several sorted sets have in common. O(n k)."""
@@ -1002,6 +1018,7 @@ def zintercard(ctx: Context, args: list[bytes], reply: Reply) -> None:
     arity=-3,
     flags=F.READONLY,
     keys=READ_MANY,
+    cross=SUBTRACTS,
 )
 def zdiff(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Return the members of a sorted set that several others don't have. O(n)."""
@@ -1015,6 +1032,7 @@ def zdiff(ctx: Context, args: list[bytes], reply: Reply) -> None:
     flags=F.WRITE | F.DENYOOM,
     verbatim=True,
     keys=STORE_MANY,
+    cross=SUBTRACTS,
 )
 def zdiffstore(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Store the members of a sorted set that several others don't have. O(n log n)."""

@@ -11,6 +11,7 @@ from hypothesis import strategies as st
 from protocol.command_info import key_flags
 from protocol.commands import CommandTable, F, Keys, command
 from protocol.key_specs import key_positions
+from protocol.strategies import Compute
 from tests.support.resp_client import RespClient, parse
 
 
@@ -31,7 +32,7 @@ for name, arity, keys in (
         ),
     ),
 ):
-    command(name, arity=arity, flags=F.WRITE, keys=keys, group="generic")(handler)
+    command(name, arity=arity, flags=F.WRITE, keys=keys, group="generic", cross=Compute())(handler)
 TABLE = CommandTable(handler.commands)  # type: ignore[attr-defined]
 WORDS = ("a", "", "1", "get", "SET", "incrby", "overflow", "store", "by", "limit", "keys", "auth")
 CALLS = st.tuples(

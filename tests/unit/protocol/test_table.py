@@ -14,6 +14,7 @@ from protocol.commands import (
     Request,
     Response,
 )
+from protocol.strategies import PerKey
 from protocol.table import (
     KEYS_DECLARED,
     KEYS_NONE,
@@ -47,7 +48,7 @@ COMMANDS = [
     declare("DEL", -2, Keys(1, -1), flags=F.WRITE),
     replace(
         declare("MSET", -3, Keys(1, -1, 2), flags=F.WRITE),
-        request=Request.MULTI_SHARD,
+        cross=PerKey(),
     ),
     declare("BLPOP", -3, Keys(1, -2)),
     declare("RENAME", 3, Keys(1), Keys(2)),
@@ -229,7 +230,7 @@ def test_the_declaration_is_carried_over() -> None:
     assert spec["arity"] == -3
     assert spec["flags"] == F.WRITE
     assert spec["place"] == Place.SHARD.value
-    assert spec["multi_shard"] == 1
+    assert spec["strategy"] != NATIVE.spec(TABLE["GET"].id)["strategy"] == 0
     assert NATIVE.spec(TABLE["OBJECT"].id)["is_container"] == 1
     assert NATIVE.spec(TABLE["OBJECT|HELP"].id)["is_container"] == 0
     assert NATIVE.table is TABLE

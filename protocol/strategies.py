@@ -1,0 +1,169 @@
+"""Cross-shard strategies: how a command runs when its keys are on different shards.
+
+A command declares one beside its handler, as `@command(..., cross=...)`. Batches, stepwise plans,
+wake-ups and replicas implement the strategies, and know no command names. A strategy's functions
+take the whole command as a list of arguments, and may run in any process.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from enum import Enum, auto
+
+Args = list[bytes]
+Predicate = Callable[[Args], bool]
+
+
+class Response(Enum):
+    """Redis's response_policy tip."""
+
+    DEFAULT = None
+    ONE_SUCCEEDED = "one_succeeded"
+    ALL_SUCCEEDED = "all_succeeded"
+    AGG_LOGICAL_AND = "agg_logical_and"
+    AGG_LOGICAL_OR = "agg_logical_or"
+    AGG_MIN = "agg_min"
+    AGG_MAX = "agg_max"
+    AGG_SUM = "agg_sum"
+    SPECIAL = "special"
+
+
+@dataclass(frozen=True, slots=True)
+class PerKey:
+    """The keys are independent, so each shard runs the command on its own (MGET, DEL).
+
+    All arguments must be keys or their values. The default merge lists the replies in key order.
+    """
+
+    merge: Response = Response.DEFAULT
+
+
+@dataclass(frozen=True, slots=True)
+class AllOrNone:
+    """Writes all keys and replies 1 if each meets a condition, and otherwise replies 0 (MSETNX)."""
+
+    must_exist: Callable[[Args, int], bool | None]
+    """Given the time in ms: the condition, or None. Raises CommandError for invalid arguments."""
+    write: Callable[[Args, Args], Args]
+    """Given some of the keys with their values: the command that writes them unconditionally."""
+
+
+@dataclass(frozen=True, slots=True)
+class FirstNonEmpty:
+    """Pops from the first key that exists (BLPOP, ZMPOP)."""
+
+    type: bytes
+
+
+@dataclass(frozen=True, slots=True)
+class Move:
+    """Moves one element from the first key to the second, and copies neither (LMOVE, SMOVE).
+
+    The functions return single-key commands, and raise CommandError for invalid arguments.
+    """
+
+    type: bytes
+    peek: Callable[[Args], Args]
+    """Replies with the element or null; with `element_at`, whether the source has it."""
+    take: Callable[[Args], Args]
+    """Removes the element from the source."""
+    give: Callable[[Args], Args]
+    """Adds the element, which the caller appends, to the target."""
+    element_at: int = 0
+    """The argument that names the element. Such a command takes before it gives, and replies 1 or
+    0. Any other gives before it takes, and replies with the element."""
+    replicated_as: bytes = b""
+    """The nonblocking command that replicas receive in place of the two halves, where possible."""
+
+
+@dataclass(frozen=True, slots=True)
+class Rename:
+    """Moves the first key's value to the second key."""
+
+    overwrites: bool
+    """If not, it replies 1 or 0 instead of OK."""
+
+
+class Selection(Enum):
+    """Why a command may read only part of a large source."""
+
+    RANGE = auto()
+    """It searches its only source."""
+    INTERSECTION = auto()
+    """The result is a subset of every source."""
+    DIFFERENCE = auto()
+    """The result is a subset of the first source."""
+
+
+@dataclass(frozen=True, slots=True)
+class Compute:
+    """Runs the ordinary handler on one shard, with copies of the other keys (SUNIONSTORE, SORT).
+
+    This fits any command that writes at most one key, and is the default for reads. Keys with the
+    RO flag are sources. The last of the others is the destination.
+    """
+
+    selective: Selection | None = None
+    """Keeps the largest source in place, since copying it could cost more than the command."""
+    only_if: Predicate | None = None
+    """Limits `selective` to some arguments."""
+    type: bytes = b""
+    """Of the result of an intersection or a difference: set or zset."""
+    event: bytes = b""
+    """The destination's keyspace event, if it is not the command's name."""
+    keeps_target: Predicate | None = None
+    """Whether it only touches its source and replies 0 when the destination exists."""
+    leaves_database: Predicate | None = None
+    """Whether it may use a key of another database."""
+    converts: Callable[[bytes], Args] | None = None
+    """If it turns its first key into a skiplist: a read that does the same to the original."""
+
+
+@dataclass(frozen=True, slots=True)
+class PerStream:
+    """Reads each stream with a command of its own, and has the syntax of XREAD or XREADGROUP."""
+
+
+@dataclass(frozen=True, slots=True)
+class FanOut:
+    """Has no keys and runs on every shard (DBSIZE)."""
+
+    merge: Response
+
+
+# Single-key commands need a strategy only if a transaction cannot run them on a copy of their key
+# and then repeat them on the original.
+
+
+@dataclass(frozen=True, slots=True)
+class Nondeterministic:
+    """Changes something else each time it runs (SPOP)."""
+
+    effect: Callable[[Args, bytes], Args]
+    """Given the raw reply: a command that makes the same change."""
+
+
+@dataclass(frozen=True, slots=True)
+class InPlace:
+    """Describes the stored structure, so it cannot run on a copy (HSCAN, MEMORY USAGE)."""
+
+
+@dataclass(frozen=True, slots=True)
+class Stepwise:
+    """Reaches another database or server, so it never runs speculatively (MOVE, MIGRATE)."""
+
+
+Strategy = (
+    PerKey
+    | AllOrNone
+    | FirstNonEmpty
+    | Move
+    | Rename
+    | Compute
+    | PerStream
+    | FanOut
+    | Nondeterministic
+    | InPlace
+    | Stepwise
+)
