@@ -7,11 +7,11 @@ from collections.abc import Awaitable, Callable
 from contextlib import nullcontext
 from typing import Final
 
-from protocol.commands import Command, F, Place, Request, Response
+from protocol.commands import Command, F, Place, Response
 from protocol.errors import OUT_OF_MEMORY, CommandError
+from protocol.strategies import FirstNonEmpty, Move
 from router.worker.commands.migration import migrate_keys
-from router.worker.commands.operands import run_with_copies
-from router.worker.commands.plans import PLANS, blocks_on, may_block, move_element, pop_first, split
+from router.worker.commands.plans import blocks_on, may_block, run_plan
 from router.worker.commands.scan import keys_in_slot, scan
 from router.worker.transactions.merge import (
     array,
@@ -88,11 +88,10 @@ async def run_command(shards: Shards, command: Command, args: list[bytes]) -> by
     if not keys:  # a message, or wrong arguments
         return await shards.run(min(shards.transaction.locks, default=0), args)
     await shards.locate(keys)
-    home, plan = home_of(shards, command, args), PLANS.get(command.name)
-    if home is not None and (shards.wait is None or plan is move_element):
+    home = home_of(shards, command, args)
+    if home is not None and (shards.wait is None or isinstance(command.cross, Move)):
         return (await shards.execute(command, [(home, args)]))[0]
-    default = split if command.request is Request.MULTI_SHARD else run_with_copies
-    return await (plan or default)(shards, command, args)
+    return await run_plan(shards, command, args)
 
 
 def home_of(shards: Shards, command: Command, args: list[bytes]) -> int | None:
@@ -131,9 +130,9 @@ async def wait_for_keys(
 
     queued_ns: a shard has returned it, where it has waited since then. It waits for its turn.
     """
-    keys, plan = shards.keys(command, args), PLANS[command.name]
-    reads = command.name == "XREAD"
-    moves = not reads and plan is not pop_first
+    keys = shards.keys(command, args)
+    reads, pops = F.WRITE not in command.flags, isinstance(command.cross, FirstNonEmpty)
+    moves = not reads and not pops
     wait = shards.wait = Wait(
         shards.services.blocked, shards.session, args, keys, moves=moves, reads=reads
     )
@@ -146,7 +145,7 @@ async def wait_for_keys(
 
     def try_once() -> Awaitable[bytes]:
         # Behind other blocked clients there is probably nothing to pop, so shared locks will do.
-        shares = reads or (plan is pop_first and wait.joins(keys))
+        shares = reads or (pops and wait.joins(keys))
         return shards.transact(Needs(dict.fromkeys(keys, not shares)), attempt)
 
     if shards.session.has_left:  # while the command was in a batch

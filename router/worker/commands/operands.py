@@ -1,4 +1,4 @@
-"""Commands that compute one result from several keys, such as SUNIONSTORE, COPY and SORT.
+"""The stepwise implementation of the Compute strategy: one result from several keys.
 
 The ordinary handler runs on one shard, *home*, with copies of the other shards' keys. Home has the
 destination, unless the command may read only part of a large source, as SINTER does. Copying that
@@ -13,34 +13,32 @@ from typing import Final
 from protocol.commands import Command, F
 from protocol.errors import CommandError
 from protocol.key_specs import key_positions
-from protocol.probes import FILTERS, LARGE, SORT_NOTHING
+from protocol.probes import LARGE
 from protocol.run_flags import QUIET
+from protocol.strategies import Compute, Selection
 from router.worker.transactions.merge import bulk, integer, is_error, is_null, items
+from router.worker.transactions.needs import names_all_keys
 from router.worker.transactions.scope import Shards
 from router.worker.transactions.transactions import ABSENT
 from shards.commands.sort import NOT_A_NUMBER
 
 LARGE_BYTES: Final = 64 << 10
-SELECTIVE: Final = FILTERS | {"SINTER", "SINTERCARD", "SDIFF", "ZINTER", "ZINTERCARD", "ZDIFF"}
-EVENTS: Final = {
-    "SORT": b"sortstore",
-    "GEORADIUS": b"georadiusstore",
-    "GEORADIUSBYMEMBER": b"georadiusstore",
-}
-"""The event of the destination, where it is not the command's name."""
 
 
-async def run_with_copies(shards: Shards, command: Command, args: list[bytes]) -> bytes:
+async def run_with_copies(
+    shards: Shards, command: Command, args: list[bytes], strategy: Compute
+) -> bytes:
     keys = shards.keys(command, args)
     sources, target = operands(shards, command, args)
     is_simple = len(keys) - len(sources) <= 1 and shards.dispatcher.open_slots is None
-    if is_simple and may_skip_elements(command, args):
+    is_selective = strategy.selective and (not strategy.only_if or strategy.only_if(args))
+    if is_simple and (is_selective or (strategy.keeps_target and strategy.keeps_target(args))):
         sizes = await measure(shards, keys)
         if max(sizes[key] for key in sources) >= LARGE_BYTES:
-            if command.name != "COPY":
-                return await run_beside_largest(shards, command, args, sources, target, sizes)
-            if sizes[args[2]]:
-                shards.touch(b"TOUCH", args[1:2])
+            if is_selective:
+                return await run_beside_largest(shards, command, args, strategy, sizes)
+            if target is not None and sizes[target]:
+                shards.touch(b"TOUCH", sources)
                 return b":0\r\n"
     home = shards.of(keys[0] if target is None else target)
     # An earlier attempt may have found the keys that the patterns of a SORT refer to.
@@ -50,9 +48,9 @@ async def run_with_copies(shards: Shards, command: Command, args: list[bytes]) -
         if found.issuperset(reply):
             raise CommandError(b"TRYAGAIN The set of keys needed by this command keeps changing")
         found.update(reply)
-    has_sorted = command.name == "SORT" and (not is_error(reply) or NOT_A_NUMBER in reply)
-    if has_sorted and shards.of(keys[0]) != home:
-        await shards.look([b"SORT_RO", keys[0], *SORT_NOTHING])
+    has_sorted = not is_error(reply) or NOT_A_NUMBER in reply
+    if strategy.converts and has_sorted and shards.of(keys[0]) != home:
+        await shards.look(strategy.converts(keys[0]))
     return reply
 
 
@@ -101,7 +99,7 @@ async def run_at(
     remote = {key: value for key, value in values.items() if shards.of(key) != home}
     for key, value in remote.items():
         await transaction.borrow(key, home, value, shards.of(key), key)
-    if shards.in_script and command.name.startswith("SORT"):
+    if shards.in_script and not names_all_keys(command, args):
         args = [b"SHARDIS.SCRIPTED", *args]
     call = [b"SHARDIS.WITH", b"%d" % len(parcels), *map(bulk, parcels), *args]
     first, *rest = items(*await shards.execute(command, [(home, call)]))
@@ -132,13 +130,6 @@ def pass_usage(shards: Shards, usage: bytes, but: bytes | None = None) -> None:
     shards.transaction.tell([(shards.of(pair[0]), [b"SHARDIS.USED", b"", *pair]) for pair in pairs])
 
 
-def may_skip_elements(command: Command, args: list[bytes]) -> bool:
-    """Whether a command can cost less than the size of its sources."""
-    if command.name == "SORT":
-        return b"STORE" in map(bytes.upper, args[2:]) and not any(b"*" in arg for arg in args[2:])
-    return command.name in SELECTIVE or (command.name == "COPY" and len(args) == 3)
-
-
 async def measure(shards: Shards, keys: list[bytes]) -> dict[bytes, int]:
     """The memory of each key; 0 if it is absent or has expired."""
     asks = (b"EXISTS",), (b"MEMORY", b"USAGE")
@@ -152,24 +143,21 @@ async def measure(shards: Shards, keys: list[bytes]) -> dict[bytes, int]:
 
 
 async def run_beside_largest(
-    shards: Shards,
-    command: Command,
-    args: list[bytes],
-    sources: list[bytes],
-    target: bytes | None,
-    sizes: dict[bytes, int],
+    shards: Shards, command: Command, args: list[bytes], strategy: Compute, sizes: dict[bytes, int]
 ) -> bytes:
+    sources, target = operands(shards, command, args)
     transaction = shards.transaction
     largest = max(sources, key=sizes.__getitem__)
     home = shards.of(largest)
     # Only members of this source can be in the result.
-    bound = sources[0] if "DIFF" in command.name else min(sources, key=sizes.__getitem__)
+    is_difference = strategy.selective is Selection.DIFFERENCE
+    bound = sources[0] if is_difference else min(sources, key=sizes.__getitem__)
     for key in dict.fromkeys(sources):
         if shards.of(key) == home:
             continue
         is_larger = sizes[key] >= max(LARGE_BYTES, 2 * sizes[bound])
         # The largest key's name is a scratch name on every other shard.
-        if is_larger and (common := await intersect(shards, command, key, bound, largest)):
+        if is_larger and (common := await intersect(shards, strategy.type, key, bound, largest)):
             await transaction.borrow(key, home, common, shards.of(key), largest)
         else:
             await copy(shards, key, home)
@@ -183,13 +171,13 @@ async def run_beside_largest(
         await shards.write([b"DEL", target])
     elif not is_error(reply):
         await transaction.borrow(target, shards.of(target), result, home, target)
-        event = EVENTS.get(command.name, command.name.lower().encode())
+        event = strategy.event or command.name.lower().encode()
         await shards.write([b"SHARDIS.STORE", target, event])
     return reply
 
 
 async def intersect(
-    shards: Shards, command: Command, key: bytes, bound: bytes, scratch: bytes
+    shards: Shards, type: bytes, key: bytes, bound: bytes, scratch: bytes
 ) -> bytes | None:
     """Lend what a key has in common with `bound` as `scratch`; None after an error.
 
@@ -199,7 +187,7 @@ async def intersect(
     if shards.of(bound) != shard:
         await copy(shards, bound, shard)
     reduce = [b"SINTERSTORE", scratch, bound, key]
-    if command.name.startswith("Z"):
+    if type == b"zset":
         # A step of its own: in an intersection, infinity times 0 would erase the key's score.
         zero = [b"ZUNIONSTORE", scratch, b"1", bound, b"WEIGHTS", b"0"]
         members, _, _ = await compute(shards, shard, scratch, zero, QUIET)

@@ -1,4 +1,4 @@
-"""Commands that only touch the edges of their values, split into one command per key.
+"""The stepwise implementation of each cross-shard strategy (protocol/strategies.py).
 
 A batch copies values to one shard instead. These plans serve what it cannot: large values, blocked
 clients, and scripts or EXECs that run in the worker.
@@ -7,13 +7,15 @@ clients, and scripts or EXECs that run in the worker.
 from __future__ import annotations
 
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable
 from typing import Final
 
 from protocol.commands import Command, F, Response
 from protocol.errors import NO_SUCH_KEY, SYNTAX, WRONG_TYPE, CommandError, wrong_count
 from protocol.numbers import parse_int64
 from protocol.run_flags import NO_TOUCH, QUIET
+from protocol.strategies import AllOrNone, Compute, FirstNonEmpty, Move, PerKey, PerStream, Rename
+from router.worker.commands.operands import run_with_copies
 from router.worker.transactions.merge import (
     array,
     bulk,
@@ -29,7 +31,6 @@ from router.worker.transactions.scope import Shards
 from router.worker.transactions.transactions import ABSENT, Step
 from shards.arguments.timeouts import timeout_ms
 from shards.commands.stream import BAD_ID, NEW_WITHOUT_GROUP, read_id
-from shards.commands.string import parse_msetex
 
 OK: Final = b"+OK\r\n"
 NO_TYPE: Final = b"+none\r\n"
@@ -37,61 +38,72 @@ LOOKED_AT: Final = {b"-%b\r\n" % error for error in (WRONG_TYPE, BAD_ID, NEW_WIT
 """Of XREAD, once it has looked at the stream; all other errors come before."""
 
 
+def run_plan(shards: Shards, command: Command, args: list[bytes]) -> Awaitable[bytes]:
+    """Run a command whose keys may be on several shards."""
+    match strategy := command.cross:
+        case PerKey():
+            return per_key(shards, command, args)
+        case AllOrNone():
+            return all_or_none(shards, command, args, strategy)
+        case FirstNonEmpty():
+            return pop_first(shards, command, args)
+        case Move():
+            return move(shards, command, args, strategy)
+        case Rename():
+            return rename(shards, args, strategy)
+        case PerStream():
+            return (read_group if F.WRITE in command.flags else read_streams)(shards, command, args)
+        case Compute():
+            return run_with_copies(shards, command, args, strategy)
+    raise AssertionError(f"{command.name} has no plan")
+
+
 def split_keys(shards: Shards, command: Command, args: list[bytes]) -> list[Step]:
-    """Each shard's keys and their arguments; each key apart if its events must stay in order."""
-    step = command.keys[0].step
-    if len(args) % step:
+    """Each shard's keys and their values; each key apart if its events must stay in order."""
+    step, positions = command.keys[0].step, shards.positions(command, args)
+    if positions[-1] + step > len(args):
         raise wrong_count(command.name.encode())
     is_ordered = shards.context.coordinator.orders_events and F.WRITE in command.flags
     parts: dict[tuple[int, int], list[bytes]] = {}
-    for at in range(0, len(args), step):
+    for at in positions:
         parts.setdefault((shards.of(args[at]), at * is_ordered), []).extend(args[at : at + step])
     return [(shard, part) for (shard, _), part in parts.items()]
 
 
-async def split(shards: Shards, command: Command, args: list[bytes]) -> bytes:
-    """DEL, MGET, MSET and the like: the same command on each shard."""
-    steps = [(shard, [args[0], *part]) for shard, part in split_keys(shards, command, args[1:])]
+async def per_key(shards: Shards, command: Command, args: list[bytes]) -> bytes:
+    steps = [(shard, [args[0], *part]) for shard, part in split_keys(shards, command, args)]
     replies = await shards.execute(command, steps)
     if command.response is not Response.DEFAULT or first_error(replies):
         return merge(command.response, replies)
-    values = {shard: iter(items(reply)) for (shard, _), reply in zip(steps, replies, strict=True)}
-    return array([next(values[shards.of(key)]) for key in args[1:]])
+    values: dict[int, list[bytes]] = {}
+    for (shard, _), reply in zip(steps, replies, strict=True):
+        values.setdefault(shard, []).extend(items(reply))
+    remaining = {shard: iter(some) for shard, some in values.items()}
+    return array([next(remaining[shards.of(key)]) for key in shards.keys(command, args)])
 
 
-async def set_all_or_none(shards: Shards, command: Command, args: list[bytes]) -> bytes:
-    """MSETNX and MSETEX: each shard sets its keys if all keys meet the condition."""
-    must_exist: bool | None = False
-    pairs, options = args[1:], None
-    if command.name == "MSETEX":
-        end, must_exist, _ = parse_msetex(args, time.time_ns() // 1_000_000)
-        pairs, options = (
-            args[2:end],
-            [arg for arg in args[end:] if arg.upper() not in (b"NX", b"XX")],
-        )
-    steps: list[Step] = [
-        (shard, [b"MSET", *part])
-        if options is None
-        else (shard, [b"MSETEX", b"%d" % (len(part) // 2), *part, *options])
-        for shard, part in split_keys(shards, command, pairs)
-    ]
-    keys = [] if must_exist is None else pairs[::2]
+async def all_or_none(
+    shards: Shards, command: Command, args: list[bytes], strategy: AllOrNone
+) -> bytes:
+    must_exist = strategy.must_exist(args, time.time_ns() // 1_000_000)
+    parts = split_keys(shards, command, args)
+    keys = [] if must_exist is None else shards.keys(command, args)
     for at, exists in enumerate(await shards.look(*([b"EXISTS", key] for key in keys))):
         if integer(exists) != must_exist:
             shards.expire(keys[:at])
             return b":0\r\n"
-    await shards.transaction.write(steps)
+    await shards.transaction.write([(shard, strategy.write(args, part)) for shard, part in parts])
     return b":1\r\n"
 
 
-async def rename(shards: Shards, command: Command, args: list[bytes]) -> bytes:
-    """RENAME and RENAMENX: copy the value to the target's shard, then delete the source."""
+async def rename(shards: Shards, args: list[bytes], strategy: Rename) -> bytes:
+    """Copy the value to the target's shard, then delete the source."""
     _, source, target = args
     value, exists = await shards.look([b"SHARDIS.LEND", source], [b"EXISTS", target])
     if value == ABSENT:
         shards.expire([source])
         raise CommandError(NO_SUCH_KEY)
-    if command.name == "RENAMENX" and integer(exists):
+    if not strategy.overwrites and integer(exists):
         return b":0\r\n"
     store, drop = (
         [b"SHARDIS.STORE", target, b"rename_to"],
@@ -101,52 +113,38 @@ async def rename(shards: Shards, command: Command, args: list[bytes]) -> bytes:
         store, drop = [*store, source], [*drop[:2], b""]
     await shards.transaction.borrow(target, shards.of(target), value, shards.of(source), source)
     await shards.write(store, drop)
-    return b":1\r\n" if command.name == "RENAMENX" else OK
+    return OK if strategy.overwrites else b":1\r\n"
 
 
-async def move_element(shards: Shards, command: Command, args: list[bytes]) -> bytes:
-    """LMOVE and its variants: read the element, push it to the target, pop it from the source."""
-    name = command.name.removeprefix("B").encode()
-    move = [name, *args[1 : 5 if name == b"LMOVE" else 3]]
-    source, target, *sides = move[1:]
-    taken_from, put_at = map(bytes.upper, sides or [b"RIGHT", b"LEFT"])
-    if not {taken_from, put_at} <= {b"LEFT", b"RIGHT"}:
-        raise CommandError(SYNTAX)
-    if len(args) > len(move):
+async def move(shards: Shards, command: Command, args: list[bytes], strategy: Move) -> bytes:
+    """Read the element, then write to the target and the source."""
+    source, target = args[1:3]
+    take, give = strategy.take(args), strategy.give(args)
+    if blocks := F.BLOCKING in command.flags:
         timeout_ms(args[-1], 0)
-    element, kind = await shards.look(
-        [b"LINDEX", source, b"0" if taken_from == b"LEFT" else b"-1"], [b"TYPE", target]
+    kind, target_kind, reply = await shards.look(
+        [b"TYPE", source], [b"TYPE", target], strategy.peek(args)
     )
-    if is_null(element) or is_error(element):
-        shards.expire([source])
-        return element
-    if kind not in (NO_TYPE, b"+list\r\n"):
-        raise CommandError(WRONG_TYPE)
-    halves = [[put_at[:1] + b"PUSH", target, bulk(element)], [b"SHARDIS.POP", source, taken_from]]
-    if shards.settings.get("has-replicator") and not shards.transaction.is_block:
-        halves = [[b"SHARDIS.HALF", *half, *move] for half in halves]
+    is_wrong = kind != NO_TYPE and not {kind, target_kind} <= {NO_TYPE, b"+%b\r\n" % strategy.type}
+    if is_wrong or is_null(reply) or reply == b":0\r\n":
+        shards.expire([source, target] if strategy.element_at else [source])
+        if is_wrong:
+            raise CommandError(WRONG_TYPE)
+        return reply
+    if strategy.element_at:
+        halves = [take, [*give, args[strategy.element_at]]]
+    else:
+        halves = [[*give, bulk(reply)], take]
+    is_replicated = shards.settings.get("has-replicator") and not shards.transaction.is_block
+    if is_replicated and strategy.replicated_as:
+        whole = [strategy.replicated_as, *args[1 : len(args) - blocks]]
+        halves = [[b"SHARDIS.HALF", *half, *whole] for half in halves]
     await shards.write(*halves)
-    return element
-
-
-async def move_member(shards: Shards, command: Command, args: list[bytes]) -> bytes:
-    """SMOVE: remove the member from the source, and add it to the target."""
-    _, source, target, member = args
-    kind, target_kind, is_member = await shards.look(
-        [b"TYPE", source], [b"TYPE", target], [b"SISMEMBER", source, member]
-    )
-    is_wrong = kind != NO_TYPE and not {kind, target_kind} <= {NO_TYPE, b"+set\r\n"}
-    if not is_wrong and integer(is_member):
-        await shards.write([b"SREM", source, member], [b"SADD", target, member])
-        return b":1\r\n"
-    shards.expire([source, target])
-    if is_wrong:
-        raise CommandError(WRONG_TYPE)
-    return b":0\r\n"
+    return reply
 
 
 async def pop_first(shards: Shards, command: Command, args: list[bytes]) -> bytes:
-    """LMPOP, ZMPOP, BLPOP and the like: run the command on the first key that exists."""
+    """Run the command on the first key that exists."""
     positions, count_at = shards.positions(command, args), command.keys[0].count_at
     keys, options = args[positions[0] : positions[-1] + 1], args[positions[-1] + 1 :]
     if not options:
@@ -240,29 +238,17 @@ def option(args: list[bytes], name: bytes) -> bytes | None:
 
 def may_block(command: Command, args: list[bytes]) -> bool:
     """XREAD and XREADGROUP block only if they are told to."""
-    return not command.name.startswith("XREAD") or option(args, b"BLOCK") is not None
+    return not isinstance(command.cross, PerStream) or option(args, b"BLOCK") is not None
 
 
 def blocks_on(
     command: Command, args: list[bytes], keys: list[bytes]
 ) -> tuple[list[bytes], list[bytes], int]:
     """SHARDIS.WAIT's options, the awaited keys, and the timeout in ms. Raises CommandError."""
-    if command.name.startswith("XREAD"):
+    strategy = command.cross
+    if not isinstance(strategy, FirstNonEmpty | Move):
         group = option(args, b"GROUP")
         wanted = [b"stream"] if group is None else [b"stream", b"GROUP", group]
         return wanted, keys, parse_int64(option(args, b"BLOCK") or b"") or 0
-    wanted = [b"zset" if command.name.startswith("BZ") else b"list"]
     timeout = timeout_ms(args[1] if command.keys[0].count_at else args[-1], 0)
-    return wanted, keys if PLANS[command.name] is pop_first else keys[:1], timeout
-
-
-POPS: Final = ("LMPOP", "BLMPOP", "ZMPOP", "BZMPOP", "BLPOP", "BRPOP", "BZPOPMIN", "BZPOPMAX")
-PLANS: Final[dict[str, Callable[[Shards, Command, list[bytes]], Awaitable[bytes]]]] = {
-    **dict.fromkeys(("RENAME", "RENAMENX"), rename),
-    **dict.fromkeys(("LMOVE", "BLMOVE", "RPOPLPUSH", "BRPOPLPUSH"), move_element),
-    **dict.fromkeys(("MSETNX", "MSETEX"), set_all_or_none),
-    **dict.fromkeys(POPS, pop_first),
-    "SMOVE": move_member,
-    "XREAD": read_streams,
-    "XREADGROUP": read_group,
-}
+    return [strategy.type], keys[:1] if isinstance(strategy, Move) else keys, timeout
