@@ -13,6 +13,7 @@ from protocol.buffer cimport Buffer
 from protocol.envelope cimport CommandHeader, RunHeader, TransactionHeader
 from protocol.resp cimport Limits
 from router.worker.dispatch.group_commit cimport GroupCommit
+from router.worker.dispatch.shard_set cimport ShardSet, shard_add
 from sessions.core.dispatcher cimport Dispatcher
 from sessions.core.session cimport STATE_BARRIER, Session
 
@@ -42,6 +43,9 @@ cdef struct ShardState:
 cdef class Batches(Dispatcher):
     cdef ShardState *shards             # owned, room for SHARDS_MAX
     cdef readonly int32_t shard_count   # how many there are
+    cdef ShardSet filled                # those whose batch is not empty
+    cdef ShardSet woken                 # those with a link that is due
+    cdef ShardSet unreported            # those with `read_bytes_min` to acknowledge
     cdef uint16_t owner[16384]          # slot -> shard
     cdef public dict open_slots         # migrating slot -> its target shard; None: there is none
     cdef public bint strict_order       # pipeline-order strict: one shard after the other
@@ -72,6 +76,14 @@ cdef class Batches(Dispatcher):
                     size_t n, uint64_t nanoseconds) except -1
     # Scan the command at the start of these bytes into `scan`; whether it is complete.
     cdef bint scan_command(self, const Limits *limits, const char *raw, size_t n) noexcept
+
+# Have the next `receive` read a shard's main link, or its bulk link.
+cdef inline void mark_due(Batches batches, int32_t shard, bint bulk) noexcept:
+    if bulk:
+        batches.shards[shard].bulk_due = True
+    else:
+        batches.shards[shard].due = True
+    shard_add(&batches.woken, shard)
 
 # Whether scripts run for too long somewhere.
 cdef inline bint some_are_busy(Batches batches) noexcept:

@@ -17,6 +17,7 @@ from protocol.native cimport likely, unlikely
 from protocol.resp cimport SCAN_COMMAND, Limits, Progress, scan
 from protocol.slots cimport SLOTS
 from protocol.table cimport NativeTable
+from router.worker.dispatch.shard_set cimport shard_add
 from sessions.buffers.queue cimport split_command
 from sessions.core.dispatcher cimport Dispatcher
 from sessions.core.session cimport ATTENTION_MULTI, STATE_SHARD_FULL, Session
@@ -129,6 +130,7 @@ cdef class Batches(Dispatcher):
             memset(buffer_reserve(&state.batch, sizeof(RequestHeader)), 0, sizeof(RequestHeader))
             state.batch.used = sizeof(RequestHeader)
             state.first = self.order
+            shard_add(&self.filled, shard)
         place = buffer_reserve(&state.batch, size)
         memcpy(place, run, sizeof(RunHeader))
         (<RunHeader *>place).order = self.order

@@ -22,7 +22,7 @@ from protocol.envelope cimport (
 )
 from protocol.native cimport unlikely
 from protocol.table cimport CommandSpec, NativeTable
-from router.worker.dispatch.batches cimport Batches, await_replies, some_are_busy
+from router.worker.dispatch.batches cimport Batches, await_replies, mark_due, some_are_busy
 from router.worker.dispatch.cancellation cimport cancel_blocked, cancel_runs, unblock_client
 from router.worker.dispatch.flushing cimport limit_round, send_batches, send_control, send_round
 from router.worker.dispatch.multi cimport queue_command, route_exec, route_watch
@@ -223,14 +223,11 @@ cdef class WorkerDispatcher(WorkerState):
         return receive_replies(self)
 
     cdef void link_due(self, int32_t shard) noexcept:
-        self.shards[shard].due = True
+        mark_due(self, shard, False)
 
     def wake(self, int32_t shard, bint bulk):
         """The file descriptor of a shard's link has become readable."""
-        if bulk:
-            self.shards[shard].bulk_due = True
-        else:
-            self.shards[shard].due = True
+        mark_due(self, shard, bulk)
 
     def collect(self):
         """Take what the shards have sent, without waiting for wake-ups; for drivers in Python."""

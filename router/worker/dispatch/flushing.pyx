@@ -9,8 +9,9 @@ from protocol.envelope cimport (
     CANCEL_GONE, MESSAGE_CANCEL, MESSAGE_RUNS, CancelHeader, ReplyHeader, RequestHeader,
 )
 from protocol.native cimport CLOCK_MONOTONIC, clock_ns, unlikely
-from router.worker.dispatch.batches cimport ShardState
+from router.worker.dispatch.batches cimport ShardState, mark_due
 from router.worker.dispatch.group_commit cimport group_answered, group_waits
+from router.worker.dispatch.shard_set cimport shard_after, shard_remove
 from router.worker.dispatch.state cimport WorkerState
 from sessions.core.session cimport STATE_BLOCKED, STATE_CLOSED, Session
 
@@ -60,26 +61,33 @@ cdef bint should_delay(WorkerState worker, ShardState *state) except -1:
     return False
 
 
-cdef int64_t number_round(WorkerState worker) noexcept:
-    """Finish the batches that are sent now, and return their position in the global order."""
+cdef inline int32_t next_filled(WorkerState worker, int32_t shard) noexcept:
+    return shard_after(&worker.filled, shard, worker.shard_count)
+
+
+cdef int64_t number_round(WorkerState worker, bint group_leaves) noexcept:
+    """Finish the batches that are sent now, and return their position in the global order.
+
+    `group_leaves`: one of the coupled batches is among them.
+    """
     cdef uint32_t span = 0
-    cdef int32_t i
+    cdef int32_t i = next_filled(worker, -1)
     cdef ShardState *state
     cdef RequestHeader *header
-    cdef bint group_leaves = False
-    for state in worker.shards[:worker.shard_count]:
-        group_leaves |= state.leaves and state.coupled
     worker.batched_bytes = 0
-    for state in worker.shards[:worker.shard_count]:
-        state.leaves |= (worker.coupled or group_leaves and state.coupled) and state.batch.used != 0
+    while i >= 0:
+        state = &worker.shards[i]
+        state.leaves |= worker.coupled or group_leaves and state.coupled
         if state.leaves:
             state.coupled = False
             span = max(span, <uint32_t>(worker.order - state.first))
         else:
             worker.batched_bytes += state.batch.used
+        i = next_filled(worker, i)
     worker.coupled = False
     worker.sequencer.begin(worker.outbox)
-    for i in range(worker.shard_count):
+    i = next_filled(worker, -1)
+    while i >= 0:
         state = &worker.shards[i]
         if state.leaves:
             header = <RequestHeader *>state.batch.data
@@ -88,6 +96,7 @@ cdef int64_t number_round(WorkerState worker) noexcept:
             header.runs = state.runs
             header.first = worker.order - span
             worker.sequencer.add(worker.outbox, i, state.epoch, state.batch.data, state.batch.used)
+        i = next_filled(worker, i)
     if worker.journal is not None:
         worker.journal.seal()
     worker.sequencer.seal(worker.outbox, span)
@@ -99,35 +108,45 @@ cdef int64_t number_round(WorkerState worker) noexcept:
 
 cdef bint send_round(WorkerState worker, bint urgent) except -1:
     """Send the batches that need not wait, or all if `urgent`; whether `receive` is due."""
-    cdef bint due = False, leaves = False
-    cdef int32_t i
+    cdef bint due = False, leaves = False, group_leaves = False
+    cdef int32_t i = next_filled(worker, -1)
     cdef ShardState *state
-    cdef Link link
-    for state in worker.shards[:worker.shard_count]:
-        state.leaves = state.batch.used != 0 and (urgent or not should_delay(worker, state))
+    while i >= 0:
+        state = &worker.shards[i]
+        state.leaves = urgent or not should_delay(worker, state)
         leaves |= state.leaves
+        group_leaves |= state.leaves and state.coupled
+        i = next_filled(worker, i)
     if not leaves:
         return False
-    cdef int64_t position = number_round(worker)
-    for i in range(worker.shard_count):
-        state = &worker.shards[i]
-        if not state.leaves:
-            continue
-        (<RequestHeader *>state.batch.data).position = position
-        link = worker.links[i]
-        link.send(state.batch.data, state.batch.used)
-        worker.sequencer.mark_sent(worker.outbox, i, position)
-        if unlikely(not link.wakes):
-            due = state.due = True
-        if unlikely(state.syncs):
-            state.group.sent_ns = now_ns(worker)
-        state.messages += 1
-        state.messages_in_flight += 1
-        state.runs = 0
-        state.batch.used = 0
-        if state.batch.size > BATCH_KEEP_BYTES:
-            buffer_free(&state.batch)
+    cdef int64_t position = number_round(worker, group_leaves)
+    i = next_filled(worker, -1)
+    while i >= 0:
+        if worker.shards[i].leaves:
+            due |= send_batch(worker, i, position)
+        i = next_filled(worker, i)
     return due
+
+
+cdef bint send_batch(WorkerState worker, int32_t shard, int64_t position) except -1:
+    """Send one message of a round; whether `receive` is due."""
+    cdef ShardState *state = &worker.shards[shard]
+    cdef Link link = worker.links[shard]
+    (<RequestHeader *>state.batch.data).position = position
+    link.send(state.batch.data, state.batch.used)
+    worker.sequencer.mark_sent(worker.outbox, shard, position)
+    if unlikely(not link.wakes):
+        mark_due(worker, shard, False)
+    if unlikely(state.syncs):
+        state.group.sent_ns = now_ns(worker)
+    state.messages += 1
+    state.messages_in_flight += 1
+    state.runs = 0
+    state.batch.used = 0
+    shard_remove(&worker.filled, shard)
+    if state.batch.size > BATCH_KEEP_BYTES:
+        buffer_free(&state.batch)
+    return not link.wakes
 
 
 cdef int64_t now_ns(WorkerState worker) except -1:
@@ -165,5 +184,6 @@ cdef int send_control(WorkerState worker, int32_t shard, const void *message, si
     """Send a message that is not part of a round."""
     cdef Link link = worker.links[shard]
     link.send(<const char *>message, n)
-    worker.shards[shard].due |= not link.wakes
+    if unlikely(not link.wakes):
+        mark_due(worker, shard, False)
     return 0

@@ -15,10 +15,11 @@ from protocol.envelope cimport (
     ForwardHeader, PartHeader, ReadHeader, ReplyHeader, bulk_counted,
 )
 from protocol.native cimport likely, unlikely
-from router.worker.dispatch.batches cimport ShardState
+from router.worker.dispatch.batches cimport ShardState, mark_due
 from router.worker.dispatch.cancellation cimport resolve_unblocks
 from router.worker.dispatch.flushing cimport note_synced, send_batches, send_control
 from router.worker.dispatch.rerouting cimport take_returned, take_returned_pipeline
+from router.worker.dispatch.shard_set cimport shard_add, shard_after, shard_remove
 from router.worker.dispatch.state cimport WorkerState, duplicate
 from sessions.buffers.output cimport (
     Block, Output, _release_buffer, block_free, block_new, output_append_block,
@@ -50,17 +51,12 @@ cdef int receive_replies(WorkerState worker) except -1:
     cdef bint more = True, has_polled = False
     worker.receive_due = False
     while more:
-        for i in range(worker.shard_count):
-            if not worker.shards[i].up:
-                continue
-            try:
-                if unlikely(worker.shards[i].bulk_due):
-                    receive_bulk(worker, i, worker.bulk_links[i])
-                if worker.shards[i].due:
-                    receive_main(worker, i, worker.links[i])
-            except EnvelopeError as error:
-                logger.error("Disconnecting from shard %d after a protocol error: %s", i, error)
-                worker.host.link_broken(i)
+        i = shard_after(&worker.woken, -1, worker.shard_count)
+        while i >= 0:
+            shard_remove(&worker.woken, i)
+            if likely(worker.shards[i].up):
+                receive_from(worker, i)
+            i = shard_after(&worker.woken, i, worker.shard_count)
         if unlikely(len((<Subscriptions>worker.subscriptions).order.waiting) > 0):
             if not has_polled and wake_publishers(worker):
                 has_polled = True   # only once: what is still missing will wake this process
@@ -72,6 +68,21 @@ cdef int receive_replies(WorkerState worker) except -1:
     report_read(worker)
     if unlikely(worker.on_received is not None):
         worker.on_received()
+    return 0
+
+
+cdef int receive_from(WorkerState worker, int32_t shard) except -1:
+    cdef ShardState *state = &worker.shards[shard]
+    try:
+        if unlikely(state.bulk_due):
+            receive_bulk(worker, shard, worker.bulk_links[shard])
+        if state.due:
+            receive_main(worker, shard, worker.links[shard])
+    except EnvelopeError as error:
+        logger.error("Disconnecting from shard %d after a protocol error: %s", shard, error)
+        worker.host.link_broken(shard)
+    if unlikely(state.bytes_read >= worker.read_bytes_min):
+        shard_add(&worker.unreported, shard)
     return 0
 
 
@@ -111,7 +122,8 @@ cdef bint wake_publishers(WorkerState worker) noexcept:
     cdef int32_t i
     for i in range(worker.shard_count):
         if is_in_flight(order, i):
-            found = worker.shards[i].due = True
+            mark_due(worker, i, False)
+            found = True
     return found
 
 
@@ -130,16 +142,18 @@ cdef int take_push(WorkerState worker, int32_t shard, uint32_t kind, const char 
 
 cdef int report_read(WorkerState worker) except -1:
     """Acknowledge the bytes read from each shard, once they reach `read_bytes_min`."""
-    cdef int32_t i
+    cdef int32_t i = shard_after(&worker.unreported, -1, worker.shard_count)
     cdef ReadHeader header
     cdef ShardState *state
-    for i in range(worker.shard_count):
+    while i >= 0:
+        shard_remove(&worker.unreported, i)
         state = &worker.shards[i]
-        if unlikely(state.bytes_read >= worker.read_bytes_min) and state.up and state.bytes_read:
+        if state.up and state.bytes_read:
             header = ReadHeader(MESSAGE_READ, [0, 0, 0], state.epoch, state.bytes_read)
             state.bytes_read = 0
             send_control(worker, i, &header, sizeof(header))
             worker.receive_due = True
+        i = shard_after(&worker.unreported, i, worker.shard_count)
     return 0
 
 

@@ -17,7 +17,7 @@ from protocol.envelope cimport (
 from protocol.native cimport likely, unlikely
 from protocol.slots cimport SLOTS
 from protocol.table cimport NativeTable
-from router.worker.dispatch.batches cimport Batches, ShardState, describe_client
+from router.worker.dispatch.batches cimport Batches, ShardState, describe_client, mark_due
 from router.worker.dispatch.coordinator cimport Coordinator
 from sessions.buffers.queue cimport CommandQueue
 from sessions.buffers.ring cimport Pending, ring_is_empty, ring_last
@@ -88,7 +88,8 @@ cdef class WorkerState(Batches):
         else:
             (<Link>self.bulk_links[shard]).send_owned(<char *>raw, size, release_memory, memory)
             state.bulk_sent += 1
-            state.bulk_due = session.sent_bulk = True
+            session.sent_bulk = True
+            mark_due(self, shard, True)
             run.flags |= RUN_BULK
             run.bulk = state.bulk_sent
             size = bulk_counted(size)

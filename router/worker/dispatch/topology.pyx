@@ -8,8 +8,9 @@ from libc.stdint cimport int32_t, uint32_t, uintptr_t
 from actors.ipc.mailbox cimport Link
 from actors.ipc.page cimport SHARDS_MAX
 from protocol.reply cimport reply_error
-from router.worker.dispatch.batches cimport ShardState
+from router.worker.dispatch.batches cimport ShardState, mark_due
 from router.worker.dispatch.receiving cimport resume_throttled
+from router.worker.dispatch.shard_set cimport shard_remove
 from router.worker.dispatch.state cimport WorkerState
 from sessions.buffers.output cimport Block, Output, block_free
 from sessions.buffers.ring cimport Pending, ring_at, ring_count
@@ -51,7 +52,9 @@ cdef int attach_shard(WorkerState worker, int32_t shard, uint32_t epoch, Link li
     state.bulk_sent = state.bulk_received = state.bytes_read = 0
     state.messages_in_flight = state.group.runs_awaited = 0
     state.syncs = False
-    state.up = state.due = state.bulk_due = True
+    state.up = True
+    mark_due(worker, shard, False)
+    mark_due(worker, shard, True)
     worker.subscriptions.shard_up(shard, epoch > 1)
     return 0
 
@@ -71,6 +74,7 @@ cdef tuple detach_shard(WorkerState worker, int32_t shard):
     worker.sequencer.forget(worker.outbox, shard)
     state.up = state.coupled = False
     state.batch.used = 0
+    shard_remove(&worker.filled, shard)
     state.runs = 0
     worker.cancels.pop(shard, None)
     for key in [key for key in worker.early_bulks if key[0] == shard]:

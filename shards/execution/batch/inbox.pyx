@@ -44,7 +44,7 @@ cdef class Source:
 @cython.final
 cdef class Inbox:
     def __cinit__(self):
-        self.sources = []
+        self.active = []
         self.by_worker = {}
         self.by_link = {}
 
@@ -64,14 +64,13 @@ cdef class Inbox:
             source.outbox = &self.rounds.outboxes[worker]
             source.worker = worker
             source.seen = self.started
-            self.sources.append(source)
+            self.workers = max(self.workers, worker + 1)
         return source
 
     cdef int add(self, uint32_t number, Link link, worker, int64_t epoch) except -1:
         cdef Source source
         if worker is None or self.rounds is None:
             source = Source()
-            self.sources.append(source)
         else:
             source = self._of_worker(worker)
             if source.link is not None:
@@ -87,9 +86,7 @@ cdef class Inbox:
         source.release()
         source.link = None
         source.due = False
-        if source.outbox == NULL:
-            self.sources.remove(source)
-        else:
+        if source.outbox != NULL:
             self.horizon = self.rounds.latest() + 1     # moves past the rounds that were lost
         return 0
 
@@ -97,20 +94,38 @@ cdef class Inbox:
         cdef Source source = self.by_link.get(number)
         if source is not None:
             source.due = True
+            self._activate(source)
         return 0
 
+    cdef int _activate(self, Source source) except -1:
+        if not source.is_active:
+            source.is_active = True
+            self.active.append(source)
+        return 0
+
+    cdef Source _first(self):
+        """The source of a message without a position, else of the earliest request; or None."""
+        cdef Source source, first = None
+        cdef Py_ssize_t i = 0
+        while i < len(self.active):
+            source = self.active[i]
+            if not (source.holds or (source.due and source.receive())):
+                source.is_active = False
+                del self.active[i]
+                continue
+            if source.position == 0:
+                return source
+            if first is None or source.position < first.position:
+                first = source
+            i += 1
+        return first
+
     cdef Source next(self):
-        cdef Source source, first
+        cdef Source first
         cdef int outcome = LOOK_AGAIN
         while outcome == LOOK_AGAIN:
-            first = None
-            for source in self.sources:
-                if source.holds or (source.due and source.receive()):
-                    if source.position == 0:
-                        return source
-                    if first is None or source.position < first.position:
-                        first = source
-            if self.rounds is None or (first is None and self.horizon == 0):
+            first = self._first()
+            if self.rounds is None or (self.horizon if first is None else first.position) == 0:
                 return first
             outcome = self._find_earlier(self.horizon if first is None else first.position)
         if outcome == MISSING:
@@ -128,15 +143,19 @@ cdef class Inbox:
         cdef Source source
         cdef Finding finding
         cdef int64_t position = 0
-        cdef int outcome = NONE_EARLIER
+        cdef int worker, outcome = NONE_EARLIER
         if unlikely(self.version != self.rounds.version()):
             self.version = self.rounds.version()
             for worker in self.rounds.workers():
                 self._of_worker(worker)
-        for source in self.sources:
-            if source.holds or source.outbox == NULL:
+        for worker in range(self.workers):
+            if not may_have_round(self.rounds, self.shard, worker, self.seen[worker]):
                 continue
-            if not may_have_round(self.rounds, self.shard, source.worker, source.seen):
+            source = self.by_worker.get(worker)
+            if source is None:
+                continue                # it has just joined, so its rounds come later
+            self.seen[worker] = source.seen
+            if source.holds or not may_have_round(self.rounds, self.shard, worker, source.seen):
                 continue
             finding = self.rounds.look(
                 source.outbox, self.shard, self.epoch, source.seen, before, &position)
@@ -150,6 +169,7 @@ cdef class Inbox:
                 return outcome or MISSING
             if unlikely(source.link is None or source.outbox.epoch < source.epoch):
                 continue                # it has been fenced
+            self._activate(source)
             # Twice, as a link that was drained by its last read says so without reading again.
             if not source.receive() and not source.receive():
                 if finding == ON_THE_LINK:

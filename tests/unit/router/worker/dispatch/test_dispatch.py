@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import random
 import tracemalloc
 from collections.abc import Sequence
 
@@ -50,6 +51,20 @@ def test_one_message_for_each_shard_and_tick(rig: Rig) -> None:
     rig.tick()
     assert [figures["messages"] for figures in rig.dispatcher.statistics()] == [1, 1, 0]
     assert [run.client for run in rig.shards[0].runs()] == [c.session.slot for c in clients]
+
+
+def test_any_subset_of_many_shards_is_sent_to_and_read_from() -> None:
+    rig, rng = Rig(130), random.Random(1)
+    client = rig.client()
+    keys = [rig.key(index) for index in range(130)]
+    for chosen in [[63, 64], [129], [0, 128], *(rng.sample(range(130), 5) for _ in range(20))]:
+        rig.send(client, *(["GET", keys[index]] for index in chosen))
+        runs = {index: found for index in range(130) if (found := rig.shards[index].runs())}
+        assert set(runs) == set(chosen)
+        for index, (run,) in runs.items():
+            rig.shards[index].answer(reply_to(run, b":%d\r\n" % index))
+        rig.tick()
+        assert client.take() == b"".join(b":%d\r\n" % index for index in chosen)
 
 
 def test_a_run_carries_what_the_session_was_when_it_was_parsed(rig: Rig) -> None:
