@@ -8,9 +8,11 @@ from actors.system.container import processors
 from protocol.cluster_mode import has_shard_ports, is_cluster_node
 from router.config.values import Config
 
-SHARD_CPU_SHARE: Final = 0.4
-"""Shards use about a quarter of the server's CPU time without pipelining and about half with
-pipelines of 16 (redis-benchmark: SET, GET, LPUSH, HSET, ZADD). The workers use the rest."""
+SHARD_CPU_SHARE: Final = 1 / 3
+"""Shards use about a fifth of the server's CPU time for plain commands and transactions, and up to
+two fifths for pipelines and scripts. Each further shard also makes the workers' batches smaller."""
+CPUS_PER_SPARE: Final = 10
+"""One CPU in so many is left for the kernel's network work, the replicator and the router."""
 
 
 def default_shards(*, cluster: bool = False, cpus: int = 0) -> int:
@@ -23,8 +25,9 @@ def default_shards(*, cluster: bool = False, cpus: int = 0) -> int:
 
 
 def default_workers(*, cpus: int = 0) -> int:
-    """One worker for each CPU outside the shards' share."""
-    return max(1, (cpus or processors()) - default_shards(cpus=cpus))
+    """One worker for each CPU that is neither a shard's nor spare."""
+    cpus = cpus or processors()
+    return max(1, cpus - default_shards(cpus=cpus) - cpus // CPUS_PER_SPARE)
 
 
 def resolve_sizing(config: Config, stored_shards: int = 0) -> None:

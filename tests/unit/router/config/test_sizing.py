@@ -8,7 +8,7 @@ from router.config import sizing
 
 @pytest.mark.parametrize(
     ("cpus", "workers", "shards"),
-    [(1, 1, 1), (2, 1, 2), (3, 1, 2), (4, 2, 2), (8, 5, 3), (16, 10, 6), (32, 19, 13)],
+    [(1, 1, 1), (2, 1, 2), (3, 1, 2), (4, 2, 2), (8, 5, 3), (16, 10, 5), (32, 18, 11)],
 )
 def test_workers_and_shards_share_the_cpus(
     cpus: int, workers: int, shards: int, monkeypatch: pytest.MonkeyPatch
