@@ -66,8 +66,10 @@ test: $(BUILT) .stamps/test oracles
 test-distributed: $(BUILT) .stamps/test oracles
 	@$(PY) -m pytest $(SHARED) --dist worksteal -m "distributed and not slow" $(TESTS) $(ARGS)
 
-# Build a wheel from the sdist, install it in an empty environment and start the server.
+# Build a wheel from the sdist, install it in an empty environment and start the server: with the
+# newest supported Python if it can be installed, otherwise with this one.
 test-wheel: $(BUILT) .stamps/test
+	@$(PY) -m scripts.oracles python314
 	@$(PY) -m pytest -q -m slow --timeout=1800 tests/meta/test_packaging.py $(ARGS)
 
 soak: $(BUILT) .stamps/test oracles

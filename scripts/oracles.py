@@ -1,6 +1,6 @@
-"""Find or install the servers that tests and benchmarks compare against.
+"""Find or install the servers to compare against, and the newest Python for the wheel test.
 
-    python -m scripts.oracles [redis72] [redis8] [valkey9]
+    python -m scripts.oracles [redis72] [redis8] [valkey9] [python314]
 
 Packages come from conda-forge, through whichever of micromamba, mamba and conda is on PATH, and go
 into build/oracles/NAME. SHARDIS_ORACLES names another folder. Without an installer, a matching
@@ -25,7 +25,7 @@ INSTALL_SECONDS_MAX: Final = 600
 
 @dataclass(frozen=True, slots=True)
 class Release:
-    """A release series of a server."""
+    """A release series of a program."""
 
     program: str  # also the name of its conda-forge package
     series: str
@@ -36,6 +36,7 @@ RELEASES: Final = {
     "redis72": Release("redis-server", "7.2", ("7.2.", "7.0.")),
     "redis8": Release("redis-server", "8.8", ("8.",)),
     "valkey9": Release("valkey-server", "9.1", ("9.",)),
+    "python314": Release("python", "3.14", ("3.14.",)),
 }
 
 
@@ -64,7 +65,7 @@ def version(server: Path) -> str:
     # Some distributions install Valkey under the name redis-server.
     if shown.stdout.startswith("Valkey") and server.name == "redis-server":
         return ""
-    match = re.search(r" v=(\S+)", shown.stdout)
+    match = re.search(r"(?: v=|^Python )(\S+)", shown.stdout)
     return match[1] if match else ""
 
 

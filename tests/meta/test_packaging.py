@@ -20,6 +20,7 @@ from pathlib import Path
 
 import pytest
 
+from scripts import oracles
 from scripts.extensions import SHARED_UTILITY
 from tests.meta.sources import PROJECT, ROOT, modules, tracked
 
@@ -68,9 +69,13 @@ def run(*command: str | Path, cwd: Path, **environment: str) -> str:
 class Environment:
     """A virtual environment that can import what this one has, but for the tree under test."""
 
-    def __init__(self, home: Path, *, bare: bool = False) -> None:
+    def __init__(self, home: Path, *, bare: Path | None = None) -> None:
+        """With `bare`, an interpreter, it holds nothing but pip."""
         self.home = home
-        venv.create(home, with_pip=bare, symlinks=True)
+        if bare:
+            run(bare, "-m", "venv", home, cwd=home.parent)
+        else:
+            venv.create(home, symlinks=True)
         self.python = home / "bin" / "python"
         (self.packages,) = home.glob("lib/python*/site-packages")
         if not bare:
@@ -220,13 +225,11 @@ def test_a_missing_compiler_is_said_first(tmp_path: Path) -> None:
 
 @pytest.mark.slow
 def test_what_is_published_builds_and_serves_without_this_tree(sdist: Path, tmp_path: Path) -> None:
-    run(
-        *(sys.executable, "-m", "pip", "wheel", "-q", "--no-deps", "-w", tmp_path, sdist),
-        cwd=tmp_path,
-    )
+    python = oracles.find("python314") or Path(sys.executable)
+    fresh = Environment(tmp_path / "environment", bare=python)
+    run(fresh.python, "-m", "pip", "wheel", "-q", "--no-deps", "-w", tmp_path, sdist, cwd=tmp_path)
     (wheel,) = tmp_path.glob("*.whl")
     with zipfile.ZipFile(wheel) as archive:
         check_contents(archive.namelist())
-    fresh = Environment(tmp_path / "environment", bare=True)
     run(fresh.python, "-m", "pip", "install", "-q", wheel, cwd=tmp_path)
     assert "works" in run(fresh.python, TRY, cwd=tmp_path)
