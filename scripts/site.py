@@ -49,7 +49,7 @@ CHAPTERS = {
     ),
     "Reference": (
         *("commands", "directives", "formats"),
-        *("benchmarks", "compatibility", "cluster-results", "glossary"),
+        *("benchmarks", "compatibility", "glossary"),
     ),
     "Development": ("architecture", "testing", "dependencies", "decisions/README"),
 }

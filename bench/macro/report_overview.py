@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from statistics import median
-from typing import Any
+from typing import Any, Final
 
 from bench.macro import report_scaling
 from bench.macro.load import CLIENTS
@@ -12,6 +12,9 @@ from bench.macro.scenarios import MEMORY_VALUE_BYTES
 from bench.macro.servers import AOF_SUFFIX, DEFAULT
 from bench.macro.targets import BASELINE
 from bench.macro.throughput import table
+
+HEADLINES: Final = ("cache", "cache-p16", "limiter-lua", "x-mget10", "x-rename", "x-lua-queue")
+"""Typical, best and worst cases. The "x-" ones use too many keys to be co-located."""
 
 
 class Overview:
@@ -52,7 +55,7 @@ class Overview:
         return "\n\n".join(parts)
 
     def summary(self) -> str:
-        """The default configuration relative to Redis, for every workload."""
+        """The default configuration relative to Redis, for the headline workloads."""
         machine = self.result["machine"]
         rows = [
             [
@@ -62,6 +65,7 @@ class Overview:
                 self._ratio(name, "rate", AOF_SUFFIX),
             ]
             for name, about in self.result["workloads"].items()
+            if name in HEADLINES
         ]
         return (
             f"Ratios of {self.labels[DEFAULT]} to {self.labels[BASELINE]}; the numbers in "

@@ -46,6 +46,32 @@ A test in a loop counts once per iteration, or once in total if the loop never r
 
 {failed}
 
+## Cluster and Sentinel suites
+
+`python -m scripts.redis_suite.cluster CHECKOUT` runs these suites of Redis 7.2.6 with shardis as
+every server and sentinel. The servers had one worker and two shards, in most runs with
+`sched-batch no`. The table counts test declarations, and combines the latest run of each file, from
+several commits. Redis itself disables cluster files 20 and 21, which are not counted.
+
+| Suite | Passed | Total |
+| --- | ---: | ---: |
+| `tests/sentinel` | 79 | 81 |
+| `tests/cluster` | 260 | 263 |
+| `tests/unit/cluster` | 48 | 49 |
+
+- `This test will fail` (3 times): the suites run it only to check their own error reporting.
+- `CLUSTER SLOTS from non-TLS client in TLS cluster`: not run.
+- `CLUSTER MYSHARDID reports same shard id after cluster restart`: the restarts were so slow that a
+  spare replica migrated to an orphaned primary, which changes its shard ID.
+- `Link memory increases with publishes`: it expects `mem_cluster_links` to grow inside `MULTI`. Our
+  bus is a separate process, which gets the messages after `EXEC`.
+
+Sentinel files 02, 07 and 12 passed with one shard, after failing with two on an overloaded machine.
+File 07 makes `BGSAVE` fail by pointing `dbfilename` at a directory.
+
+The runner edits these suites to use its own ports and directory, to allow a minute for a server to
+start, and to complete TLS handshakes at once. It changes no assertion.
+
 ## Running the suite
 
 You need Tcl 8.6 and a Redis {suite} source tree, which does not have to be built. The script runs

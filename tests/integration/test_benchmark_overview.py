@@ -46,14 +46,14 @@ def target() -> Iterator[Server]:
 @pytest.fixture
 def result() -> dict[str, Any]:
     rates = {BASELINE: (4000, 1000, 8000), DEFAULT: (9000, 2000, 1000)}
-    sample = {"workload": "x-one", "p50_ms": 1, "p99_ms": 2, "total_us": 5}
+    sample = {"workload": "x-mget10", "p50_ms": 1, "p99_ms": 2, "total_us": 5}
     return {
         "scenario": "overview",
         "machine": machine.describe() | {"dirty": False},
         "options": asdict(OPTIONS),
         "rows": list(rates),
         "labels": {row: row for row in rates},
-        "workloads": {"x-one": "`MGET`"},
+        "workloads": {"x-mget10": "`MGET`"},
         "samples": [{**sample, "row": row, "rate": rate} for row in rates for rate in rates[row]],
         "memory": {row: {"rss_per_key": 60, "used_per_key": 50} for row in rates},
         "startup": {
@@ -88,7 +88,7 @@ def test_publishing_replaces_only_the_marked_blocks(result: dict[str, Any], tmp_
     assert "projected, not measured" in page.read_text()
     assert f"]({publish.PLOT.name})" in page.read_text()
     assert "| Cross-shard `MGET` | 0.50 | 1.00 | - |" in readme.read_text()
-    assert "| x-one | **4.0k** 5.0 µs | **2.0k** 5.0 µs |" in page.read_text()
+    assert "| x-mget10 | **4.0k** 5.0 µs | **2.0k** 5.0 µs |" in page.read_text()
     for path, text in publish.pages(tmp_path).items():
         assert path.read_text() == text
     for path in (readme, page):
@@ -102,7 +102,7 @@ def test_the_scaling_part_can_be_published_alone(result: dict[str, Any], tmp_pat
         path.write_text(publish.BEGIN + publish.END)
     publish.publish(result, tmp_path)
     publish.publish(result | {"scenario": "scaling", "scaling": SWEPT, "samples": []}, tmp_path)
-    assert "| x-one | **4.0k** 5.0 µs |" in page.read_text()
+    assert "| x-mget10 | **4.0k** 5.0 µs |" in page.read_text()
     assert "| replicator |" in page.read_text()
 
 
