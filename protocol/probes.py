@@ -10,7 +10,7 @@ LARGE: Final = 1
 AWAITED: Final = 2
 """Clients are blocked on it."""
 
-# SHARDIS.REHEARSE takes one of these per command. A batch is never cut inside an EXEC.
+# SHARDIS.SPECULATE takes one of these per command. A batch is never cut inside an EXEC.
 STANDALONE: Final = 0
 IN_EXEC: Final = 1
 ENDS_EXEC: Final = 2
@@ -30,14 +30,3 @@ UNFIT: Final = 3
 """The first request cannot run speculatively."""
 UNKNOWN_SCRIPT: Final = 4
 """The first request calls a script that this shard has not cached."""
-
-FILTERS: Final = frozenset(
-    {
-        *("SINTERSTORE", "SDIFFSTORE", "ZINTERSTORE", "ZDIFFSTORE", "ZRANGESTORE"),
-        *("GEOSEARCHSTORE", "GEORADIUS", "GEORADIUSBYMEMBER"),
-    }
-)
-"""Commands that may store a small result although an operand is large."""
-
-SORT_NOTHING: Final = (b"BY", b"nosort", b"LIMIT", b"0", b"0")
-"""Options for a SORT whose only effect is to convert a sorted set to a skiplist."""

@@ -1,7 +1,7 @@
 """Internal commands, which workers send to shards. A client that names one gets "unknown command".
 
 LOCK, COMMIT, RELEASE       steps of a transaction; the executor interprets their runs
-COPIES, PROBE, REHEARSE     a batch locks its keys and runs speculatively
+COPIES, PROBE, SPECULATE    a batch locks its keys and runs speculatively
 PUT, POP, MEET, SILENT      the writes of a batch
 LEND, PIECE, BORROW         copy a value to another shard, for WITH, INTO or STORE
 DIGEST, HTSTATS, POPULATE   a shard's share of DEBUG
@@ -192,8 +192,8 @@ def run_lent(
 
 @command("SHARDIS.COPIES", arity=-2, flags=WRITES, keys=Keys(1, -1, flags="RW ACCESS"))
 def copies(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Return PROBE's flags, followed by copies of the small keys for REHEARSE. O(N)"""
-    reply.bulk(ctx.scripts.probe(args[1:], True))
+    """Return PROBE's flags, followed by copies of the small keys for SPECULATE. O(N)"""
+    reply.bulk(ctx.scripts.lock_queries.probe(args[1:], True))
 
 
 @command("SHARDIS.GIVE", arity=-2, flags=WRITES, keys=Keys(1, -1, flags="RW ACCESS"))
@@ -205,12 +205,12 @@ def give(ctx: Context, args: list[bytes], reply: Reply) -> None:
 @command("SHARDIS.PROBE", arity=-2, flags=WRITES, keys=Keys(1, -1, flags="RW ACCESS"))
 def probe(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Return a byte of flags for each key (protocol/probes). O(keys)"""
-    reply.bulk(ctx.scripts.probe(args[1:], False))
+    reply.bulk(ctx.scripts.lock_queries.probe(args[1:], False))
 
 
 @command("SHARDIS.PUT", arity=-4, flags=WRITES, keys=Keys(1, flags="OW UPDATE"))
 def put(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Store a rehearsed command's result: key, parcel (empty: delete), number of changes. O(N)
+    """Store a speculative command's result: key, parcel (empty: delete), number of changes. O(N)
 
     With OVERWRITE the key does not count as new, so blocked clients are not woken, as in Redis.
     """
@@ -233,7 +233,7 @@ def backdate(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
     Returns 0 if a later request has used one of the keys, and the transaction must start again.
     """
-    reply.integer(ctx.scripts.backdate(int(args[1]), args[2:]))
+    reply.integer(ctx.scripts.lock_queries.backdate(int(args[1]), args[2:]))
 
 
 @command("SHARDIS.ORDER", arity=-2, flags=READS)
@@ -244,12 +244,12 @@ def order(ctx: Context, args: list[bytes], reply: Reply) -> None:
     behind a woken command. 0 means none. O(keys + waiting requests)
     """
     reply.array(2)
-    for position in ctx.scripts.order(int(args[1]), args[2:]):
+    for position in ctx.scripts.lock_queries.order(int(args[1]), args[2:]):
         reply.integer(position)
 
 
-@command("SHARDIS.REHEARSE", arity=-6, flags=READS)
-def rehearse(ctx: Context, args: list[bytes], reply: Reply) -> None:
+@command("SHARDIS.SPECULATE", arity=-6, flags=READS)
+def speculate(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Execute a batch speculatively and roll it back. protocol/probes describes the reply.
 
     Arguments: the commands' headers, RESP and roles; 1 if undeclared keys can still be locked;
@@ -258,7 +258,7 @@ def rehearse(ctx: Context, args: list[bytes], reply: Reply) -> None:
     headers, raw, roles, explores, flags = args[1:6]
     flagged = dict(zip(args[6:], flags, strict=False))
     parcels = args[6 + len(flags) :]
-    ctx.scripts.rehearse(headers, raw, roles, flagged, explores == b"1", parcels, reply)
+    ctx.scripts.speculator.run(headers, raw, roles, flagged, explores == b"1", parcels, reply)
 
 
 @command("SHARDIS.SILENT", arity=-2, flags=WRITES)
@@ -348,7 +348,7 @@ def export_key(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command("SHARDIS.POP", arity=3, flags=WRITES, keys=Keys(1, flags="RW ACCESS DELETE"))
 def pop(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Take the element that LMOVE has put elsewhere off its list: key, LEFT or RIGHT. O(1)
+    """Pop the element that a move has pushed on another shard: key, LEFT or RIGHT. O(1)
 
     The change was counted where the element went.
     """

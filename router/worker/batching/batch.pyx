@@ -181,7 +181,7 @@ cdef list choose_home(Batch batch):
 
 cdef int rehearse(Batch batch, list members, bint explores) except -1:
     require(batch, batch.home)
-    cdef list args = [b"SHARDIS.REHEARSE", *joined(members), b"1" if explores else b"0",
+    cdef list args = [b"SHARDIS.SPECULATE", *joined(members), b"1" if explores else b"0",
                       bytes(batch.flags.values()), *batch.flags, *batch.copies.values()]
     return batch.send(batch.home, RUN_MULTI, add_command(None, batch.dispatcher.table, args, 0))
 

@@ -4,7 +4,7 @@ Their names follow from the script's words, as in `KEYS[1] .. ':lock'`, or from 
 in `'job:' .. redis.call('LPOP', KEYS[1])`. Those of the first kind are remembered as templates:
 constant text and the words of the call, by number.
 
-A guess costs a lock that may not be needed, a missing one costs another rehearsal. So a name
+A guess costs a lock that may not be needed, a missing one costs another attempt. So a name
 counts once it has been needed twice, and not if its constant parts have digits: those hardly ever
 are constant.
 """

@@ -1,1 +1,1 @@
-"""Runs Lua scripts inside a shard, directly or speculatively."""
+"""Runs Lua scripts inside a shard."""

@@ -7,6 +7,7 @@ from protocol.reply import Reply
 from sessions.acl.accounts import Accounts
 from shards.execution.batch.executor import Executor
 from shards.execution.call.runner import Runner
+from shards.execution.speculation.lock_queries import LockQueries
 from shards.lane.handler import NativeLane
 
 @final
@@ -40,19 +41,11 @@ class ShardScripts:
         notes: Notes | None = None,
         index: int = 0,
     ) -> None: ...
-    def probe(self, keys: list[bytes], copies: bool) -> bytes: ...
+    @property
+    def speculator(self) -> Any: ...  # shards.execution.speculation.speculator.Speculator
+    @property
+    def lock_queries(self) -> LockQueries: ...
     def lacking(self, keys: list[bytes], remote: list[bytes]) -> list[bytes]: ...
-    def backdate(self, position: int, keys: list[bytes]) -> bool: ...
-    def rehearse(
-        self,
-        headers: bytes,
-        raw: bytes,
-        roles: bytes,
-        flags: dict[bytes, int],
-        explores: bool,
-        parcels: list[bytes],
-        reply: Reply,
-    ) -> None: ...
     def run(self, arguments: list[bytes], how: int, reply: Reply) -> None: ...
 
 def register(lane: NativeLane) -> None:

@@ -7,25 +7,24 @@ blocked on a key that it creates are served after it ends.
 With several shards, a script may need a remote key, or one that a transaction has locked. It is
 then rolled back (shards/execution/undo), and its worker runs it (router/worker/scripts/scripts).
 
-`rehearse` executes a batch speculatively and rolls it back (router/worker/batching/batch).
+In a batch (shards/execution/speculation), the running attempt decides which calls may run.
 """
 
 import logging
 
 from lua.flags import ScriptFlags
 from lua.session import ScriptSession
-from persistence.migration.parcel import end_small, unpack, unpack_small
 from protocol.commands import F, Place
 from protocol.errors import INTERNAL_ERROR, CommandError
-from protocol.probes import DONE, IN_EXEC, LACKS_KEYS, MAY_BLOCK, UNKNOWN_SCRIPT
+from protocol.probes import UNKNOWN_SCRIPT
 from protocol.requests import encode
 from sessions.cluster.routes import script_error
+from shards.execution.speculation.lock_queries import LockQueries
 from shards.lane.context import NeedKeys
 
 cimport cython
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_GET_SIZE
 from libc.stdint cimport int32_t, int64_t, uint8_t, uint16_t, uint32_t, uint64_t
-from libc.stdlib cimport calloc, free
 from libc.string cimport memset
 
 from lua.interpreter cimport CALL_DONE, CALL_ENDS, CALL_REFUSED, RUN_ENDED, Caller
@@ -37,40 +36,35 @@ from lua.scripts cimport (
 )
 from protocol.buffer cimport Buffer, buffer_append, buffer_free
 from protocol.envelope cimport RUN_NO_TOUCH, CommandHeader
-from protocol.native cimport likely, ticks, unlikely
-from protocol.reply cimport Reply, reply_bulk, reply_error, reply_header, reply_integer
+from protocol.native cimport likely, unlikely
+from protocol.reply cimport Reply, reply_error
 from protocol.slots cimport key_slot
 from protocol.table cimport EXTRACT_MIGRATE, CommandSpec
 from shards.execution.batch.executor cimport Executor
-from shards.execution.state.locks cimport MODE_READS_ALL, Locks, Ticket
-from shards.execution.batch.late_locks cimport backdate, order_of
+from shards.execution.state.locks cimport Locks, Ticket
 from shards.execution.batch.parked cimport ParkedRuns, is_untouched
-from shards.execution.scripts.rehearsals cimport Rehearsal, probe_keys, spent_ns
-from shards.execution.scripts.writes cimport Writes
 from shards.execution.call.runner cimport (
     CALL_PORT, GUARD_MEMORY, GUARD_SLOTS, Call, Runner, owns_slot, parse_command,
 )
+from shards.execution.call.script_stats cimport ScriptStats, error_code
 from shards.execution.call.tickets cimport ticket_of_command
-from shards.execution.state.waiting cimport Transaction
+from shards.execution.speculation.attempt cimport Attempt
+from shards.execution.speculation.speculator cimport (
+    Speculator, new_speculator, outer_call, settle_denials,
+)
 from shards.execution.undo.undo cimport Undo, deferred_for, is_tentative
-from sessions.buffers.queue cimport CommandQueue, split_command
+from sessions.buffers.queue cimport split_command
 from sessions.cluster.gate cimport NO_SLOT, Gate, gate_serves
 from shards.keyspace.keyspace cimport Key
 from sessions.stats.feed cimport Feed
 from sessions.core.session cimport Session
-from shards.lane.context cimport Context
-from shards.lane.effects cimport AUDIENCE_ALL, effects_attach, effects_detach
+from shards.lane.effects cimport AUDIENCE_ALL
 from shards.lane.handler cimport (
     NATIVE_DONE, NATIVE_ELSEWHERE, Arg, Argv, NativeLane, Shard, key_at,
 )
 
 cdef enum:
     ARGS_KEEP = 4096
-    # A batch is cut after the request that exceeds one of these.
-    REHEARSED_BYTES_MAX = 60 << 10      # of writes, or of replies
-    REHEARSED_NS_MAX = 4_000_000
-    CLOCK_EVERY = 16                    # requests
-    REPLIES_BYTES_MAX = 32 << 20        # a request with more is unfit
 
 cdef dict HOW = {
     "EVAL": 0, "EVALSHA": EVALUATE_DIGEST, "FCALL": EVALUATE_FUNCTION,
@@ -111,7 +105,8 @@ cdef bint leaves_node(ShardScripts scripts, const CommandSpec *spec) except -1:
     if slot == NO_SLOT:
         return False
     if slot < 0 or not gate_serves(gate, slot, spec.flags, client, runner.shard.store.now_ms):
-        if slot >= 0 and not spec.flags & FLAG_PUBSUB and not owns_slot(runner, slot) and gate.routes.is_open(slot):
+        if (slot >= 0 and not spec.flags & FLAG_PUBSUB and not owns_slot(runner, slot)
+                and gate.routes.is_open(slot)):
             return False        # another shard has the keys, so the worker will run the script
         error = gate.refusal(spec.id, m.raw.data, client)
         if error is not None:
@@ -129,39 +124,6 @@ cdef bint changes_slot(ShardScripts scripts, int32_t slot) noexcept:
             return True
         scripts.slot = slot
     return False
-
-
-cdef Call outer_call(Runner runner, int resp) noexcept:
-    """A Call with the settings of the running Python handler."""
-    cdef Call call
-    memset(&call, 0, sizeof(call))
-    call.tracker = runner.tracker
-    call.database = runner.shard.database
-    call.flags = runner.shard.flags
-    call.user = runner.user
-    call.resp = <uint8_t>resp
-    return call
-
-
-cdef bytes contents(const Buffer *buffer):
-    return buffer.data[:buffer.used]
-
-
-cdef int reply_nested(Buffer *out, list values) except -1:
-    """Write an array of integers, bytes and such lists."""
-    reply_header(out, c"*", len(values))
-    for value in values:
-        if isinstance(value, list):
-            reply_nested(out, value)
-        elif isinstance(value, bytes):
-            reply_bulk(out, value, len(value))
-        else:
-            reply_integer(out, value)
-    return 0
-
-
-cdef bytes error_code(bytes reply):
-    return reply[1:].partition(b"\r")[0].partition(b" ")[0]
 
 
 @cython.final
@@ -189,25 +151,21 @@ cdef class ShardScripts(Caller):
     cdef list published                 # what was to be sent to subscribers before it began
     cdef Feed feed                      # None: nobody monitors
     cdef Undo undo                      # of the running script, if `may_move`
-    cdef Rehearsal rehearsal            # to which it belongs; or None
+    cdef Attempt attempt                # the speculative execution that it is part of; or None
     cdef bytes how                      # by command id: lua.scripts.Evaluation
     cdef Buffer outer_args              # storage for the Args of a call from Python
-    # The running script's share of the stats, for a rollback:
-    cdef uint32_t *calls                # owned, by command id
-    cdef uint64_t call_count            # their sum
-    cdef uint64_t slow_count            # entries in the slow log
-    cdef list failures                  # (command id, code of its error, whether it was refused)
+    cdef ScriptStats stats
+    cdef readonly Speculator speculator
+    cdef readonly object lock_queries
 
     def __cinit__(self, Runner runner not None, size_t bytes_max):
         self.runner = runner
         self.scripts = Scripts(runner.table, self, bytes_max)
         self.functions = Functions(runner.table, self, bytes_max)
-        self.session = ScriptSession(runner.context.table, runner.context.databases, runner.context.settings)
+        self.session = ScriptSession(
+            runner.context.table, runner.context.databases, runner.context.settings)
         self.undo = Undo(runner.keyspace)
-        self.calls = <uint32_t *>calloc(runner.table.count, sizeof(uint32_t))
-        if self.calls == NULL:
-            raise MemoryError
-        self.failures = []
+        self.stats = ScriptStats(runner)
         self.how = bytes([HOW.get(command.name, 0) for command in runner.table.table.by_id])
         runner.shard.scripts = <void *>self
         runner.context.scripts = self
@@ -215,7 +173,6 @@ cdef class ShardScripts(Caller):
     def __dealloc__(self):
         buffer_free(&self.args)
         buffer_free(&self.outer_args)
-        free(self.calls)
 
     def run(self, list arguments not None, int how, Reply reply not None):
         """`evaluate` for the Python handlers."""
@@ -227,188 +184,15 @@ cdef class ShardScripts(Caller):
         if self.evaluate(&call, how, reply.out) == NATIVE_ELSEWHERE:
             raise CommandError(NOT_WITHOUT_NATIVES)
 
-    def probe(self, list keys not None, bint copies):
-        """See SHARDIS.PROBE and SHARDIS.COPIES."""
-        return probe_keys(self.runner, self.parked.serving, keys, copies)
-
     def lacking(self, list keys not None, list remote not None):
         """The undeclared keys that the running command may not use yet; see `Context.need`."""
-        cdef Transaction transaction = self.runner.context.transaction
-        cdef Key key
-        if self.rehearsal is not None:
-            return [] if self.rehearsal.admits_keys(keys) else keys
+        if self.speculator is None:     # nothing is ever locked
+            return remote
+        if self.speculator.attempt is not None:
+            return [] if self.speculator.attempt.admits_keys(keys) else keys
         if self.machine != NULL and self.may_move:
             return keys                 # a batch will lock them
-        if transaction is None or transaction.ticket.mode & MODE_READS_ALL:
-            return remote
-        for name in keys:
-            key = self.runner.keyspace.key(name, 0)
-            if owns_slot(self.runner, key.slot) and not self.parked.locks.holds(transaction.ticket, key.hash):
-                remote.append(name)
-        return remote
-
-    def backdate(self, int64_t position, list keys not None):
-        """See SHARDIS.BACKDATE."""
-        return backdate(self.runner, position, keys)
-
-    def order(self, int shards, list keys not None):
-        """See SHARDIS.ORDER."""
-        return order_of(self.runner, self.parked.locks, shards, keys)
-
-    def rehearse(self, bytes headers not None, bytes raw not None, bytes roles not None,
-                 dict flags not None, bint explores, list parcels not None, Reply reply not None):
-        """Run a batch with copies of other shards' keys, and roll it back; see SHARDIS.REHEARSE."""
-        cdef Runner runner = self.runner
-        cdef Context context = runner.context
-        cdef int database = context.database
-        cdef Rehearsal rehearsal = Rehearsal(
-            runner, self.parked.serving, (<Transaction>context.transaction).ticket, flags, explores)
-        cdef Writes writes = rehearsal.writes
-        cdef Reply replies = Reply(reply.resp)
-        cdef uint32_t ran = 0
-        cdef list lent = [], large = []
-        cdef dict aside = {}
-        runner.freeze_time(runner.shard.store.now_ms)
-        self.session.freeze(runner.shard.store.now_ms)
-        counts = runner.counts()
-        try:
-            for some in parcels:
-                lent += unpack_small(context, some, large, aside)
-            rehearsal.large.update(large)
-            runner.lend(lent)
-            self.published = self.parked.answers.channels.mark()
-            self.undo.begin()
-            effects_attach(runner.shard.store, &writes.consumer)
-            self.rehearsal = rehearsal
-            if self.accounts is not None:
-                self.accounts.denials.hold()
-            try:
-                if context.feed is None or not (<Feed>context.feed).on:     # MONITOR would see retries
-                    ran = self._run_all(headers, raw, roles, replies.resp, replies.out)
-            finally:
-                self.rehearsal = None
-                effects_detach(runner.shard.store, &writes.consumer)
-                rehearsal.lock_found()
-                self._settle_denials(rehearsal.lacking)
-                self._end_counting(True)    # of one that has not come to its end
-                self.undo.put_back()
-                self.parked.answers.channels.take_since(self.published)
-                self.parked.serving.take_notes()
-        finally:
-            context.database = database
-            now_ms, runner.shard.store.now_ms = runner.shard.store.now_ms, 0    # copies do not expire
-            used = [end_small(context, some) for some in parcels]
-            for key in rehearsal.guessed:
-                context.clear(key)
-            runner.shard.store.now_ms = now_ms
-            for key, parcel in aside.items():
-                unpack(context, key, parcel)
-            runner.end_loan()
-        if rehearsal.lacking:
-            outcome = [LACKS_KEYS, list(rehearsal.lacking), rehearsal.ticket.position]
-        elif ran:
-            outcome = [DONE, replies.take(), contents(&rehearsal.times), contents(&writes.queue.headers),
-                       contents(&writes.queue.raw), used, rehearsal.blocked, ran, now_ms]
-        else:
-            outcome = rehearsal.refusal
-        if outcome[0] != DONE:
-            runner.take_back_counts(counts)
-        reply_nested(reply.out, outcome)
-
-    cdef int _settle_denials(self, bint ended) except -1:
-        """Note whatever users were denied; not if it is tried again: `ended`."""
-        if self.accounts is not None:
-            if ended:
-                self.accounts.denials.held.clear()
-            self.accounts.denials.settle()
-        return 0
-
-    cdef bint _rehearse_one(self, Call *call, Buffer *out) except -1:
-        """Run a command or script, given its id and RESP; False if it cannot run speculatively."""
-        cdef Runner runner = self.runner
-        cdef size_t start = out.used
-        if runner.table.specs[call.id].flags & FLAG_SCRIPT:
-            parse_command(&self.outer_args, call.argv.raw, call.argv.raw_length, &call.argv)
-            return self.evaluate(call, self.how[call.id], out) != NATIVE_ELSEWHERE
-        if runner.table.specs[call.id].place == PLACE_SESSION:
-            self._run_in_session(call.id, call.argv.raw, call.resp, out)
-            return True
-        runner.load(call, &self.outer_args, call.argv.raw, call.argv.raw_length)
-        if not self.rehearsal.admits(call):
-            return False
-        runner.depth += 1
-        runner.shard.adopt = NULL
-        try:
-            runner.run_inline(call, out)
-        except NeedKeys:
-            return False
-        finally:
-            runner.depth -= 1
-        return self.rehearsal.note(call, out.data + start, out.used - start)
-
-    cdef uint32_t _run_all(self, bytes headers, bytes raw, bytes roles, int resp,
-                           Buffer *out) except? 0xFFFFFFFF:
-        """Run requests (a command, script or EXEC each) until the batch is cut; return how many."""
-        cdef Rehearsal rehearsal = self.rehearsal
-        cdef CommandQueue writes = rehearsal.writes.queue
-        cdef Runner runner = self.runner
-        cdef const CommandHeader *header = <const CommandHeader *>PyBytes_AS_STRING(headers)
-        cdef const char *role = PyBytes_AS_STRING(roles)
-        cdef char in_exec = IN_EXEC, may_block = MAY_BLOCK
-        cdef int64_t first_ns = spent_ns()
-        cdef size_t start, out_used = 0
-        cdef uint64_t hits = runner.shard.store.hits, misses = runner.shard.store.misses
-        cdef uint64_t begun, elapsed_ns
-        cdef uint32_t i, ran = 0, written = 0
-        cdef list counted = []      # errors of scripts, which their worker counts
-        cdef Call call = outer_call(runner, resp)
-        cdef bint fits
-        call.client_id = self.parked.answers.run.client_id
-        call.argv.raw = raw
-        held = [] if self.accounts is None else self.accounts.denials.held
-        denials = len(held)
-        for i in range(<uint32_t>PyBytes_GET_SIZE(roles)):
-            start = out.used
-            call.id = header[i].id
-            call.argv.raw_length = header[i].length
-            rehearsal.began_ns = rehearsal.progress = 0
-            begun = runner.begun = ticks()
-            fits = self._rehearse_one(&call, out)
-            elapsed_ns = <uint64_t>((ticks() - begun) * runner.ns_per_tick)
-            buffer_append(&rehearsal.times, &elapsed_ns, sizeof(elapsed_ns))
-            if len(held) > denials and call.client_id == 0:
-                fits = False        # ACL LOG has to name the client, which only its worker knows
-            call.argv.raw += header[i].length
-            if runner.shard.counted:
-                runner.shard.counted = False
-                counted.append(error_code(out.data[start:out.used]))
-            if not rehearsal.lacking and (not fits or out.used > REPLIES_BYTES_MAX):
-                writes.truncate(written)
-                out.used = out_used
-                runner.shard.store.hits, runner.shard.store.misses = hits, misses
-                del held[denials:]
-                break
-            if role[i] == in_exec and out.used <= REPLIES_BYTES_MAX:
-                continue
-            if fits and role[i] == may_block and (out.data[start] == c"_" or out.data[start + 1] == c"-"):
-                out.used = start
-                runner.shard.store.hits, runner.shard.store.misses = hits, misses
-                if not runner.table.specs[call.id].flags & FLAG_WRITE:      # its keymiss events
-                    writes.truncate(written)
-                rehearsal.blocked.append(i)
-                rehearsal.times.used -= sizeof(elapsed_ns)
-            ran += 1
-            self._end_counting(False)
-            while counted:
-                self._take_back_error(counted.pop())
-            written, out_used = writes.count, out.used
-            hits, misses, denials = runner.shard.store.hits, runner.shard.store.misses, len(held)
-            # Blocked clients are served when the locks are released, before the next request.
-            if rehearsal.writes.wakes or max(writes.raw.used, out_used) > REHEARSED_BYTES_MAX:
-                break
-            if (rehearsal.began_ns or ran % CLOCK_EVERY == 0) and spent_ns() - first_ns > REHEARSED_NS_MAX:
-                break
-        return ran
+        return remote + self.lock_queries.unlocked(keys)
 
     cdef int evaluate(self, const Call *outer, int how, Buffer *out) noexcept:
         """Run EVAL or one of its relatives; `how`: lua.scripts.Evaluation.
@@ -433,7 +217,8 @@ cdef class ShardScripts(Caller):
         self.inner.session = outer.session
         self.turn += 1
         self.slot = <int32_t>outer.argv.key.slot if outer.keyed else -1
-        self.act_for(outer.user, outer.client_id, <Session>outer.session if outer.session != NULL else None)
+        self.act_for(outer.user, outer.client_id,
+                     <Session>outer.session if outer.session != NULL else None)
         self.command = outer.id
         self.feed = runner.context.feed
         if likely(self.feed is not None and not self.feed.on):
@@ -445,14 +230,14 @@ cdef class ShardScripts(Caller):
         self.may_move = runner.guards & GUARD_SLOTS and not outer.flags & CALL_PORT
         if self.may_move and self.parked.answers.running is not None:
             runner.script_position = self.parked.answers.running.position
-        holds = self.limited and self.may_move and self.rehearsal is None
+        holds = self.limited and self.may_move and self.attempt is None
         if unlikely(holds):
             self.accounts.denials.hold()
         self.is_full = runner.guards & GUARD_MEMORY and not runner.memory_limit.make_room()
         self.scripts.is_full = self.functions.is_full = self.is_full
         self.scripts.cluster = self.functions.cluster = outer.flags & CALL_PORT or outer.cluster
-        # What can't be rehearsed may well run here.
-        self.scripts.may_move = self.functions.may_move = self.may_move and self.rehearsal is None
+        # What cannot run speculatively may well run here.
+        self.scripts.may_move = self.functions.may_move = self.may_move and self.attempt is None
         try:
             if how & EVALUATE_FUNCTION:
                 ended = self.functions.evaluate(
@@ -466,15 +251,16 @@ cdef class ShardScripts(Caller):
             out.used = start
             if not ended:
                 reply_error(out, PyBytes_AS_STRING(error.message), PyBytes_GET_SIZE(error.message))
-            elif self.rehearsal is not None:
-                self.rehearsal.refusal = [UNKNOWN_SCRIPT]
+            elif self.attempt is not None:
+                self.attempt.refusal = [UNKNOWN_SCRIPT]
         except Exception:
             logger.exception("Internal error while running a script")
             out.used = start
-            reply_error(out, PyBytes_AS_STRING(<bytes>INTERNAL_ERROR), PyBytes_GET_SIZE(<bytes>INTERNAL_ERROR))
+            reply_error(out, PyBytes_AS_STRING(<bytes>INTERNAL_ERROR),
+                        PyBytes_GET_SIZE(<bytes>INTERNAL_ERROR))
         if unlikely(holds):
-            self._settle_denials(ended)
-        if self.undo.begun and self.rehearsal is None:
+            settle_denials(self, ended)
+        if self.undo.begun:
             if ended:
                 shard.store.hits, shard.store.misses = hits, misses
                 self.undo.put_back()
@@ -487,8 +273,11 @@ cdef class ShardScripts(Caller):
             else:
                 self.feed.settle()
             self.feed = None
-        if self.rehearsal is None:
-            self._end_counting(ended)
+        if self.attempt is None and self.may_move:
+            if ended:
+                self.stats.rollback()
+            else:
+                self.stats.commit()
         runner.script_position = 0
         runner.depth -= 1
         runner.shard = shard
@@ -510,11 +299,11 @@ cdef class ShardScripts(Caller):
         try:
             result = self._call(id)
             if m.reply.used and self.may_move:      # it has run
-                self.calls[id] += 1
-                self.call_count += 1
-                self.slow_count += self.runner.slow_count - slow_count
+                self.stats.calls[id] += 1
+                self.stats.call_count += 1
+                self.stats.slow_count += self.runner.slow_count - slow_count
                 if unlikely(m.reply.data[0] == c"-"):
-                    self.failures.append((id, error_code(contents(&m.reply)), False))
+                    self.stats.failures.append((id, error_code(m.reply.data[:m.reply.used]), False))
             if unlikely(self.feed is not None) and m.reply.used:
                 self.feed.note(id, SOURCE, self.inner.database, m.raw.data, m.spans, m.argc)
         except NeedKeys:
@@ -550,7 +339,7 @@ cdef class ShardScripts(Caller):
         call.resp = m.resp
         runner.load(call, &self.args, m.raw.data, m.raw.used)
         if likely(call.keyed):
-            if unlikely(runner.guards) and self.rehearsal is None and (
+            if unlikely(runner.guards) and self.attempt is None and (
                     runner.is_foreign(call.argv.key.data, call.argv.key.length, call.argv.key.slot)
                     or runner.foreign(call)):
                 return self._call_elsewhere()
@@ -563,8 +352,8 @@ cdef class ShardScripts(Caller):
                 return self._call_elsewhere()
             if self._leaves_slot(call):
                 return CALL_REFUSED
-        if unlikely(self.rehearsal is not None):
-            if m.replication != AUDIENCE_ALL or not self.rehearsal.admits(call):
+        if unlikely(self.attempt is not None):
+            if m.replication != AUDIENCE_ALL or not self.attempt.admits(call):
                 return CALL_ENDS
         elif unlikely(self.may_move):
             if self._is_locked(spec, call) or (runner.script_position and is_overtaken(self, call)):
@@ -580,12 +369,15 @@ cdef class ShardScripts(Caller):
             run_restricted(runner, call, &m.reply, m.replication)
         else:
             runner.run_inline(call, &m.reply)
-        if unlikely(self.rehearsal is not None) and not self.rehearsal.note(call, m.reply.data, m.reply.used):
+        if unlikely(self.attempt is not None) and not self.attempt.note(
+                call, m.reply.data, m.reply.used):
             return CALL_ENDS
         return CALL_DONE
 
     cdef bint interrupt(self, Machine *m) noexcept:
-        return (self.rehearsal is not None and self.rehearsal.is_slow(self.busy_ms)) or self.is_killed(m)
+        if self.attempt is not None and self.attempt.is_slow(self.busy_ms):
+            return True
+        return self.is_killed(m)
 
     cdef int _call_elsewhere(self) except -1:
         """A key is another shard's: the worker runs the whole script, or there is an error."""
@@ -596,9 +388,10 @@ cdef class ShardScripts(Caller):
         return CALL_REFUSED
 
     cdef bint _is_down(self) noexcept:
-        """Whether the cluster's state refuses the command that is called at this shard's own port."""
+        """Whether the cluster's state refuses the running command at this shard's own port."""
         cdef bint writes = self.runner.table.specs[self.machine.called].flags & FLAG_WRITE != 0
-        if likely(not self.down) or not self.inner.flags & CALL_PORT or (self.reads_when_down and not writes):
+        if likely(not self.down) or not self.inner.flags & CALL_PORT or (
+                self.reads_when_down and not writes):
             return False
         self.machine.refusal = DOWN_READS if self.reads_when_down else DOWN
         return True
@@ -615,7 +408,7 @@ cdef class ShardScripts(Caller):
         return self._is_down() or changes_slot(self, call.argv.key.slot)
 
     cdef bint _is_locked(self, const CommandSpec *spec, const Call *call) except -1:
-        """Whether a transaction has locked what a command needs. Nobody waits in the middle of a script."""
+        """Whether a transaction has locked what a command needs. A script cannot wait for it."""
         cdef Ticket ticket
         cdef Ticket running = self.parked.answers.running
         cdef Locks locks = self.parked.locks
@@ -671,41 +464,8 @@ cdef class ShardScripts(Caller):
 
     cdef void note_refusal(self, Machine *m) noexcept:
         """Count it as redis-server counts an error that a script has caused."""
-        cdef bytes text = m.refusal
         self.machine = m
-        code = text[1:].partition(b" ")[0] if text.startswith(b"-") else b"ERR"
-        self.runner.errors[code] = self.runner.errors.get(code, 0) + 1
-        if m.called >= 0:
-            self.runner.rejected[m.called] += 1
-        if self.may_move:
-            self.failures.append((m.called, code, True))
-
-    cdef int _end_counting(self, bint ended) except -1:
-        """The script is over; `ended`: it runs elsewhere, where all that it calls is counted anew."""
-        cdef Runner runner = self.runner
-        cdef int32_t id
-        if not (self.call_count or self.failures):
-            return 0
-        if ended:
-            runner.commands_processed -= self.call_count
-            runner.truncate_slow_log(runner.slow_count - self.slow_count)
-            for id in range(<int32_t>runner.table.count):
-                runner.calls[id] -= self.calls[id]
-            for id, code, refused in self.failures:
-                self._take_back_error(code)
-                if not refused:
-                    runner.failed[id] -= 1
-                elif id >= 0:
-                    runner.rejected[id] -= 1
-        memset(self.calls, 0, runner.table.count * sizeof(uint32_t))
-        self.call_count, self.slow_count, self.failures = 0, 0, []
-        return 0
-
-    cdef int _take_back_error(self, bytes code) except -1:
-        self.runner.errors[code] -= 1
-        if not self.runner.errors[code]:
-            del self.runner.errors[code]
-        return 0
+        self.stats.reject(m.called, m.refusal, self.may_move)
 
     @property
     def deprecated_api(self):
@@ -717,7 +477,7 @@ cdef class ShardScripts(Caller):
         return self.machine != NULL or self.is_hosted
 
     def only_reads(self, bytes how not None, bytes name not None):
-        """Whether a script (EVALSHA) or a function (FCALL) declares no-writes; None: it is not known."""
+        """Whether a script (EVALSHA) or a function (FCALL) declares no-writes; None if unknown."""
         flags = self.flags_of(how, name)
         return None if flags is None else flags & NO_WRITES != 0
 
@@ -733,7 +493,7 @@ cdef class ShardScripts(Caller):
         self.session.server_cluster = cluster
 
     def set_down(self, bint down, bint reads_when_down):
-        """At this shard's own port scripts may not reach keys while the cluster is down, or not write."""
+        """While the cluster is down, scripts at this shard's port may use no keys, or only read."""
         self.down = down
         self.reads_when_down = reads_when_down
 
@@ -760,11 +520,29 @@ cdef class ShardScripts(Caller):
     def join(self, Executor executor not None, SharedPage page=None, notes=None, int index=0):
         """Mind what is locked in this shard, and tell the server of scripts that run for long."""
         self.parked = executor.parked
+        self.speculator = new_speculator(executor.answers, self, speculate, self.stats)
+        self.lock_queries = LockQueries(self.runner, executor.serving)
         self.page = page
         self.notes = notes
         if page is not None:
             self.process = <int>WORKERS_MAX + index
             self.figures = page_shard(page, index)
+
+
+cdef bint speculate(Caller caller, const Call *call, Buffer *out) except -1:
+    """The speculator's Delegate."""
+    cdef ShardScripts scripts = <ShardScripts>caller
+    cdef int status
+    if scripts.runner.table.specs[call.id].place == PLACE_SESSION:
+        now_ms = scripts.runner.shard.store.now_ms
+        if scripts.session.now_us // 1000 != now_ms:
+            scripts.session.freeze(now_ms)
+        scripts._run_in_session(call.id, call.argv.raw, call.resp, out)
+        return True
+    scripts.attempt = scripts.speculator.attempt
+    status = scripts.evaluate(call, scripts.how[call.id], out)
+    scripts.attempt = None
+    return status != NATIVE_ELSEWHERE
 
 
 cdef bint is_overtaken(ShardScripts scripts, const Call *call) except -1:

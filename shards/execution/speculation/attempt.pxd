@@ -1,7 +1,7 @@
 """One speculative execution of a batch: which commands it may run, and on which keys.
 
-The batch runs on this shard's keys and on copies of others, and is rolled back (`rehearse` in
-scripts.pyx). Its writes (writes.pxd) are valid only if every key that it used was locked.
+The batch runs on this shard's keys and on copies of others, and is rolled back (speculator.pxd).
+Its writes (writes.pxd) are valid only if every key that it used was locked.
 
 An undeclared key of this shard is locked on the spot if it is free. After any other one the script
 carries on, so that one attempt finds as many of them as possible. A remote key is taken to be
@@ -13,14 +13,13 @@ from libc.stdint cimport int64_t, uint32_t
 from protocol.buffer cimport Buffer
 from protocol.native cimport clock_ns
 from shards.execution.call.runner cimport Call, Runner
-from shards.execution.call.serving cimport Serving
-from shards.execution.scripts.writes cimport Writes
+from shards.execution.speculation.writes cimport Writes
 from shards.execution.state.locks cimport Locks, Ticket
 
 cdef extern from "<time.h>" nogil:
     const int CLOCK_THREAD_CPUTIME_ID
 
-cdef class Rehearsal:
+cdef class Attempt:
     cdef Runner runner
     cdef Locks locks
     cdef Ticket ticket                  # the transaction's
@@ -46,10 +45,6 @@ cdef class Rehearsal:
     cdef int lock_found(self) except -1
     # Whether the running script should move to its worker, where it does not block a shard.
     cdef bint is_slow(self, int64_t busy_ms) noexcept
-
-
-# A byte of protocol.probes flags per key; with `copies`, followed by the small values. O(these)
-cdef bytes probe_keys(Runner runner, Serving serving, list keys, bint copies)
 
 
 cdef inline int64_t spent_ns() noexcept nogil:

@@ -1,8 +1,8 @@
 """Turns speculatively executed commands into writes that each touch a single shard.
 
     all keys in one shard       the command itself
-    DEL, MSET, pops and moves   an equivalent command per key; XREADGROUP too
-    anything else               the new value of each changed key
+    a strategy that `splits`    an equivalent command per key
+    any other strategy          the new value of each changed key
     a key found expired         a lookup, which expires it on its shard too
     a tracking client's read    a note for the key's shard, which will invalidate it
 
@@ -13,22 +13,18 @@ events that the handlers raised instead, so they arrive in Redis's order.
 from libc.stdint cimport uint16_t, uint32_t, uint64_t
 
 from protocol.buffer cimport Buffer
+from protocol.cross cimport (
+    CROSS_FIRST_NON_EMPTY, CROSS_MOVE, CROSS_NONDETERMINISTIC, CROSS_PER_KEY, CROSS_PER_STREAM,
+)
+from protocol.table cimport CommandSpec
 from sessions.buffers.queue cimport CommandQueue
 from shards.execution.call.runner cimport Call, Runner
 from shards.execution.call.serving cimport Serving
 from shards.lane.effects cimport Consumer
 
-cdef enum Trait:                        # of a command
-    SPLITS = 1                          # into an equivalent command per key
-    FILTERS_ELEMENTS = 2                # its result may be small although an operand is large
-    IS_RANDOM = 4
-    IS_SPECIAL = 8                      # `Rehearsal.admits` has to look at its name
-    REPEATS_PER_KEY = 16                # it also changes keys without raising events
-
 cdef class Writes:
     cdef Runner runner
     cdef Serving serving
-    cdef bytes traits                   # by command id
     cdef Consumer consumer              # attached by the owner; it fills `events`
     cdef Buffer events                  # of the running command
     cdef CommandQueue queue             # the writes
@@ -38,8 +34,14 @@ cdef class Writes:
     cdef bint wakes                     # a key with blocked clients has changed
     cdef uint64_t hits                  # the store's counters before the running command
     cdef uint64_t misses
-    cdef bint may_convert               # it is a SORT whose source is not yet a skiplist
+    cdef bint may_convert               # it may turn its first key into a skiplist
 
     cdef void begin(self, const Call *call) noexcept    # before each command
     # After it. local: its keys are in one shard. False: its result is too large to send.
     cdef bint end(self, const Call *call, bint local, const char *reply, size_t n) except -1
+
+
+cdef inline bint splits(const CommandSpec *spec) noexcept:
+    """Whether a command's writes are commands on single keys, so that no value has to be sent."""
+    return spec.strategy in (
+        CROSS_PER_KEY, CROSS_FIRST_NON_EMPTY, CROSS_MOVE, CROSS_PER_STREAM, CROSS_NONDETERMINISTIC)

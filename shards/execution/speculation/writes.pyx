@@ -1,10 +1,6 @@
-"""The writes of a rehearsal; see writes.pxd."""
-
-from functools import lru_cache
+"""The writes of a speculative execution; see writes.pxd."""
 
 from protocol.commands import F
-from protocol.probes import FILTERS, SORT_NOTHING
-from protocol.replies import elements
 
 cimport cython
 from cpython.bytes cimport PyBytes_FromStringAndSize
@@ -13,10 +9,15 @@ from libc.string cimport memchr
 
 from persistence.migration.parcel cimport parcel_is_large, parcel_write
 from protocol.buffer cimport Buffer, buffer_append, buffer_free
+from protocol.cross cimport (
+    CROSS_FIRST_NON_EMPTY, CROSS_MOVE, CROSS_NONDETERMINISTIC, CROSS_PER_KEY, CROSS_PER_STREAM,
+    TRAIT_CONVERTS,
+)
 from protocol.envelope cimport CommandHeader
 from protocol.native cimport likely, unlikely
 from protocol.numbers cimport format_int64
 from protocol.slots cimport key_slot
+from protocol.table cimport CommandSpec
 from sessions.buffers.queue cimport CommandQueue, add_command, split_command
 from shards.execution.call.runner cimport Call, Runner
 from shards.execution.call.serving cimport Serving
@@ -32,23 +33,6 @@ from shards.lane.keyspace_events cimport KeyspaceEvents
 
 cdef uint32_t FLAG_WRITE = F.WRITE
 cdef uint32_t FLAG_READONLY = F.READONLY
-cdef frozenset POPS = frozenset({
-    "BLPOP", "BRPOP", "BZPOPMIN", "BZPOPMAX", "LMPOP", "BLMPOP", "ZMPOP", "BZMPOP"})
-cdef frozenset MOVES = frozenset({"LMOVE", "BLMOVE", "RPOPLPUSH", "BRPOPLPUSH"})
-cdef frozenset SPLIT = POPS | MOVES | {"DEL", "UNLINK", "MSET", "SMOVE", "SPOP", "XREADGROUP"}
-cdef dict TRAITS = {
-    SPLITS: SPLIT,
-    FILTERS_ELEMENTS: FILTERS,
-    IS_RANDOM: {"SPOP"},
-    REPEATS_PER_KEY: {"XREADGROUP"},
-    IS_SPECIAL: {"MOVE", "COPY", "HSCAN", "SSCAN", "ZSCAN", "MEMORY|USAGE"},
-}
-
-
-@lru_cache(maxsize=1)
-def traits_of(table):
-    return bytes([sum([trait for trait, names in TRAITS.items() if command.name in names])
-                  for command in table.table.by_id])
 
 
 cdef packed struct Raised:      # an event, followed by its key
@@ -73,7 +57,6 @@ cdef class Writes:
         cdef KeyspaceEvents events = runner.context.keyspace_events
         self.runner = runner
         self.serving = serving
-        self.traits = traits_of(runner.table)
         self.home_slot = home_slot
         self.queue = CommandQueue()
         self.awaited = set()
@@ -87,8 +70,8 @@ cdef class Writes:
         buffer_free(&self.events)
 
     cdef void begin(self, const Call *call) noexcept:
-        self.may_convert = (
-            self.runner.table.specs[call.id].incomplete and not is_skiplist(self, &call.argv.key))
+        self.may_convert = (self.runner.table.specs[call.id].traits & TRAIT_CONVERTS
+                            and not is_skiplist(self, &call.argv.key))
         self.events.used = 0
         self.hits = self.runner.shard.store.hits
         self.misses = self.runner.shard.store.misses
@@ -106,16 +89,18 @@ cdef class Writes:
 cdef bint add_changes(Writes writes, const Call *call, bint local, const char *reply,
                       size_t n) except -1:
     cdef Runner runner = writes.runner
-    cdef bint is_write = runner.table.specs[call.id].flags & FLAG_WRITE or not call.keyed
-    cdef unsigned char traits = writes.traits[call.id]
+    cdef const CommandSpec *spec = &runner.table.specs[call.id]
+    cdef bint is_write = spec.flags & FLAG_WRITE or not call.keyed
     if (unlikely(writes.may_convert) and not (local and is_write)
             and is_skiplist(writes, &call.argv.key)):
         runner.shard.store.hits -= 1        # this lookup counts where it is repeated
-        add(writes, [b"SORT_RO", split_command(call.argv.raw)[1], *SORT_NOTHING], 1)
+        source = call.argv.key.data[:call.argv.key.length]
+        add(writes, runner.table.table.by_id[call.id].cross.converts(source), 1)
     if writes.events.used == 0 and not is_write:
         return True
-    cdef bint repeats = local or traits & REPEATS_PER_KEY
-    cdef dict changed = None if repeats and not traits & IS_RANDOM else {}
+    # Reading for a consumer group also changes streams without raising events.
+    cdef bint repeats = local or (is_write and spec.strategy == CROSS_PER_STREAM)
+    cdef dict changed = None if repeats and spec.strategy != CROSS_NONDETERMINISTIC else {}
     cdef list created = None if changed is None else []
     if not take_events(writes, changed, created) and not (
             is_write and repeats and reply[0] != c"-"):
@@ -127,13 +112,12 @@ cdef bint add_changes(Writes writes, const Call *call, bint local, const char *r
             repeat(writes, call)
         else:
             repeat_per_stream(writes, call)
-    elif not traits & SPLITS:
+    elif not splits(spec):
         for key, count in changed.items():
             if not put(writes, key, call.database, count, key in created):
                 return False
     elif changed:
-        split(writes, runner.table.table.by_id[call.id], split_command(call.argv.raw),
-              list(changed), reply[:n])
+        split(writes, spec, split_command(call.argv.raw), changed, reply[:n])
     return True
 
 
@@ -202,33 +186,32 @@ cdef bint put(Writes writes, bytes name, uint32_t database, int64_t changes, bin
     return True
 
 
-cdef int split(Writes writes, command, list args, list changed, bytes reply) except -1:
-    """Add the equivalent of a command in SPLIT that has changed these keys."""
-    cdef str name = command.name
-    cdef Py_ssize_t at
-    if name in MOVES:
-        # The sides are valid, so their lengths tell them apart.
-        source, target = (b"RIGHT", b"LEFT") if len(args) < 5 else args[3:5]
-        add(writes, [b"LPUSH" if len(target) == 4 else b"RPUSH", args[2], payload(reply)], 1)
-        add(writes, [b"SHARDIS.POP", args[1], b"LEFT" if len(source) == 4 else b"RIGHT"], 1)
-    elif name in POPS:
+cdef int split(Writes writes, const CommandSpec *spec, list args, dict changed,
+               bytes reply) except -1:
+    """Add the single-key equivalents of a command that has changed these keys."""
+    cdef Py_ssize_t at, step = spec.key_step
+    command = writes.runner.table.table.by_id[spec.id]
+    strategy = command.cross
+    if spec.strategy == CROSS_MOVE:
+        at = strategy.element_at
+        if at:
+            add(writes, strategy.take(args), 1)
+        add(writes, [*strategy.give(args), args[at] if at else payload(reply)], 1)
+        if not at:
+            add(writes, strategy.take(args), 1)
+    elif spec.strategy == CROSS_FIRST_NON_EMPTY:
         at = command.keys[0].count_at
         if at:
-            add(writes, [*args[:at], b"1", changed[0], *args[at + 1 + int(args[at]):]], at + 1)
+            add(writes, [*args[:at], b"1", *changed, *args[at + 1 + int(args[at]):]], at + 1)
         else:
-            add(writes, [args[0], changed[0], args[len(args) - 1]], 1)
-    elif name == "SMOVE":
-        add(writes, [b"SREM", args[1], args[3]], 1)
-        add(writes, [b"SADD", args[2], args[3]], 1)
-    elif name == "SPOP":
-        popped = [reply] if len(args) == 2 else elements(b"*" + reply[1:])
-        add(writes, [b"SREM", args[1], *[payload(member) for member in popped]], 1)
-    elif name == "MSET":
-        for at in range(1, len(args), 2):
-            add(writes, [args[0], args[at], args[at + 1]], 1)
+            at = len(args) + spec.key_last + 1      # after the keys
+            add(writes, [*args[:spec.key_first], *changed, *args[at:]], spec.key_first)
+    elif spec.strategy == CROSS_PER_KEY:
+        for at in range(1, len(args), step):
+            if args[at] in changed:
+                add(writes, [args[0], *args[at:at + step]], 1)
     else:
-        for key in changed:
-            add(writes, [args[0], key], 1)
+        add(writes, strategy.effect(args, reply), 1)
     return 0
 
 
@@ -250,7 +233,7 @@ cdef int repeat(Writes writes, const Call *call) except -1:
 
 
 cdef int repeat_per_stream(Writes writes, const Call *call) except -1:
-    """Add an XREADGROUP once for each of its streams."""
+    """Add a command once for each of its streams."""
     cdef list args = split_command(call.argv.raw)
     cdef list keys = writes.runner.table.keys(call.id, args)
     for at in keys:

@@ -1,0 +1,1 @@
+"""Executes batches of cross-shard requests speculatively, and turns them into writes."""

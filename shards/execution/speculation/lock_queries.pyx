@@ -1,0 +1,117 @@
+"""Answers a transaction's questions about the keys that it has locked in this shard."""
+
+from persistence.migration.parcel import pack_small
+from protocol.probes import AWAITED, LARGE
+
+cimport cython
+from libc.stdint cimport int64_t, uint8_t, uint32_t
+
+from persistence.migration.parcel cimport parcel_is_large
+from protocol.envelope cimport RUN_INTERNAL
+from shards.execution.call.runner cimport Runner, owns_slot
+from shards.execution.call.serving cimport Serving
+from shards.execution.state.blocking cimport blocking_queue_of
+from shards.execution.state.locks cimport MODE_READS_ALL, Locks, Ticket, Want
+from shards.execution.state.waiting cimport ParkedRun, Transaction, run_of
+from shards.keyspace.keyspace cimport Entry, Key, Store, store_find, store_hash
+
+cdef enum:
+    COPIED_BYTES_MAX = 16 << 20     # per shard and request; further keys count as large
+    COPIED_AT_ONCE = 128            # keys
+
+
+@cython.final
+cdef class LockQueries:
+    """The transaction is that of the running command."""
+
+    cdef Runner runner
+    cdef Serving serving
+
+    def __cinit__(self, Runner runner not None, Serving serving not None):
+        self.runner = runner
+        self.serving = serving
+
+    def probe(self, list keys not None, bint copies):
+        """A byte of protocol.probes flags per key; with `copies`, then the small values. O(N)"""
+        cdef Runner runner = self.runner
+        cdef Store *store = runner.shard.store
+        cdef int64_t now_ms = store.now_ms
+        cdef bytearray found = bytearray(len(keys))
+        cdef bint is_full = False
+        cdef Entry *entry
+        cdef Key key
+        cdef Py_ssize_t i
+        for i in range(len(keys)):
+            if copies and i % COPIED_AT_ONCE == 0:
+                is_full = len(found) > COPIED_BYTES_MAX
+                store.now_ms = 0        # an expired key is copied too, and expires when it is used
+                try:
+                    if not is_full:
+                        found += pack_small(runner.context, keys[i:i + COPIED_AT_ONCE])
+                finally:
+                    store.now_ms = now_ms
+            key = runner.keyspace.key(keys[i], runner.shard.database)
+            entry = store_find(store, &key)
+            if is_full or (entry != NULL and parcel_is_large(store, entry)):
+                found[i] = LARGE
+            if blocking_queue_of(self.serving.table, runner.shard.database, &key) != NULL:
+                found[i] |= <uint8_t>AWAITED
+        return bytes(found)
+
+    def unlocked(self, list keys not None):
+        """Those of the keys that belong to this shard, and that the transaction has not locked."""
+        cdef Transaction transaction = self.runner.context.transaction
+        cdef list found = []
+        cdef Key key
+        if transaction is None or transaction.ticket.mode & MODE_READS_ALL:
+            return found
+        for name in keys:
+            key = self.runner.keyspace.key(name, 0)
+            if owns_slot(self.runner, key.slot) and not self.serving.locks.holds(
+                    transaction.ticket, key.hash):
+                found.append(name)
+        return found
+
+    def backdate(self, int64_t position, list keys not None):
+        """See SHARDIS.BACKDATE."""
+        (<Transaction>self.runner.context.transaction).ticket.position = position
+        return last_use_of(self.runner, keys) <= position
+
+    def order(self, int shards, list keys not None):
+        """See SHARDIS.ORDER."""
+        cdef Transaction transaction = self.runner.context.transaction
+        cdef Ticket ticket, held = transaction.ticket
+        cdef list positions = []
+        for ticket in waiting_behind(self.serving.locks, held):
+            if may_span_shards(ticket):
+                # Its parts have consecutive positions, and this may be the last of them.
+                floor = held.position + 1 if ticket.position > held.position else 1
+                positions.append(max(ticket.position - shards, floor))
+            elif transaction.claimed is not None:
+                positions.append(ticket.position)
+        held.position = self.runner.shard.store.position
+        return min(positions, default=0), last_use_of(self.runner, keys)
+
+
+cdef int64_t last_use_of(Runner runner, list keys) except -1:
+    cdef int64_t used = 0
+    cdef bytes key
+    for key in keys:
+        used = max(used, runner.last_used(store_hash(runner.shard.store, key, len(key))))
+    return used
+
+
+cdef list waiting_behind(Locks locks, Ticket held):
+    cdef list tickets = list(locks.mode_waiting)
+    cdef const Want *want
+    cdef uint32_t i
+    for i in range(held.count):
+        want = locks.find(held.wants[i].hash).first
+        while want != NULL:
+            tickets.append(<Ticket>want.ticket)
+            want = want.after
+    return tickets
+
+
+cdef bint may_span_shards(Ticket ticket) except -1:
+    return not isinstance(ticket.owner, ParkedRun) or run_of(ticket.owner).flags & RUN_INTERNAL != 0
