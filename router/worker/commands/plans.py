@@ -147,7 +147,7 @@ async def pop_first(shards: Shards, command: Command, args: list[bytes]) -> byte
     """Run the command on the first key that exists."""
     positions, count_at = shards.positions(command, args), command.keys[0].count_at
     keys, options = args[positions[0] : positions[-1] + 1], args[positions[-1] + 1 :]
-    if not options:
+    if positions[0] + 1 + len(options) < abs(command.arity):  # too short with a single key
         raise CommandError(SYNTAX)
     first = await first_existing(shards, keys)
     if first is not None:
@@ -157,7 +157,7 @@ async def pop_first(shards: Shards, command: Command, args: list[bytes]) -> byte
         return null(shards.resp)
     at = len(keys) - 1 if first is None else first  # any key will do to validate the arguments
     shards.expire(keys[:at])
-    head = [*args[:count_at], b"1"] if count_at else args[:1]
+    head = [*args[:count_at], b"1"] if count_at else args[: positions[0]]
     return (await shards.transaction.write([(shards.of(keys[at]), [*head, keys[at], *options])]))[0]
 
 

@@ -1,0 +1,84 @@
+"""Multi-key commands that the server does not have. Run this module to start one that has them."""
+
+import sys
+
+import shards.commands
+from protocol.commands import F, Keys, Response, command
+from protocol.strategies import AllOrNone, Compute, FirstNonEmpty, Move, PerKey
+from shards.commands.list import first_list, move, take
+
+STORED, READ = Keys(1, flags="OW update"), Keys(2, -1, flags="RO access")
+ALL = Keys(1, -1, flags="RW access update")
+
+
+@command("CONCAT", arity=-3, flags=F.WRITE, verbatim=True, keys=(STORED, READ), cross=Compute())
+def concat(ctx, args, reply):
+    """Store the concatenation of strings, and return its length."""
+    value = b"".join(ctx.read_string(key) or b"" for key in args[2:])
+    ctx.set_string(args[1], value)
+    ctx.changed(args[1], b"set")
+    reply.integer(len(value))
+
+
+@command(
+    "LPOPRPUSH",
+    arity=3,
+    flags=F.WRITE,
+    verbatim=True,
+    keys=(Keys(1, flags="RW access delete"), Keys(2, flags="RW insert")),
+    cross=Move(
+        type=b"list",
+        peek=lambda args: [b"LINDEX", args[1], b"0"],
+        take=lambda args: [b"LPOP", args[1]],
+        give=lambda args: [b"RPUSH", args[2]],
+    ),
+)
+def lpoprpush(ctx, args, reply):
+    """Move the head of one list to the tail of another."""
+    move(ctx, args[1], args[2], (False, True), reply)
+
+
+@command(
+    "BLANK", arity=-2, flags=F.WRITE, verbatim=True, keys=ALL, cross=PerKey(merge=Response.AGG_SUM)
+)
+def blank(ctx, args, reply):
+    """Set keys to the empty string, and count them."""
+    for key in args[1:]:
+        ctx.set_string(key, b"")
+        ctx.changed(key, b"set")
+    reply.integer(len(args) - 1)
+
+
+@command(
+    "DELALL",
+    arity=-2,
+    flags=F.WRITE,
+    verbatim=True,
+    keys=ALL,
+    cross=AllOrNone(must_exist=lambda args, now_ms: True, write=lambda args, part: [b"DEL", *part]),
+)
+def delall(ctx, args, reply):
+    """Delete keys if all of them exist."""
+    found = all(ctx.exists(key, write=True) for key in args[1:])
+    for key in args[1:] if found else ():
+        if ctx.clear(key):
+            ctx.changed(key, b"del")
+    reply.integer(found)
+
+
+@command("POPANY", arity=-2, flags=F.WRITE, keys=ALL, cross=FirstNonEmpty(type=b"list"))
+def popany(ctx, args, reply):
+    """Pop the head of the first list that exists."""
+    found = first_list(ctx, args[1:])
+    if found is None:
+        reply.null()
+    else:
+        ctx.propagate([b"LPOP", found[0]])
+        reply.bulk(*take(ctx, *found, False, 1))
+
+
+if __name__ == "__main__":
+    shards.commands.FAMILIES += (sys.modules[__name__],)
+    from router.main import main
+
+    sys.exit(main())
