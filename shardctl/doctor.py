@@ -112,7 +112,14 @@ def disk(facts: Facts) -> Iterator[Finding]:
         ("aof_last_write_status", "The last write to the append-only file failed"),
         ("aof_last_bgrewrite_status", "The last rewrite of the append-only file failed"),
     ):
-        if facts.info.get(field) == "err":
+        if field == "rdb_last_bgsave_status" and "shardis_merged_copy_status" in facts.info:
+            yield wrong(
+                f"{facts.settings.get('dbfilename', 'dump.rdb')} could not be updated, so a copy "
+                "of it is not a current backup.",
+                f"See the server log, and check free space in {facts.settings.get('dir')}. If you "
+                "do not need that file, run 'shardctl config set rdb-merged-copy no'.",
+            )
+        elif facts.info.get(field) == "err":
             yield wrong(
                 f"{what}; writes may be rejected with MISCONF.",
                 "See the server log, and check free space and permissions in "

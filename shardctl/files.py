@@ -22,6 +22,8 @@ FILE: Final = "dump.rdb"
 POLL_SECONDS: Final = 0.05
 FAILED: Final = "ERR"
 """All that SAVE says of it, as in redis-server."""
+NOT_MERGED: Final = "ERR The shards saved the DB"
+"""Only the server's merged copy failed, which an export does not need."""
 
 
 def _saved_by(client: Client) -> tuple[Path, str]:
@@ -40,6 +42,8 @@ def _has_saved(client: Client) -> bool:
     except ServerError as error:
         if str(error) == FAILED:
             raise ServerError("the server could not save a snapshot; see the server log") from None
+        if str(error).startswith(NOT_MERGED):
+            return True
         if "in progress" not in str(error):
             raise
         return False

@@ -9,6 +9,8 @@ Without a manifest there is a plain dump.rdb, maybe from a redis-server: each sh
 of its slots from it. It does the same with other shards' files if their number or their slots have
 changed, and with all files if the key groups have. Two files have keys of a slot that was open
 when they were made (router/control/topology/open_slots): its owner loads all of them.
+
+Beside a manifest, the plain file is our merged copy or an operator's backup: see merged_copy.py.
 """
 
 from __future__ import annotations
@@ -20,6 +22,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import BinaryIO
 
+from persistence.files import merged_copy
 from persistence.files.durable import replace_file, sync_directory
 from persistence.files.group_file import remember_groups
 from persistence.files.layout import (
@@ -47,11 +50,15 @@ def commit(directory: Path, name: str, manifest: Manifest) -> None:
     settle(directory, name)
 
 
-def commit_plain(directory: Path) -> None:
+def commit_plain(directory: Path, name: str) -> None:
     """The plain file of one shard counts, and no file of several does. Raises OSError."""
     with contextlib.suppress(FileNotFoundError):
         os.unlink(directory / MANIFEST)
         sync_directory(directory)
+        # They would look like a snapshot that lost its manifest once an old backup is restored.
+        for path in shard_files(directory, name):
+            with contextlib.suppress(OSError):
+                path.unlink()
 
 
 def replace_with_plain(source: Path, target: Path) -> None:
@@ -59,7 +66,7 @@ def replace_with_plain(source: Path, target: Path) -> None:
     remember_groups(target.parent)
     os.rename(source, target)
     sync_directory(target.parent)
-    commit_plain(target.parent)
+    commit_plain(target.parent, target.name)
 
 
 def settle(directory: Path, name: str) -> Manifest | None:
@@ -86,8 +93,19 @@ def shard_files(directory: Path, name: str) -> list[Path]:
     return [folder / name for folder in shard_folders(directory) if (folder / name).is_file()]
 
 
+def is_restored(directory: Path, name: str) -> bool:
+    """Whether the plain file has replaced the shards' files. Raises LayoutError, OSError."""
+    manifest = read_manifest(directory)
+    return (
+        manifest is not None
+        and merged_copy.standing(directory, name, manifest) is merged_copy.Standing.RESTORED
+    )
+
+
 def require_accounted(directory: Path, name: str) -> None:
     """Raise LayoutError if slots would load empty or stale although unlisted shard files exist."""
+    if is_restored(directory, name):
+        return
     manifest = read_manifest(directory)
     if manifest is None and (plain := directory / name).exists():
         for path in shard_files(directory, name):
@@ -125,12 +143,15 @@ class Source:
     whole: bool
 
 
-def sources(directory: Path, name: str, slots: Sequence[Ranges], index: int) -> list[Source]:
+def sources(
+    directory: Path, name: str, slots: Sequence[Ranges], index: int, *, restored: bool = False
+) -> list[Source]:
     """Where a shard finds its keys; `slots`: those of each shard. Raises LayoutError, OSError.
 
     A shard may want the keys of an open slot besides, which is in two files then.
+    `restored`: the router has chosen the plain file, whatever the manifest says.
     """
-    manifest = read_manifest(directory)
+    manifest = None if restored else read_manifest(directory)
     if manifest is None:
         plain = directory / name
         return [Source(plain, len(slots) == 1)] if plain.exists() else []
@@ -169,7 +190,7 @@ def open_snapshot(directory: Path, name: str) -> Iterator[Sequence[BinaryIO]]:
 
 def _open_counting(directory: Path, name: str, manifest: Manifest | None) -> Iterator[BinaryIO]:
     """Open the files that this manifest names. Raises OSError."""
-    if manifest is None:
+    if manifest is None or is_restored(directory, name):
         yield (directory / name).open("rb")
         return
     for index in range(len(manifest.shards)):

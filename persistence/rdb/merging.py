@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterable
+from mmap import mmap
 from pathlib import Path
 from struct import pack
 from typing import BinaryIO, Final
@@ -78,7 +79,7 @@ def has_keys(path: Path) -> bool:
     with path.open("rb") as file:
         head = file.read(HEAD_BYTES)
     try:
-        return head[_end_of_head(head)] != END[0]
+        return head[end_of_head(head)] != END[0]
     except IndexError:
         return True
 
@@ -100,7 +101,7 @@ def _copy(file: BinaryIO, output: _Output, *, with_head: bool) -> None:
     if size < SIGNATURE_BYTES + len(END) + CHECKSUM_BYTES or not has_signature(head):
         raise MergeError(f"{path} is not an RDB file")
     try:
-        start = _end_of_head(head)
+        start = end_of_head(head)
     except IndexError:
         raise MergeError(f"{path} is corrupt") from None
     end = size - CHECKSUM_BYTES - len(END)
@@ -122,7 +123,7 @@ def _copy(file: BinaryIO, output: _Output, *, with_head: bool) -> None:
         raise MergeError(f"{path} is corrupt")
 
 
-def _end_of_head(data: bytes) -> int:
+def end_of_head(data: bytes | mmap) -> int:
     """Where the first key or database is. Raises IndexError."""
     at = SIGNATURE_BYTES
     while data[at] in (AUX, LIBRARY, MODULE_AUX):
@@ -136,7 +137,7 @@ def _end_of_head(data: bytes) -> int:
     return at
 
 
-def _after_module_data(data: bytes, at: int) -> int:
+def _after_module_data(data: bytes | mmap, at: int) -> int:
     _, at = _length(data, at)  # the module's ID
     while True:
         tag, at = _length(data, at)
@@ -148,7 +149,7 @@ def _after_module_data(data: bytes, at: int) -> int:
             at = _after_string(data, at) if tag == MODULE_STRING else _length(data, at)[1]
 
 
-def _after_string(data: bytes, at: int) -> int:
+def _after_string(data: bytes | mmap, at: int) -> int:
     first = data[at]
     if first < 0xC0:
         length, at = _length(data, at)
@@ -160,7 +161,7 @@ def _after_string(data: bytes, at: int) -> int:
     return at + packed
 
 
-def _length(data: bytes, at: int) -> tuple[int, int]:
+def _length(data: bytes | mmap, at: int) -> tuple[int, int]:
     first = data[at]
     if first < 0x40:
         return first, at + 1

@@ -307,7 +307,7 @@ class Admin:
         await self.broadcast({"op": "config", "changes": changes})
         await self.endpoint.hand_over(staged)
         await self.replication.reconfigure()
-        await self.saver.apply()
+        await self.saver.reconfigure()
         if "io-workers" in changes:
             await self.workers.resize(changes["io-workers"])
         if changes.get("shards", shards) != shards:

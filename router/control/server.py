@@ -15,6 +15,7 @@ from actors.ipc.notes import Notes
 from actors.ipc.page import ROOM_FOR_SHARDS, ROOM_FOR_WORKERS, SharedPage
 from cluster.slot_map import Slots, write_anew
 from persistence.files.layout import LayoutError
+from persistence.files.unloaded import RDB
 from protocol.cluster_mode import is_cluster_node
 from router.acl.users import Acl
 from router.common.daemon import write_pidfile
@@ -114,6 +115,7 @@ async def serve(config: Config, program: Program, acl: Acl, startup: Startup) ->
                 "appendonly": config["appendonly"] and rewriter.has_base,
                 "log-place": str(place.path),
                 "saved-in": [str(saver.saved_in[0]), saver.saved_in[1]],
+                "restored": saver.is_restoring,
                 "client-pause": admin.pause.state,
                 "monitored": admin.feed.on,
                 "held-slots": moves.holds.held,
@@ -302,6 +304,7 @@ async def _run_until(
         except StartError as error:
             logger.critical("The server cannot start: %s", error)
             return 1
+        admin.saver.loaded(skipped=admin.rewriter.place.unloaded == RDB)
         admin.rewriter.begin_serving()
         supervisor.plan.directory.set_loading(None)
         # Clients are already being served, so a script may keep a shard from answering this.
@@ -330,6 +333,7 @@ async def _run_until(
         await stopping
         for task in tasks:
             task.cancel()
+        admin.saver.copy.cancel()
     else:
         showing.cancel()
         starting.cancel()

@@ -57,6 +57,7 @@ class Loader:
         self.slots_of = slots_of
         self.keyspace = self.runner.keyspace
         self.saved_in: tuple[str, str] = self.values.pop("saved-in")  # the last snapshot
+        self.is_restored: bool = self.values.pop("restored", False)  # load an operator's file
         self.loading: Loading | AppendOnly | None = None  # while it has not all its data yet
 
     async def load(self) -> None:
@@ -145,7 +146,9 @@ class Loader:
         sources = (
             [snapshot_set.Source(Path(handed_over), whole=True)]
             if handed_over
-            else snapshot_set.sources(directory, name, slots, self.boot.index)
+            else snapshot_set.sources(
+                directory, name, slots, self.boot.index, restored=self.is_restored
+            )
         )
         if not sources:
             return

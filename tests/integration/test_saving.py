@@ -315,7 +315,7 @@ def test_flushall_is_answered_when_no_start_brings_back_the_data(
             assert client.call("MSET", "one", "what was", "two", "deleted") == b"+OK\r\n"
             assert client.call("SAVE") == b"+OK\r\n"
             files = list(machine.directory.rglob("dump.rdb"))
-            assert len(files) == shards
+            assert len(files) == shards + (shards > 1)  # and their merged copy
             assert any(b"what was" in file.read_bytes() for file in files)
             client.pipeline(commands)
             assert not any(b"what was" in file.read_bytes() for file in files), commands

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import shutil
 import socket
 import threading
 from collections.abc import Callable, Iterator
@@ -18,7 +19,8 @@ from shardctl.key_slots import key_slot
 from shardctl.migrate_feed import Stream
 from shardctl.migrate_relay import Relay
 from shardctl.migrate_servers import MigrationError, SourceChanged
-from tests.support.datasets import LIBRARY, ask
+from tests.support.datasets import LIBRARY, ask, contents
+from tests.support.durable import started
 from tests.support.fake_server import eventually
 from tests.support.migrations import AT_ONCE, PATIENCE_SECONDS, migrate, run
 from tests.support.servers import Configuration, Oracle, Shardis, free_ports
@@ -147,7 +149,7 @@ def once_synced(monkeypatch: pytest.MonkeyPatch, event: Callable[[], None], time
     ["redis72", *(pytest.param(n, marks=pytest.mark.distributed) for n in ("redis8", "valkey9"))],
 )
 def test_a_cluster_under_writes_becomes_one_server_without_a_lost_write(
-    cluster: Cluster, target: Shardis, monkeypatch: pytest.MonkeyPatch
+    cluster: Cluster, target: Shardis, release: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def load_functions(number: int) -> None:
         for node in cluster.primaries:
@@ -164,6 +166,15 @@ def test_a_cluster_under_writes_becomes_one_server_without_a_lost_write(
     assert run(target, "CONFIG GET masteruser")[1] == b""
     run(target, "DEBUG LOADAOF")
     assert (int(run(target, "DBSIZE")), int(run(target, "FCALL one 0"))) == (906, 2)
+    saves = target.info("persistence").split("rdb_saves:")[1].split()[0]
+    run(target, "BGSAVE SCHEDULE")
+    eventually(lambda: f"rdb_saves:{saves}\r" not in target.info("persistence"), PATIENCE_SECONDS)
+    eventually(lambda: "rdb_bgsave_in_progress:0" in target.info("persistence"), PATIENCE_SECONDS)
+    restored = Oracle(release=release)
+    shutil.copy(target.directory / "dump.rdb", restored.directory)
+    with started(restored):
+        assert contents(restored) == contents(target)
+        assert (int(run(restored, "DBSIZE")), int(run(restored, "FCALL one 0"))) == (906, 2)
 
 
 @pytest.mark.distributed

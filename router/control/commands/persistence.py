@@ -18,6 +18,7 @@ ANOTHER_ACTIVE = (
     b"ERR Another child process is active (AOF?): can't BGSAVE right now. Use BGSAVE SCHEDULE in "
     b"order to schedule a BGSAVE whenever possible."
 )
+NOT_MERGED = b"ERR The shards saved the DB, but the merged RDB file was not updated: "
 REWRITE_IN_PROGRESS = b"ERR Background append only file rewriting already in progress"
 NOT_REWRITTEN = (
     b"ERR Can't execute an AOF background rewriting. Please check the server logs for more "
@@ -44,9 +45,11 @@ async def save(admin: Admin, caller: Caller, args: list[bytes], reply: Reply) ->
     if admin.saver.in_background:
         raise CommandError(IN_PROGRESS)
     try:
-        await admin.saver.save()
+        not_merged = await admin.saver.save()
     except SaveError as error:
         raise _not_saved(error) from None
+    if not_merged:
+        raise CommandError(NOT_MERGED + " ".join(not_merged.split()).encode(errors="replace"))
     reply.ok()
 
 

@@ -25,6 +25,7 @@ from persistence.aof import log_layout
 from persistence.files import layout, replacement, slot_files, snapshot_set
 from persistence.files.unloaded import AOF, MARKER, RDB, DataFiles
 from router.config import Config
+from router.control.durability.restoring import settle_copy
 
 NOT_LOADED: Final = {
     RDB: "The snapshot in %s was not loaded because appendonly is yes, and the next save will "
@@ -88,6 +89,7 @@ class LogPlace:
         self.is_loaded = bool(self._config["appendonly"])
         self.keep_start()
         replacement.finish(Path(self._config["dir"]))
+        settle_copy(Path(self._config["dir"]), str(self._config["dbfilename"]))
         if self.is_loaded:
             self._find_elsewhere()
         log_layout.finish_beginning(self.path)
@@ -114,6 +116,10 @@ class LogPlace:
         if self.is_loaded:
             skipped = DataFiles(directory, RDB, str(self._config["dbfilename"]))
             is_wanted = self._has_only_snapshot(directory)
+            with contextlib.suppress(
+                OSError, layout.LayoutError
+            ):  # the AOF loads without that file
+                is_wanted |= snapshot_set.is_restored(directory, skipped.name)
         else:
             skipped = DataFiles(directory, AOF, str(self._config["appenddirname"]))
             is_wanted = self._has_logs(self.path) and self._has_younger_log()

@@ -7,6 +7,7 @@ import logging
 
 from persistence.files import layout, snapshot_set
 from router.control.durability.errors import SaveError
+from router.control.durability.restoring import begin_restore, finish_restore
 from router.control.durability.saving import Saver, file_failure
 from router.control.supervisor.supervisor import Supervisor
 
@@ -29,6 +30,7 @@ async def reload(
             shards = supervisor.shards
             directory, name = saver.saved_in if save else saver.place()
             slots = layout.ranges_of(supervisor.plan.slots, len(shards))
+            restored = begin_restore(directory, name)
             outcomes = await asyncio.gather(
                 *(
                     saver.barrier.ask(
@@ -40,7 +42,7 @@ async def reload(
                             "sources": [
                                 [str(source.path), source.whole]
                                 for source in snapshot_set.sources(
-                                    directory, name, slots, shard.index
+                                    directory, name, slots, shard.index, restored=restored
                                 )
                             ],
                         },
@@ -48,6 +50,10 @@ async def reload(
                     for shard in shards
                 )
             )
+            if restored and not any(outcome["error"] for outcome in outcomes):
+                saver.copy.forget()
+                finish_restore(directory, name)
+                saver.saved_in = directory, name
         except (OSError, layout.LayoutError) as error:
             raise file_failure(str(error)) from None
         finally:

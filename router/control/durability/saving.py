@@ -1,7 +1,7 @@
 """Saving the data of all shards: on request, by save points, at the end.
 
     every shard is held -> each makes its cut -> all go on -> all files are on disk
-    -> they count, together (persistence/files/snapshot_set)
+    -> they count, together (persistence/files/snapshot_set) -> the merged copy (copy_keeper.py)
 
 See barrier.py for the hold, and shards/durability/saving for a shard's part.
 """
@@ -18,13 +18,14 @@ from collections.abc import Awaitable, Callable
 from pathlib import Path
 from typing import Final
 
-from persistence.files import layout, snapshot_set
+from persistence.files import layout, merged_copy, snapshot_set
 from persistence.files.rdb_header import Position
 from protocol.slots import active_groups
 from router.config import Config
 from router.control.clients.refusals import NOT_SAVED, Refusals
-from router.control.durability import startup
+from router.control.durability import restoring, startup
 from router.control.durability.barrier import HOLD_SECONDS_MAX, Barrier
+from router.control.durability.copy_keeper import CopyKeeper
 from router.control.durability.errors import NotNow, SaveError
 from router.control.durability.requesters import Requesters
 from router.control.durability.unsaved import UnsavedChanges
@@ -61,8 +62,10 @@ class Saver:
         self._tasks: set[asyncio.Task[None]] = set()
         self.barrier = Barrier(supervisor)
         self.unsaved = UnsavedChanges(supervisor)
-        self.last_save, self._saved_at = time.time(), time.monotonic()
-        self.failed = False  # the last one in the background,
+        self.copy = CopyKeeper(config, supervisor)
+        self.is_restoring = False  # an operator's file is loaded instead of the shards' files
+        self._last_save, self._saved_at = time.time(), time.monotonic()
+        self._failed = False  # the last one in the background,
         self._refuses = False  # as the disk did not take it
         self._next_try = 0.0  # save points wait until then; monotonic
         self.last_seconds = -1
@@ -95,7 +98,33 @@ class Saver:
         self.saved_in = self.place()
         startup.settle(self._config, logs, logged=logged)
         if not logged:
+            self.is_restoring = restoring.begin_restore(*self.saved_in)
             self.loaded_position = startup.saved_position(*self.saved_in)
+
+    def loaded(self, *, skipped: bool = False) -> None:
+        """The shards have loaded. skipped: a snapshot waits to be loaded, so leave it as it is."""
+        with contextlib.suppress(SaveError):  # the next save tries again
+            self._finish_restore()
+        if not skipped:
+            self.copy.found(*self.saved_in)
+
+    def _finish_restore(self) -> None:
+        if self.is_restoring:
+            try:
+                restoring.finish_restore(*self.saved_in)
+            except OSError as error:
+                _log.warning("Cannot move the previous snapshot aside: %s", error)
+                raise SaveError(str(error)) from None
+            self.is_restoring = False
+
+    @property
+    def last_save(self) -> float:
+        """LASTSAVE: it advances only once dir/dbfilename can be copied."""
+        return self._last_save if self.copy.held_at is None else self.copy.held_at
+
+    @property
+    def failed(self) -> bool:
+        return self._failed or bool(self.copy.error)
 
     def place(self) -> tuple[Path, str]:
         """Where snapshots are: the directory, and their files' name."""
@@ -103,7 +132,7 @@ class Saver:
 
     async def begin(self) -> None:
         """All data are loaded: commands are no longer refused."""
-        self.last_save, self._saved_at = time.time(), time.monotonic()
+        self._last_save, self._saved_at = time.time(), time.monotonic()
         self.is_ending = False  # no successor has taken over
         await self._refusals.tell()
 
@@ -128,25 +157,27 @@ class Saver:
         if self._refusals.restrictions.saving:
             raise NotNow("the dataset is damaged")
 
-    async def save(self, *, keep: bool = False) -> None:
+    async def save(self, *, keep: bool = False) -> str:
         """Save all data, and return when they are on disk. Raises SaveError.
 
         keep: the shards stay held; nothing changes any more, until `let_go`.
+        The result says why the merged copy is not current, and is empty if it is.
         """
         async with self._busy:
-            await self._save(keep=keep)
+            return await self._save(keep=keep)
 
-    async def _save(self, *, keep: bool = False) -> None:
+    async def _save(self, *, keep: bool = False) -> str:
         """`save` for who is `busy`."""
         number = await self._cut(keep=keep, pid=os.getpid())
         self.saves += 1
         try:
-            await self._finish(number)
+            not_merged = await self._finish(number)
         except BaseException:
             self.barrier.let_go()
             raise
-        self.failed = self._refuses = False
+        self._failed = self._refuses = False
         await self.apply()
+        return not_merged
 
     async def save_exclusively(self) -> None:
         """Save with reads blocked too, and keep the shards held. The caller holds `busy`."""
@@ -170,10 +201,12 @@ class Saver:
         if self.in_background:
             _log.warning("There is a child saving an .rdb. Killing it!")
             self._given_up = True
+            self.copy.cancel()
             self.barrier.let_go(abandon=True)
 
     def forget_unfinished(self) -> None:
         """The server ends at once, whatever it writes."""
+        self.copy.cancel()
         for path in self._unfinished:
             with contextlib.suppress(OSError):
                 path.unlink()
@@ -225,26 +258,29 @@ class Saver:
     async def _end_background(self, number: int, scheduled: bool) -> None:
         began = time.monotonic()
         try:
-            await self._finish(number)
+            not_merged = await self._finish(number)
         except SaveError as error:
             if self._given_up:
                 _log.warning("Background saving terminated by signal %d", signal.SIGUSR1)
             else:
                 _log.warning("Background saving error")
-                self.failed = True
+                self._failed = True
                 self.scheduled |= scheduled
                 await self._note_failure(error)
         else:
-            _log.info("Background saving terminated with success")
+            if not_merged:
+                _log.warning("Background saving ended without a merged copy: %s", not_merged)
+            else:
+                _log.info("Background saving terminated with success")
             self.last_seconds = int(time.monotonic() - began)
-            self.failed = self._refuses = False
+            self._failed = self._refuses = False
             await self.apply()
 
     async def _note_failure(self, error: SaveError) -> None:
         """Try again by and by. Writes are refused until then, if that is configured."""
         self._next_try = time.monotonic() + RETRY_SECONDS
         if not isinstance(error, NotNow):
-            self.failed = self._refuses = True
+            self._failed = self._refuses = True
             await self.apply()
 
     async def apply(self) -> None:
@@ -253,6 +289,11 @@ class Saver:
             self._refuses and self._config["stop-writes-on-bgsave-error"] and self._config["save"]
         )
         await self._refusals.refuse_writes("rdb", NOT_SAVED if stops else b"")
+
+    async def reconfigure(self) -> None:
+        """Apply a CONFIG SET."""
+        self.copy.tick(may_merge=False)
+        await self.apply()
 
     def flushed(self, shard: Child, changes: int) -> None:
         """FLUSHALL: a file of what was there is not wanted any more.
@@ -302,6 +343,7 @@ class Saver:
         shard, instead of that. Raises SaveError.
         """
         shards = self._supervisor.shards
+        self._finish_restore()
         self._flushes_cut = self._flushes
         self._target = directory, _ = self.place()
         try:
@@ -345,7 +387,22 @@ class Saver:
         name = f"temp-{pid or shard.pid}.rdb" if is_plain else layout.unfinished(number)
         return self.folder_of(shard) / name
 
-    async def _finish(self, number: int) -> None:
+    async def _finish(self, number: int) -> str:
+        """Commit the snapshot and merge its copy; the result is as for `save`. Raises SaveError."""
+        self.copy.follow(self._target[0], self._unfinished)
+        try:
+            await self._finish_files(number)
+            not_merged = ""
+            if len(self._unfinished) > 1:
+                not_merged = await self.copy.publish(*self._target, self.last_save)
+            else:
+                self.copy.forget()
+        finally:
+            self.copy.cancel()
+        self._last_save = time.time()
+        return not_merged
+
+    async def _finish_files(self, number: int) -> None:
         """Wait for the files, and let them count. Raises SaveError."""
         shards = self._supervisor.shards
         cuts = self._cuts
@@ -372,12 +429,13 @@ class Saver:
         self.unsaved.reset(cuts)
         self.has_saved = True
         self._flushes_saved = self._flushes_cut
-        self.last_save, self._saved_at = time.time(), time.monotonic()
+        self._saved_at = time.monotonic()
         self.copied_bytes = sum(outcome["copied"] for outcome in outcomes)  # type: ignore[index]
 
     def adopt(self, path: Path) -> None:
         """Make an fsynced RDB file of the whole dataset the snapshot. The caller holds `busy`."""
         directory, name = path.parent, self._config["dbfilename"]
+        self.copy.forget()
         try:
             snapshot_set.replace_with_plain(path, directory / name)
         except OSError as error:
@@ -392,7 +450,7 @@ class Saver:
             snapshot_set.replace_with_plain(path, directory / name)
             return
         before = layout.read_manifest(directory)
-        others = before.others if before is not None else ()
+        others = merged_copy.lines_for_commit(directory, name, before, number)
         manifest = layout.Manifest(self._slots, number, others, active_groups())
         snapshot_set.commit(directory, name, manifest)
 
@@ -403,6 +461,7 @@ class Saver:
         while True:
             await asyncio.sleep(SAVE_POINT_SECONDS)
             await self.barrier.client_pause.after_block()  # which may schedule a save
+            self.copy.tick(may_merge=not self.is_busy and not self.is_ending)
             if not self._why_now():
                 continue
             await self._busy.acquire()  # in turn: slots that move take it again and again

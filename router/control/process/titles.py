@@ -74,5 +74,5 @@ def child_title(config: Config, role: str, index: int) -> bytes:
     if not config["set-proc-title"]:
         return b""
     address = listen_address(config)
-    name = role if role == "replicator" else f"{role} {index}"
+    name = role if role in ("replicator", "merger") else f"{role} {index}"
     return f"{sys.argv[0]}: {name} {address}".encode("utf-8", "surrogateescape")

@@ -60,7 +60,9 @@ def data(tmp_path: Path) -> Path:
     directory = tmp_path / "data"
     for index, log in enumerate(logs(directory, [A], [B])):
         (log.parent / "dump.rdb").write_bytes(sealed(string(b"%d" % index, b"old")))
-    (directory / "shards.manifest").write_text("saving 1\nshard 0 0-8191\nshard 1 8192-16383\n")
+    (directory / "shards.manifest").write_text(
+        "saving 1\nshard 0 0-8191\nshard 1 8192-16383\ncopy dump.rdb 1\n"
+    )
     return directory
 
 

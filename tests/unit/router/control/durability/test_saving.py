@@ -140,6 +140,7 @@ class OneIsDown:
         config: Any = {
             "dir": str(directory),
             "dbfilename": "dump.rdb",
+            "rdb-merged-copy": True,
             "save": "60 1",
             "stop-writes-on-bgsave-error": True,
         }

@@ -1,0 +1,171 @@
+"""Tells our merged copy of a multi-shard snapshot from a file that an operator put in its place.
+
+Both are dir/dbfilename. shards.manifest has a line for each recent dbfilename, with the number of
+the snapshot that it was written for and the fingerprints of the files that we know:
+
+    copy dump.rdb 12 current=9f... older=03...
+
+A file is recorded before it is renamed into place, and a snapshot's commit records the file that it
+makes obsolete. An unknown file is therefore an operator's, wherever a crash happens. Older versions
+keep the line but advance the snapshot number, which shows that the record is incomplete.
+
+Fingerprints depend on content only, so that a copied directory means the same as the original.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import os
+from dataclasses import dataclass, replace
+from enum import Enum, auto
+from pathlib import Path
+from typing import Final
+from urllib.parse import quote
+
+from persistence.files.durable import put_in_place, replace_file
+from persistence.files.layout import MANIFEST, Manifest, is_number, unfinished
+
+KEYWORD: Final = "copy"
+NAMES_MAX: Final = 16
+SAMPLE_BYTES: Final = 64 << 10
+"""Hashed at each end of a file: the creation time is in the first, the checksum in the last."""
+
+
+class Standing(Enum):
+    """What dir/dbfilename is to the snapshot in the shards' files."""
+
+    ABSENT = auto()
+    CURRENT = auto()  # our copy of it
+    OLDER = auto()  # our copy of an earlier one
+    SUPERSEDED = auto()  # not our copy, and it was there before the snapshot
+    UNRECORDED = auto()  # unknown: an older version wrote the snapshot
+    RESTORED = auto()  # put there afterwards, or the only complete data: it is loaded instead
+
+
+@dataclass(frozen=True, slots=True)
+class _Record:
+    saving: int
+    current: str = ""
+    older: str = ""
+    superseded: str = ""
+
+    def line(self, key: str) -> str:
+        files = {"current": self.current, "older": self.older, "superseded": self.superseded}
+        known = (f"{kind}={value}" for kind, value in files.items() if value)
+        return " ".join((KEYWORD, key, str(self.saving), *known))
+
+
+def _key(name: str) -> str:
+    return quote(os.fsencode(name), safe="") or "/"
+
+
+def _records(manifest: Manifest) -> dict[str, _Record]:
+    records = {}
+    for line in manifest.others:
+        match line.split():
+            case [keyword, key, saving, *words] if keyword == KEYWORD and is_number(saving):
+                files = dict(word.partition("=")[::2] for word in words)
+                known = (files.get(kind, "") for kind in ("current", "older", "superseded"))
+                records[key] = _Record(int(saving), *known)
+    return records
+
+
+def _is_maintained(manifest: Manifest) -> bool:
+    return any(record.saving == manifest.saving for record in _records(manifest).values())
+
+
+def _lines(manifest: Manifest, name: str, record: _Record | None) -> tuple[str, ...]:
+    """The manifest's other lines, with this record for `name`."""
+    records = _records(manifest) if _is_maintained(manifest) else {}
+    records.pop(_key(name), None)
+    if record is not None:
+        records[_key(name)] = record
+    foreign = [line for line in manifest.others if line.split()[0] != KEYWORD]
+    return (*foreign, *(one.line(key) for key, one in list(records.items())[-NAMES_MAX:]))
+
+
+def _write(directory: Path, name: str, manifest: Manifest, record: _Record) -> None:
+    changed = replace(manifest, others=_lines(manifest, name, record))
+    replace_file(directory / MANIFEST, changed.text())
+
+
+def fingerprint(path: Path) -> str:
+    """An empty string if there is no such regular file. Raises OSError."""
+    if not path.is_file():
+        return ""
+    with path.open("rb") as file:
+        size = os.fstat(file.fileno()).st_size
+        digest = hashlib.sha256(b"%d\n" % size + file.read(SAMPLE_BYTES))
+        file.seek(max(0, size - SAMPLE_BYTES))
+        digest.update(file.read(SAMPLE_BYTES))
+    return digest.hexdigest()[:32]
+
+
+def has_shard_files(directory: Path, name: str, manifest: Manifest) -> bool:
+    """Whether all files that the manifest lists exist."""
+    folders = (directory / f"shard-{index}" for index in range(len(manifest.shards)))
+    names = unfinished(manifest.saving), name
+    return bool(manifest.saving) and all(
+        any((folder / one).is_file() for one in names) for folder in folders
+    )
+
+
+def standing(directory: Path, name: str, manifest: Manifest) -> Standing:
+    """Raises OSError."""
+    if not (directory / name).is_file():
+        return Standing.ABSENT
+    record = _records(manifest).get(_key(name))
+    is_maintained = _is_maintained(manifest)
+    is_complete = has_shard_files(directory, name, manifest)
+    if record is None:
+        return Standing.RESTORED if is_maintained and not is_complete else Standing.UNRECORDED
+    found = fingerprint(directory / name)
+    if found == record.current and is_maintained:
+        # After a save under another name, the manifest no longer describes this name's files.
+        is_latest = record.saving == manifest.saving
+        return Standing.CURRENT if is_latest and is_complete else Standing.RESTORED
+    if found in (record.current, record.older):
+        return Standing.OLDER
+    if found == record.superseded:
+        return Standing.SUPERSEDED
+    return Standing.RESTORED if is_maintained else Standing.UNRECORDED
+
+
+def _obsolete(directory: Path, name: str, before: Manifest, saving: int) -> _Record:
+    """A record that says that the present file, if any, is older than snapshot `saving`."""
+    found = fingerprint(directory / name)
+    known = _records(before).get(_key(name), _Record(0))
+    if found in (known.current, known.older):
+        return _Record(saving, older=found)
+    return _Record(saving, superseded=found)
+
+
+def lines_for_commit(
+    directory: Path, name: str, before: Manifest | None, saving: int
+) -> tuple[str, ...]:
+    """The other lines of the manifest that commits snapshot `saving`."""
+    before = before or Manifest(())
+    try:
+        return _lines(before, name, _obsolete(directory, name, before, saving))
+    except OSError:  # without a record, the shards' files win over the unreadable file
+        return _lines(before, name, None)
+
+
+def install(directory: Path, name: str, manifest: Manifest, merged: Path) -> None:
+    """Make an fsynced file the copy of the manifest's snapshot. Raises OSError."""
+    current = fingerprint(merged)
+    both = replace(_obsolete(directory, name, manifest, manifest.saving), current=current)
+    _write(directory, name, manifest, both)
+    put_in_place(merged, directory / name)
+    # From now on the previous copy is a backup like any other, which an operator may restore.
+    _write(directory, name, manifest, _Record(manifest.saving, current))
+
+
+def record_present(directory: Path, name: str, manifest: Manifest) -> None:
+    """Record only the file that is there now, which must not be RESTORED. Raises OSError."""
+    if standing(directory, name, manifest) is Standing.CURRENT:
+        record = _Record(manifest.saving, fingerprint(directory / name))
+    else:
+        record = _obsolete(directory, name, manifest, manifest.saving)
+    if _records(manifest).get(_key(name)) != record:
+        _write(directory, name, manifest, record)

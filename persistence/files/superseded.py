@@ -1,0 +1,54 @@
+"""Keeps the loser when dir/dbfilename and the shards' files disagree. Nothing here deletes data."""
+
+from __future__ import annotations
+
+import shutil
+import time
+from pathlib import Path
+from typing import Final
+
+from persistence.files.durable import sync_below, sync_directory
+from persistence.files.group_file import remember_groups
+from persistence.files.layout import MANIFEST
+from persistence.files.snapshot_set import shard_files
+
+PREFIX: Final = "superseded-"
+
+
+def _folder(directory: Path, time_ns: int) -> Path:
+    seconds, fraction = divmod(time_ns, 10**9)
+    stamp = time.strftime("%Y%m%d-%H%M%S", time.gmtime(seconds))
+    folder = directory / f"{PREFIX}{stamp}.{fraction:09d}"
+    folder.mkdir(exist_ok=True)
+    return folder
+
+
+def set_aside_plain(directory: Path, name: str) -> Path:
+    """Move dir/dbfilename to a new directory, and return its new path. Raises OSError."""
+    folder = _folder(directory, time.time_ns())
+    try:
+        (directory / name).rename(folder / name)
+    except OSError:
+        folder.rmdir()
+        raise
+    sync_directory(folder)
+    sync_directory(directory)
+    return folder / name
+
+
+def set_aside_shards(directory: Path, name: str) -> Path:
+    """Move the shards' snapshot to a directory that a server can start from. Raises OSError.
+
+    The manifest names that directory and moves last, so a repeat finishes an interrupted run.
+    """
+    remember_groups(directory)
+    folder = _folder(directory, (directory / MANIFEST).stat().st_mtime_ns)
+    for path in shard_files(directory, name):
+        (folder / path.parent.name).mkdir(exist_ok=True)
+        shutil.move(path, folder / path.parent.name / name)  # shard-N may be another mount
+        sync_below(folder / path.parent.name)
+        sync_directory(path.parent)
+    (directory / MANIFEST).rename(folder / MANIFEST)
+    sync_directory(folder)
+    sync_directory(directory)
+    return folder

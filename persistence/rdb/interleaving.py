@@ -1,0 +1,144 @@
+"""Merges the shards' RDB files into one while the shards are still writing them.
+
+The files take turns. Each turn copies whole records and selects their database first, so little is
+left to do when the last shard finishes. Each file's checksum is verified on the way.
+"""
+
+from __future__ import annotations
+
+import mmap
+import os
+import time
+from collections.abc import Sequence
+from struct import pack
+from typing import BinaryIO, Final
+
+from persistence.files.crc64 import checksum
+from persistence.files.rdb_header import has_signature
+from persistence.rdb.merging import (
+    AUX,
+    CHECKSUM_BYTES,
+    END,
+    SIGNATURE_BYTES,
+    MergeError,
+    end_of_head,
+)
+from persistence.rdb.records import scan
+
+TURN_BYTES: Final = 4 << 20
+PIECE_BYTES: Final = 256 << 10
+POLL_SECONDS: Final = 0.005
+RESCAN_REST: Final = 4
+"""A large incomplete value is scanned again and again, so rest this many times as long."""
+SELECT_32_BITS: Final = b"\xfe\x80"
+ID_FIELD: Final = b"shardis-copy"
+"""A random aux field. It tells two copies apart even without checksums."""
+
+
+def interleave(sources: Sequence[BinaryIO], output: BinaryIO, *, growing: bool) -> None:
+    """Write one RDB file and fsync it. Raises MergeError, OSError.
+
+    With `growing`, an incomplete source is waited for without a time limit.
+    """
+    inputs = [_Input(source) for source in sources]
+    heads = []
+    for one in inputs:
+        while (head := one.read_head()) is None:
+            _wait(one, growing, 0)
+        heads.append(head)
+    merged = _Output(output)
+    merged.write(max(head[:SIGNATURE_BYTES] for head in heads))  # field TTLs raise the version
+    merged.write(heads[0][SIGNATURE_BYTES:])  # every shard has all function libraries
+    unique = os.urandom(16).hex().encode()
+    merged.write(bytes([AUX, len(ID_FIELD)]) + ID_FIELD + bytes([len(unique)]) + unique)
+    while inputs:
+        began = time.process_time()
+        advanced = [one.copy_turn(merged) for one in inputs]
+        inputs = [one for one in inputs if not one.is_done]
+        if inputs and not any(advanced):
+            _wait(inputs[0], growing, time.process_time() - began)
+    merged.finish()
+
+
+def _wait(incomplete: _Input, growing: bool, scan_seconds: float) -> None:
+    if not growing:
+        raise MergeError(f"{incomplete.name} is truncated")
+    time.sleep(max(POLL_SECONDS, scan_seconds * RESCAN_REST))
+
+
+class _Output:
+    def __init__(self, file: BinaryIO) -> None:
+        self._file = file
+        self._checksum = 0
+        self._flushed = 0
+
+    def write(self, data: bytes) -> None:
+        self._checksum = checksum(data, self._checksum)
+        self._file.write(data)
+        if (pending := self._file.tell() - self._flushed) >= TURN_BYTES:
+            # This starts the writeback, which keeps the final fsync short.
+            os.posix_fadvise(self._file.fileno(), self._flushed, pending, os.POSIX_FADV_DONTNEED)
+            self._flushed += pending
+
+    def finish(self) -> None:
+        self.write(END)
+        self._file.write(pack("<Q", self._checksum))
+        self._file.flush()
+        os.fsync(self._file.fileno())
+
+
+class _Input:
+    def __init__(self, file: BinaryIO) -> None:
+        self.name = file.name
+        self.is_done = False
+        self._descriptor = file.fileno()
+        self._offset = 0
+        self._checksum = 0
+        self._database = 0
+
+    def _map(self) -> mmap.mmap | None:
+        """The file so far, or None if all of that has been copied."""
+        if os.fstat(self._descriptor).st_size <= self._offset:
+            return None
+        return mmap.mmap(self._descriptor, 0, access=mmap.ACCESS_READ)
+
+    def _read(self, end: int) -> bytes:
+        data = os.pread(self._descriptor, end - self._offset, self._offset)
+        if not data:
+            raise MergeError(f"{self.name} is truncated")
+        self._offset += len(data)
+        self._checksum = checksum(data, self._checksum)
+        return data
+
+    def read_head(self) -> bytes | None:
+        """The signature, aux fields and libraries, or None if they are incomplete."""
+        if (data := self._map()) is None:
+            return None
+        with data:
+            if len(data) >= SIGNATURE_BYTES and not has_signature(data):
+                raise MergeError(f"{self.name} is not an RDB file")
+            try:
+                return self._read(end_of_head(data))
+            except IndexError:
+                return None
+
+    def copy_turn(self, output: _Output) -> bool:
+        """Copy the next whole records. False if there are none yet."""
+        if (data := self._map()) is None:
+            return False
+        with data:
+            try:
+                end, database = scan(data, self._offset, TURN_BYTES, self._database)
+            except ValueError:
+                raise MergeError(f"{self.name} is corrupt") from None
+            footer = data[end : end + len(END) + CHECKSUM_BYTES]
+        if advanced := end > self._offset:
+            output.write(SELECT_32_BITS + pack(">I", self._database & 0xFFFFFFFF))
+        while self._offset < end:
+            output.write(self._read(min(end, self._offset + PIECE_BYTES)))
+        self._database = database
+        if footer.startswith(END) and len(footer) == len(END) + CHECKSUM_BYTES:
+            if int.from_bytes(footer[1:], "little") not in (0, checksum(END, self._checksum)):
+                raise MergeError(f"{self.name} is corrupt")
+            self.is_done = True
+        return advanced

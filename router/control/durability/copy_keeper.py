@@ -1,0 +1,210 @@
+"""Keeps dir/dbfilename a complete copy of a multi-shard snapshot, or absent if that is turned off.
+
+The shards' files are the snapshot, so a failed merge loses nothing. It holds LASTSAVE back, and is
+retried from those files. persistence/files/merged_copy.py has the records that make this safe.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import errno
+import shutil
+import time
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Final
+
+from persistence.files import merged_copy, superseded
+from persistence.files.durable import sync_directory
+from persistence.files.layout import LayoutError, Manifest, read_manifest
+from persistence.files.merged_copy import Standing
+from persistence.rdb.merging import MergeError
+from router.common.log import logger
+from router.config import Config
+from router.control.durability.merge_job import (
+    INLINE_BYTES_MAX,
+    POLL_SECONDS,
+    MergeJob,
+    describe,
+    total_bytes,
+)
+from router.control.supervisor.supervisor import Supervisor
+
+DIRECTIVE: Final = "rdb-merged-copy"
+RETRY_SECONDS: Final = 5
+RETRY_SECONDS_MAX: Final = 300
+SPARE_BYTES_MAX: Final = 64 << 20
+"""Disk space that a merge leaves to the AOF and the logs."""
+OVERLAP_SPACE: Final = 3
+"""A merge runs beside the save only if this many times the dataset's memory is free on disk."""
+INTERRUPTED: Final = "interrupted"
+
+
+class CopyKeeper:
+    """At most one merge runs at a time: that of a save, or a retry."""
+
+    def __init__(self, config: Config, supervisor: Supervisor) -> None:
+        self._config = config
+        self._supervisor = supervisor
+        self._place: tuple[Path, str] | None = None  # of the last snapshot, if it has shard files
+        self._is_on: bool | None = None  # the directive, when it was last applied
+        self._is_due = False
+        self._job: MergeJob | None = None
+        self._task: asyncio.Task[None] | None = None
+        self._next_try = 0.0
+        self._delay = RETRY_SECONDS
+        self.error = ""
+        self.held_at: float | None = None  # LASTSAVE, while the copy is behind the snapshot
+
+    def found(self, directory: Path, name: str) -> None:
+        """Take charge of the snapshot on disk at startup. `tick` brings its copy up to date."""
+        self.forget()
+        self._place = directory, name
+        self._is_on = None
+        self.tick(may_merge=False)
+
+    def forget(self) -> None:
+        """The snapshot is a single file now, and needs no copy."""
+        self.cancel()
+        self._place = None
+        self._settled()
+
+    def cancel(self) -> None:
+        """Stop merging. A copy that is due stays due."""
+        if self._task is not None:
+            self._task.cancel()
+        if self._job is not None:
+            self._job.discard()
+        self._task = self._job = None
+
+    def follow(self, directory: Path, paths: Sequence[Path]) -> None:
+        """Start merging files that the shards are writing. `publish` or `cancel` must follow."""
+        self.cancel()
+        if len(paths) > 1 and self._config[DIRECTIVE]:
+            self._task = asyncio.create_task(self._start_early(directory, paths))
+
+    async def _start_early(self, directory: Path, paths: Sequence[Path]) -> None:
+        job = MergeJob(directory)
+        try:
+            while total_bytes(paths) <= INLINE_BYTES_MAX:  # noqa: ASYNC110
+                await asyncio.sleep(POLL_SECONDS * 2)
+            memory = self._supervisor.plan.page.total("used_memory")
+            if shutil.disk_usage(directory).free >= OVERLAP_SPACE * memory + SPARE_BYTES_MAX:
+                job.start(self._supervisor.plan, paths, growing=True)
+                self._job = job
+        except OSError:  # `publish` tries again, and reports it
+            job.discard()
+
+    async def publish(self, directory: Path, name: str, last_save: float) -> str:
+        """Bring the copy in line with the snapshot just committed. Return the error, if any."""
+        if self._task is not None:
+            self._task.cancel()
+        self._place = directory, name
+        self._is_on = self._config[DIRECTIVE]
+        if not self._is_on:
+            self._remove(directory, name)
+            return ""
+        self._is_due, self.held_at = True, last_save
+        self._task = asyncio.create_task(self._merge(directory, name, is_retry=False))
+        await asyncio.wait([self._task])
+        return (self.error or INTERRUPTED) if self._is_due else ""
+
+    def tick(self, *, may_merge: bool) -> None:
+        """Apply a change of the directive, and retry a copy that is due."""
+        if self._place is None:
+            return
+        if self._is_on != self._config[DIRECTIVE]:
+            self._is_on = self._config[DIRECTIVE]
+            if self._is_on:
+                self._check(*self._place)
+            else:
+                self._remove(*self._place)
+        is_idle = self._task is None or self._task.done()
+        if may_merge and self._is_due and is_idle and time.monotonic() >= self._next_try:
+            self._task = asyncio.create_task(self._merge(*self._place, is_retry=True))
+
+    def _check(self, directory: Path, name: str) -> None:
+        with contextlib.suppress(OSError, LayoutError):  # loading and saving report these
+            if manifest := _snapshot_to_copy(directory, name):
+                standing = merged_copy.standing(directory, name, manifest)
+                self._is_due = standing is not Standing.CURRENT
+                if standing is Standing.OLDER:
+                    self.held_at = (directory / name).stat().st_mtime
+
+    def _settled(self) -> None:
+        self._is_due, self.error, self.held_at = False, "", None
+        self._next_try, self._delay = 0.0, RETRY_SECONDS
+
+    async def _merge(self, directory: Path, name: str, *, is_retry: bool) -> None:
+        """Only a save may overwrite a file that an operator has put there, as in Redis."""
+        find = _snapshot_to_copy if is_retry else lambda directory, _: read_manifest(directory)
+        try:
+            if manifest := find(directory, name):
+                if self._job is None:
+                    count = len(manifest.shards)
+                    paths = [directory / f"shard-{index}" / name for index in range(count)]
+                    _require_space(directory / name, total_bytes(paths))
+                    self._job = MergeJob(directory)
+                    self._job.start(self._supervisor.plan, paths, growing=False)
+                await self._job.wait()
+                if find(directory, name) == manifest:
+                    merged_copy.install(directory, name, manifest, self._job.path)
+                    logger.info("Merged the shards' snapshots into %s", directory / name)
+        except (MergeError, OSError) as error:
+            self._failed(directory / name, describe(error))
+        except LayoutError as error:
+            self._failed(directory / name, str(error))
+        else:
+            self._settled()
+        if self._job is not None:
+            self._job.discard()
+            self._job = None
+
+    def _failed(self, path: Path, reason: str) -> None:
+        logger.warning(
+            "Cannot update %s: %s. The snapshot is safe in the shard directories, but that file "
+            "is not a current backup. Retrying in %d seconds; '%s no' turns the file off",
+            *(path, reason, self._delay, DIRECTIVE),
+        )
+        self.error = reason
+        self._next_try = time.monotonic() + self._delay
+        self._delay = min(2 * self._delay, RETRY_SECONDS_MAX)
+
+    def _remove(self, directory: Path, name: str) -> None:
+        """Delete our copy. An obsolete file that we did not merge is moved aside instead."""
+        self.cancel()
+        self._settled()
+        path = directory / name
+        try:
+            if (manifest := _snapshot_to_copy(directory, name)) is None:
+                return
+            standing = merged_copy.standing(directory, name, manifest)
+            if standing in (Standing.CURRENT, Standing.OLDER):
+                path.unlink()
+                sync_directory(directory)
+                logger.info("Removed %s because %s is off", path, DIRECTIVE)
+            elif standing is not Standing.ABSENT:
+                kept = superseded.set_aside_plain(directory, name)
+                logger.warning("Moved %s to %s because the snapshot is newer", path, kept)
+            merged_copy.record_present(directory, name, manifest)
+        except (OSError, LayoutError) as error:
+            logger.warning("Cannot remove the obsolete %s: %s", path, error)
+            self.error = str(error)
+
+
+def _snapshot_to_copy(directory: Path, name: str) -> Manifest | None:
+    """The manifest, if a start would load the shards' files. Raises LayoutError, OSError."""
+    manifest = read_manifest(directory)
+    if manifest is None or not merged_copy.has_shard_files(directory, name, manifest):
+        return None
+    is_restored = merged_copy.standing(directory, name, manifest) is Standing.RESTORED
+    return None if is_restored else manifest
+
+
+def _require_space(target: Path, size: int) -> None:
+    """The copy must not take the space of the AOF or of the next snapshot. Raises OSError."""
+    freed = target.stat().st_size if target.is_file() else 0
+    needed = size + max(0, size - freed) + min(size, SPARE_BYTES_MAX)
+    if (free := shutil.disk_usage(target.parent).free) < needed:
+        raise OSError(errno.ENOSPC, f"not enough disk space ({free} bytes free, {needed} needed)")

@@ -1,0 +1,98 @@
+"""One merge of the shards' RDB files into a temporary file; large ones use a child process."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+import time
+from collections.abc import Sequence
+from functools import partial
+from multiprocessing.context import ForkProcess
+from pathlib import Path
+from typing import BinaryIO, Final
+
+from persistence.rdb.interleaving import interleave
+from persistence.rdb.merging import MergeError
+from router.control.supervisor.forking import fork_process
+from router.control.supervisor.plan import Plan
+
+INLINE_BYTES_MAX: Final = 1 << 20
+"""Merging this much takes the router less time than a fork."""
+STALL_SECONDS_MAX: Final = 20.0
+POLL_SECONDS: Final = 0.005
+MESSAGE_BYTES_MAX: Final = 2048
+NICENESS: Final = 10
+TEMPORARY: Final = "temp-merged-{}.rdb"
+
+
+class MergeJob:
+    """The owner must call `discard` in the end."""
+
+    def __init__(self, directory: Path) -> None:
+        self.path = directory / TEMPORARY.format(os.getpid())
+        self._process: ForkProcess | None = None
+        self._messages = -1  # the pipe on which the child reports its error
+
+    def start(self, plan: Plan, paths: Sequence[Path], *, growing: bool) -> None:
+        """Raises MergeError, OSError."""
+        with contextlib.ExitStack() as stack:
+            sources = [stack.enter_context(path.open("rb")) for path in paths]
+            output = stack.enter_context(self.path.open("wb"))
+            if not growing and total_bytes(paths) <= INLINE_BYTES_MAX:
+                interleave(sources, output, growing=False)
+                return
+            self._messages, writer = os.pipe2(os.O_CLOEXEC | os.O_NONBLOCK)
+            stack.callback(os.close, writer)
+            kept = [writer, *(file.fileno() for file in (*sources, output))]
+            main = partial(_merge, sources, output, growing, writer)
+            self._process = fork_process(plan, "merger", 0, main, kept)
+
+    async def wait(self) -> None:
+        """Call once the sources are complete. Raises MergeError, OSError."""
+        size, deadline = -1, 0.0
+        while self._process is not None and self._process.exitcode is None:
+            if size != (size := self.path.stat().st_size):
+                deadline = time.monotonic() + STALL_SECONDS_MAX
+            elif time.monotonic() > deadline:
+                raise MergeError(f"no progress for {STALL_SECONDS_MAX:.0f} seconds")
+            await asyncio.sleep(POLL_SECONDS)
+        if self._process is not None and (code := self._process.exitcode):
+            message = os.read(self._messages, MESSAGE_BYTES_MAX).decode(errors="replace")
+            raise MergeError(message or f"the merge process died (exit code {code})")
+
+    def discard(self) -> None:
+        """Stop the child without waiting for the disk, and delete what was not installed."""
+        if self._process is not None and self._process.exitcode is None:
+            self._process.kill()
+            _reap(self._process)
+        self._process = None
+        if self._messages >= 0:
+            os.close(self._messages)
+            self._messages = -1
+        with contextlib.suppress(OSError):
+            self.path.unlink()
+
+
+def total_bytes(paths: Sequence[Path]) -> int:
+    """Raises OSError."""
+    return sum(path.stat().st_size for path in paths)
+
+
+def describe(error: MergeError | OSError) -> str:
+    return (error.strerror if isinstance(error, OSError) else None) or str(error)
+
+
+def _reap(process: ForkProcess) -> None:
+    if process.exitcode is None:
+        asyncio.get_running_loop().call_later(POLL_SECONDS * 10, _reap, process)
+
+
+def _merge(sources: Sequence[BinaryIO], output: BinaryIO, growing: bool, messages: int) -> None:
+    os.nice(NICENESS)
+    try:
+        interleave(sources, output, growing=growing)
+    except (MergeError, OSError) as error:
+        os.write(messages, describe(error).encode(errors="replace")[:MESSAGE_BYTES_MAX])
+        os._exit(1)
+    os._exit(0)

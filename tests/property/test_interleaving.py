@@ -1,0 +1,76 @@
+"""Files that grow by arbitrary pieces merge into one that holds all their keys."""
+
+from __future__ import annotations
+
+import contextlib
+from pathlib import Path
+from random import Random
+
+import pytest
+
+from persistence.rdb import interleaving
+from persistence.rdb.merging import MergeError
+from tests.property.test_snapshots import Draw, fill, without_minus_zero
+from tests.support.shard import Shard
+from tests.support.snapshots import digest, load, save
+
+
+def merged(
+    folder: Path, files: list[bytes], draw: Random | None, patch: pytest.MonkeyPatch
+) -> bytes:
+    """With `draw`, the files start empty and grow whenever the merge waits."""
+    paths = [folder / str(index) for index in range(len(files))]
+    for path, data in zip(paths, files, strict=True):
+        path.write_bytes(b"" if draw else data)
+
+    def grow(*_: object) -> None:
+        assert any(path.stat().st_size < len(data) for path, data in zip(paths, files, strict=True))
+        index = draw.randrange(len(files))
+        size = paths[index].stat().st_size
+        with paths[index].open("ab") as file:
+            file.write(files[index][size : size + draw.choice([1, 7, 100, 3000])])
+
+    if draw:
+        patch.setattr(interleaving, "_wait", grow)
+    with contextlib.ExitStack() as stack, (folder / "merged").open("wb") as output:
+        sources = [stack.enter_context(path.open("rb")) for path in paths]
+        interleaving.interleave(sources, output, growing=bool(draw))
+    return (folder / "merged").read_bytes()
+
+
+@pytest.mark.parametrize("seed", range(12))
+def test_growing_files_merge_into_the_whole_dataset(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, seed: int
+) -> None:
+    draw = Draw(seed)
+    shard = Shard()
+    for database in (0, 3, 15):
+        shard.call("SELECT", database)
+        fill(shard, draw)
+        for number in range(20):
+            shard.call("SET", f"timed{database}:{number}", "v", "EX", 10**6 + number)
+        shard.call("HSETEX", "fields", "EX", 10**6, "FIELDS", 1, "f", "v")
+    without_minus_zero(shard)
+    policy = (b"noeviction", b"allkeys-lru", b"allkeys-lfu")[seed % 3]
+    files = [
+        save(
+            shard.keyspace,
+            own_slots=bytes(slot % 3 == index for slot in range(16384)),
+            policy=policy,
+            aux=[(b"ctime", b"1")],
+        )
+        for index in range(3)
+    ]
+    monkeypatch.setattr(interleaving, "TURN_BYTES", (1, 500)[seed % 2])
+    assert digest(load(merged(tmp_path, files, Random(seed), monkeypatch))) == digest(shard)
+
+
+def test_a_damaged_file_is_never_merged(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    shard = Shard()
+    shard.call("SET", "key", "value", "EX", 10**6)
+    shard.call("RPUSH", "list", "a", "b")
+    data = save(shard.keyspace, aux=[(b"ctime", b"1")])
+    for at in range(len(data)):
+        for damaged in (data[:at], data[:at] + bytes([data[at] ^ 0x81]) + data[at + 1 :]):
+            with pytest.raises(MergeError):
+                merged(tmp_path, [damaged], None, monkeypatch)
