@@ -197,7 +197,7 @@ class Host(Barriers):
         """Settle what this incarnation of a shard will not answer, and close the links to it."""
         self.blocked.lose(shard)
         self.dispatcher.send_kept()  # a commit needs its position before a debt is noted for it
-        self.batcher.shard_down(shard)
+        self.transactions.pool.shard_down(shard)
         for link in self.dispatcher.shard_down(shard):
             self.disconnect(link)
         self.schedule_flush()

@@ -20,7 +20,7 @@ has run, and ShardLost if the outcome is unknown.
 
 from libc.stdint cimport int32_t, int64_t
 
-from router.worker.batching.transaction cimport Transaction
+from router.worker.transactions.transaction cimport Transaction
 
 cdef class Batch(Transaction):
     cdef object hints           # hints.Hints

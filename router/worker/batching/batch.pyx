@@ -12,7 +12,7 @@ from protocol.envelope cimport (
     RUN_KEYS, RUN_LOCKS, RUN_MULTI, RUN_NO_TOUCH, RUN_QUIET, RUN_REPLY_OFF, RUN_WAIT, CommandHeader,
 )
 from router.worker.batching.members cimport Command, Member, command_count, joined, shard_of
-from router.worker.batching.transaction cimport Transaction
+from router.worker.transactions.transaction cimport Transaction
 from sessions.buffers.queue cimport CommandQueue, add_command, split_command
 from sessions.core.session cimport STATE_CLOSED
 

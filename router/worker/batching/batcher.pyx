@@ -25,7 +25,7 @@ from router.worker.batching.batch cimport Batch
 from router.worker.batching.members cimport (
     BYTES_MAX, KEY_BYTES_MAX, Command, Member, command_count, independent_groups,
 )
-from router.worker.batching.transaction cimport Caller, Pool
+from router.worker.transactions.transaction cimport Caller, Pool
 from router.worker.dispatch.dispatch cimport WorkerDispatcher
 from sessions.buffers.queue cimport MANY_SHARDS, CommandQueue, split_command
 from sessions.core.session cimport Session
@@ -164,7 +164,7 @@ cdef class Batcher:
         self.queues = {}
         self.running = []
         self.lookahead = PIPELINED_MAX
-        self.pool = Pool()
+        self.pool = host.transactions.pool
         self.until_sample = sampler.interval
 
     @property
@@ -229,11 +229,6 @@ cdef class Batcher:
         groups += [(<Batch>batch).members for batch in self.running]
         return {(<Member>one).session for members in groups for one in members
                 if len((<Member>one).commands) > 1 and not (<Member>one).is_exec}
-
-    def shard_down(self, int shard):
-        """Call this before the dispatcher settles the shard's requests."""
-        for batch in self.running:
-            (<Batch>batch).shard_down(shard)
 
     def _advance(self):
         cdef bint again = True
@@ -390,9 +385,6 @@ cdef class Batcher:
             self.has_timer |= batch.queue is not None
         if self.has_timer:
             self.host.loop.call_later(STALL_SECONDS / 2, self._tick)
-        else:
-            self.pool.close()
-            self.pool = Pool()
 
     cdef bint _step(self, Batch batch) except -1:
         """Advance a batch as far as its shards have answered; whether its queue may proceed."""

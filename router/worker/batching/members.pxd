@@ -4,7 +4,7 @@ from libc.stdint cimport int32_t, uint8_t, uint16_t, uint32_t, uint64_t
 
 from protocol.envelope cimport CommandHeader
 from protocol.slots cimport key_slot
-from router.worker.batching.transaction cimport Caller
+from router.worker.transactions.transaction cimport Caller
 from router.worker.dispatch.batches cimport Batches
 from sessions.core.session cimport Session
 

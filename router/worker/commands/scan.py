@@ -80,7 +80,7 @@ async def read_next(transaction: Transaction, steps: Sequence[Step]) -> list[byt
     if transaction.is_granted:
         return await transaction.run(steps)
     # A cross-shard write that waits in an earlier shard may already have run in this one.
-    checks = [(shard, transaction.order_query()) for shard in transaction.lines]
+    checks = [(shard, transaction.order_query()) for shard in transaction.participants]
     flags = transaction.flags | (0 if checks else WAIT)
     replies = await transaction.lock_more([*steps, *checks], flags)
     if replies is None or any(order_of(reply)[0] for reply in replies[len(steps) :]):

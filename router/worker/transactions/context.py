@@ -7,9 +7,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Final, Protocol
 
-from router.worker.transactions.shard_client import (
-    ShardClient,
-)
+from router.worker.transactions.shard_client import ShardClient
+from router.worker.transactions.transaction import Pool
 from sessions.host.barriers import Barriers
 
 TRANSACTIONS_MAX: Final = 1024
@@ -31,13 +30,14 @@ class TransactionContext:
         self.shard_client = shard_client
         self.dispatcher = shard_client.dispatcher
         self.coordinator = self.dispatcher.coordinator
+        self.pool = Pool(self.dispatcher, host.loop)
         self.semaphore = asyncio.Semaphore(TRANSACTIONS_MAX)
         self.asking: set[LockRequester] = set()
         self.commits: set[asyncio.Future[None]] = set()  # in flight
 
     @contextmanager
     def committing(self) -> Iterator[None]:
-        """While a transaction is executed, until it is noted what a dead shard owes to it."""
+        """Mark a commit as in flight, until its outcome is recorded for any crashed shard."""
         ended = self.host.loop.create_future()
         self.commits.add(ended)
         try:
@@ -47,7 +47,7 @@ class TransactionContext:
             ended.set_result(None)
 
     async def end_commits(self) -> None:
-        """Return when those that are under way have ended."""
+        """Wait for the commits that are in flight."""
         if self.commits:
             await asyncio.wait(set(self.commits))
 

@@ -7,9 +7,8 @@ from collections.abc import Iterable, Sequence
 from typing import Final
 
 from protocol.errors import CommandError
-from protocol.replies import replies as cut_up
 from protocol.requests import encode
-from protocol.run_flags import KEYS, PLAIN, PREPARE
+from protocol.run_flags import PLAIN
 from protocol.slots import key_slot
 from router.worker.dispatch.dispatch import WorkerDispatcher
 from sessions.core.session import Session
@@ -66,11 +65,19 @@ class ShardClient:
             raise ShardAbsent(absence)
 
     def call(self, shard: int, command: Command, caller: Caller = WORKER) -> asyncio.Future[bytes]:
-        """Run a command on one shard; the raw reply, as `Line` gives it."""
-        line = Line(self, shard)
-        future = line.send(caller, None, caller.flags, [command])
-        line.close()
-        return future
+        """Run a command on one shard, outside any transaction; its raw reply.
+
+        If the shard dies, a read gets a LOADING error for its reply, and a write raises ShardLost.
+        """
+        session = self.dispatcher.open_session(0)
+        session.driver = call = Call(self.host.loop.create_future())
+        session.pinned = shard
+        session.database, session.resp = caller.database, caller.resp
+        session.run_user, session.run_flags = caller.user, caller.flags
+        session.behalf, session.tracks = caller.client_id, caller.tracks
+        session.push(encode(command))
+        self.host.schedule_flush()
+        return call.reply
 
     def unwatch(self, session: Session, shard: int) -> None:
         """Let a shard forget what a client watches there, before the client watches anew.
@@ -89,79 +96,22 @@ class ShardClient:
         self.call(shard, [b"SHARDIS.UNWATCH", b"%d" % client_id])
 
 
-class Line:
-    """An internal connection to one incarnation of a shard, and the driver of its session.
+class Call:
+    """The driver of the internal session that runs a single command."""
 
-    If the shard dies, reads in flight get LOADING errors for replies, and writes raise ShardLost.
-    """
-
-    def __init__(self, shards: ShardClient, shard: int) -> None:
-        self.host = shards.host
-        self.dispatcher = shards.dispatcher
-        self.epoch = shards.epochs[shard]
-        self.session = self.dispatcher.open_session(0)
-        self.session.driver = self
-        self.session.pinned = shard
-        self.parts: list[bytes] = []
-        self.waiting: list[tuple[asyncio.Future[bytes], int]] = []  # and how many replies it gets
-        self.ends = False
-
-    def send(
-        self, caller: Caller, label: tuple[int, int, int] | None, flags: int, commands: Commands
-    ) -> asyncio.Future[bytes]:
-        """Send commands as one run; their raw replies, which need not be awaited.
-
-        `label` is the transaction's id, number and time.
-        """
-        future: asyncio.Future[bytes] = self.host.loop.create_future()
-        session = self.session
-        # A prepared command has no reply yet. KEYS adds the shard's clock.
-        self.waiting.append((future, 0 if flags & PREPARE else len(commands) + bool(flags & KEYS)))
-        if session.closed:
-            self.fail(ShardLost())
-            return future
-        session.database, session.resp = caller.database, caller.resp
-        session.run_user, session.run_flags = caller.user, flags
-        session.behalf, session.tracks = caller.client_id, caller.tracks
-        session.transaction = label
-        if len(commands) == 1:
-            session.push(encode(commands[0]))
-        else:
-            self.dispatcher.send_run(session, list(commands))
-        self.host.schedule_flush()
-        return future
-
-    def close(self) -> None:
-        """End it when all that is under way has been answered."""
-        self.ends = True
-        self._settle()
+    def __init__(self, reply: asyncio.Future[bytes]) -> None:
+        self.reply = reply
+        self._chunks: list[bytes] = []
 
     def flush_session(self, session: Session) -> None:
-        self.parts.append(session.take_output())
-        self._settle()
-
-    def _settle(self) -> None:
-        session = self.session
-        if session.unanswered or session.output_bytes or session.waits:
-            return
-        waiting, self.waiting = self.waiting, []
-        answer, self.parts = b"".join(self.parts), []
-        answers = cut_up(answer) if len(waiting) > 1 else []
-        at = 0
-        for future, count in waiting:
-            if not future.done():
-                future.set_result(b"".join(answers[at : at + count]) if answers else answer)
-            at += count
-        if self.ends and not session.closed:
+        self._chunks.append(session.take_output())
+        if not (session.unanswered or session.output_bytes or session.waits):
+            if not self.reply.done():
+                self.reply.set_result(b"".join(self._chunks))
             session.closed_by_driver()
 
     def close_session(self, session: Session) -> None:
         session.closed_by_driver()
-        self.fail(ShardLost())
-
-    def fail(self, error: Exception) -> None:
-        """Stop waiting for the requests in flight, though the shard may still answer them."""
-        for future, _ in self.waiting:
-            if not future.done():
-                future.set_exception(error)
-                future.exception()  # nobody may be waiting for it
+        if not self.reply.done():
+            self.reply.set_exception(ShardLost())
+            self.reply.exception()  # nobody may be waiting for it

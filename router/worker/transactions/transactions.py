@@ -1,4 +1,4 @@
-"""A cross-shard transaction that a task drives step by step (docs/internals/transactions.md).
+"""The awaitable form of a cross-shard transaction (transaction.pxd), for tasks.
 
     with Transaction(context, {shard: {key: exclusive}}) as transaction:
         replies = await transaction.look([(shard, command), ...])
@@ -6,24 +6,21 @@
 
 The first request takes the locks. `write` commits, so a transaction has at most one. To write more
 than once, call `begin_undo` first and `commit` last; leaving the block before that rolls back.
-
-Every shard has its commands before any shard commits. So a transaction that has committed anywhere
-can be completed everywhere, even if this worker dies (router/control/supervisor/fence).
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections import Counter
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
+from functools import partial
 from itertools import permutations
 from typing import Final, Protocol, Self
 
 from protocol.errors import LOADING
 from protocol.replies import replies as cut_up
-from protocol.requests import encode
-from protocol.run_flags import COMMIT, KEYS, LOCKS, MULTI, NO_TOUCH, PREPARE, QUIET, RELEASE, UNDO
+from protocol.run_flags import KEYS, LOCKS, MULTI, NO_TOUCH, QUIET, RELEASE, REPLY_OFF, UNDO
+from router.worker.transactions import transaction as native
 from router.worker.transactions.context import TransactionContext
 from router.worker.transactions.merge import bulk, integer, is_error, items
 from router.worker.transactions.shard_client import (
@@ -31,7 +28,6 @@ from router.worker.transactions.shard_client import (
     Caller,
     Command,
     Commands,
-    Line,
     ShardAbsent,
     ShardLost,
 )
@@ -55,8 +51,6 @@ UNREPEATABLE: Final = frozenset({b"SPOP", b"EVAL", b"EVALSHA", b"FCALL"})
 """Commands that change something else when they run again."""
 KEY_BYTES_MAX: Final = 16 << 10
 """In a lock request, which holds up the main link. With more, whole shards are locked."""
-REDO_BYTES_MAX: Final = 64 << 20
-"""Of the commands that are kept for a shard, in case it crashes during the commit."""
 
 
 class ClientGone(Unanswerable):
@@ -100,14 +94,13 @@ class Transaction:
         self.wait = wait
         self.flags = caller.flags
         self.is_granted = False
-        self.lines: dict[int, Line] = {}
-        self._id = context.coordinator.next_id() if wait is None else wait.id
-        self._number = self._time_ms = 0
         self._borrowers: set[int] = set()
-        self._writers: set[int] = set()  # in undo mode
-        self._redo: dict[int, list[Command]] = {}
-        self._redo_bytes: Counter[int] = Counter()
-        self._is_in_doubt = False  # a shard has crashed, and its commands cannot be repeated
+        self._answered: asyncio.Future[None] | None = None
+        self._native = native.Transaction(context.pool)
+        self._native.keeps_locks = True
+        self._native.begin()
+        if wait is not None:
+            self._native.resume(wait.id)
 
     def __enter__(self) -> Self:
         return self
@@ -118,6 +111,11 @@ class Transaction:
     @property
     def is_block(self) -> bool:
         return bool(self.flags & MULTI)
+
+    @property
+    def participants(self) -> Iterable[int]:
+        """The shards that have been sent anything."""
+        return self._native.participants
 
     def begin_block(self) -> None:
         """Run all further commands at one timestamp, as those of an EXEC or a script."""
@@ -139,8 +137,7 @@ class Transaction:
 
     def tell(self, steps: Sequence[Step]) -> None:
         """Send commands that are not part of the commit, and ignore their replies."""
-        for shard, commands in by_shard(steps).items():
-            self._send(shard, self.flags & ~UNDO, commands)
+        self._send(by_shard(steps), self.flags & ~UNDO | REPLY_OFF)
 
     async def borrow(self, key: bytes, to: int, lent: bytes, source: int, name: bytes) -> None:
         """Give a shard a value that `source` has under `name`. lent: its reply to SHARDIS.LEND.
@@ -152,34 +149,50 @@ class Transaction:
             self._give(to, key, bulk(lent))
             return
         while piece := bulk(*await self.look([(source, [b"SHARDIS.PIECE", name])])):
-            await asyncio.wait([self._give(to, key, piece)])  # a failure shows in the next request
+            self._give(to, key, piece)  # a failure shows in the next request
 
-    def _give(self, shard: int, key: bytes, piece: bytes) -> asyncio.Future[bytes]:
-        command = [b"SHARDIS.BORROW", key, piece]
+    def _give(self, shard: int, key: bytes, piece: bytes) -> None:
+        commands = [[b"SHARDIS.BORROW", key, piece]]
+        self._send({shard: commands}, NO_TOUCH | REPLY_OFF)
         if self.flags & UNDO:
-            self._keep_for_redo(shard, [command])
-        return self._send(shard, NO_TOUCH, [command])
+            self._native.add_to_redo(shard, commands)
 
-    def _send(self, shard: int, flags: int, commands: Commands) -> asyncio.Future[bytes]:
-        if shard not in self.lines:
-            self.lines[shard] = Line(self.context.shard_client, shard)
-        if flags & (UNDO | PREPARE) and not flags & COMMIT:
-            self._writers.add(shard)
-            self._keep_for_redo(shard, commands)
-        label = self._id, self._number, self._time_ms
-        return self.lines[shard].send(self.caller, label, flags, commands)
+    def _send(self, parts: Mapping[int, Commands], flags: int) -> None:
+        self._native.act_for(self.caller)
+        for shard, commands in parts.items():
+            self._native.send_commands(shard, flags, commands)
+        if flags & UNDO:
+            self._check_repeatable(parts)
+        self.context.host.schedule_flush()
 
-    def _send_all(
-        self, parts: Mapping[int, Commands], flags: int
-    ) -> dict[int, asyncio.Future[bytes]]:
-        return {shard: self._send(shard, flags, commands) for shard, commands in parts.items()}
+    async def _all_answered(self) -> None:
+        if not self._native.is_answered():
+            self._answered = self.context.host.loop.create_future()
+            self._native.on_answered = self._wake
+            self.context.host.schedule_flush()
+            await self._answered
+
+    def _wake(self) -> None:
+        if self._answered is not None and not self._answered.done():
+            self._answered.set_result(None)
+
+    async def _replies(self, shards: Iterable[int]) -> Replies:
+        """Raises ShardLost if one of these shards has died."""
+        await self._all_answered()
+        return {shard: cut_up(self._native.replies_of(shard)) for shard in shards}
 
     async def _request(self, parts: Mapping[int, Commands], flags: int) -> Replies:
-        in_block = self.is_granted and self.is_block and not flags & PREPARE
+        in_block = self.is_granted and self.is_block
+        return await self._round_trip(parts, partial(self._send, parts, flags), in_block=in_block)
+
+    async def _round_trip(
+        self, shards: Iterable[int], send: Callable[[], object], *, in_block: bool = False
+    ) -> Replies:
         try:
             if not self.is_granted:
-                return await self._acquire(parts, flags)
-            return checked(await replies_to(self._send_all(parts, flags)))
+                return checked(await self._acquire(send))
+            send()
+            return checked(await self._replies(shards))
         except ShardLost:
             if in_block:
                 raise
@@ -187,8 +200,8 @@ class Transaction:
 
     # Locks
 
-    async def _acquire(self, parts: Mapping[int, Commands], flags: int) -> Replies:
-        """Request all locks, with these commands right behind them.
+    async def _acquire(self, send: Callable[[], object]) -> Replies:
+        """Request all locks, with the commands of `send` right behind them.
 
         Shards see all requests in one order, so waiting cannot deadlock. The exception is a woken
         command, for which a shard has taken locks already. It waits only after releasing them.
@@ -197,18 +210,20 @@ class Transaction:
         waits = wait is None or not wait.shards
         with self._asking(self.locks):
             while True:
-                asked = self._send_all(self._lock_requests(waits), LOCKS | QUIET | NO_TOUCH)
-                sent = self._send_all(parts, flags)
-                grants = await replies_to(asked)
+                requests = self._lock_requests(waits)
+                self._send(requests, LOCKS | QUIET | NO_TOUCH)
+                send()
+                replies = await self._replies(self.participants)
+                grants = {shard: replies[shard][: len(one)] for shard, one in requests.items()}
                 granted = [shard for shard, grant in grants.items() if grant[0] != REFUSED]
                 if wait is None or waits or (granted == [*grants] and not is_overtaken(grants)):
                     break
                 wait.pause(self, granted)
-                self._unlock(granted)
+                self._send(dict.fromkeys(granted, ((b"SHARDIS.RELEASE",),)), RELEASE | REPLY_OFF)
                 waits = True
         self._take_clocks(grants)
         self.is_granted = True
-        return checked(await replies_to(sent))
+        return {shard: some[len(grants.get(shard, ())) :] for shard, some in replies.items()}
 
     def _lock_requests(self, waits: bool) -> dict[int, Commands]:
         locks, mode = self.locks, self.mode
@@ -229,7 +244,11 @@ class Transaction:
         """Lock what these commands need, and run them; None if that would have to wait."""
         parts = by_shard(steps)
         with self._asking(parts):
-            grants = await replies_to(self._send_all(parts, LOCKS | KEYS | flags))
+            self._send(parts, LOCKS | KEYS | flags)
+            try:
+                grants = await self._replies(parts)
+            except ShardLost:
+                raise ShardAbsent(LOADING) from None
         if any(grant[0] == REFUSED for grant in grants.values()):
             return None
         self._take_clocks(grants)
@@ -242,7 +261,7 @@ class Transaction:
         for clock, *_ in grants.values():
             if is_error(clock):
                 raise ShardAbsent(LOADING)
-            self._time_ms = max(self._time_ms, integer(clock))
+            self._native.time_ms = max(self._native.time_ms, integer(clock))
 
     @contextmanager
     def _asking(self, shards: Iterable[int]) -> Iterator[None]:
@@ -255,23 +274,18 @@ class Transaction:
             self.context.asking.discard(self)
 
     def give_up(self) -> None:
-        absence = self.context.dispatcher.absence_of(self.lines)
-        if absence is not None:
-            for line in self.lines.values():
-                line.fail(ShardAbsent(absence))
-
-    def _unlock(self, shards: Iterable[int]) -> None:
-        self._send_all(dict.fromkeys(shards, ((b"SHARDIS.RELEASE",),)), RELEASE | NO_TOUCH)
+        absence = self.context.dispatcher.absence_of(self.participants)
+        if absence is not None and self._answered is not None and not self._answered.done():
+            self._answered.set_exception(ShardAbsent(absence))
 
     def release(self) -> None:
         """Release the locks without waiting; whatever is sent later finds them gone."""
         if self.wait is not None:
             self.wait.before_release(self)
-        if not self._is_in_doubt:  # else all shards are about to reload their AOFs
-            self._unlock(self.lines)
-        for line in self.lines.values():
-            line.close()
-        self.lines, self.is_granted = {}, False
+        if self.participants:
+            self._native.release()
+            self.context.host.schedule_flush()
+        self.is_granted = False
 
     # The commit
 
@@ -287,76 +301,54 @@ class Transaction:
         answers = [[bulk(item) for item in items(one)] for one in await self._write(silent)]
         if events := [word for answer in answers for word in answer[1:]]:
             announce = {min(self.locks): [[b"SHARDIS.ANNOUNCE", *events]]}
-            checked(await replies_to(self._send_all(announce, self.flags)))
+            self._send(announce, self.flags)
+            checked(await self._replies(announce))
         return [answer[0] for answer in answers]
 
     async def _write(self, steps: Sequence[Step]) -> list[bytes]:
-        """A shard that has borrowed a value could not redo its part, so its commit decides."""
-        rest = by_shard(steps)
-        first = next(iter(rest), -1)
-        lead = {first: rest.pop(first)} if len(rest) == 1 or first in self._borrowers else {}
+        """A shard that has borrowed a value could not redo its writes, so it is the leader."""
+        parts = by_shard(steps)
+        first = next(iter(parts), -1)
+        leader = first if len(parts) == 1 or first in self._borrowers else -1
         if self.flags & UNDO:
+            lead = {} if leader < 0 else {leader: parts.pop(leader)}
             replies = await self._request(lead, self.flags)
-            return in_order(steps, replies | await self._request(rest, self.flags))
-        await self._request(rest, PREPARE | self.flags)
-        with self._committing(len(lead) + len(rest)):
-            replies = await self._commit(lead, self.flags)
-            held = {shard: [[b"SHARDIS.COMMIT"]] * len(part) for shard, part in rest.items()}
-            return in_order(steps, replies | await self._commit(held, self.flags))
+            return in_order(steps, replies | await self._request(parts, self.flags))
+        self._native.act_for(self.caller)
+        self._native.stage_commands(parts, self.flags, leader)
+        if not (self.is_granted and self._native.can_commit()):
+            await self._round_trip(parts, self._native.prepare)
+        self._check_repeatable(parts)
+        return in_order(steps, await self._commit(has_leader=leader >= 0))
 
     async def commit(self) -> None:
         """Make what has run in undo mode permanent."""
         if self.flags & UNDO:
-            with self._committing(len(self._writers)):
-                keep = dict.fromkeys(sorted(self._writers), ((b"SHARDIS.COMMIT",),))
-                await self._commit(keep, UNDO | NO_TOUCH)
+            self._native.stage_undo()
+            await self._commit(has_leader=False)
 
-    @contextmanager
-    def _committing(self, participants: int) -> Iterator[None]:
+    async def _commit(self, *, has_leader: bool) -> Replies:
         if self.wait is not None and self.wait.session.closed:
             raise ClientGone
-        epochs, is_up = self.context.shard_client.epochs, self.context.dispatcher.is_up
-        if any(line.epoch != epochs[at] or not is_up(at) for at, line in self.lines.items()):
-            raise ShardAbsent(LOADING)
-        self._number = self.context.coordinator.next_number(participants)
+        replies: dict[int, bytes] = {}
         with self.context.committing():
-            yield
-
-    async def _commit(self, parts: Mapping[int, Commands], flags: int) -> Replies:
-        replies: Replies = {}
-        for shard, sent in self._send_all(parts, COMMIT | flags).items():
-            try:
-                replies |= checked({shard: cut_up(await sent)})
-            except ShardLost:
-                self._note_outcome(shard)
-        if len(replies) < len(parts):
-            raise ShardLost
-        return replies
+            if has_leader:
+                self._native.commit_leader()
+                await self._all_answered()
+                replies = self._native.outcome()
+            self._native.commit()
+            await self._all_answered()
+            replies |= self._native.outcome()
+        return {shard: cut_up(raw) for shard, raw in replies.items()}
 
     def forgo_redo(self, shard: int) -> None:
         """Keep no commands for this shard. Its crash during the commit leaves that in doubt."""
-        self._redo_bytes[shard] = REDO_BYTES_MAX + 1
+        self._native.forgo_redo(shard)
 
-    def _keep_for_redo(self, shard: int, commands: Commands) -> None:
-        self._redo_bytes[shard] += sum(len(word) for command in commands for word in command)
-        redo = self._redo.setdefault(shard, [])
-        if self._redo_bytes[shard] <= REDO_BYTES_MAX:
-            redo += [b"SELECT", b"%d" % self.caller.database], *commands
-
-    def _note_outcome(self, shard: int) -> None:
-        """Tell the successor of a shard that crashed during the commit what to do."""
-        debts, redo = self.context.coordinator.debts, self._redo.get(shard)
-        if debts is None or not self.context.coordinator.logged:
-            return
-        if redo is None:  # it went ahead, so no other shard has committed
-            debts.disown(shard, self._number)
-        elif self._redo_bytes[shard] > REDO_BYTES_MAX or any(
-            command[command[0] == SILENT].upper() in UNREPEATABLE for command in redo
-        ):
-            self._is_in_doubt = True
-            debts.doubt(shard, self._number)
-        else:
-            debts.owe(shard, self._number, self._time_ms, 0, b"".join(map(encode, redo)))
+    def _check_repeatable(self, parts: Mapping[int, Commands]) -> None:
+        for shard, commands in parts.items():
+            if any(one[one[0] == SILENT].upper() in UNREPEATABLE for one in commands):
+                self.forgo_redo(shard)
 
 
 def by_shard(steps: Iterable[Step]) -> dict[int, list[Command]]:
@@ -369,10 +361,6 @@ def by_shard(steps: Iterable[Step]) -> dict[int, list[Command]]:
 def in_order(steps: Iterable[Step], replies: Replies) -> list[bytes]:
     remaining = {shard: iter(some) for shard, some in replies.items()}
     return [next(remaining[shard]) for shard, _ in steps]
-
-
-async def replies_to(sent: Mapping[int, asyncio.Future[bytes]]) -> Replies:
-    return {shard: cut_up(await future) for shard, future in sent.items()}
 
 
 def checked(replies: Replies) -> Replies:

@@ -29,11 +29,10 @@ from typing import Any, Final
 from weakref import WeakValueDictionary
 
 from protocol.errors import UNBLOCKED
-from protocol.run_flags import NO_TOUCH, RELEASE
 from protocol.slots import key_slot
 from router.worker.transactions.context import TransactionContext
 from router.worker.transactions.merge import null
-from router.worker.transactions.shard_client import WORKER, Line, ShardLost
+from router.worker.transactions.shard_client import ShardLost
 from router.worker.transactions.transactions import Transaction
 from sessions.core.dispatcher import SHARD_AWAY
 from sessions.core.session import Session
@@ -366,9 +365,7 @@ class BlockedClients:
             wait.woken_by = shard if shard in wait.shards else None
             wait.claimed()
             return
-        line = Line(self.context.shard_client, shard)
-        line.send(WORKER, (id, 0, 0), RELEASE | NO_TOUCH, [[b"SHARDIS.RELEASE"]])
-        line.close()
+        self.context.dispatcher.send_turn(shard, id, False)
 
     def hold(self, slots: bytes | None) -> None:
         """Let nobody have a turn for keys of slots that change their shard, until they have."""

@@ -9,8 +9,9 @@ import pytest
 
 from actors.ipc.boot import Topology
 from protocol.replies import replies
+from protocol.run_flags import REPLY_OFF
 from router.worker.host import Host
-from tests.sim.clock import VirtualLoop
+from tests.sim.clock import Clock, VirtualLoop
 from tests.support.envelopes import BULK_BYTES_MIN, RUN_BULK, RUN_LOCKS, Run
 from tests.support.resp_client import bulk, encode, parse
 from tests.support.rig import TABLE, Client, Shard, reply_to
@@ -23,7 +24,7 @@ class PlayedHost(Host):
     """A host whose shards the test plays."""
 
     def __init__(self) -> None:
-        self.virtual = VirtualLoop()  # type: ignore[abstract]
+        self.virtual = VirtualLoop(Clock())  # type: ignore[abstract]
         super().__init__(TABLE, 3, {"databases": 16}, self.virtual)
         self.batcher.is_enabled = False  # batches are tested in tests/sim/test_batching.py
         self.played: dict[int, Shard] = {}
@@ -49,6 +50,7 @@ class PlayedHost(Host):
         self.dispatcher.collect()
         self.reactor.tick()
         self.virtual.run_ready()
+        self.transactions.pool.close_idle()  # the clock stands still
 
     def key(self, shard: int) -> bytes:
         keys = (b"k%d" % i for i in range(1000))
@@ -140,7 +142,7 @@ def hop(host: PlayedHost, shard: int, *data: bytes) -> list[list[list[bytes]]]:
     """Answer the runs that have come to a shard; the commands of each."""
     runs = host.runs(shard)
     for run, reply in zip(runs, data, strict=True):
-        host.played[shard].answer(reply_to(run, reply))
+        host.played[shard].answer(reply_to(run, b"" if run.flags & REPLY_OFF else reply))
     host.tick()
     return [words(run.raw) for run in runs]
 
