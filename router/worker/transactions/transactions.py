@@ -17,9 +17,12 @@ from functools import partial
 from itertools import permutations
 from typing import Final, Protocol, Self
 
+from protocol.commands import Command as Declaration
+from protocol.commands import F
 from protocol.errors import LOADING
 from protocol.replies import replies as cut_up
 from protocol.run_flags import KEYS, LOCKS, MULTI, NO_TOUCH, QUIET, RELEASE, REPLY_OFF, UNDO
+from protocol.strategies import Nondeterministic
 from router.worker.transactions import transaction as native
 from router.worker.transactions.context import TransactionContext
 from router.worker.transactions.merge import bulk, integer, is_error, items
@@ -47,8 +50,6 @@ ABSENT: Final = b"$0\r\n\r\n"
 """SHARDIS.LEND's reply for a missing key."""
 SILENT: Final = b"SHARDIS.SILENT"
 FAILURES: Final = REFUSED, b"-%b\r\n" % LOADING
-UNREPEATABLE: Final = frozenset({b"SPOP", b"EVAL", b"EVALSHA", b"FCALL"})
-"""Commands that change something else when they run again."""
 KEY_BYTES_MAX: Final = 16 << 10
 """In a lock request, which holds up the main link. With more, whole shards are locked."""
 
@@ -346,9 +347,18 @@ class Transaction:
         self._native.forgo_redo(shard)
 
     def _check_repeatable(self, parts: Mapping[int, Commands]) -> None:
+        table = self.context.dispatcher.table
         for shard, commands in parts.items():
-            if any(one[one[0] == SILENT].upper() in UNREPEATABLE for one in commands):
-                self.forgo_redo(shard)
+            for args in commands:
+                id = table.lookup([args[args[0] == SILENT]])  # negative for a container
+                if id >= 0 and not is_repeatable(table.table.by_id[id]):
+                    self.forgo_redo(shard)
+
+
+def is_repeatable(command: Declaration) -> bool:
+    """Whether it makes the same change when it runs again."""
+    is_script = F.NO_MANDATORY_KEYS in command.flags
+    return not (is_script or isinstance(command.cross, Nondeterministic))
 
 
 def by_shard(steps: Iterable[Step]) -> dict[int, list[Command]]:
