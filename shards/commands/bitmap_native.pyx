@@ -1,7 +1,4 @@
-"""The bitmap family in the native lane; as string_native.pyx, errors are DECLINED.
-
-They do what their Python handlers in bitmap.py do.
-"""
+"""Native handlers of the commands that bitmap.py declares."""
 
 from libc.stdint cimport INT64_MAX, int64_t, uint8_t, uint32_t, uint64_t
 from libc.string cimport memcpy, memset
@@ -14,6 +11,7 @@ from shards.kernels.bits cimport (
     OPERATION_AND, OPERATION_NOT, OPERATION_OR, OPERATION_XOR, WINDOW_BYTES, Operation, combine_in,
     count_bits, find_bit, integer_in, integer_into,
 )
+from shards.commands.arguments_native cimport fail, fail_syntax, read_choice, read_integer
 from shards.commands.common_native cimport is_word, reply_wrong_type
 from shards.lane.effects cimport log_raw
 from shards.lane.events cimport EVENT_DEL, EVENT_NONE, EVENT_SET, EVENT_SETBIT
@@ -29,8 +27,10 @@ from shards.keyspace.store cimport FORM_RAW
 cdef extern from *:
     bint add_overflows "__builtin_add_overflow"(int64_t, int64_t, int64_t *) noexcept nogil
 
+cdef extern from "<string.h>" nogil:
+    size_t strnlen(const char *text, size_t n)
+
 cdef enum:
-    FIELDS_MAX = 16                 # of a BITFIELD; the Python handler does those with more
     WIDTH_MAX = 64
 
 cdef enum FieldKind:
@@ -56,6 +56,10 @@ cdef inline bint offset_from(const Shard *shard, const Arg *arg, int64_t *offset
             and offset[0] >> 3 < shard.bulk_bytes_max)
 
 
+cdef int fail_offset(Buffer *out) noexcept nogil:
+    return fail(out, b"ERR bit offset is not an integer or out of range")
+
+
 cdef int getbit(Shard *shard, const Argv *argv, Buffer *out) noexcept:
     cdef int64_t offset
     cdef Entry *entry
@@ -63,7 +67,7 @@ cdef int getbit(Shard *shard, const Argv *argv, Buffer *out) noexcept:
     cdef const char *data
     cdef size_t n
     if unlikely(not offset_from(shard, &argv.args[2], &offset)):
-        return NATIVE_DECLINED
+        return fail_offset(out)
     entry = store_read(shard.store, &argv.key, True)
     if entry == NULL:
         reply_integer(out, 0)
@@ -86,9 +90,9 @@ cdef int setbit(Shard *shard, const Argv *argv, Buffer *out) noexcept:
     cdef size_t n = 0
     cdef int old, shift
     if unlikely(not offset_from(shard, &argv.args[2], &offset)):
-        return NATIVE_DECLINED
+        return fail_offset(out)
     if unlikely(not parse_int64(argv.args[3].data, argv.args[3].length, &value) or value & ~1):
-        return NATIVE_DECLINED
+        return fail(out, b"ERR bit is not an integer or out of range")
     entry = store_write(shard.store, &argv.key)
     if entry != NULL:
         if unlikely(entry_type(entry) != TYPE_STRING):
@@ -106,15 +110,12 @@ cdef int setbit(Shard *shard, const Argv *argv, Buffer *out) noexcept:
     return NATIVE_DONE
 
 
-cdef bint unit_from(const Arg *arg, int *unit) noexcept nogil:
-    """How many bits a position counts."""
-    if is_word(arg, b"byte", 4):
-        unit[0] = 8
-    elif is_word(arg, b"bit", 3):
-        unit[0] = 1
-    else:
-        return False
-    return True
+cdef bint read_unit(const Arg *arg, int *unit, Buffer *out) noexcept nogil:
+    """BYTE or BIT, as the number of bits that a position counts."""
+    cdef bint in_bits = False
+    cdef bint valid = read_choice(arg, b"byte", b"bit", &in_bits, out)
+    unit[0] = 1 if in_bits else 8
+    return valid
 
 
 cdef bint bit_range(size_t n, int unit, int64_t *start, int64_t *end) noexcept nogil:
@@ -139,13 +140,6 @@ cdef int bitcount(Shard *shard, const Argv *argv, Buffer *out) noexcept:
     cdef char scratch[24]
     cdef const char *data
     cdef size_t n
-    if argv.argc != 2:
-        if argv.argc != 4 and (argv.argc != 5 or not unit_from(&argv.args[4], &unit)):
-            return NATIVE_DECLINED
-        if not parse_int64(argv.args[2].data, argv.args[2].length, &start):
-            return NATIVE_DECLINED
-        if not parse_int64(argv.args[3].data, argv.args[3].length, &end):
-            return NATIVE_DECLINED
     entry = store_read(shard.store, &argv.key, True)
     if entry == NULL:
         reply_integer(out, 0)
@@ -153,8 +147,16 @@ cdef int bitcount(Shard *shard, const Argv *argv, Buffer *out) noexcept:
     if unlikely(entry_type(entry) != TYPE_STRING):
         return reply_wrong_type(out)
     data = entry_string(entry, scratch, &n)
+    if argv.argc == 3 or argv.argc > 5:
+        return fail_syntax(out)
+    if argv.argc > 3 and not (
+            read_integer(&argv.args[2], &start, out) and read_integer(&argv.args[3], &end, out)):
+        return NATIVE_DONE
     # Before they are resolved: in the wrong order, both could end up at 0.
-    if (start < 0 and end < 0 and start > end) or not bit_range(n, unit, &start, &end):
+    cdef bint is_empty = start < 0 and end < 0 and start > end
+    if argv.argc == 5 and not is_empty and not read_unit(&argv.args[4], &unit, out):
+        return NATIVE_DONE
+    if is_empty or not bit_range(n, unit, &start, &end):
         reply_integer(out, 0)
     else:
         reply_integer(out, <int64_t>count_bits(
@@ -169,20 +171,22 @@ cdef int bitpos(Shard *shard, const Argv *argv, Buffer *out) noexcept:
     cdef char scratch[24]
     cdef const char *data
     cdef size_t n
-    if not parse_int64(argv.args[2].data, argv.args[2].length, &bit) or bit & ~1:
-        return NATIVE_DECLINED
-    if argv.argc > 3 and not parse_int64(argv.args[3].data, argv.args[3].length, &start):
-        return NATIVE_DECLINED
-    if argv.argc > 4 and not parse_int64(argv.args[4].data, argv.args[4].length, &end):
-        return NATIVE_DECLINED
-    if argv.argc > 6 or (argv.argc == 6 and not unit_from(&argv.args[5], &unit)):
-        return NATIVE_DECLINED
+    if not read_integer(&argv.args[2], &bit, out):
+        return NATIVE_DONE
+    if bit & ~1:
+        return fail(out, b"ERR The bit argument must be 1 or 0.")
     entry = store_read(shard.store, &argv.key, True)
     if entry == NULL:
         reply_integer(out, -bit)
         return NATIVE_DONE
     if unlikely(entry_type(entry) != TYPE_STRING):
         return reply_wrong_type(out)
+    if argv.argc > 6:
+        return fail_syntax(out)
+    if ((argv.argc > 3 and not read_integer(&argv.args[3], &start, out))
+            or (argv.argc > 5 and not read_unit(&argv.args[5], &unit, out))
+            or (argv.argc > 4 and not read_integer(&argv.args[4], &end, out))):
+        return NATIVE_DONE
     data = entry_string(entry, scratch, &n)
     position = -1
     if bit_range(n, unit, &start, &end):
@@ -246,7 +250,8 @@ cdef int bitop(Shard *shard, const Argv *argv, Buffer *out) noexcept:
 cdef bint field_type(const Arg *arg, Field *field) noexcept nogil:
     """A type as i16 or u8."""
     cdef int64_t width
-    if arg.length < 2 or not parse_int64(arg.data + 1, arg.length - 1, &width):
+    cdef size_t n = strnlen(arg.data, arg.length)
+    if n < 2 or not parse_int64(arg.data + 1, n - 1, &width):
         return False
     field.signed_ = arg.data[0] == c"i"
     if not field.signed_ and arg.data[0] != c"u":
@@ -264,61 +269,56 @@ cdef bint field_offset(const Shard *shard, const Arg *arg, Field *field) noexcep
     number.length = arg.length - 1
     if not parse_int64(number.data, number.length, &field.offset):
         return False
-    if field.offset < 0 or field.offset > INT64_MAX // WIDTH_MAX:
+    if field.offset < 0 or field.offset > INT64_MAX // field.width:
         return False
     field.offset *= field.width
     return field.offset >> 3 < shard.bulk_bytes_max
 
 
-cdef int fields_from(const Shard *shard, const Argv *argv, Field *fields) noexcept nogil:
-    """The operations of BITFIELD, in their order; how many, or -1: decline."""
+cdef bint read_fields(const Shard *shard, const Argv *argv, Buffer *fields,
+                      Buffer *out) noexcept nogil:
+    """Append the operations of BITFIELD to `fields`. OVERFLOW applies to those after it."""
     cdef uint32_t at = 2
     cdef uint32_t left
-    cdef int count = 0
-    cdef Overflow overflow = OVERFLOW_WRAP
     cdef const Arg *option
-    cdef Field *field
+    cdef Field field
+    memset(&field, 0, sizeof(field))
     while at < argv.argc:
         option = &argv.args[at]
         left = argv.argc - at - 1
-        if is_word(option, b"overflow", 8) and left:
-            option = &argv.args[at + 1]
-            if is_word(option, b"wrap", 4):
-                overflow = OVERFLOW_WRAP
-            elif is_word(option, b"sat", 3):
-                overflow = OVERFLOW_SATURATE
-            elif is_word(option, b"fail", 4):
-                overflow = OVERFLOW_FAIL
+        if left and is_word(option, b"overflow", 8):
+            if is_word(option + 1, b"wrap", 4):
+                field.overflow = OVERFLOW_WRAP
+            elif is_word(option + 1, b"sat", 3):
+                field.overflow = OVERFLOW_SATURATE
+            elif is_word(option + 1, b"fail", 4):
+                field.overflow = OVERFLOW_FAIL
             else:
-                return -1
+                fail(out, b"ERR Invalid OVERFLOW type specified")
+                return False
             at += 2
             continue
-        if count == FIELDS_MAX or left < 2:
-            return -1
-        field = &fields[count]
-        field.overflow = overflow
-        field.value = 0
-        if is_word(option, b"get", 3):
+        if left >= 2 and is_word(option, b"get", 3):
             field.kind = FIELD_GET
-        elif is_word(option, b"set", 3):
+        elif left >= 3 and is_word(option, b"set", 3):
             field.kind = FIELD_SET
-        elif is_word(option, b"incrby", 6):
+        elif left >= 3 and is_word(option, b"incrby", 6):
             field.kind = FIELD_INCREMENT
         else:
-            return -1
-        if not field_type(&argv.args[at + 1], field):
-            return -1
-        if not field_offset(shard, &argv.args[at + 2], field):
-            return -1
-        if field.kind == FIELD_GET:
-            at += 3
-        elif left < 3 or not parse_int64(argv.args[at + 3].data, argv.args[at + 3].length,
-                                         &field.value):
-            return -1
-        else:
-            at += 4
-        count += 1
-    return count
+            fail_syntax(out)
+            return False
+        if not field_type(option + 1, &field):
+            fail(out, b"ERR Invalid bitfield type. Use something like i16 u8. Note that u64 is "
+                      b"not supported but i64 is.")
+            return False
+        if not field_offset(shard, option + 2, &field):
+            fail_offset(out)
+            return False
+        if field.kind != FIELD_GET and not read_integer(option + 3, &field.value, out):
+            return False
+        at += 3 if field.kind == FIELD_GET else 4
+        buffer_append(fields, <const char *>&field, sizeof(Field))
+    return True
 
 
 cdef inline int64_t wrapped(const Field *field, uint64_t bits) noexcept nogil:
@@ -383,12 +383,11 @@ cdef bint field_result(const Field *field, int64_t old, int64_t *new) noexcept n
     return True
 
 
-cdef int field_operations(Shard *shard, const Argv *argv, Buffer *out, bint writes) noexcept:
+cdef int field_operations(Shard *shard, const Argv *argv, Buffer *out, bint writes,
+                          const Field *fields, int64_t count) noexcept:
     """BITFIELD, and BITFIELD_RO, which does not write."""
-    cdef Field fields[FIELDS_MAX]
-    cdef Field *field
-    cdef int count = fields_from(shard, argv, fields)
-    cdef int i
+    cdef const Field *field
+    cdef int64_t i
     cdef int64_t first = INT64_MAX      # of the bits that are written
     cdef int64_t last = -1
     cdef int64_t old, new
@@ -399,15 +398,13 @@ cdef int field_operations(Shard *shard, const Argv *argv, Buffer *out, bint writ
     cdef const char *data = scratch
     cdef char *raw = NULL
     cdef size_t n = 0
-    if count < 0:
-        return NATIVE_DECLINED
     for i in range(count):
         if fields[i].kind != FIELD_GET:
             first = min(first, fields[i].offset)
             last = max(last, fields[i].offset + fields[i].width - 1)
     if last >= 0:
         if not writes:
-            return NATIVE_DECLINED
+            return fail(out, b"ERR BITFIELD_RO only supports the GET subcommand")
         entry = store_write(shard.store, &argv.key)
     else:
         entry = store_read(shard.store, &argv.key, True)
@@ -437,17 +434,28 @@ cdef int field_operations(Shard *shard, const Argv *argv, Buffer *out, bint writ
     if changes:
         shard_changed(shard, &argv.key, EVENT_SETBIT, changes)
     elif unlikely(grown):
-        shard_notify(shard, &argv.key, EVENT_NONE)      # see bitmap.py
+        # Zeros were added although every write overflowed. Redis logs nothing then, so its
+        # replica's string stays shorter.
+        shard_notify(shard, &argv.key, EVENT_NONE)
         log_raw(shard.store)
     return NATIVE_DONE
 
 
+cdef int run_fields(Shard *shard, const Argv *argv, Buffer *out, bint writes) noexcept:
+    cdef Buffer fields = Buffer(NULL, 0, 0)
+    if read_fields(shard, argv, &fields, out):
+        field_operations(shard, argv, out, writes, <const Field *>fields.data,
+                         <int64_t>(fields.used // sizeof(Field)))
+    buffer_free(&fields)
+    return NATIVE_DONE
+
+
 cdef int bitfield(Shard *shard, const Argv *argv, Buffer *out) noexcept:
-    return field_operations(shard, argv, out, True)
+    return run_fields(shard, argv, out, True)
 
 
 cdef int bitfield_ro(Shard *shard, const Argv *argv, Buffer *out) noexcept:
-    return field_operations(shard, argv, out, False)
+    return run_fields(shard, argv, out, False)
 
 
 def register(NativeLane lane):

@@ -1,11 +1,14 @@
-"""The generic family's hot commands in the native lane; errors are DECLINED, as for strings."""
+"""Native handlers of the commands that generic.py declares."""
 
-from libc.stdint cimport INT64_MAX, INT64_MIN, int64_t, uint32_t, uint64_t
+from libc.stdint cimport int64_t, uint32_t, uint64_t
 from libc.string cimport memcmp, strlen
 
 from protocol.buffer cimport Buffer, buffer_append
-from protocol.numbers cimport parse_int64
-from protocol.reply cimport reply_error, reply_integer
+from protocol.reply cimport reply_integer
+from shards.commands.arguments_native cimport (
+    EXPIRY_EX, EXPIRY_EXAT, EXPIRY_PX, EXPIRY_PXAT, ExpiryKind, expiry_to_ms, fail,
+    fail_expire_time, fail_quoting, read_integer,
+)
 from shards.commands.common_native cimport is_word
 from shards.lane.deletions cimport LAZY_EXPIRE, deletion_name
 from shards.lane.effects cimport log_raw
@@ -22,6 +25,15 @@ from shards.keyspace.keyspace cimport (
     EntryType, Key, entry_expire_ms, entry_type, store_copy, store_delete, store_read,
     store_set_expire, store_write,
 )
+
+cdef extern from "<string.h>" nogil:
+    size_t strnlen(const char *text, size_t n)
+
+cdef enum Condition:
+    IF_NX = 1
+    IF_XX = 2
+    IF_GT = 4
+    IF_LT = 8
 
 
 cdef inline int reply_count(Buffer *out, int64_t count) noexcept nogil:
@@ -96,20 +108,54 @@ cdef int type_(Shard *shard, const Argv *argv, Buffer *out) noexcept:
     return NATIVE_DONE
 
 
-cdef int expire_in(Shard *shard, const Argv *argv, Buffer *out, int64_t unit,
-                   bint absolute) noexcept:
-    """The plain forms; NX, XX, GT and LT are left to the Python lane."""
+cdef int read_conditions(const Argv *argv, Buffer *out) noexcept nogil:
+    """The conditions after EXPIRE's time, or -1 after an error."""
+    cdef int conditions = 0
+    cdef uint32_t i
+    cdef Arg word
+    for i in range(3, argv.argc):
+        word = argv.args[i]
+        if is_word(&word, b"nx", 2):
+            conditions |= IF_NX
+        elif is_word(&word, b"xx", 2):
+            conditions |= IF_XX
+        elif is_word(&word, b"gt", 2):
+            conditions |= IF_GT
+        elif is_word(&word, b"lt", 2):
+            conditions |= IF_LT
+        else:
+            word.length = strnlen(word.data, word.length)
+            while word.length and word.data[word.length - 1] in b"\r\n":
+                word.length -= 1
+            fail_quoting(out, b"ERR Unsupported option ", &word)
+            return -1
+    if conditions & IF_NX and conditions != IF_NX:
+        fail(out, b"ERR NX and XX, GT or LT options at the same time are not compatible")
+        return -1
+    if conditions & IF_GT and conditions & IF_LT:
+        fail(out, b"ERR GT and LT options at the same time are not compatible")
+        return -1
+    return conditions
+
+
+cdef inline bint conditions_hold(int conditions, int64_t current, int64_t wanted) noexcept nogil:
+    """No TTL counts as an infinite one."""
+    if current == EXPIRE_NONE:
+        return not conditions & (IF_XX | IF_GT)
+    return not (conditions & IF_NX or (conditions & IF_GT and wanted <= current)
+                or (conditions & IF_LT and wanted >= current))
+
+
+cdef int expire_in(Shard *shard, const Argv *argv, Buffer *out, ExpiryKind kind) noexcept:
     cdef int64_t value
-    if argv.argc != 3 or not parse_int64(argv.args[2].data, argv.args[2].length, &value):
-        return NATIVE_DECLINED
-    if value > INT64_MAX // unit or value < INT64_MIN // unit:
-        return NATIVE_DECLINED
-    value *= unit
-    if not absolute:
-        if value > INT64_MAX - shard.store.now_ms:
-            return NATIVE_DECLINED
-        value += shard.store.now_ms
-    if store_write(shard.store, &argv.key) == NULL:
+    cdef uint32_t i
+    cdef int conditions = read_conditions(argv, out)
+    if conditions < 0 or not read_integer(&argv.args[2], &value, out):
+        return NATIVE_DONE
+    if not expiry_to_ms(shard, kind, &value):
+        return fail_expire_time(out, argv)
+    cdef Entry *entry = store_write(shard.store, &argv.key)
+    if entry == NULL or not conditions_hold(conditions, entry_expire_ms(entry), value):
         return reply_count(out, 0)
     if store_has_passed(shard.store, value):
         store_delete(shard.store, &argv.key)
@@ -121,29 +167,31 @@ cdef int expire_in(Shard *shard, const Argv *argv, Buffer *out, int64_t unit,
     else:
         store_set_expire(shard.store, &argv.key, value)
         shard_changed(shard, &argv.key, EVENT_EXPIRE, 1)
-        if shard_logs(shard) and not (absolute and unit == 1):
-            shard_log(shard, 3, b"PEXPIREAT", 9)
+        if shard_logs(shard) and kind != EXPIRY_PXAT:
+            shard_log(shard, argv.argc, b"PEXPIREAT", 9)
             shard_log_arg(shard, &argv.args[1])
             shard_log_number(shard, value)
+            for i in range(3, argv.argc):
+                shard_log_arg(shard, &argv.args[i])
         elif shard_logs(shard):
             log_raw(shard.store)
     return reply_count(out, 1)
 
 
 cdef int expire(Shard *shard, const Argv *argv, Buffer *out) noexcept:
-    return expire_in(shard, argv, out, 1000, False)
+    return expire_in(shard, argv, out, EXPIRY_EX)
 
 
 cdef int pexpire(Shard *shard, const Argv *argv, Buffer *out) noexcept:
-    return expire_in(shard, argv, out, 1, False)
+    return expire_in(shard, argv, out, EXPIRY_PX)
 
 
 cdef int expireat(Shard *shard, const Argv *argv, Buffer *out) noexcept:
-    return expire_in(shard, argv, out, 1000, True)
+    return expire_in(shard, argv, out, EXPIRY_EXAT)
 
 
 cdef int pexpireat(Shard *shard, const Argv *argv, Buffer *out) noexcept:
-    return expire_in(shard, argv, out, 1, True)
+    return expire_in(shard, argv, out, EXPIRY_PXAT)
 
 
 cdef int ttl_in(Shard *shard, const Argv *argv, Buffer *out, bint seconds, bint absolute) noexcept:
@@ -207,20 +255,31 @@ cdef int copy(Shard *shard, const Argv *argv, Buffer *out) noexcept:
     return reply_count(out, 1)
 
 
-cdef int rename(Shard *shard, const Argv *argv, Buffer *out) noexcept:
+cdef int rename_key(Shard *shard, const Argv *argv, Buffer *out, bint overwrites) noexcept:
     cdef const Arg *name = &argv.args[2]
     cdef Key target
-    if argv.key.length == name.length and memcmp(argv.key.data, name.data, name.length) == 0:
-        return NATIVE_DECLINED
     if store_write(shard.store, &argv.key) == NULL:
-        reply_error(out, b"ERR no such key", 15)
-        return NATIVE_DONE
+        return fail(out, b"ERR no such key")
     key_at(shard, name, &target)
-    store_rename(shard.store, &argv.key, &target)
-    shard_changed(shard, &argv.key, EVENT_RENAME_FROM, 1)
-    shard_notify(shard, &target, EVENT_RENAME_TO)
+    cdef bint moves = (
+        (argv.key.length != name.length or memcmp(argv.key.data, name.data, name.length) != 0)
+        and (overwrites or store_write(shard.store, &target) == NULL))
+    if moves:
+        store_rename(shard.store, &argv.key, &target)
+        shard_changed(shard, &argv.key, EVENT_RENAME_FROM, 1)
+        shard_notify(shard, &target, EVENT_RENAME_TO)
+    if not overwrites:
+        return reply_count(out, moves)
     buffer_append(out, b"+OK\r\n", 5)
     return NATIVE_DONE
+
+
+cdef int rename(Shard *shard, const Argv *argv, Buffer *out) noexcept:
+    return rename_key(shard, argv, out, True)
+
+
+cdef int renamenx(Shard *shard, const Argv *argv, Buffer *out) noexcept:
+    return rename_key(shard, argv, out, False)
 
 
 def register(NativeLane lane):
@@ -241,3 +300,4 @@ def register(NativeLane lane):
     lane.add("PERSIST", persist)
     lane.add("COPY", copy)
     lane.add("RENAME", rename)
+    lane.add("RENAMENX", renamenx)

@@ -7,6 +7,7 @@ changes before the reply is written, or the set to be stored is whole.
 
 from libc.math cimport fabs
 from libc.stdint cimport int64_t, uint32_t, uint64_t
+from libc.stdio cimport snprintf
 from libc.stdlib cimport free, malloc, qsort, realloc
 from libc.string cimport memcpy, memset
 
@@ -16,6 +17,7 @@ from protocol.numbers cimport format_int64, parse_double, parse_int64
 from protocol.reply cimport (
     reply_bulk, reply_error, reply_header, reply_integer, reply_null, reply_null_array,
 )
+from shards.commands.arguments_native cimport fail, fail_syntax
 from shards.commands.common_native cimport is_word, reply_wrong_type
 from shards.lane.events cimport EVENT_DEL, EVENT_GEOSEARCHSTORE, EVENT_ZADD
 from shards.lane.handler cimport (
@@ -94,6 +96,16 @@ cdef inline bint number_from(const Arg *arg, double *number) noexcept nogil:
 cdef bint position_from(const Arg *args, double *longitude, double *latitude) noexcept nogil:
     return (number_from(&args[0], longitude) and number_from(&args[1], latitude)
             and fabs(longitude[0]) <= LONGITUDE_MAX and fabs(latitude[0]) <= LATITUDE_MAX)
+
+
+cdef int fail_position(const Arg *args, Buffer *out) noexcept nogil:
+    """The error for a pair that `position_from` has refused."""
+    cdef char text[1024]        # a double has at most 317 bytes in this format
+    cdef double longitude = 0, latitude = 0
+    if not (number_from(&args[0], &longitude) and number_from(&args[1], &latitude)):
+        return fail(out, b"ERR value is not a valid float")
+    snprintf(text, sizeof(text), b"ERR invalid longitude,latitude pair %f,%f", longitude, latitude)
+    return fail(out, text)
 
 
 cdef bint unit_from(const Arg *arg, double *unit) noexcept nogil:
@@ -191,15 +203,15 @@ cdef int geoadd(Shard *shard, const Argv *argv, Buffer *out) noexcept:
         elif is_word(option, b"ch", 2):
             show_changed = True
         else:
-            return NATIVE_DECLINED
+            break
         at += 1
     if at == argv.argc or (argv.argc - at) % 3 or flags == (ADD_NX | ADD_XX):
-        return NATIVE_DECLINED
+        return fail_syntax(out)
     args = argv.args + at
     count = (argv.argc - at) // 3
     for i in range(count):
         if not position_from(&args[3 * i], &longitude, &latitude):
-            return NATIVE_DECLINED
+            return fail_position(&args[3 * i], out)
         if i < SCORES_KEPT:
             scores[i] = <double>position_score(longitude, latitude)
     entry = sorted_open(shard.store, &argv.key, True, &set, &right)
@@ -279,8 +291,10 @@ cdef int geodist(Shard *shard, const Argv *argv, Buffer *out) noexcept:
     cdef const Arg *member = &argv.args[2]
     cdef const Arg *other = &argv.args[3]
     cdef Entry *entry
-    if argv.argc > 5 or (argv.argc == 5 and not unit_from(&argv.args[4], &unit)):
-        return NATIVE_DECLINED
+    if argv.argc > 5:
+        return fail_syntax(out)
+    if argv.argc == 5 and not unit_from(&argv.args[4], &unit):
+        return fail(out, b"ERR unsupported unit provided. please use M, KM, FT, MI")
     entry = sorted_open(shard.store, &argv.key, False, &set, &right)
     if unlikely(not right):
         return reply_wrong_type(out)

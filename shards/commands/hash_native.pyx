@@ -1,92 +1,42 @@
-"""The hash family's hot commands in the native lane; as string_native.pyx, errors are DECLINED."""
+"""Native handlers of the commands that hash.py declares, except HSCAN."""
 
+from libc.math cimport isfinite
 from libc.stdint cimport int64_t, uint32_t, uint64_t
 from libc.string cimport memset
 from posix.strings cimport strncasecmp
 
 from protocol.buffer cimport Buffer, buffer_append
 from protocol.native cimport likely, unlikely
-from protocol.numbers cimport parse_int64
+from protocol.numbers cimport format_long_double, parse_int64, parse_long_double
 from protocol.reply cimport reply_bulk, reply_header, reply_integer, reply_null
-from shards.commands.common_native cimport draws_too_much, reply_wrong_type
-from shards.lane.events cimport EVENT_DEL, EVENT_HDEL, EVENT_HINCRBY, EVENT_HSET
+from shards.commands.arguments_native cimport fail, fail_arity, read_integer
+from shards.commands.common_native cimport draws_too_much
+from shards.commands.hash_access cimport (
+    MISSING, OPENED, WRONG, Opened, open_to_read, open_to_write, reply_field, save, save_deletion,
+    set_all,
+)
+from shards.lane.effects cimport log_argument
+from shards.lane.events cimport EVENT_HINCRBY, EVENT_HINCRBYFLOAT, EVENT_HSET
 from shards.lane.handler cimport (
-    NATIVE_DECLINED, NATIVE_DONE, Arg, Argv, NativeLane, Shard, shard_changed, shard_notify,
+    NATIVE_DECLINED, NATIVE_DONE, Arg, Argv, NativeLane, Shard, shard_changed, shard_log,
+    shard_log_arg, shard_logs,
 )
-from shards.keyspace.keyspace cimport (
-    EXPIRE_NONE, ENCODING_HT, TYPE_HASH, Entry, entry_type, store_drop_if_empty, store_random,
-    store_changing, store_find, store_is_expired, store_read, store_set_value, store_touch,
-    store_write,
-)
+from shards.keyspace.keyspace cimport ENCODING_HT, Entry, store_random
 from shards.types.hash cimport (
-    HASH_INCREMENTED, Hash, HashItem, HashIterator, hash_delete, hash_get, hash_has, hash_increment,
-    hash_length, hash_make, hash_next, hash_random, hash_set, hash_will_grow,
+    HASH_NO_INTEGER, HASH_OVERFLOW, Hash, HashIncrement, HashItem, HashIterator, hash_deadline,
+    hash_delete, hash_get, hash_has, hash_increment, hash_length, hash_make, hash_next,
+    hash_random, hash_update,
 )
-from shards.views.field_expiry cimport (
-    expire_for_read, expire_for_write, expire_named, has_due_fields,
-)
-from shards.views.hash_entry cimport hash_load, hash_store
 
 
 cdef enum:
     DRAWN_MAX = 128         # HRANDFIELD of more fields is Python's
     SPARSE_SHARE = 3        # so many times fewer fields than there are: they are drawn one by one
-
-cdef enum Opened:
-    OPENED = 0
-    MISSING = 1
-    WRONG = 2               # it is no hash, and that is the reply
+    LONG_DOUBLE_BYTES_MAX = 5 * 1024
 
 cdef enum Part:             # of a pair
     PART_FIELD = 1
     PART_VALUE = 2
-
-
-cdef inline Opened refuse(Buffer *out) noexcept nogil:
-    reply_wrong_type(out)
-    return WRONG
-
-
-cdef inline Opened open_to_read(Shard *shard, const Argv *argv, Buffer *out, Hash *hash) noexcept:
-    cdef Entry *entry = store_read(shard.store, &argv.key, True)
-    if has_due_fields(shard.store, entry):
-        entry = expire_for_read(shard.store, &argv.key, entry)
-    if entry == NULL:
-        return MISSING
-    if unlikely(entry_type(entry) != TYPE_HASH):
-        return refuse(out)
-    hash_load(shard.store, &argv.key, entry, hash)
-    return OPENED
-
-
-cdef inline Entry *entry_to_write(Shard *shard, const Argv *argv) noexcept:
-    """The key's entry, in which no argument names an expired field any more."""
-    cdef Entry *entry = store_write(shard.store, &argv.key)
-    cdef uint32_t i = 2
-    if has_due_fields(shard.store, entry):
-        entry = expire_for_write(shard.store, &argv.key, entry)
-        while i < argv.argc and has_due_fields(shard.store, entry):
-            entry = expire_named(
-                shard.store, &argv.key, entry, argv.args[i].data, argv.args[i].length)
-            i += 1
-    return entry
-
-
-cdef inline Opened open_to_write(Shard *shard, const Argv *argv, Buffer *out, Entry **entry,
-                                 Hash *hash) noexcept:
-    entry[0] = entry_to_write(shard, argv)
-    if entry[0] != NULL and unlikely(entry_type(entry[0]) != TYPE_HASH):
-        return refuse(out)
-    hash_load(shard.store, &argv.key, entry[0], hash)
-    return OPENED if entry[0] != NULL else MISSING
-
-
-cdef inline void save(Shard *shard, const Argv *argv, Entry *entry, const Hash *hash) noexcept:
-    """Put a hash that is not empty back, or as a new key's value."""
-    if likely(entry != NULL):
-        hash_store(shard.store, &argv.key, entry, hash)
-    else:
-        store_set_value(shard.store, &argv.key, TYPE_HASH, hash.encoding, hash.value, EXPIRE_NONE)
 
 
 cdef int64_t set_pairs(Shard *shard, const Argv *argv, Buffer *out) noexcept:
@@ -94,21 +44,11 @@ cdef int64_t set_pairs(Shard *shard, const Argv *argv, Buffer *out) noexcept:
     cdef Entry *entry
     cdef Hash hash
     cdef Opened opened = open_to_write(shard, argv, out, &entry, &hash)
-    cdef const Arg *args = argv.args
-    cdef size_t longest = 0, total = 0
-    cdef int64_t added = 0
-    cdef uint32_t i
     if unlikely(opened == WRONG):
         return -1
     if opened == MISSING:
         hash_make(&hash)
-    for i in range(2, argv.argc):
-        total += args[i].length
-        if args[i].length > longest:
-            longest = args[i].length
-    hash_will_grow(&hash, argv.argc // 2 - 1, longest, total)
-    for i in range(2, argv.argc, 2):
-        added += hash_set(&hash, args[i].data, args[i].length, args[i + 1].data, args[i + 1].length)
+    cdef int64_t added = set_all(&hash, &argv.args[2], argv.argc - 2)
     save(shard, argv, entry, &hash)
     shard_changed(shard, &argv.key, EVENT_HSET, argv.argc // 2 - 1)
     return added
@@ -117,7 +57,7 @@ cdef int64_t set_pairs(Shard *shard, const Argv *argv, Buffer *out) noexcept:
 cdef int hset(Shard *shard, const Argv *argv, Buffer *out) noexcept:
     cdef int64_t added
     if unlikely(argv.argc % 2):
-        return NATIVE_DECLINED
+        return fail_arity(out, argv)
     added = set_pairs(shard, argv, out)
     if likely(added >= 0):
         reply_integer(out, added)
@@ -126,43 +66,28 @@ cdef int hset(Shard *shard, const Argv *argv, Buffer *out) noexcept:
 
 cdef int hmset(Shard *shard, const Argv *argv, Buffer *out) noexcept:
     if unlikely(argv.argc % 2):
-        return NATIVE_DECLINED
+        return fail_arity(out, argv)
     if likely(set_pairs(shard, argv, out) >= 0):
         buffer_append(out, b"+OK\r\n", 5)
     return NATIVE_DONE
 
 
 cdef int hsetnx(Shard *shard, const Argv *argv, Buffer *out) noexcept:
-    cdef Entry *entry = entry_to_write(shard, argv)
+    cdef Entry *entry
     cdef Hash hash
-    if entry != NULL:
-        if unlikely(entry_type(entry) != TYPE_HASH):
-            refuse(out)
-            return NATIVE_DONE
-        hash_load(shard.store, &argv.key, entry, &hash)
-        if hash_has(&hash, argv.args[2].data, argv.args[2].length):
-            reply_integer(out, 0)
-            return NATIVE_DONE
-    else:
-        hash_load(shard.store, &argv.key, NULL, &hash)
+    cdef Opened opened = open_to_write(shard, argv, out, &entry, &hash)
+    if unlikely(opened == WRONG):
+        return NATIVE_DONE
+    if opened == MISSING:
         hash_make(&hash)
-    hash_will_grow(&hash, 1, max(argv.args[2].length, argv.args[3].length),
-                   argv.args[2].length + argv.args[3].length)
-    hash_set(&hash, argv.args[2].data, argv.args[2].length, argv.args[3].data,
-             argv.args[3].length)
+    elif hash_has(&hash, argv.args[2].data, argv.args[2].length):
+        reply_integer(out, 0)
+        return NATIVE_DONE
+    set_all(&hash, &argv.args[2], 2)
     save(shard, argv, entry, &hash)
     shard_changed(shard, &argv.key, EVENT_HSET, 1)
     reply_integer(out, 1)
     return NATIVE_DONE
-
-
-cdef inline void reply_field(Shard *shard, const Hash *hash, const Arg *field,
-                             Buffer *out) noexcept nogil:
-    cdef HashItem item
-    if likely(hash_get(hash, field.data, field.length, &item)):
-        reply_bulk(out, item.value, item.value_length)
-    else:
-        reply_null(out, shard.resp)
 
 
 cdef int hget(Shard *shard, const Argv *argv, Buffer *out) noexcept:
@@ -264,7 +189,6 @@ cdef int hdel(Shard *shard, const Argv *argv, Buffer *out) noexcept:
     cdef Hash hash
     cdef Opened opened = open_to_write(shard, argv, out, &entry, &hash)
     cdef int64_t deleted = 0
-    cdef bint emptied
     cdef uint32_t i
     if unlikely(opened == WRONG):
         return NATIVE_DONE
@@ -275,11 +199,7 @@ cdef int hdel(Shard *shard, const Argv *argv, Buffer *out) noexcept:
                 if hash_length(&hash) == 0:
                     break
         if deleted:
-            hash_store(shard.store, &argv.key, entry, &hash)
-            emptied = store_drop_if_empty(shard.store, &argv.key, entry)
-            shard_changed(shard, &argv.key, EVENT_HDEL, <uint64_t>deleted)
-            if emptied:
-                shard_notify(shard, &argv.key, EVENT_DEL)
+            save_deletion(shard, argv, entry, &hash, <uint64_t>deleted)
     reply_integer(out, deleted)
     return NATIVE_DONE
 
@@ -288,31 +208,68 @@ cdef int hincrby(Shard *shard, const Argv *argv, Buffer *out) noexcept:
     cdef Entry *entry
     cdef Hash hash
     cdef int64_t by, result
-    if not parse_int64(argv.args[3].data, argv.args[3].length, &by):
-        return NATIVE_DECLINED
-    # No access is counted until it is sure that Python need not tell of a mistake.
-    entry = store_find(shard.store, &argv.key)
-    if entry != NULL and store_is_expired(shard.store, entry):
-        entry = NULL
-    if entry != NULL and unlikely(entry_type(entry) != TYPE_HASH):
-        store_touch(shard.store, entry)
-        refuse(out)
+    if not read_integer(&argv.args[3], &by, out):
         return NATIVE_DONE
-    if has_due_fields(shard.store, entry):
-        return NATIVE_DECLINED
-    store_changing(shard.store, &argv.key)
-    hash_load(shard.store, &argv.key, entry, &hash)
-    if entry == NULL:
+    cdef Opened opened = open_to_write(shard, argv, out, &entry, &hash)
+    if unlikely(opened == WRONG):
+        return NATIVE_DONE
+    if opened == MISSING:
         hash_make(&hash)
-    # On an empty hash it always succeeds, so that a new one is never thrown away.
-    if hash_increment(&hash, argv.args[2].data, argv.args[2].length, by,
-                      &result) != HASH_INCREMENTED:
-        return NATIVE_DECLINED
-    if entry != NULL:
-        store_touch(shard.store, entry)
+    # It always succeeds on an empty hash, so a new one cannot leak.
+    cdef HashIncrement outcome = hash_increment(
+        &hash, argv.args[2].data, argv.args[2].length, by, &result)
+    if unlikely(outcome == HASH_NO_INTEGER):
+        return fail(out, b"ERR hash value is not an integer")
+    if unlikely(outcome == HASH_OVERFLOW):
+        return fail(out, b"ERR increment or decrement would overflow")
     save(shard, argv, entry, &hash)
     shard_changed(shard, &argv.key, EVENT_HINCRBY, 1)
     reply_integer(out, result)
+    return NATIVE_DONE
+
+
+cdef int hincrbyfloat(Shard *shard, const Argv *argv, Buffer *out) noexcept:
+    """It is logged as the HSET of its result: another machine may round differently."""
+    cdef const Arg *field = &argv.args[2]
+    cdef Entry *entry
+    cdef Hash hash
+    cdef HashItem item
+    cdef long double by, value = 0
+    cdef char text[LONG_DOUBLE_BYTES_MAX]
+    cdef bint has_ttl
+    if not parse_long_double(argv.args[3].data, argv.args[3].length, &by):
+        return fail(out, b"ERR value is not a valid float")
+    if not isfinite(by):
+        return fail(out, b"ERR value is NaN or Infinity")
+    cdef Opened opened = open_to_write(shard, argv, out, &entry, &hash)
+    if unlikely(opened == WRONG):
+        return NATIVE_DONE
+    if (opened == OPENED and hash_get(&hash, field.data, field.length, &item)
+            and not parse_long_double(item.value, item.value_length, &value)):
+        return fail(out, b"ERR hash value is not a float")
+    value += by
+    if not isfinite(value):
+        return fail(out, b"ERR increment would produce NaN or Infinity")
+    cdef size_t n = <size_t>format_long_double(text, value)
+    if opened == MISSING:
+        hash_make(&hash)
+    hash_update(&hash, field.data, field.length, text, n)
+    save(shard, argv, entry, &hash)
+    if shard_logs(shard):
+        has_ttl = hash_deadline(&hash, field.data, field.length) != 0
+        if has_ttl:
+            shard_log(shard, 7, b"HSETEX", 6)
+        else:
+            shard_log(shard, 4, b"HSET", 4)
+        shard_log_arg(shard, &argv.args[1])
+        if has_ttl:
+            log_argument(shard.store, b"KEEPTTL", 7)
+            log_argument(shard.store, b"FIELDS", 6)
+            log_argument(shard.store, b"1", 1)
+        shard_log_arg(shard, field)
+        log_argument(shard.store, text, n)
+    shard_changed(shard, &argv.key, EVENT_HINCRBYFLOAT, 1)
+    reply_bulk(out, text, n)
     return NATIVE_DONE
 
 
@@ -422,3 +379,4 @@ def register(NativeLane lane):
     lane.add("HDEL", hdel)
     lane.add("HINCRBY", hincrby)
     lane.add("HRANDFIELD", hrandfield)
+    lane.add("HINCRBYFLOAT", hincrbyfloat)

@@ -1,32 +1,37 @@
-"""The list family's hot commands in the native lane; as string_native.pyx, errors are DECLINED."""
+"""Native handlers of the commands that list.py declares."""
 
-from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
+from libc.stdint cimport INT64_MIN, UINT64_MAX, int64_t, uint8_t, uint32_t, uint64_t
 from libc.string cimport memcmp
 
-from protocol.buffer cimport Buffer, buffer_append
+from protocol.buffer cimport Buffer, buffer_append, buffer_free
 from protocol.native cimport likely, unlikely
-from protocol.numbers cimport parse_int64
 from protocol.reply cimport (
     reply_bulk, reply_bulk_integer, reply_header, reply_integer, reply_null, reply_null_array,
 )
+from shards.commands.arguments_native cimport (
+    PopRequest, clamp_range, fail, fail_arity, fail_syntax, read_at_least, read_choice, read_count,
+    read_integer, read_pop_request, read_timeout,
+)
 from shards.commands.common_native cimport (
-    NEVER_WAITS, first_of, is_word, numbered_keys, read_timeout, reply_wrong_type, wait_for,
+    NEVER_WAITS, first_of, is_word, reply_wrong_type, wait_for,
 )
 from shards.lane.events cimport (
-    EVENT_DEL, EVENT_LPOP, EVENT_LPUSH, EVENT_LSET, EVENT_RPOP, EVENT_RPUSH,
+    EVENT_DEL, EVENT_LINSERT, EVENT_LPOP, EVENT_LPUSH, EVENT_LREM, EVENT_LSET, EVENT_LTRIM,
+    EVENT_RPOP, EVENT_RPUSH,
 )
 from shards.lane.handler cimport (
-    NATIVE_DECLINED, NATIVE_DONE, WANTS_LIST, Arg, Argv, NativeLane, Shard, key_at, shard_changed,
-    shard_notify, shard_log, shard_log_arg, shard_log_number, shard_logs,
+    NATIVE_DONE, WANTS_LIST, Arg, Argv, NativeLane, Shard, key_at, shard_changed, shard_notify,
+    shard_log, shard_log_arg, shard_log_number, shard_logs,
 )
 from shards.keyspace.keyspace cimport (
-    TYPE_LIST, Entry, Key, entry_encoding, entry_pointer, entry_type, store_find, store_is_expired,
-    store_read, store_value_length, store_write,
+    TYPE_LIST, Entry, Key, entry_encoding, entry_pointer, entry_type, store_find, store_read,
+    store_value_length, store_write,
 )
 from shards.types.kinds cimport ENCODING_LISTPACK
 from shards.types.list cimport (
     List, ListWalk, list_count, list_delete_range, list_grow, list_peek, list_pop, list_push,
-    list_seek, walk_close, walk_get, walk_next, walk_previous, walk_replace,
+    list_seek, walk_close, walk_delete, walk_equals, walk_get, walk_insert, walk_next,
+    walk_previous, walk_replace,
 )
 from shards.types.listpack cimport (
     Element, Listpack, element_text, listpack_get, listpack_seek, listpack_skip,
@@ -43,6 +48,10 @@ cdef inline void reply_element(Buffer *out, const Element *element) noexcept nog
 
 cdef inline bint is_list(const Entry *entry) noexcept nogil:
     return likely(entry_type(entry) == TYPE_LIST)
+
+
+cdef inline uint64_t magnitude(int64_t number) noexcept nogil:
+    return -<uint64_t>number if number < 0 else <uint64_t>number
 
 
 cdef void reply_elements(Buffer *out, List *list, int64_t first, int64_t count,
@@ -133,11 +142,10 @@ cdef int pop(Shard *shard, const Argv *argv, Buffer *out, bint at_tail) noexcept
     cdef int64_t count = 1
     cdef bint gone
     if unlikely(argv.argc > 2):
-        # Errors, and a count of 0, are Python's.
-        if argv.argc > 3 or not parse_int64(argv.args[2].data, argv.args[2].length, &count):
-            return NATIVE_DECLINED
-        if count <= 0:
-            return NATIVE_DECLINED
+        if argv.argc > 3:
+            return fail_arity(out, argv)
+        if not read_count(&argv.args[2], &count, out):
+            return NATIVE_DONE
     entry = store_write(shard.store, &argv.key)
     if entry == NULL:
         if argv.argc == 2:
@@ -152,6 +160,9 @@ cdef int pop(Shard *shard, const Argv *argv, Buffer *out, bint at_tail) noexcept
         list_peek(&list, at_tail, &element)
         reply_element(out, &element)
         list_pop(&list, at_tail)
+    elif count == 0:
+        reply_header(out, c"*", 0)
+        return NATIVE_DONE
     else:
         length = <int64_t>list_count(&list)
         if count > length:
@@ -175,9 +186,10 @@ cdef int rpop(Shard *shard, const Argv *argv, Buffer *out) noexcept:
 
 # Moving
 
-cdef bint side_of(const Arg *arg, bint *at_tail) noexcept nogil:
-    at_tail[0] = is_word(arg, b"right", 5)
-    return at_tail[0] or is_word(arg, b"left", 4)
+cdef inline bint read_sides(const Argv *argv, bint *from_tail, bint *to_tail,
+                            Buffer *out) noexcept nogil:
+    return (read_choice(&argv.args[3], b"left", b"right", from_tail, out)
+            and read_choice(&argv.args[4], b"left", b"right", to_tail, out))
 
 
 cdef int move(Shard *shard, const Argv *argv, Buffer *out, bint from_tail, bint to_tail,
@@ -239,24 +251,23 @@ cdef void log_move(Shard *shard, const Argv *argv, const char *name, size_t n,
         shard_log_arg(shard, &argv.args[i])
 
 
-cdef int move_between(Shard *shard, const Argv *argv, Buffer *out, int64_t deadline) noexcept:
-    cdef bint from_tail, to_tail
-    if not side_of(&argv.args[3], &from_tail) or not side_of(&argv.args[4], &to_tail):
-        return NATIVE_DECLINED
-    return move(shard, argv, out, from_tail, to_tail, deadline)
-
-
 cdef int lmove(Shard *shard, const Argv *argv, Buffer *out) noexcept:
-    return move_between(shard, argv, out, NEVER_WAITS)
+    cdef bint from_tail = False, to_tail = False
+    if not read_sides(argv, &from_tail, &to_tail, out):
+        return NATIVE_DONE
+    return move(shard, argv, out, from_tail, to_tail, NEVER_WAITS)
 
 
 cdef int blmove(Shard *shard, const Argv *argv, Buffer *out) noexcept:
     cdef uint64_t changes = shard.store.changes
     cdef int status
     cdef int64_t deadline
-    if not read_timeout(shard, &argv.args[5], &deadline):
-        return NATIVE_DECLINED
-    status = move_between(shard, argv, out, deadline)
+    cdef bint from_tail = False, to_tail = False
+    if not read_sides(argv, &from_tail, &to_tail, out):
+        return NATIVE_DONE
+    if not read_timeout(shard, &argv.args[5], &deadline, out):
+        return NATIVE_DONE
+    status = move(shard, argv, out, from_tail, to_tail, deadline)
     if shard_logs(shard) and shard.store.changes != changes:
         log_move(shard, argv, b"LMOVE", 5, 5)
     return status
@@ -270,8 +281,8 @@ cdef int brpoplpush(Shard *shard, const Argv *argv, Buffer *out) noexcept:
     cdef uint64_t changes = shard.store.changes
     cdef int status
     cdef int64_t deadline
-    if not read_timeout(shard, &argv.args[3], &deadline):
-        return NATIVE_DECLINED
+    if not read_timeout(shard, &argv.args[3], &deadline, out):
+        return NATIVE_DONE
     status = move(shard, argv, out, True, False, deadline)
     if shard_logs(shard) and shard.store.changes != changes:
         log_move(shard, argv, b"RPOPLPUSH", 9, 3)
@@ -316,32 +327,26 @@ cdef int pop_first(Shard *shard, const Argv *argv, Buffer *out, uint32_t at, uin
     return NATIVE_DONE
 
 
-cdef int pop_many(Shard *shard, const Argv *argv, Buffer *out, uint32_t at,
-                  int64_t deadline) noexcept:
-    """A number of keys at `at`, the keys, a side, and maybe COUNT."""
-    cdef int64_t count
-    cdef uint32_t end
-    cdef bint at_tail
-    if not numbered_keys(argv, at, &end, &count) or not side_of(&argv.args[end], &at_tail):
-        return NATIVE_DECLINED
-    return pop_first(shard, argv, out, at + 1, end, at_tail, count, deadline)
-
-
 cdef int lmpop(Shard *shard, const Argv *argv, Buffer *out) noexcept:
-    return pop_many(shard, argv, out, 1, NEVER_WAITS)
+    cdef PopRequest request
+    if not read_pop_request(argv, 1, b"left", b"right", &request, out):
+        return NATIVE_DONE
+    return pop_first(shard, argv, out, 2, request.end, request.at_end, request.count, NEVER_WAITS)
 
 
 cdef int blmpop(Shard *shard, const Argv *argv, Buffer *out) noexcept:
-    cdef int64_t deadline
-    if not read_timeout(shard, &argv.args[1], &deadline):
-        return NATIVE_DECLINED
-    return pop_many(shard, argv, out, 2, deadline)
+    cdef PopRequest request
+    cdef int64_t deadline = 0
+    if not (read_pop_request(argv, 2, b"left", b"right", &request, out)
+            and read_timeout(shard, &argv.args[1], &deadline, out)):
+        return NATIVE_DONE
+    return pop_first(shard, argv, out, 3, request.end, request.at_end, request.count, deadline)
 
 
 cdef int pop_waiting(Shard *shard, const Argv *argv, Buffer *out, bint at_tail) noexcept:
     cdef int64_t deadline
-    if not read_timeout(shard, &argv.args[argv.argc - 1], &deadline):
-        return NATIVE_DECLINED
+    if not read_timeout(shard, &argv.args[argv.argc - 1], &deadline, out):
+        return NATIVE_DONE
     return pop_first(shard, argv, out, 1, argv.argc - 1, at_tail, 0, deadline)
 
 
@@ -353,29 +358,120 @@ cdef int brpop(Shard *shard, const Argv *argv, Buffer *out) noexcept:
     return pop_waiting(shard, argv, out, True)
 
 
-# Replacing
+# Editing
 
 cdef int lset(Shard *shard, const Argv *argv, Buffer *out) noexcept:
     cdef const Arg *value = &argv.args[3]
-    cdef Entry *entry
+    cdef Entry *entry = store_write(shard.store, &argv.key)
     cdef List list
     cdef ListWalk walk
-    cdef int64_t index, length
-    if not parse_int64(argv.args[2].data, argv.args[2].length, &index):
-        return NATIVE_DECLINED
-    entry = store_find(shard.store, &argv.key)
-    if entry == NULL or not is_list(entry) or store_is_expired(shard.store, entry):
-        return NATIVE_DECLINED
-    length = <int64_t>store_value_length(shard.store, entry)
-    if not -length <= index < length:
-        return NATIVE_DECLINED
-    entry = store_write(shard.store, &argv.key)
+    cdef int64_t index
+    if entry == NULL:
+        return fail(out, b"ERR no such key")
+    if unlikely(not is_list(entry)):
+        return reply_wrong_type(out)
+    if not read_integer(&argv.args[2], &index, out):
+        return NATIVE_DONE
     list_of(shard.store, argv.key.database, entry, &list)
-    list_grow(&list, value.length, 1)
-    list_seek(&list, index, &walk)
+    list_grow(&list, value.length, 1)       # as in Redis, even if the index is out of range
+    if not list_seek(&list, index, &walk):
+        list_keep(shard.store, &argv.key, entry, &list)
+        return fail(out, b"ERR index out of range")
     walk_replace(&walk, value.data, value.length)
     list_keep_rest(shard.store, &argv.key, entry, &list)
     shard_changed(shard, &argv.key, EVENT_LSET, 1)
+    buffer_append(out, b"+OK\r\n", 5)
+    return NATIVE_DONE
+
+
+cdef int linsert(Shard *shard, const Argv *argv, Buffer *out) noexcept:
+    cdef const Arg *pivot = &argv.args[3]
+    cdef const Arg *value = &argv.args[4]
+    cdef List list
+    cdef ListWalk walk
+    cdef bint behind
+    if not read_choice(&argv.args[2], b"before", b"after", &behind, out):
+        return NATIVE_DONE
+    cdef Entry *entry = store_write(shard.store, &argv.key)
+    if entry == NULL:
+        reply_integer(out, 0)
+        return NATIVE_DONE
+    if unlikely(not is_list(entry)):
+        return reply_wrong_type(out)
+    list_of(shard.store, argv.key.database, entry, &list)
+    list_grow(&list, value.length, 1)       # as in Redis, even if the pivot is missing
+    cdef bint found = list_seek(&list, 0, &walk)
+    while found and not walk_equals(&walk, pivot.data, pivot.length):
+        found = walk_next(&walk)
+    if found:
+        walk_insert(&walk, behind, value.data, value.length)
+    list_keep(shard.store, &argv.key, entry, &list)
+    shard_changed(shard, &argv.key, EVENT_LINSERT, found)
+    reply_integer(out, <int64_t>list_count(&list) if found else -1)
+    return NATIVE_DONE
+
+
+cdef int lrem(Shard *shard, const Argv *argv, Buffer *out) noexcept:
+    cdef const Arg *value = &argv.args[3]
+    cdef List list
+    cdef ListWalk walk
+    cdef int64_t count
+    cdef uint64_t removed = 0
+    cdef bint gone
+    if not read_integer(&argv.args[2], &count, out):
+        return NATIVE_DONE
+    cdef Entry *entry = store_write(shard.store, &argv.key)
+    if entry == NULL:
+        reply_integer(out, 0)
+        return NATIVE_DONE
+    if unlikely(not is_list(entry)):
+        return reply_wrong_type(out)
+    cdef bint backwards = count < 0
+    cdef uint64_t limit = UINT64_MAX if count == 0 else magnitude(count)
+    list_of(shard.store, argv.key.database, entry, &list)
+    cdef bint more = list_seek(&list, -1 if backwards else 0, &walk)
+    while more and removed < limit:
+        if walk_equals(&walk, value.data, value.length):
+            removed += 1
+            more = walk_delete(&walk, backwards)
+        else:
+            more = walk_previous(&walk) if backwards else walk_next(&walk)
+    if more:
+        walk_close(&walk)
+    if removed:
+        gone = list_keep_rest(shard.store, &argv.key, entry, &list)
+        shard_changed(shard, &argv.key, EVENT_LREM, removed)
+        if gone:
+            shard_notify(shard, &argv.key, EVENT_DEL)
+    reply_integer(out, <int64_t>removed)
+    return NATIVE_DONE
+
+
+cdef int ltrim(Shard *shard, const Argv *argv, Buffer *out) noexcept:
+    cdef List list
+    cdef int64_t start = 0, stop = 0, length
+    cdef uint64_t removed
+    cdef bint gone
+    if not (read_integer(&argv.args[2], &start, out) and read_integer(&argv.args[3], &stop, out)):
+        return NATIVE_DONE
+    cdef Entry *entry = store_write(shard.store, &argv.key)
+    if entry != NULL:
+        if unlikely(not is_list(entry)):
+            return reply_wrong_type(out)
+        list_of(shard.store, argv.key.database, entry, &list)
+        length = <int64_t>list_count(&list)
+        if clamp_range(length, &start, &stop):
+            removed = list_delete_range(&list, <uint64_t>stop + 1, <uint64_t>(length - stop - 1))
+            removed += list_delete_range(&list, 0, <uint64_t>start)
+        else:
+            removed = list_delete_range(&list, 0, <uint64_t>length)
+        gone = list_keep_rest(shard.store, &argv.key, entry, &list)
+        if removed:
+            shard_changed(shard, &argv.key, EVENT_LTRIM, removed)
+        else:
+            shard_notify(shard, &argv.key, EVENT_LTRIM)     # as Redis does
+        if gone:
+            shard_notify(shard, &argv.key, EVENT_DEL)
     buffer_append(out, b"+OK\r\n", 5)
     return NATIVE_DONE
 
@@ -399,14 +495,14 @@ cdef int lindex(Shard *shard, const Argv *argv, Buffer *out) noexcept:
     cdef ListWalk walk
     cdef Element element
     cdef int64_t index
-    if not parse_int64(argv.args[2].data, argv.args[2].length, &index):
-        return NATIVE_DECLINED
     entry = store_read(shard.store, &argv.key, True)
     if entry == NULL:
         reply_null(out, shard.resp)
         return NATIVE_DONE
     if unlikely(not is_list(entry)):
         return reply_wrong_type(out)
+    if not read_integer(&argv.args[2], &index, out):
+        return NATIVE_DONE
     list_of(shard.store, argv.key.database, entry, &list)
     if list_seek(&list, index, &walk):
         walk_get(&walk, &element)
@@ -421,10 +517,10 @@ cdef int lrange(Shard *shard, const Argv *argv, Buffer *out) noexcept:
     cdef Entry *entry
     cdef List list
     cdef int64_t start, stop, length
-    if not parse_int64(argv.args[2].data, argv.args[2].length, &start):
-        return NATIVE_DECLINED
-    if not parse_int64(argv.args[3].data, argv.args[3].length, &stop):
-        return NATIVE_DECLINED
+    if not read_integer(&argv.args[2], &start, out):
+        return NATIVE_DONE
+    if not read_integer(&argv.args[3], &stop, out):
+        return NATIVE_DONE
     entry = store_read(shard.store, &argv.key, True)
     if entry == NULL:
         reply_header(out, c"*", 0)
@@ -432,19 +528,96 @@ cdef int lrange(Shard *shard, const Argv *argv, Buffer *out) noexcept:
     if unlikely(not is_list(entry)):
         return reply_wrong_type(out)
     length = <int64_t>store_value_length(shard.store, entry)
-    if start < 0:
-        start = start + length if start >= -length else 0
-    if stop < 0:
-        stop += length
-    if stop >= length:
-        stop = length - 1
-    if start > stop:
+    if not clamp_range(length, &start, &stop):
         reply_header(out, c"*", 0)
     elif entry_encoding(entry) == ENCODING_LISTPACK:
         reply_pack(out, <Listpack *>entry_pointer(entry), start, stop - start + 1)
     else:
         list_of(shard.store, argv.key.database, entry, &list)
         reply_elements(out, &list, start, stop - start + 1, False, True)
+    return NATIVE_DONE
+
+
+cdef struct Search:             # the options of LPOS
+    int64_t rank
+    int64_t count               # -1: not given; 0: all
+    int64_t length_max          # 0: no limit
+
+
+cdef bint read_search(const Argv *argv, Search *search, Buffer *out) noexcept nogil:
+    cdef const Arg *word
+    cdef uint32_t i
+    search[0] = Search(1, -1, 0)
+    for i in range(3, argv.argc, 2):
+        word = &argv.args[i]
+        if i + 1 < argv.argc and is_word(word, b"count", 5):
+            if not read_at_least(word + 1, 0, &search.count, out, b"ERR COUNT can't be negative"):
+                return False
+        elif i + 1 < argv.argc and is_word(word, b"maxlen", 6):
+            if not read_at_least(word + 1, 0, &search.length_max, out,
+                                 b"ERR MAXLEN can't be negative"):
+                return False
+        elif i + 1 == argv.argc or not is_word(word, b"rank", 4):
+            fail_syntax(out)
+            return False
+        elif not read_integer(word + 1, &search.rank, out):
+            return False
+        elif search.rank == INT64_MIN:
+            fail(out, b"ERR value is out of range, value must between "
+                      b"-9223372036854775807 and 9223372036854775807")
+            return False
+        elif search.rank == 0:
+            fail(out, b"ERR RANK can't be zero: use 1 to start from the first match, 2 from the "
+                      b"second ... or use negative to start from the end of the list")
+            return False
+    return True
+
+
+cdef int64_t reply_positions(List *list, const Arg *value, const Search *search,
+                             Buffer *out) noexcept nogil:
+    """Write the matching indexes, without a header, and return their number."""
+    cdef ListWalk walk
+    cdef int64_t length = <int64_t>list_count(list), seen = 0, found = 0
+    cdef uint64_t skipped = magnitude(search.rank) - 1
+    cdef bint backwards = search.rank < 0
+    cdef bint more = list_seek(list, -1 if backwards else 0, &walk)
+    while more and (search.length_max == 0 or seen < search.length_max):
+        if walk_equals(&walk, value.data, value.length):
+            if skipped:
+                skipped -= 1
+            else:
+                reply_integer(out, length - seen - 1 if backwards else seen)
+                found += 1
+                if search.count < 0 or found == search.count:
+                    break
+        seen += 1
+        more = walk_previous(&walk) if backwards else walk_next(&walk)
+    if more:
+        walk_close(&walk)
+    return found
+
+
+cdef int lpos(Shard *shard, const Argv *argv, Buffer *out) noexcept:
+    cdef Search search
+    cdef List list
+    cdef Buffer positions = Buffer(NULL, 0, 0)
+    cdef int64_t found = 0
+    if not read_search(argv, &search, out):
+        return NATIVE_DONE
+    cdef Entry *entry = store_read(shard.store, &argv.key, True)
+    if entry != NULL:
+        if unlikely(not is_list(entry)):
+            return reply_wrong_type(out)
+        list_of(shard.store, argv.key.database, entry, &list)
+        found = reply_positions(
+            &list, &argv.args[2], &search, out if search.count < 0 else &positions)
+    if search.count >= 0:
+        reply_header(out, c"*", found)
+        if found:
+            buffer_append(out, positions.data, positions.used)
+            buffer_free(&positions)
+    elif not found:
+        reply_null(out, shard.resp)
     return NATIVE_DONE
 
 
@@ -468,3 +641,7 @@ def register(NativeLane lane):
     lane.add("BLPOP", blpop)
     lane.add("BRPOP", brpop)
     lane.add("LSET", lset)
+    lane.add("LINSERT", linsert)
+    lane.add("LREM", lrem)
+    lane.add("LTRIM", ltrim)
+    lane.add("LPOS", lpos)

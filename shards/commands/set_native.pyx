@@ -1,36 +1,46 @@
-"""The set family's hot commands in the native lane; as string_native.pyx, errors are DECLINED."""
+"""Native handlers of the commands that set.py declares, except SSCAN."""
 
 from libc.stdint cimport INT64_MIN, int64_t, uint32_t, uint64_t
 from libc.string cimport strlen
 
-from protocol.buffer cimport Buffer, buffer_append, buffer_free
+from protocol.buffer cimport Buffer, buffer_append, buffer_free, buffer_reserve
 from protocol.native cimport likely, unlikely
 from protocol.numbers cimport parse_int64
 from protocol.reply cimport (
     reply_bulk, reply_bulk_integer, reply_header, reply_integer, reply_null,
 )
-from shards.commands.common_native cimport draws_too_much, reply_wrong_type
-from shards.lane.events cimport EVENT_DEL, EVENT_SADD, EVENT_SPOP, EVENT_SREM
+from shards.commands.arguments_native cimport fail, fail_syntax, read_at_least, read_count
+from shards.commands.common_native cimport draws_too_much, is_word, reply_wrong_type
+from shards.lane.events cimport (
+    EVENT_DEL, EVENT_SADD, EVENT_SDIFFSTORE, EVENT_SINTERSTORE, EVENT_SPOP, EVENT_SREM,
+    EVENT_SUNIONSTORE, Event,
+)
 from shards.lane.deletions cimport LAZY_SERVER_DEL, deletion_name
 from shards.lane.effects cimport log_argument, log_number
 from shards.lane.handler cimport (
-    NATIVE_DECLINED, NATIVE_DONE, Argv, NativeLane, Shard, shard_changed, shard_notify,
+    NATIVE_DECLINED, NATIVE_DONE, Arg, Argv, NativeLane, Shard, shard_changed, shard_notify,
     key_at, shard_log, shard_log_arg, shard_logs,
 )
 from shards.keyspace.keyspace cimport (
     EXPIRE_NONE, TYPE_SET, Entry, Key, entry_type, store_delete, store_drop_if_empty, store_random,
     store_read, store_set_value, store_write,
 )
+from shards.keyspace.store cimport store_clear
 from shards.types.listpack cimport Element
 from shards.types.set cimport (
-    Set, set_add, set_draw, set_has, set_length, set_make, set_pop, set_random, set_remove,
-    set_sample, set_visit, set_will_grow,
+    Set, set_add, set_draw, set_free, set_has, set_length, set_make, set_pop, set_random,
+    set_remove, set_sample, set_visit, set_will_grow,
 )
-from shards.types.set_algebra cimport set_visit_common
+from shards.types.set_algebra cimport set_intersect, set_subtract, set_unite, set_visit_common
 from shards.views.set cimport set_load, set_save
 
 cdef enum:
-    SETS_MAX = 16               # operands of SINTER
+    LOGGED_MEMBERS_MAX = 1024   # in each SREM that SPOP logs
+
+cdef enum Operation:
+    UNION
+    INTERSECTION
+    DIFFERENCE
 
 
 cdef inline int reply_count(Buffer *out, int64_t count) noexcept nogil:
@@ -147,22 +157,27 @@ cdef int smembers(Shard *shard, const Argv *argv, Buffer *out) noexcept:
 
 
 cdef inline bint count_from(const Argv *argv, int64_t *count) noexcept nogil:
-    """The count of SPOP or SRANDMEMBER; False if it is none, or there is more after it."""
+    """The count of SRANDMEMBER; False if it is none, or there is more after it."""
     return argv.argc == 3 and parse_int64(argv.args[2].data, argv.args[2].length, count)
-
-
-cdef enum:
-    LOGGED_MEMBERS_MAX = 1024           # as in set.py
 
 
 cdef struct Popping:
     Shard *shard
+    const Arg *key
     Buffer *out
+    uint64_t count
+    uint64_t logged
 
 
 cdef void reply_and_log_member(void *context, const Element *member) noexcept nogil:
     cdef Popping *popping = <Popping *>context
     reply_member(popping.out, member)
+    if popping.logged % LOGGED_MEMBERS_MAX == 0:
+        shard_log(popping.shard,
+                  2 + <uint32_t>min(popping.count - popping.logged, <uint64_t>LOGGED_MEMBERS_MAX),
+                  b"SREM", 4)
+        shard_log_arg(popping.shard, popping.key)
+    popping.logged += 1
     if member.data != NULL:
         log_argument(popping.shard.store, member.data, member.length)
     else:
@@ -176,10 +191,10 @@ cdef int spop(Shard *shard, const Argv *argv, Buffer *out) noexcept:
     cdef bint several = argv.argc > 2
     cdef Popping popping
     cdef Set set
-    if several and (not count_from(argv, &count) or count < 0):
-        return NATIVE_DECLINED
-    if shard_logs(shard) and count > LOGGED_MEMBERS_MAX:
-        return NATIVE_DECLINED
+    if argv.argc > 3:
+        return fail_syntax(out)
+    if several and not read_count(&argv.args[2], &count, out):
+        return NATIVE_DONE
     entry = store_write(shard.store, &argv.key)
     if unlikely(entry != NULL and entry_type(entry) != TYPE_SET):
         return reply_wrong_type(out)
@@ -197,14 +212,10 @@ cdef int spop(Shard *shard, const Argv *argv, Buffer *out) noexcept:
             store_read(shard.store, &argv.key, True)    # Redis reads it, and counts that
         reply_set_header(shard, out, <uint64_t>count)
     if shard_logs(shard):
-        popping.shard = shard
-        popping.out = out
+        popping = Popping(shard, &argv.args[1], out, <uint64_t>count, 0)
         if several and <uint64_t>count == size:
             deletion = deletion_name(shard.store, LAZY_SERVER_DEL)
             shard_log(shard, 2, deletion, strlen(deletion))
-            shard_log_arg(shard, &argv.args[1])
-        else:
-            shard_log(shard, 2 + <uint32_t>count, b"SREM", 4)
             shard_log_arg(shard, &argv.args[1])
     if likely(<uint64_t>count < size):
         if shard_logs(shard):
@@ -259,25 +270,159 @@ cdef int srandmember(Shard *shard, const Argv *argv, Buffer *out) noexcept:
     return NATIVE_DONE
 
 
-cdef int sinter(Shard *shard, const Argv *argv, Buffer *out) noexcept:
-    cdef Set sets[SETS_MAX]
-    cdef Buffer members = Buffer(NULL, 0, 0)
+cdef int smove(Shard *shard, const Argv *argv, Buffer *out) noexcept:
+    cdef const Arg *member = &argv.args[3]
+    cdef Key key
+    cdef Set set
+    key_at(shard, &argv.args[2], &key)
+    cdef Entry *source = store_write(shard.store, &argv.key)
+    cdef Entry *target = store_write(shard.store, &key)
+    if source == NULL:
+        return reply_count(out, 0)
+    if entry_type(source) != TYPE_SET or (target != NULL and entry_type(target) != TYPE_SET):
+        return reply_wrong_type(out)
+    set_load(shard.store, &argv.key, source, &set)
+    if source == target:
+        return reply_count(out, set_has(&set, member.data, member.length))
+    if not set_remove(&set, member.data, member.length):
+        return reply_count(out, 0)
+    set_save(source, &set)
+    cdef bint gone = store_drop_if_empty(shard.store, &argv.key, source)
+    shard_changed(shard, &argv.key, EVENT_SREM, 1)
+    if gone:
+        shard_notify(shard, &argv.key, EVENT_DEL)
+
+    set_load(shard.store, &key, target, &set)
+    if target == NULL:
+        set_make(&set, member.data, member.length, 1)
+    cdef bint added = set_add(&set, member.data, member.length)
+    if target == NULL:
+        store_set_value(shard.store, &key, TYPE_SET, set.encoding, set.value, EXPIRE_NONE)
+    else:
+        set_save(target, &set)
+    shard_changed(shard, &key, EVENT_SADD, added)
+    return reply_count(out, 1)
+
+
+# Several sets
+
+cdef Set *open_sets(Shard *shard, const Arg *names, uint32_t count, Buffer *storage,
+                    Buffer *out) noexcept:
+    """The sets at these keys, in `storage`, which the caller frees. NULL after an error."""
+    cdef Set *sets = <Set *>buffer_reserve(storage, count * sizeof(Set))
     cdef Entry *entry
     cdef Key key
     cdef uint32_t i
-    if argv.argc > SETS_MAX + 1:
-        return NATIVE_DECLINED
-    for i in range(1, argv.argc):
-        key_at(shard, &argv.args[i], &key)
+    for i in range(count):
+        key_at(shard, &names[i], &key)
         entry = store_read(shard.store, &key, True)
         if unlikely(entry != NULL and entry_type(entry) != TYPE_SET):
-            return reply_wrong_type(out)
-        set_load(shard.store, &key, entry, &sets[i - 1])
-    reply_set_header(shard, out, set_visit_common(sets, argv.argc - 1, 0, reply_member, &members))
+            reply_wrong_type(out)
+            return NULL
+        set_load(shard.store, &key, entry, &sets[i])
+    return sets
+
+
+cdef int sinter(Shard *shard, const Argv *argv, Buffer *out) noexcept:
+    cdef Buffer storage = Buffer(NULL, 0, 0), members = Buffer(NULL, 0, 0)
+    cdef Set *sets = open_sets(shard, &argv.args[1], argv.argc - 1, &storage, out)
+    if sets != NULL:
+        reply_set_header(
+            shard, out, set_visit_common(sets, argv.argc - 1, 0, reply_member, &members))
     if members.used:
         buffer_append(out, members.data, members.used)
     buffer_free(&members)
+    buffer_free(&storage)
     return NATIVE_DONE
+
+
+cdef int sintercard(Shard *shard, const Argv *argv, Buffer *out) noexcept:
+    cdef Buffer storage = Buffer(NULL, 0, 0)
+    cdef int64_t count, limit = 0
+    cdef uint32_t i
+    if not read_at_least(&argv.args[1], 1, &count, out, b"ERR numkeys should be greater than 0"):
+        return NATIVE_DONE
+    if count > <int64_t>argv.argc - 2:
+        return fail(out, b"ERR Number of keys can't be greater than number of args")
+    for i in range(2 + <uint32_t>count, argv.argc, 2):
+        if i + 1 == argv.argc or not is_word(&argv.args[i], b"limit", 5):
+            return fail_syntax(out)
+        if not read_at_least(&argv.args[i + 1], 0, &limit, out, b"ERR LIMIT can't be negative"):
+            return NATIVE_DONE
+    cdef Set *sets = open_sets(shard, &argv.args[2], <uint32_t>count, &storage, out)
+    if sets != NULL:
+        reply_integer(
+            out, <int64_t>set_visit_common(sets, <size_t>count, <uint64_t>limit, NULL, NULL))
+    buffer_free(&storage)
+    return NATIVE_DONE
+
+
+cdef bint combine(Shard *shard, const Argv *argv, uint32_t first, Operation operation, Set *result,
+                  Buffer *out) noexcept:
+    """Make a new set of those from argument `first` on. False after an error."""
+    cdef Buffer storage = Buffer(NULL, 0, 0)
+    cdef uint32_t count = argv.argc - first
+    cdef Set *sets = open_sets(shard, &argv.args[first], count, &storage, out)
+    cdef bint opened = sets != NULL
+    if opened:
+        set_load(shard.store, &argv.key, NULL, result)
+        if operation == UNION:
+            set_unite(result, sets, count)
+        elif operation == INTERSECTION:
+            set_intersect(result, sets, count)
+        else:
+            set_subtract(result, sets, count)
+    buffer_free(&storage)
+    return opened
+
+
+cdef int reply_combined(Shard *shard, const Argv *argv, Buffer *out, Operation operation) noexcept:
+    cdef Set result
+    if not combine(shard, argv, 1, operation, &result, out):
+        return NATIVE_DONE
+    if result.value == NULL:
+        return reply_set_header(shard, out, 0)
+    reply_set_header(shard, out, set_length(&result))
+    set_visit(&result, reply_member, out)
+    set_free(&result)
+    return NATIVE_DONE
+
+
+cdef int store_combined(Shard *shard, const Argv *argv, Buffer *out, Operation operation,
+                        Event event) noexcept:
+    cdef Set result
+    if not combine(shard, argv, 2, operation, &result, out):
+        return NATIVE_DONE
+    cdef uint64_t size = set_length(&result) if result.value != NULL else 0
+    if size:
+        store_set_value(
+            shard.store, &argv.key, TYPE_SET, result.encoding, result.value, EXPIRE_NONE)
+        shard_changed(shard, &argv.key, event, 1)
+    else:
+        if result.value != NULL:
+            set_free(&result)
+        shard_changed(shard, &argv.key, EVENT_DEL, store_clear(shard.store, &argv.key))
+    return reply_count(out, <int64_t>size)
+
+
+cdef int sunion(Shard *shard, const Argv *argv, Buffer *out) noexcept:
+    return reply_combined(shard, argv, out, UNION)
+
+
+cdef int sdiff(Shard *shard, const Argv *argv, Buffer *out) noexcept:
+    return reply_combined(shard, argv, out, DIFFERENCE)
+
+
+cdef int sunionstore(Shard *shard, const Argv *argv, Buffer *out) noexcept:
+    return store_combined(shard, argv, out, UNION, EVENT_SUNIONSTORE)
+
+
+cdef int sinterstore(Shard *shard, const Argv *argv, Buffer *out) noexcept:
+    return store_combined(shard, argv, out, INTERSECTION, EVENT_SINTERSTORE)
+
+
+cdef int sdiffstore(Shard *shard, const Argv *argv, Buffer *out) noexcept:
+    return store_combined(shard, argv, out, DIFFERENCE, EVENT_SDIFFSTORE)
 
 
 def register(NativeLane lane):
@@ -291,3 +436,10 @@ def register(NativeLane lane):
     lane.add("SINTER", sinter)
     lane.add("SPOP", spop)
     lane.add("SRANDMEMBER", srandmember)
+    lane.add("SMOVE", smove)
+    lane.add("SINTERCARD", sintercard)
+    lane.add("SUNION", sunion)
+    lane.add("SDIFF", sdiff)
+    lane.add("SUNIONSTORE", sunionstore)
+    lane.add("SINTERSTORE", sinterstore)
+    lane.add("SDIFFSTORE", sdiffstore)

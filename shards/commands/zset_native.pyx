@@ -1,7 +1,4 @@
-"""The sorted set family's hot commands in the native lane; errors are DECLINED, as for strings.
-
-They do what their Python handlers in zset.py do.
-"""
+"""Native handlers of the single-key and popping commands that zset.py declares, except ZSCAN."""
 
 from libc.stdint cimport INT64_MAX, int64_t, uint32_t, uint64_t
 from libc.string cimport memset
@@ -12,20 +9,23 @@ from protocol.numbers cimport format_double, parse_double, parse_int64
 from protocol.reply cimport (
     reply_bulk, reply_header, reply_integer, reply_null, reply_null_array,
 )
+from shards.commands.arguments_native cimport (
+    PopRequest, clamp_range, fail, fail_arity, fail_syntax, read_count, read_integer,
+    read_pop_request, read_timeout,
+)
 from shards.commands.common_native cimport (
-    NEVER_WAITS, draws_too_much, first_of, is_word, numbered_keys, read_timeout, reply_wrong_type,
-    wait_for,
+    NEVER_WAITS, draws_too_much, first_of, is_word, reply_wrong_type, wait_for,
 )
 from shards.lane.events cimport (
     EVENT_DEL, EVENT_ZADD, EVENT_ZINCR, EVENT_ZPOPMAX, EVENT_ZPOPMIN, EVENT_ZREM,
+    EVENT_ZREMRANGEBYLEX, EVENT_ZREMRANGEBYRANK, EVENT_ZREMRANGEBYSCORE, Event,
 )
 from shards.lane.handler cimport (
-    NATIVE_DECLINED, NATIVE_DONE, WANTS_ZSET, Arg, Argv, NativeLane, Shard, key_at, shard_changed,
+    NATIVE_DECLINED, NATIVE_DONE, WANTS_ZSET, Arg, Argv, NativeLane, Shard, shard_changed,
     shard_notify, shard_log, shard_log_arg, shard_log_number, shard_logs,
 )
 from shards.keyspace.keyspace cimport (
-    TYPE_ZSET, Entry, Key, entry_type, store_find, store_is_expired, store_random, store_read,
-    store_value_length,
+    TYPE_ZSET, Entry, Key, entry_type, store_find, store_random, store_value_length,
 )
 from shards.arguments.ranges cimport lex_end, score_end
 from shards.types.scoretree cimport BY_LEX, BY_SCORE, ZsetRange
@@ -33,8 +33,8 @@ from shards.types.zset cimport (
     ADD_GT, ADD_INCREMENT, ADD_INSERTED, ADD_LT, ADD_NAN, ADD_NX, ADD_REFUSED, ADD_UPDATED, ADD_XX,
     Added, SortedCursor, SortedItem, SortedSet, sorted_add, sorted_count_range, sorted_expect,
     sorted_find, sorted_goes_on, sorted_item, sorted_length, sorted_random, sorted_remove,
-    sorted_remove_at,
-    sorted_seek_range, sorted_seek_rank, sorted_step,
+    sorted_remove_at, sorted_remove_range, sorted_remove_ranks, sorted_seek_range,
+    sorted_seek_rank, sorted_step,
 )
 from shards.views.zset cimport sorted_fresh, sorted_keep, sorted_keep_rest, sorted_of, sorted_open
 
@@ -42,15 +42,8 @@ cdef enum:
     DOUBLE_BYTES_MAX = 128
     DRAWN_MAX = 1000                # with repetition; more is Python's, which has limits
     SAMPLED_MAX = 512               # members of a set that is walked for a sample
-    SOURCES_MAX = 16
+    FEW_MAX = 128                   # members that are drawn one by one from a larger set
     SCORES_KEPT = 32                # of a ZADD, read once; more are read twice
-
-
-cdef enum RangeBy:
-    RANGE_ANY = 0                   # as the options say
-    RANGE_RANK = 1
-    RANGE_SCORE = 2
-    RANGE_LEX = 3
 
 
 cdef void reply_double(Buffer *out, int resp, double value) noexcept nogil:
@@ -94,7 +87,7 @@ cdef int add_members(Shard *shard, const Argv *argv, Buffer *out, uint32_t at, i
     cdef bint right
     for i in range(count):
         if not score_of(&argv.args[at + 2 * i], &score):
-            return NATIVE_DECLINED
+            return fail(out, b"ERR value is not a valid float")
         if i < SCORES_KEPT:
             scores[i] = score
     entry = sorted_open(shard.store, &argv.key, True, &set, &right)
@@ -125,22 +118,14 @@ cdef int add_members(Shard *shard, const Argv *argv, Buffer *out, uint32_t at, i
 
 cdef int increment(Shard *shard, const Argv *argv, Buffer *out, uint32_t at, int flags) noexcept:
     """ZINCRBY, and ZADD with INCR."""
-    cdef double score = 0, result = 0, current
+    cdef double score = 0, result = 0
     cdef const Arg *member = &argv.args[at + 1]
     cdef SortedSet set
     cdef Entry *entry
     cdef Added outcome
     cdef bint right
     if not score_of(&argv.args[at], &score):
-        return NATIVE_DECLINED
-    if unlikely(score - score != 0):
-        # Only infinities can make a sum that is no number, which is an error.
-        entry = store_find(shard.store, &argv.key)
-        if entry != NULL and entry_type(entry) == TYPE_ZSET:
-            sorted_of(shard.store, argv.key.database, entry, &set)
-            if (sorted_find(&set, member.data, member.length, &current, NULL)
-                    and current - current != 0):
-                return NATIVE_DECLINED
+        return fail(out, b"ERR value is not a valid float")
     entry = sorted_open(shard.store, &argv.key, True, &set, &right)
     if unlikely(not right):
         return reply_wrong_type(out)
@@ -155,7 +140,9 @@ cdef int increment(Shard *shard, const Argv *argv, Buffer *out, uint32_t at, int
     sorted_keep(shard.store, &argv.key, entry, &set)
     if outcome == ADD_INSERTED or outcome == ADD_UPDATED:
         shard_changed(shard, &argv.key, EVENT_ZINCR, 1)
-    if outcome == ADD_REFUSED or outcome == ADD_NAN:
+    if unlikely(outcome == ADD_NAN):
+        return fail(out, b"ERR resulting score is not a number (NaN)")
+    if outcome == ADD_REFUSED:
         reply_null(out, shard.resp)
     else:
         reply_double(out, shard.resp, result)
@@ -185,20 +172,17 @@ cdef int add(Shard *shard, const Argv *argv, Buffer *out, bint increments) noexc
         elif is_word(option, b"incr", 4):
             increments = True
         else:
-            # Infinity, or what C takes for an option: a word with a NUL after it.
-            if option.data[0] != c"i" and option.data[0] != c"I":
-                return NATIVE_DECLINED
-            if option.length > 5 and option.data[4] == 0:
-                return NATIVE_DECLINED
             break
         at += 1
     if at == argv.argc or (argv.argc - at) % 2:
-        return NATIVE_DECLINED
-    if flags & ADD_NX and flags & (ADD_XX | ADD_GT | ADD_LT) or (flags & ADD_GT and flags & ADD_LT):
-        return NATIVE_DECLINED
+        return fail_syntax(out)
+    if flags & ADD_NX and flags & ADD_XX:
+        return fail(out, b"ERR XX and NX options at the same time are not compatible")
+    if (flags & ADD_NX and flags & (ADD_GT | ADD_LT)) or (flags & ADD_GT and flags & ADD_LT):
+        return fail(out, b"ERR GT, LT, and/or NX options at the same time are not compatible")
     if increments:
         if argv.argc - at > 2:
-            return NATIVE_DECLINED
+            return fail(out, b"ERR INCR option supports a single increment-element pair")
         return increment(shard, argv, out, at, flags)
     return add_members(shard, argv, out, at, flags, show_changed)
 
@@ -221,19 +205,31 @@ cdef int zcard(Shard *shard, const Argv *argv, Buffer *out) noexcept:
     return NATIVE_DONE
 
 
-cdef int zscore(Shard *shard, const Argv *argv, Buffer *out) noexcept:
+cdef int reply_scores(Shard *shard, const Argv *argv, Buffer *out, bint as_array) noexcept:
     cdef SortedSet set
     cdef bint right
     cdef double score
-    cdef const Arg *member = &argv.args[2]
+    cdef uint32_t i
     cdef Entry *entry = sorted_open(shard.store, &argv.key, False, &set, &right)
     if unlikely(not right):
         return reply_wrong_type(out)
-    if entry != NULL and sorted_find(&set, member.data, member.length, &score, NULL):
-        reply_double(out, shard.resp, score)
-    else:
-        reply_null(out, shard.resp)
+    if as_array:
+        reply_header(out, c"*", argv.argc - 2)
+    for i in range(2, argv.argc):
+        if entry != NULL and sorted_find(
+                &set, argv.args[i].data, argv.args[i].length, &score, NULL):
+            reply_double(out, shard.resp, score)
+        else:
+            reply_null(out, shard.resp)
     return NATIVE_DONE
+
+
+cdef int zscore(Shard *shard, const Argv *argv, Buffer *out) noexcept:
+    return reply_scores(shard, argv, out, False)
+
+
+cdef int zmscore(Shard *shard, const Argv *argv, Buffer *out) noexcept:
+    return reply_scores(shard, argv, out, True)
 
 
 cdef int rank_of(Shard *shard, const Argv *argv, Buffer *out, bint backwards) noexcept:
@@ -243,17 +239,27 @@ cdef int rank_of(Shard *shard, const Argv *argv, Buffer *out, bint backwards) no
     cdef uint64_t rank
     cdef const Arg *member = &argv.args[2]
     cdef Entry *entry
-    if argv.argc != 3:
-        return NATIVE_DECLINED
+    cdef bint with_score = argv.argc == 4
+    if argv.argc > 4:
+        return fail_arity(out, argv)
+    if with_score and not is_word(&argv.args[3], b"withscore", 9):
+        return fail_syntax(out)
     entry = sorted_open(shard.store, &argv.key, False, &set, &right)
     if unlikely(not right):
         return reply_wrong_type(out)
     if entry == NULL or not sorted_find(&set, member.data, member.length, &score, &rank):
-        reply_null(out, shard.resp)
+        if with_score:
+            reply_null_array(out, shard.resp)
+        else:
+            reply_null(out, shard.resp)
         return NATIVE_DONE
     if backwards:
         rank = sorted_length(&set) - 1 - rank
+    if with_score:
+        reply_header(out, c"*", 2)
     reply_integer(out, <int64_t>rank)
+    if with_score:
+        reply_double(out, shard.resp, score)
     return NATIVE_DONE
 
 
@@ -334,10 +340,9 @@ cdef int pop(Shard *shard, const Argv *argv, Buffer *out, bint last) noexcept:
     cdef bint nested = argv.argc == 3 and shard.resp > 2
     cdef Entry *entry
     if argv.argc > 3:
-        return NATIVE_DECLINED
-    if argv.argc == 3 and (not parse_int64(argv.args[2].data, argv.args[2].length, &count)
-                           or count < 0):
-        return NATIVE_DECLINED
+        return fail_syntax(out)
+    if argv.argc == 3 and not read_count(&argv.args[2], &count, out):
+        return NATIVE_DONE
     entry = sorted_open(shard.store, &argv.key, True, &set, &right)
     if unlikely(not right):
         return reply_wrong_type(out)
@@ -389,35 +394,26 @@ cdef int pop_first(Shard *shard, const Argv *argv, Buffer *out, uint32_t at, uin
     return NATIVE_DONE
 
 
-cdef int pop_many(Shard *shard, const Argv *argv, Buffer *out, uint32_t at,
-                  int64_t deadline) noexcept:
-    """A number of keys at `at`, the keys, MIN or MAX, and maybe COUNT."""
-    cdef int64_t count
-    cdef uint32_t end
-    cdef bint last
-    if not numbered_keys(argv, at, &end, &count):
-        return NATIVE_DECLINED
-    last = is_word(&argv.args[end], b"max", 3)
-    if not last and not is_word(&argv.args[end], b"min", 3):
-        return NATIVE_DECLINED
-    return pop_first(shard, argv, out, at + 1, end, last, count, deadline)
-
-
 cdef int zmpop(Shard *shard, const Argv *argv, Buffer *out) noexcept:
-    return pop_many(shard, argv, out, 1, NEVER_WAITS)
+    cdef PopRequest request
+    if not read_pop_request(argv, 1, b"min", b"max", &request, out):
+        return NATIVE_DONE
+    return pop_first(shard, argv, out, 2, request.end, request.at_end, request.count, NEVER_WAITS)
 
 
 cdef int bzmpop(Shard *shard, const Argv *argv, Buffer *out) noexcept:
-    cdef int64_t deadline
-    if not read_timeout(shard, &argv.args[1], &deadline):
-        return NATIVE_DECLINED
-    return pop_many(shard, argv, out, 2, deadline)
+    cdef PopRequest request
+    cdef int64_t deadline = 0
+    if not (read_pop_request(argv, 2, b"min", b"max", &request, out)
+            and read_timeout(shard, &argv.args[1], &deadline, out)):
+        return NATIVE_DONE
+    return pop_first(shard, argv, out, 3, request.end, request.at_end, request.count, deadline)
 
 
 cdef int pop_waiting(Shard *shard, const Argv *argv, Buffer *out, bint last) noexcept:
     cdef int64_t deadline
-    if not read_timeout(shard, &argv.args[argv.argc - 1], &deadline):
-        return NATIVE_DECLINED
+    if not read_timeout(shard, &argv.args[argv.argc - 1], &deadline, out):
+        return NATIVE_DONE
     return pop_first(shard, argv, out, 1, argv.argc - 1, last, 0, deadline)
 
 
@@ -429,141 +425,130 @@ cdef int bzpopmax(Shard *shard, const Argv *argv, Buffer *out) noexcept:
     return pop_waiting(shard, argv, out, True)
 
 
-cdef int range_by_rank(Shard *shard, const Argv *argv, Buffer *out, bint backwards,
-                       bint with_scores) noexcept:
-    cdef SortedSet set
-    cdef SortedCursor cursor
-    cdef bint right
-    cdef int64_t first, last, length
-    cdef Entry *entry
-    if not parse_int64(argv.args[2].data, argv.args[2].length, &first):
-        return NATIVE_DECLINED
-    if not parse_int64(argv.args[3].data, argv.args[3].length, &last):
-        return NATIVE_DECLINED
-    entry = sorted_open(shard.store, &argv.key, False, &set, &right)
-    if unlikely(not right):
-        return reply_wrong_type(out)
-    if entry == NULL:
-        reply_empty(out)
-        return NATIVE_DONE
-    length = <int64_t>sorted_length(&set)
-    if first < 0:
-        first = max(first + length, <int64_t>0)
-    if last < 0:
-        last += length
-    if last >= length:
-        last = length - 1
-    if first > last:
-        reply_empty(out)
-        return NATIVE_DONE
-    sorted_seek_rank(&set, <uint64_t>(length - 1 - first if backwards else first), &cursor)
-    reply_members(out, shard.resp, &cursor, <uint64_t>(last - first + 1), backwards, with_scores)
-    return NATIVE_DONE
-
-
-cdef bint read_range(const Arg *minimum, const Arg *maximum, RangeBy by,
-                     ZsetRange *range) noexcept nogil:
-    """Two ends, by score or by member; False: one is none."""
+cdef bint read_range(const Arg *minimum, const Arg *maximum, RangeBy by, ZsetRange *range,
+                     Buffer *out) noexcept nogil:
+    """Two ends, by score or by member."""
     memset(range, 0, sizeof(ZsetRange))
     if by == RANGE_SCORE:
         range.by = BY_SCORE
-        return (score_end(minimum.data, minimum.length, &range.min_score, &range.min_exclusive)
+        if (score_end(minimum.data, minimum.length, &range.min_score, &range.min_exclusive)
                 and score_end(maximum.data, maximum.length, &range.max_score,
-                              &range.max_exclusive))
+                              &range.max_exclusive)):
+            return True
+        fail(out, b"ERR min or max is not a float")
+        return False
     range.by = BY_LEX
-    return (lex_end(minimum.data, minimum.length, &range.min_member, &range.min_length,
-                    &range.min_infinite, &range.min_exclusive)
+    if (lex_end(minimum.data, minimum.length, &range.min_member, &range.min_length,
+                &range.min_infinite, &range.min_exclusive)
             and lex_end(maximum.data, maximum.length, &range.max_member, &range.max_length,
-                        &range.max_infinite, &range.max_exclusive))
+                        &range.max_infinite, &range.max_exclusive)):
+        return True
+    fail(out, b"ERR min or max not valid string range item")
+    return False
 
 
-cdef int range_between(Shard *shard, const Argv *argv, Buffer *out, RangeBy by, bint backwards,
-                       bint with_scores, int64_t offset, int64_t limit) noexcept:
+cdef bint read_query(const Argv *argv, uint32_t at, RangeBy by, bint backwards, bint stores,
+                     RangeQuery *query, Buffer *out) noexcept nogil:
+    cdef bint may_reverse = by == RANGE_ANY
+    cdef uint32_t i = at + 2
+    cdef const Arg *option
+    query.with_scores = False
+    query.offset = 0
+    query.limit = -1
+    while i < argv.argc:
+        option = &argv.args[i]
+        if not stores and is_word(option, b"withscores", 10):
+            query.with_scores = True
+        elif is_word(option, b"limit", 5) and i + 2 < argv.argc:
+            if not (read_integer(option + 1, &query.offset, out)
+                    and read_integer(option + 2, &query.limit, out)):
+                return False
+            i += 2
+        elif may_reverse and not backwards and is_word(option, b"rev", 3):
+            backwards = True
+        elif by == RANGE_ANY and is_word(option, b"byscore", 7):
+            by = RANGE_SCORE
+        elif by == RANGE_ANY and is_word(option, b"bylex", 5):
+            by = RANGE_LEX
+        else:
+            fail_syntax(out)
+            return False
+        i += 1
+    query.backwards = backwards
+    query.by_rank = by == RANGE_ANY or by == RANGE_RANK
+    if query.by_rank and query.limit != -1:
+        fail(out, b"ERR syntax error, LIMIT is only supported in combination with either BYSCORE "
+                  b"or BYLEX")
+        return False
+    if query.with_scores and by == RANGE_LEX:
+        fail(out, b"ERR syntax error, WITHSCORES not supported in combination with BYLEX")
+        return False
+    if query.by_rank:
+        return (read_integer(&argv.args[at], &query.first, out)
+                and read_integer(&argv.args[at + 1], &query.last, out))
+    return read_range(
+        &argv.args[at + backwards], &argv.args[at + 1 - backwards], by, &query.range, out)
+
+
+cdef uint64_t seek_query(const SortedSet *set, const RangeQuery *query,
+                         SortedCursor *cursor) noexcept nogil:
+    cdef int64_t first, last, length, count = 0
+    cdef SortedCursor ahead
+    cdef bint more = True
+    if query.by_rank:
+        first, last, length = query.first, query.last, <int64_t>sorted_length(set)
+        if not clamp_range(length, &first, &last):
+            return 0
+        sorted_seek_rank(set, <uint64_t>(length - 1 - first if query.backwards else first), cursor)
+        return <uint64_t>(last - first + 1)
+    if query.offset < 0 or query.limit == 0 or not sorted_seek_range(
+            set, &query.range, query.backwards, <uint64_t>query.offset, cursor):
+        return 0
+    ahead = cursor[0]
+    while more and count != query.limit and sorted_goes_on(&query.range, &ahead, query.backwards):
+        count += 1
+        more = sorted_step(&ahead, query.backwards)
+    return <uint64_t>count
+
+
+cdef int show_range(Shard *shard, const Argv *argv, Buffer *out, RangeBy by,
+                    bint backwards) noexcept:
+    cdef RangeQuery query
     cdef SortedSet set
-    cdef SortedCursor cursor, ahead
-    cdef ZsetRange range
-    cdef bint right, more
-    cdef uint64_t count = 0
-    cdef const Arg *minimum = &argv.args[3 if backwards else 2]
-    cdef const Arg *maximum = &argv.args[2 if backwards else 3]
-    cdef Entry *entry
-    if not read_range(minimum, maximum, by, &range):
-        return NATIVE_DECLINED
-    entry = sorted_open(shard.store, &argv.key, False, &set, &right)
+    cdef SortedCursor cursor
+    cdef bint right
+    if not read_query(argv, 2, by, backwards, False, &query, out):
+        return NATIVE_DONE
+    cdef Entry *entry = sorted_open(shard.store, &argv.key, False, &set, &right)
     if unlikely(not right):
         return reply_wrong_type(out)
-    if entry == NULL or offset < 0 or limit == 0 or not sorted_seek_range(
-            &set, &range, backwards, <uint64_t>offset, &cursor):
-        reply_empty(out)
-        return NATIVE_DONE
-    # The array's length comes first, so that the range is walked twice.
-    ahead = cursor
-    more = True
-    while more and limit != 0 and sorted_goes_on(&range, &ahead, backwards):
-        count += 1
-        limit -= 1
-        more = sorted_step(&ahead, backwards)
-    reply_members(out, shard.resp, &cursor, count, backwards, with_scores)
+    cdef uint64_t count = seek_query(&set, &query, &cursor) if entry != NULL else 0
+    reply_members(out, shard.resp, &cursor, count, query.backwards, query.with_scores)
     return NATIVE_DONE
 
 
-cdef int show_range(Shard *shard, const Argv *argv, Buffer *out, RangeBy by, bint may_reverse,
-                    bint backwards) noexcept:
-    cdef bint with_scores = False
-    cdef int64_t offset = 0, limit = -1
-    cdef uint32_t i = 4
-    cdef bint any_kind = by == RANGE_ANY
-    cdef const Arg *option
-    while unlikely(i < argv.argc):
-        option = &argv.args[i]
-        if is_word(option, b"withscores", 10):
-            with_scores = True
-        elif is_word(option, b"limit", 5) and i + 2 < argv.argc:
-            if not parse_int64(argv.args[i + 1].data, argv.args[i + 1].length, &offset):
-                return NATIVE_DECLINED
-            if not parse_int64(argv.args[i + 2].data, argv.args[i + 2].length, &limit):
-                return NATIVE_DECLINED
-            i += 2
-        elif may_reverse and is_word(option, b"rev", 3) and not backwards:
-            backwards = True
-        elif any_kind and by == RANGE_ANY and is_word(option, b"byscore", 7):
-            by = RANGE_SCORE
-        elif any_kind and by == RANGE_ANY and is_word(option, b"bylex", 5):
-            by = RANGE_LEX
-        else:
-            return NATIVE_DECLINED
-        i += 1
-    if by == RANGE_SCORE or by == RANGE_LEX:
-        if with_scores and by == RANGE_LEX:
-            return NATIVE_DECLINED
-        return range_between(shard, argv, out, by, backwards, with_scores, offset, limit)
-    if limit != -1:
-        return NATIVE_DECLINED
-    return range_by_rank(shard, argv, out, backwards, with_scores)
-
-
 cdef int zrange(Shard *shard, const Argv *argv, Buffer *out) noexcept:
-    return show_range(shard, argv, out, RANGE_ANY, True, False)
+    return show_range(shard, argv, out, RANGE_ANY, False)
 
 
 cdef int zrevrange(Shard *shard, const Argv *argv, Buffer *out) noexcept:
-    return show_range(shard, argv, out, RANGE_RANK, False, True)
+    return show_range(shard, argv, out, RANGE_RANK, True)
 
 
 cdef int zrangebyscore(Shard *shard, const Argv *argv, Buffer *out) noexcept:
-    return show_range(shard, argv, out, RANGE_SCORE, False, False)
+    return show_range(shard, argv, out, RANGE_SCORE, False)
 
 
 cdef int zrevrangebyscore(Shard *shard, const Argv *argv, Buffer *out) noexcept:
-    return show_range(shard, argv, out, RANGE_SCORE, False, True)
+    return show_range(shard, argv, out, RANGE_SCORE, True)
 
 
 cdef int zrangebylex(Shard *shard, const Argv *argv, Buffer *out) noexcept:
-    return show_range(shard, argv, out, RANGE_LEX, False, False)
+    return show_range(shard, argv, out, RANGE_LEX, False)
 
 
 cdef int zrevrangebylex(Shard *shard, const Argv *argv, Buffer *out) noexcept:
-    return show_range(shard, argv, out, RANGE_LEX, False, True)
+    return show_range(shard, argv, out, RANGE_LEX, True)
 
 
 cdef int count_between(Shard *shard, const Argv *argv, Buffer *out, RangeBy by) noexcept:
@@ -571,8 +556,8 @@ cdef int count_between(Shard *shard, const Argv *argv, Buffer *out, RangeBy by) 
     cdef ZsetRange range
     cdef bint right
     cdef Entry *entry
-    if not read_range(&argv.args[2], &argv.args[3], by, &range):
-        return NATIVE_DECLINED
+    if not read_range(&argv.args[2], &argv.args[3], by, &range, out):
+        return NATIVE_DONE
     entry = sorted_open(shard.store, &argv.key, False, &set, &right)
     if unlikely(not right):
         return reply_wrong_type(out)
@@ -586,6 +571,47 @@ cdef int zcount(Shard *shard, const Argv *argv, Buffer *out) noexcept:
 
 cdef int zlexcount(Shard *shard, const Argv *argv, Buffer *out) noexcept:
     return count_between(shard, argv, out, RANGE_LEX)
+
+
+cdef int remove_range(Shard *shard, const Argv *argv, Buffer *out, RangeBy by,
+                      Event event) noexcept:
+    cdef SortedSet set
+    cdef ZsetRange range
+    cdef int64_t first = 0, last = 0
+    cdef uint64_t removed = 0
+    cdef bint right, gone
+    if by == RANGE_RANK:
+        if not (read_integer(&argv.args[2], &first, out)
+                and read_integer(&argv.args[3], &last, out)):
+            return NATIVE_DONE
+    elif not read_range(&argv.args[2], &argv.args[3], by, &range, out):
+        return NATIVE_DONE
+    cdef Entry *entry = sorted_open(shard.store, &argv.key, True, &set, &right)
+    if unlikely(not right):
+        return reply_wrong_type(out)
+    if entry != NULL:
+        if by != RANGE_RANK:
+            removed = sorted_remove_range(&set, &range)
+        elif clamp_range(<int64_t>sorted_length(&set), &first, &last):
+            removed = sorted_remove_ranks(&set, <uint64_t>first, <uint64_t>last)
+        gone = sorted_keep_rest(shard.store, &argv.key, entry, &set)
+        shard_changed(shard, &argv.key, event, removed)
+        if gone:
+            shard_notify(shard, &argv.key, EVENT_DEL)
+    reply_integer(out, <int64_t>removed)
+    return NATIVE_DONE
+
+
+cdef int zremrangebyrank(Shard *shard, const Argv *argv, Buffer *out) noexcept:
+    return remove_range(shard, argv, out, RANGE_RANK, EVENT_ZREMRANGEBYRANK)
+
+
+cdef int zremrangebyscore(Shard *shard, const Argv *argv, Buffer *out) noexcept:
+    return remove_range(shard, argv, out, RANGE_SCORE, EVENT_ZREMRANGEBYSCORE)
+
+
+cdef int zremrangebylex(Shard *shard, const Argv *argv, Buffer *out) noexcept:
+    return remove_range(shard, argv, out, RANGE_LEX, EVENT_ZREMRANGEBYLEX)
 
 
 # Chance
@@ -617,6 +643,23 @@ cdef void reply_sample(Shard *shard, Buffer *out, const SortedSet *set, uint64_t
             sorted_step(&cursor, False)
 
 
+cdef void reply_few(Shard *shard, Buffer *out, const SortedSet *set, uint64_t count,
+                    bint with_scores) noexcept nogil:
+    """Up to FEW_MAX different members of a much larger set. Expected O(count^2)"""
+    cdef const void *chosen[FEW_MAX]
+    cdef SortedCursor cursor
+    cdef uint64_t drawn = 0, i
+    while drawn < count:
+        sorted_random(set, store_random(shard.store), &cursor)
+        chosen[drawn] = <void *>cursor.node if cursor.pack == NULL else <void *>cursor.p
+        i = 0
+        while chosen[i] != chosen[drawn]:
+            i += 1
+        if i == drawn:
+            reply_drawn(out, shard.resp, &cursor, with_scores)
+            drawn += 1
+
+
 cdef int zrandmember(Shard *shard, const Argv *argv, Buffer *out) noexcept:
     cdef SortedSet set
     cdef SortedCursor cursor
@@ -634,7 +677,7 @@ cdef int zrandmember(Shard *shard, const Argv *argv, Buffer *out) noexcept:
         if count < 0 and draws_too_much(shard, argv, -count):
             return NATIVE_DECLINED
         entry = store_find(shard.store, &argv.key)
-        if (count > 0 and entry != NULL and entry_type(entry) == TYPE_ZSET
+        if (count > FEW_MAX and entry != NULL and entry_type(entry) == TYPE_ZSET
                 and store_value_length(shard.store, entry) > SAMPLED_MAX):
             return NATIVE_DECLINED
     entry = sorted_open(shard.store, &argv.key, False, &set, &right)
@@ -656,7 +699,10 @@ cdef int zrandmember(Shard *shard, const Argv *argv, Buffer *out) noexcept:
         reply_members(out, shard.resp, &cursor, length, True, with_scores)
     elif count > 0:
         reply_header(out, c"*", count * 2 if with_scores and shard.resp == 2 else count)
-        reply_sample(shard, out, &set, <uint64_t>count, with_scores)
+        if length > SAMPLED_MAX:
+            reply_few(shard, out, &set, <uint64_t>count, with_scores)
+        else:
+            reply_sample(shard, out, &set, <uint64_t>count, with_scores)
     else:
         count = -count
         reply_header(out, c"*", count * 2 if with_scores and shard.resp == 2 else count)
@@ -664,63 +710,6 @@ cdef int zrandmember(Shard *shard, const Argv *argv, Buffer *out) noexcept:
             sorted_random(&set, store_random(shard.store), &cursor)
             reply_drawn(out, shard.resp, &cursor, with_scores)
             count -= 1
-    return NATIVE_DONE
-
-
-# Several sorted sets
-
-cdef uint64_t count_common(const SortedSet *sets, uint32_t count, uint64_t limit) noexcept nogil:
-    """The members of all sets, at most `limit` unless that is 0. O(smallest set * sets)"""
-    cdef SortedCursor cursor
-    cdef SortedItem item
-    cdef uint32_t smallest = 0, i
-    cdef uint64_t found = 0
-    cdef double score
-    cdef bint more
-    for i in range(1, count):
-        if sorted_length(&sets[i]) < sorted_length(&sets[smallest]):
-            smallest = i
-    more = sorted_seek_rank(&sets[smallest], 0, &cursor)
-    while more:
-        sorted_item(&cursor, &item)
-        for i in range(count):
-            if i != smallest and not sorted_find(&sets[i], item.member, item.length, &score, NULL):
-                break
-        else:
-            found += 1
-            if found == limit:
-                break
-        more = sorted_step(&cursor, False)
-    return found
-
-
-cdef int zintercard(Shard *shard, const Argv *argv, Buffer *out) noexcept:
-    cdef SortedSet sets[SOURCES_MAX]
-    cdef Key keys[SOURCES_MAX]
-    cdef Entry *entry
-    cdef int64_t count, limit = 0
-    cdef uint32_t i
-    if not parse_int64(argv.args[1].data, argv.args[1].length, &count):
-        return NATIVE_DECLINED
-    if count < 1 or count > SOURCES_MAX or count + 2 > <int64_t>argv.argc:
-        return NATIVE_DECLINED
-    if <int64_t>argv.argc != count + 2:
-        i = <uint32_t>count + 2
-        if argv.argc != i + 2 or not is_word(&argv.args[i], b"limit", 5):
-            return NATIVE_DECLINED
-        if not parse_int64(argv.args[i + 1].data, argv.args[i + 1].length, &limit) or limit < 0:
-            return NATIVE_DECLINED
-    for i in range(<uint32_t>count):
-        key_at(shard, &argv.args[2 + i], &keys[i])
-        entry = store_find(shard.store, &keys[i])
-        # Sets, errors and what is not there are for Python.
-        if (entry == NULL or entry_type(entry) != TYPE_ZSET
-                or store_is_expired(shard.store, entry)):
-            return NATIVE_DECLINED
-        sorted_of(shard.store, keys[i].database, entry, &sets[i])
-    for i in range(<uint32_t>count):
-        store_read(shard.store, &keys[i], True)
-    reply_integer(out, <int64_t>count_common(sets, <uint32_t>count, <uint64_t>limit))
     return NATIVE_DONE
 
 
@@ -748,4 +737,7 @@ def register(NativeLane lane):
     lane.add("ZCOUNT", zcount)
     lane.add("ZLEXCOUNT", zlexcount)
     lane.add("ZRANDMEMBER", zrandmember)
-    lane.add("ZINTERCARD", zintercard)
+    lane.add("ZMSCORE", zmscore)
+    lane.add("ZREMRANGEBYRANK", zremrangebyrank)
+    lane.add("ZREMRANGEBYSCORE", zremrangebyscore)
+    lane.add("ZREMRANGEBYLEX", zremrangebylex)

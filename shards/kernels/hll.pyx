@@ -19,7 +19,7 @@ from libc.stdint cimport INT64_MIN, int64_t, uint8_t, uint64_t
 from libc.stdlib cimport free, realloc
 from libc.string cimport memcpy, memmove, memset
 
-from protocol.native cimport load64, out_of_memory, store64
+from protocol.native cimport load16, load32, load64, out_of_memory, store64
 
 cdef extern from *:
     """
@@ -141,17 +141,31 @@ cdef void sketch_new(Sketch *sketch) noexcept nogil:
     write_zeros(sketch.data + HEADER_BYTES, REGISTER_COUNT)
 
 
+cdef void dense_maxima(const uint8_t *registers, uint8_t *maxima) noexcept nogil:
+    """Eight registers at a time: spread 48 bits over a word, then take each byte's maximum."""
+    cdef uint64_t high = 0x8080808080808080U
+    cdef uint64_t word, old, mask
+    cdef int index
+    for index in range(0, REGISTER_COUNT, 8):
+        word = load32(registers) | <uint64_t>load16(registers + 4) << 32
+        registers += 6
+        word = (word & 0xFFFFFFU) | (word >> 24) << 32
+        word = (word & <uint64_t>0x00000FFF00000FFFU) | (word & <uint64_t>0x00FFF00000FFF000U) << 4
+        word = (word & <uint64_t>0x003F003F003F003FU) | (word & <uint64_t>0x0FC00FC00FC00FC0U) << 2
+        old = load64(maxima + index)
+        mask = ((word | high) - old) & high     # the bytes in which word >= old
+        mask -= mask >> 7
+        store64(maxima + index, (word & mask) | (old & ~mask))
+
+
 cdef bint sketch_maxima(const Sketch *sketch, uint8_t *maxima) noexcept nogil:
     """Raise registers of one byte each to those of the sketch. False: it is corrupted."""
     cdef uint8_t *p = sketch.data + HEADER_BYTES
     cdef uint8_t *end = sketch.data + sketch.length
-    cdef int index = 0, value, i
+    cdef int index = 0, i
     cdef Run run
     if sketch.data[4] == DENSE:
-        for index in range(REGISTER_COUNT):
-            value = dense_get(p, index)
-            if value > maxima[index]:
-                maxima[index] = <uint8_t>value
+        dense_maxima(p, maxima)
         return True
     while p < end:
         if not run_at(p, end, &run) or run.length > REGISTER_COUNT - index:
@@ -306,16 +320,23 @@ cdef double tau(double x) noexcept nogil:
 cdef int64_t estimate_of(const uint8_t *maxima) noexcept nogil:
     """The cardinality that registers of one byte each stand for."""
     cdef int histogram[64]
+    cdef int lanes[8][64]       # separate counters, so that increments do not wait for each other
+    cdef uint64_t word
     cdef double m = REGISTER_COUNT, z
     cdef int i, k
     memset(histogram, 0, sizeof(histogram))
+    memset(lanes, 0, sizeof(lanes))
     for i in range(0, REGISTER_COUNT, 8):
         # Of small sets nearly all registers are zero.
-        if load64(<const char *>maxima + i) == 0:
+        word = load64(maxima + i)
+        if word == 0:
             histogram[0] += 8
             continue
-        for k in range(i, i + 8):
-            histogram[maxima[k] & 63] += 1
+        for k in range(8):
+            lanes[k][word >> 8 * k & 63] += 1
+    for k in range(8):
+        for i in range(64):
+            histogram[i] += lanes[k][i]
     z = m * tau((m - histogram[HASH_BITS + 1]) / m)
     for i in range(HASH_BITS, 0, -1):
         z += histogram[i]

@@ -20,7 +20,7 @@ import pytest
 from actors.ipc.mailbox import MemoryLink
 from protocol.commands import Place
 from shards.inspect.contract import Contract
-from tests.differential import machine
+from tests.differential import machine, mutations
 from tests.differential.conftest import is_72
 from tests.support.effects import Event, Logged, Stream, Told, Witness
 from tests.support.envelopes import RUN_MULTI, read_replies, requests
@@ -581,4 +581,14 @@ def test_the_effects_of_commands_are_those_of_redis(
     seed = os.environ.get("SHARDIS_SEED", f"effects {family.name}")
     commands = [(b"SELECT", b"0"), (b"FLUSHALL",), *commands_of(seed, family)]
     found = compare(witness, oracle_server, native_lane, commands)
+    assert not found, f"seed {seed!r}: {len(found)} differ\n" + "\n".join(found[:30])
+
+
+@pytest.mark.parametrize("family", mutations.FAMILIES)
+def test_damaged_calls_have_the_replies_and_effects_of_redis(
+    witness: Witness, oracle_server: Oracle, family: str
+) -> None:
+    seed = os.environ.get("SHARDIS_SEED", family)
+    calls = filter(is_for_a_shard, mutations.mutated(mutations.FAMILIES[family], seed, 1500))
+    found = compare(witness, oracle_server, True, [(b"SELECT", b"0"), (b"FLUSHALL",), *calls])
     assert not found, f"seed {seed!r}: {len(found)} differ\n" + "\n".join(found[:30])

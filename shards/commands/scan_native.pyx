@@ -1,0 +1,238 @@
+"""Native handlers of HSCAN, SSCAN and ZSCAN.
+
+As in Redis, a small collection is returned whole, and a missing key hides mistakes in the options.
+"""
+
+from libc.math cimport fabs
+from libc.stdint cimport UINT64_MAX, int64_t, uint32_t, uint64_t
+from libc.stdio cimport snprintf
+from libc.string cimport memcpy, memmove, memset
+
+from protocol.buffer cimport Buffer, buffer_append
+from protocol.glob cimport glob_match
+from protocol.numbers cimport format_double, format_int64
+from protocol.reply cimport reply_bulk, reply_header
+from shards.commands.arguments_native cimport fail, fail_syntax, read_integer
+from shards.commands.common_native cimport is_word, reply_wrong_type
+from shards.commands.hash_access cimport OPENED, WRONG, Opened, open_to_read
+from shards.keyspace.entry cimport TYPE_SET, Entry, entry_type
+from shards.keyspace.store cimport store_read
+from shards.lane.handler cimport NATIVE_DONE, Arg, Argv, NativeLane, Shard
+from shards.types.dict cimport DictItem, dict_scan
+from shards.types.hash cimport Hash, HashItem, hash_length, hash_scan
+from shards.types.kinds cimport ENCODING_LISTPACK
+from shards.types.listpack cimport Element, element_text
+from shards.types.scoretree cimport Node, Zset, node_member
+from shards.types.set cimport Set, set_scan
+from shards.types.zset cimport (
+    SortedCursor, SortedItem, SortedSet, sorted_item, sorted_seek_rank, sorted_step,
+)
+from shards.views.set cimport set_load
+from shards.views.zset cimport sorted_open
+
+cdef enum:
+    DEFAULT_COUNT = 10
+    BUCKETS_PER_ITEM = 10       # a call visits at most this many times COUNT buckets
+    HEADER_BYTES_MAX = 64
+    DOUBLE_BYTES_MAX = 128
+
+cdef struct Scan:
+    Buffer *out
+    uint64_t cursor
+    int64_t count
+    const Arg *pattern          # NULL: everything matches
+    bint without_values
+    int64_t visited             # items, whether or not they match
+    int64_t written             # elements of the reply
+
+# Visit the items at the cursor, and return the next cursor.
+ctypedef uint64_t (*Step)(const void *collection, Scan *scan) noexcept nogil
+
+
+cdef bint parse_cursor(const Arg *arg, uint64_t *cursor) noexcept nogil:
+    """As strtoul reads it: an empty one is 0, a NUL ends it, and a minus wraps around."""
+    cdef size_t start = arg.length != 0 and arg.data[0] in b"+-"
+    cdef size_t i = start
+    cdef uint64_t digit
+    cursor[0] = 0
+    while i < arg.length and arg.data[i] != 0:
+        digit = <uint64_t>(arg.data[i] - c"0")
+        if digit > 9 or cursor[0] > (UINT64_MAX - digit) // 10:
+            return False
+        cursor[0] = cursor[0] * 10 + digit
+        i += 1
+    if start and arg.data[0] == c"-":
+        cursor[0] = -cursor[0]
+    return start == 0 or i > start
+
+
+cdef bint begin(const Argv *argv, Scan *scan, Buffer *out) noexcept nogil:
+    memset(scan, 0, sizeof(Scan))
+    scan.out = out
+    scan.count = DEFAULT_COUNT
+    if parse_cursor(&argv.args[2], &scan.cursor):
+        return True
+    fail(out, b"ERR invalid cursor")
+    return False
+
+
+cdef bint read_options(const Argv *argv, Scan *scan, bint is_hash) noexcept nogil:
+    cdef uint32_t at = 3
+    cdef const Arg *word
+    while at < argv.argc:
+        word = &argv.args[at]
+        at += 1
+        if is_hash and is_word(word, b"novalues", 8):
+            scan.without_values = True
+            continue
+        if at < argv.argc and is_word(word, b"match", 5):
+            scan.pattern = word + 1
+            if scan.pattern.length == 1 and scan.pattern.data[0] == c"*":
+                scan.pattern = NULL
+        elif at == argv.argc or not is_word(word, b"count", 5):
+            fail_syntax(scan.out)
+            return False
+        elif not read_integer(word + 1, &scan.count, scan.out):
+            return False
+        elif scan.count < 1:
+            fail_syntax(scan.out)
+            return False
+        at += 1
+    return True
+
+
+cdef inline void write(Scan *scan, const char *data, size_t n) noexcept nogil:
+    reply_bulk(scan.out, data, n)
+    scan.written += 1
+
+
+cdef inline bint visit(Scan *scan, const char *name, size_t n) noexcept nogil:
+    """Write a field or member if it matches."""
+    scan.visited += 1
+    if scan.pattern != NULL and not glob_match(
+            scan.pattern.data, scan.pattern.length, name, n, False):
+        return False
+    write(scan, name, n)
+    return True
+
+
+cdef int run(const Argv *argv, Scan *scan, const void *collection, Step step) noexcept nogil:
+    """Write the elements, then insert the cursor and their count before them."""
+    cdef Buffer *out = scan.out
+    cdef size_t start = out.used, end, n
+    cdef int64_t buckets = 0
+    cdef char text[HEADER_BYTES_MAX]
+    if collection == NULL:
+        buffer_append(out, b"*2\r\n$1\r\n0\r\n*0\r\n", 15)
+        return NATIVE_DONE
+    if not read_options(argv, scan, step == step_hash):
+        return NATIVE_DONE
+    while True:
+        scan.cursor = step(collection, scan)
+        buckets += 1
+        if scan.cursor == 0 or max(scan.visited, buckets // BUCKETS_PER_ITEM) >= scan.count:
+            break
+    end = out.used
+    reply_header(out, c"*", 2)
+    n = <size_t>snprintf(text, sizeof(text), b"%llu", <unsigned long long>scan.cursor)
+    reply_bulk(out, text, n)
+    reply_header(out, c"*", scan.written)
+    n = out.used - end
+    memcpy(text, out.data + end, n)
+    memmove(out.data + start + n, out.data + start, end - start)
+    memcpy(out.data + start, text, n)
+    return NATIVE_DONE
+
+
+cdef void visit_field(void *context, const HashItem *item) noexcept nogil:
+    cdef Scan *scan = <Scan *>context
+    if visit(scan, item.field, item.field_length) and not scan.without_values:
+        write(scan, item.value, item.value_length)
+
+
+cdef uint64_t step_hash(const void *hash, Scan *scan) noexcept nogil:
+    return hash_scan(<const Hash *>hash, scan.cursor, visit_field, scan)
+
+
+cdef int hscan(Shard *shard, const Argv *argv, Buffer *out) noexcept:
+    cdef Scan scan
+    cdef Hash hash
+    if not begin(argv, &scan, out):
+        return NATIVE_DONE
+    cdef Opened opened = open_to_read(shard, argv, out, &hash)
+    if opened == WRONG:
+        return NATIVE_DONE
+    return run(argv, &scan, &hash if opened == OPENED and hash_length(&hash) else NULL, step_hash)
+
+
+cdef void visit_member(void *context, const Element *member) noexcept nogil:
+    cdef char scratch[24]
+    cdef size_t n
+    cdef const char *data = element_text(member, scratch, &n)
+    visit(<Scan *>context, data, n)
+
+
+cdef uint64_t step_set(const void *set, Scan *scan) noexcept nogil:
+    return set_scan(<const Set *>set, scan.cursor, visit_member, scan)
+
+
+cdef int sscan(Shard *shard, const Argv *argv, Buffer *out) noexcept:
+    cdef Scan scan
+    cdef Set set
+    if not begin(argv, &scan, out):
+        return NATIVE_DONE
+    cdef Entry *entry = store_read(shard.store, &argv.key, True)
+    if entry != NULL and entry_type(entry) != TYPE_SET:
+        return reply_wrong_type(out)
+    set_load(shard.store, &argv.key, entry, &set)
+    return run(argv, &scan, &set if entry != NULL else NULL, step_set)
+
+
+cdef void visit_node(void *context, const DictItem *item) noexcept nogil:
+    """Redis 7.2 prints these scores with 17 digits, unlike those of a listpack."""
+    cdef const Node *node = <const Node *>item.node
+    cdef char text[DOUBLE_BYTES_MAX]
+    cdef size_t n
+    cdef const char *member = node_member(node, &n)
+    if not visit(<Scan *>context, member, n):
+        return
+    if 0 < fabs(node.score) < 1e15 and node.score == <int64_t>node.score:
+        n = <size_t>format_int64(text, <int64_t>node.score)
+    else:
+        n = <size_t>snprintf(text, sizeof(text), b"%.17g", node.score)
+    write(<Scan *>context, text, n)
+
+
+cdef uint64_t step_zset(const void *collection, Scan *scan) noexcept nogil:
+    cdef const SortedSet *set = <const SortedSet *>collection
+    cdef SortedCursor cursor
+    cdef SortedItem item
+    cdef char text[DOUBLE_BYTES_MAX]
+    if set.encoding != ENCODING_LISTPACK:
+        return dict_scan((<Zset *>set.value).members, scan.cursor, visit_node, scan)
+    cdef bint more = sorted_seek_rank(set, 0, &cursor)
+    while more:
+        sorted_item(&cursor, &item)
+        if visit(scan, item.member, item.length):
+            write(scan, text, <size_t>format_double(text, item.score))
+        more = sorted_step(&cursor, False)
+    return 0
+
+
+cdef int zscan(Shard *shard, const Argv *argv, Buffer *out) noexcept:
+    cdef Scan scan
+    cdef SortedSet set
+    cdef bint right
+    if not begin(argv, &scan, out):
+        return NATIVE_DONE
+    cdef Entry *entry = sorted_open(shard.store, &argv.key, False, &set, &right)
+    if not right:
+        return reply_wrong_type(out)
+    return run(argv, &scan, &set if entry != NULL else NULL, step_zset)
+
+
+def register(NativeLane lane):
+    """Add these native handlers to a shard's lane."""
+    lane.add("HSCAN", hscan)
+    lane.add("SSCAN", sscan)
+    lane.add("ZSCAN", zscan)

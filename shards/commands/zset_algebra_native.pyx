@@ -1,0 +1,502 @@
+"""Native handlers that compute a sorted set: unions, intersections, differences and ZRANGESTORE.
+
+The result is a copy of its members, so a destination may also be a source.
+"""
+
+from libc.math cimport NAN, isnan
+from libc.stdint cimport int64_t, uint32_t, uint64_t
+from libc.stdlib cimport calloc, free, qsort
+from libc.string cimport memcmp, memset
+
+from protocol.buffer cimport Buffer, buffer_append, buffer_free, buffer_reserve
+from protocol.native cimport compare_bytes, out_of_memory
+from protocol.numbers cimport parse_double
+from protocol.reply cimport reply_bulk, reply_header, reply_integer
+from shards.commands.arguments_native cimport (
+    fail, fail_naming, fail_syntax, read_at_least, read_integer,
+)
+from shards.commands.common_native cimport is_word, reply_wrong_type
+from shards.commands.zset_native cimport RANGE_ANY, RangeQuery, read_query, reply_double, seek_query
+from shards.keyspace.entry cimport TYPE_SET, TYPE_ZSET, Entry, entry_type
+from shards.keyspace.store cimport Key, Store, store_clear, store_hash, store_read, store_write
+from shards.lane.events cimport (
+    EVENT_DEL, EVENT_NONE, EVENT_ZDIFFSTORE, EVENT_ZINTERSTORE, EVENT_ZRANGESTORE,
+    EVENT_ZUNIONSTORE, Event,
+)
+from shards.lane.handler cimport NATIVE_DONE, Arg, Argv, NativeLane, Shard, key_at, shard_changed
+from shards.types.listpack cimport Element, element_text
+from shards.types.set cimport Set, SetIterator, set_has, set_length, set_next
+from shards.types.zset cimport (
+    SortedCursor, SortedItem, SortedSet, sorted_append, sorted_find, sorted_item, sorted_length,
+    sorted_seek_rank, sorted_step,
+)
+from shards.views.set cimport set_load
+from shards.views.zset cimport sorted_fresh, sorted_keep, sorted_of, sorted_open
+
+cdef enum:
+    SLOTS_MIN = 64
+
+cdef enum Operation:
+    UNION
+    INTERSECTION
+    DIFFERENCE
+    CARDINALITY                 # of the intersection
+
+cdef enum Aggregate:
+    AGGREGATE_SUM
+    AGGREGATE_MIN
+    AGGREGATE_MAX
+    AGGREGATE_COUNT             # the sum of the weights
+
+cdef struct Source:             # a sorted set, a set whose scores are all 1, or a missing key
+    uint64_t length
+    uint32_t position           # among the arguments
+    double weight
+    bint is_set
+    Set set
+    SortedSet sorted
+
+cdef struct Reader:             # zeroed: before the first member of a source
+    uint64_t position
+    SetIterator iterator
+    SortedCursor cursor
+
+cdef struct Query:
+    Source *sources
+    uint32_t count
+    Aggregate aggregate
+    bint with_scores
+    int64_t limit               # 0: none
+
+cdef struct Member:
+    size_t offset               # in Result.names, which moves as it grows
+    const char *name            # set by `finish`
+    size_t length
+    uint64_t hash
+    double score                # NaN: removed
+
+cdef struct Result:             # zeroed: empty. It holds at most the sources' distinct members
+    Buffer names
+    Buffer members              # of Member
+    size_t count
+    size_t *slots               # an open-addressing index for `find`: a member's position + 1
+    size_t slot_count
+
+
+# Sources
+
+cdef bint next_item(const Source *source, Reader *reader, SortedItem *item) noexcept nogil:
+    cdef Element element
+    if reader.position == source.length:
+        return False
+    if source.is_set:
+        set_next(&source.set, &reader.iterator, &element)
+        item.member = element_text(&element, item.scratch, &item.length)
+        item.score = 1
+    else:
+        if reader.position:
+            sorted_step(&reader.cursor, False)
+        else:
+            sorted_seek_rank(&source.sorted, 0, &reader.cursor)
+        sorted_item(&reader.cursor, item)
+    reader.position += 1
+    return True
+
+
+cdef bint find_score(const Source *source, const SortedItem *item, double *score) noexcept nogil:
+    score[0] = 1
+    if source.length == 0:
+        return False
+    if source.is_set:
+        return set_has(&source.set, item.member, item.length)
+    return sorted_find(&source.sorted, item.member, item.length, score, NULL)
+
+
+cdef int by_size(const void *left, const void *right) noexcept nogil:
+    """Redis adds up scores in this order, which affects rounding."""
+    cdef const Source *a = <const Source *>left
+    cdef const Source *b = <const Source *>right
+    if a.length != b.length:
+        return -1 if a.length < b.length else 1
+    return (a.position > b.position) - (a.position < b.position)
+
+
+cdef bint open_sources(Shard *shard, const Arg *names, Query *query, Buffer *out) noexcept:
+    cdef Source *source
+    cdef Entry *entry
+    cdef Key key
+    cdef uint32_t i
+    for i in range(query.count):
+        source = &query.sources[i]
+        memset(source, 0, sizeof(Source))
+        source.position = i
+        source.weight = 1
+        key_at(shard, &names[i], &key)
+        entry = store_read(shard.store, &key, True)
+        if entry == NULL:
+            continue
+        source.is_set = entry_type(entry) == TYPE_SET
+        if source.is_set:
+            set_load(shard.store, &key, entry, &source.set)
+            source.length = set_length(&source.set)
+        elif entry_type(entry) == TYPE_ZSET:
+            sorted_of(shard.store, key.database, entry, &source.sorted)
+            source.length = sorted_length(&source.sorted)
+        else:
+            reply_wrong_type(out)
+            return False
+    return True
+
+
+cdef bint parse_aggregate(const Arg *word, Aggregate *aggregate) noexcept nogil:
+    if is_word(word, b"sum", 3):
+        aggregate[0] = AGGREGATE_SUM
+    elif is_word(word, b"min", 3):
+        aggregate[0] = AGGREGATE_MIN
+    elif is_word(word, b"max", 3):
+        aggregate[0] = AGGREGATE_MAX
+    elif is_word(word, b"count", 5):
+        aggregate[0] = AGGREGATE_COUNT
+    else:
+        return False
+    return True
+
+
+cdef bint read_options(const Argv *argv, uint32_t at, Operation operation, bint stores,
+                       Query *query, Buffer *out) noexcept nogil:
+    cdef bint weighs = operation == UNION or operation == INTERSECTION
+    cdef const Arg *word
+    cdef uint32_t i, left
+    while at < argv.argc:
+        word = &argv.args[at]
+        at += 1
+        left = argv.argc - at
+        if weighs and left >= query.count and is_word(word, b"weights", 7):
+            for i in range(query.count):
+                if not parse_double(word[i + 1].data, word[i + 1].length, &query.sources[i].weight):
+                    fail(out, b"ERR weight value is not a float")
+                    return False
+            at += query.count
+        elif (weighs and left and is_word(word, b"aggregate", 9)
+              and parse_aggregate(word + 1, &query.aggregate)):
+            at += 1
+        elif operation != CARDINALITY and not stores and is_word(word, b"withscores", 10):
+            query.with_scores = True
+        elif operation == CARDINALITY and left and is_word(word, b"limit", 5):
+            if not read_at_least(word + 1, 0, &query.limit, out, b"ERR LIMIT can't be negative"):
+                return False
+            at += 1
+        else:
+            fail_syntax(out)
+            return False
+    return True
+
+
+# Results
+
+cdef inline Member *member_at(const Result *result, size_t position) noexcept nogil:
+    return <Member *>result.members.data + position
+
+
+cdef void append(Result *result, const SortedItem *item, double score,
+                 uint64_t hash) noexcept nogil:
+    cdef Member member = Member(result.names.used, NULL, item.length, hash, score)
+    buffer_reserve(&result.names, item.length + 1)      # allocated even for an empty name
+    buffer_append(&result.names, item.member, item.length)
+    buffer_append(&result.members, <const char *>&member, sizeof(Member))
+    result.count += 1
+
+
+cdef void grow_index(Result *result) noexcept nogil:
+    cdef size_t i, at
+    free(result.slots)
+    result.slot_count = max(2 * result.slot_count, <size_t>SLOTS_MIN)
+    result.slots = <size_t *>calloc(result.slot_count, sizeof(size_t))
+    if result.slots == NULL:
+        out_of_memory(result.slot_count * sizeof(size_t))
+    for i in range(result.count):
+        at = member_at(result, i).hash & (result.slot_count - 1)
+        while result.slots[at]:
+            at = (at + 1) & (result.slot_count - 1)
+        result.slots[at] = i + 1
+
+
+cdef Member *find(const Store *store, Result *result, const SortedItem *item,
+                  bint adds) noexcept nogil:
+    """The member of that name, or NULL. With `adds`, a missing one is added with its score."""
+    cdef uint64_t hash = store_hash(store, item.member, item.length)
+    cdef Member *member
+    if 2 * result.count >= result.slot_count:
+        grow_index(result)
+    cdef size_t at = hash & (result.slot_count - 1)
+    while result.slots[at]:
+        member = member_at(result, result.slots[at] - 1)
+        if member.hash == hash and member.length == item.length and memcmp(
+                result.names.data + member.offset, item.member, item.length) == 0:
+            return member
+        at = (at + 1) & (result.slot_count - 1)
+    if adds:
+        append(result, item, item.score, hash)
+        result.slots[at] = result.count
+    return NULL
+
+
+cdef int by_score(const void *left, const void *right) noexcept nogil:
+    cdef const Member *a = <const Member *>left
+    cdef const Member *b = <const Member *>right
+    if a.score != b.score:
+        return -1 if a.score < b.score else 1
+    return compare_bytes(a.name, a.length, b.name, b.length)
+
+
+cdef void finish(Result *result) noexcept nogil:
+    """Drop the removed members and sort the rest. Nothing can be added or found afterwards."""
+    cdef size_t i, kept = 0
+    cdef bint in_order = True
+    cdef Member *members = member_at(result, 0)
+    for i in range(result.count):
+        if not isnan(members[i].score):
+            members[kept] = members[i]
+            members[kept].name = result.names.data + members[kept].offset
+            in_order = in_order and (kept == 0 or by_score(&members[kept - 1], &members[kept]) < 0)
+            kept += 1
+    result.count = kept
+    if not in_order:
+        qsort(members, kept, sizeof(Member), by_score)
+
+
+cdef void release(Result *result) noexcept nogil:
+    buffer_free(&result.names)
+    buffer_free(&result.members)
+    free(result.slots)
+
+
+cdef void reply_result(const Result *result, bint with_scores, int resp,
+                       Buffer *out) noexcept nogil:
+    cdef const Member *member
+    cdef size_t i
+    reply_header(out, c"*", <int64_t>result.count * (2 if with_scores and resp == 2 else 1))
+    for i in range(result.count):
+        member = member_at(result, i)
+        if with_scores and resp > 2:
+            reply_header(out, c"*", 2)
+        reply_bulk(out, member.name, member.length)
+        if with_scores:
+            reply_double(out, resp, member.score)
+
+
+cdef void store_result(Shard *shard, const Arg *name, const Result *result, Event event,
+                       Buffer *out) noexcept:
+    """Replace a key of any type. An empty result deletes it."""
+    cdef const Member *member
+    cdef SortedSet set
+    cdef Key key
+    cdef size_t i, longest = 0
+    key_at(shard, name, &key)
+    reply_integer(out, <int64_t>result.count)
+    if result.count == 0:
+        shard_changed(shard, &key, EVENT_DEL, store_clear(shard.store, &key))
+        return
+    store_write(shard.store, &key)
+    for i in range(result.count):
+        longest = max(longest, member_at(result, i).length)
+    sorted_fresh(shard.store, key.database, &set, result.count, longest)
+    for i in range(result.count):
+        member = member_at(result, i)
+        sorted_append(&set, member.score, member.name, member.length)
+    sorted_keep(shard.store, &key, NULL, &set)
+    shard_changed(shard, &key, event, 1)
+
+
+# Operations
+
+cdef inline double or_zero(double score) noexcept nogil:
+    """Redis takes inf - inf and inf * 0 for 0."""
+    return 0 if isnan(score) else score
+
+
+cdef inline double weighted(const Query *query, const Source *source, double score) noexcept nogil:
+    return source.weight if query.aggregate == AGGREGATE_COUNT else source.weight * score
+
+
+cdef inline double aggregated(const Query *query, double score, double other) noexcept nogil:
+    if query.aggregate == AGGREGATE_MIN:
+        return other if other < score else score
+    if query.aggregate == AGGREGATE_MAX:
+        return other if other > score else score
+    return or_zero(score + other)
+
+
+cdef void unite(const Store *store, const Query *query, Result *result) noexcept nogil:
+    """O(members of all)"""
+    cdef Reader reader
+    cdef SortedItem item
+    cdef Member *member
+    cdef uint32_t i
+    for i in range(query.count):
+        memset(&reader, 0, sizeof(reader))
+        while next_item(&query.sources[i], &reader, &item):
+            item.score = or_zero(weighted(query, &query.sources[i], item.score))
+            member = find(store, result, &item, True)
+            if member != NULL:
+                member.score = aggregated(query, member.score, item.score)
+
+
+cdef int64_t intersect(const Query *query, Result *result) noexcept nogil:
+    """Count the common members, and collect them unless `result` is NULL. O(smallest * sources)"""
+    cdef Reader reader
+    cdef SortedItem item
+    cdef double score, other
+    cdef int64_t found = 0
+    cdef uint32_t i
+    memset(&reader, 0, sizeof(reader))
+    while next_item(&query.sources[0], &reader, &item):
+        score = or_zero(weighted(query, &query.sources[0], item.score))
+        for i in range(1, query.count):
+            if not find_score(&query.sources[i], &item, &other):
+                break
+            score = aggregated(query, score, weighted(query, &query.sources[i], other))
+        else:
+            if result != NULL:
+                append(result, &item, score, 0)
+            found += 1
+            if found == query.limit:
+                break
+    return found
+
+
+cdef void subtract(const Store *store, const Query *query, Result *result) noexcept nogil:
+    """Each other source is probed or read, whichever is less work. O(members of all) at most"""
+    cdef const Source *first = &query.sources[0]
+    cdef Reader reader
+    cdef SortedItem item
+    cdef Member *member
+    cdef double score
+    cdef uint32_t i, larger = 1     # the others are sorted by size; this is the first larger one
+    while larger < query.count and query.sources[larger].length <= first.length:
+        larger += 1
+    memset(&reader, 0, sizeof(reader))
+    while next_item(first, &reader, &item):
+        for i in range(larger, query.count):
+            if find_score(&query.sources[i], &item, &score):
+                break
+        else:
+            find(store, result, &item, True)
+    for i in range(1, larger):
+        memset(&reader, 0, sizeof(reader))
+        while next_item(&query.sources[i], &reader, &item):
+            member = find(store, result, &item, False)
+            if member != NULL:
+                member.score = NAN
+
+
+cdef void evaluate(Shard *shard, const Argv *argv, Query *query, Operation operation, Event event,
+                   Buffer *out) noexcept:
+    cdef Result result
+    cdef uint32_t fixed = operation == DIFFERENCE
+    qsort(query.sources + fixed, query.count - fixed, sizeof(Source), by_size)
+    if operation == CARDINALITY:
+        reply_integer(out, intersect(query, NULL))
+        return
+    memset(&result, 0, sizeof(result))
+    if operation == UNION:
+        unite(shard.store, query, &result)
+    elif operation == INTERSECTION:
+        intersect(query, &result)
+    else:
+        subtract(shard.store, query, &result)
+    finish(&result)
+    if event == EVENT_NONE:
+        reply_result(&result, query.with_scores, shard.resp, out)
+    else:
+        store_result(shard, &argv.args[1], &result, event, out)
+    release(&result)
+
+
+cdef int combine(Shard *shard, const Argv *argv, Buffer *out, Operation operation,
+                 Event event) noexcept:
+    """With an event, the first argument is the destination. Keys are checked before options."""
+    cdef bint stores = event != EVENT_NONE
+    cdef uint32_t first = 3 if stores else 2
+    cdef Buffer storage = Buffer(NULL, 0, 0)
+    cdef int64_t count
+    if not read_integer(&argv.args[first - 1], &count, out):
+        return NATIVE_DONE
+    if count < 1:
+        return fail_naming(out, b"ERR at least 1 input key is needed for ", argv)
+    if count > <int64_t>(argv.argc - first):
+        return fail_syntax(out)
+    cdef Source *sources = <Source *>buffer_reserve(&storage, <size_t>count * sizeof(Source))
+    cdef Query query = Query(sources, <uint32_t>count, AGGREGATE_SUM, False, 0)
+    if (open_sources(shard, &argv.args[first], &query, out)
+            and read_options(argv, first + query.count, operation, stores, &query, out)):
+        evaluate(shard, argv, &query, operation, event, out)
+    buffer_free(&storage)
+    return NATIVE_DONE
+
+
+cdef int zunion(Shard *shard, const Argv *argv, Buffer *out) noexcept:
+    return combine(shard, argv, out, UNION, EVENT_NONE)
+
+
+cdef int zunionstore(Shard *shard, const Argv *argv, Buffer *out) noexcept:
+    return combine(shard, argv, out, UNION, EVENT_ZUNIONSTORE)
+
+
+cdef int zinter(Shard *shard, const Argv *argv, Buffer *out) noexcept:
+    return combine(shard, argv, out, INTERSECTION, EVENT_NONE)
+
+
+cdef int zinterstore(Shard *shard, const Argv *argv, Buffer *out) noexcept:
+    return combine(shard, argv, out, INTERSECTION, EVENT_ZINTERSTORE)
+
+
+cdef int zintercard(Shard *shard, const Argv *argv, Buffer *out) noexcept:
+    return combine(shard, argv, out, CARDINALITY, EVENT_NONE)
+
+
+cdef int zdiff(Shard *shard, const Argv *argv, Buffer *out) noexcept:
+    return combine(shard, argv, out, DIFFERENCE, EVENT_NONE)
+
+
+cdef int zdiffstore(Shard *shard, const Argv *argv, Buffer *out) noexcept:
+    return combine(shard, argv, out, DIFFERENCE, EVENT_ZDIFFSTORE)
+
+
+cdef int zrangestore(Shard *shard, const Argv *argv, Buffer *out) noexcept:
+    cdef RangeQuery query
+    cdef Result result
+    cdef SortedSet set
+    cdef SortedCursor cursor
+    cdef SortedItem item
+    cdef Key key
+    cdef bint right
+    if not read_query(argv, 3, RANGE_ANY, False, True, &query, out):
+        return NATIVE_DONE
+    key_at(shard, &argv.args[2], &key)
+    cdef Entry *entry = sorted_open(shard.store, &key, False, &set, &right)
+    if not right:
+        return reply_wrong_type(out)
+    cdef uint64_t count = seek_query(&set, &query, &cursor) if entry != NULL else 0
+    memset(&result, 0, sizeof(result))
+    while result.count < count:
+        if result.count:
+            sorted_step(&cursor, query.backwards)
+        sorted_item(&cursor, &item)
+        append(&result, &item, item.score, 0)
+    finish(&result)
+    store_result(shard, &argv.args[1], &result, EVENT_ZRANGESTORE, out)
+    release(&result)
+    return NATIVE_DONE
+
+
+def register(NativeLane lane):
+    """Add these native handlers to a shard's lane."""
+    lane.add("ZUNION", zunion)
+    lane.add("ZUNIONSTORE", zunionstore)
+    lane.add("ZINTER", zinter)
+    lane.add("ZINTERSTORE", zinterstore)
+    lane.add("ZINTERCARD", zintercard)
+    lane.add("ZDIFF", zdiff)
+    lane.add("ZDIFFSTORE", zdiffstore)
+    lane.add("ZRANGESTORE", zrangestore)
