@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING
 
 from protocol.commands import F, Keys, Place, Request, Response, command
 from protocol.errors import (
-    NO_SUCH_KEY,
     NOT_IN_CLUSTER,
     SAME_OBJECT,
     SYNTAX,
@@ -22,8 +21,6 @@ from protocol.numbers import parse_int64
 from protocol.slots import SLOTS
 from protocol.strategies import Compute, PerKey, Rename, Stepwise
 from shards.arguments.options import (
-    INT64_MAX,
-    INT64_MIN,
     Option,
     Options,
     as_is,
@@ -31,8 +28,9 @@ from shards.arguments.options import (
     int64,
     word,
 )
-from shards.commands.propagation import propagate_deletion, propagate_flush
+from shards.commands.propagation import propagate_flush
 from shards.inspect.unseen import unseen
+from shards.lane.native_only import native_only
 
 if TYPE_CHECKING:
     from protocol.reply import Reply
@@ -77,14 +75,9 @@ LFU_NOT_SELECTED = (
     keys=Keys(1, -1, flags="RM delete"),
     cross=PerKey(merge=Response.AGG_SUM),
 )
-def delete(ctx: Context, args: list[bytes], reply: Reply) -> None:
+@native_only
+def delete() -> None:
     """Delete keys and return how many there were. O(N) for N keys."""
-    deleted = 0
-    for key in args[1:]:
-        if ctx.delete(key):
-            ctx.changed(key, b"del")
-            deleted += 1
-    reply.integer(deleted)
 
 
 @command(
@@ -94,9 +87,9 @@ def delete(ctx: Context, args: list[bytes], reply: Reply) -> None:
     keys=Keys(1, -1, flags="RO"),
     cross=PerKey(merge=Response.AGG_SUM),
 )
-def exists(ctx: Context, args: list[bytes], reply: Reply) -> None:
+@native_only
+def exists() -> None:
     """Count the keys that exist; one named twice counts twice. O(N) for N keys."""
-    reply.integer(sum(ctx.exists(key) for key in args[1:]))
 
 
 @command(
@@ -106,9 +99,9 @@ def exists(ctx: Context, args: list[bytes], reply: Reply) -> None:
     keys=Keys(1, -1, flags="RO"),
     cross=PerKey(merge=Response.AGG_SUM),
 )
-def touch(ctx: Context, args: list[bytes], reply: Reply) -> None:
+@native_only
+def touch() -> None:
     """Count the keys that exist, and note them as just used. O(N) for N keys."""
-    reply.integer(sum(ctx.exists(key, touch=True) for key in args[1:]))
 
 
 @command(
@@ -117,9 +110,9 @@ def touch(ctx: Context, args: list[bytes], reply: Reply) -> None:
     flags=F.READONLY | F.FAST,
     keys=Keys(1, flags="RO"),
 )
-def type_(ctx: Context, args: list[bytes], reply: Reply) -> None:
+@native_only
+def type_() -> None:
     """Return the name of a key's type, `none` for a missing key. O(1)."""
-    reply.status(ctx.type(args[1]) or b"none")
 
 
 @command(
@@ -130,14 +123,9 @@ def type_(ctx: Context, args: list[bytes], reply: Reply) -> None:
     keys=(Keys(1, flags="RW access delete"), Keys(2, flags="OW update")),
     cross=Rename(overwrites=True),
 )
-def rename(ctx: Context, args: list[bytes], reply: Reply) -> None:
+@native_only
+def rename() -> None:
     """Give a key another name, overwriting a key of that name. O(1)."""
-    source, target = args[1], args[2]
-    if not ctx.exists(source, write=True):
-        raise CommandError(NO_SUCH_KEY)
-    if source != target:
-        move_name(ctx, source, target)
-    reply.ok()
 
 
 @command(
@@ -148,22 +136,9 @@ def rename(ctx: Context, args: list[bytes], reply: Reply) -> None:
     keys=(Keys(1, flags="RW access delete"), Keys(2, flags="OW insert")),
     cross=Rename(overwrites=False),
 )
-def renamenx(ctx: Context, args: list[bytes], reply: Reply) -> None:
+@native_only
+def renamenx() -> None:
     """Give a key another name, unless a key of that name exists. O(1)."""
-    source, target = args[1], args[2]
-    if not ctx.exists(source, write=True):
-        raise CommandError(NO_SUCH_KEY)
-    if source == target or ctx.exists(target, write=True):
-        reply.integer(0)
-        return
-    move_name(ctx, source, target)
-    reply.integer(1)
-
-
-def move_name(ctx: Context, source: bytes, target: bytes) -> None:
-    ctx.rename(source, target)
-    ctx.changed(source, b"rename_from")
-    ctx.notify(target, b"rename_to")
 
 
 def database_number(argument: bytes, databases: int) -> int:
@@ -248,72 +223,15 @@ def move(ctx: Context, args: list[bytes], reply: Reply) -> None:
 # Expiry
 
 
-def expire_conditions(args: list[bytes]) -> set[bytes]:
-    """The conditions after an EXPIRE command's time; each mistake has its own text."""
-    conditions = set()
-    for argument in args[3:]:
-        condition = word(argument)
-        if condition not in (b"NX", b"XX", b"GT", b"LT"):
-            raise CommandError(b"ERR Unsupported option " + quoted(argument).rstrip(b"\r\n"))
-        conditions.add(condition)
-    if b"NX" in conditions and len(conditions) > 1:
-        raise CommandError(b"ERR NX and XX, GT or LT options at the same time are not compatible")
-    if {b"GT", b"LT"} <= conditions:
-        raise CommandError(b"ERR GT and LT options at the same time are not compatible")
-    return conditions
-
-
-def conditions_hold(conditions: set[bytes], current_ms: int, wanted_ms: int) -> bool:
-    """Whether an expiry may be replaced. No expiry counts as a later time than any other."""
-    if current_ms == EXPIRE_NONE:
-        return not conditions & {b"XX", b"GT"}
-    return not (
-        b"NX" in conditions
-        or (b"GT" in conditions and wanted_ms <= current_ms)
-        or (b"LT" in conditions and wanted_ms >= current_ms)
-    )
-
-
-def expire_key(
-    ctx: Context, args: list[bytes], reply: Reply, name: bytes, unit_ms: int, base_ms: int
-) -> None:
-    """EXPIRE and its relatives: a number of units after a base, both turned into a time."""
-    key = args[1]
-    conditions = expire_conditions(args)
-    number = int64(args[2])
-    expire_ms = number * unit_ms
-    if not INT64_MIN <= expire_ms <= INT64_MAX - base_ms:
-        raise CommandError(b"ERR invalid expire time in '%s' command" % name)
-    expire_ms += base_ms
-
-    ctx.meet(key)
-    current_ms = ctx.expire_ms(key)
-    if current_ms is None or not conditions_hold(conditions, current_ms, expire_ms):
-        reply.integer(0)
-        return
-    if ctx.has_passed(expire_ms):
-        ctx.delete(key)
-        propagate_deletion(ctx, key, lazy=ctx.settings.lazyfree_lazy_expire)
-        ctx.changed(key, b"del")
-    else:
-        ctx.set_expire(key, expire_ms)
-        if base_ms or unit_ms != 1:
-            ctx.propagate([b"PEXPIREAT", key, b"%d" % expire_ms, *args[3:]])
-        else:
-            ctx.propagate_raw()
-        ctx.changed(key, b"expire")
-    reply.integer(1)
-
-
 @command(
     "EXPIRE",
     arity=-3,
     flags=F.WRITE | F.FAST,
     keys=Keys(1, flags="RW update"),
 )
-def expire(ctx: Context, args: list[bytes], reply: Reply) -> None:
+@native_only
+def expire() -> None:
     """Let a key expire after some seconds. O(1)."""
-    expire_key(ctx, args, reply, b"expire", unit_ms=1000, base_ms=ctx.now_ms)
 
 
 @command(
@@ -322,9 +240,9 @@ def expire(ctx: Context, args: list[bytes], reply: Reply) -> None:
     flags=F.WRITE | F.FAST,
     keys=Keys(1, flags="RW update"),
 )
-def pexpire(ctx: Context, args: list[bytes], reply: Reply) -> None:
+@native_only
+def pexpire() -> None:
     """Let a key expire after some milliseconds. O(1)."""
-    expire_key(ctx, args, reply, b"pexpire", unit_ms=1, base_ms=ctx.now_ms)
 
 
 @command(
@@ -333,9 +251,9 @@ def pexpire(ctx: Context, args: list[bytes], reply: Reply) -> None:
     flags=F.WRITE | F.FAST,
     keys=Keys(1, flags="RW update"),
 )
-def expireat(ctx: Context, args: list[bytes], reply: Reply) -> None:
+@native_only
+def expireat() -> None:
     """Let a key expire at a Unix time in seconds. O(1)."""
-    expire_key(ctx, args, reply, b"expireat", unit_ms=1000, base_ms=0)
 
 
 @command(
@@ -344,22 +262,9 @@ def expireat(ctx: Context, args: list[bytes], reply: Reply) -> None:
     flags=F.WRITE | F.FAST,
     keys=Keys(1, flags="RW update"),
 )
-def pexpireat(ctx: Context, args: list[bytes], reply: Reply) -> None:
+@native_only
+def pexpireat() -> None:
     """Let a key expire at a Unix time in milliseconds. O(1)."""
-    expire_key(ctx, args, reply, b"pexpireat", unit_ms=1, base_ms=0)
-
-
-def expiry_of(ctx: Context, key: bytes, base_ms: int) -> int:
-    """A key's expiry in ms after a base: -2 without a key, -1 without an expiry."""
-    if not ctx.exists(key):
-        return -2
-    expire_ms = ctx.expire_ms(key)
-    assert expire_ms is not None
-    return EXPIRE_NONE if expire_ms == EXPIRE_NONE else max(expire_ms - base_ms, 0)
-
-
-def rounded_seconds(ms: int) -> int:
-    return ms if ms < 0 else (ms + 500) // 1000
 
 
 @command(
@@ -369,9 +274,9 @@ def rounded_seconds(ms: int) -> int:
     keys=Keys(1, flags="RO access"),
     tips=("nondeterministic_output",),
 )
-def ttl(ctx: Context, args: list[bytes], reply: Reply) -> None:
+@native_only
+def ttl() -> None:
     """Return the seconds a key has left; -1 for ever, -2 for a missing key. O(1)."""
-    reply.integer(rounded_seconds(expiry_of(ctx, args[1], ctx.now_ms)))
 
 
 @command(
@@ -381,9 +286,9 @@ def ttl(ctx: Context, args: list[bytes], reply: Reply) -> None:
     keys=Keys(1, flags="RO access"),
     tips=("nondeterministic_output",),
 )
-def pttl(ctx: Context, args: list[bytes], reply: Reply) -> None:
+@native_only
+def pttl() -> None:
     """Return the milliseconds a key has left; -1 for ever, -2 for a missing key. O(1)."""
-    reply.integer(expiry_of(ctx, args[1], ctx.now_ms))
 
 
 @command(
@@ -392,9 +297,9 @@ def pttl(ctx: Context, args: list[bytes], reply: Reply) -> None:
     flags=F.READONLY | F.FAST,
     keys=Keys(1, flags="RO access"),
 )
-def expiretime(ctx: Context, args: list[bytes], reply: Reply) -> None:
+@native_only
+def expiretime() -> None:
     """Return the Unix time in seconds at which a key expires. O(1)."""
-    reply.integer(rounded_seconds(expiry_of(ctx, args[1], 0)))
 
 
 @command(
@@ -403,9 +308,9 @@ def expiretime(ctx: Context, args: list[bytes], reply: Reply) -> None:
     flags=F.READONLY | F.FAST,
     keys=Keys(1, flags="RO access"),
 )
-def pexpiretime(ctx: Context, args: list[bytes], reply: Reply) -> None:
+@native_only
+def pexpiretime() -> None:
     """Return the Unix time in milliseconds at which a key expires. O(1)."""
-    reply.integer(expiry_of(ctx, args[1], 0))
 
 
 @command(
@@ -415,14 +320,9 @@ def pexpiretime(ctx: Context, args: list[bytes], reply: Reply) -> None:
     verbatim=True,
     keys=Keys(1, flags="RW update"),
 )
-def persist(ctx: Context, args: list[bytes], reply: Reply) -> None:
+@native_only
+def persist() -> None:
     """Let a key stay for ever again. O(1)."""
-    if not ctx.exists(args[1], write=True) or ctx.expire_ms(args[1]) == EXPIRE_NONE:
-        reply.integer(0)
-        return
-    ctx.set_expire(args[1], EXPIRE_NONE)
-    ctx.changed(args[1], b"persist")
-    reply.integer(1)
 
 
 # Whole databases. Those that run on every shard see the keys of theirs; the router merges.

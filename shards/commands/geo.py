@@ -9,9 +9,9 @@ from protocol.errors import SYNTAX, CommandError, quoted
 from protocol.strategies import Compute, Selection
 from shards.arguments.options import int64, word
 from shards.arguments.ranges import Range
-from shards.commands.zset import add as add_scores
 from shards.commands.zset import in_order, score_of, store
-from shards.kernels.geohash import Shape, coordinate, decode, distance, encode, text
+from shards.kernels.geohash import Shape, coordinate, decode
+from shards.lane.native_only import native_only
 from shards.views.zset import ZsetView
 
 if TYPE_CHECKING:
@@ -81,20 +81,9 @@ def reply_position(reply: Reply, position: Position) -> None:
     flags=F.WRITE | F.DENYOOM,
     keys=Keys(1, flags="RW update"),
 )
-def geoadd(ctx: Context, args: list[bytes], reply: Reply) -> None:
+@native_only
+def geoadd() -> None:
     """Add members at positions, or move them. O(log n) for each."""
-    at = 2
-    options = set()
-    while at < len(args) and word(args[at]) in (b"NX", b"XX", b"CH"):
-        options.add(word(args[at]))
-        at += 1
-    if (len(args) - at) % 3 or at == len(args) or options >= {b"NX", b"XX"}:
-        raise CommandError(SYNTAX)
-    rewritten = [b"zadd", *args[1:at]]
-    for index in range(at, len(args), 3):
-        position = position_of(args[index], args[index + 1])
-        rewritten += [b"%d" % encode(*position), args[index + 2]]
-    add_scores(ctx, rewritten, reply, increment=False, rewritten=True)
 
 
 @command(
@@ -103,16 +92,9 @@ def geoadd(ctx: Context, args: list[bytes], reply: Reply) -> None:
     flags=F.READONLY,
     keys=READ,
 )
-def geopos(ctx: Context, args: list[bytes], reply: Reply) -> None:
+@native_only
+def geopos() -> None:
     """Return the positions of members. O(1) for each."""
-    view = ZsetView.open(ctx, args[1])
-    reply.array(len(args) - 2)
-    for member in args[2:]:
-        position = position_in(view, member)
-        if position is None:
-            reply.null_array()
-        else:
-            reply_position(reply, position)
 
 
 @command(
@@ -121,13 +103,9 @@ def geopos(ctx: Context, args: list[bytes], reply: Reply) -> None:
     flags=F.READONLY,
     keys=READ,
 )
-def geohash(ctx: Context, args: list[bytes], reply: Reply) -> None:
+@native_only
+def geohash() -> None:
     """Return the positions of members as geohashes of the usual kind. O(1) for each."""
-    view = ZsetView.open(ctx, args[1])
-    reply.array(len(args) - 2)
-    for member in args[2:]:
-        position = position_in(view, member)
-        reply.bulk_or_null(None if position is None else text(*position))
 
 
 @command(
@@ -136,17 +114,9 @@ def geohash(ctx: Context, args: list[bytes], reply: Reply) -> None:
     flags=F.READONLY,
     keys=READ,
 )
-def geodist(ctx: Context, args: list[bytes], reply: Reply) -> None:
+@native_only
+def geodist() -> None:
     """Return how far apart two members are. O(1)."""
-    unit = unit_of(args[4]) if len(args) == 5 else 1.0
-    if len(args) > 5:
-        raise CommandError(SYNTAX)
-    view = ZsetView.open(ctx, args[1])
-    first, second = position_in(view, args[2]), position_in(view, args[3])
-    if first is None or second is None:
-        reply.null()
-    else:
-        reply_distance(reply, distance(*first, *second) / unit)
 
 
 # Searches

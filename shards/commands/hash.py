@@ -7,13 +7,11 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from protocol.commands import F, Keys, command
-from protocol.errors import NAN_OR_INFINITY, NOT_FLOAT, SYNTAX, CommandError, wrong_count
-from protocol.glob import match
-from protocol.numbers import add_long_doubles, parse_int64
+from protocol.errors import SYNTAX, CommandError
 from protocol.strategies import InPlace
-from shards.arguments.options import INT64_MAX, INT64_MIN, Option, Options, as_is, int64, word
+from shards.arguments.options import INT64_MAX, INT64_MIN, int64, word
 from shards.commands.drawing import NOT_A_COUNT, check_count, drawn
-from shards.commands.generic import SCAN_COUNT, count_of_keys, scan_cursor
+from shards.lane.native_only import native_only
 from shards.views.hash import HashView
 
 if TYPE_CHECKING:
@@ -22,10 +20,6 @@ if TYPE_CHECKING:
 
 Pair = tuple[bytes, bytes]
 
-NO_INTEGER = b"ERR hash value is not an integer"
-NO_FLOAT = b"ERR hash value is not a float"
-INFINITE_INCREMENT = b"ERR value is NaN or Infinity"
-INCREMENT_OVERFLOW = b"ERR increment or decrement would overflow"
 OUT_OF_RANGE = b"ERR value is out of range"
 
 READ = Keys(1, flags="RO access")
@@ -33,9 +27,6 @@ LOOK = Keys(1, flags="RO")
 UPDATE = Keys(1, flags="RW update")
 CHANGE = Keys(1, flags="RW access update")
 
-HSCAN_OPTIONS = Options(
-    Option(b"COUNT", count_of_keys), Option(b"MATCH", as_is), Option(b"NOVALUES")
-)
 
 SPARSE_SHARE = 3  # so many times fewer fields than there are: they are drawn one by one
 
@@ -47,9 +38,9 @@ SPARSE_SHARE = 3  # so many times fewer fields than there are: they are drawn on
     verbatim=True,
     keys=UPDATE,
 )
-def hset(ctx: Context, args: list[bytes], reply: Reply) -> None:
+@native_only
+def hset() -> None:
     """Set fields of a hash, and count the new ones. O(N) for N fields."""
-    reply.integer(set_fields(ctx, args))
 
 
 @command(
@@ -59,20 +50,9 @@ def hset(ctx: Context, args: list[bytes], reply: Reply) -> None:
     verbatim=True,
     keys=UPDATE,
 )
-def hmset(ctx: Context, args: list[bytes], reply: Reply) -> None:
+@native_only
+def hmset() -> None:
     """Set fields of a hash. O(N) for N fields."""
-    set_fields(ctx, args)
-    reply.ok()
-
-
-def set_fields(ctx: Context, args: list[bytes]) -> int:
-    """What HSET and HMSET do; returns how many fields are new."""
-    if len(args) % 2:
-        raise wrong_count(args[0])
-    view = HashView.open(ctx, args[1], write=True)
-    added = view.set_many(args, 2)
-    ctx.changed(args[1], b"hset", len(args) // 2 - 1)
-    return added
 
 
 @command(
@@ -82,15 +62,9 @@ def set_fields(ctx: Context, args: list[bytes]) -> int:
     verbatim=True,
     keys=Keys(1, flags="RW insert"),
 )
-def hsetnx(ctx: Context, args: list[bytes], reply: Reply) -> None:
+@native_only
+def hsetnx() -> None:
     """Set a field of a hash unless it exists. O(1)."""
-    view = HashView.open(ctx, args[1], write=True)
-    if args[2] in view:
-        reply.integer(0)
-        return
-    view.set_many(args, 2)
-    ctx.changed(args[1], b"hset")
-    reply.integer(1)
 
 
 @command(
@@ -99,9 +73,9 @@ def hsetnx(ctx: Context, args: list[bytes], reply: Reply) -> None:
     flags=F.READONLY | F.FAST,
     keys=READ,
 )
-def hget(ctx: Context, args: list[bytes], reply: Reply) -> None:
+@native_only
+def hget() -> None:
     """Return the value of a field. O(1)."""
-    reply.bulk_or_null(HashView.open(ctx, args[1]).get(args[2]))
 
 
 @command(
@@ -110,12 +84,9 @@ def hget(ctx: Context, args: list[bytes], reply: Reply) -> None:
     flags=F.READONLY | F.FAST,
     keys=READ,
 )
-def hmget(ctx: Context, args: list[bytes], reply: Reply) -> None:
+@native_only
+def hmget() -> None:
     """Return the values of several fields; null for a missing one. O(N) for N fields."""
-    view = HashView.open(ctx, args[1])
-    reply.array(len(args) - 2)
-    for field in args[2:]:
-        reply.bulk_or_null(view.get(field))
 
 
 @command(
@@ -125,13 +96,9 @@ def hmget(ctx: Context, args: list[bytes], reply: Reply) -> None:
     keys=READ,
     tips=("nondeterministic_output_order",),
 )
-def hgetall(ctx: Context, args: list[bytes], reply: Reply) -> None:
+@native_only
+def hgetall() -> None:
     """Return all fields of a hash with their values. O(N) for N fields."""
-    pairs = HashView.open(ctx, args[1]).items()
-    reply.map(len(pairs))
-    for field, value in pairs:
-        reply.bulk(field)
-        reply.bulk(value)
 
 
 @command(
@@ -141,9 +108,9 @@ def hgetall(ctx: Context, args: list[bytes], reply: Reply) -> None:
     keys=READ,
     tips=("nondeterministic_output_order",),
 )
-def hkeys(ctx: Context, args: list[bytes], reply: Reply) -> None:
+@native_only
+def hkeys() -> None:
     """Return all fields of a hash. O(N) for N fields."""
-    reply.bulks(HashView.open(ctx, args[1]).fields())
 
 
 @command(
@@ -153,9 +120,9 @@ def hkeys(ctx: Context, args: list[bytes], reply: Reply) -> None:
     keys=READ,
     tips=("nondeterministic_output_order",),
 )
-def hvals(ctx: Context, args: list[bytes], reply: Reply) -> None:
+@native_only
+def hvals() -> None:
     """Return all values of a hash. O(N) for N fields."""
-    reply.bulks(HashView.open(ctx, args[1]).values())
 
 
 @command(
@@ -164,9 +131,9 @@ def hvals(ctx: Context, args: list[bytes], reply: Reply) -> None:
     flags=F.READONLY | F.FAST,
     keys=LOOK,
 )
-def hlen(ctx: Context, args: list[bytes], reply: Reply) -> None:
+@native_only
+def hlen() -> None:
     """Return how many fields a hash has. O(1)."""
-    reply.integer(len(HashView.open(ctx, args[1])))
 
 
 @command(
@@ -175,9 +142,9 @@ def hlen(ctx: Context, args: list[bytes], reply: Reply) -> None:
     flags=F.READONLY | F.FAST,
     keys=LOOK,
 )
-def hstrlen(ctx: Context, args: list[bytes], reply: Reply) -> None:
+@native_only
+def hstrlen() -> None:
     """Return the length of a field's value, 0 for a missing one. O(1)."""
-    reply.integer(HashView.open(ctx, args[1]).value_length(args[2]))
 
 
 @command(
@@ -186,9 +153,9 @@ def hstrlen(ctx: Context, args: list[bytes], reply: Reply) -> None:
     flags=F.READONLY | F.FAST,
     keys=LOOK,
 )
-def hexists(ctx: Context, args: list[bytes], reply: Reply) -> None:
+@native_only
+def hexists() -> None:
     """Return whether a hash has a field. O(1)."""
-    reply.integer(int(args[2] in HashView.open(ctx, args[1])))
 
 
 @command(
@@ -198,15 +165,9 @@ def hexists(ctx: Context, args: list[bytes], reply: Reply) -> None:
     verbatim=True,
     keys=Keys(1, flags="RW delete"),
 )
-def hdel(ctx: Context, args: list[bytes], reply: Reply) -> None:
+@native_only
+def hdel() -> None:
     """Delete fields of a hash, and count them. O(N) for N fields."""
-    view = HashView.open(ctx, args[1], write=True)
-    deleted = view.delete(args[2:])
-    if deleted:
-        ctx.changed(args[1], b"hdel", deleted)
-        if not view.exists:
-            ctx.notify(args[1], b"del")
-    reply.integer(deleted)
 
 
 @command(
@@ -216,20 +177,9 @@ def hdel(ctx: Context, args: list[bytes], reply: Reply) -> None:
     verbatim=True,
     keys=CHANGE,
 )
-def hincrby(ctx: Context, args: list[bytes], reply: Reply) -> None:
+@native_only
+def hincrby() -> None:
     """Add a number to the integer in a field; a missing field counts as 0. O(1)."""
-    by = int64(args[3])
-    view = HashView.open(ctx, args[1], write=True)
-    stored = view.get(args[2])
-    value = 0 if stored is None else parse_int64(stored)
-    if value is None:
-        raise CommandError(NO_INTEGER)
-    if not INT64_MIN <= value + by <= INT64_MAX:
-        raise CommandError(INCREMENT_OVERFLOW)
-
-    view.set(args[2], b"%d" % (value + by))
-    ctx.changed(args[1], b"hincrby")
-    reply.integer(value + by)
 
 
 @command(
@@ -238,33 +188,12 @@ def hincrby(ctx: Context, args: list[bytes], reply: Reply) -> None:
     flags=F.WRITE | F.DENYOOM | F.FAST,
     keys=CHANGE,
 )
-def hincrbyfloat(ctx: Context, args: list[bytes], reply: Reply) -> None:
+@native_only
+def hincrbyfloat() -> None:
     """Add a floating point number to the number in a field. O(1).
 
     It is logged as the HSET of its result: another machine may round or write it differently.
     """
-    key, field, by = args[1:]
-    try:
-        add_long_doubles(None, by)
-    except CommandError as error:
-        if error.message == NAN_OR_INFINITY:
-            raise CommandError(INFINITE_INCREMENT) from None
-        raise
-    view = HashView.open(ctx, key, write=True)
-    try:
-        result = add_long_doubles(view.get(field), by)
-    except CommandError as error:
-        if error.message == NOT_FLOAT:
-            raise CommandError(NO_FLOAT) from None
-        raise
-
-    view.set(field, result)
-    if view.deadline(field):
-        ctx.propagate([b"HSETEX", key, b"KEEPTTL", b"FIELDS", b"1", field, result])
-    else:
-        ctx.propagate([b"HSET", key, field, result])
-    ctx.changed(key, b"hincrbyfloat")
-    reply.bulk(result)
 
 
 @command(
@@ -350,26 +279,9 @@ def write_pairs(reply: Reply, pairs: Iterable[Pair], with_values: bool) -> None:
     tips=("nondeterministic_output",),
     cross=InPlace(),
 )
-def hscan(ctx: Context, args: list[bytes], reply: Reply) -> None:
+@native_only
+def hscan() -> None:
     """Iterate over the fields of a hash in small steps. O(1) for each call.
 
     A small hash comes as a whole. The options are not looked at if there is no such key.
     """
-    cursor = scan_cursor(args[2])
-    view = HashView.open(ctx, args[1])
-    pairs: list[Pair] = []
-    options = {}
-    if len(view):
-        options = HSCAN_OPTIONS.parse(args, 3)
-        cursor, pairs = view.scan(cursor, options.get(b"COUNT", SCAN_COUNT))
-        pattern = options.get(b"MATCH", b"*")
-        if pattern != b"*":
-            pairs = [pair for pair in pairs if match(pattern, pair[0])]
-    else:
-        cursor = 0
-    reply.array(2)
-    reply.bulk(b"%d" % cursor)
-    if b"NOVALUES" in options:
-        reply.bulks([field for field, _ in pairs])
-    else:
-        reply.bulks([text for pair in pairs for text in pair])

@@ -8,8 +8,9 @@ from protocol.commands import F, Keys, command
 from protocol.errors import CommandError, quoted
 from protocol.strategies import Compute
 from shards.arguments.options import word
-from shards.kernels.hll import REGISTERS, estimate, self_test
+from shards.kernels.hll import self_test
 from shards.lane.effects import NO_EVENT
+from shards.lane.native_only import native_only
 from shards.views.hll import Hll
 
 if TYPE_CHECKING:
@@ -24,16 +25,9 @@ if TYPE_CHECKING:
     verbatim=True,
     keys=Keys(1, flags="RW insert"),
 )
-def pfadd(ctx: Context, args: list[bytes], reply: Reply) -> None:
+@native_only
+def pfadd() -> None:
     """Add elements to a HyperLogLog; return whether its estimate may have changed. O(1) each."""
-    hll = Hll.open(ctx, args[1], write=True)
-    hll.unshare()
-    changed = hll.add(args[2:]) + (0 if hll.found else 1)
-    if changed:
-        hll.cache(None)
-        hll.store()
-        ctx.changed(args[1], b"pfadd", changed)
-    reply.integer(1 if changed else 0)
 
 
 @command(
@@ -50,33 +44,13 @@ def pfadd(ctx: Context, args: list[bytes], reply: Reply) -> None:
     ),
     cross=Compute(),
 )
-def pfcount(ctx: Context, args: list[bytes], reply: Reply) -> None:
+@native_only
+def pfcount() -> None:
     """Estimate how many different elements were added to one or more HyperLogLogs. O(N) for N keys.
 
     The estimate of a single one is kept with it, so that counting it changes the key.
     A replica keeps it only when its primary does, or their data would differ at equal offsets.
     """
-    if len(args) > 2:
-        maxima = bytearray(REGISTERS)
-        for key in args[1:]:
-            hll = Hll.open(ctx, key)
-            if hll.found:
-                hll.raise_registers(maxima)
-        reply.integer(estimate(maxima))
-        return
-    hll = Hll.open(ctx, args[1])
-    if not hll.found:
-        reply.integer(0)
-        return
-    hll.unshare()
-    counted = hll.cached
-    if counted is None:
-        counted = hll.estimate()
-        if ctx.replaying or not ctx.keyspace.replica:
-            hll.cache(counted)
-            hll.store()
-            ctx.changed(args[1], NO_EVENT)
-    reply.integer(counted)
 
 
 @command(
@@ -87,24 +61,9 @@ def pfcount(ctx: Context, args: list[bytes], reply: Reply) -> None:
     keys=(Keys(1, flags="RW access insert"), Keys(2, -1, flags="RO access")),
     cross=Compute(),
 )
-def pfmerge(ctx: Context, args: list[bytes], reply: Reply) -> None:
+@native_only
+def pfmerge() -> None:
     """Merge HyperLogLogs into the first one. O(N) for N keys."""
-    maxima = bytearray(REGISTERS)
-    dense = False
-    for key in args[1:]:
-        hll = Hll.open(ctx, key)
-        if hll.found:
-            dense = dense or hll.dense
-            hll.raise_registers(maxima)
-
-    target = Hll.open(ctx, args[1], write=True)
-    if dense:
-        target.to_dense()
-    target.merge(maxima)
-    target.cache(None)
-    target.store()
-    ctx.changed(args[1], b"pfadd")
-    reply.ok()
 
 
 @command(

@@ -7,14 +7,11 @@ from typing import TYPE_CHECKING, Any
 
 from protocol.commands import F, Keys, Response, command
 from protocol.errors import WRONG_TYPE, CommandError, wrong_count
-from protocol.key_specs import COMPARISONS
-from protocol.numbers import add_long_doubles
 from protocol.strategies import AllOrNone, Compute, PerKey
 from shards.arguments.fields import EXPIRIES, positive
-from shards.arguments.options import INT32_MAX, INT64_MAX, INT64_MIN, Option, Options, as_is, int64
-from shards.commands.propagation import propagate_deletion
-from shards.commands.string_compare import holds
+from shards.arguments.options import INT32_MAX, INT64_MAX, Option, Options, as_is, int64
 from shards.kernels.lcs import align
+from shards.lane.native_only import native_only
 
 if TYPE_CHECKING:
     from protocol.reply import Reply
@@ -23,36 +20,18 @@ if TYPE_CHECKING:
 EXPIRE_NONE = -1
 EXPIRE_KEEP = -2
 
-TOO_LONG = b"ERR string exceeds maximum allowed size (proto-max-bulk-len)"
-INCREMENT_OVERFLOW = b"ERR increment or decrement would overflow"
-DECREMENT_OVERFLOW = b"ERR decrement would overflow"
-NEGATIVE_OFFSET = b"ERR offset is out of range"
 
 READ = Keys(1, flags="RO access")
 UPDATE = Keys(1, flags="RW access update")
 OVERWRITE = Keys(1, flags="OW update")
 
 
-def expiry_options(*others: bytes) -> list[Option]:
-    """EX, PX, EXAT and PXAT: each is refused after another of them, or after `others`."""
-    return [
-        Option(name, as_is, (*others, *(other for other in EXPIRIES if other != name)))
-        for name in EXPIRIES
-    ]
-
-
-SET_OPTIONS = Options(
+MSETEX_OPTIONS = Options(
     Option(b"NX", excludes=(b"XX",)),
     Option(b"XX", excludes=(b"NX",)),
-    Option(b"GET"),
     Option(b"KEEPTTL", excludes=EXPIRIES),
-    *expiry_options(b"KEEPTTL"),
-    *(Option(name, as_is, (b"NX", b"XX", *{*COMPARISONS} - {name})) for name in COMPARISONS),
+    *(Option(name, as_is, (b"KEEPTTL", *{*EXPIRIES} - {name})) for name in EXPIRIES),
 )
-MSETEX_OPTIONS = Options(
-    *(SET_OPTIONS.by_name[name] for name in (b"NX", b"XX", b"KEEPTTL", *EXPIRIES))
-)
-GETEX_OPTIONS = Options(Option(b"PERSIST", excludes=EXPIRIES), *expiry_options(b"PERSIST"))
 LCS_OPTIONS = Options(
     Option(b"IDX"), Option(b"LEN"), Option(b"WITHMATCHLEN"), Option(b"MINMATCHLEN", int64)
 )
@@ -80,33 +59,9 @@ def given_expiry(now_ms: int, name: bytes, options: dict[bytes, Any]) -> tuple[b
     return None
 
 
-def store(ctx: Context, key: bytes, value: bytes, expire_ms: int | None, verbatim: bool) -> None:
-    """Set a key and its expiry, and log the expiry as a time unless the call has it as one."""
-    if expire_ms is None:
-        ctx.set_string(key, value)
-        ctx.changed(key, b"set")
-        return
-    ctx.set_string(key, value, expire_ms)
-    if verbatim:
-        ctx.propagate_raw()
-    else:
-        ctx.propagate([b"SET", key, value, b"PXAT", b"%d" % expire_ms])
-    ctx.changed(key, b"set")
-    ctx.notify(key, b"expire")
-
-
 def expiry_of(expiry: tuple[bytes, int] | None, options: dict[bytes, Any]) -> int:
     """A time, EXPIRE_KEEP or EXPIRE_NONE."""
     return expiry[1] if expiry else EXPIRE_KEEP if b"KEEPTTL" in options else EXPIRE_NONE
-
-
-def store_as_set(ctx: Context, key: bytes, value: bytes, expire_ms: int) -> None:
-    """Set a key and log it as an unconditional SET, which any Redis or Valkey can replay."""
-    ctx.set_string(key, value, expire_ms)
-    logged = [b"SET", key, value]
-    if expire_ms != EXPIRE_NONE:
-        logged += [b"KEEPTTL"] if expire_ms == EXPIRE_KEEP else [b"PXAT", b"%d" % expire_ms]
-    ctx.propagate(logged)
 
 
 @command(
@@ -119,45 +74,9 @@ def store_as_set(ctx: Context, key: bytes, value: bytes, expire_ms: int) -> None
         notes="RW and ACCESS due to the optional `GET` argument",
     ),
 )
-def set_(ctx: Context, args: list[bytes], reply: Reply) -> None:
+@native_only
+def set_() -> None:
     """Set a key to a string, whatever it held, and optionally its expiry. O(1)."""
-    key, value = args[1], args[2]
-    options = SET_OPTIONS.parse(args, 3)
-    expiry = given_expiry(ctx.now_ms, b"set", options)
-
-    get = b"GET" in options
-    old = ctx.read_string(key) if get else None
-    if b"NX" in options or b"XX" in options:
-        # The key was of type string or absent if GET has looked at it; else any type counts.
-        exists = old is not None if get else ctx.exists(key, write=True)
-        if exists is (b"NX" in options):
-            reply.bulk_or_null(old)
-            return
-
-    if compared := options.keys() & COMPARISONS:
-        (comparison,) = compared
-        if not holds(comparison, options[comparison], old if get else ctx.write_string(key)):
-            reply.bulk_or_null(old)
-            return
-        store_as_set(ctx, key, value, expiry_of(expiry, options))
-        ctx.changed(key, b"set")
-        if expiry is not None:
-            ctx.notify(key, b"expire")
-    elif expiry is not None:
-        store(ctx, key, value, expiry[1], verbatim=expiry[0] == b"PXAT")
-    else:
-        ctx.set_string(key, value, EXPIRE_KEEP if b"KEEPTTL" in options else EXPIRE_NONE)
-        if get:
-            # The log needs no reply.
-            rest = [arg for arg in args[3:] if arg.upper() != b"GET"]
-            ctx.propagate([args[0], key, value, *rest])
-        else:
-            ctx.propagate_raw()
-        ctx.changed(key, b"set")
-    if get:
-        reply.bulk_or_null(old)
-    else:
-        reply.ok()
 
 
 @command(
@@ -167,13 +86,9 @@ def set_(ctx: Context, args: list[bytes], reply: Reply) -> None:
     verbatim=True,
     keys=Keys(1, flags="OW insert"),
 )
-def setnx(ctx: Context, args: list[bytes], reply: Reply) -> None:
+@native_only
+def setnx() -> None:
     """Set a key to a string unless the key exists. O(1)."""
-    if ctx.exists(args[1], write=True):
-        reply.integer(0)
-        return
-    store(ctx, args[1], args[2], None, verbatim=True)
-    reply.integer(1)
 
 
 @command(
@@ -182,11 +97,9 @@ def setnx(ctx: Context, args: list[bytes], reply: Reply) -> None:
     flags=F.WRITE | F.DENYOOM,
     keys=OVERWRITE,
 )
-def setex(ctx: Context, args: list[bytes], reply: Reply) -> None:
+@native_only
+def setex() -> None:
     """Set a key to a string that expires after some seconds. O(1)."""
-    expire_ms = expire_time(ctx.now_ms, b"setex", b"EX", args[2])
-    store(ctx, args[1], args[3], expire_ms, verbatim=False)
-    reply.ok()
 
 
 @command(
@@ -195,11 +108,9 @@ def setex(ctx: Context, args: list[bytes], reply: Reply) -> None:
     flags=F.WRITE | F.DENYOOM,
     keys=OVERWRITE,
 )
-def psetex(ctx: Context, args: list[bytes], reply: Reply) -> None:
+@native_only
+def psetex() -> None:
     """Set a key to a string that expires after some milliseconds. O(1)."""
-    expire_ms = expire_time(ctx.now_ms, b"psetex", b"PX", args[2])
-    store(ctx, args[1], args[3], expire_ms, verbatim=False)
-    reply.ok()
 
 
 @command(
@@ -208,9 +119,9 @@ def psetex(ctx: Context, args: list[bytes], reply: Reply) -> None:
     flags=F.READONLY | F.FAST,
     keys=READ,
 )
-def get(ctx: Context, args: list[bytes], reply: Reply) -> None:
+@native_only
+def get() -> None:
     """Return the string a key holds. O(1)."""
-    reply.bulk_or_null(ctx.read_string(args[1]))
 
 
 @command(
@@ -219,13 +130,9 @@ def get(ctx: Context, args: list[bytes], reply: Reply) -> None:
     flags=F.WRITE | F.DENYOOM | F.FAST,
     keys=UPDATE,
 )
-def getset(ctx: Context, args: list[bytes], reply: Reply) -> None:
+@native_only
+def getset() -> None:
     """Set a key to a string and return the one it held before. O(1)."""
-    old = ctx.read_string(args[1])
-    ctx.set_string(args[1], args[2])
-    ctx.propagate([b"SET", args[1], args[2]])
-    ctx.changed(args[1], b"set")
-    reply.bulk_or_null(old)
 
 
 @command(
@@ -234,14 +141,9 @@ def getset(ctx: Context, args: list[bytes], reply: Reply) -> None:
     flags=F.WRITE | F.FAST,
     keys=Keys(1, flags="RW access delete"),
 )
-def getdel(ctx: Context, args: list[bytes], reply: Reply) -> None:
+@native_only
+def getdel() -> None:
     """Return the string a key holds and delete the key. O(1)."""
-    value = ctx.read_string(args[1])
-    if value is not None:
-        ctx.delete(args[1])
-        ctx.propagate([b"DEL", args[1]])
-        ctx.changed(args[1], b"del")
-    reply.bulk_or_null(value)
 
 
 @command(
@@ -250,34 +152,12 @@ def getdel(ctx: Context, args: list[bytes], reply: Reply) -> None:
     flags=F.WRITE | F.FAST,
     keys=replace(UPDATE, notes="RW and UPDATE because it changes the TTL"),
 )
-def getex(ctx: Context, args: list[bytes], reply: Reply) -> None:
+@native_only
+def getex() -> None:
     """Return the string a key holds and change the key's expiry. O(1).
 
     Redis looks at the key before it reads the expiry's number: a missing key hides a bad number.
     """
-    key = args[1]
-    options = GETEX_OPTIONS.parse(args, 2)
-    value = ctx.read_string(key)
-    if value is None:
-        reply.null()
-        return
-    expiry = given_expiry(ctx.now_ms, b"getex", options)
-
-    if expiry is not None:
-        kind, expire_ms = expiry
-        if kind in (b"EXAT", b"PXAT") and ctx.has_passed(expire_ms):
-            ctx.delete(key)
-            propagate_deletion(ctx, key, lazy=ctx.settings.lazyfree_lazy_expire)
-            ctx.changed(key, b"del")
-        else:
-            ctx.set_expire(key, expire_ms)
-            ctx.propagate([b"PEXPIREAT", key, b"%d" % expire_ms])
-            ctx.changed(key, b"expire")
-    elif b"PERSIST" in options and ctx.expire_ms(key) != EXPIRE_NONE:
-        ctx.set_expire(key, EXPIRE_NONE)
-        ctx.propagate([b"PERSIST", key])
-        ctx.changed(key, b"persist")
-    reply.bulk(value)
 
 
 @command(
@@ -286,9 +166,9 @@ def getex(ctx: Context, args: list[bytes], reply: Reply) -> None:
     flags=F.READONLY | F.FAST,
     keys=Keys(1, flags="RO"),
 )
-def strlen(ctx: Context, args: list[bytes], reply: Reply) -> None:
+@native_only
+def strlen() -> None:
     """Return the length of the string a key holds, 0 for a missing key. O(1)."""
-    reply.integer(ctx.string_length(args[1]))
 
 
 @command(
@@ -303,13 +183,12 @@ def strlen(ctx: Context, args: list[bytes], reply: Reply) -> None:
     flags=F.READONLY,
     keys=READ,
 )
-def getrange(ctx: Context, args: list[bytes], reply: Reply) -> None:
+@native_only
+def getrange() -> None:
     """Return the part of a string between two positions, both included. O(N) for N bytes.
 
     Positions below zero count from the end; those outside the string move to its nearest byte.
     """
-    start, end = int64(args[2]), int64(args[3])
-    reply.bulk(ctx.read_part(args[1], start, end))
 
 
 @command(
@@ -319,22 +198,9 @@ def getrange(ctx: Context, args: list[bytes], reply: Reply) -> None:
     verbatim=True,
     keys=Keys(1, flags="RW update"),
 )
-def setrange(ctx: Context, args: list[bytes], reply: Reply) -> None:
+@native_only
+def setrange() -> None:
     """Write bytes into a string at a position, padding it with zero bytes. O(N) for N bytes."""
-    key, value = args[1], args[3]
-    offset = int64(args[2])
-    if offset < 0:
-        raise CommandError(NEGATIVE_OFFSET)
-    length = ctx.string_length(key, write=True)
-    if not value:
-        reply.integer(length)
-        return
-    if offset + len(value) > ctx.settings.proto_max_bulk_len:
-        raise CommandError(TOO_LONG)
-
-    length = ctx.set_range(key, offset, value)
-    ctx.changed(key, b"setrange")
-    reply.integer(length)
 
 
 @command(
@@ -344,28 +210,9 @@ def setrange(ctx: Context, args: list[bytes], reply: Reply) -> None:
     verbatim=True,
     keys=Keys(1, flags="RW insert"),
 )
-def append(ctx: Context, args: list[bytes], reply: Reply) -> None:
+@native_only
+def append() -> None:
     """Append bytes to the string a key holds, or create it. O(1) amortised."""
-    key, value = args[1], args[2]
-    old = ctx.string_length(key, write=True)
-    # A new key may hold whatever the protocol let in.
-    if old + len(value) > ctx.settings.proto_max_bulk_len and ctx.exists(key, write=True):
-        raise CommandError(TOO_LONG)
-
-    length = ctx.append(key, value)
-    ctx.changed(key, b"append")
-    reply.integer(length)
-
-
-def increment(ctx: Context, key: bytes, by: int, reply: Reply) -> None:
-    """Add to the integer a key holds; a missing key counts as 0. The expiry stays."""
-    value = ctx.write_string(key)
-    result = by + (0 if value is None else int64(value))
-    if not INT64_MIN <= result <= INT64_MAX:
-        raise CommandError(INCREMENT_OVERFLOW)
-    ctx.set_string(key, b"%d" % result, EXPIRE_KEEP)
-    ctx.changed(key, b"incrby")
-    reply.integer(result)
 
 
 @command(
@@ -375,9 +222,9 @@ def increment(ctx: Context, key: bytes, by: int, reply: Reply) -> None:
     verbatim=True,
     keys=UPDATE,
 )
-def incr(ctx: Context, args: list[bytes], reply: Reply) -> None:
+@native_only
+def incr() -> None:
     """Add one to the integer a key holds. O(1)."""
-    increment(ctx, args[1], 1, reply)
 
 
 @command(
@@ -387,9 +234,9 @@ def incr(ctx: Context, args: list[bytes], reply: Reply) -> None:
     verbatim=True,
     keys=UPDATE,
 )
-def decr(ctx: Context, args: list[bytes], reply: Reply) -> None:
+@native_only
+def decr() -> None:
     """Subtract one from the integer a key holds. O(1)."""
-    increment(ctx, args[1], -1, reply)
 
 
 @command(
@@ -399,9 +246,9 @@ def decr(ctx: Context, args: list[bytes], reply: Reply) -> None:
     verbatim=True,
     keys=UPDATE,
 )
-def incrby(ctx: Context, args: list[bytes], reply: Reply) -> None:
+@native_only
+def incrby() -> None:
     """Add a number to the integer a key holds. O(1)."""
-    increment(ctx, args[1], int64(args[2]), reply)
 
 
 @command(
@@ -411,12 +258,9 @@ def incrby(ctx: Context, args: list[bytes], reply: Reply) -> None:
     verbatim=True,
     keys=UPDATE,
 )
-def decrby(ctx: Context, args: list[bytes], reply: Reply) -> None:
+@native_only
+def decrby() -> None:
     """Subtract a number from the integer a key holds. O(1)."""
-    by = int64(args[2])
-    if by == INT64_MIN:
-        raise CommandError(DECREMENT_OVERFLOW)
-    increment(ctx, args[1], -by, reply)
 
 
 @command(
@@ -425,17 +269,12 @@ def decrby(ctx: Context, args: list[bytes], reply: Reply) -> None:
     flags=F.WRITE | F.DENYOOM | F.FAST,
     keys=UPDATE,
 )
-def incrbyfloat(ctx: Context, args: list[bytes], reply: Reply) -> None:
+@native_only
+def incrbyfloat() -> None:
     """Add a floating point number to the number a key holds. O(1).
 
     It is logged as the SET of its result: another machine may round or write it differently.
     """
-    key = args[1]
-    result = add_long_doubles(ctx.write_string(key), args[2])
-    ctx.set_string(key, result, EXPIRE_KEEP, encode=False)
-    ctx.propagate([b"SET", key, result, b"KEEPTTL"])
-    ctx.changed(key, b"incrbyfloat")
-    reply.bulk(result)
 
 
 @command(
@@ -445,15 +284,9 @@ def incrbyfloat(ctx: Context, args: list[bytes], reply: Reply) -> None:
     keys=Keys(1, -1, flags="RO access"),
     cross=PerKey(),
 )
-def mget(ctx: Context, args: list[bytes], reply: Reply) -> None:
+@native_only
+def mget() -> None:
     """Return the strings that several keys hold; null for a key without one. O(N) for N keys."""
-    reply.array(len(args) - 1)
-    for key in args[1:]:
-        try:
-            value = ctx.read_string(key)
-        except CommandError:
-            value = None
-        reply.bulk_or_null(value)
 
 
 def pairs(args: list[bytes]) -> list[tuple[bytes, bytes]]:
@@ -471,11 +304,9 @@ def pairs(args: list[bytes]) -> list[tuple[bytes, bytes]]:
     keys=Keys(1, -1, 2, flags="OW update"),
     cross=PerKey(merge=Response.ALL_SUCCEEDED),
 )
-def mset(ctx: Context, args: list[bytes], reply: Reply) -> None:
+@native_only
+def mset() -> None:
     """Set several keys to strings. O(N) for N keys."""
-    for key, value in pairs(args):
-        store(ctx, key, value, None, verbatim=True)
-    reply.ok()
 
 
 def none_may_exist(args: list[bytes], now_ms: int) -> bool:
@@ -492,15 +323,9 @@ def none_may_exist(args: list[bytes], now_ms: int) -> bool:
     keys=Keys(1, -1, 2, flags="OW insert"),
     cross=AllOrNone(must_exist=none_may_exist, write=lambda args, part: [b"MSET", *part]),
 )
-def msetnx(ctx: Context, args: list[bytes], reply: Reply) -> None:
+@native_only
+def msetnx() -> None:
     """Set several keys to strings, unless one of them exists. O(N) for N keys."""
-    wanted = pairs(args)
-    if any(ctx.exists(key, write=True) for key, _ in wanted):
-        reply.integer(0)
-        return
-    for key, value in wanted:
-        store(ctx, key, value, None, verbatim=True)
-    reply.integer(1)
 
 
 def parse_msetex(args: list[bytes], now_ms: int) -> tuple[int, bool | None, int]:
@@ -530,19 +355,9 @@ def unconditional_msetex(args: list[bytes], part: list[bytes]) -> list[bytes]:
         must_exist=lambda args, now_ms: parse_msetex(args, now_ms)[1], write=unconditional_msetex
     ),
 )
-def msetex(ctx: Context, args: list[bytes], reply: Reply) -> None:
+@native_only
+def msetex() -> None:
     """Set several keys with one expiry, optionally if all or none exist. O(N) for N keys."""
-    end, must_exist, expire_ms = parse_msetex(args, ctx.now_ms)
-    keys = args[2:end:2]
-    if must_exist is not None and any(ctx.exists(key, write=True) != must_exist for key in keys):
-        reply.integer(0)
-        return
-    for key, value in zip(keys, args[3:end:2], strict=True):
-        store_as_set(ctx, key, value, expire_ms)
-        if expire_ms >= 0:
-            ctx.notify(key, b"expire")
-        ctx.changed(key, b"set")
-    reply.integer(1)
 
 
 @command(

@@ -1,4 +1,4 @@
-"""The handlers over the model Context against a live redis-server: the same bytes for both.
+"""The handlers in a real shard against a live redis-server: the same bytes for both.
 
 Both sides get the same random commands, in RESP2 and RESP3. Keys, words and numbers come from small
 pools, so that keys collide, types are wrong and options contradict each other. Times are either
@@ -21,7 +21,7 @@ from random import Random
 
 import pytest
 
-from tests.model.context import Model
+from tests.support.handlers import Handlers
 from tests.support.servers import free_port, oracle_binary
 
 BULK_BYTES_MAX = 1024 * 1024  # the least that redis-server accepts
@@ -493,8 +493,8 @@ def described(line: bytes) -> list[bytes] | None:
 def compare(oracle: Oracle, seed: int, count: int, resp: int) -> None:
     """Run random commands on both sides; they must answer alike."""
     words = Words(seed)
-    model = Model(resp)
-    model.context.settings.proto_max_bulk_len = BULK_BYTES_MAX
+    shard = Handlers(resp)
+    shard.limit_strings(BULK_BYTES_MAX)
     oracle.run([[b"HELLO", b"%d" % resp], [b"FLUSHALL"], [b"SELECT", b"0"]])
     oracle.run([[b"DEBUG", b"SET-ACTIVE-EXPIRE", b"0"]])
     for _ in range(0, count, BATCH):
@@ -505,21 +505,21 @@ def compare(oracle: Oracle, seed: int, count: int, resp: int) -> None:
                 sent += [[b"DEL", args[1]], [b"RPUSH", args[1], b"item"]]
             else:
                 sent.append(args)
-        model.context.keyspace.now_ms = int(time.time() * 1000)
+        shard.shard.now_ms = int(time.time() * 1000)
         replies = iter(oracle.run(sent))
         for args in commands:
             theirs = next(replies)
             if args[0] == b"LIST":
                 next(replies)
-                model.put(args[1], b"list")
+                shard.put_list(args[1])
             elif args[0] == b"SELECT":
-                model.context.database = int(args[1])
-            elif (args[0], args[1:2]) == (b"DEBUG", [b"OBJECT"]) and not is_string(model, args):
+                shard.database = int(args[1])
+            elif (args[0], args[1:2]) == (b"DEBUG", [b"OBJECT"]) and not is_string(shard, args):
                 # What a list shows beyond a string is for the list family, and Redis shows a key
                 # that has expired but was not looked at since.
                 continue
             else:
-                ours = model.run(*args)
+                ours = shard.run(*args)
                 assert ours == theirs or normal(args, ours, theirs), (
                     seed,
                     resp,
@@ -529,11 +529,13 @@ def compare(oracle: Oracle, seed: int, count: int, resp: int) -> None:
                 )
 
 
-def is_string(model: Model, args: list[bytes]) -> bool:
+def is_string(shard: Handlers, args: list[bytes]) -> bool:
     """Whether a key is a string that has not expired. It removes nothing, unlike ctx.type()."""
-    keyspace = model.context.keyspace
-    value = keyspace.databases[model.context.database].get(args[-1])
-    return value is None or (value.type == b"string" and not keyspace.is_expired(value))
+    keyspace, key = shard.keyspace, args[-1]
+    kept = keyspace.begin_unseen()
+    type_, expire_ms = keyspace.type(shard.database, key), keyspace.expire_ms(shard.database, key)
+    keyspace.end_unseen(kept)
+    return type_ is None or (type_ == b"string" and not 0 <= expire_ms < shard.shard.now_ms)
 
 
 @pytest.mark.parametrize("resp", [2, 3])
@@ -561,20 +563,20 @@ def test_globs_match_like_redis(oracle: Oracle) -> None:
         )
         for _ in range(1500)
     ]
-    model = Model()
+    shard = Handlers()
     oracle.run(
         [[b"HELLO", b"2"], [b"SELECT", b"0"], [b"FLUSHALL"], *([b"SET", key, b"1"] for key in keys)]
     )
     for key in keys:
-        model.run(b"SET", key, b"1")
+        shard.run(b"SET", key, b"1")
     for pattern, theirs in zip(patterns, oracle.run([[b"KEYS", p] for p in patterns]), strict=True):
-        assert elements(model.run(b"KEYS", pattern)) == elements(theirs), pattern
+        assert elements(shard.run(b"KEYS", pattern)) == elements(theirs), pattern
 
 
 def test_lcs_aligns_like_redis(oracle: Oracle) -> None:
     """The stretches of LCS IDX over random strings of few letters."""
     random = Random(11)
-    model = Model()
+    shard = Handlers()
     oracle.run([[b"HELLO", b"2"], [b"SELECT", b"0"], [b"FLUSHALL"]])
     for _ in range(300):
         letters = random.choice([b"ab", b"abc", b"abcdefgh"])
@@ -585,5 +587,5 @@ def test_lcs_aligns_like_redis(oracle: Oracle) -> None:
             [b"LCS", b"a", b"b", b"LEN"],
             [b"LCS", b"a", b"b", b"IDX", b"WITHMATCHLEN"],
         ]
-        ours = [model.run(*args) for args in commands]
+        ours = [shard.run(*args) for args in commands]
         assert ours == oracle.run(commands), (first, second)

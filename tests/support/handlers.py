@@ -1,62 +1,104 @@
-"""Python handlers over the real keyspace: `run("LPUSH", "k", "v") == b":1\\r\\n"`.
-
-The context is the model's, which remembers events and what would be logged; the keyspace under it
-is the one of a shard, since collections live in native structures.
-"""
+"""One client of a shard that records effects: `run("LPUSH", "k", "v") == b":1\\r\\n"`."""
 
 from __future__ import annotations
 
-from typing import cast
+from protocol.errors import unknown_subcommand, wrong_count
+from protocol.replies import elements, replies
+from tests.support.shard import START_MS as START_MS
+from tests.support.shard import TABLE, Shard, Word
 
-from protocol.errors import CommandError
-from protocol.reply import Reply
-from shards.keyspace.keyspace import Keyspace
-from tests.model import context as model
+# Events of the keyspace itself, not of handlers.
+IMPLICIT = (b"new", b"keymiss", b"expired")
 
-START_MS = model.START_MS
+
+class Recorder:
+    """An effects listener."""
+
+    def __init__(self) -> None:
+        self.changes: list[tuple[bytes, bytes, int, int]] = []  # event, key, database, count
+        self.logged: list[list[bytes]] = []
+
+    def changed(self, database: int, key: bytes, event: bytes, class_: int, count: int) -> None:
+        if event not in IMPLICIT:
+            self.changes.append((event, key, database, count))
+
+    def record(self, transaction: int, time_ns: int, first: int, last: int, data: bytes) -> None:
+        self.logged += [args for args in split(data) if args not in ([b"MULTI"], [b"EXEC"])]
+
+
+def split(data: bytes) -> list[list[bytes]]:
+    return [[bulk.partition(b"\n")[2][:-2] for bulk in elements(raw)] for raw in replies(data)]
 
 
 class Handlers:
-    """One client of a shard of handlers only."""
+    """The clock stands still except for `wait`. Effects are those of the last command."""
 
     def __init__(self, resp: int = 2) -> None:
-        self.keyspace = Keyspace()
-        self.keyspace.now_ms = START_MS
-        self.context = model.Context(keyspace=cast("model.Keyspace", self.keyspace))
+        self.shard = Shard()
+        self.context = self.shard.context
+        self.keyspace = self.shard.keyspace
         self.resp = resp
+        self.database = 0
+        self.recorder = Recorder()
+        self.context.effects.attach(self.recorder)
 
-    def run(self, *words: str | bytes | int) -> bytes:
-        """The reply bytes of one command; a handler that raises must have changed nothing."""
+    def run(self, *words: Word) -> bytes:
+        """The raw reply. A command that fails must have changed nothing."""
         args = [word if isinstance(word, bytes) else str(word).encode() for word in words]
-        self.context.events.clear()
-        self.context.propagated.clear()
-        declared, error = model.resolve(args)
-        reply = Reply(self.resp)
-        if declared is None:
-            reply.error(error)
-            return reply.take()
-        assert declared.handler is not None
-        before = self.keyspace.changes
-        try:
-            declared.handler(self.context, args, reply)
-        except CommandError as mistake:
-            assert reply.take() == b"", "a handler replied before it raised"
-            assert (self.keyspace.changes, self.events) == (before, [])
-            reply.error(mistake.message)
-        self.keyspace.check()
-        return reply.take()
+        self.recorder.changes, self.recorder.logged = [], []
+        if error := refusal(args):
+            return b"-%b\r\n" % error
+        before = self.changes
+        reply = self.shard.call(*args, resp=self.resp, database=self.database)
+        if reply.startswith(b"-"):
+            assert (self.changes, self.events) == (before, [])
+        return reply
+
+    def put_list(self, key: bytes) -> None:
+        self.run("DEL", key)
+        self.run("RPUSH", key, "item")
+
+    def wait(self, ms: int) -> None:
+        self.shard.now_ms += ms
+
+    def limit_strings(self, bytes_max: int) -> None:
+        """Set proto-max-bulk-len."""
+        self.context.settings.proto_max_bulk_len = bytes_max
+        self.shard.executor.runner.set_limits(bytes_max)
 
     @property
     def events(self) -> list[tuple[bytes, bytes]]:
-        """(event, key) of the last command, in order."""
-        return [(event, key) for event, key, _ in self.context.events]
+        """(event, key)"""
+        return [(event, key) for event, key, _, _ in self.recorder.changes]
+
+    @property
+    def located_events(self) -> list[tuple[bytes, bytes, int]]:
+        """(event, key, database)"""
+        return [change[:3] for change in self.recorder.changes]
+
+    @property
+    def counted_events(self) -> list[tuple[bytes, bytes, int]]:
+        """(event, key, what it added to the dirty count)"""
+        return [(event, key, count) for event, key, _, count in self.recorder.changes]
 
     @property
     def propagated(self) -> list[list[bytes]]:
-        """What the last command would have logged in its place."""
-        return self.context.propagated
+        return self.recorder.logged
 
     @property
     def changes(self) -> int:
         """The dirty count."""
         return self.keyspace.changes
+
+
+def refusal(args: list[bytes]) -> bytes:
+    """The error for a call that a worker would not send to a shard; empty if it would."""
+    declared = TABLE.table[args[0].decode().upper()]
+    if declared.subcommands and len(args) > 1:
+        name = f"{declared.name}|{args[1].decode('latin-1').upper()}"
+        if name not in TABLE.table:
+            return unknown_subcommand(args).message
+        declared = TABLE.table[name]
+    if len(args) < abs(declared.arity) or 0 < declared.arity != len(args):
+        return wrong_count(declared.name.encode()).message
+    return b""

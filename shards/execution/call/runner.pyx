@@ -3,7 +3,9 @@
 import logging
 
 from protocol.commands import F
+from protocol.commands import DeclarationError
 from protocol.errors import INTERNAL_ERROR, OUT_OF_MEMORY, CommandError
+from shards.lane.native_only import is_native_only
 from protocol.requests import encode
 from shards.lane.context import NeedKeys
 
@@ -78,6 +80,7 @@ cdef class Runner:
 
     def __cinit__(self, NativeTable table, Keyspace keyspace, object context, NativeLane lane, clock=None):
         cdef size_t n = table.count
+        cdef native_handler handler
         self.table = table
         self.keyspace = keyspace
         self.context = context
@@ -92,15 +95,21 @@ cdef class Runner:
         self.histograms = Histograms(n)
         self.latency_tracking = True
         self.slow_ticks = <uint64_t>-1
-        self.natives = <native_handler *>calloc(n, sizeof(native_handler))
+        self.natives = <native_handler *>calloc(2 * n, sizeof(native_handler))
         self.calls = <uint64_t *>calloc(4 * n, sizeof(uint64_t))
         if self.natives == NULL or self.calls == NULL:
             raise MemoryError
         self.failed = self.calls + n
         self.rejected = self.calls + 2 * n
         self.command_ticks = self.calls + 3 * n
-        for name, address in lane.handlers.items():
-            self.natives[table.table[name].id] = <native_handler><void *><size_t>address
+        for command in table.table:
+            # Two for each command: with `native-lane no`, and with `yes`.
+            handler = <native_handler><void *><size_t>lane.handlers.get(command.name, 0)
+            self.natives[2 * command.id + 1] = handler
+            if is_native_only(command):
+                if handler == NULL:
+                    raise DeclarationError(f"{command.name}: it has no native handler")
+                self.natives[2 * command.id] = handler
         context.runner = self
         self.set_slots(None)
         self._calibrate()
@@ -274,7 +283,7 @@ cdef class Runner:
     # -- commands
 
     cdef int run_one(self, Call *call, Buffer *out) except -1:
-        cdef native_handler handler = self.natives[call.id] if self.native_lane else NULL
+        cdef native_handler handler = self.natives[2 * call.id + self.native_lane]
         cdef size_t start = out.used
         cdef int status = NATIVE_DECLINED
         cdef int ran = 0

@@ -1,17 +1,17 @@
-"""A client of the handlers: `run("SET", "k", "v") == b"+OK\\r\\n"`, over the model Context."""
+"""A client of the handlers: `run("SET", "k", "v") == b"+OK\\r\\n"`, in a real shard."""
 
 from collections.abc import Callable
 
 import pytest
 
-from tests.model.context import Model
+from tests.support.handlers import Handlers
 
 
 @pytest.fixture
-def model() -> Model:
-    return Model()
+def shard() -> Handlers:
+    return Handlers()
 
 
 @pytest.fixture
-def run(model: Model) -> Callable[..., bytes]:
-    return model.run
+def run(shard: Handlers) -> Callable[..., bytes]:
+    return shard.run

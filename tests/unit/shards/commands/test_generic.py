@@ -6,7 +6,8 @@ from collections.abc import Callable
 
 import pytest
 
-from tests.model.context import START_MS, Model
+from tests.support.handlers import START_MS, Handlers
+from tests.support.resp_client import decode
 
 Run = Callable[..., bytes]
 ZERO, ONE, TWO = b":0\r\n", b":1\r\n", b":2\r\n"
@@ -18,18 +19,18 @@ NOT_INTEGER = b"-ERR value is not an integer or out of range\r\n"
 
 
 @pytest.mark.parametrize("name", ["DEL", "UNLINK"])
-def test_deleting_counts_and_notifies_what_was_there(model: Model, name: str) -> None:
-    model.run("MSET", "a", 1, "b", 2)
-    assert model.run(name, "a", "b", "c", "a") == TWO
-    assert model.context.events == [(b"del", b"a", 0), (b"del", b"b", 0)]
+def test_deleting_counts_and_notifies_what_was_there(shard: Handlers, name: str) -> None:
+    shard.run("MSET", "a", 1, "b", 2)
+    assert shard.run(name, "a", "b", "c", "a") == TWO
+    assert shard.located_events == [(b"del", b"a", 0), (b"del", b"b", 0)]
 
 
-def test_an_expired_key_is_not_there(model: Model) -> None:
-    model.run("SET", "a", 1, "PX", 10)
-    model.wait(10)
-    assert model.run("EXISTS", "a", "a") == TWO
-    model.wait(1)
-    assert model.run("DEL", "a") == ZERO
+def test_an_expired_key_is_not_there(shard: Handlers) -> None:
+    shard.run("SET", "a", 1, "PX", 10)
+    shard.wait(10)
+    assert shard.run("EXISTS", "a", "a") == TWO
+    shard.wait(1)
+    assert shard.run("DEL", "a") == ZERO
 
 
 def test_exists_and_touch_count_each_mention(run: Run) -> None:
@@ -38,10 +39,10 @@ def test_exists_and_touch_count_each_mention(run: Run) -> None:
     assert run("TOUCH", "a", "a", "b") == TWO
 
 
-def test_type(model: Model) -> None:
-    model.put(b"l", b"list")
-    model.run("SET", "a", 1)
-    assert [model.run("TYPE", key) for key in "al?"] == [b"+string\r\n", b"+list\r\n", b"+none\r\n"]
+def test_type(shard: Handlers) -> None:
+    shard.put_list(b"l")
+    shard.run("SET", "a", 1)
+    assert [shard.run("TYPE", key) for key in "al?"] == [b"+string\r\n", b"+list\r\n", b"+none\r\n"]
 
 
 @pytest.mark.parametrize(
@@ -53,23 +54,22 @@ def test_type(model: Model) -> None:
         ("PEXPIREAT", 1_800_000_000_001, 1_800_000_000_001),
     ],
 )
-def test_expire_is_logged_as_a_time(model: Model, name: str, argument: int, ms: int) -> None:
-    model.run("SET", "k", "v")
-    assert model.run(name, "k", argument) == ONE
-    logged = [] if name == "PEXPIREAT" else [[b"PEXPIREAT", b"k", b"%d" % ms]]
-    assert model.context.propagated == logged  # it is a time already
-    assert model.context.events == [(b"expire", b"k", 0)]
-    assert model.run("PEXPIRETIME", "k") == b":%d\r\n" % ms
-    assert model.run(name, "missing", argument) == ZERO
+def test_expire_is_logged_as_a_time(shard: Handlers, name: str, argument: int, ms: int) -> None:
+    shard.run("SET", "k", "v")
+    assert shard.run(name, "k", argument) == ONE
+    assert shard.propagated == [[b"PEXPIREAT", b"k", b"%d" % ms]]
+    assert shard.located_events == [(b"expire", b"k", 0)]
+    assert shard.run("PEXPIRETIME", "k") == b":%d\r\n" % ms
+    assert shard.run(name, "missing", argument) == ZERO
 
 
 @pytest.mark.parametrize(("name", "argument"), [("EXPIRE", 0), ("PEXPIRE", -5), ("EXPIREAT", 1)])
-def test_an_expiry_that_has_passed_deletes(model: Model, name: str, argument: int) -> None:
-    model.run("SET", "k", "v")
-    assert model.run(name, "k", argument) == ONE
-    assert model.context.events == [(b"del", b"k", 0)]
-    assert model.context.propagated == [[b"DEL", b"k"]]
-    assert model.run("EXISTS", "k") == ZERO
+def test_an_expiry_that_has_passed_deletes(shard: Handlers, name: str, argument: int) -> None:
+    shard.run("SET", "k", "v")
+    assert shard.run(name, "k", argument) == ONE
+    assert shard.located_events == [(b"del", b"k", 0)]
+    assert shard.propagated == [[b"DEL", b"k"]]
+    assert shard.run("EXISTS", "k") == ZERO
 
 
 @pytest.mark.parametrize(
@@ -127,24 +127,24 @@ def test_ttl_rounds_to_the_nearest_second(run: Run) -> None:
     assert run("EXPIRETIME", "b") == b":%d\r\n" % ((START_MS + 1500 + 500) // 1000)
 
 
-def test_persist(model: Model) -> None:
-    assert model.run("PERSIST", "k") == ZERO
-    model.run("SET", "k", "v", "EX", 10)
-    assert model.run("PERSIST", "k") == ONE
-    assert model.context.events == [(b"persist", b"k", 0)]
-    assert model.run("PERSIST", "k") == ZERO
+def test_persist(shard: Handlers) -> None:
+    assert shard.run("PERSIST", "k") == ZERO
+    shard.run("SET", "k", "v", "EX", 10)
+    assert shard.run("PERSIST", "k") == ONE
+    assert shard.located_events == [(b"persist", b"k", 0)]
+    assert shard.run("PERSIST", "k") == ZERO
 
 
-def test_rename_takes_the_expiry_along(model: Model) -> None:
-    run = model.run
+def test_rename_takes_the_expiry_along(shard: Handlers) -> None:
+    run = shard.run
     assert run("RENAME", "a", "a") == b"-ERR no such key\r\n"
     run("SET", "a", 1, "EX", 10)
     run("SET", "b", 2)
     assert run("RENAME", "a", "b") == OK
-    assert model.context.events == [(b"rename_from", b"a", 0), (b"rename_to", b"b", 0)]
+    assert shard.located_events == [(b"rename_from", b"a", 0), (b"rename_to", b"b", 0)]
     assert run("TTL", "b") == b":10\r\n"
     assert run("RENAME", "b", "b") == OK
-    assert model.context.events == []
+    assert shard.located_events == []
 
 
 def test_renamenx(run: Run) -> None:
@@ -155,8 +155,8 @@ def test_renamenx(run: Run) -> None:
     assert run("RENAMENX", "a", "c") == ONE
 
 
-def test_copy(model: Model) -> None:
-    run = model.run
+def test_copy(shard: Handlers) -> None:
+    run = shard.run
     assert run("COPY", "a", "b") == ZERO
     run("SET", "a", 1, "EX", 10)
     assert run("COPY", "a", "b") == ONE
@@ -164,15 +164,15 @@ def test_copy(model: Model) -> None:
     assert run("COPY", "a", "b", "REPLACE") == ONE
     assert run("TTL", "b") == b":10\r\n"
     assert run("COPY", "a", "a", "DB", 3) == ONE
-    assert model.context.events == [(b"copy_to", b"a", 3)]
+    assert shard.located_events == [(b"copy_to", b"a", 3)]
     assert run("COPY", "a", "a") == SAME
     assert run("COPY", "a", "a", "DB", 0) == SAME
     assert run("COPY", "a", "b", "DB", 16, "BOGUS") == OUT_OF_RANGE
     assert run("COPY", "a", "b", "DB") == SYNTAX
 
 
-def test_move(model: Model) -> None:
-    run = model.run
+def test_move(shard: Handlers) -> None:
+    run = shard.run
     run("SET", "a", 1)
     assert run("MOVE", "a", 0) == SAME
     assert run("MOVE", "a", -1) == OUT_OF_RANGE
@@ -181,16 +181,18 @@ def test_move(model: Model) -> None:
         b"-ERR value is out of range, value must between -2147483648 and 2147483647\r\n"
     )
     assert run("MOVE", "a", 1) == ONE
-    assert model.context.events == [(b"move_from", b"a", 0), (b"move_to", b"a", 1)]
+    assert shard.located_events == [(b"move_from", b"a", 0), (b"move_to", b"a", 1)]
     assert run("MOVE", "a", 1) == ZERO
 
 
-def test_scan(model: Model) -> None:
-    run = model.run
-    model.put(b"l", b"list")
+def test_scan(shard: Handlers) -> None:
+    run = shard.run
+    shard.put_list(b"l")
     run("MSET", "a", 1, "b", 1)
-    assert run("SCAN", 0) == b"*2\r\n$1\r\n0\r\n*3\r\n$1\r\na\r\n$1\r\nb\r\n$1\r\nl\r\n"
-    assert run("SCAN", 0, "COUNT", 2) == b"*2\r\n$1\r\n2\r\n*2\r\n$1\r\na\r\n$1\r\nb\r\n"
+    assert run("SCAN", 0) == b"*2\r\n$1\r\n0\r\n*3\r\n$1\r\nb\r\n$1\r\nl\r\n$1\r\na\r\n"  # by slot
+    cursor, keys = decode(run("SCAN", 0, "COUNT", 2))
+    assert keys == [b"b", b"l"]
+    assert decode(run("SCAN", cursor)) == [b"0", [b"a"]]
     assert run("SCAN", 0, "MATCH", "[bl]", "TYPE", "LIST") == b"*2\r\n$1\r\n0\r\n*1\r\n$1\r\nl\r\n"
     assert run("SCAN", 0, "TYPE", "nonsense") == b"*2\r\n$1\r\n0\r\n*0\r\n"
     assert run("SCAN", 0, "COUNT", 0) == SYNTAX
@@ -202,27 +204,27 @@ def test_a_cursor_that_is_no_number_is_refused(run: Run, cursor: str) -> None:
     assert run("SCAN", cursor) == b"-ERR invalid cursor\r\n"
 
 
-def test_keys_dbsize_and_randomkey(model: Model) -> None:
-    run = model.run
+def test_keys_dbsize_and_randomkey(shard: Handlers) -> None:
+    run = shard.run
     assert run("RANDOMKEY") == b"$-1\r\n"
     run("MSET", "a1", 1, "b1", 1)
     run("SET", "a2", 1, "PX", 5)
     assert run("DBSIZE") == b":3\r\n"
-    model.wait(6)
+    shard.wait(6)
     assert run("KEYS", "a*") == b"*1\r\n$2\r\na1\r\n"
     assert run("KEYS", "?") == b"*0\r\n"
     run("DEL", "b1")
     assert {run("RANDOMKEY") for _ in range(20)} == {b"$2\r\na1\r\n"}
 
 
-def test_randomkey_passes_over_expired_keys(model: Model) -> None:
-    model.run("SET", "a", 1, "PX", 5)
-    model.wait(6)
-    assert model.run("RANDOMKEY") == b"$-1\r\n"
+def test_randomkey_passes_over_expired_keys(shard: Handlers) -> None:
+    shard.run("SET", "a", 1, "PX", 5)
+    shard.wait(6)
+    assert shard.run("RANDOMKEY") == b"$-1\r\n"
 
 
-def test_flushing(model: Model) -> None:
-    run = model.run
+def test_flushing(shard: Handlers) -> None:
+    run = shard.run
     for name in ("FLUSHDB", "FLUSHALL"):
         assert run(name, "NOW") == SYNTAX
         assert run(name, "SYNC", "ASYNC") == SYNTAX
@@ -230,18 +232,18 @@ def test_flushing(model: Model) -> None:
     run("COPY", "a", "a", "DB", 1)
     assert run("FLUSHDB", "async") == OK
     assert run("DBSIZE") == ZERO
-    assert model.context.keyspace.size(1) == 1
+    assert shard.context.keyspace.size(1) == 1
     assert run("FLUSHALL") == OK
-    assert model.context.keyspace.size(1) == 0
+    assert shard.context.keyspace.size(1) == 0
     # An empty server logs it too: a replica's databases might not be empty.
-    assert model.context.propagated == [[b"FLUSHALL"]]
+    assert shard.propagated == [[b"FLUSHALL"]]
 
 
-def test_swapdb(model: Model) -> None:
-    run = model.run
+def test_swapdb(shard: Handlers) -> None:
+    run = shard.run
     run("SET", "a", 1)
     assert run("SWAPDB", 0, 1) == OK
-    assert (run("DBSIZE"), model.context.keyspace.size(1)) == (ZERO, 1)
+    assert (run("DBSIZE"), shard.context.keyspace.size(1)) == (ZERO, 1)
     assert run("SWAPDB", "x", "y") == b"-ERR invalid first DB index\r\n"
     assert run("SWAPDB", 0, 1 << 31) == b"-ERR invalid second DB index\r\n"
     assert run("SWAPDB", 0, 16) == OUT_OF_RANGE
@@ -253,28 +255,30 @@ def test_object_encoding(run: Run) -> None:
     assert replies == [b"$3\r\nint\r\n", b"$6\r\nembstr\r\n", b"$3\r\nraw\r\n", b"$-1\r\n"]
 
 
-def test_object_idletime_and_freq_need_their_policy(model: Model) -> None:
-    run = model.run
+def test_object_idletime_and_freq_need_their_policy(shard: Handlers) -> None:
+    run = shard.run
     run("SET", "k", "v")
-    model.wait(3500)
+    shard.wait(3500)
     assert run("OBJECT", "IDLETIME", "k") == b":3\r\n"
     assert run("OBJECT", "FREQ", "k").startswith(
         b"-ERR An LFU maxmemory policy is not selected, access frequency not tracked."
     )
-    model.context.settings.maxmemory_policy = b"allkeys-lfu"
+    shard.context.settings.maxmemory_policy = b"allkeys-lfu"
     assert run("OBJECT", "IDLETIME", "k").startswith(
         b"-ERR An LFU maxmemory policy is selected, idle time not tracked."
     )
-    assert run("OBJECT", "FREQ", "k") == b":5\r\n"
+    shard.keyspace.lfu = True
+    run("SET", "new", "v")
+    assert run("OBJECT", "FREQ", "new") == b":5\r\n"
     assert run("OBJECT", "FREQ", "missing") == b"$-1\r\n"
 
 
-def test_object_refcount_of_small_numbers(model: Model) -> None:
-    run = model.run
+def test_object_refcount_of_small_numbers(shard: Handlers) -> None:
+    run = shard.run
     run("MSET", "small", 9999, "big", 10000, "text", "v")
     shared = b":2147483647\r\n"
     assert [run("OBJECT", "REFCOUNT", k) for k in ("small", "big", "text")] == [shared, ONE, ONE]
-    model.context.settings.maxmemory_policy = b"volatile-lru"
+    shard.context.settings.maxmemory_policy = b"volatile-lru"
     assert run("OBJECT", "REFCOUNT", "small") == ONE
 
 

@@ -3,15 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from random import Random
-from typing import Any
 
 import pytest
 
-from protocol.errors import CommandError
-from protocol.reply import Reply
-from shards.commands import hash as family
-from shards.keyspace.keyspace import Keyspace
+from tests.support.handlers import Handlers
 from tests.unit.shards.execution.batch.test_executor import Shard
 
 Call = Callable[..., bytes]
@@ -209,41 +204,18 @@ def test_changes_are_counted_by_field(shard: Shard, call: Call) -> None:
     assert changes("HDEL", "h", "c", "c") == 1
 
 
-class Recorder:
-    """A context that remembers what handlers tell it."""
-
-    def __init__(self) -> None:
-        self.keyspace = Keyspace()
-        self.database = 0
-        self.random = Random(0)
-        self.told: list[tuple[Any, ...]] = []
-
-    def changed(self, key: bytes, event: bytes, count: int = 1) -> None:
-        self.told.append((event, key, count))
-
-    def notify(self, key: bytes, event: bytes) -> None:
-        self.told.append((event, key))
-
-    def propagate(self, args: list[bytes]) -> None:
-        self.told.append(tuple(args))
-
-
 def test_events_are_those_of_redis_and_floats_are_logged_as_their_result() -> None:
-    context: Any = Recorder()
+    shard = Handlers()
 
-    def told(handler: Callable[..., None], *words: bytes) -> list[tuple[Any, ...]]:
-        context.told.clear()
-        handler(context, [b"NAME", *words], Reply())
-        return list(context.told)
+    def told(line: str) -> list[tuple[bytes, bytes, int]]:
+        shard.run(*line.split())
+        return shard.counted_events
 
-    assert told(family.hset, b"h", b"f", b"1", b"g", b"2") == [(b"hset", b"h", 2)]
-    assert told(family.hsetnx, b"h", b"i", b"1") == [(b"hset", b"h", 1)]
-    assert told(family.hincrby, b"h", b"f", b"1") == [(b"hincrby", b"h", 1)]
-    assert told(family.hincrbyfloat, b"h", b"f", b"0.5") == [
-        (b"HSET", b"h", b"f", b"2.5"),
-        (b"hincrbyfloat", b"h", 1),
-    ]
-    assert told(family.hdel, b"h", b"f") == [(b"hdel", b"h", 1)]
-    assert told(family.hdel, b"h", b"g", b"i") == [(b"hdel", b"h", 2), (b"del", b"h")]
-    with pytest.raises(CommandError):
-        told(family.hset, b"h", b"f")
+    assert told("HSET h f 1 g 2") == [(b"hset", b"h", 2)]
+    assert told("HSETNX h i 1") == [(b"hset", b"h", 1)]
+    assert told("HINCRBY h f 1") == [(b"hincrby", b"h", 1)]
+    assert told("HINCRBYFLOAT h f 0.5") == [(b"hincrbyfloat", b"h", 1)]
+    assert shard.propagated == [[b"HSET", b"h", b"f", b"2.5"]]
+    assert told("HDEL h f") == [(b"hdel", b"h", 1)]
+    assert told("HDEL h g i") == [(b"hdel", b"h", 2), (b"del", b"h", 0)]
+    assert shard.run("HSET", "h", "f", 1, "g").startswith(b"-ERR wrong number")

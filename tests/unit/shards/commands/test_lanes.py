@@ -1,4 +1,4 @@
-"""What a native handler does is what its Python handler does: replies, data, changes and counts."""
+"""A command with two handlers gives the same replies, data, changes and counts in both."""
 
 from __future__ import annotations
 
@@ -6,6 +6,9 @@ from random import Random
 
 import pytest
 
+from protocol.commands import DeclarationError
+from shards.lane.handler import NativeLane
+from tests.support.shard import new_executor
 from tests.support.soak import scaled
 from tests.unit.shards.execution.batch.test_executor import Shard
 
@@ -28,33 +31,20 @@ TEXTS = [
     "z" * 90,
 ]
 SCORES = ["0", "1", "1.5", "-2", "inf", "-inf", "(1", "(1.5", "nan", ""]
-ENDS = ["[x", "(x", "[1", "(10", "-", "+", "[", "", "x"]
 IDS = ["$", "1-1", "3", "5-2", "0", "-", "+", "(3-1", "4-", "x", "18446744073709551615"]
-TIMEOUTS = ["0", "1", "0.5", "1.", ".5", "-1", "x", "1e2", "", "123456789", "1234567890", "1.2.3"]
-SIDES = ["LEFT", "right", "x"]
 GROUPS = ["g", "h", "", "i" * 30]
 
-# Words that are drawn: k key, n number, t text, s score, l end by bytes, i id, w timeout, e side,
-# m MIN or MAX, g group. The others are written as they are.
+# Words that are drawn: k key, n number, t text, s score, i id, g group.
+# The others are written as they are.
 FAMILIES = {
     "lists": """
         RPUSH k t t t t ; LPUSH k t t ; RPUSH k t ; RPUSH k 3 1 2 10 -5 ; SADD k t t ; DEL k
-        LMOVE k k e e ; RPOPLPUSH k k ; BLMOVE k k e e w ; BRPOPLPUSH k k w
-        LMPOP 1 k e ; LMPOP 2 k k e ; LMPOP n k k e COUNT n ; LMPOP 2 k k e COUNT n t
-        BLMPOP w 1 k e ; BLMPOP w 2 k k e COUNT n ; BLPOP k w ; BRPOP k k k w
-        LSET k n t ; LRANGE k 0 -1 ; LINDEX k n ; LPOP k ; RPOP k n ; LLEN k
+        LRANGE k 0 -1 ; RPOP k n
         SORT k ; SORT k ALPHA ; SORT k DESC LIMIT n n ; SORT_RO k ALPHA LIMIT n n ASC
         SORT k LIMIT n ; SORT k ALPHA DESC ; SORT k BY nosort ; SORT_RO k ALPHA STORE a
     """,
     "zsets": """
         ZADD k s t ; ZADD k 0 x 0 y 0 1 0 10 0 z ; ZADD k 1 t 2 t 3 t ; SADD k t t ; DEL k
-        ZPOPMIN k ; ZPOPMAX k n ; ZMPOP 1 k m ; ZMPOP 2 k k m COUNT n ; ZMPOP n k k m
-        BZMPOP w 1 k m ; BZMPOP w 2 k k m COUNT n ; BZPOPMIN k w ; BZPOPMAX k k w
-        ZRANGEBYLEX k l l ; ZRANGEBYLEX k l l LIMIT n n ; ZREVRANGEBYLEX k l l LIMIT n n
-        ZREVRANGEBYLEX k l l ; ZRANGEBYLEX k l l WITHSCORES ; ZRANGE k l l BYLEX REV LIMIT n n
-        ZRANGE k l l BYLEX ; ZRANGE k l l BYLEX WITHSCORES ; ZRANGE k l l BYLEX BYSCORE
-        ZCOUNT k s s ; ZLEXCOUNT k l l ; ZRANGEBYSCORE k s s LIMIT n n ; ZRANGE k 0 -1 WITHSCORES
-        ZINTERCARD 1 k ; ZINTERCARD 2 k k ; ZINTERCARD 3 k k k LIMIT n ; ZINTERCARD n k k LIMIT n
         ZRANDMEMBER k 1000 ; ZRANDMEMBER k 1000 WITHSCORES ; ZRANDMEMBER k 0 ; ZRANDMEMBER k x
         ZRANDMEMBER k 5 t ; ZRANDMEMBER k 9223372036854775807 WITHSCORES
     """,
@@ -69,15 +59,12 @@ FAMILIES = {
         XREADGROUP GROUP g g STREAMS k 0 ; XINFO STREAM k FULL ; XCLAIM k g g 0 i i
     """,
     "strings": """
-        MSETNX k t ; MSETNX k t k t k t ; MSETNX k t k ; SET k t ; SET k t PX 100 ; DEL k ; DEL k k
+        SET k t ; SET k t PX 100 ; DEL k ; DEL k k
         COPY k k ; COPY k k REPLACE ; COPY k k DB 1 ; COPY k k REPLACE x ; COPY k k t
         RPUSH k t ; ZADD k 1 t ; GET k ; TYPE k ; EXISTS k k ; STRLEN k
     """,
 }
-POOLS = {
-    **{"k": KEYS, "n": NUMBERS, "t": TEXTS, "s": SCORES, "l": ENDS, "i": IDS, "w": TIMEOUTS},
-    **{"e": SIDES, "m": ["MIN", "max", "x"], "g": GROUPS},
-}
+POOLS = {"k": KEYS, "n": NUMBERS, "t": TEXTS, "s": SCORES, "i": IDS, "g": GROUPS}
 
 
 def counts(lane: Shard) -> tuple[int, int, int]:
@@ -120,3 +107,14 @@ def test_both_lanes_do_the_same(family: str, resp: int, small: bool) -> None:
             for lane in lanes:
                 lane.now_ms += passed
                 lane.keyspace.check()
+
+
+def test_a_native_only_command_runs_with_the_lane_off() -> None:
+    shard = Shard(native_lane=False)
+    assert shard.call("INCR", "k") == b":1\r\n"
+
+
+def test_a_native_only_command_needs_its_handler(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("tests.support.shard.LANE", NativeLane())
+    with pytest.raises(DeclarationError, match="no native handler"):
+        new_executor()

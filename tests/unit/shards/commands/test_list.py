@@ -172,7 +172,7 @@ def test_a_move_counts_once(shard: Handlers) -> None:
     shard.run("RPUSH", "l", "a")
     assert shard.run("LMOVE", "l", "m", "LEFT", "RIGHT") == bulk("a")
     assert shard.events == [(b"rpush", b"m"), (b"lpop", b"l"), (b"del", b"l")]
-    assert (shard.changes, shard.propagated) == (2, [])
+    assert (shard.changes, shard.propagated) == (2, [b"LMOVE l m LEFT RIGHT".split()])
 
 
 def test_a_list_of_one_turns_round_in_place(shard: Handlers) -> None:

@@ -8,7 +8,7 @@ from collections.abc import Callable
 import pytest
 
 from shards.commands.server import serialized_length
-from tests.model.context import Model
+from tests.support.handlers import Handlers
 
 Run = Callable[..., bytes]
 
@@ -37,16 +37,21 @@ def test_serialized_length(value: bytes, length: int) -> None:
 @pytest.mark.parametrize(
     ("argument", "seconds"), [("0.25", 0.25), ("1e-1x", 0.1), ("abc", 0.0), ("-3", 0.0)]
 )
-def test_debug_sleep_reads_what_it_can(model: Model, argument: str, seconds: float) -> None:
-    assert model.run("DEBUG", "SLEEP", argument) == b"+OK\r\n"
-    assert model.context.slept_seconds == seconds
+def test_debug_sleep_reads_what_it_can(
+    shard: Handlers, argument: str, seconds: float, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    slept: list[float] = []
+    monkeypatch.setattr("shards.lane.context._sleep", slept.append)
+    monkeypatch.setattr("shards.lane.context.monotonic", lambda: sum(slept))
+    assert shard.run("DEBUG", "SLEEP", argument) == b"+OK\r\n"
+    assert sum(slept) == pytest.approx(seconds)
 
 
-def test_debug_set_active_expire(model: Model) -> None:
-    assert model.run("DEBUG", "SET-ACTIVE-EXPIRE", 0) == b"+OK\r\n"
-    assert model.context.settings.active_expire is False
-    model.run("DEBUG", "set-active-expire", "1")
-    assert model.context.settings.active_expire is True
+def test_debug_set_active_expire(shard: Handlers) -> None:
+    assert shard.run("DEBUG", "SET-ACTIVE-EXPIRE", 0) == b"+OK\r\n"
+    assert shard.context.settings.active_expire is False
+    shard.run("DEBUG", "set-active-expire", "1")
+    assert shard.context.settings.active_expire is True
 
 
 def test_debug_answers_about_globs_and_errors(run: Run) -> None:

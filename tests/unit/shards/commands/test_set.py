@@ -3,15 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from types import SimpleNamespace
-from typing import Any
 
 import pytest
 
-from protocol.errors import CommandError
-from protocol.reply import Reply
-from shards.commands import set as family
-from shards.keyspace.keyspace import Keyspace
+from tests.support.handlers import Handlers
 from tests.unit.shards.execution.batch.test_executor import Shard
 
 Call = Callable[..., bytes]
@@ -288,75 +283,47 @@ def test_changes_are_counted_by_member(shard: Shard, call: Call) -> None:
     assert changes("SINTERSTORE", "d", "none") == 0
 
 
-class Recorder:
-    """A context that remembers what handlers tell it."""
-
-    def __init__(self) -> None:
-        self.keyspace = Keyspace()
-        self.database = 0
-        self.settings = SimpleNamespace(lazyfree_lazy_server_del=False)
-        self.told: list[tuple[Any, ...]] = []
-
-    def meet(self, key: bytes) -> None:
-        """Nothing has expired here."""
-
-    def exists(self, key: bytes, touch: bool = False) -> bool:
-        return self.keyspace.exists(0, key, touch)
-
-    def changed(self, key: bytes, event: bytes, count: int = 1) -> None:
-        self.told.append((event, key, count))
-
-    def notify(self, key: bytes, event: bytes) -> None:
-        self.told.append((event, key))
-
-    def propagate(self, args: list[bytes]) -> None:
-        self.told.append(tuple(args))
-
-    def run(self, handler: Callable[..., None], *words: bytes) -> list[tuple[Any, ...]]:
-        """What one command tells; its name doesn't matter to the handler."""
-        self.told = []
-        handler(self, [b"", *words], Reply())
-        return self.told
+def told(shard: Handlers, line: str) -> list[tuple[bytes, bytes, int]]:
+    shard.run(*line.split())
+    return shard.counted_events
 
 
 def test_changes_are_told_by_redis_events() -> None:
-    context = Recorder()
-    assert context.run(family.sadd, b"s", b"a", b"b") == [(b"sadd", b"s", 2)]
-    assert context.run(family.sadd, b"s", b"a") == []
-    assert context.run(family.srem, b"s", b"x") == []
-    assert context.run(family.smove, b"s", b"t", b"a") == [(b"srem", b"s", 1), (b"sadd", b"t", 1)]
-    moved = [(b"srem", b"s", 1), (b"del", b"s"), (b"sadd", b"t", 1)]
-    assert context.run(family.smove, b"s", b"t", b"b") == moved
-    assert context.run(family.sunionstore, b"d", b"t") == [(b"sunionstore", b"d", 1)]
-    assert context.run(family.sdiffstore, b"d", b"t") == [(b"sdiffstore", b"d", 1)]
-    assert context.run(family.sinterstore, b"d", b"t") == [(b"sinterstore", b"d", 1)]
-    assert context.run(family.sinterstore, b"d", b"none") == [(b"del", b"d", 1)]
-    assert context.run(family.sinterstore, b"d", b"none") == []
-    assert context.run(family.srem, b"t", b"a", b"b") == [(b"srem", b"t", 2), (b"del", b"t")]
+    shard = Handlers()
+    assert told(shard, "SADD s a b") == [(b"sadd", b"s", 2)]
+    assert told(shard, "SADD s a") == []
+    assert told(shard, "SREM s x") == []
+    assert told(shard, "SMOVE s t a") == [(b"srem", b"s", 1), (b"sadd", b"t", 1)]
+    moved = [(b"srem", b"s", 1), (b"del", b"s", 0), (b"sadd", b"t", 1)]
+    assert told(shard, "SMOVE s t b") == moved
+    assert told(shard, "SUNIONSTORE d t") == [(b"sunionstore", b"d", 1)]
+    assert told(shard, "SDIFFSTORE d t") == [(b"sdiffstore", b"d", 1)]
+    assert told(shard, "SINTERSTORE d t") == [(b"sinterstore", b"d", 1)]
+    assert told(shard, "SINTERSTORE d none") == [(b"del", b"d", 1)]
+    assert told(shard, "SINTERSTORE d none") == []
+    assert told(shard, "SREM t a b") == [(b"srem", b"t", 2), (b"del", b"t", 0)]
 
 
 def test_what_is_popped_is_logged_as_what_it_came_to() -> None:
-    context = Recorder()
-    context.run(family.sadd, b"s", *(b"%d" % i for i in range(3000)))
-    popped = context.run(family.spop, b"s", b"2500")
-    assert [told[0] for told in popped] == [b"SREM"] * 3 + [b"spop"]
-    assert popped[-1] == (b"spop", b"s", 2500)
-    logged = {member for told in popped[:-1] for member in told[2:]}
+    shard = Handlers()
+    shard.run("SADD", "s", *range(3000))
+    assert told(shard, "SPOP s 2500") == [(b"spop", b"s", 2500)]
+    assert [args[:2] for args in shard.propagated] == [[b"SREM", b"s"]] * 3
+    logged = {member for args in shard.propagated for member in args[2:]}
     assert len(logged) == 2500
-    assert context.run(family.spop, b"s", b"0") == []
-    (log, event) = context.run(family.spop, b"s")
-    assert (log[:2], event) == ((b"SREM", b"s"), (b"spop", b"s", 1))
-    rest = [(b"DEL", b"s"), (b"spop", b"s", 499), (b"del", b"s")]
-    assert context.run(family.spop, b"s", b"499") == rest
-    assert context.run(family.spop, b"s") == []
+    assert shard.run("SMISMEMBER", "s", *logged) == b"*2500\r\n" + b":0\r\n" * 2500
+    assert (told(shard, "SPOP s 0"), shard.propagated) == ([], [])
+    assert told(shard, "SPOP s") == [(b"spop", b"s", 1)]
+    assert [args[:2] for args in shard.propagated] == [[b"SREM", b"s"]]
+    assert told(shard, "SPOP s 499") == [(b"spop", b"s", 499), (b"del", b"s", 0)]
+    assert shard.propagated == [[b"DEL", b"s"]]
+    assert (told(shard, "SPOP s"), shard.propagated) == ([], [])
 
 
 def test_a_wrong_type_is_raised_before_anything_is_told() -> None:
-    context = Recorder()
-    context.keyspace.set_string(0, b"k", b"v")
-    context.run(family.sadd, b"s", b"m")
-    with pytest.raises(CommandError, match="WRONGTYPE"):
-        context.run(family.smove, b"s", b"k", b"m")
-    assert context.told == []
-    context.run(family.sadd, b"s", b"n")
-    assert context.run(family.scard, b"s") == []
+    shard = Handlers()
+    shard.run("SET", "k", "v")
+    shard.run("SADD", "s", "m")
+    assert shard.run("SMOVE", "s", "k", "m").startswith(b"-WRONGTYPE")
+    assert (shard.events, shard.propagated) == ([], [])
+    assert told(shard, "SCARD s") == []

@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 import pytest
 
-from tests.model.context import START_MS, Model
+from tests.support.handlers import START_MS, Handlers
 
 Run = Callable[..., bytes]
 NULL = b"$-1\r\n"
@@ -51,21 +51,21 @@ def test_set_takes_an_expiry_in_four_forms(run: Run, options: tuple[object, ...]
     assert run("PEXPIRETIME", "k") == b":%d\r\n" % ms
 
 
-def test_an_expiry_is_logged_as_a_time(model: Model) -> None:
-    model.run("SET", "k", "v", "EX", 10, "NX")
+def test_an_expiry_is_logged_as_a_time(shard: Handlers) -> None:
+    shard.run("SET", "k", "v", "EX", 10, "NX")
     logged = [b"SET", b"k", b"v", b"PXAT", b"%d" % (START_MS + 10_000)]
-    assert model.context.propagated == [logged]
-    assert [event for event, _, _ in model.context.events] == [b"set", b"expire"]
-    model.run("SETEX", "k", 10, "v")
-    assert model.context.propagated == [logged]
-    model.run("SET", "k", "v", "PXAT", START_MS + 5)
-    assert model.context.propagated == []
+    assert shard.propagated == [logged]
+    assert [event for event, _, _ in shard.located_events] == [b"set", b"expire"]
+    shard.run("SETEX", "k", 10, "v")
+    assert shard.propagated == [logged]
+    shard.run("SET", "k", "v", "PXAT", START_MS + 5)
+    assert shard.propagated == [[b"SET", b"k", b"v", b"PXAT", b"%d" % (START_MS + 5)]]
 
 
-def test_the_log_of_set_with_get_asks_for_no_reply(model: Model) -> None:
-    model.run("SET", "k", "v")
-    assert model.run("SET", "k", "w", "get", "XX", "KEEPTTL") == bulk(b"v")
-    assert model.context.propagated == [[b"SET", b"k", b"w", b"XX", b"KEEPTTL"]]
+def test_the_log_of_set_with_get_asks_for_no_reply(shard: Handlers) -> None:
+    shard.run("SET", "k", "v")
+    assert shard.run("SET", "k", "w", "get", "XX", "KEEPTTL") == bulk(b"v")
+    assert shard.propagated == [[b"SET", b"k", b"w", b"XX", b"KEEPTTL"]]
 
 
 @pytest.mark.parametrize(
@@ -116,26 +116,26 @@ def test_set_with_conditions_and_get(run: Run) -> None:
     assert run("GET", "k") == bulk(b"3")
 
 
-def test_set_overwrites_any_type_but_get_refuses_it(model: Model) -> None:
-    model.put(b"k", b"list")
-    assert model.run("SET", "k", "v", "GET") == WRONG_TYPE
-    assert model.run("SET", "k", "v", "NX") == NULL
-    assert model.run("SET", "k", "v") == OK
+def test_set_overwrites_any_type_but_get_refuses_it(shard: Handlers) -> None:
+    shard.put_list(b"k")
+    assert shard.run("SET", "k", "v", "GET") == WRONG_TYPE
+    assert shard.run("SET", "k", "v", "NX") == NULL
+    assert shard.run("SET", "k", "v") == OK
 
 
-def test_getex_changes_the_expiry(model: Model) -> None:
-    run = model.run
+def test_getex_changes_the_expiry(shard: Handlers) -> None:
+    run = shard.run
     run("SET", "k", "v")
     assert run("GETEX", "k", "EX", 10) == bulk(b"v")
-    assert model.context.propagated == [[b"PEXPIREAT", b"k", b"%d" % (START_MS + 10_000)]]
+    assert shard.propagated == [[b"PEXPIREAT", b"k", b"%d" % (START_MS + 10_000)]]
     assert run("GETEX", "k") == bulk(b"v")
     assert run("TTL", "k") == b":10\r\n"
     assert run("GETEX", "k", "PERSIST") == bulk(b"v")
-    assert model.context.propagated == [[b"PERSIST", b"k"]]
+    assert shard.propagated == [[b"PERSIST", b"k"]]
     assert run("GETEX", "k", "PERSIST") == bulk(b"v")
-    assert model.context.events == []
+    assert shard.located_events == []
     assert run("GETEX", "k", "PXAT", 1) == bulk(b"v")
-    assert model.context.propagated == [[b"DEL", b"k"]]
+    assert shard.propagated == [[b"DEL", b"k"]]
     assert run("EXISTS", "k") == b":0\r\n"
 
 
@@ -144,12 +144,12 @@ def test_a_missing_key_hides_a_bad_number_of_getex(run: Run) -> None:
     assert run("GETEX", "missing", "KEEPTTL") == SYNTAX
 
 
-def test_getdel_is_logged_as_del(model: Model) -> None:
-    model.run("SET", "k", "v")
-    assert model.run("GETDEL", "k") == bulk(b"v")
-    assert model.context.propagated == [[b"DEL", b"k"]]
-    assert model.context.events == [(b"del", b"k", 0)]
-    assert model.run("GETDEL", "k") == NULL
+def test_getdel_is_logged_as_del(shard: Handlers) -> None:
+    shard.run("SET", "k", "v")
+    assert shard.run("GETDEL", "k") == bulk(b"v")
+    assert shard.propagated == [[b"DEL", b"k"]]
+    assert shard.located_events == [(b"del", b"k", 0)]
+    assert shard.run("GETDEL", "k") == NULL
 
 
 @pytest.mark.parametrize(
@@ -174,9 +174,9 @@ def test_setrange_pads_with_zero_bytes(run: Run) -> None:
     assert run("SETRANGE", "k", -1, "x") == b"-ERR offset is out of range\r\n"
 
 
-def test_strings_that_would_be_too_long_are_refused(model: Model) -> None:
-    run = model.run
-    model.context.settings.proto_max_bulk_len = 10
+def test_strings_that_would_be_too_long_are_refused(shard: Handlers) -> None:
+    run = shard.run
+    shard.limit_strings(10)
     too_long = b"-ERR string exceeds maximum allowed size (proto-max-bulk-len)\r\n"
     assert run("SETRANGE", "k", 9, "ab") == too_long
     assert run("SETRANGE", "k", INT64_MAX, "ab") == too_long
@@ -194,10 +194,10 @@ def test_append_keeps_the_expiry(run: Run) -> None:
     assert run("STRLEN", "k") == b":3\r\n"
 
 
-def test_counters_keep_the_expiry_and_notify_incrby(model: Model) -> None:
-    run = model.run
+def test_counters_keep_the_expiry_and_notify_incrby(shard: Handlers) -> None:
+    run = shard.run
     assert run("INCR", "k") == b":1\r\n"
-    assert model.context.events == [(b"incrby", b"k", 0)]
+    assert shard.located_events == [(b"incrby", b"k", 0)]
     run("EXPIRE", "k", 10)
     assert run("INCRBY", "k", 41) == b":42\r\n"
     assert run("DECRBY", "k", 2) == b":40\r\n"
@@ -217,20 +217,20 @@ def test_counters_stop_at_the_limits(run: Run) -> None:
     assert run("INCR", "k") == NOT_INTEGER
 
 
-def test_incrbyfloat_counts_in_long_double_and_logs_its_result(model: Model) -> None:
-    run = model.run
+def test_incrbyfloat_counts_in_long_double_and_logs_its_result(shard: Handlers) -> None:
+    run = shard.run
     run("SET", "k", "1.05e1")
     assert run("INCRBYFLOAT", "k", "0.1") == bulk(b"10.6")
-    assert model.context.propagated == [[b"SET", b"k", b"10.6", b"KEEPTTL"]]
+    assert shard.propagated == [[b"SET", b"k", b"10.6", b"KEEPTTL"]]
     assert run("INCRBYFLOAT", "new", "12345678901234567.5") == bulk(b"12345678901234567.5")
     assert run("INCRBYFLOAT", "k", "inf") == b"-ERR increment would produce NaN or Infinity\r\n"
     assert run("INCRBYFLOAT", "k", "abc") == b"-ERR value is not a valid float\r\n"
 
 
-def test_mget_shows_null_for_what_is_no_string(model: Model) -> None:
-    model.put(b"l", b"list")
-    model.run("SET", "a", "1")
-    assert model.run("MGET", "a", "l", "missing") == b"*3\r\n$1\r\n1\r\n$-1\r\n$-1\r\n"
+def test_mget_shows_null_for_what_is_no_string(shard: Handlers) -> None:
+    shard.put_list(b"l")
+    shard.run("SET", "a", "1")
+    assert shard.run("MGET", "a", "l", "missing") == b"*3\r\n$1\r\n1\r\n$-1\r\n$-1\r\n"
 
 
 def test_msetnx_sets_all_or_nothing(run: Run) -> None:
@@ -259,21 +259,22 @@ def test_lcs(run: Run) -> None:
 
 def test_lcs_in_resp3_is_a_map() -> None:
     assert (
-        Model(3).run("LCS", "a", "b", "IDX") == b"%2\r\n$7\r\nmatches\r\n*0\r\n$3\r\nlen\r\n:0\r\n"
+        Handlers(3).run("LCS", "a", "b", "IDX")
+        == b"%2\r\n$7\r\nmatches\r\n*0\r\n$3\r\nlen\r\n:0\r\n"
     )
 
 
-def test_lcs_refuses_types_before_options(model: Model) -> None:
-    model.put(b"l", b"list")
+def test_lcs_refuses_types_before_options(shard: Handlers) -> None:
+    shard.put_list(b"l")
     error = b"-ERR The specified keys must contain string values\r\n"
-    assert model.run("LCS", "a", "l", "BOGUS") == error
+    assert shard.run("LCS", "a", "l", "BOGUS") == error
     both = b"-ERR If you want both the length and indexes, please just use IDX.\r\n"
-    assert model.run("LCS", "a", "b", "LEN", "IDX") == both
+    assert shard.run("LCS", "a", "b", "LEN", "IDX") == both
 
 
-def test_lcs_is_limited_by_the_memory_that_redis_would_need(model: Model) -> None:
-    model.context.settings.proto_max_bulk_len = 35
-    model.run("MSET", "a", "ab", "b", "ab")
-    assert model.run("LCS", "a", "b") == (
+def test_lcs_is_limited_by_the_memory_that_redis_would_need(shard: Handlers) -> None:
+    shard.limit_strings(35)
+    shard.run("MSET", "a", "ab", "b", "ab")
+    assert shard.run("LCS", "a", "b") == (
         b"-ERR Insufficient memory, transient memory for LCS exceeds proto-max-bulk-len\r\n"
     )

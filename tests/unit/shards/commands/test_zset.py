@@ -3,13 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from random import Random
 
 import pytest
 
-from protocol.reply import Reply
-from shards.commands import geo, zset
-from shards.keyspace.keyspace import Keyspace
+from tests.support.handlers import Handlers
 from tests.unit.shards.execution.batch.test_executor import Shard
 
 Call = Callable[..., bytes]
@@ -135,40 +132,17 @@ def test_a_skip_list_may_stand_where_its_listpack_stood(call: Call) -> None:
 
 
 class Recorder:
-    """A context that writes down what handlers record."""
+    """Collects the commands that are logged in place of a call."""
 
     def __init__(self) -> None:
-        self.keyspace = Keyspace()
-        self.database = 0
-        self.now_ms = 0
-        self.random = Random(1)
-        self.overlay = None
-        self.events: list[tuple[bytes, int]] = []
+        self.shard = Handlers()
         self.logged: list[list[bytes]] = []
-
-    def type(self, key: bytes, counted: bool = True) -> bytes | None:
-        return self.keyspace.type(0, key, counted)
-
-    def changed(self, key: bytes, event: bytes, count: int = 1) -> None:
-        self.events.append((event, count))
-
-    def notify(self, key: bytes, event: bytes) -> None:
-        self.events.append((event, 0))
-
-    def propagate(self, args: list[bytes]) -> None:
-        self.logged.append(args)
-
-    def delete(self, key: bytes) -> bool:
-        return self.keyspace.delete(0, key)
-
-    clear = delete
 
     def run(self, command: str) -> list[tuple[bytes, int]]:
         words = command.encode().split()
-        handler = vars(geo if words[0].startswith(b"GEO") else zset)[words[0].decode().lower()]
-        self.events = []
-        handler(self, words, Reply())
-        return self.events
+        self.shard.run(*words)
+        self.logged += [args for args in self.shard.propagated if args != words]
+        return [(event, count) for event, _, count in self.shard.counted_events]
 
 
 def test_events_are_those_of_redis() -> None:
