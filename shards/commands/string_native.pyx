@@ -38,7 +38,9 @@ from shards.keyspace.keyspace cimport (
     store_is_expired, store_prefetch_bucket, store_prefetch_entry, store_prefetch_table, store_read,
     store_set_blob, store_set_integer, store_set_range, store_set_string, store_touch, store_write,
 )
-from shards.keyspace.store cimport FORM_SHORTEST, FORM_TEXT, store_has_passed, store_set_expire
+from shards.keyspace.store cimport (
+    FORM_SHORTEST, FORM_TEXT, store_changing, store_has_passed, store_set_expire,
+)
 
 cdef extern from *:
     uint64_t __sync_fetch_and_add(uint64_t *, uint64_t) noexcept nogil
@@ -400,6 +402,9 @@ cdef int getex(Shard *shard, const Argv *argv, Buffer *out) noexcept:
     if options.expiry != EXPIRY_NONE and not read_expiry(
             shard, argv, options.expiry, options.time, &expire_ms, out):
         return NATIVE_DONE
+    if argv.argc > 2:
+        # Before the reply shares a large value, which an undo log would then count as a copy.
+        store_changing(shard.store, &argv.key)
     cdef int status = reply_string(shard, entry, out)
     if options.expiry >= EXPIRY_EXAT and store_has_passed(shard.store, expire_ms):
         store_delete(shard.store, &argv.key)

@@ -347,14 +347,6 @@ cdef int64_t estimate_of(const uint8_t *maxima) noexcept nogil:
     return llroundl(<long double>(0.721347520444481703680 * m * m / z))
 
 
-def estimate(bytearray maxima not None) -> int:
-    """The cardinality that registers of one byte each stand for."""
-    cdef uint8_t[::1] view = maxima
-    if view.shape[0] != REGISTER_COUNT:
-        raise ValueError("not all registers")
-    return estimate_of(&view[0])
-
-
 def self_test(uint64_t seed):
     """What is wrong with the registers or the estimates; None: nothing. A million elements."""
     cdef Sketch dense, sparse

@@ -113,9 +113,6 @@ cdef class Context:
     def read_string(self, bytes key):
         return self.keyspace.read_string(self.database, key)
 
-    def read_part(self, bytes key, first, last):
-        return self.keyspace.read_part(self.database, key, first, last)
-
     def write_string(self, bytes key):
         return self.keyspace.write_string(self.database, key)
 
@@ -124,12 +121,6 @@ cdef class Context:
 
     def append(self, bytes key, bytes value):
         return self.keyspace.append(self.database, key, value)
-
-    def set_range(self, bytes key, offset, bytes value):
-        return self.keyspace.set_range(self.database, key, offset, value)
-
-    def string_length(self, bytes key, bint write=False):
-        return self.keyspace.string_length(self.database, key, write)
 
     def delete(self, bytes key, database=None):
         return self.keyspace.delete(self.database if database is None else database, key)
@@ -142,9 +133,6 @@ cdef class Context:
 
     def set_expire(self, bytes key, expire_ms):
         self.keyspace.set_expire(self.database, key, expire_ms)
-
-    def rename(self, bytes source, bytes target):
-        self.keyspace.rename(self.database, source, target)
 
     def copy(self, bytes source, bytes target, int target_database):
         self.keyspace.copy(self.database, source, target, target_database)

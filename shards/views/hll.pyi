@@ -12,13 +12,6 @@ class Hll:
     def open(ctx: Context, key: bytes, write: bool = False) -> Hll: ...  # WRONGTYPE
     @property
     def dense(self) -> bool: ...
-    @property
-    def cached(self) -> int | None: ...  # the estimate that is kept with it
-    def add(self, elements: list[bytes]) -> int: ...  # how many changed it; INVALIDOBJ
-    def estimate(self) -> int: ...  # INVALIDOBJ
-    def cache(self, estimate: int | None) -> None: ...
-    def raise_registers(self, maxima: bytearray) -> None: ...  # INVALIDOBJ
-    def merge(self, maxima: bytearray) -> None: ...
     def to_dense(self) -> bool: ...  # True: it was sparse; INVALIDOBJ
     def registers(self) -> bytes: ...  # one byte each, of a dense one
     def decode(self) -> bytes: ...  # the runs of a sparse one, as text

@@ -1,18 +1,16 @@
-"""The HyperLogLog at a key, for Python handlers."""
+"""The HyperLogLog at a key, for PFDEBUG."""
 
 cimport cython
-from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
-from libc.stdint cimport int64_t, uint8_t, uint64_t
+from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize
+from libc.stdint cimport uint8_t
 from libc.stdlib cimport free
-from libc.string cimport memcmp, memcpy, memset
+from libc.string cimport memcmp, memcpy
 
 from protocol.errors import WRONG_TYPE, CommandError
 
-from protocol.native cimport load64, store64
 from shards.kernels.hll cimport (
-    DENSE, DENSE_BYTES, ESTIMATE_AT, HEADER_BYTES, REGISTER_COUNT, SPARSE, Run, Sketch, dense_get,
-    estimate_of, register_of, run_at, sketch_maxima, sketch_new, sketch_raise, sketch_resize,
-    sketch_to_dense,
+    DENSE, DENSE_BYTES, HEADER_BYTES, REGISTER_COUNT, SPARSE, Run, Sketch, dense_get,
+    run_at, sketch_new, sketch_resize, sketch_to_dense,
 )
 from shards.keyspace.keyspace cimport (
     ENCODING_BLOB, ENCODING_RAW, EXPIRE_KEEP, TYPE_STRING, Entry, Key, Keyspace, entry_encoding,
@@ -72,59 +70,6 @@ cdef class Hll:
     @property
     def dense(self) -> bool:
         return self.sketch.data[4] == DENSE
-
-    @property
-    def cached(self) -> int | None:
-        """The estimate that is kept with it, None if that is not valid any more."""
-        cdef uint64_t estimate = load64(self.sketch.data + ESTIMATE_AT)
-        return None if estimate >> 63 else estimate
-
-    def add(self, list elements not None) -> int:
-        """Add elements; how many changed it. O(n) each in a sparse one. Raises INVALIDOBJ."""
-        cdef bytes element
-        cdef int index, value, status
-        cdef int64_t changed = 0
-        for element in elements:
-            index = register_of(<const uint8_t *>PyBytes_AS_STRING(element),
-                                PyBytes_GET_SIZE(element), &value)
-            status = sketch_raise(&self.sketch, index, value)
-            if status < 0:
-                raise CommandError(INVALID)
-            changed += status
-        return changed
-
-    def estimate(self) -> int:
-        """The cardinality, computed anew. Raises INVALIDOBJ."""
-        cdef uint8_t maxima[REGISTER_COUNT]
-        memset(maxima, 0, REGISTER_COUNT)
-        if not sketch_maxima(&self.sketch, maxima):
-            raise CommandError(INVALID)
-        return estimate_of(maxima)
-
-    def cache(self, estimate) -> None:
-        """Keep an estimate with it; None: it has to be computed anew."""
-        if estimate is None:
-            self.sketch.data[ESTIMATE_AT + 7] |= 0x80
-        else:
-            store64(self.sketch.data + ESTIMATE_AT, <uint64_t><int64_t>estimate)
-
-    def raise_registers(self, bytearray maxima not None) -> None:
-        """Raise registers of one byte each to these ones. Raises INVALIDOBJ."""
-        cdef uint8_t[::1] view = maxima
-        if view.shape[0] != REGISTER_COUNT:
-            raise ValueError("not all registers")
-        if not sketch_maxima(&self.sketch, &view[0]):
-            raise CommandError(INVALID)
-
-    def merge(self, bytearray maxima not None) -> None:
-        """Raise its registers to these. Raises INVALIDOBJ."""
-        cdef int index
-        cdef uint8_t[::1] view = maxima
-        if view.shape[0] != REGISTER_COUNT:
-            raise ValueError("not all registers")
-        for index in range(REGISTER_COUNT):
-            if view[index] and sketch_raise(&self.sketch, index, view[index]) < 0:
-                raise CommandError(INVALID)
 
     def to_dense(self) -> bool:
         """Make it dense; whether it was not. Raises INVALIDOBJ."""

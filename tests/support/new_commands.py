@@ -5,10 +5,18 @@ import sys
 import shards.commands
 from protocol.commands import F, Keys, Response, command
 from protocol.strategies import AllOrNone, Compute, FirstNonEmpty, Move, PerKey
-from shards.commands.list import first_list, move, take
+from shards.views.list import ListView
 
 STORED, READ = Keys(1, flags="OW update"), Keys(2, -1, flags="RO access")
 ALL = Keys(1, -1, flags="RW access update")
+
+
+def pop_head(ctx, view):
+    (value,) = view.pop(False)
+    ctx.changed(view.name, b"lpop")
+    if not view:
+        ctx.notify(view.name, b"del")
+    return value
 
 
 @command("CONCAT", arity=-3, flags=F.WRITE, verbatim=True, keys=(STORED, READ), cross=Compute())
@@ -35,7 +43,15 @@ def concat(ctx, args, reply):
 )
 def lpoprpush(ctx, args, reply):
     """Move the head of one list to the tail of another."""
-    move(ctx, args[1], args[2], (False, True), reply)
+    source = ListView.open(ctx, args[1], write=True)
+    if not source:
+        reply.null()
+        return
+    target = ListView.open(ctx, args[2], write=True)
+    value = source.get(0)
+    target.push([value], True)
+    ctx.changed(args[2], b"rpush")
+    reply.bulk(pop_head(ctx, source))
 
 
 @command(
@@ -69,12 +85,12 @@ def delall(ctx, args, reply):
 @command("POPANY", arity=-2, flags=F.WRITE, keys=ALL, cross=FirstNonEmpty(type=b"list"))
 def popany(ctx, args, reply):
     """Pop the head of the first list that exists."""
-    found = first_list(ctx, args[1:])
-    if found is None:
-        reply.null()
-    else:
-        ctx.propagate([b"LPOP", found[0]])
-        reply.bulk(*take(ctx, *found, False, 1))
+    for key in args[1:]:
+        if view := ListView.open(ctx, key, write=True):
+            ctx.propagate([b"LPOP", key])
+            reply.bulk(pop_head(ctx, view))
+            return
+    reply.null()
 
 
 if __name__ == "__main__":

@@ -7,7 +7,6 @@ from collections.abc import Callable
 import pytest
 
 from tests.support.handlers import START_MS, Handlers
-from tests.support.resp_client import decode
 
 Run = Callable[..., bytes]
 ZERO, ONE, TWO = b":0\r\n", b":1\r\n", b":2\r\n"
@@ -190,9 +189,9 @@ def test_scan(shard: Handlers) -> None:
     shard.put_list(b"l")
     run("MSET", "a", 1, "b", 1)
     assert run("SCAN", 0) == b"*2\r\n$1\r\n0\r\n*3\r\n$1\r\nb\r\n$1\r\nl\r\n$1\r\na\r\n"  # by slot
-    cursor, keys = decode(run("SCAN", 0, "COUNT", 2))
-    assert keys == [b"b", b"l"]
-    assert decode(run("SCAN", cursor)) == [b"0", [b"a"]]
+    _, _, cursor, keys = run("SCAN", 0, "COUNT", 2).split(b"\r\n", 3)
+    assert keys == b"*2\r\n$1\r\nb\r\n$1\r\nl\r\n"
+    assert run("SCAN", cursor) == b"*2\r\n$1\r\n0\r\n*1\r\n$1\r\na\r\n"
     assert run("SCAN", 0, "MATCH", "[bl]", "TYPE", "LIST") == b"*2\r\n$1\r\n0\r\n*1\r\n$1\r\nl\r\n"
     assert run("SCAN", 0, "TYPE", "nonsense") == b"*2\r\n$1\r\n0\r\n*0\r\n"
     assert run("SCAN", 0, "COUNT", 0) == SYNTAX
