@@ -8,14 +8,15 @@ Contract
    all its locks then, so the records that its other parts overtake are for other keys. Nothing
    passes a transaction with a missing part.
 3. FLUSHALL, FLUSHDB, SWAPDB and FUNCTION are in every part. Each goes out once, after what precedes
-   it in all parts. So does a list move that both parts of a transaction have logged.
+   it in all parts. So does a cross-shard command, in place of the marks (SHARDIS.PART) that the
+   shards of all its keys have logged.
 4. Other records are copied without parsing. The output never ends inside a transaction.
 """
 
 cimport cython
 from cpython.bytes cimport PyBytes_AS_STRING
 from libc.stdint cimport INT64_MAX, int64_t, uint32_t, uint64_t
-from libc.string cimport memcmp, memmove, strncasecmp, strncmp
+from libc.string cimport memmove, strncasecmp, strncmp
 
 from persistence.aof.log cimport PARTICIPANTS_MAX
 from protocol.buffer cimport Buffer, buffer_append, buffer_free, buffer_reserve
@@ -26,7 +27,8 @@ from replication.stream.ring cimport (
     RING_BEHIND, RING_CLOSED, RING_OVERFLOWED, Frame, Ring, load_acquire,
 )
 from shards.lane.records cimport (
-    EXEC_BYTES, MULTI_BYTES, SELECT_BYTES, command_length, is_multi, read_length, read_select,
+    EXEC_BYTES, MULTI_BYTES, SELECT_BYTES, command_length, is_multi, read_digits, read_length,
+    read_select,
 )
 from shards.memory.moves cimport (
     MOVE_BYTES_MIN, buffer_append_moved, buffer_discard, moved_to_bytes,
@@ -34,6 +36,7 @@ from shards.memory.moves cimport (
 
 cdef enum:
     QUEUE_BYTES_MAX = 512 << 20     # held up in all queues, besides the largest record of each
+    MARK_BYTES = 23                 # up to its arguments
     KEEP_BYTES = 1 << 20            # a larger buffer is freed when it is empty
 
 
@@ -87,7 +90,6 @@ cdef class Part:
     cdef bytes commands
     cdef size_t at
     cdef uint32_t database
-    cdef const char *shared     # a command that the other part has too, or NULL
 
 
 @cython.final
@@ -99,7 +101,7 @@ cdef class Transaction:
 
 
 cdef inline bint is_part(const Frame *frame) noexcept nogil:
-    return frame.transaction & PARTICIPANTS_MAX > 1
+    return frame.transaction & PARTICIPANTS_MAX > 0
 
 
 cdef bint is_global(const char *command) noexcept nogil:
@@ -112,31 +114,21 @@ cdef bint is_global(const char *command) noexcept nogil:
     return n == 6 and not strncasecmp(command, b"SWAPDB", n)
 
 
-cdef const char *find_move(Part part, uint32_t *database) noexcept:
-    """The first LMOVE or RPOPLPUSH and its database, or NULL."""
-    cdef const char *command = PyBytes_AS_STRING(part.commands)
-    cdef const char *end = command + len(part.commands)
-    cdef size_t n
-    database[0] = part.database
-    while command < end:
-        if (not strncmp(command, b"*5\r\n$5\r\nLMOVE", 13)
-                or not strncmp(command, b"*3\r\n$9\r\nRPOPLPUSH", 17)):
-            return command
-        n = command_length(command)
-        read_select(command, n, database)
-        command += n
-    return NULL
+cdef inline bint is_mark(const char *command) noexcept nogil:
+    return not strncmp(command, b"*3\r\n$12\r\nSHARDIS.PART\r\n", MARK_BYTES)
 
 
-cdef void match_move(Part first, Part second) noexcept:
-    """Two shards name the same keys only for a move between them; see SHARDIS.HALF."""
-    cdef uint32_t database, other_database = 0
-    cdef const char *move = find_move(first, &database)
-    cdef const char *other = find_move(second, &other_database) if move != NULL else NULL
-    if (other != NULL and database == other_database
-            and command_length(move) == command_length(other)
-            and not memcmp(move, other, command_length(move))):
-        first.shared, second.shared = move, other
+cdef int64_t next_mark(Part part, const char **whole) noexcept:
+    """The sequence number of the mark at the cursor, and its last argument; INT64_MAX: none."""
+    cdef const char *at = PyBytes_AS_STRING(part.commands) + part.at
+    cdef int64_t sequence
+    if part.at == <size_t>len(part.commands) or not is_mark(at):
+        return INT64_MAX
+    at += <size_t>MARK_BYTES
+    read_length(&at)
+    sequence = <int64_t>read_digits(&at)
+    whole[0] = at
+    return sequence
 
 
 @cython.final
@@ -320,17 +312,17 @@ cdef class Merger:
         cdef Part part
         buffer_append(&self.out, b"*1\r\n$5\r\nMULTI\r\n", MULTI_BYTES)
         self.commands = 0
-        if len(parts) == 2:
-            match_move(parts[0], parts[1])
         while more:
-            more = False
             for part in parts:
-                self._emit_until_global(part)
+                self._emit_until_shared(part)
+            if self._emit_marked(parts):
+                continue
+            more = False
             for part in parts:
                 if part.at < <size_t>len(part.commands):
                     n = command_length(PyBytes_AS_STRING(part.commands) + part.at)
                     if not more:
-                        self._emit_command(part, n)
+                        self._emit_command(part, PyBytes_AS_STRING(part.commands) + part.at, n)
                     part.at += n
                     more = True
         if self.commands > 1:
@@ -341,23 +333,39 @@ cdef class Merger:
                     self.out.used - start)
         return 0
 
-    cdef int _emit_until_global(self, Part part) except -1:
+    cdef bint _emit_marked(self, list parts) except -1:
+        """Emit the earliest command whose marks the cursors have reached; whether there is one."""
+        cdef int64_t sequence = INT64_MAX
+        cdef const char *whole = NULL
+        cdef Part part
+        cdef size_t n
+        for part in parts:
+            sequence = min(sequence, next_mark(part, &whole))
+        for part in parts:
+            while next_mark(part, &whole) == sequence != INT64_MAX:
+                n = read_length(&whole)
+                if n:
+                    self._emit_command(part, whole, n)
+                part.at = whole + n + 2 - PyBytes_AS_STRING(part.commands)
+        return sequence != INT64_MAX
+
+    cdef int _emit_until_shared(self, Part part) except -1:
         cdef const char *command
         cdef size_t n
         while part.at < <size_t>len(part.commands):
             command = PyBytes_AS_STRING(part.commands) + part.at
-            if is_global(command) or command == part.shared:
+            if is_global(command) or is_mark(command):
                 break
             n = command_length(command)
             if not read_select(command, n, &part.database):
-                self._emit_command(part, n)
+                self._emit_command(part, command, n)
             part.at += n
         return 0
 
-    cdef void _emit_command(self, Part part, size_t n) noexcept:
+    cdef void _emit_command(self, Part part, const char *command, size_t n) noexcept:
         if <int64_t>part.database != self.database:
             self._select(part.database)
-        buffer_append_moved(&self.out, PyBytes_AS_STRING(part.commands) + part.at, n)
+        buffer_append_moved(&self.out, command, n)
         self.commands += 1
 
     cdef void _select(self, uint32_t database) noexcept:

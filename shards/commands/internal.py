@@ -362,16 +362,23 @@ def pop(ctx: Context, args: list[bytes], reply: Reply) -> None:
     reply.ok()
 
 
-@command("SHARDIS.HALF", arity=-7, flags=WRITES, keys=Keys(2, flags="RW UPDATE"))
-def half_of_move(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Run the push or pop of a cross-shard list move: its three words, then the whole move. O(1)
+@command("SHARDIS.PART", arity=-3, flags=WRITES)
+def part_of_command(ctx: Context, args: list[bytes], reply: Reply) -> None:
+    """Mark a shard's place in a cross-shard command that replicas get as a whole. O(the write)
 
-    Replicas get the whole move, once. It must be the only command of its transaction.
+    Arguments: the command's sequence number in its transaction, its RESP or nothing, and this
+    shard's write, if any. Only the AOF gets that write. The merger of the replication stream
+    replaces the marks by the command, unless the write that carried it has changed nothing.
     """
-    with ctx.effects.only(TO_AOF):
-        ctx.runner.run_arguments(args[1:4], reply)
+    name, sequence, whole, *write = args
+    changes = ctx.keyspace.changes
+    if write:
+        with ctx.effects.only(TO_AOF):
+            ctx.runner.run_arguments(write, reply)
+    else:
+        reply.ok()
     with ctx.effects.only(TO_REPLICAS):
-        ctx.propagate(args[4:])
+        ctx.propagate([name, sequence, whole if ctx.keyspace.changes != changes else b""])
 
 
 @command(

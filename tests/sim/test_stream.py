@@ -11,9 +11,11 @@ import pytest
 from tests.differential import newer
 from tests.differential.grammar import Draw
 from tests.differential.test_effects import Recorder
-from tests.sim.primary import Primary, Script, libraries
+from tests.sim.primary import Primary, Script, libraries, split
 from tests.sim.sharers import Call, each_seed, keys_of_all_shards, trouble
 from tests.sim.world import Options
+from tests.support.replica_writes import cross_shard_writes
+from tests.support.resp_client import encode
 from tests.support.slots import slot
 from tests.support.workload import LIBRARY, next_commands
 
@@ -236,3 +238,48 @@ def test_each_command_reaches_only_its_audience(world: Primary, keys: tuple[byte
     assert logged == [(1, b"AOF")] * 2 + [(4, b"ALL")] * 2
     assert [world.replica.keyspace.size(database) for database in range(5)] == [0, 0, 2, 0, 2]
     assert [args[2] for args in world.stream if args[0] == b"PUBLISH"] == [b"REPLICA", b"ALL"]
+
+
+@pytest.mark.parametrize("members", [3, 1000], ids=["batched", "stepwise"])
+def test_cross_shard_commands_go_out_as_themselves(world: Primary, members: int) -> None:
+    world.call(("SADD", A, *(b"%0100d" % n for n in range(members))), ("SADD", B, b"%0100d" % 1))
+    calls = [
+        ("SUNIONSTORE", C, A, B),
+        ("SINTERSTORE", C2, A, B),
+        ("SDIFFSTORE", C2, B, A),
+        ("RENAME", A, B2),
+        ("COPY", B2, A),
+        ("SORT", B2, "ALPHA", "STORE", C),
+    ]
+    for in_exec in (False, True):
+        world.drain()
+        world.stream.clear()
+        block = [("MULTI",), *calls, ("EXEC",)] if in_exec else calls
+        world.call(*block, ("COPY", B2, A), ("SINTERSTORE", C2, A, A2))  # these change nothing
+        world.finish()
+        sent = [args for args in world.stream if len(args) > 1]  # a batch is a transaction too
+        assert sent == [next(split(encode(*call))) for call in calls]
+
+
+def test_a_replica_follows_cross_shard_commands_with_expiring_sources(tmp_path: Path) -> None:
+    def run(seed: int) -> None:
+        world = Primary(seed, tmp_path)
+        large = [b"%0100d" % n for n in range(700)]
+        for _ in range(3):
+            pipelines: list[list[Call]] = []
+            for _ in range(40):
+                calls = [*map(tuple, cross_shard_writes(world.random, 4))]
+                calls = [
+                    call for call in calls if call[0] != b"SELECT" and call.count(b"STORE") < 2
+                ]
+                key = b"s%d" % world.random.randrange(5)
+                if world.random.random() < 0.05:
+                    calls.insert(0, ("SADD", key, *large))
+                calls.insert(1, ("PEXPIRE", key, world.random.randint(1, 3)))
+                is_block = world.random.random() < 0.4
+                pipelines.append([("MULTI",), *calls, ("EXEC",)] if is_block else calls)
+            Script(world, pipelines)
+        trouble(world, ROUGH, world.scripts)
+        world.finish()
+
+    each_seed(6, run)

@@ -16,16 +16,35 @@ from protocol.key_specs import key_positions
 from protocol.probes import LARGE
 from protocol.run_flags import QUIET
 from protocol.strategies import Compute, Selection
+from router.worker.commands.replicated import write_as
 from router.worker.transactions.merge import bulk, integer, is_error, is_null, items
 from router.worker.transactions.needs import names_all_keys
 from router.worker.transactions.scope import Shards
-from router.worker.transactions.transactions import ABSENT
+from router.worker.transactions.transactions import ABSENT, Step
 from shards.commands.sort import NOT_A_NUMBER
 
 LARGE_BYTES: Final = 64 << 10
 
 
 async def run_with_copies(
+    shards: Shards, command: Command, args: list[bytes], strategy: Compute
+) -> bytes:
+    transaction = shards.transaction
+    if F.WRITE not in command.flags or not shards.context.coordinator.replicated:
+        return await choose_home(shards, command, args, strategy)
+    await transaction.look()
+    with transaction.at_time():  # replicas must see the same sources
+        return await choose_home(shards, command, args, strategy)
+
+
+async def execute(shards: Shards, command: Command, args: list[bytes] | None, step: Step) -> bytes:
+    """Run the step that completes a command. Replicas get `args`, or with None its result."""
+    if args is None or not command.verbatim or F.WRITE not in command.flags:
+        return (await shards.execute(command, [step]))[0]
+    return (await write_as(shards, args, [step], shards.keys(command, args)))[0]
+
+
+async def choose_home(
     shards: Shards, command: Command, args: list[bytes], strategy: Compute
 ) -> bytes:
     keys = shards.keys(command, args)
@@ -99,10 +118,11 @@ async def run_at(
     remote = {key: value for key, value in values.items() if shards.of(key) != home}
     for key, value in remote.items():
         await transaction.borrow(key, home, value, shards.of(key), key)
+    whole = None if found else args  # fields of the found keys may have expired in their copies
     if shards.in_script and not names_all_keys(command, args):
         args = [b"SHARDIS.SCRIPTED", *args]
     call = [b"SHARDIS.WITH", b"%d" % len(parcels), *map(bulk, parcels), *args]
-    first, *rest = items(*await shards.execute(command, [(home, call)]))
+    first, *rest = items(await execute(shards, command, whole, (home, call)))
     if not rest:
         return [bulk(key) for key in items(first)]
     usage, misses, *used = rest
@@ -162,17 +182,17 @@ async def run_beside_largest(
         else:
             await copy(shards, key, home)
     if target is None or shards.of(target) == home:
-        (answer,) = await shards.execute(command, [(home, [b"SHARDIS.WITH", b"0", *args])])
+        answer = await execute(shards, command, args, (home, [b"SHARDIS.WITH", b"0", *args]))
         pass_usage(shards, items(answer)[1])
         return bulk(items(answer)[0])
     result, reply, usage = await compute(shards, home, target, args)
     pass_usage(shards, usage, but=target)
     if reply == b":0\r\n":
-        await shards.write([b"DEL", target])
+        await execute(shards, command, args, (shards.of(target), [b"DEL", target]))
     elif not is_error(reply):
         await transaction.borrow(target, shards.of(target), result, home, target)
         event = strategy.event or command.name.lower().encode()
-        await shards.write([b"SHARDIS.STORE", target, event])
+        await execute(shards, command, args, (shards.of(target), [b"SHARDIS.STORE", target, event]))
     return reply
 
 

@@ -16,6 +16,7 @@ from protocol.numbers import parse_int64
 from protocol.run_flags import NO_TOUCH, QUIET
 from protocol.strategies import AllOrNone, Compute, FirstNonEmpty, Move, PerKey, PerStream, Rename
 from router.worker.commands.operands import run_with_copies
+from router.worker.commands.replicated import write_as
 from router.worker.transactions.merge import (
     array,
     bulk,
@@ -112,7 +113,7 @@ async def rename(shards: Shards, args: list[bytes], strategy: Rename) -> bytes:
     if shards.context.coordinator.orders_events:  # this one goes between the target's events
         store, drop = [*store, source], [*drop[:2], b""]
     await shards.transaction.borrow(target, shards.of(target), value, shards.of(source), source)
-    await shards.write(store, drop)
+    await write_as(shards, args, [(shards.of(target), store), (shards.of(source), drop)])
     return OK if strategy.overwrites else b":1\r\n"
 
 
@@ -135,11 +136,10 @@ async def move(shards: Shards, command: Command, args: list[bytes], strategy: Mo
         halves = [take, [*give, args[strategy.element_at]]]
     else:
         halves = [[*give, bulk(reply)], take]
-    is_replicated = shards.settings.get("has-replicator") and not shards.transaction.is_block
-    if is_replicated and strategy.replicated_as:
+    whole = None
+    if strategy.replicated_as and not shards.transaction.is_block:
         whole = [strategy.replicated_as, *args[1 : len(args) - blocks]]
-        halves = [[b"SHARDIS.HALF", *half, *whole] for half in halves]
-    await shards.write(*halves)
+    await write_as(shards, whole, [(shards.of(half[1]), half) for half in halves])
     return reply
 
 

@@ -68,6 +68,7 @@ class Shards(Caller):
         self.databases = int(self.settings["databases"])
         self.wait: Wait | None = None  # of a command that blocks
         self.in_script = False
+        self.sequence = 0  # of the last command that was replicated as a whole
         self.begin(Needs())
 
     # Transactions

@@ -94,7 +94,7 @@ class Transaction:
         self.caller = caller
         self.wait = wait
         self.flags = caller.flags
-        self.is_granted = False
+        self.is_granted = self._is_block = False
         self._borrowers: set[int] = set()
         self._answered: asyncio.Future[None] | None = None
         self._native = native.Transaction(context.pool)
@@ -111,7 +111,7 @@ class Transaction:
 
     @property
     def is_block(self) -> bool:
-        return bool(self.flags & MULTI)
+        return self._is_block
 
     @property
     def participants(self) -> Iterable[int]:
@@ -121,6 +121,18 @@ class Transaction:
     def begin_block(self) -> None:
         """Run all further commands at one timestamp, as those of an EXEC or a script."""
         self.flags |= MULTI
+        self._is_block = True
+
+    @contextmanager
+    def at_time(self, time_ms: int = 0) -> Iterator[None]:
+        """Stop the shards' clocks for these commands, by default at the time of the locks."""
+        before, flag = self._native.time_ms, self.flags & MULTI
+        self._native.time_ms = time_ms or before
+        self.flags |= MULTI
+        try:
+            yield
+        finally:
+            self._native.time_ms, self.flags = before, self.flags & ~MULTI | flag
 
     def begin_undo(self) -> None:
         self.flags |= UNDO

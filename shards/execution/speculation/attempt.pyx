@@ -78,6 +78,7 @@ cdef class Attempt:
         self.local = False
         if len(keys) > PATTERN_KEYS_MAX:
             return False
+        self.writes.referred = (self.writes.referred or []) + keys
         for name in keys:
             key = self.runner.keyspace.key(name, self.database)
             if not reach(self, &key):

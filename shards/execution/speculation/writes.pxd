@@ -6,6 +6,8 @@
     a key found expired         a lookup, which expires it on its shard too
     a tracking client's read    a note for the key's shard, which will invalidate it
 
+Replicas get the command in place of such new values; see SHARDIS.PART.
+
 While keyspace events have subscribers, the writes are applied silently. One shard publishes the
 events that the handlers raised instead, so they arrive in Redis's order.
 """
@@ -34,6 +36,7 @@ cdef class Writes:
     cdef bint wakes                     # a key with blocked clients has changed
     cdef uint64_t hits                  # the store's counters before the running command
     cdef uint64_t misses
+    cdef list referred                  # keys that it has found through patterns; None: none
     cdef bint may_convert               # it may turn its first key into a skiplist
 
     cdef void begin(self, const Call *call) noexcept    # before each command

@@ -17,7 +17,7 @@ from protocol.envelope cimport CommandHeader
 from protocol.native cimport likely, unlikely
 from protocol.numbers cimport format_int64
 from protocol.slots cimport key_slot
-from protocol.table cimport CommandSpec
+from protocol.table cimport LOG_VERBATIM, CommandSpec
 from sessions.buffers.queue cimport CommandQueue, add_command, split_command
 from shards.execution.call.runner cimport Call, Runner
 from shards.execution.call.serving cimport Serving
@@ -25,7 +25,7 @@ from shards.execution.state.blocking cimport blocking_queue_of
 from shards.keyspace.entry cimport ENCODING_SKIPLIST, entry_encoding
 from shards.keyspace.keyspace cimport Entry, Key, Store, store_find, store_is_expired
 from shards.keyspace.store cimport LISTEN_CHANGED, LISTEN_LENT
-from shards.lane.effects cimport event_class, event_name
+from shards.lane.effects cimport LISTEN_REPLICAS, event_class, event_name
 from shards.lane.events cimport (
     CLASS_EVICTED, CLASS_EXPIRED, EVENT_EXPIRED, EVENT_KEY_MISS, EVENT_NEW, Event,
 )
@@ -73,6 +73,7 @@ cdef class Writes:
         self.may_convert = (self.runner.table.specs[call.id].traits & TRAIT_CONVERTS
                             and not is_skiplist(self, &call.argv.key))
         self.events.used = 0
+        self.referred = None
         self.hits = self.runner.shard.store.hits
         self.misses = self.runner.shard.store.misses
 
@@ -113,9 +114,7 @@ cdef bint add_changes(Writes writes, const Call *call, bint local, const char *r
         else:
             repeat_per_stream(writes, call)
     elif not splits(spec):
-        for key, count in changed.items():
-            if not put(writes, key, call.database, count, key in created):
-                return False
+        return put_all(writes, call, changed, created)
     elif changed:
         split(writes, spec, split_command(call.argv.raw), changed, reply[:n])
     return True
@@ -166,8 +165,48 @@ cdef bint take_events(Writes writes, dict changed, list created) except -1:
     return has_changed
 
 
-cdef bint put(Writes writes, bytes name, uint32_t database, int64_t changes, bint is_new) except -1:
-    """Add the new value of a key; False if it is large."""
+cdef bint put_all(Writes writes, const Call *call, dict changed, list created) except -1:
+    """Add the new values of a command's keys; False if one is large."""
+    cdef list keys = replicated_keys(writes, call, changed), args, head = None
+    cdef bytes whole = None
+    if keys is not None:
+        head = [b"SHARDIS.PART", b"%d" % writes.queue.count]
+        whole = call.argv.raw[:call.argv.raw_length]
+    for key, count in changed.items():
+        args = put(writes, key, call.database, count, key in created)
+        if args is None:
+            return False
+        if keys is None:
+            add(writes, args, 1)
+            continue
+        args = [*head, whole if count else b"", *args]
+        append(writes, [b"SHARDIS.SILENT", *args] if writes.announced else args,
+               key_slot(key, len(key)))
+        if count:
+            whole = b""
+    if keys is not None:
+        for slot in {key_slot(key, len(key)): None for key in keys if key not in changed}:
+            append(writes, [*head, b""], slot)
+    return True
+
+
+cdef list replicated_keys(Writes writes, const Call *call, dict changed):
+    """All keys that a command has used, if replicas are to run the command itself; else None."""
+    cdef Runner runner = writes.runner
+    if not (runner.shard.store.listening & LISTEN_REPLICAS
+            and runner.table.specs[call.id].logging & LOG_VERBATIM
+            and runner.table.specs[call.id].flags & FLAG_WRITE):
+        return None
+    cdef list args = split_command(call.argv.raw)
+    cdef list keys = [args[at] for at in runner.table.keys(call.id, args)]
+    if writes.referred is None:
+        return keys
+    # Fields that have expired in a copy would still be there on a replica.
+    return keys + writes.referred if changed.keys().isdisjoint(writes.referred) else None
+
+
+cdef list put(Writes writes, bytes name, uint32_t database, int64_t changes, bint is_new):
+    """The command that gives a key its new value; None if that is large."""
     cdef Store *store = writes.runner.shard.store
     cdef Key key = writes.runner.keyspace.key(name, database)
     cdef Entry *entry = store_find(store, &key)
@@ -177,13 +216,12 @@ cdef bint put(Writes writes, bytes name, uint32_t database, int64_t changes, bin
     parcel.used = 0
     if entry != NULL and not store_is_expired(store, entry):
         if parcel_is_large(store, entry):
-            return False
+            return None
         parcel_write(parcel, entry)
     cdef list args = [b"SHARDIS.PUT", name, parcel.data[:parcel.used], digits[:n]]
     if parcel.used and not is_new:
         args.append(b"OVERWRITE")
-    add(writes, args, 1)
-    return True
+    return args
 
 
 cdef int split(Writes writes, const CommandSpec *spec, list args, dict changed,

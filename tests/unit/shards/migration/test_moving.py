@@ -360,7 +360,8 @@ def test_half_of_a_list_move_does_not_restart_the_copy(pair: Pair) -> None:
     pair.source.call("RPUSH", "large", *("z" * 500 for _ in range(4000)))
     pair.begin()
     pair.copy()
-    pair.source.call("SHARDIS.HALF", "SHARDIS.POP", "large", "RIGHT", "RPOPLPUSH", "large", "o")
+    whole = b"*3\r\n$9\r\nRPOPLPUSH\r\n$5\r\nlarge\r\n$1\r\no\r\n"
+    pair.source.call("SHARDIS.PART", 1, whole, "SHARDIS.POP", "large", "RIGHT")
     assert pair.source.read(seals=True)["sealed"]
 
 

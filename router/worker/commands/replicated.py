@@ -1,0 +1,33 @@
+"""Sends a cross-shard command to the replicas as itself, instead of as its writes."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from itertools import chain
+
+from protocol.requests import encode
+from router.worker.transactions.scope import Shards
+from router.worker.transactions.transactions import Step, by_shard
+
+
+async def write_as(
+    shards: Shards, whole: list[bytes] | None, writes: list[Step], sources: Sequence[bytes] = ()
+) -> list[bytes]:
+    """Run the writes of the command `whole`, of which the first counts its changes.
+
+    Replicas get the command if that write has changed anything, or with None the writes. Any of the
+    `sources` that has expired is removed first, so the clock must have stood still since they were
+    read.
+    """
+    if whole is None or not shards.context.coordinator.replicated:
+        return await shards.transaction.write(writes)
+    shards.sequence += 1
+    head = [b"SHARDIS.PART", b"%d" % shards.sequence]
+    (first, write), *rest = writes
+    keys = by_shard((shards.of(key), [key]) for key in sources)
+    meets = {shard: [b"SHARDIS.MEET", *chain(*some)] for shard, some in keys.items()}
+    before: list[Step] = [(first, meets.pop(first))] if first in meets else []
+    steps = [*before, (first, [*head, encode(whole), *write])]
+    steps += [(shard, [*head, b"", *command]) for shard, command in (*rest, *meets.items())]
+    replies = await shards.transaction.write(steps)
+    return replies[len(before) : len(before) + len(writes)]
