@@ -9,10 +9,13 @@ from functools import partial
 
 from replication.replica.errors import BadData, LinkError, PartlyApplied, printable
 from replication.replica.loading import ask_router
-from replication.replica.rounds import NotStarted, RoundRunner, failures_in, is_dependent
+from replication.replica.rounds import (
+    LargeOperands, NotStarted, RoundRunner, failures_in, is_dependent,
+)
 from replication.replica.routing import Routing
 from replication.replica.splitter import Splitter
 from replication.replica.tasks import uninterrupted
+from router.worker.transactions.scope import Shards
 from router.worker.transactions.shard_client import ShardLost
 
 cimport cython
@@ -26,8 +29,11 @@ GATHER_BYTES = 32 << 10
 """A busy stream is left to pile up briefly, or tiny rounds would keep the shards locked."""
 HURRY_SECONDS = 1.0
 """Nothing is gathered for this long after a GETACK: clients of the primary are using WAIT."""
+LARGE_SECONDS = 1.0
+LARGE_KEYS_MAX = 4096
+"""Keys that were too large to copy are remembered for so long, and up to so many."""
 APPLY_HEAD = b"*2\r\n$13\r\nSHARDIS.APPLY\r\n$%d\r\n"
-APPLIED = b"*1\r\n$0\r\n\r\n"
+APPLIED = b"*3\r\n$0\r\n\r\n*0\r\n*0\r\n"
 """Its reply without exports or failures."""
 OUT_OF_STEP = "The dataset no longer matches the stream, a full sync is needed"
 SHARD_FAILED = "A shard failed while applying the master's stream"
@@ -60,7 +66,7 @@ cdef class Applier:
     cdef bytes _source          # for MONITOR
     cdef set _logged            # names of commands that have failed
     cdef bint _awaits_disk, _is_sleeping, _is_torn
-    cdef double _hurry_until
+    cdef double _hurry_until, _large_until
     cdef Round _running
     cdef object _round_ended    # an event, while anybody waits for that
     cdef object _stopped
@@ -121,6 +127,7 @@ cdef class Applier:
         if shards.ranges is not self._ranges:  # every topology brings a new list
             self._ranges = shards.ranges
             self._routing.set_slots(shards.ranges, len(shards.epochs))
+        self._routing.is_ordered = self._host.coordinator.orders_events and len(shards.epochs) > 1
         return self._splitter.split()
 
     def _resume(self):
@@ -163,7 +170,7 @@ cdef class Applier:
         if not round.shards:
             self._commit(round)
             return
-        is_simple = round.waves == 1 and not round.sorts and not self._splitter.may_fail
+        is_simple = not is_dependent(round) and not self._splitter.may_fail
         if is_simple and len(round.shards) == 1 and not round.is_large:
             if self._dispatcher.absence_of(round.shards) is not None:
                 raise NotStarted
@@ -197,8 +204,8 @@ cdef class Applier:
 
     async def _run_transaction(self, round):
         runner = RoundRunner(
-            self._host.transactions, round, self._check, partial(self._consume, round),
-            may_fail=self._splitter.may_fail)
+            Shards(self._host.services, self._session), round, self._check,
+            partial(self._consume, round), may_fail=self._splitter.may_fail)
         try:
             self._check_committed(await runner.run())
         except Exception as error:
@@ -216,6 +223,11 @@ cdef class Applier:
             self._round_ended = None
         if error is None:
             self._commit(round)
+            self._advance()
+        elif isinstance(error, LargeOperands):
+            if not self._routing.large:
+                self._large_until = self._status.last_io + LARGE_SECONDS
+            self._routing.large.update(error.keys)
             self._advance()
         elif isinstance(error, NotStarted):
             self._sleep(RETRY_SECONDS)
@@ -240,6 +252,9 @@ cdef class Applier:
         self._history.database = round.database
         self._history.append(round.raw)
         status.rounds += 1
+        large = self._routing.large
+        if large and (status.last_io > self._large_until or len(large) > LARGE_KEYS_MAX):
+            large.clear()
         if round.wants_ack:
             self._acknowledge()
             self._hurry_until = status.last_io + HURRY_SECONDS

@@ -2,12 +2,15 @@
 
 Most rounds have one *wave*, in which all shards run their parts in parallel. A command that spans
 shards becomes an *export*, whose reply is kept, and an *import* in a later wave, which gets that
-reply as its last argument.
+reply as its last argument. A command that does not fit this scheme is a *step*, which runs alone
+between two waves.
 
 Contract
 1. Commands on the same slot run in stream order. Others may be reordered, which no reader can see
    because a round is one transaction.
 2. So the number of waves is the longest chain of dependencies, not the number of commands.
+3. If `is_ordered`, each command is annotated with its place in the stream, so that the keyspace
+   events of all shards can be put back into that order.
 """
 
 from libc.stdint cimport int32_t, uint32_t
@@ -28,7 +31,10 @@ cdef class Round:
     cdef readonly bint wants_ack
     cdef readonly uint32_t waves
     cdef readonly set shards            # those that have a part
-    cdef readonly dict sorts            # wave -> (shard, database, arguments): a SORT after it
+    cdef readonly dict steps            # wave -> (database, id, arguments) of the step after it
+    cdef readonly dict assumed_small    # index in `values` -> the key that it is to be a copy of
+    cdef readonly bint is_ordered
+    cdef uint32_t sequence              # the place of the next command
     cdef uint32_t shard_count
     cdef list table                     # Part or None, at wave * shard_count + shard
     cdef list values                    # raw replies of exports

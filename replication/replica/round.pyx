@@ -7,8 +7,9 @@ from cpython.bytes cimport PyBytes_FromStringAndSize
 from libc.stdint cimport uint32_t
 from libc.stdlib cimport calloc, free
 
-from protocol.buffer cimport buffer_append, buffer_free
+from protocol.buffer cimport buffer_append, buffer_free, buffer_reserve
 from protocol.native cimport unlikely
+from protocol.numbers cimport format_int64
 from protocol.slots cimport SLOTS
 from shards.memory.moves cimport take_piece
 
@@ -49,12 +50,14 @@ cdef bytes complete(Part part, list values):
 
 @cython.final
 cdef class Round:
-    def __cinit__(self, uint32_t shard_count, int database):
+    def __cinit__(self, uint32_t shard_count, int database, bint is_ordered):
+        self.is_ordered = is_ordered
         self.shard_count = shard_count
         self.database = database
         self.waves = 1
         self.shards = set()
-        self.sorts = {}
+        self.steps = {}
+        self.assumed_small = {}
         self.table = [None] * shard_count
         self.values = []
 
@@ -80,10 +83,15 @@ cdef class Round:
                     yield shard, take_piece(&part.text, &taken, PIECE_BYTES)
 
     def answered(self, uint32_t wave, uint32_t shard, list replies not None):
-        """Record the raw replies of a part's exports."""
+        """Record the raw replies of a part's exports. Returns the keys that were too large."""
         cdef Part part = self.table[wave * self.shard_count + shard]
+        cdef list large = []
+        cdef bytes reply
         for index, reply in zip(part.exports, replies, strict=True):
             self.values[index] = reply
+            if unlikely(reply[0] == c":"):
+                large.append(self.assumed_small[index])
+        return large
 
     def check(self):
         """Raise AssertionError unless every value is exported before it is imported."""
@@ -115,6 +123,11 @@ cdef class Round:
             part.database = self.database
             select = encode([b"SELECT", b"%d" % self.database])
             buffer_append(&part.text, <const char *>select, len(select))
+        if unlikely(self.is_ordered):
+            buffer_append(&part.text, b"#=", 2)
+            part.text.used += format_int64(buffer_reserve(&part.text, 24), self.sequence)
+            buffer_append(&part.text, b"\n", 1)
+            self.sequence += 1
         return part
 
     cdef int delay(self, uint32_t slot, uint32_t wave) except -1:

@@ -1,7 +1,16 @@
 """Adds one command of the primary's stream to a round, split up if its keys span shards.
 
-The primary only propagates commands that succeeded, so their conditions need no second check:
-MSETNX is MSET, RENAMENX is RENAME, and SMOVE is SREM plus SADD.
+It implements the cross-shard strategies (protocol/strategies.py). The primary only propagates
+commands that succeeded, so their conditions need no second check.
+
+    PerKey, AllOrNone   one command per key
+    Move, Rename        an export from the source, and an import into the target
+    Compute             the command itself on one shard, *home*, with copies of the other sources;
+                        if the destination is elsewhere, it imports the result
+    anything else       a step
+
+A command that may read only part of a source never copies a large one. Sources are assumed to be
+small unless they are in `large`. If that proves wrong, the round is rolled back and split again.
 """
 
 from libc.stdint cimport int32_t, uint8_t, uint16_t, uint32_t
@@ -14,6 +23,8 @@ from replication.replica.round cimport Part, Round
 cdef class Routing:
     cdef NativeTable table
     cdef bytes kinds                # Kind, by command id
+    cdef readonly set large         # keys that were found too large to copy
+    cdef public bint is_ordered     # see round.pxd
     cdef uint32_t databases
     cdef uint32_t shard_count
     cdef uint16_t owners[16384]     # shard, by slot
@@ -24,7 +35,7 @@ cdef class Routing:
     cdef Buffer scratch             # holds the next three
     cdef uint32_t *indexes          # of its keys among the arguments
     cdef uint32_t *slots
-    cdef uint8_t *accesses
+    cdef uint8_t *accesses          # KeyAccess
     cdef uint32_t key_count
 
     # `id` is what the table's lookup returned. Raises BadData.

@@ -2,60 +2,58 @@
 
 from persistence.aof.unsupported import command_refusal
 from protocol.commands import F, Place
+from protocol.errors import CommandError
+from protocol.strategies import Selection
 from replication.replica.errors import BadData, printable
+from replication.replica.framing import FRAMING
 
 cimport cython
 from libc.stdint cimport int32_t, int64_t, uint8_t, uint16_t, uint32_t
-from libc.string cimport strlen
+from libc.string cimport strlen, strncasecmp
 
 from protocol.buffer cimport buffer_append, buffer_free, buffer_reserve
+from protocol.cross cimport (
+    CROSS_ALL_OR_NONE, CROSS_COMPUTE, CROSS_MOVE, CROSS_PER_KEY, CROSS_RENAME,
+    TRAIT_MAY_LEAVE_DATABASE,
+)
 from protocol.native cimport likely, unlikely
-from protocol.numbers cimport parse_int64
+from protocol.numbers cimport format_int64, parse_int64
 from protocol.reply cimport reply_bulk, reply_header
 from protocol.resp cimport Scan, Span
 from protocol.slots cimport SLOTS, key_slot
 from protocol.table cimport (
-    ACCESS_READ, ACCESS_WRITE, KEYS_RANGE, UNKNOWN_SUBCOMMAND, CommandSpec, NativeTable, takes,
+    ACCESS_READ, ACCESS_WRITE, EXTRACT_MIGRATE, KEYS_RANGE, UNKNOWN_SUBCOMMAND, CommandSpec,
+    KeySpec, NativeTable, takes,
 )
 from replication.replica.round cimport Part, Round, wave_of
 
 cdef enum Kind:
     UNSUPPORTED
     IGNORED
-    SELECT
-    REPLCONF
+    DATABASE                    # selects one
+    OPTIONS                     # of the link
     GLOBAL                      # runs in every shard
-    PUBLISH
-    KEYED                       # this and all that follow have keys
-    EACH_KEY
-    EACH_PAIR
-    MSETEX
-    SMOVE
-    LMOVE
-    RENAME
-    SORT
-    GEORADIUS
+    MESSAGE
+    KEYED
 
-cdef dict KINDS = {
-    "PING": IGNORED, "MULTI": IGNORED, "EXEC": IGNORED, "SELECT": SELECT, "REPLCONF": REPLCONF,
-    "SCRIPT|LOAD": GLOBAL, "SCRIPT|FLUSH": GLOBAL, "PUBLISH": PUBLISH, "SPUBLISH": PUBLISH,
-    "DEL": EACH_KEY, "UNLINK": EACH_KEY, "MSET": EACH_PAIR, "MSETNX": EACH_PAIR, "MSETEX": MSETEX,
-    "SMOVE": SMOVE, "LMOVE": LMOVE, "RPOPLPUSH": LMOVE, "RENAME": RENAME, "RENAMENX": RENAME,
-    "SORT": SORT, "GEORADIUS": GEORADIUS, "GEORADIUSBYMEMBER": GEORADIUS, "MIGRATE": UNSUPPORTED,
-    "CLUSTER|SETSLOT": IGNORED,     # Valkey sends it; it changes no data
-}
+cdef enum:
+    NONE = 0xFFFFFFFF           # key or shard
+
+cdef dict FRAMING_KINDS = {"ignored": IGNORED, "database": DATABASE, "options": OPTIONS}
 
 
-cdef int kind_of(command) except -1:
-    if command.name in KINDS:
-        return KINDS[command.name]
-    if command.flags & (F.INTERNAL | F.NO_MANDATORY_KEYS):
+cdef int kind_of(command, const CommandSpec *spec) except -1:
+    if command.name in FRAMING:
+        return FRAMING_KINDS[FRAMING[command.name]]
+    if command.flags & (F.INTERNAL | F.NO_MANDATORY_KEYS) or spec.extractor == EXTRACT_MIGRATE:
         return UNSUPPORTED
-    if command.place is Place.FANOUT and F.WRITE in command.flags:
-        return GLOBAL
-    if command.place is Place.SHARD and command.flags & (F.WRITE | F.READONLY):
-        return KEYED
-    return UNSUPPORTED
+    if command.place is Place.FANOUT:
+        return GLOBAL if F.WRITE in command.flags or command.group == "scripting" else UNSUPPORTED
+    if command.place is not Place.SHARD:
+        return UNSUPPORTED
+    if F.PUBSUB in command.flags:
+        return MESSAGE if F.MAY_REPLICATE in command.flags else UNSUPPORTED
+    return KEYED if command.flags & (F.WRITE | F.READONLY) else UNSUPPORTED
 
 
 @cython.final
@@ -64,7 +62,9 @@ cdef class Routing:
         self.table = table
         self.databases = databases
         self.shard_count = 1
-        self.kinds = bytes([kind_of(table.table.by_id[id]) for id in range(table.count)])
+        self.large = set()
+        self.kinds = bytes([
+            kind_of(table.table.by_id[id], &table.specs[id]) for id in range(table.count)])
 
     def __dealloc__(self):
         buffer_free(&self.scratch)
@@ -97,21 +97,21 @@ cdef class Routing:
                   and <uint32_t>spec.key_first < scanned.argc):
             slot = slot_at(self, spec.key_first)
             return copy(self, round.part(wave_of(round, slot), self.owners[slot]))
-        if kind == PUBLISH:
+        if kind == MESSAGE:
             return copy(self, round.part(round.waves - 1, 0))
         if kind == GLOBAL:
             return add_everywhere(self)
-        if kind >= KEYED:
-            find_keys(self, spec, kind)
-            if kind == SORT and self.shard_count > 1 and has_patterns(self):
-                add_sort(self)
+        if kind == KEYED:
+            find_keys(self, spec)
+            if spec.incomplete and self.shard_count > 1 and may_find_keys(self, spec):
+                add_step(self, spec)
             elif add_unsplit(self):
                 return 0
             else:
-                add_split(self, kind)
-        elif kind == SELECT:
+                add_split(self, spec)
+        elif kind == DATABASE:
             select(self)
-        elif kind == REPLCONF:
+        elif kind == OPTIONS:
             round.wants_ack |= scanned.argc > 1 and word(self, 1).upper() == b"GETACK"
         elif kind != IGNORED:
             raise refusal(self, "unsupported command")
@@ -139,7 +139,7 @@ cdef inline uint32_t slot_at(Routing self, uint32_t index) noexcept:
     return key_slot(self.raw + span.offset, span.length)
 
 
-cdef int find_keys(Routing self, const CommandSpec *spec, uint8_t kind) except -1:
+cdef int find_keys(Routing self, const CommandSpec *spec) except -1:
     cdef size_t size = <size_t>self.scanned.argc * (spec.key_spec_count + 1)    # specs may overlap
     cdef const Span *spans = self.scanned.spans
     cdef uint32_t i, argc = self.scanned.argc
@@ -148,9 +148,9 @@ cdef int find_keys(Routing self, const CommandSpec *spec, uint8_t kind) except -
     self.accesses = <uint8_t *>(self.slots + size)
     self.key_count = self.table.key_accesses(
         spec.id, self.raw, spans, argc, self.indexes, self.accesses, <uint32_t>size)
-    if kind == GEORADIUS:
-        find_store_option(self, -spec.arity)
-    elif self.key_count == 0:   # the ACL rules see no key in a PFMERGE without sources
+    if self.key_count > 1 and spec.strategy == CROSS_COMPUTE:
+        find_destination_option(self, spec)
+    elif self.key_count == 0:   # the ACL rules see no key if an optional range of keys is empty
         if self.table.key_indexes(spec.id, self.raw, spans, argc, self.indexes, 1) != 1:
             raise refusal(self, "no valid keys in")
         self.key_count = 1
@@ -159,28 +159,39 @@ cdef int find_keys(Routing self, const CommandSpec *spec, uint8_t kind) except -
     return 0
 
 
-cdef int find_store_option(Routing self, uint32_t at) except -1:
-    """The last STORE or STOREDIST wins, whereas the key specs name the first of each."""
-    self.key_count, self.indexes[0], self.accesses[0] = 1, 1, ACCESS_READ
+cdef void find_destination_option(Routing self, const CommandSpec *spec) noexcept:
+    """Of options that name a destination the last wins, but key specs find the first of each."""
+    cdef const KeySpec *keys = &self.table.key_specs[spec.key_spec_first]
+    cdef const Span *span
+    cdef uint32_t i, at = <uint32_t>-spec.arity
+    if spec.key_spec_count < 2 or not keys[1].keyword_length:
+        return
+    self.key_count = 1
     while at + 1 < self.scanned.argc:
-        if word(self, at).upper() in (b"STORE", b"STOREDIST"):
-            at += 1
-            self.accesses[self.key_count - 1] = ACCESS_READ
-            self.indexes[self.key_count], self.accesses[self.key_count] = at, ACCESS_WRITE
-            self.key_count += 1
+        span = &self.scanned.spans[at]
         at += 1
-    return 0
+        for i in range(1, spec.key_spec_count):
+            if span.length == keys[i].keyword_length and not strncasecmp(
+                    self.raw + span.offset, keys[i].keyword, span.length):
+                self.accesses[self.key_count - 1] = ACCESS_READ
+                self.indexes[self.key_count], self.accesses[self.key_count] = at, ACCESS_WRITE
+                self.key_count += 1
+                at += 1
+                break
 
 
-cdef bint has_patterns(Routing self) except -1:
-    return b"*" in b"".join(words(self)[2:])
+cdef inline object strategy_of(Routing self, const CommandSpec *spec):
+    return self.table.table.by_id[spec.id].cross
 
 
-cdef bint is_left(Routing self, uint32_t index) except -1:
-    side = word(self, index).upper()
-    if side != b"LEFT" and side != b"RIGHT":
-        raise refusal(self, "syntax error in")
-    return side == b"LEFT"
+cdef bint may_find_keys(Routing self, const CommandSpec *spec) except -1:
+    """Whether a command with incomplete key specs may use keys that it does not name."""
+    only_if = strategy_of(self, spec).only_if
+    return only_if is None or not only_if(words(self))
+
+
+cdef inline uint32_t owner_of(Routing self, uint32_t key) noexcept:
+    return self.owners[self.slots[key]]
 
 
 cdef int select(Routing self) except -1:
@@ -208,6 +219,11 @@ cdef inline void put_text(Part part, const char *text) noexcept:
     reply_bulk(&part.text, text, strlen(text))
 
 
+cdef inline void put_number(Part part, int64_t number) noexcept:
+    cdef char digits[24]
+    reply_bulk(&part.text, digits, <size_t>format_int64(digits, number))
+
+
 cdef inline size_t begin(Part part, uint32_t argc) noexcept:
     """Start a command that stays out of the stats; returns its offset in the part."""
     cdef size_t start = part.text.used
@@ -217,7 +233,7 @@ cdef inline size_t begin(Part part, uint32_t argc) noexcept:
 
 
 cdef inline Part part_of(Routing self, uint32_t key):
-    return self.round.part(wave_of(self.round, self.slots[key]), self.owners[self.slots[key]])
+    return self.round.part(wave_of(self.round, self.slots[key]), owner_of(self, key))
 
 
 cdef size_t begin_on(Routing self, Part part, uint32_t argc, const char *name,
@@ -227,6 +243,23 @@ cdef size_t begin_on(Routing self, Part part, uint32_t argc, const char *name,
     put(self, part, self.indexes[key])
     return start
 
+
+cdef size_t put_command(Part part, list args, uint32_t imported=0) except? 0:
+    """Write a strategy's command, without the arguments that are to be imported."""
+    cdef size_t start = begin(part, <uint32_t>len(args) + imported)
+    cdef bytes arg
+    for arg in args:
+        reply_bulk(&part.text, arg, len(arg))
+    return start
+
+
+cdef Part importing_part(Routing self, uint32_t key, uint32_t wave):
+    """The part in which a key can import what was exported in a wave."""
+    self.round.delay(self.slots[key], max(wave_of(self.round, self.slots[key]), wave + 1))
+    return part_of(self, key)
+
+
+# Strategies
 
 cdef int add_everywhere(Routing self) except -1:
     cdef uint32_t shard, wave = self.round.fence()
@@ -239,125 +272,198 @@ cdef int add_everywhere(Routing self) except -1:
     return 0
 
 
-cdef int add_sort(Routing self) except -1:
-    """BY and GET may read any key, so the command runs between two waves."""
+cdef int add_step(Routing self, const CommandSpec *spec) except -1:
     cdef Round round = self.round
     cdef uint32_t wave = round.fence()
-    round.sorts[wave] = home_of(self), round.database, words(self)
+    round.steps[wave] = round.database, spec.id, words(self)
     round.shards.update(range(self.shard_count))
     round.part(wave, 0)         # the wave must exist, even if it is empty
     round.floor = wave + 1
     return 0
 
 
-cdef uint32_t join(Routing self, uint32_t home) except? 0:
+cdef uint32_t wave_at(Routing self, uint32_t home, uint32_t but) noexcept:
     """The first wave in which a shard has its own keys ready, and the exports of the others."""
     cdef uint32_t i, wave = 0
     for i in range(self.key_count):
-        wave = max(wave, wave_of(self.round, self.slots[i]) + (self.owners[self.slots[i]] != home))
+        if i != but:
+            wave = max(wave, wave_of(self.round, self.slots[i]) + (owner_of(self, i) != home))
+    return wave
+
+
+cdef uint32_t join(Routing self, uint32_t home, uint32_t but=NONE) except? 0:
+    """Make home's keys wait for `wave_at`, and return it."""
+    cdef uint32_t i, wave = wave_at(self, home, but)
     for i in range(self.key_count):
-        if self.owners[self.slots[i]] == home:
+        if owner_of(self, i) == home:
             self.round.delay(self.slots[i], wave)
     return wave
 
 
 cdef bint add_unsplit(Routing self) except -1:
-    cdef uint32_t i, home = self.owners[self.slots[0]]
+    cdef uint32_t i, home = owner_of(self, 0)
     for i in range(1, self.key_count):
-        if self.owners[self.slots[i]] != home:
+        if owner_of(self, i) != home:
             return False
     copy(self, self.round.part(join(self, home), home))
     return True
 
 
-cdef int add_split(Routing self, uint8_t kind) except -1:
-    cdef uint32_t i
-    cdef Part part
-    cdef bint plain
-    if kind == EACH_KEY:
-        for i in range(self.key_count):
-            part = part_of(self, i)
-            begin(part, 2)
-            put(self, part, 0)
-            put(self, part, self.indexes[i])
-    elif kind == EACH_PAIR or kind == MSETEX:
-        add_sets(self)
-    elif kind == SMOVE:
-        for i in range(2):
-            part = part_of(self, i)
-            begin_on(self, part, 3, b"SADD" if i else b"SREM", i)
-            put(self, part, 3)
-    elif kind == LMOVE:
-        plain = self.scanned.argc == 3
-        add_move(self, b"LPOP" if not plain and is_left(self, 3) else b"RPOP",
-                 b"LPUSH" if plain or is_left(self, 4) else b"RPUSH")
-    elif kind == RENAME:
-        add_move(self, b"SHARDIS.RENAMEFROM", b"SHARDIS.RENAMETO")
-    else:
-        add_with_copies(self, home_of(self))
+cdef int add_split(Routing self, const CommandSpec *spec) except -1:
+    try:
+        if spec.strategy == CROSS_PER_KEY:
+            add_per_key(self, spec.key_step)
+        elif spec.strategy == CROSS_ALL_OR_NONE:
+            add_all(self, self.table.table.by_id[spec.id])
+        elif spec.strategy == CROSS_MOVE:
+            add_move(self, strategy_of(self, spec))
+        elif spec.strategy == CROSS_RENAME:
+            add_rename(self)
+        elif spec.strategy == CROSS_COMPUTE:
+            add_compute(self, spec)
+        else:
+            add_step(self, spec)
+    except CommandError:
+        raise refusal(self, "invalid arguments for") from None
     return 0
 
 
-cdef int add_sets(Routing self) except -1:
-    """One SET per pair, each with the expiry options that follow the pairs."""
-    cdef uint32_t i, at, end = self.indexes[self.key_count - 1] + 2
+cdef int add_per_key(Routing self, uint32_t step) except -1:
+    cdef uint32_t i, at
     cdef Part part
-    if end > self.scanned.argc:
+    if self.indexes[self.key_count - 1] + step > self.scanned.argc:
         raise refusal(self, "wrong number of arguments for")
-    cdef list options = [
-        at for at in range(end, self.scanned.argc) if word(self, at).upper() not in (b"NX", b"XX")
-    ]
     for i in range(self.key_count):
         part = part_of(self, i)
-        begin_on(self, part, 3 + len(options), b"SET", i)
-        put(self, part, self.indexes[i] + 1)
-        for at in options:
+        begin(part, 1 + step)
+        put(self, part, 0)
+        for at in range(self.indexes[i], self.indexes[i] + step):
             put(self, part, at)
     return 0
 
 
-cdef int add_move(Routing self, const char *take, const char *give) except -1:
-    """Take something out of the first key, and add it to the second."""
-    cdef uint32_t home = self.owners[self.slots[1]]
-    cdef Part part = part_of(self, 0)
-    value = self.round.export(part)
-    begin_on(self, part, 2, take, 0)
-    part = self.round.part(join(self, home), home)
-    start = begin_on(self, part, 3, give, 1)
+cdef int add_all(Routing self, command) except -1:
+    cdef list args = words(self)
+    cdef uint32_t i, at, step = command.keys[0].step
+    command.cross.must_exist(args, 0)
+    for i in range(self.key_count):
+        at = self.indexes[i]
+        put_command(part_of(self, i), command.cross.write(args, args[at:at + step]))
+    return 0
+
+
+cdef int add_move(Routing self, move) except -1:
+    cdef Round round = self.round
+    cdef list args = words(self), take = move.take(args), give = move.give(args)
+    cdef Part part
+    if move.element_at:
+        put_command(part_of(self, 0), take)
+        put_command(part_of(self, 1), [*give, args[move.element_at]])
+        return 0
+    round.sequence += 1         # the target's events come first
+    part = part_of(self, 0)
+    value = round.export(part)
+    put_command(part, move.peek(args))
+    put_command(part, take)
+    round.sequence -= 2
+    part = importing_part(self, 1, wave_of(round, self.slots[0]))
+    round.sequence += 1
+    start = put_command(part, give, 1)
     part.imports.append((start, part.text.used, value, 1))
     return 0
 
 
-cdef int32_t home_of(Routing self) except -1:
-    """The shard of the one key that the command writes."""
-    cdef uint32_t i, written = 0, slot = 0
+cdef int add_rename(Routing self) except -1:
+    """The source's event falls between the target's, so in an ordered round it is raised there."""
+    cdef bint is_ordered = self.round.is_ordered
+    cdef Part part = part_of(self, 0)
+    value = self.round.export(part)
+    begin_on(self, part, 3, b"SHARDIS.RENAMEFROM", 0)
+    put_number(part, not is_ordered)
+    part = importing_part(self, 1, wave_of(self.round, self.slots[0]))
+    start = begin_on(self, part, 3 + is_ordered, b"SHARDIS.RENAMETO", 1)
+    if is_ordered:
+        put(self, part, self.indexes[0])
+    part.imports.append((start, part.text.used, value, 1))
+    return 0
+
+
+cdef int add_compute(Routing self, const CommandSpec *spec) except -1:
+    cdef uint32_t i, home, target = NONE
     for i in range(self.key_count):
         if self.accesses[i] & ACCESS_WRITE:
-            slot = self.slots[i]
-            written += 1
-    if written != 1:
-        raise refusal(self, "unsupported cross-shard command")
-    return self.owners[slot]
+            target = i
+    if target == NONE:
+        return add_step(self, spec)
+    selection = strategy_of(self, spec).selective
+    if self.accesses[target] & ACCESS_READ or spec.traits & TRAIT_MAY_LEAVE_DATABASE:
+        return add_using(self, owner_of(self, target), target, False)
+    if selection is Selection.RANGE:
+        return add_using(self, owner_of(self, target == 0), target, False)
+    home = NONE
+    if selection is not None and self.large:
+        for i in range(self.key_count):
+            if i != target and word(self, self.indexes[i]) in self.large:
+                if home != NONE and home != owner_of(self, i):
+                    return add_step(self, spec)
+                home = owner_of(self, i)
+    if home == NONE:
+        home = best_home(self, target)
+    return add_using(self, home, target, selection is not None)
 
 
-cdef int add_with_copies(Routing self, uint32_t home) except -1:
-    """Run the command where it writes, with copies of the keys that it reads elsewhere."""
-    cdef uint32_t i
+cdef uint32_t best_home(Routing self, uint32_t target) noexcept:
+    """The shard of the source that is ready last, or the destination's if that is no slower.
+
+    Home's sources wait for the others. Were the destination always home, commands with the same
+    sources would make these wait for each other in turn, and take one wave each.
+    """
+    cdef uint32_t i, wave, latest = 0, home = NONE, destination = owner_of(self, target)
+    cdef bint is_shared = False, has_source = False
+    for i in range(self.key_count):
+        if i != target:
+            is_shared |= home != NONE and home != owner_of(self, i)
+            has_source |= owner_of(self, i) == destination
+            wave = wave_of(self.round, self.slots[i])
+            if home == NONE or wave > latest:
+                home, latest = owner_of(self, i), wave
+    if is_shared and (
+            not has_source or wave_at(self, destination, target) <= wave_at(self, home, target)):
+        return destination
+    return home
+
+
+cdef int add_using(Routing self, uint32_t home, uint32_t target, bint only_small) except -1:
+    """Run the command at home, with copies of the sources elsewhere."""
+    cdef Round round = self.round
+    cdef bint is_away = owner_of(self, target) != home
+    cdef uint32_t i, wave, copies = 0
     cdef Part part
-    cdef list foreign = [i for i in range(self.key_count) if self.owners[self.slots[i]] != home]
-    first = len(self.round.values)
-    for i in foreign:
-        part = part_of(self, i)
-        self.round.export(part)
-        begin_on(self, part, 2, b"SHARDIS.PACK", i)
-    part = self.round.part(join(self, home), home)
-    start = begin(part, 2 + self.scanned.argc + 2 * len(foreign))
-    count = b"%d" % self.scanned.argc
+    first = len(round.values)
+    for i in range(self.key_count):
+        if i != target and owner_of(self, i) != home:
+            part = part_of(self, i)
+            value = round.export(part)
+            begin_on(self, part, 2, b"SHARDIS.PACKSMALL" if only_small else b"SHARDIS.PACK", i)
+            if only_small:
+                round.assumed_small[value] = word(self, self.indexes[i])
+            copies += 1
+    wave = join(self, home, target if is_away else NONE)
+    part = round.part(wave, home)
+    value = round.export(part) if is_away else None
+    start = begin(part, 3 + self.scanned.argc + 2 * copies)
     put_text(part, b"SHARDIS.USING")
-    put_text(part, count)
+    put_number(part, self.indexes[target] if is_away else 0)
+    put_number(part, self.scanned.argc)
     for i in range(self.scanned.argc):
         put(self, part, i)
-    for i in foreign:
-        put(self, part, self.indexes[i])
-    part.imports.append((start, part.text.used, first, len(foreign)))
+    for i in range(self.key_count):
+        if i != target and owner_of(self, i) != home:
+            put(self, part, self.indexes[i])
+    if copies:
+        part.imports.append((start, part.text.used, first, copies))
+    if is_away:
+        part = importing_part(self, target, wave)
+        start = begin_on(self, part, 3, b"SHARDIS.RESULT", target)
+        part.imports.append((start, part.text.used, value, 1))
     return 0

@@ -152,7 +152,7 @@ cdef class Splitter:
 
     cdef Round _build(self, size_t limit, size_t *length):
         """`length` covers the units that were added, also if the next one raises."""
-        cdef Round round = Round(self.routing.shard_count, self.database)
+        cdef Round round = Round(self.routing.shard_count, self.database, self.routing.is_ordered)
         cdef size_t at = 0, end
         length[0] = 0
         self.may_fail = False

@@ -16,8 +16,12 @@ from shards.execution.call.runner import Runner
 from shards.keyspace.staging import Staging
 from shards.memory.assembly import Assembly
 from shards.replica.local_expiry import LocalExpiry
+from shards.replica.operands import Operands
 
 LOAD_STEP_US = 1_000_000
+
+Outcome = tuple[bytes, list[bytes], list[bytes]]
+"""Of a part: exported replies, announcements and failures."""
 
 
 class SyncStep(TypedDict):
@@ -38,6 +42,7 @@ class ShardReplica:
         self._lazy_flush = False
         self.loaded = 0  # keys, by the last full sync
         self.local_expiry = LocalExpiry(self._keyspace)
+        self.operands = Operands(runner)
         runner.context.replica = self
 
     def configure(self, values: Mapping[str, Any]) -> None:
@@ -48,8 +53,8 @@ class ShardReplica:
             self.local_expiry.clear()
             self._large_part = Assembly()
 
-    def apply(self, part: bytes) -> list[bytes]:
-        return run_replicated(self._runner, part)
+    def apply(self, part: bytes, *, is_ordered: bool) -> Outcome:
+        return run_replicated(self._runner, part, is_ordered)
 
     def add_piece(self, offset: int, piece: bytes) -> None:
         """Receive more of a large part. Raises CommandError if the earlier pieces are gone."""
@@ -59,12 +64,12 @@ class ShardReplica:
             raise CommandError(LOADING)
         self._large_part.append(piece)
 
-    def apply_pieces(self, length: int) -> list[bytes]:
+    def apply_pieces(self, length: int, *, is_ordered: bool) -> Outcome:
         """Run the large part. Raises CommandError if it is incomplete."""
         part, self._large_part = self._large_part, Assembly()
         if len(part) != length:
             raise CommandError(LOADING)
-        return run_replicated(self._runner, part)
+        return run_replicated(self._runner, part, is_ordered)
 
     def stage(self, piece: bytes, *, is_last: bool) -> None:
         """Raises CommandError: LOADING if the sync was aborted, or what is wrong with the data."""

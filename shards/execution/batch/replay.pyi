@@ -22,8 +22,10 @@ def run_followed(runner: Runner, raw: bytes, database: int, key: bytes) -> bool:
     the key is not here any more, and would have come back as a part of itself.
     """
 
-def run_replicated(runner: Runner, raw: bytes | Assembly) -> list[bytes]:
-    """Run commands from the primary; the exported replies, then (name, error) of each failure."""
+def run_replicated(
+    runner: Runner, raw: bytes | Assembly, is_ordered: bool
+) -> tuple[bytes, list[bytes], list[bytes]]:
+    """Run commands from the primary; the exported replies, announcements and failures."""
 
 @final
 class Replay:

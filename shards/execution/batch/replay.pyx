@@ -8,6 +8,7 @@ several shards (persistence/aof/log) is run as a whole or not at all.
 
 from persistence.aof.unsupported import command_refusal
 from protocol.commands import F, Place
+from protocol.requests import encode
 
 cimport cython
 from cpython.buffer cimport PyBUF_SIMPLE, PyBuffer_Release, PyObject_GetBuffer
@@ -33,6 +34,7 @@ from shards.keyspace.keyspace cimport (
 )
 from shards.lane.effects cimport effects_begin, effects_end
 from shards.lane.handler cimport Shard
+from shards.lane.keyspace_events cimport KeyspaceEvents
 from shards.memory.assembly cimport Assembly
 
 cdef enum:
@@ -47,6 +49,7 @@ cdef enum:
 cdef uint8_t PLACE_SHARD = Place.SHARD.value
 cdef uint8_t PLACE_FANOUT = Place.FANOUT.value
 cdef uint32_t FLAG_PROTECTED = F.PROTECTED.value
+cdef uint32_t FLAG_PUBSUB = F.PUBSUB.value
 cdef uint32_t FLAG_INTERNAL = F.INTERNAL.value
 
 
@@ -100,19 +103,28 @@ def run_followed(Runner runner not None, bytes raw not None, uint32_t database, 
     return commands.errors == 0
 
 
-def run_replicated(Runner runner not None, raw):
+def run_replicated(Runner runner not None, raw, bint is_ordered):
     """Run commands from the primary inside the current command. O(these)
 
     Unlike those of an AOF they count in the stats, unless the annotation `#-` precedes them.
-    Returns the joined replies of those annotated `#>`, then the name and error of each failure.
-    If `raw` is an Assembly, a string that fills most of it is stored without a copy.
+    Returns the joined replies of those annotated `#>`, a list of announcements, and a list with the
+    name and error of each failure. If `raw` is an Assembly, a string that fills most of it is
+    stored without a copy.
+
+    With `is_ordered`, nothing is published. The announcements are then the commands that would do
+    so, each after the number in the last annotation `#=`.
     """
     cdef Replay part = Replay(runner, raw)
     cdef Shard outer = runner.shard
     functions = runner.context.scripts.functions
     limited, functions.limited = functions.limited, False
     part.replicated = part.counts_next = True
+    cdef KeyspaceEvents events = runner.context.keyspace_events
+    captured = events.captured
     part.failures = {}
+    part.announcements = []
+    if is_ordered:
+        part.events = events.captured = []
     if isinstance(raw, Assembly):
         part.adoptable.holder, part.adoptable.size = <PyObject *>raw, part.size
     runner.depth += 1
@@ -122,13 +134,15 @@ def run_replicated(Runner runner not None, raw):
         runner.depth -= 1
         runner.shard = outer
         functions.limited = limited
+        events.captured = captured
     exported = PyBytes_FromStringAndSize(part.exported.data, part.exported.used)
-    return [exported, *[word for failure in part.failures for word in failure]]
+    return exported, part.announcements, [word for failure in part.failures for word in failure]
 
 
 cdef struct Step:
     Call call
     bint exports
+    int64_t sequence
     Buffer args
 
 
@@ -157,11 +171,14 @@ cdef class Replay:
     cdef readonly uint64_t commands
     cdef readonly uint64_t errors       # commands that were answered with one
     cdef readonly bytes first_error
-    cdef bint replicated                # see run_replicated for this and the next four
+    cdef bint replicated                # see run_replicated for this and the next seven
     cdef bint counts_next
     cdef bint exports_next
     cdef Buffer exported
     cdef dict failures                  # an ordered set of (command name, error)
+    cdef int64_t sequence
+    cdef list events                    # of the running command; None: they are published
+    cdef list announcements
     cdef Message adoptable              # its holder is borrowed; NULL: values are copied
     cdef int32_t select_id
     cdef int32_t multi_id
@@ -367,7 +384,9 @@ cdef class Replay:
         if end == 0:
             self.truncated = True
             return False
-        if self.replicated:
+        if self.replicated and self.data[self.offset + 1] == c"=":
+            parse_int64(self.data + self.offset + 2, end - self.offset - 3, &self.sequence)
+        elif self.replicated:
             self.counts_next = False
             self.exports_next |= self.data[self.offset + 1] == c">"
         elif end - self.offset > 5 and memcmp(self.data + self.offset, b"#TXN ", 5) == 0:
@@ -397,6 +416,7 @@ cdef class Replay:
         call.id = <uint16_t>id
         call.flags = 0 if self.counts_next else RUN_INTERNAL
         step.exports = self.exports_next
+        step.sequence = self.sequence
         self.counts_next, self.exports_next = self.replicated, False
         call.resp = 2
         call.database = self.database
@@ -410,6 +430,7 @@ cdef class Replay:
         cdef Runner runner = self.runner
         cdef Call *call
         cdef uint32_t i
+        cdef uint64_t hits
         for i in range(self.count):
             if likely(self.steps[i].call.keyed):
                 store_prefetch_bucket(self.store, &self.steps[i].call.argv.key)
@@ -421,6 +442,10 @@ cdef class Replay:
             call = &self.steps[i].call
             call.argv.key.database = self.store.physical[call.database]    # SWAPDB may have run
             self.out.used = 0
+            hits = self.store.hits
+            if unlikely(self.events is not None) and self.table.specs[call.id].flags & FLAG_PUBSUB:
+                self._announce(&self.steps[i], call.argv.raw[:call.argv.raw_length])
+                continue
             if unlikely(runner.run_one(call, &self.out) & RAN_BLOB):
                 blob_release(runner.shard.blob)
                 runner.shard.blob = NULL
@@ -428,15 +453,25 @@ cdef class Replay:
                 self._note_failure(call)
             if unlikely(self.steps[i].exports):
                 buffer_append(&self.exported, self.out.data, self.out.used)
+                if not self.table.specs[call.id].flags & FLAG_INTERNAL:
+                    self.store.hits = hits      # a look at a key that its command writes
+            if unlikely(self.events is not None) and self.events:
+                text = b"#-\n" + encode([b"SHARDIS.ANNOUNCE", *self.events])
+                self._announce(&self.steps[i], text)
+                self.events.clear()
         self.commands += self.count
         self.count = 0
+        return 0
+
+    cdef int _announce(self, const Step *step, bytes text) except -1:
+        self.announcements += b"%d" % step.sequence, text
         return 0
 
     cdef int _note_failure(self, const Call *call) except -1:
         error = PyBytes_FromStringAndSize(self.out.data + 1, self.out.used - 3)
         name = self.table.table.by_id[call.id].name.encode()
         if name == b"SHARDIS.USING":
-            name = call.argv.args[2].data[:call.argv.args[2].length].upper()
+            name = call.argv.args[3].data[:call.argv.args[3].length].upper()
         try:
             if not self.table.specs[call.id].flags & FLAG_INTERNAL:
                 self._refuse_unsupported(call.argv.raw - self.data)

@@ -1,0 +1,45 @@
+"""SHARDIS.APPLY, with which a shard runs its part of a round, and its reply."""
+
+from __future__ import annotations
+
+from typing import Final, NamedTuple
+
+from protocol.replies import elements
+from router.worker.transactions.merge import bulk
+from router.worker.transactions.shard_client import ShardLost
+
+APPLY: Final = b"SHARDIS.APPLY"
+ORDERED: Final = b"ORDERED"
+"""Its option to return keyspace events and messages instead of publishing them."""
+
+Failures = list[tuple[bytes, bytes]]
+"""The name and error of each command that failed."""
+
+
+class Outcome(NamedTuple):
+    exported: bytes
+    """Raw replies."""
+    announcements: list[tuple[int, bytes]]
+    """A place in the stream, and a part that publishes what happened there."""
+    failures: Failures
+
+
+def outcome_of(reply: bytes) -> Outcome:
+    """Raises ShardLost for any other reply than SHARDIS.APPLY's."""
+    if not reply.startswith(b"*"):
+        raise ShardLost
+    exported, announcements, failures = elements(reply) or []
+    return Outcome(
+        bulk(exported),
+        [(int(place), text) for place, text in _pairs(announcements)],
+        _pairs(failures),
+    )
+
+
+def strings(array: bytes) -> list[bytes]:
+    return [bulk(element) for element in elements(array) or ()]
+
+
+def _pairs(array: bytes) -> list[tuple[bytes, bytes]]:
+    words = strings(array)
+    return list(zip(words[::2], words[1::2], strict=True))

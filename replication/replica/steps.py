@@ -1,0 +1,71 @@
+"""Runs a replicated command by itself, between two waves of a round that has locked all shards."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from protocol.commands import Command
+from protocol.errors import CommandError
+from protocol.replies import replies
+from protocol.requests import encode
+from replication.replica.parts import APPLY, Outcome, outcome_of, strings
+from router.worker.commands.multi_shard import run_command
+from router.worker.transactions.merge import bulk, is_error
+from router.worker.transactions.needs import names_all_keys
+from router.worker.transactions.scope import Shards
+from router.worker.transactions.shard_client import ShardAbsent
+
+BEFORE_ANY_EXPIRY_MS: Final = 1
+"""The clock of a step. Only the primary decides when a key has expired."""
+
+
+async def run_step(shards: Shards, database: int, id: int, args: list[bytes]) -> Outcome:
+    command = shards.services.native_table.table.by_id[id]
+    shards.database = database
+    run = run_as_on_primary if names_all_keys(command, args) else run_beside_source
+    reply = await run(shards, command, args)
+    return Outcome(b"", [], [(command.name.encode(), reply[1:-2])] if is_error(reply) else [])
+
+
+async def run_as_on_primary(shards: Shards, command: Command, args: list[bytes]) -> bytes:
+    with shards.transaction.at_time(BEFORE_ANY_EXPIRY_MS):
+        try:
+            return await run_command(shards, command, args)
+        except ShardAbsent:
+            raise
+        except CommandError as error:
+            return b"-%b\r\n" % error.message
+
+
+async def run_beside_source(shards: Shards, command: Command, args: list[bytes]) -> bytes:
+    """Run a command whose patterns refer to further keys, and fetch these as it asks for them."""
+    first, *others = shards.positions(command, args)
+    source, home = args[first], shards.of(args[first])
+    target = others[-1] if others and shards.of(args[others[-1]]) != home else 0
+    copies: dict[bytes, bytes] = {}
+    while True:
+        using = [b"SHARDIS.USING", b"%d" % target, b"%d" % len(args), *args]
+        (reply,) = await evaluate(shards, {home: [[*using, *copies, *copies.values()]]})
+        if not reply.startswith(b"*"):
+            break
+        needed = sorted(strings(reply), key=shards.of)
+        packs: dict[int, list[list[bytes]]] = {}
+        for key in needed:
+            pack = [b"SHARDIS.PACKREFERRED", key, source, *args[first + 1 :]]
+            packs.setdefault(shards.of(key), []).append(pack)
+        copies.update(zip(needed, map(bulk, await evaluate(shards, packs)), strict=True))
+    if target and not is_error(reply):
+        store = [b"SHARDIS.RESULT", args[target], bulk(reply)]
+        await evaluate(shards, {shards.of(args[target]): [store]})
+    return reply
+
+
+async def evaluate(shards: Shards, parts: dict[int, list[list[bytes]]]) -> list[bytes]:
+    """The raw replies of commands that see the data as the primary's do: with expired keys."""
+    select = [b"SELECT", b"%d" % shards.database]
+    steps = [
+        (shard, [APPLY, b"#>\n".join(map(encode, [select, *commands]))])
+        for shard, commands in parts.items()
+    ]
+    answers = await shards.transaction.run(steps)
+    return [reply for answer in answers for reply in replies(outcome_of(answer).exported)]
