@@ -15,7 +15,8 @@ from enum import Enum, IntFlag, auto
 from types import ModuleType
 from typing import Any, TypeVar
 
-from protocol.strategies import Compute, PerKey, Strategy
+from protocol.strategies import Compute, FanOut, PerKey, Strategy
+from protocol.strategies import Request as Request
 from protocol.strategies import Response as Response
 
 Handler = TypeVar("Handler", bound=Callable[..., Any])
@@ -58,16 +59,6 @@ class Place(Enum):
     ADMIN = 2  # in the router process: configuration, INFO, topology
     FANOUT = 3  # on every shard; the answers are merged by the response policy
     HOST = 4  # by the process that holds the connection, which asks the shards concerned
-
-
-class Request(Enum):
-    """Redis's request_policy tip."""
-
-    DEFAULT = None
-    ALL_NODES = "all_nodes"
-    ALL_SHARDS = "all_shards"
-    MULTI_SHARD = "multi_shard"
-    SPECIAL = "special"
 
 
 @dataclass(frozen=True, slots=True)
@@ -162,6 +153,10 @@ def command(
         cross = Compute()
     if isinstance(cross, PerKey):
         request, response = Request.MULTI_SHARD, cross.merge
+    if isinstance(cross, FanOut):
+        place, request = Place.FANOUT, cross.request
+        if response is Response.DEFAULT:
+            response = cross.merge if isinstance(cross.merge, Response) else Response.SPECIAL
 
     def declare(handler: Handler) -> Handler:
         if not handler.__doc__:

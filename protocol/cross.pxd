@@ -13,6 +13,7 @@ cdef enum Strategy:             # CommandSpec.strategy
     CROSS_NONDETERMINISTIC
     CROSS_IN_PLACE
     CROSS_STEPWISE
+    CROSS_LOCAL
 
 cdef enum Trait:                # bits of CommandSpec.traits: the options of Compute
     TRAIT_SELECTIVE = 1         # whatever its arguments

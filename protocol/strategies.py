@@ -15,6 +15,16 @@ Args = list[bytes]
 Predicate = Callable[[Args], bool]
 
 
+class Request(Enum):
+    """Redis's request_policy tip."""
+
+    DEFAULT = None
+    ALL_NODES = "all_nodes"
+    ALL_SHARDS = "all_shards"
+    MULTI_SHARD = "multi_shard"
+    SPECIAL = "special"
+
+
 class Response(Enum):
     """Redis's response_policy tip."""
 
@@ -127,9 +137,34 @@ class PerStream:
 
 @dataclass(frozen=True, slots=True)
 class FanOut:
-    """Has no keys and runs on every shard (DBSIZE)."""
+    """Has no keys, and runs on every shard at one position in the global order (DBSIZE).
 
-    merge: Response
+    Unless it writes, it takes no locks.
+    """
+
+    merge: Response | Callable[[Args, list[bytes]], bytes]
+    """A response policy, or a function of the shards' raw replies, none of which is an error."""
+    request: Request = Request.ALL_SHARDS
+    """The request policy that COMMAND reports."""
+    partial: str = ""
+    """An internal command that the shards run with the same arguments, if `merge` needs more than
+    their ordinary replies."""
+    slot_at: int = 0
+    """An argument that names a slot. Only its owner is asked."""
+    cursor_at: int = 0
+    """An argument that is a SCAN cursor. Only the shards that it reaches are asked for a page."""
+
+
+@dataclass(frozen=True, slots=True)
+class Local:
+    """A connection's own command that neither affects nor observes the others in its MULTI block.
+
+    The worker can therefore run it after the shards have run the rest (CLIENT SETNAME). The
+    planner knows SELECT, the one exception.
+    """
+
+    stateless: bool = False
+    """It does not use the connection either, so any process can run it at any time (ECHO)."""
 
 
 # Single-key commands need a strategy only if a transaction cannot run them on a copy of their key
@@ -163,6 +198,7 @@ Strategy = (
     | Compute
     | PerStream
     | FanOut
+    | Local
     | Nondeterministic
     | InPlace
     | Stepwise

@@ -44,6 +44,7 @@ cdef dict STRATEGIES = {
     strategies.Compute: cross.CROSS_COMPUTE,
     strategies.PerStream: cross.CROSS_PER_STREAM,
     strategies.FanOut: cross.CROSS_FAN_OUT,
+    strategies.Local: cross.CROSS_LOCAL,
     strategies.Nondeterministic: cross.CROSS_NONDETERMINISTIC,
     strategies.InPlace: cross.CROSS_IN_PLACE,
     strategies.Stepwise: cross.CROSS_STEPWISE,

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Any
 
 from protocol.commands import F, Place, Request, Response, command
 from protocol.errors import SYNTAX, CommandError, unknown_subcommand
+from protocol.strategies import Local
 from sessions.commands.connection import BAD_NAME, is_printable
 from sessions.stats.description import describe
 
@@ -88,7 +89,7 @@ def client(session: Session, args: list[bytes], reply: Reply) -> None:
     raise unknown_subcommand(args)
 
 
-@command("CLIENT|ID", arity=2, flags=OWN, **CONNECTION)
+@command("CLIENT|ID", arity=2, cross=Local(), flags=OWN, **CONNECTION)
 def client_id(session: Session, args: list[bytes], reply: Reply) -> None:
     """Show the number of this connection. O(1)."""
     reply.integer(session.id)
@@ -106,13 +107,13 @@ def client_info(session: Session, args: list[bytes], reply: Reply) -> None:
     reply.verbatim(describe(session) + b"\n", b"txt")
 
 
-@command("CLIENT|GETNAME", arity=2, flags=OWN, **CONNECTION)
+@command("CLIENT|GETNAME", arity=2, cross=Local(), flags=OWN, **CONNECTION)
 def client_getname(session: Session, args: list[bytes], reply: Reply) -> None:
     """Show the name of this connection. O(1)."""
     reply.bulk_or_null(session.name or None)
 
 
-@command("CLIENT|SETNAME", arity=3, flags=OWN, **ALL_NODES, **CONNECTION)
+@command("CLIENT|SETNAME", arity=3, cross=Local(), flags=OWN, **ALL_NODES, **CONNECTION)
 def client_setname(session: Session, args: list[bytes], reply: Reply) -> None:
     """Name this connection; an empty name removes it. O(1)."""
     if not is_printable(args[2]):
@@ -121,7 +122,7 @@ def client_setname(session: Session, args: list[bytes], reply: Reply) -> None:
     reply.ok()
 
 
-@command("CLIENT|SETINFO", arity=4, flags=OWN, **ALL_NODES, **CONNECTION)
+@command("CLIENT|SETINFO", arity=4, cross=Local(), flags=OWN, **ALL_NODES, **CONNECTION)
 def client_setinfo(session: Session, args: list[bytes], reply: Reply) -> None:
     """Tell the server about the library that the client uses. O(1)."""
     option = args[2].lower()

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any, Final
 from protocol.commands import F, Place, Request, Response, command
 from protocol.errors import NOT_IN_CLUSTER, NOT_INTEGER, SYNTAX, CommandError, wrong_count
 from protocol.numbers import parse_int64
+from protocol.strategies import Local
 from protocol.version import REDIS_VERSION
 from sessions.acl.accounts import DEFAULT_USER
 from sessions.acl.denials import DENIED_AUTH, MULTI, TOPLEVEL
@@ -48,6 +49,7 @@ UNAUTHENTICATED = F.NOSCRIPT | F.LOADING | F.STALE | F.FAST | F.NO_AUTH | F.ALLO
 @command(
     "PING",
     arity=-1,
+    cross=Local(stateless=True),
     flags=F.FAST,
     request=Request.ALL_SHARDS,
     response=Response.ALL_SUCCEEDED,
@@ -67,13 +69,13 @@ def ping(session: Session, args: list[bytes], reply: Reply) -> None:
         reply.status(b"PONG")
 
 
-@command("ECHO", arity=2, flags=ALWAYS | F.FAST, **SESSION)
+@command("ECHO", arity=2, cross=Local(stateless=True), flags=ALWAYS | F.FAST, **SESSION)
 def echo(session: Session, args: list[bytes], reply: Reply) -> None:
     """Answer the message. O(1)."""
     reply.bulk(args[1])
 
 
-@command("SELECT", arity=2, flags=ALWAYS | F.FAST, **SESSION)
+@command("SELECT", arity=2, cross=Local(), flags=ALWAYS | F.FAST, **SESSION)
 def select(session: Session, args: list[bytes], reply: Reply) -> None:
     """Choose the database that this connection works on. O(1)."""
     number = parse_int64(args[1])
@@ -118,7 +120,14 @@ def auth(session: Session, args: list[bytes], reply: Reply) -> None:
     reply.ok()
 
 
-@command("ACL|WHOAMI", arity=2, flags=F.NOSCRIPT | ALWAYS, group="server", place=Place.SESSION)
+@command(
+    "ACL|WHOAMI",
+    arity=2,
+    cross=Local(),
+    flags=F.NOSCRIPT | ALWAYS,
+    group="server",
+    place=Place.SESSION,
+)
 def acl_whoami(session: Session, args: list[bytes], reply: Reply) -> None:
     """Show the user of this connection. O(1)."""
     reply.bulk(session.user)

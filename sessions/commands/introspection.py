@@ -10,6 +10,7 @@ from protocol.commands import Command, F, Place, command
 from protocol.errors import SYNTAX, CommandError, unknown_subcommand
 from protocol.key_specs import key_positions
 from protocol.patterns import glob_match
+from protocol.strategies import Local
 
 if TYPE_CHECKING:
     from protocol.reply import Reply
@@ -57,13 +58,13 @@ def command_(session: Session, args: list[bytes], reply: Reply) -> None:
     _describe_all(session, reply)
 
 
-@command("COMMAND|COUNT", arity=2, **COMMAND)
+@command("COMMAND|COUNT", arity=2, cross=Local(), **COMMAND)
 def command_count(session: Session, args: list[bytes], reply: Reply) -> None:
     """Show how many commands there are. O(N) for N commands and subcommands."""
     reply.integer(len(_top_level(session)))
 
 
-@command("COMMAND|INFO", arity=-2, tips=UNORDERED, **COMMAND)
+@command("COMMAND|INFO", arity=-2, cross=Local(), tips=UNORDERED, **COMMAND)
 def command_info(session: Session, args: list[bytes], reply: Reply) -> None:
     """Describe some commands, or all without a name. O(N) for N names."""
     if len(args) == 2:
@@ -111,7 +112,7 @@ def command_list(session: Session, args: list[bytes], reply: Reply) -> None:
     reply.bulks([_shown(declared) for declared in chosen])
 
 
-@command("COMMAND|GETKEYS", arity=-3, **COMMAND)
+@command("COMMAND|GETKEYS", arity=-3, cross=Local(), **COMMAND)
 def command_getkeys(session: Session, args: list[bytes], reply: Reply) -> None:
     """Show which arguments of a command are keys. O(N) for N arguments."""
     positions = _keys_of(session, args[2:])
@@ -143,6 +144,7 @@ def command_help(session: Session, args: list[bytes], reply: Reply) -> None:
 @command(
     "TIME",
     arity=1,
+    cross=Local(stateless=True),
     flags=F.LOADING | F.STALE | F.FAST,
     tips=("nondeterministic_output",),
     **SERVER,

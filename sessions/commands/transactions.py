@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from protocol.commands import F, Keys, Place, command
 from protocol.errors import CommandError
+from protocol.strategies import Local
 
 if TYPE_CHECKING:
     from protocol.reply import Reply
@@ -59,7 +60,7 @@ def watch(session: Session, args: list[bytes], reply: Reply) -> None:
     raise CommandError(WATCH_INSIDE)
 
 
-@command("UNWATCH", arity=1, flags=QUICK, place=Place.SESSION, **TRANSACTION)
+@command("UNWATCH", arity=1, cross=Local(), flags=QUICK, place=Place.SESSION, **TRANSACTION)
 def unwatch(session: Session, args: list[bytes], reply: Reply) -> None:
     """Forget the watched keys. O(keys)"""
     session.unwatch()

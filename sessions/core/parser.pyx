@@ -120,7 +120,7 @@ cdef int consume(Session session, const char *data, size_t n, size_t *consumed) 
             or (
                 spec.place == PLACE_FANOUT
                 # What is protected (DEBUG) has to be allowed by the host first.
-                and (session.pinned >= 0 or (dispatcher.single and not spec.flags & FLAG_PROTECTED))
+                and (session.pinned >= 0 or not spec.flags & FLAG_PROTECTED)
             )
         ):
             submitted = dispatcher.submit(session, spec, raw, length)

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from protocol.commands import F, Keys, command
+from protocol.commands import F, Keys, Request, Response, command
 from protocol.errors import CLUSTER_DISABLED, NOT_INTEGER, CommandError
 from protocol.numbers import parse_int64
 from protocol.slots import SLOTS, key_slot
+from protocol.strategies import FanOut
 
 if TYPE_CHECKING:
     from protocol.reply import Reply
@@ -18,6 +19,7 @@ GIVES = 2
 """In `Context.own_slots`: its keys are on their way to another node, one by one."""
 TAKES = 3
 """In `Context.own_slots`: its keys arrive from another shard, one by one."""
+ASKS_OWNER = FanOut(Response.DEFAULT, Request.DEFAULT, slot_at=2)
 
 
 def number(argument: bytes) -> int:
@@ -31,7 +33,7 @@ def number(argument: bytes) -> int:
     "CLUSTER|COUNTKEYSINSLOT",
     arity=3,
     flags=F.STALE,
-    route_at=2,  # no key, but the endpoint asks the slot's shard
+    cross=ASKS_OWNER,
 )
 def count_keys_in_slot(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Count the keys of a slot. O(1)."""
@@ -48,7 +50,7 @@ def count_keys_in_slot(ctx: Context, args: list[bytes], reply: Reply) -> None:
     arity=4,
     flags=F.STALE,
     tips=("nondeterministic_output",),
-    route_at=2,
+    cross=ASKS_OWNER,
 )
 def get_keys_in_slot(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Show some keys of a slot. O(N) for N keys."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import random
 import re
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
@@ -18,8 +19,9 @@ from protocol.errors import (
 from protocol.glob import matching
 from protocol.help import help_reply
 from protocol.numbers import parse_int64
-from protocol.slots import SLOTS
-from protocol.strategies import Compute, PerKey, Rename, Stepwise
+from protocol.replies import elements
+from protocol.scan_pages import merge_pages, slots_of
+from protocol.strategies import Compute, FanOut, PerKey, Rename, Stepwise
 from shards.arguments.options import (
     Option,
     Options,
@@ -325,7 +327,9 @@ def persist() -> None:
     """Let a key stay for ever again. O(1)."""
 
 
-# Whole databases. Those that run on every shard see the keys of theirs; the router merges.
+# Whole databases. Those that run on every shard see the keys of theirs; the worker merges.
+
+PARTIAL = F.READONLY | F.INTERNAL | F.TOUCHES_ARBITRARY_KEYS
 
 
 def count_of_keys(argument: bytes) -> int:
@@ -361,8 +365,7 @@ def scan_cursor(argument: bytes) -> int:
     "SCAN",
     arity=-2,
     flags=F.READONLY | F.TOUCHES_ARBITRARY_KEYS,
-    request=Request.SPECIAL,
-    response=Response.SPECIAL,
+    cross=FanOut(merge_pages, Request.SPECIAL, partial="SHARDIS.SCAN", cursor_at=1),
     tips=("nondeterministic_output",),
 )
 def scan(ctx: Context, args: list[bytes], reply: Reply) -> None:
@@ -371,19 +374,32 @@ def scan(ctx: Context, args: list[bytes], reply: Reply) -> None:
     The cursor's low bits are a slot, by which the worker finds the shard. A type that does not
     exist is no mistake in Redis 7.2: no key has it.
     """
-    scan_to(ctx, args, reply, SLOTS - 1)
+    cursor, _, _, keys = scan_step(ctx, args)
+    reply.array(2)
+    reply.bulk(b"%d" % cursor)
+    reply.bulks(keys)
 
 
-def scan_to(ctx: Context, args: list[bytes], reply: Reply, last_slot: int) -> None:
-    """SCAN, which ends after this slot."""
+@command("SHARDIS.SCAN", arity=-2, flags=PARTIAL, place=Place.FANOUT)
+def scan_page(ctx: Context, args: list[bytes], reply: Reply) -> None:
+    """Return this shard's page of a SCAN: see protocol/scan_pages. O(COUNT)."""
+    cursor, count, visited, keys = scan_step(ctx, args)
+    reply.array(4)
+    reply.integer(cursor)
+    reply.integer(count)
+    reply.bulk(slots_of(visited))
+    reply.bulks(keys)
+
+
+def scan_step(ctx: Context, args: list[bytes]) -> tuple[int, int, list[bytes], list[bytes]]:
+    """The next cursor, COUNT, the keys visited, and those of them that pass the filters."""
     cursor = scan_cursor(args[1])
     options = SCAN_OPTIONS.parse(args, 2)
 
     count = options.get(b"COUNT", SCAN_COUNT)
     expired: list[bytes] = []
-    cursor, keys = ctx.keyspace.scan(
-        ctx.database, cursor, count, last_slot=last_slot, expired=expired
-    )
+    cursor, visited = ctx.keyspace.scan(ctx.database, cursor, count, expired=expired)
+    keys = visited
     if b"MATCH" in options:
         keys = matching(options[b"MATCH"], keys)
         expired = matching(options[b"MATCH"], expired)
@@ -396,17 +412,14 @@ def scan_to(ctx: Context, args: list[bytes], reply: Reply, last_slot: int) -> No
     else:
         for key in expired:
             ctx.meet(key)
-    reply.array(2)
-    reply.bulk(b"%d" % cursor)
-    reply.bulks(keys)
+    return cursor, count, visited, keys
 
 
 @command(
     "KEYS",
     arity=2,
     flags=F.READONLY,
-    place=Place.FANOUT,
-    request=Request.ALL_SHARDS,
+    cross=FanOut(Response.DEFAULT),
     tips=("request_policy:all_shards", "nondeterministic_output_order"),
     acl=("keyspace", "dangerous"),
 )
@@ -422,13 +435,18 @@ def has_expired(ctx: Context, key: bytes) -> bool:
     return expire_ms is None or (expire_ms != EXPIRE_NONE and expire_ms < ctx.now_ms)
 
 
+def choose_key(args: list[bytes], replies: list[bytes]) -> bytes:
+    """One shard's key, each shard weighted by its size; null if none has one."""
+    offers = [elements(reply) or [] for reply in replies]
+    sizes = [int(size[1:]) for size, _ in offers]
+    return (random.choices(offers, sizes) if any(sizes) else offers)[0][1]
+
+
 @command(
     "RANDOMKEY",
     arity=1,
     flags=F.READONLY | F.TOUCHES_ARBITRARY_KEYS,
-    place=Place.FANOUT,
-    request=Request.ALL_SHARDS,
-    response=Response.SPECIAL,
+    cross=FanOut(choose_key, partial="SHARDIS.RANDOMKEY"),
     tips=("request_policy:all_shards", "response_policy:special", "nondeterministic_output"),
 )
 def randomkey(ctx: Context, args: list[bytes], reply: Reply) -> None:
@@ -436,13 +454,20 @@ def randomkey(ctx: Context, args: list[bytes], reply: Reply) -> None:
     reply.bulk_or_null(ctx.keyspace.random_key(ctx.database))
 
 
+@command("SHARDIS.RANDOMKEY", arity=1, flags=PARTIAL, place=Place.FANOUT)
+def offer_key(ctx: Context, args: list[bytes], reply: Reply) -> None:
+    """Return this shard's size, and a random key or null. O(1)."""
+    key = ctx.keyspace.random_key(ctx.database)
+    reply.array(2)
+    reply.integer(0 if key is None else ctx.keyspace.size(ctx.database))
+    reply.bulk_or_null(key)
+
+
 @command(
     "DBSIZE",
     arity=1,
     flags=F.READONLY | F.FAST,
-    place=Place.FANOUT,
-    request=Request.ALL_SHARDS,
-    response=Response.AGG_SUM,
+    cross=FanOut(Response.AGG_SUM),
     acl=("keyspace",),
     group="server",
 )
@@ -464,9 +489,7 @@ def is_lazy_flush(ctx: Context, args: list[bytes]) -> bool:
     "FLUSHDB",
     arity=-1,
     flags=F.WRITE,
-    place=Place.FANOUT,
-    request=Request.ALL_SHARDS,
-    response=Response.ALL_SUCCEEDED,
+    cross=FanOut(Response.ALL_SUCCEEDED),
     acl=("keyspace", "dangerous"),
     group="server",
 )
@@ -486,9 +509,7 @@ def flushdb(ctx: Context, args: list[bytes], reply: Reply) -> None:
     "FLUSHALL",
     arity=-1,
     flags=F.WRITE,
-    place=Place.FANOUT,
-    request=Request.ALL_SHARDS,
-    response=Response.ALL_SUCCEEDED,
+    cross=FanOut(Response.ALL_SUCCEEDED),
     acl=("keyspace", "dangerous"),
     group="server",
 )
@@ -506,7 +527,7 @@ def flushall(ctx: Context, args: list[bytes], reply: Reply) -> None:
     "SWAPDB",
     arity=3,
     flags=F.WRITE | F.FAST,
-    place=Place.FANOUT,
+    cross=FanOut(Response.DEFAULT, Request.DEFAULT),
     acl=("keyspace", "dangerous"),
     group="server",
 )

@@ -30,7 +30,7 @@ from protocol.commands import F, Keys, command
 from protocol.errors import NO_SUCH_KEY, CommandError
 from protocol.reply import Reply
 from protocol.slots import key_slot
-from shards.commands.generic import scan_to, swap_databases
+from shards.commands.generic import swap_databases
 from shards.commands.stream import shown
 from shards.inspect.digest import of_database
 from shards.inspect.hashtables import pack as pack_figures
@@ -445,12 +445,6 @@ def turn(ctx: Context, args: list[bytes], reply: Reply) -> None:
     for id in [*map(int, args[2:])] or [ctx.transaction.id]:
         ctx.serving.pause(id, args[1] == b"PAUSE")
     reply.ok()
-
-
-@command("SHARDIS.SCAN", arity=-3, flags=READS | F.TOUCHES_ARBITRARY_KEYS)
-def scan(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Make a step of SCAN that ends after a slot: the slot, then SCAN's arguments. O(1)"""
-    scan_to(ctx, args[1:], reply, int(args[1]))
 
 
 @command("SHARDIS.SCRIPT", arity=3, flags=READS)

@@ -7,10 +7,11 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
 from persistence.rdb.libraries import pack_libraries, unpack_libraries
-from protocol.commands import F, Keys, Place, Request, Response, command
+from protocol.commands import F, Keys, Request, Response, command
 from protocol.errors import CommandError, bad_subcommand, unknown_subcommand
 from protocol.glob import match
 from protocol.help import help_reply
+from protocol.strategies import FanOut
 from shards.commands.propagation import propagate_libraries
 
 if TYPE_CHECKING:
@@ -72,15 +73,14 @@ def script(ctx: Context, args: list[bytes], reply: Reply) -> None:
     raise unknown_subcommand(args)
 
 
-SCRIPT: dict[str, Any] = {"acl": ("SCRIPTING",), "place": Place.FANOUT}
+SCRIPT: dict[str, Any] = {"acl": ("SCRIPTING",)}
 
 
 @command(
     "SCRIPT|LOAD",
     arity=3,
     flags=F.NOSCRIPT | F.STALE,
-    request=Request.ALL_NODES,
-    response=Response.ALL_SUCCEEDED,
+    cross=FanOut(Response.ALL_SUCCEEDED, Request.ALL_NODES),
     **SCRIPT,
 )
 def script_load(ctx: Context, args: list[bytes], reply: Reply) -> None:
@@ -92,8 +92,8 @@ def script_load(ctx: Context, args: list[bytes], reply: Reply) -> None:
     "SCRIPT|EXISTS",
     arity=-3,
     flags=F.NOSCRIPT,
-    request=Request.ALL_SHARDS,
-    response=Response.AGG_LOGICAL_AND,
+    cross=FanOut(Response.AGG_LOGICAL_OR),  # a script that any shard knows can run in all of them
+    response=Response.AGG_LOGICAL_AND,  # what COMMAND reports, for the nodes of a cluster
     **SCRIPT,
 )
 def script_exists(ctx: Context, args: list[bytes], reply: Reply) -> None:
@@ -107,8 +107,7 @@ def script_exists(ctx: Context, args: list[bytes], reply: Reply) -> None:
     "SCRIPT|SHOW",
     arity=3,
     flags=F.NOSCRIPT | F.STALE,
-    request=Request.ALL_SHARDS,  # EVAL caches a script only where it runs
-    response=Response.ONE_SUCCEEDED,
+    cross=FanOut(Response.ONE_SUCCEEDED),  # EVAL caches a script only where it runs
     **SCRIPT,
 )
 def script_show(ctx: Context, args: list[bytes], reply: Reply) -> None:
@@ -123,8 +122,7 @@ def script_show(ctx: Context, args: list[bytes], reply: Reply) -> None:
     "SCRIPT|FLUSH",
     arity=-2,
     flags=F.NOSCRIPT,
-    request=Request.ALL_NODES,
-    response=Response.ALL_SUCCEEDED,
+    cross=FanOut(Response.ALL_SUCCEEDED, Request.ALL_NODES),
     **SCRIPT,
 )
 def script_flush(ctx: Context, args: list[bytes], reply: Reply) -> None:
@@ -162,9 +160,7 @@ def script_help(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 LIBRARIES: dict[str, Any] = {
     "acl": ("SCRIPTING",),
-    "place": Place.FANOUT,
-    "request": Request.ALL_SHARDS,
-    "response": Response.ALL_SUCCEEDED,
+    "cross": FanOut(Response.ALL_SUCCEEDED),
     "verbatim": True,
 }
 

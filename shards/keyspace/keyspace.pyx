@@ -7,7 +7,7 @@ from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes
 from protocol.slots cimport SLOTS, key_slot
 from shards.keyspace.entry cimport part_of
 from shards.keyspace.fenwick cimport fenwick_add
-from shards.keyspace.hidden cimport set_hidden
+from shards.keyspace.hidden cimport is_hidden, set_hidden
 from shards.keyspace.invariants cimport store_check
 from shards.memory.allocation cimport malloc_usable_size
 from shards.keyspace.reaper cimport (
@@ -650,6 +650,9 @@ cdef class Keyspace:
         cdef size_t i
         if count == 0 or not 0 <= first_slot <= last_slot < SLOTS:
             raise ValueError("an empty scan")
+        if self.store.databases[number] != NULL and is_hidden(
+                self.store.databases[number].keys_tree, cursor % SLOTS):
+            cursor %= SLOTS     # it points into another shard's slot
         found.count = 0
         cursor = store_walk(self.store, number, False, cursor, count, first_slot, last_slot, found)
         keys = []

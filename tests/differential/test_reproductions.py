@@ -175,6 +175,7 @@ def test_a_large_geo_set_is_stored_into_the_last_of_two_keys(targets, oracle, se
             client.call("GEOADD", "c", *places)
             search = ("GEORADIUS", "c", 0, 0, 9, "km", "STOREDIST", targets[0], "STORE", targets[1])
             sizes = [("ZCARD", key) for key in "abc"]
-            return client.pipeline([("MULTI",), ("SELECT", 0), search, *sizes, ("EXEC",)])
+            stepwise = ("CLIENT", "NO-EVICT", "OFF")
+            return client.pipeline([("MULTI",), stepwise, search, *sizes, ("EXEC",)])
 
     assert stored(server_pool.get(Configuration(shards=4))) == stored(oracle)

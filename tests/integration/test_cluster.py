@@ -666,7 +666,8 @@ def test_nodes_speak_tls_at_ports_of_their_own(own_server: Start) -> None:
 
 def test_a_slot_is_not_counted_in_the_middle_of_a_transaction(cluster: Shardis) -> None:
     a, b = key_of(0), key_of(1)
-    block = [("MULTI",), ("SET", a, 1), ("SET", b, 1), ("SELECT", 0), ("DEL", a), ("EXEC",)]
+    stepwise = ("CLIENT", "NO-EVICT", "OFF")
+    block = [("MULTI",), ("SET", a, 1), ("SET", b, 1), stepwise, ("DEL", a), ("EXEC",)]
     with cluster.client() as writer, cluster.client() as reader:
         for _ in range(20):
             writer.send(b"".join(encode(*call) for call in block))

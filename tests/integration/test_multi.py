@@ -50,6 +50,19 @@ SCRIPTS: dict[str, Script] = {
         "MULTI", "SET a 0", "SELECT 3", "SET a 3", "GET a", "SWAPDB 0 3", "GET a", "EXEC", "GET a",
         "SELECT 0", "GET a",
     ),
+    "two databases": alone(
+        "MULTI", "SET a 0", "SET b 0", "SELECT 2", "SET a 2", "SET c 2", "DBSIZE", "SELECT 0",
+        "DEL b", "GET a", "GET c", "DBSIZE", "SELECT 2", "SELECT x", "EXEC", "GET a", "DBSIZE",
+    ),
+    "no keys": alone(
+        "MULTI", "SELECT 1", "CLIENT SETNAME n", "UNWATCH", "EXEC", "CLIENT GETNAME", "SET a 1",
+        "MULTI", "SCRIPT FLUSH", "SCRIPT LOAD return", "SCRIPT EXISTS x", "FUNCTION LIST",
+        "RANDOMKEY", "SCAN 0", "SCAN x", "PUBSUB NUMPAT", "SELECT 0", "EXEC", "GET a",
+    ),
+    "select in a failed block": [
+        (0, "SET a 0"), (0, "WATCH a"), (1, "SET a 1"), (0, "MULTI"), (0, "SELECT 1"),
+        (0, "CLIENT SETNAME n"), (0, "SET b 1"), (0, "EXEC"), (0, "GET a"), (0, "CLIENT GETNAME"),
+    ],
     "bad database": alone("MULTI", "SELECT 99", "SET a 1", "EXEC", "GET a"),
     "whole server": alone(
         "MSET a 1 b 2 c 3", "MULTI", "DBSIZE", "DEL a b", "DBSIZE", "KEYS *", "FLUSHALL",

@@ -190,7 +190,7 @@ def test_only_a_script_gets_an_unsorted_set_in_alphabetical_order(shardis, oracl
     sort = "SORT_RO", "ids", "BY", "nosort", "GET", "#", "GET", "w*"
     script = f"redis.call({first}) return redis.call(unpack(ARGV))"
     calls = [("DEL", "ids"), ("SADD", "ids", 2, 10, 1), ("EVAL", script, 0, *sort), sort]
-    calls += [("MULTI",), ("SELECT", 0), sort, ("EXEC",)]
+    calls += [("MULTI",), ("CLIENT", "NO-EVICT", "OFF"), sort, ("EXEC",)]
     with shardis.client() as ours, oracle.client() as theirs:
         assert ours.pipeline(calls)[1:] == theirs.pipeline(calls)[1:]
 

@@ -45,7 +45,12 @@ CALL = "return redis.call(unpack(ARGV))"
 FORMS = {
     "alone": lambda args, keys: [args],
     "exec": lambda args, keys: [("MULTI",), args, ("EXEC",)],
-    "exec with select": lambda args, keys: [("MULTI",), ("SELECT", 0), args, ("EXEC",)],
+    "stepwise": lambda args, keys: [
+        ("MULTI",),
+        ("CLIENT", "NO-EVICT", "OFF"),
+        args,
+        ("EXEC",),
+    ],
     "script": lambda args, keys: [("EVAL", CALL, len(keys), *keys, *args)],
     "undeclared": lambda args, keys: [("EVAL", CALL + "--" + args[0].decode(), 0, *args)],
 }

@@ -30,6 +30,7 @@ from tests.support.resp_client import parse
 CALM = Options(clients=0, deaths=0, hang_ups=0)
 ONE_WORKER = replace(CALM, workers=1)
 KEYS = 6
+STEPWISE = ("CLIENT", "NO-EVICT", "OFF")  # a block with this runs step by step
 LARGE = 40_000  # bytes of a value: two of them are more than a part
 PART_BYTES_MAX = 1 << 16  # so the host drives those, and sends them by the bulk link
 
@@ -160,7 +161,47 @@ class Steps(Queues):
 
     def chain(self) -> list[Call]:
         calls = super().chain()
-        return calls if calls[0][0] != "MULTI" else [calls[0], ("SELECT", 0), *calls[1:]]
+        return calls if calls[0][0] != "MULTI" else [calls[0], STEPWISE, *calls[1:]]
+
+
+class Counted(Queues):
+    """Keys come and go together in two databases, and fan-outs count them without locks."""
+
+    def chain(self):
+        chance, keys = self.world.random, self.shuffled()
+        each = "for _, key in ipairs(ARGV) do redis.call('%s', key%s) end"
+        write = chance.choice(
+            [
+                ("MSET", *(word for key in keys for word in (key, 1))),
+                ("DEL", *keys),
+                ("EVAL", each % ("SET", ", 1"), 1, keys[0], *keys),  # locks the others late
+                ("EVAL", each % ("DEL", ""), 1, keys[0], *keys),
+            ]
+        )
+        read = chance.choice([("DBSIZE",), ("KEYS", "*"), ("SCAN", 0, "COUNT", 100)])
+        steps = chance.choice([[("SET", key, 1) for key in keys], [("DEL", key) for key in keys]])
+        block = [("SELECT", 1), *steps, ("PING",), read, ("SELECT", 0), *steps[:2], *steps, read]
+        exec_ = [("MULTI",), *block, ("EXEC", block)]
+        return chance.choice([[write], [write], [read], [read], [read], exec_])
+
+    def heard(self, call, reply):
+        if reply.startswith((b"-LOADING", b"-EXECABORT")) and self.world.deaths:
+            return
+        assert not reply.startswith(b"-"), (call, reply)
+        found = parse(reply).value
+        if call[0] == "EXEC":
+            expected = KEYS if call[1][1][0] == "SET" else 0
+            for one, result in zip(call[1], found, strict=True):
+                assert self.count(one, result.value) in (None, expected)
+        elif reply != b"+QUEUED\r\n" and (count := self.count(call, found)) is not None:
+            self.looked += 1
+            if count not in (0, KEYS) and self.intact():
+                raise Torn(f"{call[0]} finds {count} of {KEYS} keys")
+
+    def count(self, call, found):
+        if call[0] == "DBSIZE":
+            return int(found)
+        return len(found[1].value) if call[0] == "SCAN" else len(found) if "*" in call else None
 
 
 class Sorted(Row):
@@ -237,7 +278,7 @@ def run(seed: int, options: Options, kind: Callable[..., Row] = Row, **how: Any)
     return row
 
 
-@pytest.mark.parametrize("kind", [Row, Whole, Swapped, Queues])
+@pytest.mark.parametrize("kind", [Row, Whole, Swapped, Queues, Counted])
 @pytest.mark.parametrize(
     ("options", "count"),
     [
@@ -363,7 +404,7 @@ def test_nor_of_one_that_runs_step_by_step(options: Options) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("kind", [Row, Whole, Swapped, Queues, Steps])
+@pytest.mark.parametrize("kind", [Row, Whole, Swapped, Queues, Steps, Counted])
 def test_a_thousand_seeds(kind: type[Row]) -> None:
     for seed in range(1000):
         for options in (DEADLY, NARROW, STOPPING, MORTAL, replace(MORTAL, workers=1)):

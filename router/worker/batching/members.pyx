@@ -6,6 +6,7 @@ from protocol.probes import ENDS_EXEC, IN_EXEC, MAY_BLOCK, STANDALONE
 cimport cython
 from libc.stdint cimport int32_t, uint16_t, uint32_t, uint64_t
 
+from protocol.cross cimport CROSS_LOCAL
 from protocol.envelope cimport CommandHeader
 from protocol.native cimport unlikely
 from protocol.reply cimport Reply
@@ -14,7 +15,7 @@ from protocol.slots cimport key_slot
 from protocol.table cimport KEYS_NONE, CommandSpec, takes
 from router.worker.dispatch.batches cimport Batches
 from sessions.buffers.input cimport input_data, input_size, input_skip
-from sessions.buffers.queue cimport CommandQueue
+from sessions.buffers.queue cimport CommandQueue, split_command
 from sessions.core.session cimport STATE_BARRIER, Session
 
 cdef enum:
@@ -28,7 +29,6 @@ cdef uint32_t FLAG_BLOCKING = F.BLOCKING
 cdef uint32_t FLAG_DENYOOM = F.DENYOOM
 cdef uint32_t FLAGS_NOT_PIPELINED = F.BLOCKING | F.PUBSUB | F.INTERNAL
 cdef int PLACE_SHARD = Place.SHARD.value
-cdef frozenset STATELESS = frozenset({"PING", "ECHO", "TIME"})     # any process can answer them
 cdef Reply encoder = Reply(2)
 
 
@@ -105,6 +105,15 @@ cdef Command add_pipelined(Member member, size_t at, skips):
     return add(member, id, raw[:found.length])
 
 
+cdef bint is_stateless(Member member, const CommandSpec *spec, const char *raw) except -1:
+    """Whether any process can answer a keyless command. SELECT must keep the database."""
+    if spec.strategy != CROSS_LOCAL:
+        return False
+    if spec.id == member.dispatcher.table.find(b"SELECT", 6):
+        return split_command(raw)[1] == b"%d" % member.session.database
+    return member.dispatcher.table.table.by_id[spec.id].cross.stateless
+
+
 @cython.final
 @cython.freelist(64)
 cdef class Member:
@@ -171,7 +180,7 @@ cdef class Member:
             header = queue.header(i)
             spec = &self.dispatcher.table.specs[header.id]
             fits = spec.place == PLACE_SHARD and (header.key_offset or spec.flags & FLAGS_KEYLESS)
-            if not fits and self.dispatcher.table.table.by_id[header.id].name not in STATELESS:
+            if not fits and not is_stateless(self, spec, raw):
                 return False
             command = add(self, header.id, raw[:header.length])
             if command is None:
@@ -179,7 +188,7 @@ cdef class Member:
             command.role = IN_EXEC if i + 1 < queue.count else ENDS_EXEC
             raw += header.length
         self.keys += [key for _, key in self.session.watched or ()]
-        # A block of only STATELESS commands must not depend on a shard.
+        # A block of only stateless commands must not depend on a shard.
         return bool(self.keys) or queue.flags & FLAGS_KEYLESS
 
     cdef int put_back(self, Py_ssize_t done) except -1:

@@ -7,21 +7,17 @@ from collections.abc import Awaitable, Callable
 from contextlib import nullcontext
 from typing import Final
 
-from protocol.commands import Command, F, Place, Response
+from protocol.commands import Command, F, Place
 from protocol.errors import OUT_OF_MEMORY, CommandError
-from protocol.strategies import FirstNonEmpty, Move
+from protocol.merges import merge_fan_out
+from protocol.numbers import parse_int64
+from protocol.slots import SLOTS
+from protocol.strategies import FanOut, FirstNonEmpty, Move
 from router.worker.commands.migration import migrate_keys
 from router.worker.commands.plans import blocks_on, may_block, run_plan
-from router.worker.commands.scan import keys_in_slot, scan
 from router.worker.transactions.merge import (
-    array,
-    first_error,
-    integer,
     is_null,
-    items,
-    merge,
     null,
-    random_key,
 )
 from router.worker.transactions.needs import Needs, is_script, names_all_keys
 from router.worker.transactions.scope import Shards
@@ -32,9 +28,6 @@ from sessions.host.barriers import Rejected
 from shards.fanout.debug import debug
 
 TAKE_OWN_LOCKS: Final[dict[str, Callable[[Shards, list[bytes]], Awaitable[bytes]]]] = {
-    "SCAN": scan,
-    "CLUSTER|COUNTKEYSINSLOT": keys_in_slot,
-    "CLUSTER|GETKEYSINSLOT": keys_in_slot,
     "DEBUG": debug,
     "MIGRATE": migrate_keys,
 }
@@ -103,24 +96,23 @@ def home_of(shards: Shards, command: Command, args: list[bytes]) -> int | None:
 
 
 async def fan_out(shards: Shards, command: Command, args: list[bytes]) -> bytes:
-    """Run a command on every shard."""
-    steps = [(shard, args) for shard in range(shards.count)]
+    """Run a command on every shard, under locks: a write, or one inside an EXEC or a script."""
+    strategy = command.cross
+    assert isinstance(strategy, FanOut)
+    request = [strategy.partial.encode(), *args[1:]] if strategy.partial else args
+    steps = [(shard, request) for shard in range(shards.count)]
+    if strategy.slot_at:  # any shard can reject an invalid slot
+        slot = (parse_int64(args[strategy.slot_at]) or 0) % SLOTS
+        steps = [steps[shards.dispatcher.shard_of(slot)]]
     if command.name == "SWAPDB":  # counts as one change, in the first shard
         if shards.dispatcher.gate is not None:
             return await shards.run(0, args)  # refused on a cluster node
         steps[1:] = [(shard, [b"SHARDIS.SWAP", *args[1:]]) for shard, _ in steps[1:]]
         return (await shards.execute(command, steps))[0]
-    if command.name == "RANDOMKEY":
-        found = await shards.execute(command, steps + [(shard, [b"DBSIZE"]) for shard, _ in steps])
-        keys, sizes = found[: shards.count], map(integer, found[shards.count :])
-        return random_key(keys, list(sizes), shards.services.chance)
     replies = await shards.execute(command, steps)
     if command.name == "FLUSHALL":
         shards.services.flushed.add(shards.session.id)
-    if command.response is Response.AGG_LOGICAL_AND and not first_error(replies):
-        # SCRIPT EXISTS: a script that any shard knows can run in all of them.
-        return array([max(answers) for answers in zip(*map(items, replies), strict=True)])
-    return merge(command.response, replies)
+    return merge_fan_out(strategy, args, replies)
 
 
 async def wait_for_keys(

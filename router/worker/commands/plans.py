@@ -12,6 +12,7 @@ from typing import Final
 
 from protocol.commands import Command, F, Response
 from protocol.errors import NO_SUCH_KEY, SYNTAX, WRONG_TYPE, CommandError, wrong_count
+from protocol.merges import merge
 from protocol.numbers import parse_int64
 from protocol.run_flags import NO_TOUCH, QUIET
 from protocol.strategies import AllOrNone, Compute, FirstNonEmpty, Move, PerKey, PerStream, Rename
@@ -25,7 +26,6 @@ from router.worker.transactions.merge import (
     is_error,
     is_null,
     items,
-    merge,
     null,
 )
 from router.worker.transactions.scope import Shards

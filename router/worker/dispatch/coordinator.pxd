@@ -3,6 +3,7 @@
     MGET, EXISTS, TOUCH     LOCK with the subtransaction -> reply, RELEASE; or see 4
     MSET, DEL, UNLINK       LOCK, PREPARE -> all granted: COMMIT -> reply, RELEASE
     EXEC                    either of these, depending on whether any of its commands writes
+    DBSIZE, SCAN, SCRIPT    as MGET: see keyless.pxd
     any of these            one phase (RUN_AT_ONCE) -> reply; see 5
 
 Invalid commands, and those with a subtransaction over `part_bytes_max`, are left to the host
@@ -42,6 +43,7 @@ from libc.stdint cimport int32_t, int64_t, uint16_t, uint32_t, uint64_t
 from protocol.envelope cimport PartHeader
 from protocol.table cimport CommandSpec
 from router.worker.dispatch.batches cimport Batches
+from router.worker.dispatch.keyless cimport Planner
 from sessions.buffers.output cimport Output
 from sessions.buffers.queue cimport CommandQueue
 from sessions.core.session cimport Session
@@ -53,6 +55,7 @@ cdef struct SlotUse:            # contention between EXECs on one hash slot
 
 cdef class Coordinator:
     cdef Batches batches
+    cdef Planner planner                # of keyless commands
     cdef bytes policies                 # Policy by command id
     cdef list transactions              # by client slot; None for the slots of sessions
     cdef object idle                    # the most recently used idle Transaction, or None
@@ -80,9 +83,9 @@ cdef class Coordinator:
     cdef uint64_t begun, numbered       # ids and numbers given out, also to the host
     cdef int64_t ended_ns               # when the last transaction was answered
 
-    # Take a command with keys on several shards: TAKEN, WAIT, or HOLD if the host must run it.
+    # Take a command that needs several shards: TAKEN, WAIT, or HOLD if the host must run it.
     cdef int begin(self, Session session, const CommandSpec *spec, const char *raw) except -1
-    # The same for an EXEC whose commands each use a single shard.
+    # The same for an EXEC whose commands each use a single shard, or have no keys.
     cdef int begin_exec(self, Session session, CommandQueue queue, uint16_t id) except -1
     # Take a reply chunk for a slot without a session. If it announces a block, return the output
     # for that, and expect `take_block` once the block has arrived.

@@ -13,6 +13,7 @@ from libc.string cimport memchr, memcmp, memset
 from actors.ipc.page cimport SHARDS_MAX
 from persistence.aof.log cimport PARTICIPANT_BITS, PARTICIPANTS_MAX
 from protocol.buffer cimport Buffer, buffer_append, buffer_free, buffer_reserve
+from protocol.cross cimport CROSS_FAN_OUT
 from protocol.envelope cimport (
     BULK_BYTES_MIN, PART_BULK, PART_DONE, RUN_AT_ONCE, RUN_COMMIT, RUN_INTERNAL, RUN_KEYS,
     RUN_LOCKS, RUN_MULTI, RUN_NO_TOUCH, RUN_PREPARE, RUN_RELEASE, RUN_TRANSACTION, RUN_WAIT,
@@ -22,9 +23,12 @@ from protocol.native cimport CLOCK_MONOTONIC, CLOCK_REALTIME, clock_ns, prefetch
 from protocol.numbers cimport parse_int64
 from protocol.replies cimport skip
 from protocol.reply cimport reply_bulk, reply_error, reply_header, reply_integer, reply_null_array
-from protocol.resp cimport Span
+from protocol.resp cimport Scan, Span
 from protocol.slots cimport SLOTS, key_slot
 from router.worker.dispatch.batches cimport await_replies, describe_client
+from router.worker.dispatch.keyless cimport (
+    BY_KEY, LOCAL, Item, Plan, Planner, Slice, item_count_of, items_of,
+)
 from sessions.buffers.output cimport output_bytes, output_free, output_pop_block, output_seal
 from sessions.buffers.queue cimport add_command
 from sessions.buffers.ring cimport ring_at, ring_is_empty
@@ -51,6 +55,7 @@ cdef enum Policy:               # how the participants' replies are merged
     POLICY_SUM
     POLICY_SUCCEEDED            # the first reply, as all are alike
     POLICY_EXEC                 # replies in the order of the commands
+    POLICY_FAN_OUT              # as the command declares: see keyless.pxd
 
 cdef enum Phase:
     PHASE_LOCK
@@ -58,16 +63,6 @@ cdef enum Phase:
     PHASE_RELEASE               # the client has been answered
     PHASE_ONLY                  # without locks: contracts 4 and 5
     PHASE_IDLE
-
-cdef struct Slice:
-    const char *data
-    size_t size
-
-cdef struct Item:               # a command of an EXEC, or a multi-key command's key with its value
-    CommandHeader header        # describes this item alone
-    uint32_t offset             # in the transaction's `request`
-    Item *next                  # of the same participant
-    Slice reply                 # in the participant's `output`, if the transaction reads values
 
 cdef struct Participant:
     int32_t shard
@@ -99,9 +94,14 @@ class EnvelopeError(Exception):
     """A shard sent a malformed message. Nothing more is read from its link."""
 
 
+cdef inline bint has_commands(uint8_t policy) noexcept:
+    """Whether the items are whole commands."""
+    return policy == POLICY_EXEC or policy == POLICY_FAN_OUT
+
+
 cdef inline bint reads_values(uint8_t policy) noexcept:
     """Whether the reply has an element for each item, and so can be large."""
-    return policy == POLICY_INTERLEAVE or policy == POLICY_EXEC
+    return policy == POLICY_INTERLEAVE or has_commands(policy)
 
 
 cdef inline void prefetch_bytes(const void *data, size_t size) noexcept nogil:
@@ -165,8 +165,10 @@ cdef class Transaction:
     cdef uint8_t is_open            # counted in the coordinator's `open`
     cdef uint8_t was_used           # since the coordinator's last `trim`
     cdef uint8_t journaled, watch_failed
+    cdef uint8_t is_planned         # it has keyless commands, so all of `plan` is set
     cdef uint16_t command
     cdef bytes error                # why it cannot complete, or None
+    cdef object merged              # owns the replies that no shard has sent as they are
     cdef uint32_t client, sequence  # the session's slot, and the reply's place in its ring
     cdef int64_t started_ns
     cdef uint64_t total             # POLICY_SUM
@@ -174,9 +176,9 @@ cdef class Transaction:
     cdef TransactionHeader label
     cdef Participant *participants  # owned, in shard order
     cdef uint32_t count, capacity
-    cdef Item *items                # in `item_buffer`, in the client's order
+    cdef Item *items                # in `plan.items`, in the client's order
     cdef uint32_t item_count
-    cdef Buffer item_buffer
+    cdef Plan plan
     cdef Buffer request             # as the client sent it
     cdef Span name                  # of a multi-key command, in `request`
     cdef uint32_t key_step
@@ -186,7 +188,7 @@ cdef class Transaction:
 
     cdef size_t trim(self) noexcept:
         """Free the buffers, and return their size."""
-        cdef size_t freed = self.request.size + self.item_buffer.size
+        cdef size_t freed = self.request.size + self.plan.items.size
         cdef Participant *participant
         for participant in self.participants[:self.capacity]:
             freed += participant.output.tail.size
@@ -195,7 +197,7 @@ cdef class Transaction:
         self.participants = NULL
         self.count = self.capacity = 0
         buffer_free(&self.request)
-        buffer_free(&self.item_buffer)
+        buffer_free(&self.plan.items)
         return freed
 
     cdef int reset(self, Session session, uint8_t policy, uint16_t command, uint32_t flags,
@@ -207,7 +209,8 @@ cdef class Transaction:
             if self.participants == NULL:
                 raise MemoryError
             self.capacity = self.batches.shard_count
-        self.items = <Item *>buffer_reserve(&self.item_buffer, item_count * sizeof(Item))
+        self.plan.items.used = 0
+        self.items = <Item *>buffer_reserve(&self.plan.items, item_count * sizeof(Item))
         self.item_count = item_count
         self.serial += 1
         self.policy = policy
@@ -215,7 +218,7 @@ cdef class Transaction:
         self.writes = flags & FLAG_WRITE != 0
         self.client = session.slot
         self.count = self.total = self.request.used = 0
-        self.journaled = self.watch_failed = False
+        self.journaled = self.watch_failed = self.is_planned = False
         self.error = None
         describe_client(&self.run, session)
         self.run.client = self.slot
@@ -245,6 +248,12 @@ cdef class Transaction:
 
     # -- splitting
 
+    cdef void adopt_plan(self) noexcept:
+        self.is_planned = True
+        self.items = items_of(&self.plan)
+        self.item_count = item_count_of(&self.plan)
+        self.run.database = self.plan.first_database
+
     cdef size_t split(self, int32_t keyless_shard, set watching) except? 0:
         """Group the items by shard, and return the size of the largest group. O(items + shards)"""
         cdef const uint16_t *owner = self.batches.owner
@@ -257,6 +266,10 @@ cdef class Transaction:
         while item != self.items:
             item -= 1
             shard = owner[item.header.slot] if item.header.key_offset else keyless_shard
+            if unlikely(self.is_planned) and item.shard != BY_KEY:
+                shard = item.shard
+                if shard < 0:
+                    continue        # no shard runs it
             item.next = groups[shard]
             groups[shard] = item
         for shard in range(self.batches.shard_count):
@@ -282,6 +295,9 @@ cdef class Transaction:
         cdef const Item *item = participant.first
         cdef CommandHeader header
         queue.count = queue.raw.used = queue.headers.used = 0
+        if unlikely(self.is_planned):
+            self.coordinator.planner.add_commands(queue, item, self.request.data, self.run.database)
+            return queue
         if self.policy == POLICY_EXEC:
             while item != NULL:
                 queue.add(&item.header, self.request.data + item.offset, 0, 0)
@@ -320,8 +336,8 @@ cdef class Transaction:
                 return WAIT
         if unlikely(largest > coordinator.part_bytes_max):
             return HOLD
-        cdef bint locks = watches or not coordinator.orders_all
-        if self.writes and not locks:
+        cdef bint locks = watches or self.needs_locks()
+        if self.writes and not locks and self.count > 1:
             self.journaled = coordinator.is_volatile() and self.fits_journal(length)
             locks = not self.journaled
         if watches:
@@ -335,27 +351,44 @@ cdef class Transaction:
             self.prefetch_following()
             prefetch_bytes(self.next.items, self.item_count * sizeof(Item))
             prefetch_bytes(self.next.request.data, length)
-        coordinator.commands += self.item_count + 2 if is_exec else 1
-        if is_exec:
+        if is_exec and self.count > 1:
+            coordinator.commands += session.waiting.count + 2
             if unlikely(coordinator.until_sample == 0):
                 self.sample(raw)
             else:
                 coordinator.until_sample -= 1
+        elif not has_commands(self.policy):
+            coordinator.commands += 1
         self.set_open(True)
         self.was_used = True
         self.started_ns = clock_ns(CLOCK_MONOTONIC)
-        self.label = TransactionHeader(coordinator._next_id(), 0, 0)
         self.sequence = session.ring.tail
         session.open_pending(COORDINATED, 1, <uint32_t>length, False)
         buffer_append(&self.request, raw, length)
+        self.launch(locks)
+        if unlikely(self.is_planned) and self.plan.stops:
+            await_replies(session)
+        return TAKEN
+
+    cdef inline bint needs_locks(self) noexcept:
+        """Contract 4. A single shard is atomic by itself."""
+        return not self.coordinator.orders_all and self.count > 1
+
+    cdef int launch(self, bint locks) except -1:
+        """Send the first phase to all participants."""
+        cdef Coordinator coordinator = self.coordinator
+        cdef Participant *participant
+        cdef bint is_exec = self.policy == POLICY_EXEC
+        self.label = TransactionHeader(coordinator._next_id(), 0, 0)
         self.phase = PHASE_LOCK if locks else PHASE_ONLY
         cdef uint16_t flags = 0
         if locks:
             self.run.flags |= RUN_TRANSACTION
             flags = RUN_LOCKS | RUN_KEYS | RUN_WAIT | (RUN_PREPARE if self.writes else 0)
-        elif is_exec or self.writes:
+        elif has_commands(self.policy) or self.writes:
             self.run.flags |= RUN_TRANSACTION | RUN_AT_ONCE
-            self.label.number = coordinator._next_number(self.count)
+            if self.policy != POLICY_FAN_OUT and self.count > 1:
+                self.label.number = coordinator._next_number(self.count)
             if is_exec:
                 self.label.time_ms = (
                     clock_ns(CLOCK_REALTIME) // 1_000_000 if coordinator.clock is None
@@ -365,7 +398,7 @@ cdef class Transaction:
             self.send(participant, flags, self.subtransaction(participant))
             if self.journaled:
                 participant.journal_at = self.batches.journal_last_run(participant.shard)
-        return TAKEN
+        return 0
 
     cdef int sample(self, const char *raw) except -1:
         """Report the first key of each command of this EXEC."""
@@ -384,6 +417,7 @@ cdef class Transaction:
     cdef bint fits_journal(self, size_t length) noexcept:
         cdef size_t overhead = sizeof(RunHeader) + sizeof(TransactionHeader)    # of each run
         if self.policy == POLICY_EXEC:
+            length = self.plan.bytes if self.is_planned else length
             length += self.item_count * sizeof(CommandHeader)
         else:
             overhead += sizeof(CommandHeader) + self.items[0].offset
@@ -453,6 +487,7 @@ cdef class Transaction:
         cdef Slice rest = flatten(&participant.output)
         cdef Item *item = participant.first
         cdef int64_t time_ms
+        cdef uint16_t database = self.run.database
         if (
             self.phase != PHASE_ONLY and rest.size == <size_t>len(REFUSED)
             and memcmp(rest.data, <const char *>REFUSED, rest.size) == 0
@@ -467,16 +502,23 @@ cdef class Transaction:
         participant.reply = rest
         if self.phase == PHASE_LOCK and self.writes:
             pass                    # the commands were only prepared
-        elif self.policy == POLICY_SUCCEEDED or (self.policy != POLICY_EXEC and is_error(rest)):
+        elif has_commands(self.policy):
+            while item != NULL:
+                if unlikely(self.is_planned) and item.database != database:
+                    database = item.database
+                    read_reply(&rest)       # of the subtransaction's SELECT
+                item.reply = read_reply(&rest)
+                item = item.next
+        elif self.policy == POLICY_SUCCEEDED or is_error(rest):
             read_reply(&rest)
         elif self.policy == POLICY_SUM:
             self.total += read_number(&rest, c":")
         else:
-            if self.policy != POLICY_EXEC and read_number(&rest, c"*") != participant.item_count:
+            if read_number(&rest, c"*") != participant.item_count:
                 raise EnvelopeError("reply length does not match the key count")
             while item != NULL:
                 item.reply = read_reply(&rest)
-                if self.policy != POLICY_EXEC and item.reply.data[0] not in b"$_":
+                if item.reply.data[0] not in b"$_":
                     raise EnvelopeError("expected bulk string replies")
                 item = item.next
         if unlikely(rest.size != 0):
@@ -497,9 +539,26 @@ cdef class Transaction:
             for participant in self.participants[:self.count]:
                 participant.output.tail.used = 0
                 self.send(participant, RUN_COMMIT, self.coordinator.commit)
-        else:
+        elif self.policy != POLICY_FAN_OUT or self.error is not None or self.merge_fan_out():
             self.finish()
         return 0
+
+    cdef bint merge_fan_out(self) except -1:
+        """Merge the replies into `merged`. False: a SCAN is repeated with more shards instead."""
+        cdef Planner planner = self.coordinator.planner
+        cdef Participant *participant
+        self.merged = planner.merge_command(&self.plan, self.request.data)
+        if not (self.plan.stops and self.plan.window.is_short and planner.widen(&self.plan)):
+            return True
+        for participant in self.participants[:self.count]:
+            participant.output.tail.used = 0
+        self.serial += 1
+        self.count = 0
+        self.run.flags &= ~RUN_AT_ONCE
+        self.adopt_plan()
+        self.split(0, None)
+        self.launch(self.needs_locks())
+        return False
 
     cdef int shard_down(self, int32_t shard) except -1:
         cdef Participant *participant = self.find(shard)
@@ -561,6 +620,7 @@ cdef class Transaction:
             session.abort()
         elif not session.state & STATE_CLOSED:
             self.answer(session, elapsed, size)
+        self.merged = None
         if reads_values(self.policy) and self.error is None:
             coordinator.reply_bytes = size if size > coordinator.reply_bytes else (
                 coordinator.reply_bytes - (coordinator.reply_bytes - size) // REPLY_DECAY)
@@ -579,6 +639,10 @@ cdef class Transaction:
             else:
                 self.batches.counts.count_call(self.command, 0)
             self.batches.counts.count_failure(self.command, self.error)
+        elif self.policy == POLICY_FAN_OUT:
+            reply = Slice(<bytes>self.merged, len(<bytes>self.merged))
+            self.batches.record(
+                session, self.command, self.request.data, reply.data, reply.size, elapsed)
         elif not is_exec:
             for participant in self.participants[:self.count]:
                 if is_error(participant.reply) and not is_error(reply):
@@ -586,8 +650,14 @@ cdef class Transaction:
             self.batches.record(
                 session, self.command, self.request.data, reply.data, reply.size, elapsed)
         elif not self.watch_failed:
+            if unlikely(self.is_planned):
+                self.merged = self.coordinator.planner.complete_block(
+                    &self.plan, session, self.request.data)
+                self.adopt_plan()
             elapsed //= self.item_count     # as if all commands had taken the same time
             for item in self.items[:self.item_count]:
+                if unlikely(self.is_planned) and item.shard == LOCAL:
+                    continue                # it has counted itself
                 self.batches.record(session, item.header.id, self.request.data + item.offset,
                                     item.reply.data, item.reply.size, elapsed)
         if ring_at(&session.ring, self.sequence).muted:
@@ -597,7 +667,7 @@ cdef class Transaction:
             reply_error(&output.tail, self.error, len(self.error))
         elif self.watch_failed:
             reply_null_array(&output.tail, self.run.resp)
-        elif self.policy == POLICY_SUCCEEDED or (not is_exec and is_error(reply)):
+        elif self.policy in (POLICY_SUCCEEDED, POLICY_FAN_OUT) or (not is_exec and is_error(reply)):
             buffer_append(&output.tail, reply.data, reply.size)
         elif self.policy == POLICY_SUM:
             reply_integer(&output.tail, <int64_t>self.total)
@@ -606,8 +676,8 @@ cdef class Transaction:
             buffer_reserve(&output.tail, size)
             for item in self.items[:self.item_count]:
                 buffer_append(&output.tail, item.reply.data, item.reply.size)
-            if size > BULK_BYTES_MIN:
-                output_seal(output)     # a block is not copied again, and is freed once sent
+        if size > BULK_BYTES_MIN:
+            output_seal(output)         # a block is not copied again, and is freed once sent
         return 0
 
     cdef void retire(self) noexcept:
@@ -653,12 +723,27 @@ cdef Transaction admit(Coordinator coordinator, Session session, uint8_t policy,
     return <Transaction>coordinator.idle
 
 
+cdef int begin_fan_out(Coordinator coordinator, Session session, const CommandSpec *spec,
+                       const char *raw) except -1:
+    cdef const Scan *scan = &coordinator.batches.scan
+    cdef size_t length = scan.spans[scan.argc - 1].offset + scan.spans[scan.argc - 1].length + 2
+    cdef Transaction transaction = admit(coordinator, session, POLICY_FAN_OUT, False)
+    if transaction is None:
+        return WAIT
+    transaction.reset(session, POLICY_FAN_OUT, spec.id, spec.flags, 0)
+    coordinator.planner.plan_command(
+        &transaction.plan, session, spec.id, raw, length, coordinator.orders_all)
+    transaction.adopt_plan()
+    return transaction.start(session, raw, length, transaction.split(0, None))
+
+
 @cython.final
 cdef class Coordinator:
     """The coordinator of one worker's Batches."""
 
     def __cinit__(self, Batches batches not None):
         self.batches = batches
+        self.planner = Planner(batches)
         self.transactions = []
         self.waiting = deque()
         self.commit = add_command(None, batches.table, [b"SHARDIS.COMMIT"], 0)
@@ -709,6 +794,8 @@ cdef class Coordinator:
         cdef uint32_t arguments = self.batches.scan.argc - 1, step = spec.key_step
         cdef uint8_t policy = (<const char *>self.policies)[spec.id]
         cdef Item *item
+        if spec.strategy == CROSS_FAN_OUT and not spec.flags & FLAG_WRITE:
+            return begin_fan_out(self, session, spec, raw)
         if (
             policy == POLICY_NONE or arguments % step or self.batches.open_slots is not None
             or (self.orders_events and spec.flags & FLAG_WRITE)
@@ -739,8 +826,7 @@ cdef class Coordinator:
         cdef int32_t publisher = -1     # one shard publishes all messages, to keep them in order
         cdef uint32_t offset = 0
         cdef Item *item
-        if unlikely(self.orders_events) and queue.flags & FLAG_WRITE:
-            return HOLD
+        cdef bint has_keyless = False
         cdef Transaction transaction = admit(self, session, POLICY_EXEC, queue.flags & FLAG_PUBSUB)
         if transaction is None:
             return WAIT
@@ -748,15 +834,22 @@ cdef class Coordinator:
         transaction.run.flags |= RUN_MULTI
         for item in transaction.items[:queue.count]:
             if not (header.key_offset or self.batches.table.specs[header.id].flags & FLAG_PUBSUB):
-                return HOLD         # the host decides what it locks
+                has_keyless = True
             if header.key_offset and publisher < 0:
                 publisher = self.batches.owner[header.slot]
             item.header = header[0]
             item.offset = offset
             offset += header.length
             header += 1
+        if unlikely(has_keyless):
+            if not self.planner.plan_block(
+                    &transaction.plan, session, queue.header(0), queue.count, queue.raw.data):
+                return HOLD
+            transaction.adopt_plan()
         cdef size_t largest = transaction.split(
             max(publisher, 0), set(session.watched.values()) if session.watched else None)
+        if unlikely(self.orders_events) and queue.flags & FLAG_WRITE and transaction.count > 1:
+            return HOLD
         return transaction.start(session, queue.raw.data, queue.raw.used, largest)
 
     cdef Output *take(self, int32_t shard, const PartHeader *chunk, const char *data) except? NULL:

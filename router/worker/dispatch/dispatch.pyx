@@ -63,6 +63,10 @@ cdef class WorkerDispatcher(WorkerState):
         self.sequencer = rounds
         (<Subscriptions>self.subscriptions).order.join(rounds, worker)
 
+    def set_slots(self, ranges):
+        Batches.set_slots(self, ranges)
+        self.coordinator.planner.update_ranges()
+
     def set_shard_count(self, int32_t count):
         resize(self, count)
 

@@ -4,6 +4,7 @@ from protocol.commands import F, Place
 
 from libc.stdint cimport int32_t, uint8_t, uint16_t, uint32_t
 
+from protocol.cross cimport CROSS_FAN_OUT, CROSS_LOCAL
 from protocol.envelope cimport RUN_ATOMIC, RUN_INTERNAL, RUN_REPLY_OFF, CommandHeader
 from protocol.native cimport unlikely
 from protocol.resp cimport Span
@@ -50,6 +51,8 @@ cdef int queue_command(WorkerState worker, Session session, const CommandSpec *s
             if refuse_if_unavailable(worker, session, spec.id, shard, False):
                 return HOLD
             queue.note_shard(shard)
+    elif spec.strategy in (CROSS_FAN_OUT, CROSS_LOCAL) and worker.gate is None:
+        queue.note_shard(MANY_SHARDS)   # the coordinator plans it
     else:
         queue.mixed = True
     for span in worker.scan.spans[:worker.scan.argc]:
@@ -73,9 +76,13 @@ cdef int route_exec(WorkerState worker, Session session, const char *raw) except
     if shard == WATCH_LOST or (shard == MANY_SHARDS and queue.count == 0):
         return HOLD
     if shard == MANY_SHARDS:
+        if unlikely(is_local(worker, queue)) and not session.watched:
+            return run_locally(worker, session, queue)
         submitted = worker.coordinator.begin_exec(session, queue, <uint16_t>worker.exec_id)
         if submitted == TAKEN:
             session.end_multi()
+        elif submitted == HOLD:
+            queue.mixed |= has_keyless(queue)   # a batch cannot split these by shard
         return submitted
     if shard == NO_SHARD:
         if queue.count == 0:
@@ -91,6 +98,34 @@ cdef int route_exec(WorkerState worker, Session session, const char *raw) except
     if session.watched:
         session.end_watches()           # the shard forgets them, too
     session.end_multi()
+    return TAKEN
+
+
+cdef bint is_local(WorkerState worker, CommandQueue queue) noexcept:
+    """Whether no command of a block needs a shard."""
+    cdef uint32_t i
+    for i in range(queue.count):
+        if worker.table.specs[queue.header(i).id].strategy != CROSS_LOCAL:
+            return False
+    return True
+
+
+cdef bint has_keyless(CommandQueue queue) noexcept:
+    cdef uint32_t i
+    for i in range(queue.count):
+        if queue.header(i).key_offset == 0:
+            return True
+    return False
+
+
+cdef int run_locally(WorkerState worker, Session session, CommandQueue queue) except -1:
+    if worker.feed.on:
+        return HOLD     # MONITOR shows each command with its database
+    cdef list commands = queue.commands()
+    session.end_multi()
+    cdef bytes reply = b"*%d\r\n%b" % (
+        len(commands), b"".join([session.run_inside(id, args) for id, args in commands]))
+    session.reply_here(reply, len(reply))
     return TAKEN
 
 

@@ -1,9 +1,9 @@
 """Chooses the shard of a command."""
 
-from protocol.commands import F
+from protocol.commands import F, Place
 from protocol.errors import LOADING
 
-from libc.stdint cimport int32_t, uint16_t, uint32_t, uint64_t
+from libc.stdint cimport int32_t, uint8_t, uint16_t, uint32_t, uint64_t
 from libc.string cimport memchr
 
 from protocol.envelope cimport CommandHeader
@@ -20,7 +20,7 @@ cdef enum:
     KEY_INDEXES_MAX = 1024  # the host routes commands with more keys
     CLIENT_STRIDE = 10125  # slots between consecutive client IDs: the golden ratio
 
-cdef uint32_t FLAG_PUBSUB = F.PUBSUB
+cdef uint8_t PLACE_FANOUT = Place.FANOUT.value
 cdef uint32_t FLAG_SCRIPT = F.NO_MANDATORY_KEYS  # EVAL, FCALL and their relatives
 
 
@@ -55,10 +55,10 @@ cdef int32_t route(WorkerState worker, Session session, const CommandSpec *spec,
         first = indexes[0]
     elif session.pinned >= 0:
         return session.pinned
-    elif worker.shard_count > 1 and (spec.route_at or spec.id == worker.scan_id):
-        if spec.flags & FLAG_PUBSUB:
-            return shard_of_argument(worker, raw, 1)
-        return SEVERAL_SHARDS       # the host decides, by the arguments
+    elif worker.shard_count > 1 and spec.place == PLACE_FANOUT:
+        return SEVERAL_SHARDS
+    elif worker.shard_count > 1 and spec.route_at:
+        return shard_of_argument(worker, raw, spec.route_at)
     elif spec.id == <uint32_t>worker.publish_id and worker.shard_count > 1:
         return KEYLESS
     else:

@@ -24,7 +24,6 @@ cdef class WorkerState(Batches):
     cdef const char *run_start          # in the session's input
     cdef const char *run_end
     cdef bint run_writes
-    cdef int32_t scan_id
     cdef int32_t publish_id
     cdef readonly uint64_t unreachable  # commands refused because their shard was not up
     # MULTI

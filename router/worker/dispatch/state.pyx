@@ -50,7 +50,6 @@ cdef class WorkerState(Batches):
         self.scripts = {}
         self.script_backoff = {}
         self.early_bulks = {}
-        self.scan_id = table.table["SCAN"].id if "SCAN" in table.table else -1
         self.publish_id = table.table["PUBLISH"].id if "PUBLISH" in table.table else -1
 
     def __dealloc__(self):

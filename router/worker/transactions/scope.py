@@ -6,15 +6,15 @@ import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import nullcontext
 from dataclasses import dataclass, field
-from random import Random
 from typing import Any, Final
 
 from protocol.commands import Command, F, Response
+from protocol.merges import merge
 from protocol.run_flags import NO_TOUCH, PLAIN
 from protocol.slots import SLOTS
 from protocol.table import NativeTable
 from router.worker.transactions.context import TransactionContext
-from router.worker.transactions.merge import integer, merge
+from router.worker.transactions.merge import integer
 from router.worker.transactions.needs import Needs, NeedsMore
 from router.worker.transactions.shard_client import Caller
 from router.worker.transactions.tracking import TrackingSync
@@ -45,7 +45,6 @@ class Services:
     # A callback because the recursion is mutual: EXEC runs scripts, and scripts run commands.
     run_script: Callable[[Shards, Command, list[bytes]], Awaitable[bytes]]
     flushed: set[int] = field(default_factory=set)  # clients whose command has run FLUSHALL
-    chance: Random = field(default_factory=Random)  # for RANDOMKEY
 
 
 class Shards(Caller):

@@ -1,5 +1,7 @@
 """Execute runs and send their replies; the contract is in answers.pxd."""
 
+from protocol.commands import Place
+
 cimport cython
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 from libc.stdlib cimport malloc
@@ -15,6 +17,7 @@ from protocol.envelope cimport (
     TransactionHeader, bulk_counted,
 )
 from protocol.native cimport out_of_memory, unlikely
+from protocol.numbers cimport parse_int64
 from protocol.reply cimport reply_error, reply_header, reply_null_array
 from sessions.cluster.gate cimport Gate
 from shards.execution.batch.outgoing cimport Outgoing, Outlet
@@ -36,6 +39,8 @@ cdef enum:
     OUT_KEEP_BYTES = 1 << 20
     INVALIDATIONS_UNREAD_MAX = 64 << 20     # with more unread, a worker must flush its caches later
     FORWARDED_BYTES_MAX = 64 << 20          # with more unread, a worker gets no published messages
+
+cdef uint8_t PLACE_SESSION = Place.SESSION.value
 
 
 @cython.final
@@ -323,6 +328,16 @@ cdef int hand_back(Answers answers, const char *raw, size_t n) except -1:
     return 0
 
 
+cdef int select_database(Answers answers) except -1:
+    """Execute a subtransaction's SELECT, which its coordinator has validated."""
+    cdef int64_t database = 0
+    parse_int64(answers.call.argv.args[1].data, answers.call.argv.args[1].length, &database)
+    answers.run.database = answers.call.database = database
+    buffer_append(&answers.out, b"+OK\r\n", 5)
+    answers.part_commands += answers.counted
+    return 0
+
+
 cdef bint aborts_exec(Answers answers, const RunHeader *run, const char *raw) except -1:
     """End an EXEC's watches. True: it was redirected or a watched key changed, and is answered."""
     cdef size_t start = answers.out.used
@@ -508,6 +523,9 @@ cdef class Answers(Answerer):
         call.argv.key = key[0]
         call.id = header.id
         call.keyed = header.key_offset != 0
+        if unlikely(not call.keyed) and self.runner.table.specs[call.id].place == PLACE_SESSION:
+            return select_database(self)
+        call.argv.key.database = self.store.physical[call.database]
         ran = self.runner.run_one(call, &self.out)
         self.part_commands += self.counted
         if unlikely(ran):

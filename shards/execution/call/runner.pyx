@@ -2,8 +2,7 @@
 
 import logging
 
-from protocol.commands import F
-from protocol.commands import DeclarationError
+from protocol.commands import DeclarationError, F, Place
 from protocol.errors import INTERNAL_ERROR, OUT_OF_MEMORY, CommandError
 from shards.lane.native_only import is_native_only
 from protocol.requests import encode
@@ -44,6 +43,7 @@ cdef enum:
     SLOW_ARGUMENT_BYTES_MAX = 256       # and of each so much
     DEPTH_MAX = 4                       # of commands that run others
 
+cdef uint8_t PLACE_FANOUT = Place.FANOUT.value
 cdef uint32_t FLAG_READONLY = F.READONLY
 # The keys of PUBSUB commands are channels; of scripts (NOSCRIPT) only what they call has read anything.
 cdef uint32_t FLAGS_TRACKED = F.READONLY | F.PUBSUB | F.NOSCRIPT
@@ -316,7 +316,7 @@ cdef class Runner:
                 else:
                     ran = RAN_BLOB
             effects_end(self.shard.store)
-            if unlikely(self.guards & GUARD_LAST_USE) and call.keyed:
+            if unlikely(self.guards & GUARD_LAST_USE):
                 self.note_use(call)
             if unlikely(self.guards & (GUARD_TRACKING | GUARD_PAUSED)):
                 self.shard.store.quiet = call.flags & RUN_QUIET != 0
@@ -387,6 +387,12 @@ cdef class Runner:
         cdef int64_t position = self.script_position or store.position
         cdef const Arg *key
         cdef uint32_t i
+        if not call.keyed:
+            # A fan-out without locks (DBSIZE, SCAN) has read all keys.
+            if (spec.place == PLACE_FANOUT and spec.flags & FLAG_READONLY
+                    and self.context.transaction is None):
+                self.last_use.start = max(self.last_use.start, position)
+            return 0
         if self.context.transaction is not None:
             position = self.context.transaction.position
         self.last_use.note(call.argv.key.hash, position)

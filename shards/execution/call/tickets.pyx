@@ -1,6 +1,6 @@
 """Build the lock tickets of commands; see tickets.pxd."""
 
-from protocol.commands import F
+from protocol.commands import F, Place
 
 from protocol.table cimport has_one_key
 from shards.execution.call.runner cimport GUARD_SLOTS, parse_command
@@ -14,6 +14,9 @@ cdef uint32_t FLAG_WRITE = F.WRITE
 cdef uint32_t FLAG_PUBSUB = F.PUBSUB
 cdef uint32_t FLAG_SCRIPT = F.NO_MANDATORY_KEYS     # EVAL, FCALL and their variants
 cdef uint32_t FLAG_READONLY = F.READONLY
+cdef int PLACE_SESSION = Place.SESSION.value
+cdef int PLACE_FANOUT = Place.FANOUT.value
+cdef bytes SCRIPT_CACHE = b"\0script cache"     # locked like a key
 
 
 cdef bint add_mode(Runner runner, Ticket ticket, uint32_t id, bint keyed, bint in_block) noexcept:
@@ -21,8 +24,14 @@ cdef bint add_mode(Runner runner, Ticket ticket, uint32_t id, bint keyed, bint i
     cdef uint32_t flags = runner.table.specs[id].flags
     cdef bint writes = flags & FLAG_WRITE or flags & (FLAG_SCRIPT | FLAG_READONLY) == FLAG_SCRIPT
     cdef bint may_move = runner.guards & GUARD_SLOTS and isinstance(ticket.owner, ParkedRun)
+    cdef int place = runner.table.specs[id].place
+    if place == PLACE_SESSION:      # SELECT
+        return False
     if writes:
         ticket.mode |= MODE_CHANGES
+    elif place == PLACE_FANOUT and not flags & FLAG_READONLY:
+        # Readers may overtake each other, which SCRIPT LOAD, EXISTS and FLUSH must not.
+        add_key(ticket, runner.shard.store, SCRIPT_CACHE, len(SCRIPT_CACHE), True)
     if flags & FLAG_SCRIPT and not may_move:
         ticket.mode |= MODE_READS_ALL
     elif not keyed and (writes or (in_block and not flags & FLAG_PUBSUB)):

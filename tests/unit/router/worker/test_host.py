@@ -247,10 +247,10 @@ def test_keys_are_let_go_when_a_shard_dies_that_holds_others(host: PlayedHost) -
 
 def test_shards_are_let_go_when_another_one_does_not_turn(host: PlayedHost) -> None:
     """They were locked until it did, for a client that may have gone."""
-    client = client_of(host, ["DBSIZE"], ["PING"])
-    asked, counted = host.runs(0)
+    client = client_of(host, ["FLUSHDB"], ["PING"])
+    (asked,) = host.runs(0)
     for shard in (1, 2):
-        hop(host, shard, CLOCK, b":0\r\n")
+        hop(host, shard, CLOCK)
     host.dispatcher.set_stuck([0])
     host.transactions.give_up()
     host.tick()
@@ -263,7 +263,6 @@ def test_shards_are_let_go_when_another_one_does_not_turn(host: PlayedHost) -> N
     assert client.take() == LOADING
     assert host.runs(1) == []
     host.played[0].answer(reply_to(asked, CLOCK))  # it turns again
-    host.played[0].answer(reply_to(counted, b":0\r\n"))
     host.tick()
     assert answered(host, 0, OK) == [[b"SHARDIS.RELEASE"]]
 
@@ -347,7 +346,7 @@ def test_who_leaves_while_it_begins_to_track_is_no_tracker(host: PlayedHost) -> 
 
 def is_changed(host: PlayedHost, client: Client) -> bool:
     """Whether EXEC says so when the shards know of no change."""
-    client.session.push(encode("MULTI") + encode("PING") + encode("EXEC"))
+    client.session.push(encode("MULTI") + encode("CLIENT", "INFO") + encode("EXEC"))
     for _ in range(3):
         host.tick()
         for shard in range(3):
@@ -393,7 +392,7 @@ def test_a_shard_that_only_holds_locks_takes_no_part_in_the_commit(host: PlayedH
     """After a worker crash it logs nothing, so recovery must not wait for its record."""
     client = client_of(host)
     watch(host, client, 1)
-    commands = ["MULTI"], ["SELECT", 1], ["SET", host.key(0), "v"], ["EXEC"]
+    commands = ["MULTI"], ["CLIENT", "NO-EVICT", "OFF"], ["SET", host.key(0), "v"], ["EXEC"]
     client.session.push(b"".join(encode(*command) for command in commands))
     host.tick()
     hop(host, 0, CLOCK)

@@ -10,8 +10,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from protocol.commands import Response
+from protocol.merges import merge
 from protocol.replies import ReplyError, elements, replies, reply_end
-from router.worker.transactions import merge
+from shards.commands.generic import choose_key
 
 LEAVES = st.one_of(
     st.integers(-(2**63), 2**63 - 1).map(lambda value: b":%d\r\n" % value),
@@ -85,30 +86,41 @@ def test_lengths_are_never_trusted(raw: bytes) -> None:
 @given(st.lists(st.integers(-(2**40), 2**40), min_size=1, max_size=6))
 def test_integers_are_summed(values: list[int]) -> None:
     raw = [b":%d\r\n" % value for value in values]
-    assert merge.merge(Response.AGG_SUM, raw) == b":%d\r\n" % sum(values)
+    assert merge(Response.AGG_SUM, raw) == b":%d\r\n" % sum(values)
 
 
 def test_an_error_wins_where_all_must_succeed() -> None:
     raw = [b"+OK\r\n", b"-ERR first\r\n", b"-ERR second\r\n"]
-    assert merge.merge(Response.ALL_SUCCEEDED, raw) == b"-ERR first\r\n"
-    assert merge.merge(Response.ONE_SUCCEEDED, raw) == b"+OK\r\n"
-    assert merge.merge(Response.ONE_SUCCEEDED, raw[1:]) == b"-ERR first\r\n"
-    assert merge.merge(Response.AGG_SUM, [b":1\r\n", raw[1]]) == b"-ERR first\r\n"
+    assert merge(Response.ALL_SUCCEEDED, raw) == b"-ERR first\r\n"
+    assert merge(Response.ONE_SUCCEEDED, raw) == b"+OK\r\n"
+    assert merge(Response.ONE_SUCCEEDED, raw[1:]) == b"-ERR first\r\n"
+    assert merge(Response.AGG_SUM, [b":1\r\n", raw[1]]) == b"-ERR first\r\n"
 
 
 @given(st.lists(st.lists(LEAVES, max_size=4), min_size=1, max_size=4))
 def test_arrays_are_concatenated(rows: list[list[bytes]]) -> None:
-    merged = merge.merge(Response.DEFAULT, [array(*row) for row in rows])
+    merged = merge(Response.DEFAULT, [array(*row) for row in rows])
     assert elements(merged) == [item for row in rows for item in row]
 
 
-def test_random_key_follows_the_sizes_and_leaves_out_empty_shards() -> None:
-    random = Random(1)
+def test_integers_and_arrays_of_them_have_extremes() -> None:
+    raw = [b":3\r\n", b":-1\r\n", b":7\r\n"]
+    assert merge(Response.AGG_MIN, raw) == raw[1]
+    assert merge(Response.AGG_MAX, raw) == raw[2]
+    no, yes = b":0\r\n", b":1\r\n"
+    rows = [array(no, yes, yes, no), array(yes, no, yes, no)]
+    assert merge(Response.AGG_LOGICAL_OR, rows) == array(yes, yes, yes, no)
+    assert merge(Response.AGG_LOGICAL_AND, rows) == array(no, no, yes, no)
+
+
+def test_random_key_follows_the_sizes_and_leaves_out_empty_shards(monkeypatch: Any) -> None:
+    monkeypatch.setattr("shards.commands.generic.random", Random(1))
     raw = [bulk(b"a"), b"$-1\r\n", bulk(b"b")]
+    offers = [array(b":%d\r\n" % size, key) for size, key in zip([300, 0, 100], raw, strict=True)]
     counts: dict[Any, int] = {}
     for _ in range(4000):
-        chosen = merge.random_key(raw, [300, 5, 100], random)
+        chosen = choose_key([], offers)
         counts[chosen] = counts.get(chosen, 0) + 1
     assert set(counts) == {raw[0], raw[2]}
     assert 2850 < counts[raw[0]] < 3150
-    assert merge.random_key([b"_\r\n", b"_\r\n"], [0, 0], random) == b"_\r\n"
+    assert choose_key([], [array(b":0\r\n", b"_\r\n")] * 2) == b"_\r\n"
