@@ -49,7 +49,7 @@ class Appender(Sharer):
 
     def pipeline(self):
         draw = self.world.random
-        calls, self.open = [], []
+        calls, self.open, self.is_plain = [], [], []
         for index in range(draw.randint(1, 6)):
             keys = draw.sample(KEYS, 2 if draw.random() < self.multi else 1)
             operations = tuple(
@@ -61,8 +61,13 @@ class Appender(Sharer):
             ]
             if len(words) > 1 and self.scripted and draw.random() < self.scripted:
                 words = [as_script(words)]
+                if draw.random() < 0.3:
+                    words = [("MULTI",), ("INCR", f"{{{keys[0]}}}n"), *words, ("EXEC",)]
             elif len(words) > 1:
-                words = [("MULTI",), *words, ("EXEC",)]
+                keyless = draw.choice([[], [], [("SELECT", 0)], [("DBSIZE",)]])
+                words = [("MULTI",), *keyless, *words, ("EXEC",)]
+            if words[-1] == ("EXEC",):
+                self.is_plain.append(words[-2][0] != "EVAL")
             transaction = Transaction(self.number, self.world.clock.now_us, pipelined=index > 0)
             transaction.operations, transaction.outcome = operations, Outcome.UNKNOWN
             self.history.append(transaction)
@@ -74,6 +79,8 @@ class Appender(Sharer):
         if (transaction := self.open.pop(0)) is None:
             return
         replies = parse(reply).value if call[0] in ("EXEC", "EVAL") else [parse(reply)]
+        if call[0] == "EXEC":  # without the reply to its leading extra command
+            replies = replies[-2:] if self.is_plain.pop(0) else replies[-1].value
         transaction.operations = tuple(
             Read(one.key, tuple(int(item.value) for item in found.value))
             if isinstance(one, Read)

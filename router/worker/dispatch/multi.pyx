@@ -5,20 +5,25 @@ from protocol.commands import F, Place
 from libc.stdint cimport int32_t, uint8_t, uint16_t, uint32_t
 
 from protocol.cross cimport CROSS_FAN_OUT, CROSS_LOCAL
-from protocol.envelope cimport RUN_ATOMIC, RUN_INTERNAL, RUN_REPLY_OFF, CommandHeader
+from protocol.envelope cimport (
+    BULK_BYTES_MIN, RUN_ATOMIC, RUN_INTERNAL, RUN_REPLY_OFF, CommandHeader,
+)
 from protocol.native cimport unlikely
 from protocol.resp cimport Span
 from protocol.slots cimport key_slot
 from protocol.table cimport CommandSpec
 from router.worker.dispatch.batches cimport await_replies, some_are_busy
 from router.worker.dispatch.flushing cimport limit_round
+from router.worker.dispatch.rerouting cimport in_backoff
 from router.worker.dispatch.routing cimport (
     ANY_SHARD, KEYLESS, must_wait, refuse_if_unavailable, route, route_keyless,
 )
 from router.worker.dispatch.state cimport WorkerState
 from sessions.buffers.queue cimport MANY_SHARDS, NO_SHARD, CommandQueue, add_command, split_command
 from sessions.buffers.ring cimport ring_is_empty, ring_last
-from sessions.core.session cimport HOLD, TAKEN, Session
+from sessions.core.session cimport (
+    ATTENTION_ASKING, ATTENTION_CACHING, HOLD, STATE_BLOCKED, TAKEN, Session,
+)
 
 cdef enum:
     WATCH_LOST = -3  # in place of a shard: a watched key has moved
@@ -45,8 +50,8 @@ cdef int queue_command(WorkerState worker, Session session, const CommandSpec *s
         spec.place == PLACE_FANOUT and worker.single and not spec.flags & FLAG_PROTECTED
     ):
         shard = route(worker, session, spec, raw, length, &header)
-        if (shard < 0 and shard != KEYLESS) or (spec.flags & FLAG_SCRIPT and not worker.single):
-            queue.mixed = True      # a script may use undeclared keys
+        if shard < 0 and shard != KEYLESS:
+            queue.mixed = True
         elif header.key_offset:
             if refuse_if_unavailable(worker, session, spec.id, shard, False):
                 return HOLD
@@ -66,6 +71,9 @@ cdef int route_exec(WorkerState worker, Session session, const char *raw) except
     cdef CommandQueue queue = session.waiting
     cdef int32_t shard = queue.shard
     cdef int submitted
+    cdef bint may_return = queue.flags & FLAG_SCRIPT and not worker.single
+    if unlikely(may_return) and not may_try_on_shard(worker, session, queue):
+        queue.mixed = True
     if queue.mixed or queue.rechecks or worker.open_slots is not None:
         return HOLD
     if unlikely(worker.feed.on) and session.watched:
@@ -95,10 +103,43 @@ cdef int route_exec(WorkerState worker, Session session, const char *raw) except
     if refuse_if_unavailable(worker, session, worker.exec_id, shard, True):
         return TAKEN
     worker._append_queue(session, shard, queue, session.run_flags | RUN_ATOMIC, 1)
+    if unlikely(may_return):
+        keep_block(worker, session)
     if session.watched:
         session.end_watches()           # the shard forgets them, too
     session.end_multi()
     return TAKEN
+
+
+cdef bint may_try_on_shard(WorkerState worker, Session session, CommandQueue queue) except -1:
+    """Whether a block with scripts goes to its shard, which returns it if it needs other keys.
+
+    The attempt must leave no trace: see shards/execution/batch/script_blocks.
+    """
+    return not (
+        queue.mixed or queue.shard == MANY_SHARDS or queue.rechecks or worker.open_slots is not None
+        or session.watched or session.debugs or worker.feed.on or queue.raw.used > BULK_BYTES_MIN
+        or session.run_flags & RUN_REPLY_OFF
+        or session.attention & (ATTENTION_CACHING | ATTENTION_ASKING)
+        or (session.permissions.limited and script_count(worker, queue) > 1)    # ACL LOG
+        or (worker.script_backoff and in_backoff(worker, session))
+    )
+
+
+cdef uint32_t script_count(WorkerState worker, CommandQueue queue) noexcept:
+    cdef uint32_t i, count = 0
+    for i in range(queue.count):
+        count += worker.table.specs[queue.header(i).id].flags & FLAG_SCRIPT != 0
+    return count
+
+
+cdef int keep_block(WorkerState worker, Session session) except -1:
+    """Keep the block that was just sent for `reroute`, and stop the client until it is answered."""
+    worker.scripts[session.slot] = worker.exec_id, session.waiting
+    session.waiting = CommandQueue.__new__(CommandQueue)
+    session.state |= STATE_BLOCKED
+    ring_last(&session.ring).writes = True
+    return 0
 
 
 cdef bint is_local(WorkerState worker, CommandQueue queue) noexcept:

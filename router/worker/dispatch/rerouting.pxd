@@ -10,6 +10,7 @@ from sessions.core.session cimport Session
 
 cdef bint stops_pipeline(WorkerState worker, Session session, int32_t shard,
                          const CommandSpec *spec, const char *raw, size_t length) except -1
+cdef bint in_backoff(WorkerState worker, Session session) except -1
 cdef bint may_follow_script(WorkerState worker, Session session, const CommandSpec *spec,
                             const char *raw) except -1
 cdef bint runs_in_worker(WorkerState worker, Session session, int32_t shard) noexcept

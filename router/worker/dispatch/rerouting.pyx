@@ -10,7 +10,7 @@ from protocol.native cimport unlikely
 from protocol.table cimport CommandSpec
 from router.worker.dispatch.routing cimport KEYLESS, route, route_keyless
 from router.worker.dispatch.state cimport WorkerState
-from sessions.buffers.queue cimport split_command
+from sessions.buffers.queue cimport CommandQueue, split_command
 from sessions.buffers.ring cimport Pending
 from sessions.cluster.gate cimport Gate
 from sessions.core.session cimport (
@@ -139,9 +139,25 @@ cdef int take_returned_pipeline(WorkerState worker, Session session, const char 
     return 0
 
 
+cdef int reroute_block(WorkerState worker, Session session, CommandQueue queue) except -1:
+    """Have the host run an EXEC whose scripts need more than their shard."""
+    queue.mixed = True
+    session.waiting = queue
+    session.begin_multi()
+    session.last_command = worker.exec_id
+    if worker.counts.calls[worker.exec_id]:     # the host counts it again, unless stats were reset
+        worker.counts.calls[worker.exec_id] -= 1
+        worker.counts.commands -= 1
+    worker.script_backoff[session.slot] = BACKOFF_SCRIPTS
+    worker.host.run_barrier(session, worker.table.table.by_id[worker.exec_id], [b"EXEC"])
+    return 0
+
+
 cdef int reroute(WorkerState worker, Session session) except -1:
     """Have the host run a returned command as a cross-shard command."""
     id, raw = worker.scripts.pop(session.slot)
+    if id == worker.exec_id:
+        return reroute_block(worker, session, raw)
     cdef list args = split_command(raw)
     cdef bint is_script = worker.table.specs[<uint32_t>id].flags & FLAG_SCRIPT
     if not is_script and (session.input_ended or session.state & STATE_CLOSED):

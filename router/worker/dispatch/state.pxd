@@ -29,7 +29,7 @@ cdef class WorkerState(Batches):
     # MULTI
     cdef readonly set unwatches         # (client id, shard) of each UNWATCH yet to be sent
     # rerouting
-    cdef dict scripts                   # slot -> (command id, raw) of a script that may be returned
+    cdef dict scripts                   # slot -> (command id, raw or queue) that may be returned
     cdef dict script_backoff            # slot -> how many more of its scripts are not pipelined
     cdef uint8_t script_generation      # the last one given out: envelope.RunHeader.round
     # cancellation

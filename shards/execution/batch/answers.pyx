@@ -21,6 +21,7 @@ from protocol.numbers cimport parse_int64
 from protocol.reply cimport reply_error, reply_header, reply_null_array
 from sessions.cluster.gate cimport Gate
 from shards.execution.batch.outgoing cimport Outgoing, Outlet
+from shards.execution.batch.script_blocks cimport run_tentatively, tentative_count
 from shards.execution.call.runner cimport (
     GUARD_MEMORY, RAN_BLOB, RAN_BLOCKED, RAN_ELSEWHERE, RAN_SLOW, RAN_UNBLOCKED, Call, Runner,
     load_client, load_key, parse_command,
@@ -612,12 +613,23 @@ cdef class Answers(Answerer):
         if unlikely(run.cluster or run.watches) and aborts_exec(self, run, raw):
             self.runner.next_ms_ticks = next_ms_ticks
             return self.finish_part(b"", 1)
+        cdef size_t start = self.out.used
+        cdef uint32_t tentative = 0
+        cdef int ran
         if label == NULL:
             reply_header(&self.out, c"*", run.commands)
+            tentative = tentative_count(self.runner, run)
         self.counted = 0
         effects_begin(self.store, run.database, NULL, 0, 0, 0 if label == NULL else label.number)
         try:
-            for i in range(run.commands):
+            if unlikely(tentative):
+                ran = run_tentatively(self.runner, &self.call, run, tentative, &raw, &self.out)
+                self.part_slow |= ran & RAN_SLOW != 0
+                if ran & RAN_ELSEWHERE:
+                    self.part_elsewhere = True
+                    self.out.used = start
+                    tentative = run.commands
+            for i in range(tentative, run.commands):
                 load_key(&key, self.store, run.database, &headers[i], raw)
                 self.execute(&headers[i], &key, raw)
                 self.split_part()

@@ -150,7 +150,7 @@ cdef class ShardScripts(Caller):
     cdef ParkedRuns parked              # whose locks hold for scripts, too
     cdef list published                 # what was to be sent to subscribers before it began
     cdef Feed feed                      # None: nobody monitors
-    cdef Undo undo                      # of the running script, if `may_move`
+    cdef readonly Undo undo             # of the running script or its EXEC, if `may_move`
     cdef Attempt attempt                # the speculative execution that it is part of; or None
     cdef bytes how                      # by command id: lua.scripts.Evaluation
     cdef Buffer outer_args              # storage for the Args of a call from Python
@@ -203,6 +203,7 @@ cdef class ShardScripts(Caller):
         cdef Runner runner = self.runner
         cdef Shard shard = runner.shard
         cdef uint64_t begun = runner.begun, next_ms_ticks = runner.next_ms_ticks
+        cdef bint in_block = self.undo.begun    # its EXEC commits or rolls back
         cdef size_t start = out.used
         cdef uint64_t hits = shard.store.hits, misses = shard.store.misses
         cdef bint ended = False, holds
@@ -260,7 +261,7 @@ cdef class ShardScripts(Caller):
                         PyBytes_GET_SIZE(<bytes>INTERNAL_ERROR))
         if unlikely(holds):
             settle_denials(self, ended)
-        if self.undo.begun:
+        if self.undo.begun and not in_block:
             if ended:
                 shard.store.hits, shard.store.misses = hits, misses
                 self.undo.put_back()

@@ -248,9 +248,9 @@ def test_keys_are_let_go_when_a_shard_dies_that_holds_others(host: PlayedHost) -
 def test_shards_are_let_go_when_another_one_does_not_turn(host: PlayedHost) -> None:
     """They were locked until it did, for a client that may have gone."""
     client = client_of(host, ["FLUSHDB"], ["PING"])
-    (asked,) = host.runs(0)
+    asked, prepared = host.runs(0)
     for shard in (1, 2):
-        hop(host, shard, CLOCK)
+        hop(host, shard, CLOCK, b"")
     host.dispatcher.set_stuck([0])
     host.transactions.give_up()
     host.tick()
@@ -263,6 +263,7 @@ def test_shards_are_let_go_when_another_one_does_not_turn(host: PlayedHost) -> N
     assert client.take() == LOADING
     assert host.runs(1) == []
     host.played[0].answer(reply_to(asked, CLOCK))  # it turns again
+    host.played[0].answer(reply_to(prepared, b""))
     host.tick()
     assert answered(host, 0, OK) == [[b"SHARDIS.RELEASE"]]
 
