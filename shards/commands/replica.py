@@ -8,7 +8,7 @@ from persistence.migration.parcel import pack, unpack
 from persistence.rdb.dump import as_restore
 from protocol.commands import F, Keys, command
 from protocol.errors import NO_SUCH_KEY, CommandError
-from shards.commands.sort import reference
+from shards.commands.sorting import split_pattern
 from shards.lane.effects import NO_EVENT
 from shards.views.hash import HashView
 
@@ -76,7 +76,7 @@ def pack_referred(ctx: Context, args: list[bytes], reply: Reply) -> None:
     if not ctx.replica.operands.is_large(key):
         reply.bulk(pack(ctx, key))
         return
-    fields = {place[1] for pattern in patterns if (place := reference(pattern, b""))}
+    fields = {parts[2] for pattern in patterns if (parts := split_pattern(pattern))}
     kind = ctx.type(key, counted=False)
     pairs: list[bytes] = []
     if kind == b"hash":

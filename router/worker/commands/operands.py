@@ -21,7 +21,7 @@ from router.worker.transactions.merge import bulk, integer, is_error, is_null, i
 from router.worker.transactions.needs import names_all_keys
 from router.worker.transactions.scope import Shards
 from router.worker.transactions.transactions import ABSENT, Step
-from shards.commands.sort import NOT_A_NUMBER
+from shards.commands.sorting import NOT_A_NUMBER
 
 LARGE_BYTES: Final = 64 << 10
 
