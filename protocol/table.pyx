@@ -301,6 +301,8 @@ cdef class NativeTable:
             if not put_keys(&self.key_specs[spec.key_spec_first + i], command, spans, argc,
                             (spec.flags & NO_MANDATORY_KEYS) != 0, False, indexes, size, &found):
                 return -1
+            put_repeated(&self.key_specs[spec.key_spec_first + i], command, spans, argc, indexes,
+                         size, &found)
         return <int32_t>found
 
     cdef int32_t key_accesses(self, int32_t id, const char *command, const Span *spans,
@@ -509,6 +511,19 @@ cdef bint put_keys(const KeySpec *spec, const char *command, const Span *spans, 
         else:
             last += argc
     return put_range(first, last, spec.step, argc, indexes, size, found)
+
+
+cdef void put_repeated(const KeySpec *spec, const char *command, const Span *spans, uint32_t argc,
+                       uint32_t *indexes, uint32_t size, uint32_t *found) noexcept nogil:
+    """Add the further keys of an option such as STORE: its spec finds the first, the last wins."""
+    if not spec.keyword_length or spec.last or spec.first < 0:
+        return
+    cdef uint32_t at = <uint32_t>find_keyword(spec, command, spans, argc) + 1
+    while 1 < at < argc - 1:
+        if argument_is(command, spans, at, spec.keyword, spec.keyword_length):
+            at += 1
+            put(indexes, size, found, at)
+        at += 1
 
 
 cdef uint8_t varying_access(bint of_set, const char *command, const Span *spans,

@@ -269,9 +269,7 @@ def test_a_replica_follows_cross_shard_commands_with_expiring_sources(tmp_path: 
             pipelines: list[list[Call]] = []
             for _ in range(40):
                 calls = [*map(tuple, cross_shard_writes(world.random, 4))]
-                calls = [
-                    call for call in calls if call[0] != b"SELECT" and call.count(b"STORE") < 2
-                ]
+                calls = [call for call in calls if call[0] != b"SELECT"]
                 key = b"s%d" % world.random.randrange(5)
                 if world.random.random() < 0.05:
                     calls.insert(0, ("SADD", key, *large))

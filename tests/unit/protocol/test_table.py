@@ -167,6 +167,7 @@ def test_a_container_knows_only_its_subcommands(sub: bytes) -> None:
         ("XREAD STREAMS a b 0", None),
         ("GEORADIUS g 1 2 3 m STORE x", [1, 7]),
         ("GEORADIUS g 1 2 3 m STORE x STOREDIST y", [1, 7, 9]),
+        ("GEORADIUS g 1 2 3 m STORE x store y STORE", [1, 7, 9]),
         ("GEORADIUS g 1 2 3 m ASC", [1]),
         ("GEORADIUS g 1 2 3 m STORE", [1]),
         ("GEORADIUS g STORE 2 3 m ASC", [1]),
