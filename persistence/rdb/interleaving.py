@@ -28,6 +28,9 @@ from persistence.rdb.records import scan
 TURN_BYTES: Final = 4 << 20
 PIECE_BYTES: Final = 256 << 10
 POLL_SECONDS: Final = 0.005
+POLL_SHARE: Final = 0.05
+"""Of the time so far. Few large turns cost less CPU than many small ones."""
+POLL_SECONDS_MAX: Final = 0.1
 RESCAN_REST: Final = 4
 """A large incomplete value is scanned again and again, so rest this many times as long."""
 SELECT_32_BITS: Final = b"\xfe\x80"
@@ -51,19 +54,22 @@ def interleave(sources: Sequence[BinaryIO], output: BinaryIO, *, growing: bool) 
     merged.write(heads[0][SIGNATURE_BYTES:])  # every shard has all function libraries
     unique = os.urandom(16).hex().encode()
     merged.write(bytes([AUX, len(ID_FIELD)]) + ID_FIELD + bytes([len(unique)]) + unique)
+    started = time.monotonic()
     while inputs:
         began = time.process_time()
-        advanced = [one.copy_turn(merged) for one in inputs]
+        copied = max([one.copy_turn(merged) for one in inputs])
         inputs = [one for one in inputs if not one.is_done]
-        if inputs and not any(advanced):
-            _wait(inputs[0], growing, time.process_time() - began)
+        if inputs and copied < TURN_BYTES:
+            rest = 0 if copied else (time.process_time() - began) * RESCAN_REST
+            poll = min((time.monotonic() - started) * POLL_SHARE, POLL_SECONDS_MAX)
+            _wait(inputs[0], growing, max(rest, poll))
     merged.finish()
 
 
-def _wait(incomplete: _Input, growing: bool, scan_seconds: float) -> None:
+def _wait(incomplete: _Input, growing: bool, seconds: float) -> None:
     if not growing:
         raise MergeError(f"{incomplete.name} is truncated")
-    time.sleep(max(POLL_SECONDS, scan_seconds * RESCAN_REST))
+    time.sleep(max(POLL_SECONDS, seconds))
 
 
 class _Output:
@@ -122,17 +128,17 @@ class _Input:
             except IndexError:
                 return None
 
-    def copy_turn(self, output: _Output) -> bool:
-        """Copy the next whole records. False if there are none yet."""
+    def copy_turn(self, output: _Output) -> int:
+        """Copy the next whole records, and return their size."""
         if (data := self._map()) is None:
-            return False
+            return 0
         with data:
             try:
                 end, database = scan(data, self._offset, TURN_BYTES, self._database)
             except ValueError:
                 raise MergeError(f"{self.name} is corrupt") from None
             footer = data[end : end + len(END) + CHECKSUM_BYTES]
-        if advanced := end > self._offset:
+        if size := end - self._offset:
             output.write(SELECT_32_BITS + pack(">I", self._database & 0xFFFFFFFF))
         while self._offset < end:
             output.write(self._read(min(end, self._offset + PIECE_BYTES)))
@@ -141,4 +147,4 @@ class _Input:
             if int.from_bytes(footer[1:], "little") not in (0, checksum(END, self._checksum)):
                 raise MergeError(f"{self.name} is corrupt")
             self.is_done = True
-        return advanced
+        return size

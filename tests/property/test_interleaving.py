@@ -24,7 +24,7 @@ def merged(
         path.write_bytes(b"" if draw else data)
 
     def grow(*_: object) -> None:
-        assert any(path.stat().st_size < len(data) for path, data in zip(paths, files, strict=True))
+        assert [path.stat().st_size for path in paths] != list(map(len, files)), "it would hang"
         index = draw.randrange(len(files))
         size = paths[index].stat().st_size
         with paths[index].open("ab") as file:

@@ -22,7 +22,6 @@ INLINE_BYTES_MAX: Final = 1 << 20
 STALL_SECONDS_MAX: Final = 20.0
 POLL_SECONDS: Final = 0.005
 MESSAGE_BYTES_MAX: Final = 2048
-NICENESS: Final = 10
 TEMPORARY: Final = "temp-merged-{}.rdb"
 
 
@@ -89,7 +88,6 @@ def _reap(process: ForkProcess) -> None:
 
 
 def _merge(sources: Sequence[BinaryIO], output: BinaryIO, growing: bool, messages: int) -> None:
-    os.nice(NICENESS)
     try:
         interleave(sources, output, growing=growing)
     except (MergeError, OSError) as error:
