@@ -194,7 +194,7 @@ def shown(look: Look, before: Look, window: Look, percentiles: dict[str, str]) -
         "router": _process(status.router),
         "replicator": status.replicator and _process(status.replicator),
         "commands": [
-            {**one, **percentiles_of(percentiles, one["command"])}
+            _with_latency(one, percentiles)
             for one in busiest_commands(status, window.status, COMMANDS_SHOWN, own_calls)
         ],
         "owners": [[one["first"], one["last"], one["shard"]] for one in status.slots],
@@ -208,6 +208,16 @@ def slot_columns(text: str) -> list[array[float]]:
         for column, figure in zip(columns, figures, strict=True):
             column[int(slot)] += float(figure)
     return columns
+
+
+def _with_latency(command: dict[str, Any], info: dict[str, str]) -> dict[str, Any]:
+    """Add percentiles, or leave out all times if the server did not time these calls.
+
+    It times only the few EXEC calls that a worker coordinates step by step.
+    """
+    if command["command"] == "exec" or not command["microseconds_per_call"]:
+        return {**command, "microseconds_per_call": None}
+    return {**command, **percentiles_of(info, command["command"])}
 
 
 def percentiles_of(info: dict[str, str], command: str) -> dict[str, Any]:

@@ -22,6 +22,7 @@ export class Chart {
   #label;
   #area;
   #tooltip = element("div", { class: "values", role: "tooltip", hidden: "" });
+  #empty = element("p", { class: "empty quiet", hidden: "" }, "No samples in this time range yet.");
   #plot = null;
   #shards = [];
 
@@ -39,7 +40,7 @@ export class Chart {
         this.#tooltip.removeAttribute("aria-live");
         this.#plot.setCursor({ left: -10, top: -10 });
       },
-    }, this.#tooltip);
+    }, this.#tooltip, this.#empty);
     parent.append(element("figure", {}, element("figcaption", {}, series.title), this.#area));
     new ResizeObserver(() => this.#area.clientWidth && this.#plot?.setSize(this.#size())).observe(this.#area);
   }
@@ -48,6 +49,7 @@ export class Chart {
   draw({ time, values }, shards, seconds) {
     const data = [time, ...shards.map((shard) => values[this.series.name][shard] ?? time.map(() => null))];
     this.span = [time.at(-1) - seconds, time.at(-1)];
+    this.#empty.hidden = data.slice(1).some((line) => line.some((value, at) => known(value) && time[at] >= this.span[0]));
     if (this.#plot && String(shards) === String(this.#shards)) return this.#plot.setData(data);
     this.#shards = shards;
     this.#plot?.destroy();

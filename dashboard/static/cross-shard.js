@@ -1,6 +1,6 @@
 // The tables of the Cross-shard tab.
 
-import { fill } from "./dom.js";
+import { explainEmpty, fill } from "./dom.js";
 import { microseconds, percent, short } from "./format.js";
 
 const STATS = [
@@ -21,4 +21,5 @@ export function drawCrossShard([stats, frequent], found, keys) {
     ["Lock time per batch", microseconds(found.batch_microseconds)],
   ]);
   fill(frequent, KEYS, keys, (row) => row.key);
+  explainEmpty(frequent, found.keys.length ? "Nothing matches the filter." : "No cross-shard keys have been sampled recently.");
 }

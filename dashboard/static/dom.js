@@ -58,6 +58,13 @@ export function fill(table, columns, rows, key = (row, at) => at, rowClass = () 
   stackIfTooWide(table);
 }
 
+/** Say below a table why it has no rows. */
+export function explainEmpty(table, reason) {
+  const note = table.nextElementSibling ?? table.parentNode.appendChild(element("p", { class: "nothing" }));
+  note.hidden = table.tBodies[0].rows.length > 0;
+  say(note, reason);
+}
+
 /** Show rows as cards if the columns do not fit. Only a resize undoes it, so changing values cause no flicker. */
 function stackIfTooWide(table) {
   if (table.offsetWidth > table.parentNode?.clientWidth + 1) table.classList.add("stacked");

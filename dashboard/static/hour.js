@@ -41,7 +41,8 @@ export function draw() {
   map.height = MINUTES;
   map.getContext("2d").putImageData(picture, 0, 0);
   map.setAttribute("aria-label", `${measure.title} per slot over the last hour. Use the arrow keys to select slots and minutes.`);
-  say(find("#tape .axis"), `${measure.title} over the last hour, newest on top`);
+  const filling = rows.size < MINUTES / 4 ? ". One row is added each minute." : "";
+  say(find("#tape .axis"), `${measure.title} over the last hour, newest on top${filling}`);
 }
 
 async function refresh() {

@@ -1,7 +1,7 @@
 // The tabs: keys, slow log, clients, configuration. Only the one that is open is asked for.
 
 import { drawCrossShard } from "./cross-shard.js";
-import { element, fill, find } from "./dom.js";
+import { element, explainEmpty, fill, find } from "./dom.js";
 import { bytes, clock, count, duration, known, microseconds, short } from "./format.js";
 import * as moves from "./moves.js";
 import { ask, confirm, field, session } from "./session.js";
@@ -19,6 +19,7 @@ const LARGEST = [
   { title: "Type", left: true, text: (row) => row.type },
   { title: "Memory", text: (row) => bytes(row.memory) },
   { title: "Length", text: (row) => `${short(row.length)} ${plural(row.type)}` },
+  { title: "Shard", text: (row) => count(row.shard) },
 ];
 const BUSIEST = [
   { title: "Hot keys", wide: true, node: (row) => keyButton(row) },
@@ -67,22 +68,23 @@ const VIEWS = {
     draw(found, place) {
       if (!found.largest.length && !found.busiest.length) return nothing(place, "No keys found yet, or this user lacks permission to list them.");
       const [largest, busiest] = tables(place, 2, "pair");
-      fill(largest, LARGEST, matching(found.largest, (row) => row.key), (row) => `${row.db} ${row.slot} ${row.key}`);
-      fill(busiest, BUSIEST, matching(found.busiest, (row) => row.key), (row) => `${row.db} ${row.slot} ${row.key}`);
+      const id = (row) => `${row.db} ${row.slot} ${row.key}`;
+      list(largest, LARGEST, found.largest, (row) => row.key, id, "The background scan has not found any keys yet.");
+      list(busiest, BUSIEST, found.busiest, (row) => row.key, id, "No key was used often enough to be sampled in the last 10 seconds.");
     },
   },
   slowlog: {
     path: "slowlog",
     draw(found, place) {
-      if (!found.length) return nothing(place, "The slow log is empty.");
-      fill(tables(place, 1)[0], SLOW, matching(found, (row) => `${row.command} ${row.address} ${row.name}`), (row) => row.id);
+      if (!found.length) return nothing(place, "The slow log is empty. It lists commands slower than slowlog-log-slower-than.");
+      list(tables(place, 1)[0], SLOW, found, (row) => `${row.command} ${row.address} ${row.name}`, (row) => row.id);
     },
   },
   clients: {
     path: "clients",
     draw(found, place) {
-      const rows = matching(found.clients, (row) => `${row.addr} ${row.name} ${row.user} ${row.cmd} ${row["lib-name"]}`);
-      fill(tables(place, 1)[0], CLIENTS, rows, (row) => row.id);
+      const text = (row) => `${row.addr} ${row.name} ${row.user} ${row.cmd} ${row["lib-name"]}`;
+      list(tables(place, 1)[0], CLIENTS, found.clients, text, (row) => row.id, "No clients are connected.");
     },
   },
   cross: {
@@ -96,9 +98,8 @@ const VIEWS = {
     path: "moves",
     draw(found, place) {
       if (!found.length) return nothing(place, "No slots have moved since startup.");
-      const rows = matching(found, (row) => `${row.id} ${row.state} shard ${row.target} ${row.error}`);
       const [table] = tables(place, 1);
-      fill(table, MOVES, rows, (row) => row.id);
+      const rows = list(table, MOVES, found, (row) => `${row.id} ${row.state} shard ${row.target} ${row.error}`, (row) => row.id);
       rows.forEach((row, at) => {
         const cells = table.tBodies[0].rows[at].cells;
         const progress = cells[2].firstChild;
@@ -113,7 +114,7 @@ const VIEWS = {
     draw(found, place) {
       // What somebody has chosen comes first.
       const rows = [...found].sort((one, other) => (one.value === one.default) - (other.value === other.default));
-      fill(tables(place, 1)[0], CONFIG, matching(rows, (row) => `${row.name} ${row.secret ? "" : row.value}`), (row) => row.name);
+      list(tables(place, 1)[0], CONFIG, rows, (row) => `${row.name} ${row.secret ? "" : row.value}`, (row) => row.name, "The server lists no directives.");
     },
   },
 };
@@ -126,6 +127,14 @@ const matching = (rows, text) => {
   const words = filter.value.toLowerCase().split(/\s+/).filter(Boolean);
   return rows.filter((row) => words.every((word) => text(row).toLowerCase().includes(word)));
 };
+
+/** Show and return the rows whose `text` matches the filter. `reason` says why there are none at all. */
+function list(table, columns, all, text, key, reason = "") {
+  const rows = matching(all, text);
+  fill(table, columns, rows, key);
+  explainEmpty(table, all.length ? "Nothing matches the filter." : reason);
+  return rows;
+}
 
 function tables(place, many, className = "") {
   const there = [...place.querySelectorAll("table")];
@@ -211,7 +220,7 @@ function show(tab) {
   found = null;
   filter.value = "";
   panel.setAttribute("aria-labelledby", tab.id);
-  nothing(panel, "");
+  nothing(panel, "Loading...");
   refresh();
 }
 

@@ -33,7 +33,7 @@ const PROCESSES = [
 const COMMANDS = [
   { title: "Command", left: true, text: (row) => row.command.replace("|", " ").toUpperCase() },
   { title: "Calls/s", text: (row) => short(row.calls_per_second) },
-  { title: "Mean", text: (row) => microseconds(row.microseconds_per_call) },
+  { title: "Mean", hint: "Over the last 10 seconds", text: (row) => microseconds(row.microseconds_per_call) },
   { title: "p50", hint: "Since startup or CONFIG RESETSTAT", text: (row) => microseconds(row.p50) },
   { title: "p99", hint: "Since startup or CONFIG RESETSTAT", text: (row) => microseconds(row.p99) },
   { title: "p99.9", hint: "Since startup or CONFIG RESETSTAT", text: (row) => microseconds(row["p99.9"]) },
@@ -77,6 +77,8 @@ export function update(frame) {
   say(find("#skew"), called.length ? `Skew: ${called.join(", ")}` : "");
   fill(find("#commands table"), COMMANDS, frame.commands, (row) => row.command);
   find("#commands .nothing").hidden = frame.commands.length > 0;
+  find("#commands table").hidden = !frame.commands.length;
+  find("#untimed").hidden = !frame.commands.some((row) => row.command === "exec");
   warn(frame);
   say(find("#saving"), [
     saving.in_background ? "Snapshot in progress." : lastSnapshot(),

@@ -17,7 +17,7 @@ const TILES = [
     title: "In-shard latency (p99)", series: ["p99"], format: microseconds,
     hint: "Execution time inside a shard. For the total time of cross-shard commands, see Busiest commands.",
     value: (totals) => microseconds(totals.p99),
-    more: (totals) => (known(totals.p50) ? `p50 ${microseconds(totals.p50)}` : "no commands"),
+    more: (totals) => (known(totals.p50) ? `p50 ${microseconds(totals.p50)}` : "no single-shard commands"),
   },
   {
     title: "Data memory", series: ["memory"], format: bytes,

@@ -193,6 +193,29 @@ def test_shards_are_rebalanced_behind_a_question(page: Page, server: tuple[Shard
     expect(dialog.get_by_role("button", name="Apply plan")).to_be_disabled()
 
 
+def test_a_phone_shows_alerts_first_and_a_bar_stays_in_its_cell(page: Page) -> None:
+    page.set_viewport_size({"width": 375, "height": 740})
+    job = {"id": 1, "state": "done", "target": 1, "slots": 4096, "slots_moved": 4096, "keys": 9}
+    job |= {"bytes": 900, "seconds": 1.5, "pause_ms_max": 2, "error": ""}
+    page.route("**/api/moves", lambda route: route.fulfill(json=[job]))
+    sign_in(page)
+    page.get_by_role("tab", name="Moves").click()
+    bar = page.locator("#panel progress")
+    assert bar.evaluate("(bar) => bar.offsetWidth <= bar.parentNode.clientWidth")
+    assert page.locator("#alerts").bounding_box()["y"] < page.locator("#tiles").bounding_box()["y"]
+
+
+def test_big_and_hot_keys_are_two_tables_and_say_why_they_are_empty(page: Page) -> None:
+    big = {"key": "big", "type": "string", "memory": 9, "length": 9, "db": 0, "slot": 1, "shard": 1}
+    page.route("**/api/keys", lambda route: route.fulfill(json={"largest": [big], "busiest": []}))
+    sign_in(page)
+    largest, hot = (page.locator("#panel .pair > div").nth(at) for at in range(2))
+    expect(largest.locator('td[data-title="Shard"]')).to_have_text("1")
+    expect(hot).to_contain_text("No key was used often enough")
+    page.get_by_label("Filter").fill("other")
+    expect(largest).to_contain_text("Nothing matches the filter.")
+
+
 def test_a_page_that_nobody_sees_has_no_connection(page: Page) -> None:
     sign_in(page)
     expect(page.locator("#processes").get_by_text("Shard 0")).to_be_visible()
