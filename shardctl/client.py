@@ -64,6 +64,7 @@ class Client:
 
         `exact`: texts that are not UTF-8 can be sent back as they came, but not printed.
         """
+        self.target = target
         self._errors = "surrogateescape" if exact else "replace"
         self._socket = connect(target)
         self._file = self._socket.makefile("rb")

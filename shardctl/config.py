@@ -101,7 +101,7 @@ def config_diff(target: Target, as_json: bool, file: str | None) -> None:
 
 DERIVED: Final = {"shards": "0", "io-workers": "0", "sched-batch": "auto", "key-group": ""}
 """Values in whose place the server shows what it made of them."""
-LOCAL: Final = re.compile(r"^\s*(?:dir|logfile)\s.*$", re.IGNORECASE | re.MULTILINE)
+LOCAL: Final = re.compile(r"^\s*dir\s.*$", re.IGNORECASE | re.MULTILINE)
 """What a configuration would do where it is read."""
 
 
@@ -113,17 +113,18 @@ def _redacted(name: str, value: str) -> str:
 
 
 def _expected(file: str | None) -> dict[str, str]:
-    """The values of a configuration file, or the defaults, but for those that concern a machine."""
+    """The values of a configuration file, or the defaults, except for `dir`."""
     from router.config import DIRECTIVES, Config, ConfigError
     from router.config.reader import read_text
 
     config = Config()
+    config.opens_log = False
     if file is not None:
         try:
             config.load(LOCAL.sub("", read_text(file)))
         except ConfigError as error:
             raise click.ClickException(str(error).strip()) from None
-    names = (one.name for one in DIRECTIVES if one.name not in ("dir", "logfile"))
+    names = (one.name for one in DIRECTIVES if one.name != "dir")
     return {name: config.show(name) for name in names}
 
 

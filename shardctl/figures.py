@@ -87,14 +87,18 @@ def _number(text: str) -> Any:
         return text
 
 
-def status_from(text: str, now: float | None = None) -> Status:
-    """The status in the text of INFO everything. Raises ProtocolError for another server's."""
+def status_from(text: str, now: float | None = None, *, tls_port: int = 0) -> Status:
+    """The status in the text of INFO everything. Raises ProtocolError for another server's.
+
+    `tls_port` is the port that the text came from, if that uses TLS.
+    """
     info = parse_info(text)
     if info.get("redis_mode") == "sentinel":
         raise ProtocolError("this is a sentinel; SENTINEL MASTERS lists the servers it monitors")
     if "shardis_version" not in info:
         raise ProtocolError("the server is not shardis")
     try:
+        _require_main_port(info, tls_port)
         shards, workers = (
             [_process(kind, index, info[f"{kind}{index}"]) for index in range(int(info[many]))]
             for kind, many in (("shard", "shards"), ("worker", "workers"))
@@ -125,6 +129,17 @@ def status_from(text: str, now: float | None = None) -> Status:
         )
     except (KeyError, ValueError, TypeError) as error:
         raise ProtocolError(f"missing or invalid INFO field: {error}") from None
+
+
+def _require_main_port(info: dict[str, str], tls_port: int) -> None:
+    """A shard port lists only its own shard, and none of the workers that it counts."""
+    listed = [index for index in range(int(info["shards"])) if f"shard{index}" in info]
+    if info.get("redis_mode") == "cluster" and len(listed) == 1 and "worker0" not in info:
+        port = tls_port or int(info["tcp_port"])
+        raise ProtocolError(
+            f"port {port} belongs to shard {listed[0]}; use the server's main port, "
+            f"{port - 1 - listed[0]}"
+        )
 
 
 def _process(kind: str, index: int, value: str) -> Process:
@@ -161,7 +176,8 @@ def take_status(client: Client) -> Status:
     text = client.call("INFO", "everything")
     if not isinstance(text, str):
         raise ProtocolError("unexpected reply to INFO")
-    return status_from(text)
+    uses_tls = isinstance(client, Client) and client.target.tls  # the dashboard passes an adapter
+    return status_from(text, tls_port=client.target.port if uses_tls else 0)
 
 
 def add_rates(status: Status, earlier: Status) -> None:

@@ -54,6 +54,7 @@ class Config:
     options: set[str] = field(default_factory=set)  # directives set on the command line
     changed: set[str] = field(default_factory=set)  # directives set at run time
     loaded: dict[str, Any] = field(default_factory=dict)  # values as last loaded or rewritten
+    opens_log: bool = True  # loading checks `logfile` by creating it
 
     def __post_init__(self) -> None:
         for directive in DIRECTIVES:
@@ -150,7 +151,7 @@ class Config:
 
     def _check_all(self) -> None:
         """What concerns the values together; called after each file."""
-        if self["logfile"]:
+        if self["logfile"] and self.opens_log:
             try:
                 os.close(os.open(self["logfile"], os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o666))
             except OSError as error:

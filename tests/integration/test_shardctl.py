@@ -200,3 +200,11 @@ def test_a_changed_directive_is_a_difference(shardis: Shardis) -> None:
         finally:
             client.call("CONFIG", "SET", "latency-monitor-threshold", "0")
     assert "latency-monitor-threshold 77  # 0\n" in shown
+
+
+@pytest.mark.parametrize("shards", [1, 3])
+def test_a_shard_port_names_the_main_port(own_server, shards: int) -> None:
+    server = own_server(shards=shards, extra=("--cluster-enabled", "yes"))
+    done = shardctl(server.node(shards - 1), "status")
+    assert done.returncode != 0
+    assert f"shard {shards - 1}; use the server's main port, {server.port}" in done.stderr

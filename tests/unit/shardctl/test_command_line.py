@@ -403,6 +403,21 @@ def test_config_diff_compares_with_the_defaults_or_a_file(
     assert "nonsense" in run("config", "diff", str(file), port=port).stderr
 
 
+def test_config_diff_compares_the_log_file_without_creating_it(
+    play: Callable[..., Played], tmp_path: Path
+) -> None:
+    def answer(words: list[str]) -> bytes:
+        return array(bulk("logfile"), bulk("/a.log")) if "logfile" in words else array()
+
+    port = play(answer).port
+    assert run("config", "diff", port=port).stdout == 'logfile /a.log  # ""\n'
+    file, log = tmp_path / "shardis.conf", tmp_path / "b.log"
+    file.write_text(f"logfile {log}\n")
+    result = run("config", "diff", str(file), port=port)
+    assert (result.exit_code, result.stdout) == (1, f"logfile /a.log  # {log}\n")
+    assert not log.exists()
+
+
 @pytest.mark.parametrize("shell", ["bash", "zsh", "fish"])
 def test_a_shell_is_told_how_to_complete(shell: str) -> None:
     result = run("completion", shell)
