@@ -16,13 +16,14 @@ RUN useradd --system --uid 999 --home-dir /data --shell /usr/sbin/nologin shardi
     && install -d -o shardis -g shardis -m 0750 /data
 COPY --from=build /opt/shardis /opt/shardis
 COPY deploy/docker/shardis.conf /etc/shardis/shardis.conf
-COPY --chmod=755 deploy/docker/answers /usr/local/bin/answers
+COPY --chmod=755 deploy/docker/answers deploy/docker/entrypoint /usr/local/bin/
+RUN ln -s entrypoint /usr/local/bin/redis-server && ln -s entrypoint /usr/local/bin/valkey-server
 ENV PATH=/opt/shardis/bin:$PATH
 USER shardis
 WORKDIR /data
 VOLUME /data
 EXPOSE 6379
 HEALTHCHECK --interval=10s --timeout=5s --start-period=1m CMD ["answers"]
-# Pass directives as `docker run` arguments, e.g. --maxmemory 1gb. The default numbers of shards
-# and workers follow the container's CPU limit.
-ENTRYPOINT ["shardis-server", "/etc/shardis/shardis.conf"]
+# Pass directives as `docker run` arguments, e.g. --maxmemory 1gb, with or without a leading
+# redis-server. The default numbers of shards and workers follow the container's CPU limit.
+ENTRYPOINT ["entrypoint"]

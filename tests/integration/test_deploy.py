@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import re
+import shlex
 import shutil
 import subprocess
 import sys
@@ -13,6 +14,7 @@ from pathlib import Path
 
 import pytest
 
+from protocol.version import SHARDIS_VERSION
 from router.config import DIRECTIVES, Config
 from shardctl.main import main
 from tests.support.servers import ROOT, Shardis, free_port
@@ -61,6 +63,39 @@ def test_the_configurations_of_containers_are_valid() -> None:
         config.load(FOLDER.sub("", text))
         assert not config.accepted
         assert config["appendonly"]
+
+
+@pytest.mark.parametrize(
+    ("command", "expected"),
+    [
+        ("entrypoint", "CONF"),
+        ("entrypoint --maxmemory 1gb", "CONF --maxmemory 1gb"),
+        ("entrypoint shardis-server --port 1", "CONF --port 1"),
+        ("entrypoint redis-server --appendonly yes", "CONF --appendonly no --appendonly yes"),
+        ("entrypoint valkey-server", "CONF --appendonly no"),
+        ("redis-server --save '' --port 1", "CONF --appendonly no --save '' --port 1"),
+        ("entrypoint redis-server /my/config --port 1", "/my/config --port 1"),
+        ("entrypoint 'my redis.conf'", "'my redis.conf'"),
+        ("redis-server --version", "--version"),
+        ("entrypoint echo other", "other"),
+    ],
+)
+def test_the_container_takes_the_commands_of_the_redis_image(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, command: str, expected: str
+) -> None:
+    server = tmp_path / "shardis-server"
+    server.write_text('#!/bin/sh\nprintf "%s\\n" "$@"\n')
+    server.chmod(0o755)
+    for name in ("entrypoint", "redis-server"):
+        (tmp_path / name).symlink_to(DEPLOY / "docker" / "entrypoint")
+    monkeypatch.setenv("PATH", str(tmp_path), prepend=":")
+    wanted = shlex.split(expected.replace("CONF", "/etc/shardis/shardis.conf"))
+    assert run(*shlex.split(command)).stdout.splitlines() == wanted
+
+
+def test_the_changelog_begins_with_this_version() -> None:
+    versions = re.findall(r"^## (\d\S*)", (ROOT / "CHANGELOG.md").read_text(), re.MULTILINE)
+    assert versions[0] == SHARDIS_VERSION
 
 
 def test_the_replicated_pair_is_configured_to_connect() -> None:
