@@ -14,8 +14,7 @@ Contract
 2. A followed key is in `changes.apart`. When it gets another value or none, when a command has changed it
    that needs other keys or is not logged, or when too much is logged, it is followed no longer, and is in
    `changes.keys`: it has to be sent anew.
-3. Commands that move an element between two collections (LMOVE, RPOPLPUSH, SMOVE) are kept as what they do
-   to the followed one.
+3. Commands with the Move strategy are kept as what they do to the followed collection.
 4. What Redis's log leaves out of a stream's groups is sent all the same: how many entries one has
    read, consumers that have got nothing yet, and how often and when a consumer has read its history.
 """
@@ -33,6 +32,7 @@ from persistence.snapshot.frozen cimport Frozen, frozen_leave, frozen_touch
 from persistence.migration.parcel import lend
 from persistence.migration.parcel cimport Lent
 from protocol.buffer cimport Buffer, buffer_append, buffer_free
+from protocol.cross cimport CROSS_MOVE
 from protocol.numbers cimport parse_int64
 from protocol.resp cimport SCAN_COMMAND, Limits, Progress, Scan, Span, scan, scan_free, scan_init
 from protocol.slots cimport key_slot
@@ -180,7 +180,7 @@ cdef class Following:
     cdef bint attached
     cdef Scan scanned
     cdef Limits limits
-    cdef int32_t select_id, lmove_id, rpoplpush_id, smove_id, xclaim_id, xgroup_id, xreadgroup_id
+    cdef int32_t select_id, xclaim_id, xgroup_id, xreadgroup_id
     cdef dict reads             # (database, key, group, consumer) -> whether of its history
     cdef dict followed          # (database, key) -> Followed
     cdef object waiting         # those of which something was logged: an ordered set
@@ -202,9 +202,6 @@ cdef class Following:
         self.limits.bulk_bytes_max = self.limits.inline_bytes_max = INT64_MAX // 2
         commands = self.table.table
         self.select_id = commands["SELECT"].id
-        self.lmove_id = commands["LMOVE"].id
-        self.rpoplpush_id = commands["RPOPLPUSH"].id
-        self.smove_id = commands["SMOVE"].id
         self.xclaim_id = commands["XCLAIM"].id
         self.xgroup_id = commands["XGROUP"].id
         self.xreadgroup_id = commands["XREADGROUP"].id
@@ -489,27 +486,25 @@ cdef class Following:
                         int32_t which, list peeked) except -1:
         """Keep what a command between two collections does to one; False: it is no such command."""
         cdef list words = [self._word(data, i) for i in range(self.scanned.argc)]
-        cdef bint at_tail
+        if self.table.specs[id].strategy != CROSS_MOVE:
+            return False
         if words[1] == words[2]:
             if which == 0:
                 self._add(followed, place, data, self.scanned.length)
-            return id in (self.lmove_id, self.rpoplpush_id, self.smove_id)
-        if id == self.smove_id:
-            command = [b"SADD" if which else b"SREM", place[1], words[3]]
-        elif id == self.lmove_id or id == self.rpoplpush_id:
-            ends = words[3:] if id == self.lmove_id else (b"RIGHT", b"LEFT")
-            at_tail = ends[which].upper() == b"RIGHT"
-            if which == 0:
-                command = [b"RPOP" if at_tail else b"LPOP", place[1]]
-            else:
-                element = self._end_of(place, at_tail)
-                if element is None:
-                    return False
-                command = [b"RPUSH" if at_tail else b"LPUSH", place[1], element]
-                followed.peeked = True
-                peeked.append(followed)
-        else:
-            return False
+            return True
+        move = self.table.table.by_id[id].cross
+        command = move.give(words) if which else move.take(words)
+        if which and move.element_at:
+            command.append(words[move.element_at])
+        elif which:
+            if command[0] not in (b"LPUSH", b"RPUSH"):      # only a push tells where the element is
+                return False
+            element = self._end_of(place, command[0] == b"RPUSH")
+            if element is None:
+                return False
+            command.append(element)
+            followed.peeked = True
+            peeked.append(followed)
         self._add_words(followed, place, command)
         return True
 

@@ -96,6 +96,7 @@ def run_followed(Runner runner not None, bytes raw not None, uint32_t database, 
         return False
     cdef uint64_t changes = store.changes, hits = store.hits, misses = store.misses
     commands.database = database
+    commands.is_migration = True
     commands.step(0)
     store.changes = changes
     store.hits = hits
@@ -171,6 +172,7 @@ cdef class Replay:
     cdef readonly uint64_t commands
     cdef readonly uint64_t errors       # commands that were answered with one
     cdef readonly bytes first_error
+    cdef bint is_migration              # see run_followed
     cdef bint replicated                # see run_replicated for this and the next seven
     cdef bint counts_next
     cdef bint exports_next
@@ -330,7 +332,7 @@ cdef class Replay:
         """Whether a command is a log's; others expect a client, a worker or the router."""
         cdef const CommandSpec *spec = &self.table.specs[id]
         if spec.flags & FLAG_INTERNAL:
-            return self.time_ms != 0 or self.replicated     # sent by one of our processes
+            return self.time_ms != 0 or self.replicated or self.is_migration    # our own
         return (spec.place == PLACE_SHARD or spec.place == PLACE_FANOUT) \
             and not spec.flags & FLAG_PROTECTED
 

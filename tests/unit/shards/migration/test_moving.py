@@ -365,6 +365,26 @@ def test_half_of_a_list_move_does_not_restart_the_copy(pair: Pair) -> None:
     assert pair.source.read(seals=True)["sealed"]
 
 
+@pytest.mark.parametrize(
+    "move", ["LMOVE l1 l2 LEFT right", "RPOPLPUSH l2 l1", "LMOVE l1 l1 LEFT RIGHT", "SMOVE s1 s2 7"]
+)
+def test_a_move_between_large_values_does_not_restart_their_copy(pair: Pair, move: str) -> None:
+    for key in ("l1", "l2"):
+        pair.source.call("RPUSH", key, *(f"{key}:{n:500}" for n in range(1000)))
+    for key, first in (("s1", 0), ("s2", 20_000)):
+        pair.source.call("SADD", key, *range(first, first + 20_000))
+    pair.begin()
+    pair.copy()
+    assert not pair.source.call(*move.split()).startswith(b"-")
+    before = digest(pair.source)
+    found = pair.source.read(seals=True)
+    assert found["sealed"]
+    assert found["bytes"] < 2000
+    assert pair.target.ask("slots-put", **found)
+    pair.flip()
+    assert digest(pair.target) == before
+
+
 def begin_large(pair: Pair) -> None:
     """A first piece of `large` has come."""
     pair.source.call("RPUSH", "large", *("z" * 500 for _ in range(4000)))
