@@ -29,6 +29,7 @@ from sessions.host.acks import REPLICAS_AT, Acks
 from sessions.host.clients import Readmit, send_here, sessions_of
 from sessions.net.reactor import Reactor
 from sessions.push.monitors import Monitors
+from sessions.push.redirects import RedirectBatches
 
 logger = logging.getLogger("shardis")
 
@@ -62,6 +63,7 @@ class Barriers:
         self.tasks: set[asyncio.Task[Any]] = set()
         self.targets = Targets(LoopWaits(loop), loop.call_later)  # of MIGRATE
         self.acks = Acks(loop, self._locate_replicator, lambda: self.reactor.flush_sessions())
+        self.redirects = RedirectBatches(loop, self._notify_router)
         self.flush_due = False
         self.blocked_ns: dict[Session, int] = {}  # of a command that runs, while it waited for keys
 
@@ -286,7 +288,10 @@ class Barriers:
             if target.id == client:
                 return partial(send_here, trackers, target)
         process = await self.find_client(client)
-        return None if process is None else partial(self.send_there, process, client, origin)
+        if process is None:
+            return None
+        role, index = process
+        return partial(self.redirects.add, (role, index), client, origin)
 
     async def find_client(self, client: int) -> list[Any] | None:
         """The process that has a client of another process; None: there is no such client."""
@@ -294,12 +299,9 @@ class Barriers:
         found: list[Any] | None = await self.control.request({"op": "find-client", "id": client})
         return found
 
-    def send_there(self, process: list[Any], client: int, origin: int, payload: bytes) -> bool:
-        """Send a client of another process, by the router, what one of ours is to be told."""
+    def _notify_router(self, message: dict[str, Any]) -> None:
         assert self.control is not None
-        message = {"op": "redirect", "process": process, "id": client, "from": origin}
-        self.control.notify({**message, "payload": payload})
-        return True
+        self.control.notify(message)
 
     def schedule_flush(self) -> None:
         """Send what was queued outside a tick, once, at the end of this turn of the loop."""

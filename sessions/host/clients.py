@@ -19,8 +19,9 @@ hold connections, workers and shards alike, by control messages:
     {"op": "settle"}                   -> True when all that runs now has ended
     {"op": "leave-shard", "shard"}     -> when nothing of this process is open in that shard
     {"op": "has-client", "id"}         -> whether this client is here
-    {"op": "redirected", "id", payload} -> whether it is, and was sent another client's invalidation
-    {"op": "redirection-broken", "id"}  whom this client redirects to has gone
+    {"op": "redirected", "entries"}     invalidations as (target, origin, payload) -> the origins
+                                        whose target has gone
+    {"op": "redirection-broken", "ids"} the REDIRECT target of these clients has gone
 
 `ClientControl` answers them for any process that has a Dispatcher.
 """
@@ -199,19 +200,26 @@ class ClientControl:
             case "has-client":
                 return self.find(message["id"]) is not None
             case "redirected":
-                target = self.find(message["id"])
-                if target is None:
-                    return False
-                self.flush()
-                return send_here(self.dispatcher.trackers, target, message["payload"])
+                return self._deliver_redirected(message["entries"])
             case "redirection-broken":
-                session = self.dispatcher.trackers.by_id.get(message["id"])
-                if session is not None:
-                    self.dispatcher.trackers.redirection_broken(session)
-                    self.flush()
+                for client in message["ids"]:
+                    session = self.dispatcher.trackers.by_id.get(client)
+                    if session is not None:
+                        self.dispatcher.trackers.redirection_broken(session)
+                self.flush()
             case operation:
                 raise ValueError(f"unknown control operation {operation!r}")
         return None
+
+    def _deliver_redirected(self, entries: list[tuple[int, int, bytes]]) -> list[int]:
+        targets = {client: self.find(client) for client in {entry[0] for entry in entries}}
+        broken = []
+        for client, origin, payload in entries:
+            target = targets[client]
+            if target is None or not send_here(self.dispatcher.trackers, target, payload):
+                broken.append(origin)
+        self.flush()
+        return broken
 
     def find(self, client: int) -> Session | None:
         """A client by its id. O(clients), but O(1) again for the same."""

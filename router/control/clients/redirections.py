@@ -30,23 +30,23 @@ class Redirections:
         return None
 
     def send(self, origin: Child, message: Message) -> None:
-        """Hand on what is for a client of another process."""
+        """Forward a batch of (target, origin, payload) entries to the process of their targets."""
         role, index = message["process"]
         group = self.supervisor.workers if role == "worker" else self.supervisor.shards
-        link = group[index].link
-        client = message["from"]
+        link = group[index].link if index < len(group) else None
+        entries = message["entries"]
+
+        def report(broken: list[int] | None) -> None:
+            """Tell the origin which clients have lost their target; None: all of them."""
+            ids = [client for _, client, _ in entries] if broken is None else broken
+            if ids and origin.link is not None:
+                origin.link.notify({"op": "redirection-broken", "ids": ids})
+
+        def answered(answer: asyncio.Future[list[int]]) -> None:
+            failed = answer.cancelled() or answer.exception() is not None
+            report(None if failed else answer.result())
+
         if link is None:
-            self._tell_broken(origin, client)
-            return
-
-        def answered(answer: asyncio.Future[bool]) -> None:
-            if answer.cancelled() or answer.exception() is not None or not answer.result():
-                self._tell_broken(origin, client)
-
-        link.start_request(
-            {"op": "redirected", "id": message["id"], "payload": message["payload"]}
-        ).add_done_callback(answered)
-
-    def _tell_broken(self, origin: Child, client: int) -> None:
-        if origin.link is not None:
-            origin.link.notify({"op": "redirection-broken", "id": client})
+            report(None)
+        else:
+            link.start_request({"op": "redirected", "entries": entries}).add_done_callback(answered)
