@@ -6,7 +6,7 @@
     close_part  done, or parked: the rest comes in a later part
     send        one message for all parts since the last one
 
-A reply above BULK_BYTES_MIN goes by the bulk link, in a part of its own; a blob goes uncopied.
+A reply above `inline_bytes_max` goes by the bulk link, in a part of its own; a blob goes uncopied.
 
 Replies are gathered up to `out_bytes_max`, even within a run, which is then cut by a PARKED part
 (`cut_part`). A worker with more than `unread_bytes_max` on their way to it is stalled. Callers
@@ -60,6 +60,7 @@ cdef class Answers(Answerer):
     cdef Call call                      # of the command that runs, or ran last
     cdef list peers                     # by link number
     cdef public size_t out_bytes_max    # a reply message is sent at this size at the latest
+    cdef public size_t inline_bytes_max     # a larger reply takes the bulk link
     cdef public size_t part_bytes_max   # a part's length has 32 bits, so atomic runs are split too
     cdef public uint64_t unread_bytes_max
     cdef Channels channels              # what was published and has yet to be sent

@@ -10,7 +10,7 @@ from libc.string cimport memcpy, memset
 from actors.ipc.mailbox cimport Link, release_function, release_memory
 from protocol.buffer cimport Buffer, buffer_append, buffer_free, buffer_reserve
 from protocol.envelope cimport (
-    BULK_BYTES_MIN, FORWARDS, INVALIDATIONS, MESSAGE_CLAIM, MESSAGE_FORWARD, MESSAGE_REPLIES,
+    FORWARDS, INVALIDATIONS, MESSAGE_CLAIM, MESSAGE_FORWARD, MESSAGE_REPLIES,
     PART_BLOCKED, PART_BULK, PART_DONE, PART_ELSEWHERE, PART_PARKED, PART_SLOW, PART_UNBLOCKED,
     RUN_ATOMIC, RUN_INTERNAL, RUN_MULTI, RUN_REPLY_OFF, RUN_TRANSACTION, UNREAD_BYTES_MAX,
     ClaimHeader, CommandHeader, ForwardHeader, PartHeader, ReplyHeader, RunHeader,
@@ -36,6 +36,8 @@ from shards.lane.effects cimport effects_begin, effects_end
 
 cdef enum:
     OUT_BYTES_MAX = 256 << 10
+    # Up to here, copying a reply costs less than waking the bulk link's threads.
+    INLINE_BYTES_MAX = 512 << 10
     PART_BYTES_MAX = 1 << 30
     OUT_KEEP_BYTES = 1 << 20
     INVALIDATIONS_UNREAD_MAX = 64 << 20     # with more unread, a worker must flush its caches later
@@ -225,7 +227,7 @@ cdef int send_large_reply(Answers answers, size_t start) except -1:
 
 
 cdef int send_blob(Answers answers) except -1:
-    """Send the payload of a RAN_BLOB reply without copying it."""
+    """Send the payload of a RAN_BLOB reply. The bulk link does not copy it."""
     cdef Peer peer = peer_of(answers, answers.out_link)
     cdef Blob *blob = answers.runner.shard.blob
     cdef size_t n = blob.length     # a copy, as it may be released as soon as it is sent
@@ -233,8 +235,12 @@ cdef int send_blob(Answers answers) except -1:
     if unlikely(answers.run.flags & RUN_REPLY_OFF):
         blob_release(blob)
         return 0
-    send_bulk(answers, peer, <char *>blob.data, n, release_blob, blob)
-    continue_after_bulk(answers, peer, n)
+    if n <= answers.inline_bytes_max:
+        buffer_append(&answers.out, blob.data, n)
+        blob_release(blob)
+    else:
+        send_bulk(answers, peer, <char *>blob.data, n, release_blob, blob)
+        continue_after_bulk(answers, peer, n)
     buffer_append(&answers.out, b"\r\n", 2)
     return 0
 
@@ -313,7 +319,7 @@ cdef int invalidate_rest(Answers answers) except -1:
 # Commands that are not executed
 
 cdef bint follows_returned_script(Answers answers) except -1:
-    """Whether the client sent the current run behind a script that has been handed back."""
+    """Whether the client sent the current run behind a command that has been handed back."""
     cdef dict returned = peer_of(answers, answers.out_link).returned
     return len(returned) != 0 and returned.get(answers.run.client) == answers.run.round
 
@@ -383,6 +389,7 @@ cdef class Answers(Answerer):
         self.served_peers = []
         self.serving = runner.context.serving = Serving(runner, self)
         self.out_bytes_max = self.cut_at = OUT_BYTES_MAX
+        self.inline_bytes_max = INLINE_BYTES_MAX
         self.part_bytes_max = PART_BYTES_MAX
         self.unread_bytes_max = UNREAD_BYTES_MAX
 
@@ -534,18 +541,19 @@ cdef class Answers(Answerer):
             if ran & RAN_BLOB:
                 send_blob(self)
                 start = self.out.used
+            elif ran & (RAN_BLOCKED | RAN_ELSEWHERE) and self.run.round:
+                self.part_commands -= self.counted
+                self.runner.waiting = None
+                peer_of(self, self.out_link).returned[self.run.client] = self.run.round
+                hand_back(self, raw, header.length)
+                start = self.out.used
             elif ran & RAN_BLOCKED:
                 self.part_commands -= self.counted
                 self.part_blocked = True
                 self.serving.block(call, &self.run, self.out_link)
-            elif ran & RAN_ELSEWHERE and self.run.round:
-                self.part_commands -= self.counted
-                peer_of(self, self.out_link).returned[self.run.client] = self.run.round
-                hand_back(self, raw, header.length)
-                start = self.out.used
             elif ran & RAN_ELSEWHERE:
                 self.part_elsewhere = True
-        if unlikely(self.out.used - start > BULK_BYTES_MIN):
+        if unlikely(self.out.used - start > self.inline_bytes_max):
             send_large_reply(self, start)
         if unlikely(self.tracking.table.due) and self.counted:
             invalidate(self)
@@ -581,7 +589,7 @@ cdef class Answers(Answerer):
         part.flags = (
             (PART_SLOW if ran & RAN_SLOW else 0) | (PART_UNBLOCKED if ran & RAN_UNBLOCKED else 0)
             | (PART_ELSEWHERE if ran & RAN_ELSEWHERE else 0))
-        if n > BULK_BYTES_MIN and not ran & RAN_ELSEWHERE:      # the worker parses that one
+        if n > self.inline_bytes_max and not ran & RAN_ELSEWHERE:   # the worker parses that one
             send_bulk_copy(self, peer, reply.data, n)
             part.bulk = peer.bulk_sent
             part.bytes = 0

@@ -38,6 +38,7 @@ from tests.support.resp_client import encode, parse
 from tests.support.shard import START_MS, TABLE, Shard, header, run
 
 PIECE_BYTES = 256 << 10  # persistence/migration/parcel
+INLINE_BYTES = 64 << 10  # a lower limit, so that small values take the bulk link
 
 
 def large(command: list[bytes | str | int], bulk: int, **more: int) -> Run:
@@ -132,6 +133,7 @@ def test_each_worker_gets_its_own_answers() -> None:
 
 def test_a_run_waits_for_its_bulk_with_its_client_while_others_go_on() -> None:
     shard = Shard()
+    shard.executor.answers.inline_bytes_max = INLINE_BYTES
     command: list[bytes | str | int] = ["SET", "k", b"x" * 70_000]
     shard.send(
         run([["SET", "k", "old"]], client=1, sequence=0),
@@ -179,10 +181,21 @@ def test_bulks_of_different_clients_do_not_wait_for_one_another() -> None:
     assert shard.executor.unfinished == 0
 
 
+@pytest.mark.parametrize(("size", "is_inline"), [(100_000, True), (2 << 20, False)])
+def test_only_very_large_replies_take_the_bulk_link(size: int, is_inline: bool) -> None:
+    shard = Shard()
+    shard.keyspace.set_string(0, b"blob", b"y" * size)
+    shard.send(run([["GET", "blob"], ["GETRANGE", "blob", 0, -1]]))
+    parts = shard.parts()
+    assert sum(part.bulk != 0 for part in parts) == (0 if is_inline else 2)
+    assert sum(part.commands for part in parts) == 2
+
+
 @pytest.mark.parametrize("count", [1, 6])
 def test_both_halves_of_a_large_reply_travel_in_one_message(count: int) -> None:
     """A shard's death between them left the client with half a reply and an error after it."""
     shard = Shard()
+    shard.executor.answers.inline_bytes_max = INLINE_BYTES
     # What the inline part of such a message comes near to.
     shard.executor.answers.out_bytes_max = 390_108
     value = b"x" * 65_000
@@ -582,6 +595,7 @@ def test_a_run_with_much_to_answer_is_answered_bit_by_bit() -> None:
 def test_replies_on_the_bulk_link_are_announced_soon() -> None:
     """The worker counts nothing as its client's before it knows whose it is."""
     shard = Shard()
+    shard.executor.answers.inline_bytes_max = INLINE_BYTES
     shard.executor.answers.unread_bytes_max = 1 << 40
     shard.keyspace.set_string(0, b"blob", b"y" * 100_000)
     for i in range(20):
@@ -906,6 +920,7 @@ def test_a_large_exec_comes_by_the_bulk_link() -> None:
 
 def test_large_replies_inside_an_exec_go_by_the_bulk_link_and_count_once() -> None:
     shard = Shard()
+    shard.executor.answers.inline_bytes_max = INLINE_BYTES
     shard.keyspace.set_string(0, b"blob", b"y" * 100_000)
     shard.call("RPUSH", "list", *[b"z" * 1000] * 100)
     shard.send(atomic([["GET", "blob"], ["LRANGE", "list", "0", "-1"], ["PUBLISH", "a", "b"]]))
