@@ -49,7 +49,8 @@ cdef enum ProcessField:
     PROCESS_SCRIPT = 12         # ScriptState of a script that runs for too long; 0: none
     PROCESS_KILL = 13           # the router wants it to end
     PROCESS_LIMITED_MEMORY = 14 # bytes of a shard that count towards maxmemory
-    PROCESS_FIELDS = 15
+    PROCESS_OBSERVERS = 15      # see sessions/push/observers.pxd
+    PROCESS_FIELDS = 16
 
 cdef enum ScriptState:          # bits
     SCRIPT_RUNS = 1

@@ -241,7 +241,7 @@ cdef int admit(Session session, const CommandSpec *spec, const char *raw) except
             flags |= FLAG_WRITE     # it could wait in a stuck shard, and write after the fault
         if refuse_for_now(session, spec, flags):
             return REFUSED
-    if unlikely(session.viewer is not None):
+    if unlikely(session.monitoring is not None):
         if flags & FLAGS_KEYSPACE:
             dispatcher.finish(session)
             session._refuse(spec.id, MONITOR_ONLY)

@@ -438,7 +438,7 @@ cdef class Dispatcher(DispatcherBase):
                 and not session.state & (STATE_BARRIER | STATE_PAUSED | STATE_BLOCKED)
                 and ring_is_empty(&session.ring)
                 and session.output_class == 0
-                and session.viewer is None
+                and session.monitoring is None
             ):
                 logger.log(VERBOSE, "Closing idle client")
                 session.abort()

@@ -14,7 +14,8 @@ from protocol.resp cimport SCAN_COMMAND, SCAN_MORE, Limits, ScanResult, scan
 from protocol.table cimport UNKNOWN_COMMAND, UNKNOWN_SUBCOMMAND, CommandSpec, has_one_key, takes
 from sessions.buffers.ring cimport ring_is_empty
 from sessions.core.admission cimport (
-    ADMITTED, HOSTED, POSTPONED, QUEUED, admit, note_command, refuse_busy,
+    ADMITTED, HOSTED, POSTPONED, QUEUED, admit, is_permitted, may_pipeline, note_command,
+    refuse_busy,
 )
 from sessions.core.multi cimport host_command, queue_command
 from sessions.core.session cimport DispatcherBase, Session
@@ -86,7 +87,7 @@ cdef int consume(Session session, const char *data, size_t n, size_t *consumed) 
         if unlikely(session.attention & ATTENTION_SCRIPT) and waits_for_script(session, id, raw):
             # If more follows, the host may run the scripts as one batch.
             session.gathers_scripts = (
-                id >= 0 and session.attention == ATTENTION_SCRIPT and dispatcher.renames is None
+                id >= 0 and may_pipeline(session) and dispatcher.renames is None
                 and not gated and dispatcher.table.specs[id].flags & FLAG_SCRIPT != 0
                 and n - position > <size_t>GATHERED_MIN * dispatcher.scan.length
             )
@@ -123,6 +124,7 @@ cdef int consume(Session session, const char *data, size_t n, size_t *consumed) 
                 and (session.pinned >= 0 or not spec.flags & FLAG_PROTECTED)
             )
         ):
+            session.unparsed = n - position - dispatcher.scan.length
             submitted = dispatcher.submit(session, spec, raw, length)
             if unlikely(submitted != TAKEN):
                 if submitted == WAIT or session._barrier(spec, raw) == HOLD:
@@ -176,15 +178,18 @@ cdef int consume(Session session, const char *data, size_t n, size_t *consumed) 
 
 
 cdef bint waits_for_script(Session session, int32_t id, const char *raw) except -1:
-    """Stop the session if the next command could overtake a script that may be returned.
+    """Stop the session if the next command could overtake one that a shard may return.
 
     `id` is negative for an invalid command.
     """
     cdef DispatcherBase dispatcher = session.dispatcher
     cdef const CommandSpec *spec
-    if id >= 0 and session.attention == ATTENTION_SCRIPT:
+    if id >= 0 and may_pipeline(session):
         spec = &dispatcher.table.specs[id]
-        if spec.place == PLACE_SHARD and dispatcher.follows(session, spec, raw):
+        # An error from this process could not be taken back.
+        if (spec.place == PLACE_SHARD and takes(spec, dispatcher.scan.argc)
+                and not spec.flags & FLAG_INTERNAL and is_permitted(session, spec, raw)
+                and dispatcher.follows(session, spec, raw)):
             return False
     dispatcher.finish(session)
     if ring_is_empty(&session.ring):

@@ -20,8 +20,8 @@ class Tracker:
         self.prefixes = prefixes
 
 
-class Viewer:
-    """What a session in monitor mode knows of that."""
+class Monitoring:
+    """The state of a client that has sent MONITOR."""
 
     __slots__ = ("since_ns",)
 

@@ -12,7 +12,7 @@ from sessions.acl.permissions import Permissions
 from sessions.buffers.queue import CommandQueue
 from sessions.cluster.cluster import Cluster
 from sessions.cluster.gate import Gate
-from sessions.core.push_state import Send, Tracker, Viewer
+from sessions.core.push_state import Monitoring, Send, Tracker
 from sessions.stats.counts import CommandCounts
 from sessions.stats.feed import Feed
 from sessions.stats.slowlog import Monitor
@@ -139,7 +139,7 @@ class Session:
     def become_link(self) -> None: ...
     def touch(self) -> None: ...
     # MONITOR
-    viewer: Viewer | None  # it is shown what all clients run; None: it is not
+    monitoring: Monitoring | None  # None unless it has sent MONITOR
     @property
     def feed_source(self) -> bytes: ...
     def note_exec(self, commands: list[tuple[int, list[bytes]]], args: list[bytes]) -> None: ...

@@ -531,7 +531,7 @@ cdef class Session(ClientPushes):
         self.run_flags = RUN_REPLY_OFF if self.attention & ATTENTION_SKIP else 0
         self.no_evict = False
         self.reads_replica = False
-        self.viewer = None
+        self.monitoring = None
         if self.tracker is not None:
             self.dispatcher.trackers.leave(self)
 

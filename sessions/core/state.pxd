@@ -13,6 +13,10 @@ from sessions.core.rules cimport ClientRules
 cdef enum:
     WAITING_INPUT_BYTES_MAX = 1 << 20   # read ahead of a session that has to wait
 
+cdef enum:                      # values of ClientState.publisher that are not shards
+    NO_PUBLISHER = -1
+    ANY_PUBLISHER = -2
+
 cdef enum Submitted:
     TAKEN = 0
     HOLD = 1                    # the session stops in front of the command
@@ -100,7 +104,7 @@ cdef class ClientState:
     cdef public bint watched_changed        # for CLIENT LIST only; EXEC asks the shards
     # pushes
     cdef public Subscribed subscribed       # or None
-    cdef public object viewer               # MONITOR state, or None
+    cdef public object monitoring           # MONITOR state, or None
     cdef bytes source                       # cache of `feed_source`
     cdef list after_barrier                 # pushes held until the running barrier ends; or None
     cdef uint8_t tracking                   # TrackingFlag
@@ -124,6 +128,7 @@ cdef class ClientState:
     cdef Input input
     cdef int64_t arrived_ns                 # CLOCK_REALTIME of the last input; 0: unknown
     cdef const char *chunk                  # start of the input being parsed
+    cdef size_t unparsed                    # bytes of it behind the command being submitted
     cdef size_t wanted                      # bytes that the next command still lacks; 0: unknown
     cdef bint input_ended                   # the client has closed its sending side
     cdef bint input_replaced                # detach_input was called
@@ -136,6 +141,7 @@ cdef class ClientState:
     cdef bint hosts_script                  # the host runs the next script
     cdef public bint gathers_scripts        # it does so to batch it with those that follow
     cdef bint sent_bulk                     # since the ring was last empty
+    cdef int32_t publisher                  # the shard that may have its messages in flight
     # output
     cdef Output output
     cdef Ring ring                          # requests in flight

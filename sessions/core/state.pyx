@@ -33,6 +33,7 @@ cdef class ClientState:
         self.transport = ""
         self.fd = -1
         self.pinned = -1
+        self.publisher = NO_PUBLISHER
         self.last_command = -1
 
     def __dealloc__(self):

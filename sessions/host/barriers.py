@@ -82,7 +82,7 @@ class Barriers:
             "database": session.database,
             "resp": resp or session.resp,
             "user": session.user,
-            "monitors": session.viewer is not None,
+            "monitors": session.monitoring is not None,
             "exec": in_exec,
             "tls": session.transport == "tls",
         }

@@ -98,7 +98,7 @@ def _lasts(session: Session) -> bool:
         session.blocked
         or session.waits_for_keys
         or session.subscribes
-        or session.viewer is not None
+        or session.monitoring is not None
     )
 
 

@@ -12,13 +12,14 @@ import socket as _socket
 import time
 from functools import partial
 
+from protocol.commands import Place
 from sessions.net.admission import TOO_MANY
 from sessions.net.orphans import Orphan
 
 from cpython.buffer cimport PyBUF_SIMPLE, PyBuffer_Release, PyObject_GetBuffer
 from cpython.ref cimport PyObject
 from libc.errno cimport EAGAIN, EINTR, errno
-from libc.stdint cimport int32_t, int64_t, uint32_t, uint64_t
+from libc.stdint cimport int32_t, int64_t, uint8_t, uint32_t, uint64_t
 from libc.stdlib cimport free, malloc
 
 from actors.ipc.page cimport atomic_load
@@ -29,7 +30,8 @@ from sessions.core.dispatcher cimport Dispatcher
 from sessions.buffers.output cimport Output, output_clear_tail, output_pop_block
 from sessions.buffers.ring cimport ring_is_empty
 from sessions.core.session cimport (
-    ATTENTION_SUBSCRIBED, CLASS_PUBSUB, CLASS_REPLICA, STATE_CLOSED, STATE_CLOSING, Session,
+    ATTENTION_SUBSCRIBED, CLASS_PUBSUB, CLASS_REPLICA, STATE_BARRIER, STATE_BLOCKED, STATE_CLOSED,
+    STATE_CLOSING, Session,
 )
 from sessions.net.poller cimport EVENTS_MAX, Poller, epoll_event, epoll_wait
 from sessions.push.subscriptions cimport Subscriptions
@@ -65,6 +67,8 @@ cdef enum:
     LINGER_BYTES_MAX = 16384            # more output than this does not wait for further replies
     HEARERS_MAX = 256                   # subscribers that are written to before others have a turn
 
+cdef uint8_t PLACE_SHARD = Place.SHARD.value
+
 ACCEPT_BATCH = 64       # per tick and listener, so that clients are served meanwhile
 SHORT_SECONDS = 0.01    # a pause where not even a spare descriptor is left
 # Errors of a single pending connection, see accept(2). Stopping at them would let a flood of
@@ -76,6 +80,17 @@ ACCEPT_RETRY_ERRORS = frozenset({
 EXHAUSTED_ERRORS = frozenset({_errno.EMFILE, _errno.ENFILE})
 
 logger = logging.getLogger("shardis")
+
+
+cdef bint waits_briefly(Session session) noexcept:
+    """Whether a pipeline has stopped only for a round trip to the shards."""
+    cdef int32_t id = session.last_command
+    if session.state & ~(STATE_BARRIER | STATE_BLOCKED) or session.blocked:
+        return False
+    if not ring_is_empty(&session.ring):
+        return True
+    return id >= 0 and not session.waits_for_keys and session.reader is None and (
+        id == session.rules.exec_id or session.rules.table.specs[id].place == PLACE_SHARD)
 
 
 cdef class Reactor(Poller):
@@ -458,7 +473,7 @@ cdef class Reactor(Poller):
                 if session.state & STATE_CLOSED:
                     continue
                 if (
-                    unlikely(not ring_is_empty(&session.ring))
+                    unlikely(session.state or not ring_is_empty(&session.ring))
                     and session.pinned < 0
                     and self._lingers(session)
                 ):
@@ -536,7 +551,7 @@ cdef class Reactor(Poller):
         """
         if (
             self.on_linger is None
-            or session.state
+            or (session.state and not waits_briefly(session))
             or session.input_ended
             or session.output.first != NULL
             or session.output.sent

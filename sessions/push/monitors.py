@@ -22,7 +22,7 @@ from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Any, Final
 
 from actors.ipc.control import cut
-from sessions.core.push_state import Viewer
+from sessions.core.push_state import Monitoring
 from sessions.stats.feed import Feed, text
 
 if TYPE_CHECKING:
@@ -46,7 +46,7 @@ class Monitors:
         self.feed = feed
         self.dispatcher = dispatcher
         self.flush = flush
-        self.viewers: list[Session] = []
+        self.clients: list[Session] = []
         self._untaken: deque[bytes] = deque()  # parts of lines that the router has not taken yet,
         self._unshown: list[bytes] = []  # or has not sent in full
 
@@ -62,14 +62,14 @@ class Monitors:
 
     async def begin(self, session: Session, asked: Awaitable[bytes]) -> bytes:
         """MONITOR: the raw reply, which is the router's."""
-        if session.viewer is not None:
+        if session.monitoring is not None:
             return b""  # as in Redis
         # It is one before the router knows: no line can come too early for it.
-        session.viewer = Viewer()
-        self.viewers.append(session)
+        session.monitoring = Monitoring()
+        self.clients.append(session)
         reply = await asked
         if reply.startswith(b"-"):
-            session.viewer = None
+            session.monitoring = None
         return reply
 
     def note(self, session: Session, id: int, database: int, args: list[bytes]) -> None:
@@ -122,16 +122,18 @@ class Monitors:
 
     def _current(self) -> list[Session]:
         """Those who monitor still. O(those who did)"""
-        self.viewers = [
-            session for session in self.viewers if session.viewer is not None and not session.closed
+        self.clients = [
+            session
+            for session in self.clients
+            if session.monitoring is not None and not session.closed
         ]
-        return list(self.viewers)
+        return list(self.clients)
 
     def _show(self, lines: bytes) -> int:
         shown: dict[int, bytes] = {}
         for session in self._current() if lines else ():
-            assert session.viewer is not None
-            since = session.viewer.since_ns
+            assert session.monitoring is not None
+            since = session.monitoring.since_ns
             if since not in shown:
                 shown[since] = text(lines, since)
             session.show(shown[since])

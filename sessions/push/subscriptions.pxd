@@ -43,6 +43,7 @@ cdef class Change:              # of what one client hears, which not all shards
 cdef class Subscriptions:
     cdef object dispatcher              # it has `hearing_shards` and `send_subscriptions`
     cdef readonly list by_kind          # SubscriptionKind -> {name: {Session: Change or None}}
+    cdef set event_names                # (kind, name) of those that may match keyspace events
     cdef dict changes                   # number -> Change that was announced
     cdef uint32_t number                # of the last one
     cdef public bint sorts              # there are several shards

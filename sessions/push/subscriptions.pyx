@@ -26,6 +26,7 @@ from sessions.buffers.ring cimport ring_is_empty
 from sessions.core.session cimport (
     ATTENTION_SUBSCRIBED, CLASS_NORMAL, CLASS_PUBSUB, STATE_CLOSED, Session, Subscribed,
 )
+from sessions.push.observers cimport OBSERVES_EVENTS, set_observed
 from sessions.push.ordering cimport FORWARD_SERIAL, MessageOrder
 
 cdef enum:
@@ -39,6 +40,7 @@ cdef enum:
 ORDER_CHECK_SECONDS = 0.25
 """Messages stop waiting for another shard's after two such periods without progress."""
 
+cdef bytes EVENT_PREFIX = b"__key"
 cdef dict WORDS = {             # -> kind, and whether it is one more
     b"subscribe": (TO_CHANNEL, True),
     b"unsubscribe": (TO_CHANNEL, False),
@@ -83,6 +85,28 @@ cdef void append_shared(Output *output, Shared *shared, size_t n) noexcept nogil
     output_append_block(output, block)
 
 
+cdef bint may_match_events(int kind, bytes name) except -1:
+    """Whether a subscription may match a keyspace event's channel, going by its first bytes."""
+    cdef Py_ssize_t i
+    for i in range(min(len(name), len(EVENT_PREFIX))):
+        if kind == TO_PATTERN and name[i] in b"*?[\\":
+            return True
+        if name[i] != EVENT_PREFIX[i]:
+            return False
+    return kind != TO_SHARD_CHANNEL and len(name) > len(EVENT_PREFIX)
+
+
+cdef int note_name(Subscriptions subscriptions, Session session, int kind, bytes name,
+                   bint has_subscribers) except -1:
+    if may_match_events(kind, name):
+        if has_subscribers:
+            subscriptions.event_names.add((kind, name))
+        else:
+            subscriptions.event_names.discard((kind, name))
+        set_observed(session.rules, OBSERVES_EVENTS, len(subscriptions.event_names) > 0)
+    return 0
+
+
 @cython.final
 cdef class Change:
     cdef bint hears(self, int32_t shard):
@@ -96,6 +120,7 @@ cdef class Subscriptions:
         self.dispatcher = dispatcher
         self.by_kind = [{}, {}, {}]
         self.changes = {}
+        self.event_names = set()
         self.order = MessageOrder()
         self.speaking = set()
 
@@ -130,6 +155,7 @@ cdef class Subscriptions:
                 change.names[name] = None
                 receivers = (<dict>self.by_kind[change.kind]).setdefault(name, {})
                 receivers[session] = change
+                note_name(self, session, change.kind, name, True)
                 if change.joins:
                     heard[name] = None
                 else:
@@ -221,6 +247,7 @@ cdef class Subscriptions:
                 del receivers[change.session]
                 if not receivers:
                     del names[name]
+                    note_name(self, change.session, change.kind, name, False)
         change.done()
         return 0
 
@@ -241,6 +268,7 @@ cdef class Subscriptions:
                 del receivers[session]
                 if not receivers:
                     del names[name]
+                    note_name(self, session, kind, name, False)
                 entries.append(entry_for(kind, name, -1))
         session.subscribed = None
         note(session)

@@ -15,6 +15,7 @@ from sessions.core.session cimport (
     ATTENTION_CACHING, ATTENTION_SUBSCRIBED, TRACKING_BCAST, TRACKING_BROKEN, TRACKING_CACHING,
     TRACKING_NOLOOP, TRACKING_ON, TRACKING_OPTIN, TRACKING_OPTOUT, Session,
 )
+from sessions.push.observers cimport OBSERVES_KEYS, set_observed
 
 cdef enum:
     PAYLOAD_KEEP_BYTES = 65536
@@ -61,6 +62,7 @@ cdef class Trackers:
         session.tracking = bits | TRACKING_ON | (session.tracking & TRACKING_CACHING)
         session.tracker = tracker
         self.by_id[session.id] = session
+        set_observed(session.rules, OBSERVES_KEYS, True)
         for prefix in tracker.prefixes:
             self.prefixes.setdefault(prefix, {})[session] = None
         session.decide_tracks()
@@ -71,6 +73,7 @@ cdef class Trackers:
             self._leave_prefixes(session)
         session.tracking = 0
         self.by_id.pop(session.id, None)
+        set_observed(session.rules, OBSERVES_KEYS, len(self.by_id) > 0)
         session.decide_tracks()
 
     def leave(self, Session session not None, bint gone=False):

@@ -55,7 +55,7 @@ def flags_of(session: ClientInfo) -> str:
     """The letters of Redis for the states that a client is in; N for none."""
     tracking = session.trackers.flags_of(session) if session.tracker is not None else []
     letters = (
-        ("O", session.viewer is not None),
+        ("O", session.monitoring is not None),
         ("S", session.kind == "replica"),
         ("M", session.kind == "master"),
         ("P", session.subscribes),

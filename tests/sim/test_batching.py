@@ -31,8 +31,8 @@ def direct(world, command, key, *args):
 class Connection:
     """Sends what it is told, and keeps the raw replies."""
 
-    def __init__(self, world, number):
-        self.worker = world.workers[0]
+    def __init__(self, world, number, worker=0):
+        self.worker = world.workers[worker]
         self.session = self.worker.host.dispatcher.open_session(number)
         self.session.driver = self
         self.replies = b""

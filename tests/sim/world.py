@@ -13,6 +13,7 @@ from typing import Any, NoReturn
 
 from actors.ipc.boot import Topology, coordinator
 from actors.ipc.mailbox import MemoryLink
+from actors.ipc.page import SharedPage
 from actors.ipc.rounds import Rounds
 from persistence.commit.journal import Journal
 from protocol.reply import Reply
@@ -88,6 +89,8 @@ class SimShard:
         self.executor.runner.set_slots(bytes(owner == index for owner in world.owners))
         ShardScripts(self.executor.runner, SCRIPT_BYTES_MAX).join(self.executor)
         self.executor.serving.on_deadline = self.await_deadline
+        if world.seed % 3:  # let moderate values exercise the bulk link too
+            self.executor.answers.inline_bytes_max = 65536
         if world.options.unread_bytes_max is not None:
             self.executor.answers.unread_bytes_max = world.options.unread_bytes_max
             self.executor.answers.out_bytes_max = world.options.unread_bytes_max // 8
@@ -157,6 +160,9 @@ class SimHost(Host):
         is_odd = bool(worker.world.seed % 2)
         self.coordinator.logged = is_odd if options.logged is None else options.logged
         self.coordinator.orders_events = options.may_order_events and worker.world.seed % 5 == 4
+        # Without the page, a worker assumes that somebody subscribes to keyspace events.
+        if worker.world.seed % 5 != 4 and worker.index < worker.world.page.workers:
+            self.dispatcher.set_client_limit(worker.world.page, False, worker.index, 0)
         if options.transactions_max is not None:
             self.transactions.semaphore = asyncio.Semaphore(options.transactions_max)
             self.coordinator.open_max = options.transactions_max
@@ -285,6 +291,7 @@ class World:
         self.blocks_before = live_blocks()
         self.network = self.network_type(self.clock, self.random)
         self.rounds = Rounds()
+        self.page = SharedPage(self.options.workers, SHARDS)
         self.version = 1
         self.workers_lost = 0
         self.settled = 0  # transactions that a dead worker had left

@@ -33,6 +33,7 @@ from sessions.buffers.output cimport output_bytes, output_free, output_pop_block
 from sessions.buffers.queue cimport add_command
 from sessions.buffers.ring cimport ring_at, ring_is_empty
 from sessions.core.session cimport HOLD, STATE_CLOSED, STATE_SHARD_FULL, TAKEN, WAIT
+from sessions.push.observers cimport OBSERVES_EVENTS, is_observed
 
 cdef enum:
     OPEN_MAX = 1024
@@ -798,7 +799,8 @@ cdef class Coordinator:
             return begin_fan_out(self, session, spec, raw)
         if (
             policy == POLICY_NONE or arguments % step or self.batches.open_slots is not None
-            or (self.orders_events and spec.flags & FLAG_WRITE)
+            or (self.orders_events and spec.flags & FLAG_WRITE
+                and is_observed(self.batches, OBSERVES_EVENTS))
             or self.batches.scan.length > <size_t>self.part_bytes_max * self.batches.shard_count
         ):
             return HOLD
@@ -848,7 +850,8 @@ cdef class Coordinator:
             transaction.adopt_plan()
         cdef size_t largest = transaction.split(
             max(publisher, 0), set(session.watched.values()) if session.watched else None)
-        if unlikely(self.orders_events) and queue.flags & FLAG_WRITE and transaction.count > 1:
+        if (unlikely(self.orders_events) and queue.flags & FLAG_WRITE and transaction.count > 1
+                and is_observed(self.batches, OBSERVES_EVENTS)):
             return HOLD
         return transaction.start(session, queue.raw.data, queue.raw.used, largest)
 

@@ -1,4 +1,9 @@
-"""Commands that a shard returns: scripts that need other shards, and moved blocked commands."""
+"""Commands that a shard returns: scripts that need other shards, and moved blocked commands.
+
+A pipeline continues behind a script or a blocking command as long as it stays on that shard. If the
+script needs another shard, or the command would block, the shard returns it with all that followed.
+The worker then sends it alone.
+"""
 
 from protocol.commands import F
 from router.worker.dispatch.coordinator import EnvelopeError
@@ -7,34 +12,42 @@ from libc.stdint cimport int32_t, uint8_t, uint32_t
 
 from protocol.envelope cimport BULK_BYTES_MIN, PART_DONE, RUN_REPLY_OFF, CommandHeader, PartHeader
 from protocol.native cimport unlikely
+from protocol.resp cimport Span
 from protocol.table cimport CommandSpec
 from router.worker.dispatch.routing cimport KEYLESS, route, route_keyless
 from router.worker.dispatch.state cimport WorkerState
 from sessions.buffers.queue cimport CommandQueue, split_command
 from sessions.buffers.ring cimport Pending
 from sessions.cluster.gate cimport Gate
+from sessions.core.admission cimport may_pipeline
 from sessions.core.session cimport (
     ATTENTION_ASKING, ATTENTION_CACHING, ATTENTION_SCRIPT, ATTENTION_SKIP, STATE_BARRIER,
     STATE_CLOSED, Session,
 )
 
 cdef enum:
-    BACKOFF_SCRIPTS = 63  # scripts that are not pipelined after one was returned
+    BACKOFF_SCRIPTS = 63  # scripts and blocking commands sent alone after one was returned
 
 cdef uint32_t FLAG_SCRIPT = F.NO_MANDATORY_KEYS  # EVAL, FCALL and their relatives
+cdef uint32_t FLAG_WRITE = F.WRITE
 cdef uint32_t FLAG_BLOCKING = F.BLOCKING
 
 
 cdef bint stops_pipeline(WorkerState worker, Session session, int32_t shard,
                          const CommandSpec *spec, const char *raw, size_t length) except -1:
     """Whether the client's next command must wait for this command's reply."""
-    if not spec.flags & FLAG_SCRIPT:
-        return worker.may_block(spec, raw)
-    if worker.single:
+    if spec.flags & FLAG_SCRIPT:
+        if worker.single:
+            return False
+        if session.hosts_script or session.gathers_scripts:
+            return True
+    elif not worker.may_block(spec, raw):
         return False
+    elif not (session.unparsed or session.attention & ATTENTION_SCRIPT) or reads_from_now(
+            worker, spec, raw):
+        return True
     if (
-        shard < 0 or session.hosts_script or session.gathers_scripts or spec.renamed
-        or session.attention & ~<uint32_t>ATTENTION_SCRIPT
+        shard < 0 or spec.renamed or not may_pipeline(session)
         or session.run_flags & RUN_REPLY_OFF or length > BULK_BYTES_MIN
         or worker.open_slots is not None
         or worker.strict_order or session.sent_bulk or not worker.shards[shard].up
@@ -42,6 +55,7 @@ cdef bint stops_pipeline(WorkerState worker, Session session, int32_t shard,
     ):
         return True
     if not session.attention & ATTENTION_SCRIPT:
+        worker.finish(session)      # earlier commands must not be returned
         session.attention |= ATTENTION_SCRIPT
         session.script_shard = shard
         if session.round == 0:
@@ -49,8 +63,18 @@ cdef bint stops_pipeline(WorkerState worker, Session session, int32_t shard,
     return False
 
 
+cdef bint reads_from_now(WorkerState worker, const CommandSpec *spec, const char *raw) noexcept:
+    """Whether a blocking read names the end of a stream, which may move before a second attempt."""
+    cdef Span span
+    if not spec.flags & FLAG_WRITE:
+        for span in worker.scan.spans[:worker.scan.argc]:
+            if span.length == 1 and raw[span.offset] in b"$+":
+                return True
+    return False
+
+
 cdef bint in_backoff(WorkerState worker, Session session) except -1:
-    """Whether one of the client's recent scripts was returned. Pipelining would resend too much."""
+    """Whether a recent command of the client was returned. Pipelining would resend too much."""
     left = worker.script_backoff.pop(session.slot, 0)
     if left > 1:
         worker.script_backoff[session.slot] = left - 1
@@ -65,7 +89,7 @@ cdef uint8_t next_generation(WorkerState worker) noexcept:
 
 cdef bint may_follow_script(WorkerState worker, Session session, const CommandSpec *spec,
                             const char *raw) except -1:
-    """Whether a command may be pipelined behind a script: its shard must be able to return both.
+    """Whether a command may follow a returnable one: the same shard must be able to return it.
 
     A renamed command would come back under its original name, which the session does not accept.
     """
@@ -74,8 +98,8 @@ cdef bint may_follow_script(WorkerState worker, Session session, const CommandSp
     if unlikely(shard == KEYLESS):
         shard = route_keyless(worker, session, spec, raw)
     return (
-        not (spec.flags & FLAG_BLOCKING or spec.renamed) and worker.scan.length <= BULK_BYTES_MIN
-        and shard == session.script_shard
+        shard == session.script_shard and not spec.renamed and worker.scan.length <= BULK_BYTES_MIN
+        and not (spec.flags & FLAG_BLOCKING and reads_from_now(worker, spec, raw))
         and (worker.gate is None or (<Gate>worker.gate).check_command(
             spec, raw, &worker.scan, session.cluster_flags, worker.now_ms, None) is None)
     )
@@ -129,7 +153,7 @@ cdef int take_returned(WorkerState worker, Session session, const Pending *pendi
 
 cdef int take_returned_pipeline(WorkerState worker, Session session, const char *raw,
                                 size_t n) except -1:
-    """Put a returned script, or the commands pipelined behind it, back into the input."""
+    """Put a returned command, or the commands pipelined behind it, back into the input."""
     if session.returned == 0:
         id = returned_command(worker, raw, n)
         session.hosts_script = worker.table.specs[<uint32_t>id].flags & FLAG_SCRIPT != 0

@@ -14,10 +14,13 @@ from protocol.table cimport EXTRACT_MIGRATE, KEYS_DECLARED, KEYS_RANGE, CommandS
 from router.worker.dispatch.batches cimport Batches, some_are_busy
 from router.worker.dispatch.state cimport WorkerState
 from sessions.buffers.ring cimport Pending, ring_at, ring_count, ring_is_empty, ring_last
-from sessions.core.session cimport Session
+from sessions.core.session cimport ANY_PUBLISHER, ATTENTION_SUBSCRIBED, NO_PUBLISHER, Session
+from sessions.push.observers cimport OBSERVES_EVENTS, OBSERVES_KEYS, is_observed
 
 cdef enum:
     KEY_INDEXES_MAX = 1024  # the host routes commands with more keys
+    EARLY_PUBLISH_RUNS_MAX = 128  # each PUBLISH scans the runs in flight
+    NOTHING_IN_FLIGHT = -100
     CLIENT_STRIDE = 10125  # slots between consecutive client IDs: the golden ratio
 
 cdef uint8_t PLACE_FANOUT = Place.FANOUT.value
@@ -58,6 +61,7 @@ cdef int32_t route(WorkerState worker, Session session, const CommandSpec *spec,
     elif worker.shard_count > 1 and spec.place == PLACE_FANOUT:
         return SEVERAL_SHARDS
     elif worker.shard_count > 1 and spec.route_at:
+        session.publisher = ANY_PUBLISHER
         return shard_of_argument(worker, raw, spec.route_at)
     elif spec.id == <uint32_t>worker.publish_id and worker.shard_count > 1:
         return KEYLESS
@@ -96,27 +100,70 @@ cdef int32_t route_keyless(WorkerState worker, Session session, const CommandSpe
     """The shard of a PUBLISH, or of a script or EXEC (`spec` NULL) without keys. O(runs in flight)
 
     It must follow the client's earlier commands, whose effects a subscriber may read at once. So it
-    goes to their shard, or waits for them (-1) if they are on several. Otherwise messages are
-    spread by channel, which batches a hot channel's deliveries, and the rest by client.
+    goes to their shard. If they are on several, it waits (-1) unless it `may_publish_early`.
     """
-    cdef uint32_t i
-    cdef int32_t step, shard, found = worker.run_shard
+    cdef bint publishes = spec != NULL and spec.id == worker.publish_id
+    cdef int32_t shard = shard_in_flight(worker, session)
+    if shard == NOTHING_IN_FLIGHT:
+        shard = idle_shard(worker, session, raw if publishes else NULL)
+    else:
+        if shard == SEVERAL_SHARDS and publishes and may_publish_early(worker, session):
+            shard = worker.run_shard if session.publisher == NO_PUBLISHER else session.publisher
+            if shard < 0:
+                shard = ring_last(&session.ring).shard
+        if shard < 0 or not worker.shards[shard].has_slots:
+            return -1
+    if publishes:
+        session.publisher = shard
+    return shard
+
+
+cdef int32_t shard_in_flight(WorkerState worker, Session session) noexcept:
+    """The shard of the client's unanswered commands, SEVERAL_SHARDS or NOTHING_IN_FLIGHT."""
+    cdef int32_t found = worker.run_shard if worker.run_shard >= 0 else <int32_t>NOTHING_IN_FLIGHT
     cdef const Pending *pending
+    cdef uint32_t i
     for i in range(ring_count(&session.ring)):
         pending = ring_at(&session.ring, session.ring.head + i)
-        if pending.done:
-            continue
-        if pending.shard < 0 or (found >= 0 and pending.shard != found):
-            return -1
-        found = pending.shard
-    if found >= 0:
-        return found if worker.shards[found].has_slots else -1
+        if not pending.done:
+            if pending.shard < 0 or (found >= 0 and pending.shard != found):
+                return SEVERAL_SHARDS
+            found = pending.shard
+    return found
+
+
+cdef bint may_publish_early(WorkerState worker, Session session) noexcept:
+    """Whether a PUBLISH may run while other shards still execute the client's earlier commands.
+
+    Whatever a subscriber sends in response has a later position, and so sees their effects. That
+    order does not cover other messages, invalidations, shard ports, replicas or the disk.
+    """
+    cdef const Pending *pending
+    cdef uint32_t i
+    if (session.publisher == ANY_PUBLISHER or ring_count(&session.ring) > EARLY_PUBLISH_RUNS_MAX
+            or session.attention & ATTENTION_SUBSCRIBED or session.sent_bulk or worker.strict_order
+            or worker.cluster is not None or worker.coordinator.replicated
+            or (worker.run_shard >= 0 and worker.shards[worker.run_shard].syncs)):
+        return False
+    for i in range(ring_count(&session.ring)):
+        pending = ring_at(&session.ring, session.ring.head + i)
+        if not pending.done and (pending.shard < 0 or worker.shards[pending.shard].syncs):
+            return False
+    return not is_observed(worker, OBSERVES_EVENTS | OBSERVES_KEYS)
+
+
+cdef int32_t idle_shard(WorkerState worker, Session session, const char *publish) noexcept:
+    """Spread messages by channel, which batches a hot channel's deliveries, and the rest by client.
+
+    `publish` is the scanned command if that is a PUBLISH, or else NULL.
+    """
+    cdef int32_t step, shard, found
     for shard in range(worker.shard_count if some_are_busy(worker) else 0):
         if worker.busy(shard) is not None:
             return shard            # it gets BUSY, whichever shard the slow script is on
     # The cluster bus relays each shard's messages separately, so there a client keeps to one shard.
-    if spec != NULL and spec.id == worker.publish_id and worker.gate is None:
-        found = shard_of_argument(worker, raw, 1)
+    if publish != NULL and worker.gate is None:
+        found = shard_of_argument(worker, publish, 1)
     else:
         found = worker.owner[<uint64_t>session.id * CLIENT_STRIDE % SLOTS]
     for step in range(worker.shard_count):

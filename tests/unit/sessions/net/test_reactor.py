@@ -441,6 +441,20 @@ def test_few_replies_wait_a_moment_for_the_rest_of_their_pipeline(
     assert received(connection) == b"$1\r\nb\r\n"
 
 
+def test_replies_also_wait_while_their_pipeline_stops_for_a_round_trip(
+    rig: Rig, connection: socket.socket
+) -> None:
+    rig.reactor.on_linger = lambda: None
+    pops = [encode("BLPOP", rig.key(shard), 0) for shard in (0, 1, 0)]
+    connection.sendall(b"".join(pops))
+    for shard in (0, 1, 0):
+        rig.tick()
+        assert received(connection) is None
+        rig.shards[shard].answer(reply_to(rig.shards[shard].runs()[0], b"*-1\r\n"))
+    rig.tick()
+    assert received(connection) == b"*-1\r\n" * 3
+
+
 @pytest.mark.parametrize(
     ("code", "retries"),
     [(errno.ECONNABORTED, True), (errno.EPROTO, True), (errno.ENOMEM, False)],
