@@ -21,7 +21,8 @@ MAY_BLOCK: Final = 3
 DONE: Final = 0
 """Then: the replies, the nanoseconds that each took (64 bits), the headers and RESP of the writes,
 an argument of SHARDIS.USED per lender, the indexes of commands that would block, the number of
-requests that ran, and the time. Commands that would block or follow a cut have no reply."""
+requests that ran, the time, and with MONITOR the lines of each command's script calls. Commands
+that would block or follow a cut have no reply."""
 LACKS_KEYS: Final = 1
 """Then: the undeclared keys that must be locked first, and the transaction's position."""
 NEEDS_LARGE: Final = 2

@@ -7,7 +7,7 @@ from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes
 from libc.stdint cimport int32_t, int64_t, uint8_t, uint32_t
 from libc.stdio cimport snprintf
 from libc.stdlib cimport calloc, free, malloc
-from libc.string cimport memcpy
+from libc.string cimport memchr, memcpy
 
 from protocol.buffer cimport Buffer, buffer_append, buffer_consume, buffer_free, buffer_reserve
 from protocol.native cimport CLOCK_MONOTONIC, CLOCK_REALTIME, clock_ns, likely, unlikely
@@ -74,6 +74,24 @@ cdef void append_quoted(Buffer *out, const char *data, size_t n) noexcept nogil:
     out.used += p + 1 - start
 
 
+cdef bint begin_line(Feed feed) noexcept:
+    """Write a line's header and timestamp; False if the buffer has overflowed."""
+    cdef LineHeader header = LineHeader(clock_ns(CLOCK_MONOTONIC), 0)
+    cdef int64_t now_us = clock_ns(CLOCK_REALTIME) // 1000
+    cdef char *p
+    if unlikely(feed.lines.used > feed.bytes_max):
+        feed.overrun = True
+        feed.lines.used = feed.settled = 0
+    if unlikely(feed.overrun):
+        return False
+    feed.last = feed.lines.used
+    buffer_append(&feed.lines, &header, sizeof(header))
+    p = buffer_reserve(&feed.lines, HEAD_BYTES_MAX)
+    feed.lines.used += snprintf(p, HEAD_BYTES_MAX, "+%lld.%06lld", <long long>(now_us // 1_000_000),
+                                <long long>(now_us % 1_000_000))
+    return True
+
+
 @cython.final
 cdef class Feed:
     def __cinit__(self, NativeTable table not None):
@@ -95,24 +113,11 @@ cdef class Feed:
 
     cdef bint begin(self, uint32_t id, bytes source, uint32_t database) except -1:
         """Begin a line; whether the command has one."""
-        cdef LineHeader header
-        cdef int64_t now_us
         cdef char *p
-        if self.hidden[id] or unlikely(self.overrun):
+        if self.hidden[id] or not begin_line(self):
             return False
-        if unlikely(self.lines.used > self.bytes_max):
-            self.overrun = True
-            self.lines.used = self.settled = 0
-            return False
-        now_us = clock_ns(CLOCK_REALTIME) // 1000
-        self.last = self.lines.used
-        header.time_ns = clock_ns(CLOCK_MONOTONIC)
-        header.length = 0
-        buffer_append(&self.lines, &header, sizeof(header))
         p = buffer_reserve(&self.lines, HEAD_BYTES_MAX)
-        self.lines.used += snprintf(
-            p, HEAD_BYTES_MAX, "+%lld.%06lld [%u ", <long long>(now_us // 1_000_000),
-            <long long>(now_us % 1_000_000), <unsigned>database)
+        self.lines.used += snprintf(p, HEAD_BYTES_MAX, " [%u ", <unsigned>database)
         buffer_append(&self.lines, PyBytes_AS_STRING(source), PyBytes_GET_SIZE(source))
         buffer_append(&self.lines, b"]", 1)
         return True
@@ -169,6 +174,35 @@ cdef class Feed:
             self.note(id, source, database, PyBytes_AS_STRING(raw), spans, argc)
         finally:
             free(spans)
+
+    def cut(self, size_t start):
+        """Remove and return the lines from this offset on, settled or not."""
+        cdef bytes lines = b""
+        if start < self.lines.used:
+            lines = self.lines.data[start:self.lines.used]
+            self.lines.used = start
+            self.settled = min(self.settled, start)
+        return lines
+
+    def replay(self, bytes lines not None):
+        """Add lines that another process has `cut`, with the current time."""
+        cdef LineHeader header
+        cdef const char *at = lines
+        cdef const char *end = at + len(lines)
+        cdef const char *text
+        while at < end:
+            text = NULL
+            if <size_t>(end - at) > sizeof(header):
+                memcpy(&header, at, sizeof(header))
+                at += sizeof(header)
+                if 2 < header.length <= <size_t>(end - at):
+                    text = <const char *>memchr(at, c" ", header.length - 2)
+            if text == NULL:
+                raise ValueError("malformed MONITOR line")
+            at += header.length
+            if begin_line(self):
+                buffer_append(&self.lines, text, at - 2 - text)
+                self.end()
 
     cdef void retract(self) noexcept:
         self.lines.used = self.settled

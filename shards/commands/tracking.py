@@ -19,6 +19,14 @@ def untrack(ctx: Context, args: list[bytes], reply: Reply) -> None:
     reply.ok()
 
 
+@command("SHARDIS.BEHALF", arity=2, flags=F.READONLY | F.INTERNAL)
+def behalf(ctx: Context, args: list[bytes], reply: Reply) -> None:
+    """Run the rest of a subtransaction for the client with this tag; see speculation/callers."""
+    if ctx.scripts is not None and ctx.scripts.speculator is not None:  # not during recovery
+        ctx.scripts.speculator.act_for(int(args[1]))
+    reply.ok()
+
+
 @command("SHARDIS.LISTEN", arity=-2, flags=F.READONLY | F.INTERNAL)
 def listen(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Whether the worker has clients that track (1 or 0), and the prefixes they want to hear of."""

@@ -81,6 +81,10 @@ def test_a_restricted_user_pipelines_scripts_up_to_a_denied_command():
     client.send(("EVAL", PUSH, 1, A, B, "x"), ("GET", b"{%b}" % A), ("LLEN", A))
     rest(world)
     assert [reply[:2] for reply in replies(client.replies)] == [b":1", b"-N", b":2"]
+    client.replies, spanning = b"", ("EVAL", PUSH, 2, A, B, B, "x")
+    client.send(spanning, spanning, ("COPY", A, b"{%b}" % B), spanning)
+    rest(world)
+    assert [reply[:2] for reply in replies(client.replies)] == [b":2", b":3", b"-N", b":4"]
 
 
 class Modelled(Sharer):

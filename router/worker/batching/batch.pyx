@@ -12,6 +12,7 @@ from protocol.envelope cimport (
     RUN_KEYS, RUN_LOCKS, RUN_MULTI, RUN_NO_TOUCH, RUN_QUIET, RUN_REPLY_OFF, RUN_WAIT, CommandHeader,
 )
 from router.worker.batching.members cimport Command, Member, command_count, joined, shard_of
+from router.worker.batching.observers cimport record_for_monitor, tracking_tags
 from router.worker.transactions.transaction cimport Transaction
 from sessions.buffers.queue cimport CommandQueue, add_command, split_command
 from sessions.core.session cimport STATE_CLOSED
@@ -181,7 +182,9 @@ cdef list choose_home(Batch batch):
 
 cdef int rehearse(Batch batch, list members, bint explores) except -1:
     require(batch, batch.home)
-    cdef list args = [b"SHARDIS.SPECULATE", *joined(members), b"1" if explores else b"0",
+    headers, raw, roles = joined(members)
+    cdef list args = [b"SHARDIS.SPECULATE", headers, raw, roles + tracking_tags(members),
+                      b"1" if explores else b"0",
                       bytes(batch.flags.values()), *batch.flags, *batch.copies.values()]
     return batch.send(batch.home, RUN_MULTI, add_command(None, batch.dispatcher.table, args, 0))
 
@@ -204,6 +207,8 @@ def run_independent(Batch batch):
                 [one for one in batch.members if not awaited.isdisjoint((<Member>one).keys)], False)
             return
     batch.commit()
+    if batch.dispatcher.feed.on:
+        record_for_monitor(batch.members, command_count(batch.members), [])
     yield
     outcome = {shard: iter(replies(raw)) for shard, raw in batch.outcome().items()}
     batch.replies = [next(outcome[batch.dispatcher.owner[(<Command>one).header.slot]])
@@ -283,7 +288,7 @@ def attempt(Batch batch, bint explores):
 def commit(Batch batch, list members, list outcome):
     """Commit the writes of a successful rehearsal."""
     cdef Member member
-    _, answers, batch.times, headers, raw, usages, blocked, ran, batch.time_ms = outcome
+    _, answers, batch.times, headers, raw, usages, blocked, ran, batch.time_ms, lines = outcome
     # Nothing may be popped for a client that has disconnected.
     gone = [member for member in members
             if member.may_block and member.session.state & STATE_CLOSED]
@@ -310,7 +315,11 @@ def commit(Batch batch, list members, list outcome):
         send_to_watches(batch, members[:ran], b"SHARDIS.UNWATCH", RUN_REPLY_OFF)
     if raw:
         batch.commit()
-        batch.may_answer = batch.is_released and not batch.caller.client and all_have_keys(headers)
+    if batch.dispatcher.feed.on:
+        record_for_monitor(batch.members, len(batch.replies), lines)
+    if raw:
+        batch.may_answer = (batch.is_released and not batch.caller.client
+                            and all_have_keys(headers) and not tracking_tags(members))
         yield
         batch.outcome()
 

@@ -28,7 +28,8 @@ from router.worker.batching.members cimport (
 from router.worker.transactions.transaction cimport Caller, Pool
 from router.worker.dispatch.dispatch cimport WorkerDispatcher
 from sessions.buffers.queue cimport MANY_SHARDS, CommandQueue, split_command
-from sessions.core.session cimport Session
+from sessions.core.session cimport TRACKING_NOLOOP, Session
+from sessions.push.observers cimport OBSERVES_EVENTS, is_observed
 
 COMMANDS_MAX = 512
 PIPELINED_MAX = 64              # consecutive commands of a client that join one batch
@@ -254,24 +255,28 @@ cdef class Batcher:
         cdef uint64_t client
         cdef bint splits
         # A pause or a slot migration needs the batches in flight to end.
-        cdef bint is_off = (dispatcher.feed.on or dispatcher.open_slots is not None
+        cdef bint is_off = (dispatcher.open_slots is not None
                             or self.clients.released is not None or self.clients.settling)
+        cdef bint orders_events = (
+            dispatcher.coordinator.orders_events and is_observed(dispatcher, OBSERVES_EVENTS))
         skips = self.hints.skips if self.hints.backoff else None
         self.arrived = []
         for member in arrived:
             session = member.session
             splits = member.is_exec and not (
-                session.waiting.mixed or dispatcher.coordinator.orders_events)
+                session.waiting.mixed or orders_events or session.tracking
+                or (member.watches and dispatcher.feed.on))
             if is_off or not self._admit(member, splits, skips):
                 self._unbatch(member)
                 continue
             # A script could write a key that another member watches.
-            client = session.id if (
-                session.tracking or (member.has_scripts and member.watches)) else 0
+            client = session.id if member.has_scripts and member.watches else 0
             member.caller = Caller(
                 splits, member.watches, session.database, session.resp, session.permissions.number,
-                client, session.run_flags & RUN_NO_TOUCH, session.tracks)
+                client, session.run_flags & RUN_NO_TOUCH, False)
             kind = (<char *>&member.caller)[:sizeof(Caller)]
+            if session.tracking:    # their batches answer later, and mark their writes
+                kind += b"n" if session.tracking & TRACKING_NOLOOP else b"t"
             queue = self.queues.get(kind)
             if queue is None:
                 queue = self.queues[kind] = Queue.__new__(Queue)

@@ -16,7 +16,8 @@ from protocol.table cimport KEYS_NONE, CommandSpec, takes
 from router.worker.dispatch.batches cimport Batches
 from sessions.buffers.input cimport input_data, input_size, input_skip
 from sessions.buffers.queue cimport CommandQueue, split_command
-from sessions.core.session cimport STATE_BARRIER, Session
+from sessions.core.admission cimport is_permitted
+from sessions.core.session cimport ATTENTION_ACL, ATTENTION_FEED, STATE_BARRIER, Session
 
 cdef enum:
     KEYS_MAX = 4096                 # of one command
@@ -99,6 +100,7 @@ cdef Command add_pipelined(Member member, size_t at, skips):
     cdef const CommandSpec *spec = &dispatcher.table.specs[id]
     if (spec.place != PLACE_SHARD or spec.key_mode == KEYS_NONE or spec.incomplete
             or spec.flags & FLAGS_NOT_PIPELINED or not takes(spec, found.argc)
+            or not is_permitted(member.session, spec, raw)
             or (spec.flags & FLAG_DENYOOM and dispatcher.memory_full())
             or (spec.flags & FLAG_SCRIPT and skips and skips(argument(raw, found.spans[1])))):
         return None
@@ -143,7 +145,7 @@ cdef class Member:
         cdef Py_ssize_t count = 1, keys = len(self.keys)    # up to the last that needs a batch
         cdef size_t size = self.size, key_bytes = self.key_bytes
         cdef Command command
-        if (session.attention or session.state != STATE_BARRIER
+        if (session.attention & ~(ATTENTION_ACL | ATTENTION_FEED) or session.state != STATE_BARRIER
                 or self.dispatcher.renames is not None or self.size >= BYTES_MAX):
             return 0
         while (len(self.commands) < min(count_max, count + PLAIN_COMMANDS_MAX + 1)

@@ -5,8 +5,6 @@ shards. A request is a command, a script or an EXEC. The batch is cut before the
 cannot run speculatively (attempt.pxd), and after one that wakes a client or exceeds a limit.
 """
 
-from libc.stdint cimport uint32_t
-
 from lua.interpreter cimport Caller
 from protocol.buffer cimport Buffer
 from shards.execution.batch.answers cimport Answers
@@ -28,8 +26,6 @@ cdef class Speculator:
     cdef Buffer args                    # storage for the running command's arguments
     cdef Attempt attempt                # None between batches
 
-    cdef uint32_t run_requests(self, bytes headers, bytes raw, bytes roles, int resp,
-                               Buffer *out) except? 0xFFFFFFFF
     cdef bint run_command(self, Call *call, Buffer *out) except -1
 
 

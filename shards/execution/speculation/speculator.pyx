@@ -7,7 +7,7 @@ from shards.lane.context import NeedKeys
 
 cimport cython
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
-from libc.string cimport memset
+from libc.string cimport memcpy, memset
 
 from lua.interpreter cimport Caller
 from protocol.buffer cimport Buffer, buffer_append, buffer_free
@@ -21,6 +21,7 @@ from shards.execution.batch.answers cimport Answers
 from shards.execution.call.runner cimport Call, Runner, parse_command
 from shards.execution.call.script_stats cimport ScriptStats, error_code
 from shards.execution.speculation.attempt cimport Attempt, spent_ns
+from shards.execution.speculation.callers cimport TAG_BITS, TAG_TRACKS, with_callers
 from shards.execution.state.waiting cimport Transaction
 from shards.execution.undo.undo cimport Undo
 from shards.keyspace.keyspace cimport Store
@@ -57,7 +58,8 @@ cdef class Speculator:
         cdef CommandQueue writes = attempt.writes.queue
         cdef Reply replies = Reply(reply.resp)
         cdef uint32_t ran = 0
-        cdef list copied = [], large = []
+        cdef size_t count = len(headers) // sizeof(CommandHeader)
+        cdef list copied = [], large = [], ends = [], lines = []
         cdef dict importing = {}
         runner.freeze_time(store.now_ms)
         counts = runner.counts()
@@ -68,9 +70,7 @@ cdef class Speculator:
             runner.lend(copied)
             published = begin(self, attempt)
             try:
-                # MONITOR would see retries.
-                if context.feed is None or not (<Feed>context.feed).on:
-                    ran = self.run_requests(headers, raw, roles, replies.resp, replies.out)
+                ran = run_requests(self, headers, raw, roles, replies, ends, lines)
             finally:
                 rollback(self, published)
         finally:
@@ -86,79 +86,27 @@ cdef class Speculator:
         if attempt.lacking:
             outcome = [LACKS_KEYS, list(attempt.lacking), attempt.ticket.position]
         elif ran:
+            if ends:
+                tags = roles[count:]
+                writes = with_callers(
+                    writes, runner.table, ends, <const uint64_t *><const char *>tags,
+                    0 if attempt.writes.announced else FLAG_WRITE)
             outcome = [DONE, replies.take(), contents(&attempt.times), contents(&writes.headers),
-                       contents(&writes.raw), used, attempt.blocked, ran, now_ms]
+                       contents(&writes.raw), used, attempt.blocked, ran, now_ms, lines]
         else:
             outcome = attempt.refusal
         if outcome[0] != DONE:
             runner.take_back_counts(counts)
         reply_nested(reply.out, outcome)
 
-    cdef uint32_t run_requests(self, bytes headers, bytes raw, bytes roles, int resp,
-                               Buffer *out) except? 0xFFFFFFFF:
-        """Run requests until the batch is cut; return how many."""
-        cdef Attempt attempt = self.attempt
-        cdef CommandQueue writes = attempt.writes.queue
-        cdef Runner runner = self.runner
-        cdef Store *store = runner.shard.store
-        cdef const CommandHeader *header = <const CommandHeader *><const char *>headers
-        cdef const char *role = roles
-        cdef char in_exec = IN_EXEC, may_block = MAY_BLOCK
-        cdef int64_t first_ns = spent_ns()
-        cdef size_t start, out_used = 0
-        cdef uint64_t hits = store.hits, misses = store.misses
-        cdef uint64_t begun, elapsed_ns
-        cdef uint32_t i, ran = 0, written = 0
-        cdef list counted = []      # errors of scripts, which their worker counts
-        cdef Call call = outer_call(runner, resp)
-        cdef bint fits
-        call.client_id = self.answers.run.client_id
-        call.argv.raw = raw
-        held = [] if self.scripts.accounts is None else self.scripts.accounts.denials.held
-        cdef Py_ssize_t denials = len(held)
-        for i in range(<uint32_t>len(roles)):
-            start = out.used
-            call.id = header[i].id
-            call.argv.raw_length = header[i].length
-            attempt.began_ns = attempt.progress = 0
-            begun = runner.begun = ticks()
-            fits = self.run_command(&call, out)
-            elapsed_ns = <uint64_t>((ticks() - begun) * runner.ns_per_tick)
-            buffer_append(&attempt.times, &elapsed_ns, sizeof(elapsed_ns))
-            if len(held) > denials and call.client_id == 0:
-                fits = False        # ACL LOG has to name the client, which only its worker knows
-            call.argv.raw += header[i].length
-            if runner.shard.counted:
-                runner.shard.counted = False
-                counted.append(error_code(out.data[start:out.used]))
-            if not attempt.lacking and (not fits or out.used > REPLIES_BYTES_MAX):
-                writes.truncate(written)
-                out.used = out_used
-                store.hits, store.misses = hits, misses
-                del held[denials:]
-                break
-            if role[i] == in_exec and out.used <= REPLIES_BYTES_MAX:
-                continue
-            if fits and role[i] == may_block and is_null(out.data + start):
-                out.used = start
-                store.hits, store.misses = hits, misses
-                if not runner.table.specs[call.id].flags & FLAG_WRITE:      # its keymiss events
-                    writes.truncate(written)
-                attempt.blocked.append(i)
-                attempt.times.used -= sizeof(elapsed_ns)
-            ran += 1
-            self.stats.commit()
-            while counted:
-                self.stats.subtract_error(counted.pop())
-            written, out_used = writes.count, out.used
-            hits, misses, denials = store.hits, store.misses, len(held)
-            # Blocked clients are served when the locks are released, before the next request.
-            if attempt.writes.wakes or max(writes.raw.used, out_used) > BATCH_BYTES_MAX:
-                break
-            if ((attempt.began_ns or ran % CLOCK_EVERY == 0)
-                    and spent_ns() - first_ns > BATCH_NS_MAX):
-                break
-        return ran
+    def act_for(self, uint64_t tag):
+        """See SHARDIS.BEHALF."""
+        cdef Answers answers = self.answers
+        if answers.part_open:
+            answers.run.client_id = tag >> TAG_BITS
+            answers.run.tracks = tag & TAG_TRACKS
+            answers.call.client_id = answers.run.client_id
+            answers.call.tracker = tracker_of(self, tag)
 
     cdef bint run_command(self, Call *call, Buffer *out) except -1:
         """Run a command or script, given its id and RESP; False if it cannot run speculatively."""
@@ -182,6 +130,93 @@ cdef class Speculator:
         return self.attempt.note(call, out.data + start, out.used - start)
 
 
+cdef uint32_t run_requests(Speculator self, bytes headers, bytes raw, bytes roles, Reply replies,
+                           list ends, list lines) except? 0xFFFFFFFF:
+    """Run requests until the batch is cut; return how many.
+
+    If `roles` is followed by tags, `ends` gets the number of writes after each command. With
+    MONITOR, `lines` gets the calls of each command that has a reply.
+    """
+    cdef Buffer *out = replies.out
+    cdef uint32_t count = len(headers) // sizeof(CommandHeader)
+    cdef bint has_tags = len(roles) > count
+    cdef uint64_t tag = 0
+    cdef Feed feed = self.runner.context.feed
+    cdef bint is_monitored = feed is not None and feed.on
+    cdef size_t mark = feed.lines.used if is_monitored else 0
+    cdef Attempt attempt = self.attempt
+    cdef CommandQueue writes = attempt.writes.queue
+    cdef Runner runner = self.runner
+    cdef Store *store = runner.shard.store
+    cdef const CommandHeader *header = <const CommandHeader *><const char *>headers
+    cdef const char *role = roles
+    cdef char in_exec = IN_EXEC, may_block = MAY_BLOCK
+    cdef int64_t first_ns = spent_ns()
+    cdef size_t start, out_used = 0
+    cdef uint64_t hits = store.hits, misses = store.misses
+    cdef uint64_t begun, elapsed_ns
+    cdef uint32_t i, ran = 0, written = 0
+    cdef list counted = []      # errors of scripts, which their worker counts
+    cdef Call call = outer_call(runner, replies.resp)
+    cdef bint fits
+    call.client_id = self.answers.run.client_id
+    call.argv.raw = raw
+    held = [] if self.scripts.accounts is None else self.scripts.accounts.denials.held
+    cdef Py_ssize_t denials = len(held)
+    for i in range(count):
+        start = out.used
+        call.id = header[i].id
+        call.argv.raw_length = header[i].length
+        attempt.began_ns = attempt.progress = 0
+        begun = runner.begun = ticks()
+        if has_tags:
+            memcpy(&tag, role + count + i * sizeof(tag), sizeof(tag))
+            call.tracker = tracker_of(self, tag)
+        fits = self.run_command(&call, out)
+        if has_tags:
+            ends.append(writes.count)
+        if is_monitored:    # the worker shows them if the batch commits
+            lines.append(feed.cut(mark))
+        elapsed_ns = <uint64_t>((ticks() - begun) * runner.ns_per_tick)
+        buffer_append(&attempt.times, &elapsed_ns, sizeof(elapsed_ns))
+        if len(held) > denials and call.client_id == 0:
+            fits = False        # ACL LOG has to name the client, which only its worker knows
+        call.argv.raw += header[i].length
+        if runner.shard.counted:
+            runner.shard.counted = False
+            counted.append(error_code(out.data[start:out.used]))
+        if not attempt.lacking and (not fits or out.used > REPLIES_BYTES_MAX):
+            writes.truncate(written)
+            out.used = out_used
+            store.hits, store.misses = hits, misses
+            del held[denials:]
+            break
+        if role[i] == in_exec and out.used <= REPLIES_BYTES_MAX:
+            continue
+        if fits and role[i] == may_block and is_null(out.data + start):
+            out.used = start
+            store.hits, store.misses = hits, misses
+            if not runner.table.specs[call.id].flags & FLAG_WRITE:      # its keymiss events
+                writes.truncate(written)
+            attempt.blocked.append(i)
+            if is_monitored:
+                lines.pop()
+            attempt.times.used -= sizeof(elapsed_ns)
+        ran += 1
+        self.stats.commit()
+        while counted:
+            self.stats.subtract_error(counted.pop())
+        written, out_used = writes.count, out.used
+        hits, misses, denials = store.hits, store.misses, len(held)
+        # Blocked clients are served when the locks are released, before the next request.
+        if attempt.writes.wakes or max(writes.raw.used, out_used) > BATCH_BYTES_MAX:
+            break
+        if ((attempt.began_ns or ran % CLOCK_EVERY == 0)
+                and spent_ns() - first_ns > BATCH_NS_MAX):
+            break
+    return ran
+
+
 cdef Speculator new_speculator(Answers answers, Caller scripts, Delegate delegate,
                                ScriptStats stats):
     cdef Speculator self = Speculator.__new__(Speculator)
@@ -192,6 +227,12 @@ cdef Speculator new_speculator(Answers answers, Caller scripts, Delegate delegat
     self.stats = stats
     self.undo = Undo(self.runner.keyspace)
     return self
+
+
+cdef uint64_t tracker_of(Speculator self, uint64_t tag) noexcept:
+    if not tag & TAG_TRACKS:
+        return 0
+    return self.runner.tracking.find(tag >> TAG_BITS, self.answers.out_link)
 
 
 cdef list begin(Speculator self, Attempt attempt):

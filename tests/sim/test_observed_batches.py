@@ -1,0 +1,113 @@
+"""Clients share batches although they track keys, or somebody runs MONITOR."""
+
+from __future__ import annotations
+
+import re
+import time
+
+import pytest
+
+from protocol.replies import replies
+from sessions.stats.feed import Feed, text
+from tests.sim.sharers import calm_world, each_seed
+from tests.sim.test_batching import CALM, A, B, C, Connection, D, E, rest, stats
+from tests.sim.test_tracking import ONE_WORKER, STOPPING, Cacher, stale
+from tests.support.resp_client import parse
+from tests.support.shard import TABLE
+
+COPY = "return redis.call('set', KEYS[2], redis.call('get', KEYS[1]) or 0)"
+READ = "return redis.call('mget', unpack(KEYS))"
+WRITE = "for _, key in ipairs(KEYS) do redis.call('set', key, ARGV[1]) end"
+
+
+def tracking(world, count, *options):
+    clients = [Connection(world, number) for number in range(1, count + 1)]
+    for client in clients:
+        client.send(("HELLO", 3), ("CLIENT", "TRACKING", "ON", *options))
+    rest(world)
+    for client in clients:
+        client.replies = b""
+    return clients
+
+
+def invalidated(client):
+    """The keys in its pushes, which must follow the reply."""
+    reply, *pushes = replies(client.replies)
+    assert not reply.startswith(b">")
+    return sorted(key.value for push in pushes for key in parse(push).value[1].value)
+
+
+@pytest.mark.parametrize("seed", [0, 1])
+def test_each_member_is_told_only_about_the_keys_that_it_has_read(seed):
+    world = calm_world(seed, CALM)
+    first, second, third = tracking(world, 3)
+    first.send(("EVAL", COPY, 2, A, B))
+    second.send(("EVAL", COPY, 2, B, C))  # reads B after the first has written it
+    third.send(("EVAL", COPY, 2, E, A))
+    rest(world)
+    assert (stats(world)["batches"], stats(world)["batched"]) == (1, 3)
+    assert [invalidated(one) for one in (first, second, third)] == [[A], [], []]
+    Connection(world, 9).send(("DEL", A, B, C), ("SET", E, 1))
+    rest(world)
+    assert [invalidated(one) for one in (first, second, third)] == [[A], [B], [E]]
+
+
+@pytest.mark.parametrize("options", [(), ("BCAST",)], ids=["default", "bcast"])
+def test_noloop_spares_only_the_member_that_wrote(options):
+    world = calm_world(0, CALM)
+    clients = tracking(world, 2, "NOLOOP", *options)
+    for client in clients:
+        client.send(("MGET", A, B, D, E))
+    rest(world)
+    for client, keys in zip(clients, [(A, B), (D, E)], strict=True):
+        client.replies = b""
+        client.send(("EVAL", WRITE, 2, *keys, 1))
+    rest(world)
+    assert stats(world)["batches"] == 1
+    assert [invalidated(one) for one in clients] == [sorted([D, E]), sorted([A, B])]
+
+
+class Scripted(Cacher):
+    """Sends its multi-key commands as scripts."""
+
+    def encode(self, call):
+        if call[0] == "MGET":
+            call = "EVAL", READ, len(call) - 1, *call[1:]
+        elif call[0] == "MSET":
+            call = "EVAL", WRITE, len(call) // 2, *call[1::2], call[2]
+        return super().encode(call)
+
+
+@pytest.mark.parametrize("options", [ONE_WORKER, STOPPING], ids=["one worker", "stopping"])
+def test_caches_filled_by_batches_are_true_when_all_is_quiet(options):
+    def run(seed):
+        assert not stale(seed, options, Scripted)
+
+    each_seed(12, run)
+
+
+def test_monitor_shows_each_batched_call_once_and_in_order():
+    world = calm_world(0, CALM)
+    dispatcher = world.workers[0].host.dispatcher
+    dispatcher.set_feed(True)
+    for shard in world.shards:
+        shard.executor.runner.context.feed = feed = Feed(TABLE)
+        feed.on = True
+    since_ns = time.monotonic_ns()
+    late = "redis.call('incr', KEYS[1]) redis.call('incr', KEYS[2]) redis.call('get', ARGV[1])"
+    Connection(world, 1).send(
+        ("EVAL", late, 2, A, B, C),  # runs twice, because it finds C only the first time
+        ("GET", A),
+        ("EVAL", COPY, 2, B, A),
+        ("MULTI",),
+        ("EVAL", COPY, 2, A, B),
+        ("RENAME", A, C),
+        ("EXEC",),
+    )
+    rest(world)
+    shown = re.findall(rb'\[0 (lua)?\] "(\w+)"', text(dispatcher.feed.take()[0], since_ns))
+    assert b" ".join(map(b"".join, shown)) == (
+        b"EVAL luaincr luaincr luaget GET EVAL luaget luaset MULTI EVAL luaget luaset RENAME EXEC"
+    )
+    assert (stats(world)["batches"], stats(world)["batched"]) == (2, 3)
+    assert not any(shard.executor.runner.context.feed.take()[0] for shard in world.shards)
