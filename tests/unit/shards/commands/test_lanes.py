@@ -32,9 +32,10 @@ TEXTS = [
 ]
 SCORES = ["0", "1", "1.5", "-2", "inf", "-inf", "(1", "(1.5", "nan", ""]
 IDS = ["$", "1-1", "3", "5-2", "0", "-", "+", "(3-1", "4-", "x", "18446744073709551615"]
+POLICIES = ["KEEPREF", "delref", "ACKED", "x"]
 GROUPS = ["g", "h", "", "i" * 30]
 
-# Words that are drawn: k key, n number, t text, s score, i id, g group.
+# Words that are drawn: k key, n number, t text, s score, i id, g group, p policy.
 # The others are written as they are.
 FAMILIES = {
     "lists": """
@@ -57,6 +58,7 @@ FAMILIES = {
         XPENDING k g IDLE n i i n ; XPENDING k g i ; XINFO GROUPS k ; XINFO CONSUMERS k g
         XINFO STREAM k ; XREADGROUP GROUP g g COUNT 2 STREAMS k > ; XACK k g i i
         XREADGROUP GROUP g g STREAMS k 0 ; XINFO STREAM k FULL ; XCLAIM k g g 0 i i
+        XDELEX k p IDS 2 i i ; XDELEX k IDS n i ; XACKDEL k g p IDS 2 i i ; XACKDEL k g IDS 1 i
     """,
     "strings": """
         SET k t ; SET k t PX 100 ; DEL k ; DEL k k
@@ -64,7 +66,7 @@ FAMILIES = {
         RPUSH k t ; ZADD k 1 t ; GET k ; TYPE k ; EXISTS k k ; STRLEN k
     """,
 }
-POOLS = {"k": KEYS, "n": NUMBERS, "t": TEXTS, "s": SCORES, "i": IDS, "g": GROUPS}
+POOLS = {"k": KEYS, "n": NUMBERS, "t": TEXTS, "s": SCORES, "i": IDS, "g": GROUPS, "p": POLICIES}
 
 
 def counts(lane: Shard) -> tuple[int, int, int]:

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from random import Random
 
 import pytest
 
 from tests.support.handlers import Handlers
+from tests.support.resp_client import encode
 from tests.unit.shards.execution.batch.test_executor import Shard
 
 Call = Callable[..., bytes]
@@ -164,3 +166,31 @@ def test_events_are_those_of_redis() -> None:
         [b"zadd", b"z", b"3377822707026402", b"a"],
         [b"ZPOPMAX", b"z", b"1"],
     ]
+
+
+@pytest.mark.parametrize("sizes", [(700, 40, 300), (40, 700, 300), (300, 300, 0)])
+def test_algebra_over_large_sets_follows_a_model(sizes: tuple[int, ...]) -> None:
+    rng, shard = Random(sum(sizes)), Handlers()
+    models = [{b"%d" % n: rng.randrange(9) for n in rng.sample(range(900), size)} for size in sizes]
+    for key, model in zip("abc", models, strict=True):
+        for member, score in model.items():
+            shard.run("ZADD", key, score, member)
+    first, second, third = map(set, models)
+    for name, members, counted in (
+        ("ZUNIONSTORE", first | second | third, models),
+        ("ZINTERSTORE", first & second & third, models),
+        ("ZDIFFSTORE", first - second - third, models[:1]),
+    ):
+        assert shard.run(name, "out", 3, *"abc") == b":%d\r\n" % len(members)
+        pairs = sorted((sum(model.get(one, 0) for model in counted), one) for one in members)
+        words = [word for score, member in pairs for word in (member, b"%d" % score)]
+        assert shard.run("ZRANGE", "out", 0, -1, "WITHSCORES") == encode(*words)
+    shard.keyspace.check()
+
+
+def test_a_few_members_of_a_large_set_are_distinct() -> None:
+    shard = Handlers()
+    shard.run("ZADD", "z", *(word for n in range(600) for word in (n, f"m{n}")))
+    draws = [set(shard.run("ZRANDMEMBER", "z", 128).split()[2::2]) for _ in range(60)]
+    assert {len(draw) for draw in draws} == {128}
+    assert len(set().union(*draws)) == 600
