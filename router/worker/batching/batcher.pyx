@@ -12,6 +12,7 @@ yet, or one of its shards is unavailable, it is split into independent groups.
 from protocol.commands import F, Place
 from protocol.errors import LOADING, CommandError
 from protocol.requests import encode
+from protocol.strategies import PerKey, Stepwise
 from router.worker.batching.hints import Hints
 from router.worker.batching.sampling import DENSE
 
@@ -37,8 +38,6 @@ STALL_SECONDS = 0.05
 LINGER_CLIENTS_MIN = 8
 LINGER_SHARE = 0.85             # of the clients seen during the last batch, that end the wait
 LINGER_SECONDS = 0.002
-NEVER_BATCHED = {"MGET", "EXISTS", "TOUCH"}
-INDEPENDENT = {"DEL", "UNLINK", "MSET"}
 
 cdef enum:
     IN_FLIGHT_MAX = 2           # batches per queue, when more members wait than fit into one
@@ -66,11 +65,13 @@ def orders_events(settings):
 cdef int handling_of(command) except -1:
     if command.name == "EXEC":
         return BATCHED
-    if command.place is not Place.SHARD or command.name == "MIGRATE":
+    if command.place is not Place.SHARD or isinstance(command.cross, Stepwise):
         return IGNORED
-    if not command.keys or F.PUBSUB in command.flags or command.name in NEVER_BATCHED:
+    if not command.keys or F.PUBSUB in command.flags:
         return COUNTED
-    return BATCHED_FOR_EVENTS if command.name in INDEPENDENT else BATCHED
+    if isinstance(command.cross, PerKey):
+        return BATCHED_FOR_EVENTS if F.WRITE in command.flags else COUNTED
+    return BATCHED
 
 
 @cython.final
