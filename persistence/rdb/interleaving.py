@@ -26,7 +26,8 @@ from persistence.rdb.merging import (
 from persistence.rdb.records import scan
 
 TURN_BYTES: Final = 4 << 20
-PIECE_BYTES: Final = 256 << 10
+PIECE_BYTES: Final = 120 << 10
+"""Small enough to stay in the CPU cache, and for malloc to reuse its memory."""
 POLL_SECONDS: Final = 0.005
 POLL_SHARE: Final = 0.05
 """Of the time so far. Few large turns cost less CPU than many small ones."""
@@ -112,6 +113,9 @@ class _Input:
         data = os.pread(self._descriptor, end - self._offset, self._offset)
         if not data:
             raise MergeError(f"{self.name} is truncated")
+        return self._consume(data)
+
+    def _consume(self, data: bytes) -> bytes:
         self._offset += len(data)
         self._checksum = checksum(data, self._checksum)
         return data
@@ -130,21 +134,34 @@ class _Input:
 
     def copy_turn(self, output: _Output) -> int:
         """Copy the next whole records, and return their size."""
-        if (data := self._map()) is None:
-            return 0
-        with data:
-            try:
-                end, database = scan(data, self._offset, TURN_BYTES, self._database)
-            except ValueError:
-                raise MergeError(f"{self.name} is corrupt") from None
-            footer = data[end : end + len(END) + CHECKSUM_BYTES]
-        if size := end - self._offset:
-            output.write(SELECT_32_BITS + pack(">I", self._database & 0xFFFFFFFF))
-        while self._offset < end:
-            output.write(self._read(min(end, self._offset + PIECE_BYTES)))
-        self._database = database
-        if footer.startswith(END) and len(footer) == len(END) + CHECKSUM_BYTES:
-            if int.from_bytes(footer[1:], "little") not in (0, checksum(END, self._checksum)):
+        start = self._offset
+        while not self.is_done and self._offset - start < TURN_BYTES:
+            piece = os.pread(self._descriptor, PIECE_BYTES, self._offset)
+            size, database = self._scan(piece, 0, len(piece))
+            if not size and len(piece) == PIECE_BYTES and (data := self._map()) is not None:
+                with data:  # one record is larger than a piece
+                    end, database = self._scan(data, self._offset, 1)
+                size = end - self._offset
+            if not size:
+                self._check_end(piece)
+                break
+            if self._offset == start:
+                output.write(SELECT_32_BITS + pack(">I", self._database & 0xFFFFFFFF))
+            end = self._offset + size
+            output.write(self._consume(piece[:size]))
+            while self._offset < end:
+                output.write(self._read(min(end, self._offset + PIECE_BYTES)))
+            self._database = database
+        return self._offset - start
+
+    def _scan(self, data: bytes | mmap.mmap, start: int, enough: int) -> tuple[int, int]:
+        try:
+            return scan(data, start, enough, self._database)
+        except ValueError:
+            raise MergeError(f"{self.name} is corrupt") from None
+
+    def _check_end(self, rest: bytes) -> None:
+        if rest.startswith(END) and len(rest) >= len(END) + CHECKSUM_BYTES:
+            if int.from_bytes(rest[1:], "little") not in (0, checksum(END, self._checksum)):
                 raise MergeError(f"{self.name} is corrupt")
             self.is_done = True
-        return size

@@ -62,6 +62,7 @@ def test_growing_files_merge_into_the_whole_dataset(
         for index in range(3)
     ]
     monkeypatch.setattr(interleaving, "TURN_BYTES", (1, 500)[seed % 2])
+    monkeypatch.setattr(interleaving, "PIECE_BYTES", (16, 200, 1 << 16)[seed // 4])
     assert digest(load(merged(tmp_path, files, Random(seed), monkeypatch))) == digest(shard)
 
 
