@@ -30,6 +30,38 @@ cdef extern from *:
     #endif
     """
 
+cdef extern from * nogil:
+    """
+    #if defined(__x86_64__)
+    #include <immintrin.h>
+
+    /* 32 registers at a time. A load reads 4 bytes too many, so the last 32 are left out. */
+    __attribute__((target("avx2")))
+    static int avx2_maxima(const uint8_t *registers, uint8_t *maxima, int count) {
+        const __m256i spread = _mm256_broadcastsi128_si256(
+            _mm_setr_epi8(0, 1, 2, -1, 3, 4, 5, -1, 6, 7, 8, -1, 9, 10, 11, -1));
+        int index;
+        for (index = 0; index + 32 < count; index += 32, registers += 24) {
+            __m256i *out = (__m256i *)(maxima + index);
+            __m256i bits = _mm256_shuffle_epi8(_mm256_inserti128_si256(
+                _mm256_castsi128_si256(_mm_loadu_si128((const __m128i *)registers)),
+                _mm_loadu_si128((const __m128i *)(registers + 12)), 1), spread);
+            __m256i bytes = (bits & _mm256_set1_epi32(0x3F))
+                | (_mm256_slli_epi32(bits, 2) & _mm256_set1_epi32(0x3F00))
+                | (_mm256_slli_epi32(bits, 4) & _mm256_set1_epi32(0x3F0000))
+                | (_mm256_slli_epi32(bits, 6) & _mm256_set1_epi32(0x3F000000));
+            _mm256_storeu_si256(out, _mm256_max_epu8(bytes, _mm256_loadu_si256(out)));
+        }
+        return index;
+    }
+    #define vector_maxima(r, m, n) (__builtin_cpu_supports("avx2") ? avx2_maxima(r, m, n) : 0)
+    #else
+    #define vector_maxima(r, m, n) 0
+    #endif
+    """
+    # Does the work of dense_maxima for some of the first registers, and returns how many.
+    int vector_maxima(const uint8_t *registers, uint8_t *maxima, int count)
+
 cdef extern from "<math.h>" nogil:
     long long llroundl(long double)
 
@@ -145,8 +177,9 @@ cdef void dense_maxima(const uint8_t *registers, uint8_t *maxima) noexcept nogil
     """Eight registers at a time: spread 48 bits over a word, then take each byte's maximum."""
     cdef uint64_t high = 0x8080808080808080U
     cdef uint64_t word, old, mask
-    cdef int index
-    for index in range(0, REGISTER_COUNT, 8):
+    cdef int index, done = vector_maxima(registers, maxima, REGISTER_COUNT)
+    registers += done * 6 // 8
+    for index in range(done, REGISTER_COUNT, 8):
         word = load32(registers) | <uint64_t>load16(registers + 4) << 32
         registers += 6
         word = (word & 0xFFFFFFU) | (word >> 24) << 32
