@@ -3,12 +3,12 @@
 Dependent requests (multi-key commands, scripts, and EXECs that contain either):
 
     LOCK       every shard locks its keys, returns copies of the small ones and flags the rest
-    REHEARSE   one shard, *home*, runs the ordinary handlers with the copies, and rolls back
+    SPECULATE  one shard, *home*, runs the ordinary handlers with the copies, and rolls back
     COMMIT     every shard applies its writes
 
 Large values stay put: their shard is home. If scripts turn out to use undeclared keys of other
-shards, those are locked too and the batch is rehearsed again. EXECs that split by shard skip the
-rehearsal, as their commands are the writes.
+shards, those are locked too and the batch is run again. EXECs that split by shard skip that
+step, as their commands are the writes.
 
 Without the AOF or replication, the replies leave with the COMMIT: it reaches the shards even if
 this worker dies, and later commands come after it in the order. Messages and invalidations have no

@@ -17,7 +17,7 @@ from router.worker.transactions.transaction cimport Transaction
 from sessions.buffers.queue cimport CommandQueue, add_command, split_command
 from sessions.core.session cimport STATE_CLOSED
 
-ROUNDS_MAX = 16                 # rehearsals per transaction
+ROUNDS_MAX = 16                 # speculative runs per transaction
 ATTEMPTS_MAX = 6                # transactions per batch
 MORE_KEYS_MAX = 512             # added to a running transaction; for more, starting over is cheaper
 SUCCESSORS_MIN = 64
@@ -180,7 +180,7 @@ cdef list choose_home(Batch batch):
     return now
 
 
-cdef int rehearse(Batch batch, list members, bint explores) except -1:
+cdef int speculate(Batch batch, list members, bint explores) except -1:
     require(batch, batch.home)
     headers, raw, roles = joined(members)
     cdef list args = [b"SHARDIS.SPECULATE", headers, raw, roles + tracking_tags(members),
@@ -243,7 +243,7 @@ def attempt(Batch batch, bint explores):
     if batch.caller.watches:
         asked = send_to_watches(batch, members, b"SHARDIS.UNCHANGED", RUN_MULTI)
     elif len(keys) == 1:
-        rehearse(batch, members, explores and left > 0)
+        speculate(batch, members, explores and left > 0)
     yield
     answers = take_grants(batch, keys, False)
     if batch.caller.watches:
@@ -254,7 +254,7 @@ def attempt(Batch batch, bint explores):
         members, answers = choose_home(batch), []
     while members:
         if not answers:
-            rehearse(batch, members, explores and left > 0)
+            speculate(batch, members, explores and left > 0)
             yield
             answers = batch.answers(batch.home)
         outcome = answers.pop()
@@ -286,7 +286,7 @@ def attempt(Batch batch, bint explores):
 
 
 def commit(Batch batch, list members, list outcome):
-    """Commit the writes of a successful rehearsal."""
+    """Commit the writes of a successful speculative run."""
     cdef Member member
     _, answers, batch.times, headers, raw, usages, blocked, ran, batch.time_ms, lines = outcome
     # Nothing may be popped for a client that has disconnected.

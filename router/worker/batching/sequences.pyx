@@ -1,7 +1,7 @@
 """Predicts undeclared keys that are numbered by a counter, such as the jobs of a queue.
 
 If a script wrote job:10 to job:19 in its last batch, and job:0 to job:9 in the one before, its next
-batch locks job:20 and the following keys up front. That saves a round trip and a rehearsal.
+batch locks job:20 and the following keys up front. That saves a round trip and an attempt.
 
 Numbers that do not continue an earlier run predict nothing.
 """
