@@ -285,14 +285,27 @@ def test_sort_with_patterns_runs_in_a_batch():
     assert stats(world)["batched"] == 1
 
 
+def test_a_pipeline_of_sorts_with_patterns_shares_a_batch():
+    world = calm_world(1, CALM)
+    direct(world, "RPUSH", A, B, C)
+    sort = "SORT", A, "BY", "nosort", "GET", "*"
+    client = Connection(world, 1).send(sort, ("INCR", B), sort, ("INCR", C), sort)
+    live(world, [])
+    null, one = b"$-1\r\n", b"$1\r\n1\r\n"
+    rows = [b"*2\r\n" + row for row in (null + null, one + null, one + one)]
+    assert client.replies == b":1\r\n".join(rows)
+    assert (stats(world)["batches"], stats(world)["batched"]) == (1, 3)
+
+
 def test_an_exec_with_a_ping_runs_in_a_batch():
     world = calm_world(1, CALM)
     block = [("MULTI",), ("INCR", A), ("PING",), ("PING", 1, 2), ("ECHO", "x"), ("INCR", B)]
-    client = Connection(world, 1).send(*block, ("EXEC",))
+    # Without a dependent command, the block needs no batch.
+    client = Connection(world, 1).send(*block, ("MSETNX", A, 0, B, 0), ("EXEC",))
     live(world, [])
     assert client.replies.endswith(
-        b"*5\r\n:1\r\n+PONG\r\n-ERR wrong number of arguments for 'ping' command\r\n"
-        b"$1\r\nx\r\n:1\r\n"
+        b"*6\r\n:1\r\n+PONG\r\n-ERR wrong number of arguments for 'ping' command\r\n"
+        b"$1\r\nx\r\n:1\r\n:0\r\n"
     )
     assert stats(world)["batched"] == 1
 

@@ -76,6 +76,8 @@ cdef Command add(Member member, int32_t id, bytes raw):
         command.spans_shards |= dispatcher.owner[slot] != dispatcher.owner[command.header.slot]
         member.keys.append(key)
         member.key_bytes += len(key)
+    if dispatcher.table.specs[id].incomplete and dispatcher.scan.argc > 2:      # a pattern?
+        command.spans_shards |= raw.find(b"*", spans[2].offset) >= 0
     if dispatcher.table.specs[id].flags & FLAG_SCRIPT:
         command.script = argument(raw, spans[1])
         member.has_scripts = True
@@ -98,7 +100,7 @@ cdef Command add_pipelined(Member member, size_t at, skips):
     if id < 0:
         return None
     cdef const CommandSpec *spec = &dispatcher.table.specs[id]
-    if (spec.place != PLACE_SHARD or spec.key_mode == KEYS_NONE or spec.incomplete
+    if (spec.place != PLACE_SHARD or spec.key_mode == KEYS_NONE
             or spec.flags & FLAGS_NOT_PIPELINED or not takes(spec, found.argc)
             or not is_permitted(member.session, spec, raw)
             or (spec.flags & FLAG_DENYOOM and dispatcher.memory_full())
