@@ -21,17 +21,17 @@ from protocol.errors import CommandError
 from protocol.table import NativeTable
 from router.worker.batching.batcher import Batcher
 from router.worker.batching.sampling import Sampler
+from router.worker.blocking.handover import Handover
+from router.worker.blocking.waits import BlockedClients
 from router.worker.commands.exec import execute
-from router.worker.commands.multi_shard import run_multi_shard, wait_for_keys
+from router.worker.commands.multi_shard import run_multi_shard
 from router.worker.dispatch.dispatch import WorkerDispatcher
 from router.worker.scripts.debugging import debug, is_debugged
 from router.worker.scripts.scripts import ScriptHost
 from router.worker.transactions.context import TransactionContext
-from router.worker.transactions.handover import REROUTE, Handover
 from router.worker.transactions.scope import Services, Shards
 from router.worker.transactions.shard_client import ShardClient
 from router.worker.transactions.tracking import TrackingSync
-from router.worker.transactions.waiting import BlockedClients
 from sessions.core.session import Session
 from sessions.host.admin_blocks import isolated
 from sessions.host.barriers import Barriers
@@ -83,7 +83,7 @@ class Host(Barriers):
         self.dispatcher.debugs = True
         self.reactor = Reactor(self.dispatcher, self.accept)
         self.late_flush: asyncio.TimerHandle | None = None
-        self.barriers: set[asyncio.Task[None]] = set()  # those of `tasks` that work on shards
+        self.barriers: set[asyncio.Task[None]] = set()  # at work on shards; also `Wait`s
         self.clients = ClientControl(
             self.dispatcher, loop, self.schedule_flush, lambda: self.barriers
         )
@@ -93,22 +93,21 @@ class Host(Barriers):
         self.slow_clients: dict[int, tuple[str, bytes]] = {}  # id -> address, name; oldest first
         self.shard_client = ShardClient(self, self.dispatcher)
         self.transactions = TransactionContext(self, self.shard_client)
-        self.blocked = BlockedClients(self, self.transactions, self.barriers)
-        self.clients.on_held = self.blocked.hold
-        self.clients.on_pause = self.blocked.set_paused
-        self.handover = Handover(self.blocked)
-        self.clients.on_handover = self.handover.answer
         self.tracking = TrackingSync(self, self.shard_client)
         self.scripts = ScriptHost(self.shard_client, self.new_interpreter)
         self.sampler = Sampler(table, self.report_sample, loop.time)
         self.batcher = Batcher(self, self.sampler)
-        self.transactions.asking.add(self.batcher)
+        self.blocked = BlockedClients(self, self._try_stepwise)
+        self.clients.on_held = self.blocked.hold
+        self.clients.on_pause = self.blocked.set_paused
+        self.handover = Handover(self.transactions, self.blocked)
+        self.clients.on_handover = self.handover.answer
+        self.transactions.asking.update((self.batcher, self.blocked))
         self.services = Services(
             host=self,
             native_table=table,
             settings=self.settings,
             context=self.transactions,
-            blocked=self.blocked,
             tracking=self.tracking,
             barriers=self.barriers,
             run_script=self.scripts.run,
@@ -245,7 +244,13 @@ class Host(Barriers):
 
     def run_alone(self, session: Session, command: Command, args: list[bytes]) -> None:
         """The same for one that is not run together with others."""
-        task = self.spawn(self.answer_barrier(session, command, args))
+        answer = self.answer_barrier
+        if F.BLOCKING in command.flags and command.place is Place.SHARD:
+            if self.clients.released is not None:
+                answer = self._block_after_move
+            elif self.blocked.begin(session, command, args):
+                return
+        task = self.spawn(answer(session, command, args))
         if command.place is not Place.ADMIN and not is_debugged(session, command):
             self.barriers.add(task)
             task.add_done_callback(self.barriers.discard)
@@ -288,15 +293,6 @@ class Host(Barriers):
         return reply
 
     async def _ask_shards(self, session: Session, command: Command, args: list[bytes]) -> bytes:
-        if queued_ns := self.handover.returned.pop(session, 0):
-            shards = Shards(self.services, session)
-            shards.act_for(command)
-            # Checked here, because a new cluster view only reaches waits that have begun.
-            keeps = self.handover.keeps(shards.keys(command, args)[0])
-            reply = await wait_for_keys(shards, command, args, queued_ns) if keeps else REROUTE
-            if reply is REROUTE:
-                raise Readmit
-            return reply
         await self.clients.admit()
         shards = Shards(self.services, session)
         if command.name == "EXEC":
@@ -304,28 +300,39 @@ class Host(Barriers):
                 return await execute(shards, args)
         if is_debugged(session, command):
             return await debug(shards, command, args, self.new_interpreter)
-        if self.settings.get("has-replicator") and len(self.barriers) == 1:
-            # No hint for a lone client: outside a batch, its BLMOVE is replicated as one command.
-            return await run_multi_shard(shards, command, args)
-        reply = await run_multi_shard(shards, command, args)
-        if shards.wait is not None and session not in self.blocked_ns:
-            self.batcher.hints.found_data(shards.wait.keys[0])
-        elif shards.wait is not None:
-            self.batcher.hints.streak = 0
-        return reply
+        return await run_multi_shard(shards, command, args)
 
     # Clients that wait for keys of several shards
+
+    async def _block_after_move(
+        self, session: Session, command: Command, args: list[bytes]
+    ) -> None:
+        try:
+            await self.clients.admit()
+        except Readmit:
+            self.resubmit(session, args)
+            return
+        if not self.blocked.begin(session, command, args):
+            await self.answer_barrier(session, command, args)
+        self.schedule_flush()
+
+    async def _try_stepwise(
+        self, session: Session, command: Command, args: list[bytes]
+    ) -> tuple[bytes, list[bytes]]:
+        """Run a blocking command without blocking; its reply, and the arguments for a retry."""
+        shards = Shards(self.services, session)
+        shards.retry_args = args
+        return await run_multi_shard(shards, command, args), shards.retry_args
 
     def wait_again(
         self, session: Session, command: Command, args: list[bytes], queued_ns: int
     ) -> None:
         """Take over a blocked command that its shard has returned, with its place in line."""
-        self.handover.returned[session] = queued_ns
-        self.run_alone(session, command, args)
+        self.handover.redirect([self.blocked.take_over(session, command, args, queued_ns)])
 
     def end_waiting(self, session: Session, reply: bytes) -> None:
         if not self.acks.end(session, reply):
-            self.blocked.waits_by_slot[session.slot].stop(reply)
+            self.blocked.stop(session, reply)
 
     def input_ended(self, session: Session) -> None:
         if session.reader is not None:

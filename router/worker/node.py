@@ -41,7 +41,7 @@ class WorkerNode:
         subscriptions = self._host.dispatcher.subscriptions
         assert subscriptions is not None
         subscriptions.leave_slots(self._gate.routes.reassigned_since(before))
-        self._host.handover.redirect()
+        self._host.handover.redirect(self._host.blocked.waits.values())
         self._host.schedule_flush()
         return None
 

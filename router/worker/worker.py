@@ -374,7 +374,7 @@ class Worker(Host):
             **link_stats(),
             **self.connections.statistics(),
             **self.clients.stats,
-            "blocked_clients": len(self.blocked.tasks) + len(self.acks.blocked),
+            "blocked_clients": self.blocked.count + len(self.acks.blocked),
             "migrate_sockets": len(self.targets.idle),
             **self.batcher.stats,
             "cross_shard": self.coordinator.commands,

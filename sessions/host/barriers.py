@@ -65,7 +65,6 @@ class Barriers:
         self.acks = Acks(loop, self._locate_replicator, lambda: self.reactor.flush_sessions())
         self.redirects = RedirectBatches(loop, self._notify_router)
         self.flush_due = False
-        self.blocked_ns: dict[Session, int] = {}  # of a command that runs, while it waited for keys
 
     async def ask_router(
         self, session: Session, args: list[bytes], *, in_exec: bool = False, resp: int = 0
@@ -204,7 +203,7 @@ class Barriers:
                     reply = await self.serve_replica(session, args, path)
             else:
                 reply = await self.ask_shards(session, command, args)
-                elapsed = time.perf_counter_ns() - started - self.blocked_ns.get(session, 0)
+                elapsed = time.perf_counter_ns() - started
                 self.dispatcher.count_call(session, command.id, elapsed, args, reply)
         except Readmit:
             self.resubmit(session, args)
@@ -212,8 +211,6 @@ class Barriers:
         except Exception as error:
             self.fail_barrier(session, command, args, error)
             return
-        finally:
-            self.blocked_ns.pop(session, None)
         session.complete_barrier(reply)
         self.schedule_flush()
 

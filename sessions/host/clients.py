@@ -15,7 +15,7 @@ hold connections, workers and shards alike, by control messages:
                                           these slots (a byte for each), which are in that shard, or
                                           in several (-1); None: what waits goes on. With
                                           WRITES_HELD it is True at once: some may still change
-    {"op": "handover", "step"}         see router/worker/transactions/handover.py
+    {"op": "handover", "step"}         see router/worker/blocking/handover.py
     {"op": "settle"}                   -> True when all that runs now has ended
     {"op": "leave-shard", "shard"}     -> when nothing of this process is open in that shard
     {"op": "has-client", "id"}         -> whether this client is here

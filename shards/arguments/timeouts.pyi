@@ -1,3 +1,8 @@
+from protocol.commands import Command
+
+def timeout_index(command: Command, args: list[bytes]) -> int:
+    """Where a blocking command has its timeout; 0 if it has none, and so never blocks."""
+
 def timeout_ms(argument: bytes, now_ms: int) -> int:
     """When a blocking command would give up, by its timeout in seconds; 0 for never.
 

@@ -7,12 +7,27 @@ from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_GET_SIZE
 from protocol.numbers cimport parse_int64, parse_long_double
 
 from protocol.errors import CommandError
+from protocol.strategies import PerStream
 
 cdef bytes OUT_OF_RANGE = b"ERR timeout is out of range"
 cdef bytes NEGATIVE = b"ERR timeout is negative"
 
 cdef extern from "<math.h>" nogil:
     long double ceill(long double)
+
+
+def timeout_index(command, list args not None):
+    cdef Py_ssize_t at = 1, found = 0
+    if not isinstance(command.cross, PerStream):
+        return 1 if command.keys[0].count_at else len(args) - 1
+    while at + 1 < len(args):
+        option = args[at].upper()
+        if option == b"STREAMS":
+            break
+        if option == b"BLOCK":
+            found = at + 1
+        at += 3 if option == b"GROUP" else 1 if option == b"NOACK" else 2
+    return found
 
 
 def timeout_ms(bytes argument not None, int64_t now_ms):

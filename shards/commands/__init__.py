@@ -30,6 +30,7 @@ from shards.commands import (
     string_compare,
     tracking,
     transactions,
+    waiting,
     zset,
 )
 
@@ -57,5 +58,6 @@ FAMILIES: tuple[ModuleType, ...] = (
     string_compare,
     tracking,
     transactions,
+    waiting,
     zset,
 )

@@ -409,44 +409,6 @@ def last_id(ctx: Context, args: list[bytes], reply: Reply) -> None:
     reply.bulk(shown(LOWEST if stream is None else stream.last_id))
 
 
-@command("SHARDIS.WAIT", arity=-4, flags=READS)
-def wait(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Leave the transaction a place in keys' queues: type, [GROUP, name,] KEYS, keys. O(keys)
-
-    The worker hears of it by claim messages when its turn has come (protocol/envelope.pxd).
-    """
-    ctx.serving.register(ctx.transaction.id, ctx.transaction.link, ctx.database, *awaited(args[1:]))
-    reply.ok()
-
-
-def awaited(words: list[bytes]) -> tuple[int, bytes | None, list[bytes]]:
-    """The type, group and keys in SHARDIS.WAIT's arguments."""
-    wants = (b"", b"list", b"zset", b"stream").index(words[0])
-    return (wants, words[2], words[4:]) if words[1] == b"GROUP" else (wants, None, words[2:])
-
-
-@command("SHARDIS.REQUEUE", arity=-7, flags=READS)
-def requeue(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Put a waiter back in line, paused: its id, database, start time, then as in SHARDIS.WAIT.
-
-    O(keys + later waiters)
-    """
-    id, database, since_ns = map(int, args[1:4])
-    ctx.serving.register(id, ctx.transaction.link, database, *awaited(args[4:]), since_ns)
-    reply.ok()
-
-
-@command("SHARDIS.TURN", arity=-2, flags=READS)
-def turn(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Say of the transaction, which waits, whether it wants turns: PAUSE or RESUME.
-
-    With ids, it is said of these waiters instead. O(keys)
-    """
-    for id in [*map(int, args[2:])] or [ctx.transaction.id]:
-        ctx.serving.pause(id, args[1] == b"PAUSE")
-    reply.ok()
-
-
 @command("SHARDIS.SCRIPT", arity=3, flags=READS)
 def script(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Look up a script (EVALSHA, digest) or a function (FCALL, name). O(its length)

@@ -148,6 +148,7 @@ def live(world: World, sharers: list[Sharer]) -> None:
             assert shard.executor.unfinished == 0
     for worker in world.workers:
         assert not worker.host.tasks
+        assert not worker.host.barriers
         worker.host.coordinator.check()
         assert worker.host.coordinator.open == 0
         assert not worker.host.clients.has_batches

@@ -165,6 +165,7 @@ class SimHost(Host):
             self.dispatcher.set_client_limit(worker.world.page, False, worker.index, 0)
         if options.transactions_max is not None:
             self.transactions.semaphore = asyncio.Semaphore(options.transactions_max)
+            self.blocked.attempts_max = options.transactions_max
             self.coordinator.open_max = options.transactions_max
         if options.shard_bytes_max is not None:
             self.dispatcher.shard_bytes_max = options.shard_bytes_max
@@ -229,7 +230,7 @@ class SimWorker:
             bulk.close()
         self.host.loop.abandoned = True  # type: ignore[attr-defined]
         self.host.loop.ready.clear()  # type: ignore[attr-defined]
-        for task in (*self.host.tasks, *self.host.blocked.tasks):
+        for task in tuple(self.host.tasks):
             task.get_coro().close()
         for session in self.host.dispatcher.sessions:
             if session is not None and session.id:
@@ -527,7 +528,7 @@ class World:
         for worker in self.workers:
             worker.host.loop.abandoned = True  # type: ignore[attr-defined]
             worker.host.loop.ready.clear()  # type: ignore[attr-defined]
-            for task in (*worker.host.tasks, *worker.host.blocked.tasks):
+            for task in tuple(worker.host.tasks):
                 task.get_coro().close()
 
     def live(self) -> None:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import time
 from collections.abc import Awaitable, Callable
-from contextlib import nullcontext
 from typing import Final
 
 from protocol.commands import Command, F, Place
@@ -12,18 +11,12 @@ from protocol.errors import OUT_OF_MEMORY, CommandError
 from protocol.merges import merge_fan_out
 from protocol.numbers import parse_int64
 from protocol.slots import SLOTS
-from protocol.strategies import FanOut, FirstNonEmpty, Move
+from protocol.strategies import FanOut, PerStream
 from router.worker.commands.migration import migrate_keys
-from router.worker.commands.plans import blocks_on, may_block, run_plan
-from router.worker.transactions.merge import (
-    is_null,
-    null,
-)
+from router.worker.commands.plans import run_plan
 from router.worker.transactions.needs import Needs, is_script, names_all_keys
 from router.worker.transactions.scope import Shards
-from router.worker.transactions.shard_client import ShardAbsent
 from router.worker.transactions.transactions import EXCLUSIVE
-from router.worker.transactions.waiting import Wait
 from sessions.host.barriers import Rejected
 from shards.fanout.debug import debug
 
@@ -41,8 +34,6 @@ async def run_multi_shard(shards: Shards, command: Command, args: list[bytes]) -
     if command.name in TAKE_OWN_LOCKS or is_script(command):
         return await run_command(shards, command, args)
     keys = shards.keys(command, args)
-    if F.BLOCKING in command.flags and keys and may_block(command, args):
-        return await wait_for_keys(shards, command, args)
     needs = Needs()
     needs.add(command, keys)
 
@@ -82,7 +73,7 @@ async def run_command(shards: Shards, command: Command, args: list[bytes]) -> by
         return await shards.run(min(shards.transaction.locks, default=0), args)
     await shards.locate(keys)
     home = home_of(shards, command, args)
-    if home is not None and (shards.wait is None or isinstance(command.cross, Move)):
+    if home is not None and not (shards.retry_args and isinstance(command.cross, PerStream)):
         return (await shards.execute(command, [(home, args)]))[0]
     return await run_plan(shards, command, args)
 
@@ -113,53 +104,3 @@ async def fan_out(shards: Shards, command: Command, args: list[bytes]) -> bytes:
     if command.name == "FLUSHALL":
         shards.services.flushed.add(shards.session.id)
     return merge_fan_out(strategy, args, replies)
-
-
-async def wait_for_keys(
-    shards: Shards, command: Command, args: list[bytes], queued_ns: int = 0
-) -> bytes:
-    """Try a blocking command, and again each time it is woken, until it finds something.
-
-    queued_ns: a shard has returned it, where it has waited since then. It waits for its turn.
-    """
-    keys = shards.keys(command, args)
-    reads, pops = F.WRITE not in command.flags, isinstance(command.cross, FirstNonEmpty)
-    moves = not reads and not pops
-    wait = shards.wait = Wait(
-        shards.services.blocked, shards.session, args, keys, moves=moves, reads=reads
-    )
-
-    async def attempt() -> bytes:
-        reply = await run_command(shards, command, wait.args)
-        if is_null(reply):
-            await wait.register(shards.transaction, *blocks_on(command, args, keys))
-        return reply
-
-    def try_once() -> Awaitable[bytes]:
-        # Behind other blocked clients there is probably nothing to pop, so shared locks will do.
-        shares = reads or (pops and wait.joins(keys))
-        return shards.transact(Needs(dict.fromkeys(keys, not shares)), attempt)
-
-    if shards.session.has_left:  # while the command was in a batch
-        wait.stop(b"")
-    try:
-        shards.check_acl(args)  # it may have been blocked in a shard that lost the slot
-        if queued_ns:
-            wait.begin(*blocks_on(command, args, keys), queued_ns)
-            wait.blocked.take_over(wait)
-        reply = null(shards.resp) if queued_ns else await try_once()
-        while is_null(reply):
-            answer = await wait.turn()
-            if answer is not None:
-                return answer
-            shards.check_acl(args)
-            if F.DENYOOM in command.flags and shards.dispatcher.is_full:
-                raise CommandError(OUT_OF_MEMORY)
-            try:
-                async with wait.as_reader() if reads else nullcontext():
-                    reply = await try_once()
-            except ShardAbsent:
-                wait.put_off()  # as for redis-server, that is no reason to wait no longer
-        return reply
-    finally:
-        wait.end()

@@ -1,7 +1,7 @@
 """The stepwise implementation of each cross-shard strategy (protocol/strategies.py).
 
-A batch copies values to one shard instead. These plans serve what it cannot: large values, blocked
-clients, and scripts or EXECs that run in the worker.
+A batch copies values to one shard instead. These plans serve what it cannot: large values, and
+scripts or EXECs that run in the worker.
 """
 
 from __future__ import annotations
@@ -13,8 +13,6 @@ from typing import Final
 from protocol.commands import Command, F, Response
 from protocol.errors import NO_SUCH_KEY, SYNTAX, WRONG_TYPE, CommandError, wrong_count
 from protocol.merges import merge
-from protocol.numbers import parse_int64
-from protocol.run_flags import NO_TOUCH, QUIET
 from protocol.strategies import AllOrNone, Compute, FirstNonEmpty, Move, PerKey, PerStream, Rename
 from router.worker.commands.operands import run_with_copies
 from router.worker.commands.replicated import write_as
@@ -149,40 +147,12 @@ async def pop_first(shards: Shards, command: Command, args: list[bytes]) -> byte
     keys, options = args[positions[0] : positions[-1] + 1], args[positions[-1] + 1 :]
     if positions[0] + 1 + len(options) < abs(command.arity):  # too short with a single key
         raise CommandError(SYNTAX)
-    first = await first_existing(shards, keys)
-    if first is not None:
-        shards.needs.require(dict.fromkeys(keys, True))
-    elif shards.wait is not None and not count_at:  # only the timeout is left to validate
-        shards.expire(keys)
-        return null(shards.resp)
-    at = len(keys) - 1 if first is None else first  # any key will do to validate the arguments
+    kinds = await shards.look(*([b"TYPE", key] for key in keys))
+    # If none exists, any key will do to validate the arguments.
+    at = next((at for at, kind in enumerate(kinds) if kind != NO_TYPE), len(keys) - 1)
     shards.expire(keys[:at])
     head = [*args[:count_at], b"1"] if count_at else args[: positions[0]]
     return (await shards.transaction.write([(shards.of(keys[at]), [*head, keys[at], *options])]))[0]
-
-
-async def first_existing(shards: Shards, keys: list[bytes]) -> int | None:
-    """Lock a pop's keys, at least up to the first that exists; its index.
-
-    A woken client that had to wait for a lock would lose its reservation. So it first tries without
-    the shards whose keys all come after those of the shard that woke it.
-    """
-
-    def first_in(kinds: list[bytes]) -> int | None:
-        return next((at for at, kind in enumerate(kinds) if kind != NO_TYPE), None)
-
-    transaction = shards.transaction
-    looks: list[Step] = [(shards.of(key), [b"TYPE", key]) for key in keys]
-    woken_by = None if shards.wait is None or transaction.is_granted else shards.wait.woken_by
-    end = max((at + 1 for at, (shard, _) in enumerate(looks) if shard == woken_by), default=0)
-    needed = {shard for shard, _ in looks[:end]}
-    if 0 < len(needed) < len(transaction.locks):
-        locks = [(shard, [b"SHARDIS.PROBE", *transaction.locks[shard]]) for shard in needed]
-        kinds = await transaction.lock_more([*looks[:end], *locks], QUIET | NO_TOUCH)
-        if kinds is not None and first_in(kinds[:end]) is not None:
-            transaction.is_granted = True
-            return first_in(kinds)
-    return first_in(await transaction.look(looks))
 
 
 def per_stream(shards: Shards, command: Command, args: list[bytes]) -> list[list[bytes]]:
@@ -207,9 +177,9 @@ async def read_streams(shards: Shards, command: Command, args: list[bytes]) -> b
         shards.touch(b"XLEN", keys[: replies.index(error) + 1] if error in LOOKED_AT else ())
         return error
     shards.touch(b"XLEN", keys * 2)
-    if shards.wait is not None:
+    if shards.retry_args:
         ids = [bulk(last) if id == b"$" else id for id, last in zip(ids, last_ids, strict=True)]
-        shards.wait.args = [*args[: -len(ids)], *ids]
+        shards.retry_args = [*args[: -len(ids)], *ids]
     return merge_streams(replies, shards.resp)
 
 
@@ -234,21 +204,3 @@ def option(args: list[bytes], name: bytes) -> bytes | None:
             return args[at + 1]
         at += {b"GROUP": 3, b"NOACK": 1}.get(word, 2)
     return None
-
-
-def may_block(command: Command, args: list[bytes]) -> bool:
-    """XREAD and XREADGROUP block only if they are told to."""
-    return not isinstance(command.cross, PerStream) or option(args, b"BLOCK") is not None
-
-
-def blocks_on(
-    command: Command, args: list[bytes], keys: list[bytes]
-) -> tuple[list[bytes], list[bytes], int]:
-    """SHARDIS.WAIT's options, the awaited keys, and the timeout in ms. Raises CommandError."""
-    strategy = command.cross
-    if not isinstance(strategy, FirstNonEmpty | Move):
-        group = option(args, b"GROUP")
-        wanted = [b"stream"] if group is None else [b"stream", b"GROUP", group]
-        return wanted, keys, parse_int64(option(args, b"BLOCK") or b"") or 0
-    timeout = timeout_ms(args[1] if command.keys[0].count_at else args[-1], 0)
-    return [strategy.type], keys[:1] if isinstance(strategy, Move) else keys, timeout

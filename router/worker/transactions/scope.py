@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Sequence
-from contextlib import nullcontext
 from dataclasses import dataclass, field
 from typing import Any, Final
 
@@ -19,10 +18,9 @@ from router.worker.transactions.needs import Needs, NeedsMore
 from router.worker.transactions.shard_client import Caller
 from router.worker.transactions.tracking import TrackingSync
 from router.worker.transactions.transactions import Step, Transaction
-from router.worker.transactions.waiting import BlockedClients, Wait
 from sessions.acl.denials import Denial
 from sessions.core.session import Session
-from sessions.host.barriers import Barriers, Rejected
+from sessions.host.barriers import Barriers
 
 RETRIES_MAX: Final = 4
 """With more keys each time. After that the whole server is locked."""
@@ -39,7 +37,6 @@ class Services:
     native_table: NativeTable
     settings: dict[str, Any]
     context: TransactionContext
-    blocked: BlockedClients
     tracking: TrackingSync
     barriers: set[asyncio.Task[None]]  # the host's tasks in flight on shards
     # A callback because the recursion is mutual: EXEC runs scripts, and scripts run commands.
@@ -65,7 +62,7 @@ class Shards(Caller):
         self.flags = NO_TOUCH if session.no_touch else PLAIN
         self.count = len(self.shard_client.epochs)
         self.databases = int(self.settings["databases"])
-        self.wait: Wait | None = None  # of a command that blocks
+        self.retry_args: list[bytes] | None = None  # of a command that blocks if it finds nothing
         self.in_script = False
         self.sequence = 0  # of the last command that was replicated as a whole
         self.begin(Needs())
@@ -79,14 +76,12 @@ class Shards(Caller):
         self.denied: list[Denial] = []  # ACL denials, logged unless the attempt is retried
         self._homes: dict[tuple[int, bytes], int] = {}  # by database and key; see `locate`
         locks = needs.by_shard(self.shard_client)
-        self.transaction = Transaction(self.context, locks, needs.mode, self, self.wait)
+        self.transaction = Transaction(self.context, locks, needs.mode, self)
         return self.transaction
 
     async def transact(self, needs: Needs, body: Callable[[], Awaitable[bytes]]) -> bytes:
         """Run `body` in a transaction, and again with more locks while it raises NeedsMore."""
-        # Others wait for the keys that are reserved for a woken command, so it must not queue.
-        is_woken = self.wait is not None and self.wait.shards
-        async with nullcontext() if is_woken else self.context.semaphore:
+        async with self.context.semaphore:
             for retries_left in reversed(range(RETRIES_MAX + 1)):
                 try:
                     with self.begin(needs):
@@ -100,6 +95,9 @@ class Shards(Caller):
                     for denial in self.denied:
                         self.session.accounts.denials.log(denial)
         raise AssertionError("a command needs more than the whole server")
+
+    def is_abandoned(self) -> bool:
+        return self.retry_args is not None and self.session.closed
 
     def act_for(self, command: Command) -> None:
         """Only the keys of read-only commands are tracked for the client."""
@@ -179,14 +177,6 @@ class Shards(Caller):
         if self.count == 1:
             return b""
         return bytes(self.dispatcher.shard_of(slot) == shard for slot in range(SLOTS))
-
-    def check_acl(self, args: list[bytes]) -> None:
-        """Raise Rejected if the user has lost the right to a command while it was blocked."""
-        session, user = self.session, self.session.permissions
-        if user.limited:
-            denial = session.accounts.refuse_waiting(user.number, args, session.id, session)
-            if denial is not None:
-                raise Rejected(denial)
 
     async def ask_router(self, args: list[bytes]) -> bytes:
         if self.transaction.is_block:

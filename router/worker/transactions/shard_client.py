@@ -36,6 +36,10 @@ class Caller:
     tracks = False  # the keys that it reads are remembered for invalidation
     flags = PLAIN
 
+    def is_abandoned(self) -> bool:
+        """Whether nothing may be committed any more, because a blocked client has gone."""
+        return False
+
 
 WORKER: Final = Caller()
 

@@ -15,7 +15,7 @@ from protocol.envelope cimport (
     RUN_UNDO, CommandHeader,
 )
 from protocol.replies cimport skip
-from protocol.table cimport NativeTable
+from protocol.table cimport KEYS_DECLARED, KEYS_RANGE, CommandSpec, NativeTable
 from router.worker.dispatch.dispatch cimport WorkerDispatcher
 from sessions.buffers.output cimport Block
 from sessions.buffers.queue cimport CommandQueue, add_command
@@ -34,14 +34,23 @@ cdef list COMMIT = [b"SHARDIS.COMMIT"], RELEASE = [b"SHARDIS.RELEASE"]
 
 cdef CommandQueue queue_of(NativeTable table, commands):
     cdef CommandQueue queue = CommandQueue.__new__(CommandQueue)
-    cdef int32_t id
+    cdef const CommandSpec *spec
+    cdef int32_t id, key_at
+    cdef list args
+    cdef bytes name
     for command in commands:
         args = [arg if type(arg) is bytes else bytes(arg) for arg in command]
-        id = table.lookup_list(args)
+        name = args[0]
+        id = table.find(name, len(name))
+        if id >= 0 and table.specs[id].is_container:
+            id = table.lookup_list(args)
         if id < 0:
-            raise ValueError(f"unknown command {args[0]!r}")
-        keys = table.keys(id, args)
-        add_command(queue, table, args, keys[0] if keys else 0)
+            raise ValueError(f"unknown command {name!r}")
+        spec = &table.specs[id]
+        key_at = spec.key_first if spec.key_mode == KEYS_RANGE else 0
+        if spec.key_mode == KEYS_DECLARED:
+            key_at = (table.keys(id, args) or [0])[0]
+        add_command(queue, table, args, key_at)
         (<CommandHeader *>queue.header(queue.count - 1)).id = id    # maybe a subcommand's
     return queue
 
@@ -219,10 +228,6 @@ cdef class Transaction:
         self.id = self.dispatcher.coordinator._next_id()
         self.time_ms = 0
         return 0
-
-    def resume(self, id):
-        """Continue under the ID for which shards have reserved keys."""
-        self.id = id
 
     def act_for(self, caller):
         """Send the next commands on behalf of a shard_client.Caller."""

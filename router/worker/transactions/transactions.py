@@ -14,14 +14,13 @@ import asyncio
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from functools import partial
-from itertools import permutations
-from typing import Final, Protocol, Self
+from typing import Final, Self
 
 from protocol.commands import Command as Declaration
 from protocol.commands import F
 from protocol.errors import LOADING
 from protocol.replies import replies as cut_up
-from protocol.run_flags import KEYS, LOCKS, MULTI, NO_TOUCH, QUIET, RELEASE, REPLY_OFF, UNDO
+from protocol.run_flags import KEYS, LOCKS, MULTI, NO_TOUCH, QUIET, REPLY_OFF, UNDO
 from protocol.strategies import Nondeterministic
 from router.worker.transactions import transaction as native
 from router.worker.transactions.context import TransactionContext
@@ -34,7 +33,6 @@ from router.worker.transactions.shard_client import (
     ShardAbsent,
     ShardLost,
 )
-from sessions.core.session import Session
 from sessions.host.barriers import Unanswerable
 
 Step = tuple[int, Command]
@@ -58,21 +56,6 @@ class ClientGone(Unanswerable):
     """Its client has gone while a command waited for keys: nothing may be taken for it."""
 
 
-class Waiter(Protocol):
-    """A blocked command, as seen by the transactions that retry it."""
-
-    id: int  # shared by all of its attempts
-    session: Session
-    moves: bool
-    shards: list[int]  # in whose wait queues it is
-
-    def pause(self, transaction: Transaction, granted: Iterable[int]) -> None:
-        """Suspend wake-ups, which take locks, while the transaction waits for locks."""
-
-    def before_release(self, transaction: Transaction) -> None:
-        """Resume wake-ups when the transaction releases its locks."""
-
-
 class Transaction:
     """Requests raise ShardAbsent if a shard is unavailable and nothing has happened.
 
@@ -86,13 +69,11 @@ class Transaction:
         locks: Mapping[int, Mapping[bytes, bool]],
         mode: bytes = KEYS_ONLY,
         caller: Caller = WORKER,
-        wait: Waiter | None = None,
     ) -> None:
         self.context = context
         self.locks = locks
         self.mode = mode
         self.caller = caller
-        self.wait = wait
         self.flags = caller.flags
         self.is_granted = self._is_block = False
         self._borrowers: set[int] = set()
@@ -100,8 +81,6 @@ class Transaction:
         self._native = native.Transaction(context.pool)
         self._native.keeps_locks = True
         self._native.begin()
-        if wait is not None:
-            self._native.resume(wait.id)
 
     def __enter__(self) -> Self:
         return self
@@ -216,29 +195,17 @@ class Transaction:
     async def _acquire(self, send: Callable[[], object]) -> Replies:
         """Request all locks, with the commands of `send` right behind them.
 
-        Shards see all requests in one order, so waiting cannot deadlock. The exception is a woken
-        command, for which a shard has taken locks already. It waits only after releasing them.
+        Shards see all requests in one order, so waiting cannot deadlock.
         """
-        wait = self.wait
-        waits = wait is None or not wait.shards
         with self._asking(self.locks):
-            while True:
-                requests = self._lock_requests(waits)
-                self._send(requests, LOCKS | QUIET | NO_TOUCH)
-                send()
-                replies = await self._replies(self.participants)
-                grants = {shard: replies[shard][: len(one)] for shard, one in requests.items()}
-                granted = [shard for shard, grant in grants.items() if grant[0] != REFUSED]
-                if wait is None or waits or (granted == [*grants] and not is_overtaken(grants)):
-                    break
-                wait.pause(self, granted)
-                self._send(dict.fromkeys(granted, ((b"SHARDIS.RELEASE",),)), RELEASE | REPLY_OFF)
-                waits = True
-        self._take_clocks(grants)
+            self._send(self._lock_requests(), LOCKS | QUIET | NO_TOUCH)
+            send()
+            replies = await self._replies(self.participants)
+        self._take_clocks({shard: [replies[shard].pop(0)] for shard in self.locks})
         self.is_granted = True
-        return {shard: some[len(grants.get(shard, ())) :] for shard, some in replies.items()}
+        return replies
 
-    def _lock_requests(self, waits: bool) -> dict[int, Commands]:
+    def _lock_requests(self) -> dict[int, Commands]:
         locks, mode = self.locks, self.mode
         if sum(len(key) for keys in locks.values() for key in keys) > KEY_BYTES_MAX:
             writes = any(any(keys.values()) for keys in locks.values())
@@ -246,11 +213,10 @@ class Transaction:
             mode = EXCLUSIVE if writes or mode == EXCLUSIVE else SHARED
         requests: dict[int, Commands] = {}
         for shard, keys in sorted(locks.items()):
-            lock = [b"SHARDIS.LOCK", b"wait" if waits else b"try", mode]
+            lock = [b"SHARDIS.LOCK", b"wait", mode]
             for key, is_exclusive in keys.items():
                 lock += key, b"w" if is_exclusive else b"r"
-            moves = self.wait is not None and self.wait.moves
-            requests[shard] = [lock, self.order_query(self.locks[shard])] if moves else [lock]
+            requests[shard] = [lock]
         return requests
 
     async def lock_more(self, steps: Sequence[Step], flags: int) -> list[bytes] | None:
@@ -293,8 +259,6 @@ class Transaction:
 
     def release(self) -> None:
         """Release the locks without waiting; whatever is sent later finds them gone."""
-        if self.wait is not None:
-            self.wait.before_release(self)
         if self.participants:
             self._native.release()
             self.context.host.schedule_flush()
@@ -341,7 +305,7 @@ class Transaction:
             await self._commit(has_leader=False)
 
     async def _commit(self, *, has_leader: bool) -> Replies:
-        if self.wait is not None and self.wait.session.closed:
+        if self.caller.is_abandoned():
             raise ClientGone
         replies: dict[int, bytes] = {}
         with self.context.committing():
@@ -395,13 +359,3 @@ def checked(replies: Replies) -> Replies:
 def order_of(reply: bytes) -> list[int]:
     """The two positions in a reply to SHARDIS.ORDER; zeros if it was refused."""
     return [0, 0] if is_error(reply) else [integer(item) for item in items(reply)]
-
-
-def is_overtaken(grants: Replies) -> bool:
-    """Whether the global order rules out the locks that a woken command was just granted.
-
-    It comes before the requests that wait behind its reserved keys. It cannot also come after
-    them, or after later ones, in another shard.
-    """
-    orders = [order_of(grant[1]) for grant in grants.values() if len(grant) > 1]
-    return any(0 < waiting <= used for (waiting, _), (_, used) in permutations(orders, 2))

@@ -358,6 +358,12 @@ cdef bint execute_step(ParkedRuns parks, ParkedRun parked) except -1:
     transaction.number = label_of(run).number
     if run.flags & RUN_COMMIT:
         return commit(parks, parked, transaction)
+    if run.flags & RUN_RELEASE and run.flags & RUN_LOCKS:
+        # A one-shot run holds its locks only while it executes. A reservation outlasts it.
+        execute_commands(parks, parked, transaction, opened)
+        if transaction.claimed is None:
+            parks.serving.end_transaction(parks.transactions.pop(id))
+        return True
     if run.flags & RUN_RELEASE:
         answer(parks, run, b"+OK\r\n", 1)
         parks.serving.end_transaction(parks.transactions.pop(id))

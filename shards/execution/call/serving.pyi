@@ -1,11 +1,12 @@
 from collections.abc import Callable
 from typing import final
 
+from protocol.commands import Command
 from sessions.acl.accounts import Accounts
 from sessions.core.session import Session
 from shards.execution.state.blocking import Blocking
 
-def with_time_left(args: list[bytes], left_ms: int) -> list[bytes]:
+def with_time_left(command: Command, args: list[bytes], left_ms: int) -> list[bytes]:
     """A blocking command that waits for so long; 0: for ever."""
 
 class Answerer: ...
@@ -38,6 +39,9 @@ class Serving:
         since_ns: int = 0,
     ) -> None: ...
     def awaited_slots(self, slots: bytes) -> list[int]: ...
+    def has_any(self, database: int, keys: list[bytes]) -> bool: ...
+    def is_reserving(self, id: int) -> bool: ...
+    def unregister(self, id: int) -> None: ...
     def pause(self, id: int, paused: bool) -> None: ...
     def take_answered(self) -> list[Session]:
         """The sessions at the port that may go on."""

@@ -2,6 +2,8 @@
 
 from protocol.errors import DEMOTED, UNBLOCKED
 from protocol.requests import encode
+from protocol.strategies import PerStream
+from shards.arguments.timeouts import timeout_index
 
 cimport cython
 from libc.stdint cimport INT64_MAX, int32_t, int64_t, uint8_t, uint16_t, uint32_t, uint64_t
@@ -34,7 +36,7 @@ from shards.execution.state.waiting cimport Transaction
 from shards.keyspace.entry cimport (
     TYPE_LIST, TYPE_STREAM, TYPE_ZSET, Entry, entry_pointer, entry_type,
 )
-from shards.keyspace.store cimport Key, store_is_expired
+from shards.keyspace.store cimport Key, store_find, store_is_expired
 from shards.lane.handler cimport WANTS_LIST, WANTS_STREAM, WANTS_ZSET, Argv
 from shards.types.idtree cimport Id, id_compare
 from shards.types.stream cimport Group, Stream, stream_group, stream_top
@@ -43,18 +45,12 @@ cdef enum:
     REPLY_KEEP_BYTES = 65536
 
 
-def with_time_left(list args not None, int64_t left_ms):
+def with_time_left(command, list args not None, int64_t left_ms):
     """A blocking command that waits for so long; 0: for ever. O(arguments)"""
-    name = args[0].upper()
-    if name in (b"XREAD", b"XREADGROUP"):
-        args, at = args.copy(), 1
-        while (option := args[at].upper()) != b"STREAMS":       # a group may be named "block"
-            if option == b"BLOCK":
-                args[at + 1] = b"%d" % left_ms
-            at += {b"GROUP": 3, b"NOACK": 1}.get(option, 2)
-        return args
-    at = 1 if name in (b"BLMPOP", b"BZMPOP") else len(args) - 1
-    return [*args[:at], b"%d.%03d" % divmod(left_ms, 1000), *args[at + 1:]]
+    at = timeout_index(command, args)
+    is_in_ms = isinstance(command.cross, PerStream)
+    timeout = b"%d" % left_ms if is_in_ms else b"%d.%03d" % divmod(left_ms, 1000)
+    return [*args[:at], timeout, *args[at + 1:]]
 
 
 cdef int64_t monotonic_ms(Runner runner) noexcept:
@@ -81,6 +77,14 @@ cdef bint has_read_all(const Stream *stream, Waiter *waiter) noexcept nogil:
     cdef const Group *group = stream_group(stream, raw_of(waiter), waiter.command.length)
     cdef Id top
     return group != NULL and (not stream_top(stream, &top) or id_compare(top, group.last_id) <= 0)
+
+
+cdef bint has_ready_key(Serving serving, Waiter *waiter) noexcept:
+    cdef Place place
+    for place in places_of(waiter)[:waiter.count]:
+        if place.queue != NULL and serving._may_run(place.queue, waiter):
+            return True
+    return False
 
 
 cdef class Answerer:
@@ -174,6 +178,9 @@ cdef class Serving:
         cdef Place *place = queue.first
         cdef Place *following
         while place != NULL and left:
+            if not queue.on_removal and entry_in(
+                    self.table.store, queue, self.table.store.physical[queue.database]) == NULL:
+                break
             left -= 1
             following = place.next
             if place.waiter != skipped and self._may_run(queue, place.waiter) and not self._try(place.waiter):
@@ -292,8 +299,9 @@ cdef class Serving:
         cdef Waiter *waiter = blocking_find(self.table, claim_owner(claim.id))
         ticket.owner = None         # avoids a reference cycle
         claim.ticket = ticket
-        if waiter == NULL or not waiter.claimed or claim.id in self.transactions:
-            # The worker no longer wants the reservation, so the next waiter gets its turn.
+        if (waiter == NULL or not waiter.claimed or claim.id in self.transactions
+                or not has_ready_key(self, waiter)):
+            # The worker no longer wants the reservation, or has no use for it: serve the next waiter.
             self.runner.start_batch()
             self.end_transaction(claim)
         else:
@@ -322,6 +330,31 @@ cdef class Serving:
             waiter.transaction = id
             waiter.link = link
             blocking_add(self.table, waiter)
+
+    def has_any(self, uint32_t database, list keys not None):
+        """Whether one of these keys exists. Only expired ones are affected, which are removed."""
+        cdef Key key
+        cdef Entry *entry
+        for name in keys:
+            key = self.runner.keyspace.key(name, database)
+            entry = store_find(self.table.store, &key)
+            if entry != NULL and not store_is_expired(self.table.store, entry):
+                return True
+            if entry != NULL:
+                self.runner.keyspace.meet(database, name)
+        return False
+
+    def is_reserving(self, uint64_t id):
+        """Whether keys are reserved for a worker's waiter, or will be."""
+        cdef Waiter *waiter = blocking_find(self.table, claim_owner(id))
+        return waiter != NULL and waiter.claimed
+
+    def unregister(self, uint64_t id):
+        """Remove a worker's waiter from the queues. Its transaction keeps its locks."""
+        cdef Waiter *waiter = blocking_find(self.table, claim_owner(id))
+        if waiter != NULL:
+            self._withdraw(waiter)
+            free(waiter)
 
     def pause(self, uint64_t id, bint paused):
         """Give a worker no turn, or turns again, from the end of its transaction on."""
@@ -522,7 +555,8 @@ cdef class Serving:
     cdef int _leave(self, Waiter *waiter) except -1:
         """Hand a command back to its worker, with the time that is left, and `since_ns` appended."""
         left_ms = waiter.deadline_ms and max(waiter.deadline_ms - monotonic_ms(self.runner), 1)
-        args = with_time_left(split_command(raw_of(waiter)), left_ms)
+        args = with_time_left(
+            self.runner.table.table.by_id[waiter.command.id], split_command(raw_of(waiter)), left_ms)
         cdef bytes command = encode([*args, b"%d" % waiter.since_ns])
         self._withdraw(waiter)
         buffer_append(&self.reply, <const char *>command, len(command))

@@ -425,20 +425,14 @@ def test_an_exec_is_aborted_when_a_shard_dies_before_the_commit(host: PlayedHost
     assert client.take().endswith(b"-EXECABORT Transaction discarded because of: " + LOADING[1:])
 
 
-def test_who_joins_others_that_wait_locks_them_out_of_nothing(host: PlayedHost) -> None:
-    """All who came to wait had the keys alone, one after the other, and pushes waited for them."""
+def test_a_client_begins_to_wait_with_one_request_to_each_shard(host: PlayedHost) -> None:
     keys = [host.key(0), host.key(1)]
-    for how, command in ((b"w", "BLPOP"), (b"r", "BRPOP")):
-        client_of(host, [command, *keys, 0])
-        for shard, key in enumerate(keys):
-            assert hop(host, shard, CLOCK, b"+none\r\n") == [lock(key, how), [[b"TYPE", key]]]
-        for shard, key in enumerate(keys):
-            assert hop(host, shard, OK, OK) == [
-                [[b"SHARDIS.MEET", key]],
-                [[b"SHARDIS.WAIT", b"list", b"KEYS", key]],
-            ]
-        for shard in (0, 1):
-            assert answered(host, shard, OK) == [[b"SHARDIS.RELEASE"]]
+    client = client_of(host, ["BLPOP", *keys, 0])
+    for shard, key in enumerate(keys):
+        assert not client.session.waits_for_keys
+        assert answered(host, shard, CLOCK + b":0\r\n") == [[b"SHARDIS.BLOCK", b"list", key]]
+    assert client.session.waits_for_keys
+    assert host.runs(0) == host.runs(1) == []
 
 
 @pytest.mark.parametrize(("still_loading", "reply"), [(False, b"+PONG\r\n"), (True, LOADING)])

@@ -10,6 +10,7 @@ from shards.execution.call.serving import with_time_left
 from tests.support.envelopes import RUN_LOCKS, RUN_RELEASE, RUN_TRANSACTION
 from tests.support.invalidations import entries
 from tests.support.resp_client import encode
+from tests.support.rig import TABLE
 from tests.support.shard import Shard, run
 from tests.support.slots import slot
 
@@ -36,7 +37,8 @@ def mask(*keys: bytes) -> bytes:
     ],
 )
 def test_a_command_goes_on_with_the_time_that_is_left(command: str, left: str) -> None:
-    assert with_time_left(command.encode().split(), 1500) == left.encode().split()
+    declared = TABLE.table[command.split(maxsplit=1)[0]]
+    assert with_time_left(declared, command.encode().split(), 1500) == left.encode().split()
 
 
 def test_waiters_leave_in_their_order_with_what_they_wait_for() -> None:

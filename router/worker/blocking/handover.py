@@ -1,7 +1,7 @@
 """A worker's steps in a slot move, which keep it invisible to blocked and watching clients.
 
     awaited   -> all slots of the clients that are blocked on the moving ones
-    watch     with the slots held: watch their keys in the target too (watches.py)
+    watch     with the slots held: watch their keys in the target too (transactions/watches.py)
     requeue   after the cutover: put displaced waits back in line, by the time at which they began
               to wait. They are paused there. -> whether there are any
     resume    once all workers have requeued, and before the held commands go on
@@ -14,29 +14,25 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections import defaultdict
-from typing import Any, Final
+from collections.abc import Iterable
+from typing import Any
 
 from actors.ipc.control import Message
 from protocol.errors import CommandError
 from protocol.slots import key_slot
+from router.worker.blocking.waits import REROUTE, BlockedClients, Wait
+from router.worker.transactions.context import TransactionContext
 from router.worker.transactions.shard_client import ShardLost
 from router.worker.transactions.transactions import Step, Transaction
-from router.worker.transactions.waiting import BlockedClients
 from router.worker.transactions.watches import follow_moved_keys, watch_in_target
-from sessions.core.session import Session
-
-REROUTE: Final = b"reroute"
-"""In place of a reply: the command is to be parsed again."""
 
 
 class Handover:
-    def __init__(self, blocked: BlockedClients) -> None:
+    def __init__(self, context: TransactionContext, blocked: BlockedClients) -> None:
         self._blocked = blocked
-        self._context = blocked.context
+        self._context = context
         self._in_order = asyncio.Lock()
         self._is_resuming = False
-        # Commands that a shard has returned, until their tasks start: when they began to wait.
-        self.returned: dict[Session, int] = {}
         blocked.on_released = self._resume_soon
 
     def answer(self, message: Message) -> Any:
@@ -58,18 +54,15 @@ class Handover:
             case step:
                 raise ValueError(f"unknown handover step {step!r}")
 
-    def keeps(self, key: bytes) -> bool:
-        """Whether a command that a shard has returned may wait on. A cluster node may redirect."""
+    def redirect(self, waits: Iterable[Wait]) -> None:
+        """On a cluster node, end the returned commands that have to be routed anew."""
         gate = self._context.dispatcher.gate
         if gate is None:
-            return True
+            return
         view = gate.routes.view
-        return bool(view.ok and view.owner(key_slot(key)) == view.myself)
-
-    def redirect(self) -> None:
-        """The cluster view has changed: end the waits whose commands have to be routed anew."""
-        for wait in self._blocked.waits.values():
-            if wait.is_returned and not self.keeps(wait.keys[0]):
+        for wait in waits:
+            is_ours = view.ok and view.owner(key_slot(wait.keys[0])) == view.myself
+            if wait.is_returned and not is_ours:
                 wait.stop(REROUTE)
 
     async def _collect(self, sources: list[int]) -> bool:
@@ -79,8 +72,6 @@ class Handover:
             Transaction(self._context, {shard: {} for shard in sources}) as transaction,
         ):
             await transaction.look()
-        while self.returned:  # noqa: ASYNC110 - their tasks start in the next turn of the loop
-            await asyncio.sleep(0)
         async with self._in_order:
             await self._requeue(even_held=True)
         return bool(self._blocked.displaced)
@@ -100,7 +91,7 @@ class Handover:
             for wait in waits:
                 del displaced[wait]
                 if not wait.shards:  # it polls, since slots are open
-                    wait.claimed()
+                    wait.wake()
                 for shard in wait.shards:
                     ids[shard].append(b"%d" % wait.id)
             if not await self._run([(at, [b"SHARDIS.TURN", b"RESUME", *ids[at]]) for at in ids]):
@@ -118,9 +109,8 @@ class Handover:
         places = []
         for wait in sorted(waits, key=lambda wait: wait.queued_ns):
             displaced[wait] = True
-            head = [b"%d" % number for number in (wait.id, wait.session.database, wait.queued_ns)]
-            for shard, words in wait.take_places().items():
-                steps.append((shard, [b"SHARDIS.REQUEUE", *head, *words]))
+            for shard, command in wait.take_places().items():
+                steps.append((shard, command))
                 places.append((wait, shard))
         if not await self._run(steps):
             for wait in waits:

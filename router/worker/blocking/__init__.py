@@ -1,0 +1,1 @@
+"""Blocking commands whose keys are on several shards (docs/internals/blocking.md)."""

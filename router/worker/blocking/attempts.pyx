@@ -1,0 +1,310 @@
+"""One attempt at a blocking command, for each strategy (protocol/strategies.py).
+
+An attempt is a generator that yields until the shards have answered. It returns the reply, or None
+if the command has found nothing and is now in the wait queues. It raises ShardAbsent if nothing has
+happened, and Unanswerable if the client must be disconnected.
+"""
+
+from protocol.errors import WRONG_TYPE
+from protocol.requests import encode
+from router.worker.blocking.request import commit, lock_and_read
+from router.worker.commands.plans import LOOKED_AT, merge_streams
+from router.worker.transactions.merge import bulk, first_error, is_error, is_null
+from shards.commands.stream import read_id
+
+from libc.stdint cimport int32_t, uint16_t
+
+from protocol.cross cimport CROSS_FIRST_NON_EMPTY, CROSS_MOVE
+from protocol.envelope cimport RUN_KEYS, RUN_LOCKS, RUN_RELEASE, RUN_WAIT
+from protocol.native cimport CLOCK_MONOTONIC, clock_ns
+from router.worker.blocking.request cimport Request
+from router.worker.transactions.transaction cimport queue_of
+from sessions.buffers.queue cimport add_command
+
+cdef uint16_t ONE_SHOT = RUN_LOCKS | RUN_KEYS | RUN_RELEASE     # locks its keys only while it runs
+cdef bytes NO_TYPE = b"+none\r\n"
+cdef bytes NO_KEY = b"\r\n:0\r\n"       # ends a one-shot reply, after the shard's clock
+
+
+def attempt(Request request not None, bint is_replicated, dict recording not None):
+    """recording: the links, by shard, on which SHARDIS.ORDER has been sent."""
+    if request.strategy == CROSS_FIRST_NON_EMPTY:
+        return pop(request)
+    if request.strategy == CROSS_MOVE:
+        return move(request, is_replicated, recording)
+    return read_group(request) if request.takes else read_streams(request)
+
+
+cdef list end_one_shots(Request request):
+    """The shards that have found none of their keys."""
+    request.require_all()
+    cdef list empty = [
+        shard for shard in request.participants if request.replies_of(shard).endswith(NO_KEY)]
+    request.is_released = True
+    request.release()
+    return empty
+
+
+cdef int start_again(Request request) except -1:
+    """A commit has found nothing, against expectations."""
+    request.leave()
+    request.release()
+    request.is_committed = request.number = 0
+    return 0
+
+
+cdef int expire(Request request, list keys) except -1:
+    """Remove those of these keys that have expired, which quiet reads do not."""
+    for shard, some in request.by_shard(keys).items():
+        request.tell(shard, [b"SHARDIS.MEET", *some], 1)
+    return 0
+
+
+def block_if_empty(Request request):
+    """Join the wait queues in one round trip, holding no locks. False if a key exists."""
+    cdef dict keys = request.by_shard(request.awaited)
+    request.require(request.by_shard(request.keys))
+    request.shards = list(keys)
+    request.is_registering = request.is_undisturbed = True
+    queued_ns = clock_ns(CLOCK_MONOTONIC)
+    for shard, some in keys.items():
+        request.send(shard, ONE_SHOT | RUN_WAIT, add_command(
+            None, request.dispatcher.table, [b"SHARDIS.BLOCK", *request.wanted, *some], 2))
+    yield
+    request.is_registering = False
+    request.shards = end_one_shots(request)
+    if len(request.shards) == len(keys) and request.is_undisturbed:
+        request.queued_ns = queued_ns
+        return True
+    request.leave()
+    return False
+
+
+def block(Request request):
+    """End an attempt that has found nothing under its locks."""
+    request.join()
+    request.unlock()
+    yield
+    request.require_all()
+
+
+# FirstNonEmpty
+
+cdef list pop_command(Request request, list keys):
+    """The command with only these keys."""
+    cdef list args = request.args, head = args[:request.keys_at]
+    if request.command.keys[0].count_at:
+        head[request.command.keys[0].count_at] = b"%d" % len(keys)
+    return head + keys + args[request.keys_at + len(request.keys):]
+
+
+cdef list keys_up_to(Request request, int32_t shard):
+    """The keys that a pop from this shard depends on."""
+    cdef Py_ssize_t end = len(request.keys)
+    while end and request.shard_of(request.keys[end - 1]) != shard:
+        end -= 1
+    return request.keys[:end]
+
+
+def pop_reserved(Request request):
+    """Pop from the reserved keys, unless another shard has an earlier key; the reply or None."""
+    cdef int32_t home = request.woken_by
+    cdef dict keys = request.by_shard(keys_up_to(request, home))
+    cdef list reserved = keys[home]
+    request.require(keys)
+    del keys[home]
+    request.is_undisturbed = False
+    if keys:
+        for shard, some in keys.items():
+            request.send(shard, ONE_SHOT, add_command(
+                None, request.dispatcher.table, [b"SHARDIS.UNBLOCK", *some], 1))
+        yield
+        empty = end_one_shots(request)
+        for shard in empty:
+            request.shards.remove(shard)
+            request.is_partial = True
+        if len(empty) < len(keys):
+            return None
+    reply, = yield from commit(request, [(home, pop_command(request, reserved))], True)
+    if not is_null(reply):
+        return reply
+    start_again(request)    # the key has expired meanwhile
+
+
+def pop_locked(Request request, list keys, bint insists):
+    """Lock these keys, and pop from the first that exists; the reply or None."""
+    cdef dict groups = request.by_shard(keys)
+    cdef dict reads = {shard: [[b"TYPE", key] for key in some] for shard, some in groups.items()}
+    cdef Py_ssize_t at
+    types = yield from lock_and_read(request, groups, reads, False, insists)
+    for at in range(0 if types is None else len(keys)):
+        shard = request.shard_of(keys[at])
+        if types[shard].pop(0) != NO_TYPE:
+            expire(request, keys[:at])
+            reply, = yield from commit(request, [(shard, pop_command(request, [keys[at]]))], True)
+            return reply
+
+
+def pop(Request request):
+    cdef list keys
+    if not request.queued_ns:
+        if (yield from block_if_empty(request)):
+            return None
+    reply = None
+    if request.woken_by >= 0 and request.is_undisturbed:
+        reply = yield from pop_reserved(request)
+    if reply is None and request.woken_by >= 0:
+        # Waiting for a lock would cost the reservation, so first try without the later keys.
+        keys = keys_up_to(request, request.woken_by)
+        if len(keys) < len(request.keys):
+            reply = yield from pop_locked(request, keys, False)
+    if reply is None:
+        reply = yield from pop_locked(request, request.keys, True)
+    if reply is None:
+        expire(request, request.keys)
+        yield from block(request)
+    return reply
+
+
+# Move
+
+def move(Request request, bint is_replicated, dict recording):
+    cdef list args = request.args, halves
+    cdef bytes reply, kind
+    strategy = request.command.cross
+    take, give = strategy.take(args), strategy.give(args)   # these validate the arguments
+    source, target = request.keys
+    source_shard, target_shard = request.shard_of(source), request.shard_of(target)
+    # A shard records the use of keys only from its first SHARDIS.ORDER on. If that came with the
+    # wake-up, it would fail.
+    links = request.dispatcher.links
+    cdef bint is_recorded = (recording.get(source_shard) is links[source_shard]
+                             and recording.get(target_shard) is links[target_shard])
+    if is_recorded and not request.queued_ns:
+        if (yield from block_if_empty(request)):
+            return None
+    cdef dict reads = {source_shard: [strategy.peek(args)]}
+    reads.setdefault(target_shard, []).append([b"TYPE", target])
+    found = yield from lock_and_read(request, request.by_shard(request.keys), reads, True)
+    if source_shard != target_shard:
+        recording[source_shard], recording[target_shard] = links[source_shard], links[target_shard]
+    reply, kind = found[source_shard][0], found[target_shard].pop()
+    if is_null(reply) or reply == b":0\r\n":
+        expire(request, [source])
+        yield from block(request)
+        return None
+    if source_shard == target_shard:        # it has been blocked in a shard that lost the slot
+        reply, = yield from commit(request, [(source_shard, args)], True)
+        return reply
+    if reply[0] == c"-" or (kind != NO_TYPE and kind[1:len(kind) - 2] != strategy.type):
+        return b"-%b\r\n" % WRONG_TYPE
+    if strategy.element_at:
+        halves = [(source_shard, take), (target_shard, [*give, args[strategy.element_at]])]
+    else:
+        halves = [(target_shard, [*give, bulk(reply)]), (source_shard, take)]
+    if is_replicated and strategy.replicated_as:
+        whole = [strategy.replicated_as, *args[1:len(args) - 1]]
+        marks = encode(whole), b""      # see commands/replicated.py
+        halves = [(shard, [b"SHARDIS.PART", b"1", mark, *half])
+                  for (shard, half), mark in zip(halves, marks)]
+    yield from commit(request, halves, True, reply)
+    return reply
+
+
+# PerStream
+
+cdef list per_stream(Request request):
+    """(shard, command) for each stream."""
+    cdef list head = request.args[:request.keys_at]
+    cdef list ids = request.args[request.keys_at + len(request.keys):]
+    return [(request.shard_of(key), [*head, key, id]) for key, id in zip(request.keys, ids)]
+
+
+cdef dict grouped(list steps):
+    cdef dict commands = {}
+    for shard, command in steps:
+        commands.setdefault(shard, []).append(command)
+    return commands
+
+
+cdef list in_order(list steps, dict replies):
+    return [replies[shard].pop(0) for shard, _ in steps]
+
+
+cdef int touch(Request request, bytes name, list keys) except -1:
+    """Repeat the side effects of Redis's lookups, which quiet reads have avoided."""
+    for key in keys:
+        request.tell(request.shard_of(key), [name, key], 1)
+    return 0
+
+
+cdef bytes merged(Request request, list replies):
+    """The reply for all streams; None if they have nothing."""
+    reply = first_error(replies) or merge_streams(replies, request.caller.resp)
+    return None if is_null(reply) else reply
+
+
+def read_woken(Request request, list steps):
+    """Read and leave the wait queues. The global order isolates this without holding locks."""
+    cdef dict reads = grouped(steps), keys = request.by_shard(request.keys), found
+    request.require(keys)
+    for shard, some in keys.items():
+        lock = [b"SHARDIS.LOCK", b"wait", b"keys", *[arg for key in some for arg in (key, b"r")]]
+        request.send(shard, RUN_LOCKS | RUN_RELEASE, queue_of(
+            request.dispatcher.table, [lock, *reads[shard], [b"SHARDIS.TURN", b"END"]]))
+    yield
+    found = {shard: some[1:] for shard, some in request.take_replies().items()}
+    request.shards = []
+    end_one_shots(request)
+    return merged(request, in_order(steps, found))
+
+
+def read_streams(Request request):
+    """Redis looks each stream up for its ID, up to the first error, and again to read it."""
+    cdef list keys = request.keys, steps = per_stream(request), found
+    cdef bint has_read = bool(request.shards) and request.dispatcher.coordinator.orders_all
+    if has_read:
+        reply = yield from read_woken(request, steps)
+        if reply is not None:
+            return reply
+    request.leave()
+    steps += [(request.shard_of(key), [b"SHARDIS.LASTID", key]) for key in keys]
+    replies = yield from lock_and_read(request, request.by_shard(keys), grouped(steps), False)
+    found = in_order(steps, replies)
+    last_ids = found[len(keys):]
+    del found[len(keys):]
+    reply = merged(request, found)
+    if reply is not None and is_error(reply):
+        touch(request, b"XLEN", keys[:found.index(reply) + 1] if reply in LOOKED_AT else [])
+    elif reply is not None or not has_read:
+        touch(request, b"XLEN", keys * 2)
+    if reply is None:
+        end = request.keys_at + len(keys)
+        request.args = request.args[:end] + [
+            bulk(last) if id == b"$" else id for id, last in zip(request.args[end:], last_ids)]
+        yield from block(request)
+    return reply
+
+
+def read_group(Request request):
+    """Read the streams once all are known to have the group."""
+    cdef list keys = request.keys, steps = per_stream(request)
+    cdef list checks = [
+        (request.shard_of(key), [b"SHARDIS.LASTID", key, request.group or b""]) for key in keys]
+    cdef bint expects_data = request.woken_by >= 0
+    cdef Py_ssize_t at
+    replies = yield from lock_and_read(request, request.by_shard(keys), grouped(checks), True)
+    for at, check in enumerate(in_order(checks, replies)):
+        shard, command = steps[at]
+        id = command[len(command) - 1]
+        if is_error(check) or (id != b">" and read_id(id) is None):
+            touch(request, b"EXISTS", keys[:at])
+            # On its own, this stream gives the error and reads nothing.
+            request.send(shard, 0, queue_of(request.dispatcher.table, [command]))
+            yield
+            return request.take_replies()[shard][0]
+    reply = merged(request, (yield from commit(request, steps, expects_data)))
+    if reply is not None or not expects_data:
+        return reply
+    start_again(request)
+    return (yield from read_group(request))

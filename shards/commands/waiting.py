@@ -1,0 +1,74 @@
+"""Internal commands that manage the places of a worker's blocked clients in the wait queues.
+
+A place belongs to the ID of the transaction that sends the command (docs/internals/blocking.md).
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from protocol.commands import F, Keys, command
+from protocol.reply import Reply
+
+if TYPE_CHECKING:
+    from shards.lane.context import Context
+
+FLAGS: Final = F.READONLY | F.INTERNAL | F.NOSCRIPT  # NOSCRIPT: these are not tracked reads
+WANTED: Final = {b"list": 1, b"zset": 2, b"stream": 3}  # shards.lane.handler.Wanted
+
+
+@command("SHARDIS.BLOCK", arity=-3, flags=FLAGS, keys=Keys(2, -1, flags="RO ACCESS"))
+def block(ctx: Context, args: list[bytes], reply: Reply) -> None:
+    """Join the queues unless one of the keys exists, and say whether: type, keys. O(keys)"""
+    transaction, serving, keys = ctx.transaction, ctx.serving, args[2:]
+    exists = serving.has_any(ctx.database, keys)
+    if not exists:
+        serving.register(
+            transaction.id, transaction.link, ctx.database, WANTED[args[1]], None, keys
+        )
+    reply.integer(exists)
+
+
+@command("SHARDIS.UNBLOCK", arity=-2, flags=FLAGS, keys=Keys(1, -1, flags="RO ACCESS"))
+def unblock(ctx: Context, args: list[bytes], reply: Reply) -> None:
+    """Leave all queues unless one of the keys exists or is reserved, and say whether. O(keys)"""
+    id, serving = ctx.transaction.id, ctx.serving
+    stays = serving.is_reserving(id) or serving.has_any(ctx.database, args[1:])
+    if not stays:
+        serving.unregister(id)
+    reply.integer(stays)
+
+
+@command("SHARDIS.WAIT", arity=-4, flags=FLAGS)
+def wait(ctx: Context, args: list[bytes], reply: Reply) -> None:
+    """Join the queues of locked keys: type, [GROUP, name,] KEYS, keys. O(keys)"""
+    ctx.serving.register(ctx.transaction.id, ctx.transaction.link, ctx.database, *awaited(args[1:]))
+    reply.ok()
+
+
+def awaited(args: list[bytes]) -> tuple[int, bytes | None, list[bytes]]:
+    """The type, group and keys in SHARDIS.WAIT's arguments."""
+    wants = WANTED[args[0]]
+    return (wants, args[2], args[4:]) if args[1] == b"GROUP" else (wants, None, args[2:])
+
+
+@command("SHARDIS.REQUEUE", arity=-7, flags=FLAGS)
+def requeue(ctx: Context, args: list[bytes], reply: Reply) -> None:
+    """Put a waiter back in line, paused: its ID, database, start time, then as in SHARDIS.WAIT.
+
+    O(keys + later waiters)
+    """
+    id, database, since_ns = map(int, args[1:4])
+    ctx.serving.register(id, ctx.transaction.link, database, *awaited(args[4:]), since_ns)
+    reply.ok()
+
+
+@command("SHARDIS.TURN", arity=-2, flags=FLAGS)
+def turn(ctx: Context, args: list[bytes], reply: Reply) -> None:
+    """PAUSE or RESUME reservations, or END the wait; with IDs, for those waiters. O(keys)"""
+    if args[1] == b"END":
+        ctx.serving.unregister(ctx.transaction.id)
+    else:
+        for id in [*map(int, args[2:])] or [ctx.transaction.id]:
+            ctx.serving.pause(id, args[1] == b"PAUSE")
+    reply.ok()
