@@ -3,7 +3,7 @@
 A script whose declared keys are all in one shard runs there (shards/execution/scripts/scripts). If
 it turns out to need more, that shard puts back what it has done, and the script comes here, as do
 those with keys on several shards. It runs in this process, in a greenlet (lua/hosted): each of its
-commands is a hop to its shard, in one transaction, while the event loop goes on.
+commands is a round trip to its shard, in one transaction, while the event loop goes on.
 
     declared    the declared keys are locked, in all shards at once. What is done can be put back
     everything  the whole server is locked: for scripts that have needed a key that they did not

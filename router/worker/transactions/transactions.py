@@ -20,7 +20,7 @@ from protocol.commands import Command as Declaration
 from protocol.commands import F
 from protocol.errors import LOADING
 from protocol.replies import replies as cut_up
-from protocol.run_flags import KEYS, LOCKS, MULTI, NO_TOUCH, QUIET, REPLY_OFF, UNDO
+from protocol.run_flags import LOCKS, MULTI, NO_TOUCH, QUIET, REPLY_OFF, UNDO
 from protocol.strategies import Nondeterministic
 from router.worker.transactions import transaction as native
 from router.worker.transactions.context import TransactionContext
@@ -91,11 +91,6 @@ class Transaction:
     @property
     def is_block(self) -> bool:
         return self._is_block
-
-    @property
-    def participants(self) -> Iterable[int]:
-        """The shards that have been sent anything."""
-        return self._native.participants
 
     def begin_block(self) -> None:
         """Run all further commands at one timestamp, as those of an EXEC or a script."""
@@ -200,7 +195,7 @@ class Transaction:
         with self._asking(self.locks):
             self._send(self._lock_requests(), LOCKS | QUIET | NO_TOUCH)
             send()
-            replies = await self._replies(self.participants)
+            replies = await self._replies(self._native.participants)
         self._take_clocks({shard: [replies[shard].pop(0)] for shard in self.locks})
         self.is_granted = True
         return replies
@@ -219,23 +214,6 @@ class Transaction:
             requests[shard] = [lock]
         return requests
 
-    async def lock_more(self, steps: Sequence[Step], flags: int) -> list[bytes] | None:
-        """Lock what these commands need, and run them; None if that would have to wait."""
-        parts = by_shard(steps)
-        with self._asking(parts):
-            self._send(parts, LOCKS | KEYS | flags)
-            try:
-                grants = await self._replies(parts)
-            except ShardLost:
-                raise ShardAbsent(LOADING) from None
-        if any(grant[0] == REFUSED for grant in grants.values()):
-            return None
-        self._take_clocks(grants)
-        return in_order(steps, {shard: grant[1:] for shard, grant in grants.items()})
-
-    def order_query(self, keys: Iterable[bytes] = ()) -> Command:
-        return [b"SHARDIS.ORDER", b"%d" % len(self.context.shard_client.epochs), *keys]
-
     def _take_clocks(self, grants: Replies) -> None:
         for clock, *_ in grants.values():
             if is_error(clock):
@@ -253,13 +231,13 @@ class Transaction:
             self.context.asking.discard(self)
 
     def give_up(self) -> None:
-        absence = self.context.dispatcher.absence_of(self.participants)
+        absence = self.context.dispatcher.absence_of(self._native.participants)
         if absence is not None and self._answered is not None and not self._answered.done():
             self._answered.set_exception(ShardAbsent(absence))
 
     def release(self) -> None:
         """Release the locks without waiting; whatever is sent later finds them gone."""
-        if self.participants:
+        if self._native.participants:
             self._native.release()
             self.context.host.schedule_flush()
         self.is_granted = False
@@ -354,8 +332,3 @@ def checked(replies: Replies) -> Replies:
     if any(some and some[-1] in FAILURES for some in replies.values()):
         raise ShardLost
     return replies
-
-
-def order_of(reply: bytes) -> list[int]:
-    """The two positions in a reply to SHARDIS.ORDER; zeros if it was refused."""
-    return [0, 0] if is_error(reply) else [integer(item) for item in items(reply)]

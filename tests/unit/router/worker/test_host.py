@@ -171,11 +171,11 @@ def test_a_value_is_moved_by_the_target_first_and_then_by_the_source(host: Playe
 def test_nothing_is_committed_when_a_lock_shows_that_it_can_not_be(host: PlayedHost) -> None:
     source, target = host.key(0), host.key(1)
     client = client_of(host, ["LMOVE", source, target, "LEFT", "RIGHT"])
-    hop(host, 0, CLOCK, b"$1\r\nx\r\n")
+    hop(host, 0, CLOCK, b"+list\r\n$1\r\nx\r\n")
     hop(host, 1, CLOCK, b"+string\r\n")
     assert client.take().startswith(b"-WRONGTYPE")
-    for shard in (0, 1):
-        assert answered(host, shard, OK) == [[b"SHARDIS.RELEASE"]]
+    assert hop(host, 0, OK, OK) == [[[b"SHARDIS.MEET", source]], [[b"SHARDIS.RELEASE"]]]
+    assert answered(host, 1, OK) == [[b"SHARDIS.RELEASE"]]
 
 
 def test_keys_that_are_only_read_are_shared_and_told_of_their_use(host: PlayedHost) -> None:
