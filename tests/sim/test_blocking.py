@@ -164,3 +164,16 @@ def test_a_move_keeps_its_place_while_any_of_its_slots_is_held(held, waits):
     worker.wake()
     assert_nobody_waits(world)
     assert b"job" in client.replies
+
+
+@pytest.mark.parametrize(
+    "wait", [("BLPOP", A, B, "1.25"), ("XREAD", "BLOCK", 1250, "STREAMS", A, B, "$", "$")], ids=name
+)
+def test_a_wait_ends_when_its_time_is_up(wait):
+    world = calm_world(1, ONE_WORKER)
+    client = Connection(world, 9).send(wait)
+    while not client.replies:
+        assert world.clock.step()
+    assert client.replies == b"*-1\r\n"
+    assert 1_250_000 <= world.clock.now_us < 1_300_000
+    assert_nobody_waits(world)

@@ -222,7 +222,7 @@ cdef class Wait(Request):
     cdef int block(self) except -1:
         cdef BlockedClients blocked = self.blocked
         if self.timeout_ms and not self.has_blocked:
-            self.timer = blocked.loop.call_later(self.timeout_ms / 1000, self._time_out)
+            self.timer = blocked.loop.call_later(self.timeout_ms / 1000.0, self._time_out)
         self.is_blocked = self.has_blocked = True
         self.queued_ns = self.queued_ns or clock_ns(CLOCK_MONOTONIC)
         blocked.count += 1
