@@ -57,7 +57,9 @@ def run_plan(shards: Shards, command: Command, args: list[bytes]) -> Awaitable[b
     raise AssertionError(f"{command.name} has no plan")
 
 
-def split_keys(shards: Shards, command: Command, args: list[bytes]) -> list[Step]:
+def split_keys(
+    shards: Shards, command: Command, args: list[bytes]
+) -> list[tuple[int, list[bytes]]]:
     """Each shard's keys and their values; each key apart if its events must stay in order."""
     step, positions = command.keys[0].step, shards.positions(command, args)
     if positions[-1] + step > len(args):
