@@ -74,6 +74,7 @@ cdef enum:
     READ_BYTES = 1 << 16                # read at once
     LARGE_READ_BYTES_MAX = 1 << 20      # of a message whose length is known
     INPUT_KEEP_BYTES = 1 << 20          # a larger buffer is given back when it is empty
+    OUTPUT_KEEP_BYTES = 8 << 20         # likewise; a smaller one stays until a small message
     SOCKET_BYTES = 1 << 20              # wanted in the socket itself; the kernel may give less
     RETRY_NS = 10_000_000               # until the other end listens
     GREETING_BYTES = 64
@@ -327,6 +328,8 @@ cdef class ZmtpLink(Link):
             message.msg_iovlen = 2
             sent = sendmsg(self.fd, &message, MSG_NOSIGNAL | MSG_DONTWAIT)
             if likely(sent == <ssize_t>(header_bytes + n)):
+                if unlikely(self.output.size) and n < READ_BYTES:   # the burst is over
+                    buffer_free(&self.output)
                 return 0
             if sent < 0:
                 if not self._is_heard():
@@ -362,8 +365,9 @@ cdef class ZmtpLink(Link):
                 break
             self.sent += n
         if self.sent == self.output.used:
-            buffer_free(&self.output)
-            self.sent = 0
+            self.sent = self.output.used = 0
+            if self.output.size > OUTPUT_KEEP_BYTES:
+                buffer_free(&self.output)
         elif self.sent > self.output.used // 2:     # so that each byte is moved once or so
             buffer_consume(&self.output, self.sent)
             self.sent = 0

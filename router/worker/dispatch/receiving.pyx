@@ -32,6 +32,10 @@ from sessions.push.ordering cimport MessageOrder, is_in_flight
 from sessions.push.subscriptions cimport Subscriptions
 from sessions.push.tracking cimport Trackers
 
+cdef enum:
+    # From one link. Then the replies are written out, while they are still in the CPU's cache.
+    RECEIVED_BYTES_MAX = 512 << 10
+
 logger = logging.getLogger("shardis")
 
 
@@ -104,14 +108,20 @@ cdef int resume_throttled(WorkerState worker) except -1:
 
 cdef int receive_main(WorkerState worker, int32_t shard, Link link) except -1:
     cdef Message message
+    cdef size_t received = 0
     worker.shards[shard].due = False
     while link.receive(&message):
         worker.shards[shard].stuck = False    # before the supervisor has found out
         worker.shards[shard].bytes_read += message.size
+        received += message.size
         try:
             demux(worker, shard, message.data, message.size)
         finally:
             message_release(&message)
+        if unlikely(received > RECEIVED_BYTES_MAX):
+            mark_due(worker, shard, False)
+            worker.receive_due = True
+            break
     return 0
 
 
