@@ -9,8 +9,9 @@ from libc.string cimport memset
 
 from protocol.buffer cimport Buffer, buffer_append
 from protocol.native cimport CLOCK_MONOTONIC, clock_ns, likely, unlikely
+from protocol.numbers cimport parse_int64
 from protocol.reply cimport Reply
-from protocol.resp cimport SCAN_COMMAND, SCAN_MORE, Limits, ScanResult, scan
+from protocol.resp cimport SCAN_COMMAND, SCAN_MORE, Limits, ScanResult, Span, scan
 from protocol.table cimport UNKNOWN_COMMAND, UNKNOWN_SUBCOMMAND, CommandSpec, has_one_key, takes
 from sessions.buffers.ring cimport ring_is_empty
 from sessions.core.admission cimport (
@@ -158,7 +159,8 @@ cdef int consume(Session session, const char *data, size_t n, size_t *consumed) 
             dispatcher.finish(session)
             if unlikely(session.state & STATE_CLOSING):
                 break       # a command in front of this one was its last
-            run_here(session, spec, raw)
+            if not select_database(session, spec, raw):
+                run_here(session, spec, raw)
             session._check_output()
         elif spec.place == PLACE_HOST:
             if host_command(session, spec, raw) == HOLD:
@@ -230,6 +232,25 @@ cdef int32_t translate(Session session, int32_t id, const char **raw, size_t *le
     raw[0] = out.data
     length[0] = out.used
     return dispatcher.table.lookup(out.data, dispatcher.scan.spans, dispatcher.scan.argc)
+
+
+cdef bint select_database(Session session, const CommandSpec *spec, const char *raw) except -1:
+    """Run a valid SELECT without its handler, unless MONITOR or the slow log may want it."""
+    cdef DispatcherBase dispatcher = session.dispatcher
+    cdef const Span *spans = dispatcher.scan.spans
+    cdef int64_t number = 0
+    if not (
+        dispatcher.scan.argc == 2 and spec.id == dispatcher.table.find(b"SELECT", 6)
+        and dispatcher.slow_us > 0 and dispatcher.cluster is None
+        and not session.attention & ATTENTION_FEED
+        and parse_int64(raw + spans[1].offset, spans[1].length, &number)
+        and 0 <= number < <int64_t>dispatcher.host.databases
+    ):
+        return False
+    session.database = <int>number
+    dispatcher.counts.count_call(spec.id, 0)
+    session.reply_here(b"+OK\r\n", 5)
+    return True
 
 
 cdef int run_here(Session session, const CommandSpec *spec, const char *raw) except -1:
