@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import gc
+import itertools
 import logging
 import os
 import time
@@ -54,6 +55,8 @@ from sessions.stats.slowlog import Monitor
 GARBAGE_INTERVAL_SECONDS = 5.0
 CRON_SECONDS = 0.1
 IDLE_CRON_SECONDS = 0.5
+HEAP_BLOCK_BYTES_MAX = 8 << 20
+LINGER_PERIODS_MAX = 4  # for the replies of a pipeline that takes several round trips
 LINGER_SECONDS = 0.001
 """How long a few replies wait for others of the same pipeline."""
 SHUTDOWN_POLL_SECONDS = 0.002
@@ -64,6 +67,15 @@ SLOT_SAMPLES_MAX = 128
 """Of all workers together in one cron period, which bounds the router's work."""
 
 logger = logging.getLogger("shardis")
+
+
+def keep_freed_buffers() -> None:
+    """Keep glibc from returning the buffers of large replies to the kernel after each burst.
+
+    Faulting them in again costs more than sending them. Freeing one large block raises the dynamic
+    mmap threshold to its size, and the trim threshold to twice that; see mallopt(3).
+    """
+    bytes(HEAP_BLOCK_BYTES_MAX)
 
 
 class Worker(Host):
@@ -146,7 +158,9 @@ class Worker(Host):
         )
         self.monitors.tell_router(self.control)
         self._run_reactor()
+        self.linger_ends = itertools.cycle([False] * (LINGER_PERIODS_MAX - 1) + [True])
         self.reactor.on_linger = self._linger
+        keep_freed_buffers()
         self.reactor.on_more = partial(self.loop.call_soon, self.reactor.go_on)
         assert self.dispatcher.subscriptions is not None
         self.dispatcher.subscriptions.gathers = True
@@ -211,7 +225,7 @@ class Worker(Host):
         self.reactor.collect()
 
     def _linger(self) -> None:
-        self.loop.call_later(LINGER_SECONDS, self.reactor.flush_lingering)
+        self.loop.call_later(LINGER_SECONDS, self.reactor.flush_lingering, next(self.linger_ends))
 
     # Connections
 

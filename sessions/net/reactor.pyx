@@ -563,13 +563,17 @@ cdef class Reactor(Poller):
         self.lingering.append(session)
         return True
 
-    def flush_lingering(self):
-        """The moment is over: write what was kept back. Due once after each `on_linger()`."""
+    def flush_lingering(self, bint stopped_too=True):
+        """Write the replies that were held back. Due once after each `on_linger()`.
+
+        Without `stopped_too`, a pipeline that needs further round trips lingers on.
+        """
         cdef Session session
         cdef list lingering = self.lingering
         self.lingering = []
-        for session in lingering:
-            if not session.state & STATE_CLOSED and session.output.tail.used:
+        for session in dict.fromkeys(lingering):
+            if not session.state & STATE_CLOSED and session.output.tail.used and (
+                    stopped_too or not session.state or not self._lingers(session)):
                 self._send(session)
 
     def flush_sessions(self):

@@ -449,6 +449,8 @@ def test_replies_also_wait_while_their_pipeline_stops_for_a_round_trip(
     connection.sendall(b"".join(pops))
     for shard in (0, 1, 0):
         rig.tick()
+        if shard == 1:
+            rig.reactor.flush_lingering(False)
         assert received(connection) is None
         rig.shards[shard].answer(reply_to(rig.shards[shard].runs()[0], b"*-1\r\n"))
     rig.tick()
