@@ -92,7 +92,7 @@ class Host(Barriers):
         self.coordinator.incarnation = coordinator(0, 1)  # a worker process sets its own
         self.slow_clients: dict[int, tuple[str, bytes]] = {}  # id -> address, name; oldest first
         self.shard_client = ShardClient(self, self.dispatcher)
-        self.transactions = TransactionContext(self, self.shard_client)
+        self.transactions = TransactionContext(self, self.shard_client, table)
         self.tracking = TrackingSync(self, self.shard_client)
         self.scripts = ScriptHost(self.shard_client, self.new_interpreter)
         self.sampler = Sampler(table, self.report_sample, loop.time)

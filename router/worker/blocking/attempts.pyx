@@ -142,7 +142,10 @@ def pop_locked(Request request, list keys, bint insists):
         if types[shard].pop(0) != NO_TYPE:
             expire(request, keys[:at])
             reply, = yield from commit(request, [(shard, pop_command(request, [keys[at]]))], True)
-            return reply
+            if not is_null(reply):
+                return reply
+            start_again(request)    # it has expired by another shard's clock
+            return (yield from pop_locked(request, request.keys, True))
 
 
 def pop(Request request):
@@ -195,7 +198,10 @@ def move(Request request, bint is_replicated, dict recording):
         return None
     if source_shard == target_shard:        # it has been blocked in a shard that lost the slot
         reply, = yield from commit(request, [(source_shard, args)], True)
-        return reply
+        if not is_null(reply):
+            return reply
+        start_again(request)
+        return (yield from move(request, is_replicated, recording))
     if reply[0] == c"-" or (kind != NO_TYPE and kind[1:len(kind) - 2] != strategy.type):
         return b"-%b\r\n" % WRONG_TYPE
     if strategy.element_at:

@@ -27,7 +27,7 @@ cdef class Request(Transaction):
     cdef list wanted            # SHARDIS.WAIT's options
     cdef bytes group            # of XREADGROUP; or None
     cdef int64_t timeout_ms
-    cdef readonly int64_t queued_ns     # monotonic; wait queues are ordered by it. 0: not queued yet
+    cdef readonly int64_t queued_ns     # monotonic; orders the wait queues. 0: not queued yet
     cdef readonly list shards   # where it has places
     cdef bint is_partial        # it has left some queues, expecting to succeed
     cdef bint is_suspended      # its places get no reservations

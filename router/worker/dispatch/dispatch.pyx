@@ -35,7 +35,6 @@ from router.worker.dispatch.routing cimport (
 )
 from router.worker.dispatch.state cimport RUN_COMMANDS_MAX, WorkerState, duplicate
 from router.worker.dispatch.topology cimport attach_shard, detach_shard, resize
-from sessions.buffers.queue cimport CommandQueue, add_command
 from sessions.buffers.ring cimport ring_is_empty
 from sessions.core.session cimport ATTENTION_SCRIPT, HOLD, STATE_BLOCKED, TAKEN, WAIT, Session
 from sessions.push.subscriptions cimport Subscriptions
@@ -146,29 +145,6 @@ cdef class WorkerDispatcher(WorkerState):
             if unlikely(session.input_ended):
                 cancel_blocked(self, session, CANCEL_ENDED)
         return TAKEN
-
-    def send_run(self, Session session not None, list commands not None):
-        """Send commands of an internal session as one run, however many and large they are.
-
-        Parsed input may be split into several runs, which a subtransaction must not be. O(bytes)
-        """
-        cdef CommandQueue queue = CommandQueue.__new__(CommandQueue)
-        cdef int32_t id = -1
-        last = None
-        for command in commands:
-            if command is not last:     # SHARDIS.COMMIT repeats for each command of a part
-                last = command
-                args = [bytes(arg) for arg in command]
-                id = self.table.lookup_list(args)
-                if id < 0:
-                    raise ValueError(f"unknown command {args[0]!r}")
-                keys = self.table.keys(id, args)
-            if not refuse_if_unavailable(self, session, id, session.pinned, False):
-                add_command(queue, self.table, args, keys[0] if keys else 0)
-                (<CommandHeader *>queue.header(queue.count - 1)).id = id    # maybe a subcommand's
-                queue.flags |= self.table.specs[id].flags
-        if queue.count:
-            self._append_queue(session, session.pinned, queue, session.run_flags, queue.count)
 
     cdef bint follows(self, Session session, const CommandSpec *spec, const char *raw) except -1:
         return may_follow_script(self, session, spec, raw)

@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Final, Protocol
 
+from protocol.table import NativeTable
 from router.worker.transactions.shard_client import ShardClient
 from router.worker.transactions.transaction import Pool
 from sessions.host.barriers import Barriers
@@ -25,8 +26,9 @@ class LockRequester(Protocol):
 class TransactionContext:
     """One per worker."""
 
-    def __init__(self, host: Barriers, shard_client: ShardClient) -> None:
+    def __init__(self, host: Barriers, shard_client: ShardClient, table: NativeTable) -> None:
         self.host = host
+        self.table = table
         self.shard_client = shard_client
         self.dispatcher = shard_client.dispatcher
         self.coordinator = self.dispatcher.coordinator

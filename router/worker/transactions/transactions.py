@@ -301,7 +301,7 @@ class Transaction:
         self._native.forgo_redo(shard)
 
     def _check_repeatable(self, parts: Mapping[int, Commands]) -> None:
-        table = self.context.dispatcher.table
+        table = self.context.table
         for shard, commands in parts.items():
             for args in commands:
                 id = table.lookup([args[args[0] == SILENT]])  # negative for a container
