@@ -7,7 +7,6 @@ from persistence.commit.journal import Journal
 from protocol.table import NativeTable
 from router.worker.dispatch.coordinator import Coordinator
 from sessions.core.dispatcher import Dispatcher
-from sessions.core.session import Session
 
 class WorkerDispatcher(Dispatcher):
     """The Dispatcher of an I/O worker."""
