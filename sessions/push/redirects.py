@@ -1,7 +1,7 @@
 """Batches the invalidations that CLIENT TRACKING REDIRECT sends to other processes.
 
-Each loop iteration sends one control message per target process; see
-router/control/clients/redirections.py.
+The first one of a loop iteration leaves at once. The rest follow in one control message per
+target process; see router/control/clients/redirections.py.
 """
 
 from __future__ import annotations
@@ -24,16 +24,23 @@ class RedirectBatches:
         self.notify = notify
         self.entries: dict[tuple[str, int], list[tuple[int, int, bytes]]] = {}  # by process
         self.size = 0
+        self.is_batching = False
 
     def add(self, process: tuple[str, int], target: int, origin: int, payload: bytes) -> bool:
         """Queue an invalidation. Always True: the router reports later if the target has gone."""
         if self.size + len(payload) > BATCH_BYTES_MAX:
             self.flush()
-        if not self.entries:
-            self.loop.call_soon(self.flush)
         self.entries.setdefault(process, []).append((target, origin, payload))
         self.size += len(payload) + ENTRY_BYTES
+        if not self.is_batching:
+            self.is_batching = True
+            self.loop.call_soon(self._end_batching)
+            self.flush()
         return True
+
+    def _end_batching(self) -> None:
+        self.is_batching = False
+        self.flush()
 
     def flush(self) -> None:
         batches, self.entries, self.size = self.entries, {}, 0
