@@ -7,10 +7,10 @@ from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes
 from libc.stdint cimport int32_t, int64_t, uint32_t, uint8_t
 from libc.string cimport memset
 
-from protocol.buffer cimport Buffer, buffer_append
-from protocol.native cimport CLOCK_MONOTONIC, clock_ns, likely, unlikely
+from protocol.buffer cimport Buffer, buffer_append, buffer_free
+from protocol.native cimport CLOCK_MONOTONIC, CLOCK_REALTIME, clock_ns, likely, unlikely
 from protocol.numbers cimport parse_int64
-from protocol.reply cimport Reply
+from protocol.reply cimport Reply, reply_bulk_integer, reply_header
 from protocol.resp cimport SCAN_COMMAND, SCAN_MORE, Limits, ScanResult, Span, scan
 from protocol.table cimport UNKNOWN_COMMAND, UNKNOWN_SUBCOMMAND, CommandSpec, has_one_key, takes
 from sessions.buffers.ring cimport ring_is_empty
@@ -159,7 +159,7 @@ cdef int consume(Session session, const char *data, size_t n, size_t *consumed) 
             dispatcher.finish(session)
             if unlikely(session.state & STATE_CLOSING):
                 break       # a command in front of this one was its last
-            if not select_database(session, spec, raw):
+            if not (select_database(session, spec, raw) or tell_time(session, spec)):
                 run_here(session, spec, raw)
             session._check_output()
         elif spec.place == PLACE_HOST:
@@ -250,6 +250,22 @@ cdef bint select_database(Session session, const CommandSpec *spec, const char *
     session.database = <int>number
     dispatcher.counts.count_call(spec.id, 0)
     session.reply_here(b"+OK\r\n", 5)
+    return True
+
+
+cdef bint tell_time(Session session, const CommandSpec *spec) except -1:
+    """Run TIME without its handler, unless the slow log may want it."""
+    cdef DispatcherBase dispatcher = session.dispatcher
+    if spec.id != dispatcher.table.find(b"TIME", 4) or dispatcher.slow_us <= 0:
+        return False
+    cdef int64_t now_us = clock_ns(CLOCK_REALTIME) // 1000
+    cdef Buffer reply = Buffer(NULL, 0, 0)
+    reply_header(&reply, c"*", 2)
+    reply_bulk_integer(&reply, now_us // 1_000_000)
+    reply_bulk_integer(&reply, now_us % 1_000_000)
+    dispatcher.counts.count_call(spec.id, 0)
+    session.reply_here(reply.data, reply.used)
+    buffer_free(&reply)
     return True
 
 
