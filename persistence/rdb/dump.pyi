@@ -22,7 +22,7 @@ class Restored:
         self, expire_ms: int = -1, idle_seconds: int = -1, frequency: int = -1
     ) -> None: ...  # replaces what was there
 
-def is_intact(payload: bytes) -> bool:
+def is_intact(payload: bytes, may_lack_checksum: bool = False) -> bool:
     """Whether version and checksum of a dump are right."""
 
 def restore(

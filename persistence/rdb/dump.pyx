@@ -91,12 +91,14 @@ cdef bytes payload(const Entry *entry, bint compressed, bint older=False, bytes 
         buffer_free(&out)
 
 
-def is_intact(bytes payload not None) -> bool:
-    """Whether version and checksum of a dump are right."""
+def is_intact(bytes payload not None, bint may_lack_checksum=False) -> bool:
+    """Whether version and checksum of a dump are right. Redis 8 omits it in slot migrations."""
     cdef const char *data = PyBytes_AS_STRING(payload)
     cdef size_t n = PyBytes_GET_SIZE(payload)
     if n < FOOTER_BYTES or not is_known_version(load16(data + n - FOOTER_BYTES)):
         return False
+    if may_lack_checksum and load64(data + n - 8) == 0:
+        return True
     return crc64(0, data, n - 8) == load64(data + n - 8)
 
 

@@ -37,6 +37,9 @@ class RdbLoader:
     @property
     def position(self) -> int:
         """How many bytes were read; once it is done, where the file's other content begins."""
+    def read_slot_import(self) -> None:
+        """Raises RdbError: only a replica, which gets the rest of the slots, may accept it."""
+
     def step(self, budget_us: int) -> bool:
         """Go on for about so long; whether all is loaded. Raises RdbError.
 

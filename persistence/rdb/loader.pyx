@@ -170,6 +170,11 @@ cdef class RdbLoader:
         self.version = version
         return 0
 
+    def read_slot_import(self):
+        raise RdbError(
+            "The RDB file was saved during a slot import and holds incomplete slots. "
+            "Finish or cancel the slot migration, then save again")
+
     cdef int read_next(self) except -1:
         """One opcode, or one key."""
         cdef uint8_t opcode = self.take(1)[0]
@@ -199,9 +204,7 @@ cdef class RdbLoader:
             for _ in range(3):  # the slot, and the same hint for it
                 self.length()
         elif opcode == OPCODE_SLOT_IMPORT and self.version == VERSION_VALKEY:
-            raise RdbError(
-                "The RDB file was saved during a slot import and holds incomplete slots. "
-                "Finish or cancel the slot migration, then save again")
+            self.read_slot_import()
         elif opcode == OPCODE_KEY_METADATA:
             self.refuse_key_metadata()
         elif opcode == OPCODE_AUX:

@@ -7,6 +7,7 @@ import asyncio
 import logging
 from functools import partial
 
+from replication.replica.cluster_commands import NOTICES
 from replication.replica.errors import BadData, LinkError, PartlyApplied, printable
 from replication.replica.loading import ask_router
 from replication.replica.rounds import (
@@ -252,6 +253,8 @@ cdef class Applier:
         self._history.database = round.database
         self._history.append(round.raw)
         status.rounds += 1
+        if round.notices is not None:
+            self._host.control.notify({"op": NOTICES, "notices": round.notices})
         large = self._routing.large
         if large and (status.last_io > self._large_until or len(large) > LARGE_KEYS_MAX):
             large.clear()

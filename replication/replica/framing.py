@@ -8,7 +8,6 @@ FRAMING: Final[dict[str, Literal["ignored", "database", "options"]]] = {
     "PING": "ignored",
     "MULTI": "ignored",
     "EXEC": "ignored",
-    "CLUSTER|SETSLOT": "ignored",  # Valkey sends it
     "SELECT": "database",
     "REPLCONF": "options",
 }

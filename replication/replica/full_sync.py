@@ -19,6 +19,7 @@ from pathlib import Path
 from typing import IO, TYPE_CHECKING, Final
 
 from persistence.rdb.loader import RdbError
+from replication.replica.cluster_commands import NOTICES, notices_of_sync
 from replication.replica.errors import BadData, LinkError, printable
 from replication.replica.loading import Loading, ask_router, check_metadata
 from replication.replica.payload import Payload
@@ -175,6 +176,8 @@ class FullSync:
         await ask_router(
             self._host, {"op": "resync", "step": "commit", "libraries": libraries, "path": path}
         )
+        assert self._host.control is not None
+        self._host.control.notify({"op": NOTICES, "notices": notices_of_sync(loading.rdb.aux)})
         if self._history.replid != placeholder:
             raise LinkError("The full sync was interrupted: a shard restarted")
         self._history.adopt(self._resync.replid, self._resync.offset, database)

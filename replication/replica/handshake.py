@@ -8,6 +8,7 @@ from collections.abc import Generator, Mapping
 from typing import Any, Final, NamedTuple
 
 from protocol.requests import encode
+from protocol.version import VALKEY_VERSION
 from replication.history import Position
 from replication.replica.errors import LinkError, printable
 
@@ -15,8 +16,6 @@ PING_REPLIES: Final = (b"+", b"-NOAUTH", b"-NOPERM", b"-ERR operation not permit
 TRY_LATER: Final = (b"-NOMASTERLINK", b"-LOADING")
 FULL_RESYNC: Final = re.compile(rb"\+FULLRESYNC (\w{40}) (\d{1,18})")
 CONTINUE: Final = re.compile(rb"\+CONTINUE(?: (\w{40}))?")
-VALKEY_VERSION: Final = b"9.0.0"
-"""Valkey sends hash field TTLs only to replicas that announce this. Redis rejects the option."""
 
 logger = logging.getLogger("shardis")
 
@@ -53,7 +52,8 @@ def greet(settings: Mapping[str, Any]) -> Generator[bytes, bytes, None]:
                 option[0].decode(),
                 printable(reply),
             )
-    yield encode([b"REPLCONF", b"version", VALKEY_VERSION])
+    # Valkey sends hash field TTLs only to replicas that announce this. Redis rejects the option.
+    yield encode([b"REPLCONF", b"version", VALKEY_VERSION.encode()])
 
 
 def psync(position: Position | None, *, failover: bool) -> Generator[bytes, bytes, Resync]:

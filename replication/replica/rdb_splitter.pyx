@@ -101,6 +101,14 @@ cdef class RdbSplitter(RdbLoader):
                 pieces.append((shard, piece, output.records.used == 0))
         return pieces
 
+    def read_slot_import(self):
+        """Keep Valkey's record as the aux field "slot-import": job name, first and last slots."""
+        cdef uint64_t _
+        words = [b"".join(self.string().split()) or b"?"]
+        for _ in range(self.length()):
+            words += b"%d" % self.length(), b"%d" % self.length()
+        self.aux.append((b"slot-import", b" ".join(words)))
+
     cdef int _check_size(self, uint64_t size) except -1:
         if size > self.value_bytes_max:
             raise RdbError(

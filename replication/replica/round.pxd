@@ -29,6 +29,7 @@ cdef class Round:
     cdef readonly bint is_large         # `raw` is None until it is consumed, and then only its end
     cdef readonly int32_t database      # selected after them
     cdef readonly bint wants_ack
+    cdef readonly list notices          # for the cluster bus (cluster_commands.py); None: none
     cdef readonly uint32_t waves
     cdef readonly set shards            # those that have a part
     cdef readonly dict steps            # wave -> (database, id, arguments) of the step after it

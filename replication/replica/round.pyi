@@ -13,6 +13,7 @@ class Round:
     is_large: bool
     database: int
     wants_ack: bool
+    notices: list[list[bytes]] | None
     waves: int
     shards: set[int]
     steps: dict[int, tuple[int, int, list[bytes]]]

@@ -3,7 +3,9 @@
 from persistence.aof.unsupported import command_refusal
 from protocol.commands import F, Place
 from protocol.errors import CommandError
+from protocol.requests import encode
 from protocol.strategies import Selection
+from replication.replica.cluster_commands import NAMES, translate
 from replication.replica.errors import BadData, printable
 from replication.replica.framing import FRAMING
 
@@ -85,6 +87,8 @@ cdef class Routing:
         cdef uint8_t kind
         self.round, self.raw, self.scanned = round, raw, scanned
         if unlikely(id < 0):
+            if word(self, 0).upper() in NAMES:
+                return add_cluster_command(self)
             name = b" ".join(words(self)[:2 if id == UNKNOWN_SUBCOMMAND else 1])
             reason = command_refusal(words(self))
             raise BadData(f"unknown command '{printable(name)}'" + (
@@ -113,6 +117,8 @@ cdef class Routing:
             select(self)
         elif kind == OPTIONS:
             round.wants_ack |= scanned.argc > 1 and word(self, 1).upper() == b"GETACK"
+        elif kind == UNSUPPORTED and word(self, 0).upper() in NAMES:
+            add_cluster_command(self)
         elif kind != IGNORED:
             raise refusal(self, "unsupported command")
         buffer_append(&round.uncounted, &short_id, sizeof(short_id))
@@ -260,6 +266,20 @@ cdef Part importing_part(Routing self, uint32_t key, uint32_t wave):
 
 
 # Strategies
+
+cdef int add_cluster_command(Routing self) except -1:
+    cdef uint32_t shard, wave
+    cdef bytes text
+    command, notice = translate(words(self))
+    if notice is not None:
+        self.round.notices = self.round.notices or []
+        self.round.notices.append(notice)
+    if command is not None:
+        text, wave = b"#-\n" + encode(command), self.round.fence()
+        for shard in range(self.shard_count):
+            buffer_append(&self.round.part(wave, shard).text, <const char *>text, len(text))
+    return 0
+
 
 cdef int add_everywhere(Routing self) except -1:
     cdef uint32_t shard, wave = self.round.fence()

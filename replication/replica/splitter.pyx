@@ -144,7 +144,7 @@ cdef class Splitter:
             raw = self._rescan(at)
             spans = self.scanned.spans
             at += self.scanned.length
-            if self.scanned.argc:
+            if self.id >= 0:
                 if self.id == self.select_id:
                     parse_int64(raw + spans[1].offset, spans[1].length, &database)
                 feed.note(self.id, source, <uint32_t>database, raw, spans, self.scanned.argc)
@@ -177,6 +177,8 @@ cdef class Splitter:
         cdef size_t shape
         if likely(self.scanned.argc):
             self.routing.add(round, self.id, raw, &self.scanned)
+            if unlikely(self.id < 0):       # a cluster command that only other servers declare
+                return 0
             shape = self.id * SHAPES + self.scanned.argc % SHAPES
             if unlikely(not seen[shape]):
                 self.new_shapes.add(shape)

@@ -8,6 +8,7 @@ from typing import Any, cast
 from actors.ipc.control import Message
 from replication.orders import REPORT
 from replication.primary.request import waits_path
+from replication.replica.cluster_commands import NOTICES
 from replication.replica.messages import ResyncRequest
 from router.control.admin import Admin
 from router.control.clients.admin_blocks import AdminBlocks
@@ -66,6 +67,8 @@ class Requests:
         if message.get("op") == "cluster-relay" and self.node_data is not None:
             self.node_data.relay(message["messages"])
             return None
+        if message.get("op") == NOTICES:
+            return admin.bus and admin.bus.follow(message["notices"])
         if message.get("op") == "slot-samples":
             self.uniting.note(message["samples"])
             return None

@@ -40,7 +40,8 @@ class WorkerNode:
         self._gate.install(ClusterView.decode(message["view"]))
         subscriptions = self._host.dispatcher.subscriptions
         assert subscriptions is not None
-        subscriptions.leave_slots(self._gate.routes.reassigned_since(before))
+        if any(subscriptions.by_kind):
+            subscriptions.leave_slots(self._gate.routes.reassigned_since(before))
         self._host.handover.redirect(self._host.blocked.waits.values())
         self._host.schedule_flush()
         return None

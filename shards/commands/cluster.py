@@ -6,9 +6,11 @@ from typing import TYPE_CHECKING
 
 from protocol.commands import F, Keys, Request, Response, command
 from protocol.errors import CLUSTER_DISABLED, NOT_INTEGER, CommandError
+from protocol.key_groups import KeyGroups
 from protocol.numbers import parse_int64
-from protocol.slots import SLOTS, key_slot
+from protocol.slots import SLOTS, active_groups, key_slot, keys_outside, mask_of
 from protocol.strategies import FanOut
+from shards.commands.propagation import UNLINK_KEYS_MAX
 
 if TYPE_CHECKING:
     from protocol.reply import Reply
@@ -81,3 +83,26 @@ def home(ctx: Context, args: list[bytes], reply: Reply) -> None:
         ctx.meet(args[1])
         has_gone = ctx.keyspace.expired == expired
     reply.integer(not has_gone)
+
+
+@command("SHARDIS.TRIMSLOTS", arity=-3, flags=F.WRITE | F.INTERNAL)
+def trim_slots(ctx: Context, args: list[bytes], reply: Reply) -> None:
+    """Delete this shard's keys in ranges of slots, as the primary has: first, last, ... O(keys)"""
+    ends = [number(end) for end in args[1:]]
+    slots = {slot for at in range(1, len(ends), 2) for slot in range(ends[at - 1], ends[at] + 1)}
+    kept = mask_of(set(range(SLOTS)) - slots) if active_groups() else None
+    keyspace = ctx.keyspace
+    for database in filter(keyspace.size, range(ctx.databases)):
+        # The primary knows no key groups, so with them its keys may be in any of our slots.
+        for slot in slots if kept is None else range(SLOTS):
+            if ctx.own_slots is not None and not ctx.own_slots[slot]:
+                continue
+            keys = keyspace.slot_keys(database, slot, keyspace.slot_size(database, slot))
+            if kept is not None:
+                keys = keys_outside(keys, KeyGroups(), kept)
+            for at in range(0, len(keys), UNLINK_KEYS_MAX):
+                ctx.propagate([b"UNLINK", *keys[at : at + UNLINK_KEYS_MAX]], database)
+            for key in keys:
+                ctx.delete(key, database)
+                ctx.changed(key, b"del", database=database)
+    reply.ok()

@@ -183,7 +183,7 @@ def restore_(ctx: Context, args: list[bytes], reply: Reply) -> None:
     expire_ms = int64(args[2])
     if expire_ms < 0:
         raise CommandError(b"ERR Invalid TTL value, must be >= 0")
-    if not is_intact(payload) and not ctx.settings.skip_checksum_validation:
+    if not is_intact(payload, ctx.replaying) and not ctx.settings.skip_checksum_validation:
         raise CommandError(b"ERR DUMP payload version or checksum are wrong")
     value = restore(ctx, key, payload)
     if value is None:

@@ -72,6 +72,8 @@ class ShardNode:
             view = ClusterView.decode(message["view"])
             self._gate.install(view)
             # Workers resubmit these blocked commands, which are then redirected.
+            if not self._executor.serving.blocking.waited_keys:
+                return True
             lost = self._gate.routes.foreign() if view.ok else ALL_SLOTS
             self._executor.serving.leave_slots(lost)
         else:

@@ -49,6 +49,9 @@ def _view(state: State) -> ClusterView:
     members = [node for node in state.nodes.values() if not node.flags & HANDSHAKE]
     index = {node: at for at, node in enumerate(members)}
     port = state.settings.client_port
+    # A replica only remembers its primary's open slots, until it is promoted.
+    migrating = state.table.migrating if state.myself.is_primary else {}
+    importing = state.table.importing if state.myself.is_primary else {}
     return ClusterView(
         index[state.myself],
         [
@@ -63,8 +66,8 @@ def _view(state: State) -> ClusterView:
         ],
         _owners(tuple(node.slots for node in members)),
         index[state.myself.primary] if state.myself.primary else -1,
-        [(slot, index[node]) for slot, node in state.table.migrating.items()],
-        [(slot, index[node]) for slot, node in state.table.importing.items()],
+        [(slot, index[node]) for slot, node in migrating.items()],
+        [(slot, index[node]) for slot, node in importing.items()],
         state.ok,
     )
 
@@ -72,12 +75,13 @@ def _view(state: State) -> ClusterView:
 @lru_cache(maxsize=1)
 def _owners(slots_by_node: tuple[int, ...]) -> str:
     """Cached, because most changes of the state move no slot."""
-    owners = [owner_code(UNASSIGNED)] * SLOTS
-    for node, slots in enumerate(slots_by_node):
-        code = owner_code(node)
-        for first, last in bitmap.ranges(slots):
-            if first == last:
-                owners[first] = code
-            else:
-                owners[first : last + 1] = [code] * (last + 1 - first)
-    return "".join(owners)
+    runs = sorted(
+        (first, last, owner_code(node))
+        for node, slots in enumerate(slots_by_node)
+        for first, last in bitmap.ranges(slots)
+    )
+    pieces, end, nobody = [], 0, owner_code(UNASSIGNED)
+    for first, last, code in runs:
+        pieces.append(nobody * (first - end) + code * (last + 1 - first))
+        end = last + 1
+    return "".join(pieces).ljust(SLOTS, nobody)

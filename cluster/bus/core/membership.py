@@ -93,8 +93,7 @@ def reset(state: State, *, hard: bool) -> None:
     ownership.assign(state, myself.slots, None)
     for node in [node for node in state.nodes.values() if node is not myself]:
         remove(state, node)
-    table.migrating.clear()
-    table.importing.clear()
+    ownership.forget_migrations(state)
     state.blacklist.clear()
     state.election = state.manual = state.handover = None
     if hard:

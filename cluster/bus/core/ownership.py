@@ -51,11 +51,16 @@ def make_replica(state: State, node: Node, primary: Node | None) -> None:
 def follow(state: State, primary: Node) -> None:
     """Make this node a replica."""
     make_replica(state, state.myself, primary)
-    state.table.migrating.clear()
-    state.table.importing.clear()
+    forget_migrations(state)
     state.election = state.manual = state.handover = None
     state.lost_slots = 0
     state.must_announce = True
+
+
+def forget_migrations(state: State) -> None:
+    state.table.migrating.clear()
+    state.table.importing.clear()
+    state.atomic_imports.clear()
 
 
 def follow_successor(state: State, successor: Node) -> None:
@@ -75,10 +80,20 @@ def replace_primary(state: State) -> None:
     slots = state.myself.leader.slots
     make_primary(state, state.myself)
     assign(state, slots, state.myself)
+    _inherit_migrations(state)
     # We inherit the old primary's vote, which it may have cast in this epoch.
     state.table.last_vote_epoch = state.table.current_epoch
     state.election = state.manual = None
     state.must_announce = True
+
+
+def _inherit_migrations(state: State) -> None:
+    """Continue the old primary's SETSLOT migrations. Its atomic imports have failed with it."""
+    table, own = state.table, state.myself.slots
+    table.migrating = {slot: node for slot, node in table.migrating.items() if own >> slot & 1}
+    table.importing = {slot: node for slot, node in table.importing.items() if not own >> slot & 1}
+    while state.atomic_imports:
+        state.lost_slots |= state.atomic_imports.popitem()[1] & ~own & ~bitmap.of(table.importing)
 
 
 def bump_epoch(state: State) -> bool:
@@ -138,7 +153,9 @@ def _claim(state: State, claimant: Node, epoch: int, slots: int) -> None:
     # Slots that the claimant has dropped stay with it until their new owner speaks up, so that
     # resharding leaves no gap in the coverage. Its epoch no longer defends them.
     state.disowned = state.disowned & ~claimant.slots | claimant.slots & ~slots
-    won = slots & ~claimant.slots & ~bitmap.of(state.table.importing)
+    won = slots & ~claimant.slots
+    if state.myself.is_primary:
+        won &= ~bitmap.of(state.table.importing)
     for owner in state.table.owners(won):
         if owner.config_epoch >= epoch:
             won &= ~owner.slots | state.disowned

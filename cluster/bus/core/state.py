@@ -112,6 +112,7 @@ class State:
         self.version = 1  # counts the changes that the server may have to act on
         self.assessed_version = 0
         self.lost_slots = 0  # whose keys the server has yet to delete
+        self.atomic_imports: dict[bytes, int] = {}  # on a replica: its primary's, by job name
         self.must_flush = False
         self.dropped_kind = -1  # DEBUG DROP-CLUSTER-PACKET-FILTER
 

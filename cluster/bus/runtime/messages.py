@@ -37,11 +37,17 @@ class Execute(TypedDict):
     op: Literal["execute"]
     call: list[Any]  # Call
     wait_seconds: float  # how long to wait for the server to apply the outcome
+    status: list[Any]  # ServerStatus
 
 
 class Adopt(TypedDict):
     op: Literal["adopt"]
     populated_slots: list[int]
+
+
+class Follow(TypedDict):
+    op: Literal["follow"]
+    notices: list[list[bytes]]  # see cluster/bus/commands/replicated.py
 
 
 class ResetStats(TypedDict):
@@ -60,5 +66,5 @@ class Assign(TypedDict):
     assignment: list[Any]  # Assignment
 
 
-ToBus = Report | Configure | Execute | Adopt | ResetStats | Publish
+ToBus = Report | Configure | Execute | Adopt | Follow | ResetStats | Publish
 ToRouter = Assign | Deliver

@@ -22,7 +22,7 @@ from actors.ipc.health import Health
 from actors.ipc.page import SharedPage
 from actors.system.diagnosis import apply_diagnosis
 from cluster.bus import commands
-from cluster.bus.commands import queries
+from cluster.bus.commands import queries, replicated
 from cluster.bus.commands.call import Call
 from cluster.bus.commands.nodes import require_saved
 from cluster.bus.core import machine, node_lines, ownership
@@ -153,6 +153,7 @@ class Service:
             wires = self._network.wires
             return BusStatus(self._served_at, len(wires), sum(wire.memory_bytes for wire in wires))
         if request["op"] == "execute":
+            self._report(request["status"])
             return self._execute(Call(*request["call"]), request["wait_seconds"])
         if request["op"] == "publish":
             for published in request["messages"]:
@@ -162,6 +163,9 @@ class Service:
             if request["reload_tls"]:
                 with contextlib.suppress(TlsError):  # logged; the router has just loaded the same
                     self._network.tls = TlsContexts.load(request["values"])
+        elif request["op"] == "follow":
+            for notice in request["notices"]:
+                replicated.follow(state, notice)
         elif request["op"] == "adopt":
             slots = request["populated_slots"]
             ownership.adopt_keys(state, (n for n in slots if not self._initial_slots >> n & 1))

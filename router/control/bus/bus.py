@@ -23,6 +23,7 @@ from cluster.bus.runtime.messages import (
     BusStatus,
     Configure,
     Execute,
+    Follow,
     Publish,
     Report,
     ResetStats,
@@ -168,6 +169,10 @@ class Bus:
             self._wakes_at = time.monotonic() + seconds
             self._report_now()
 
+    def follow(self, notices: list[list[bytes]]) -> None:
+        """Pass on the cluster commands of the primary's replication stream."""
+        self._notify(Follow(op="follow", notices=notices))
+
     def reset_stats(self) -> None:
         self._notify(ResetStats(op="reset-stats"))
 
@@ -191,8 +196,8 @@ class Bus:
         try:
             async with asyncio.timeout(RESTART_SECONDS_MAX):
                 await self.process.ready.wait()
-            self._report_now()
-            request = Execute(op="execute", call=list(call), wait_seconds=wait)
+            status = list(self._server_status())
+            request = Execute(op="execute", call=list(call), wait_seconds=wait, status=status)
             reply, error = await self._request(request)
         except (ControlClosed, TimeoutError):
             raise CommandError(UNAVAILABLE) from None
@@ -206,7 +211,11 @@ class Bus:
 
     async def _has_keys(self, call: Call) -> bool:
         if call.name == b"SETSLOT" and call.args[3].upper() == b"NODE":
-            return any(await self._role.data.key_counts([slot_of(call.args[2])]))
+            slot, view = slot_of(call.args[2]), self.view
+            stays = call.args[4:5] == [view.nodes[view.myself].id.encode()]
+            may_leave = view.owner(slot) == view.myself or slot in dict(view.importing)
+            matters = slot in dict(view.migrating) or (may_leave and not stays)
+            return matters and any(await self._role.data.key_counts([slot]))
         if call.name in (b"FLUSHSLOTS", b"REPLICATE", b"RESET"):
             return any(await self._role.data.key_counts())
         return False

@@ -12,6 +12,8 @@ from typing import Any
 from actors.ipc.control import ControlClosed, ControlFailure, Message
 from router.control.supervisor.child import Child
 
+PROMPT_SECONDS = 0.02
+
 _log = logging.getLogger("shardis")
 
 
@@ -61,6 +63,7 @@ async def answered(
 ) -> None:
     """Wait until every process has answered that is awaited; that may change meanwhile."""
     deadline = None if timeout_seconds is None else time.monotonic() + timeout_seconds
+    is_prompt = True
     while True:
         waiting = {
             answer
@@ -70,6 +73,10 @@ async def answered(
         left = None if deadline is None else deadline - time.monotonic()
         if not waiting or (left is not None and left <= 0):
             return
+        if is_prompt:  # most answers come at once, and are not worth a task and a wake-up each
+            is_prompt = False
+            await asyncio.wait(waiting, timeout=min(left or PROMPT_SECONDS, PROMPT_SECONDS))
+            continue
         health_changed.clear()
         changed = asyncio.ensure_future(health_changed.wait())
         await asyncio.wait({*waiting, changed}, timeout=left, return_when=asyncio.FIRST_COMPLETED)

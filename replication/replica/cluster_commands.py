@@ -1,0 +1,56 @@
+"""The cluster commands that Redis 8 and Valkey 9 primaries propagate.
+
+Those that delete slots become SHARDIS.TRIMSLOTS, which runs in every shard. The others are
+*notices*: they change no data, and go to the cluster bus (cluster/bus/commands/replicated.py).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Final
+
+from cluster.slot_arguments import slot_of
+from protocol.errors import CommandError
+from replication.replica.errors import BadData, printable
+
+NAMES: Final = (b"CLUSTER", b"TRIMSLOTS")
+NOTICES: Final = "cluster-notices"
+"""The control message that carries them to the router."""
+
+Notice = list[bytes]
+"""The arguments after CLUSTER."""
+
+
+def translate(args: list[bytes]) -> tuple[list[bytes] | None, Notice | None]:
+    """A command for all shards, or a notice, or neither. Raises BadData."""
+    match [*map(bytes.upper, args[:2]), *args[2:]]:
+        case [b"TRIMSLOTS", b"RANGES", count, *ends] if ends and _is_half(count, len(ends)):
+            return _trim(ends), None
+        case [b"CLUSTER", b"FLUSHSLOT", slot, *_]:
+            return _trim([slot, slot]), None
+        case [b"CLUSTER", b"SETSLOT" | b"SYNCSLOTS" as name, *rest]:
+            return None, [name, *rest]
+    raise BadData(f"unsupported command '{printable(b' '.join(args[:2]))}'")
+
+
+def _is_half(count: bytes, length: int) -> bool:
+    return length % 2 == 0 and count == b"%d" % (length // 2)
+
+
+def _trim(ends: list[bytes]) -> list[bytes]:
+    try:
+        return [b"SHARDIS.TRIMSLOTS", *(b"%d" % slot_of(end) for end in ends)]
+    except CommandError:
+        raise BadData("invalid slot in a command that deletes slots") from None
+
+
+def notices_of_sync(aux: Iterable[tuple[bytes, bytes]]) -> list[Notice]:
+    """After a full sync, only the imports that its RDB file records are still in progress."""
+    notices = [[b"RESYNCED"]]
+    for name, value in aux:
+        if name == b"cluster-asm-task":
+            notices.append([b"SYNCSLOTS", b"CONF", b"ASM-TASK", value])
+        elif name == b"slot-import":
+            job, *ends = value.split()
+            notices.append([b"SYNCSLOTS", b"ESTABLISH", b"NAME", job, b"SLOTSRANGE", *ends])
+    return notices
