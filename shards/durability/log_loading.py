@@ -165,6 +165,16 @@ class LogLoading:
         if truncated:
             self._truncate(part, valid, in_multi, is_last)
 
+    def _step(self, replay: Replay) -> bool:
+        """Scripts in an old AOF write even if clients may not, as on a read-only replica."""
+        scripts = self._runner.context.scripts
+        refusals = scripts.refused_writes, scripts.refused_data
+        scripts.refused_writes = scripts.refused_data = None
+        try:
+            return replay.step(LOAD_STEP_US)
+        finally:
+            scripts.refused_writes, scripts.refused_data = refusals
+
     async def _load_preamble(self, part: Part, data: mmap.mmap) -> int:
         """Load the RDB file that a log may begin with; where it ends."""
         logger.info("Reading RDB base file on AOF loading...")
@@ -190,7 +200,7 @@ class LogLoading:
     async def _replay(self, part: Part, replay: Replay, data: mmap.mmap) -> None:
         given_back = 0
         try:
-            while not replay.step(LOAD_STEP_US):
+            while not self._step(replay):
                 await self._pause(replay.offset)
                 if replay.offset - given_back > GIVEN_BACK_BYTES:
                     end = replay.offset // mmap.PAGESIZE * mmap.PAGESIZE

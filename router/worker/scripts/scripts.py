@@ -226,6 +226,8 @@ class Attempt:
     async def _answer(self, id: int, args: list[bytes] | None, resp: int) -> bytes:
         """The reply of a command of the script; b"": it has only let others run."""
         if args is None:
+            if self.scripts.is_busy:  # as in Redis, TIME advances only here
+                self.session.freeze()
             await asyncio.sleep(0)
             return b""
         answer = await self._run(self.table.by_id[id], args, resp)
@@ -260,8 +262,6 @@ class Attempt:
         """A command that concerns no key: PING, SELECT, TIME."""
         reply = Reply(resp)
         self.session.resp = resp
-        if self.scripts.is_busy:
-            self.session.freeze()
         assert command.handler is not None
         started = time.perf_counter_ns()
         try:

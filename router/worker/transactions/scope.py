@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from dataclasses import dataclass, field
+from functools import cached_property
 from typing import Any, Final
 
 from protocol.commands import Command, F, Response
@@ -160,14 +161,22 @@ class Shards(Caller):
         transaction = self.transaction
         return await (transaction.write if F.WRITE in command.flags else transaction.run)(steps)
 
+    @cached_property
+    def _one_request(self) -> asyncio.Lock:
+        """Callers may gather several `run`s, but a transaction awaits one request at a time."""
+        return asyncio.Lock()
+
     async def run(self, shard: int, args: Sequence[bytes]) -> bytes:
         """The raw reply of one command, inside the transaction once that has its locks."""
         if self.transaction.is_granted:
-            return (await self.transaction.run([(shard, args)]))[0]
+            async with self._one_request:
+                return (await self.transaction.run([(shard, args)]))[0]
         return await self.shard_client.call(shard, args, self)
 
     async def everywhere(self, args: Sequence[Sequence[bytes]]) -> bytes:
         """Run a command on each shard; the first error, or the first reply. Raises CommandError."""
+        if self.transaction.is_granted:  # without `require`, or a busy script would refuse itself
+            return merge(Response.ALL_SUCCEEDED, await self.transaction.run(list(enumerate(args))))
         self.shard_client.require(range(self.count))
         replies = await asyncio.gather(*(self.run(shard, one) for shard, one in enumerate(args)))
         return merge(Response.ALL_SUCCEEDED, replies)

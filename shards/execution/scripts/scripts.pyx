@@ -376,6 +376,8 @@ cdef class ShardScripts(Caller):
         return CALL_DONE
 
     cdef bint interrupt(self, Machine *m) noexcept:
+        if m.flags & SCRIPT_BUSY:       # as in Redis, TIME advances only here
+            self.session.freeze()
         if self.attempt is not None and self.attempt.is_slow(self.busy_ms):
             return True
         return self.is_killed(m)
@@ -427,8 +429,6 @@ cdef class ShardScripts(Caller):
             self.session_turn = self.turn
             session.freeze(self.runner.shard.store.now_ms)
             session.come_by(<Session>self.inner.session if self.inner.session != NULL else None)
-        if m.flags & SCRIPT_BUSY:
-            session.freeze()
         session.database = self.inner.database
         self._run_in_session(id, m.raw.data, m.resp, &m.reply)
         self.inner.database = session.database
