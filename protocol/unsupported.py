@@ -24,7 +24,7 @@ COMMANDS: Final = frozenset(
     {
         *ARRAY_COMMANDS,
         *VECTOR_SET_COMMANDS,
-        *("client|import-source", "clusterscan", "increx", "trimslots"),
+        *("client|import-source", "clusterscan", "trimslots"),
         *("cluster|flushslot", "cluster|migration", "cluster|syncslots"),
         "commandlog",
         *(f"commandlog|{name}" for name in ("get", "help", "len", "reset")),

@@ -75,6 +75,7 @@ STRING_CASES = (
     Case("INCR", f"INCR key:{R}", (INTEGERS,)),
     Case("INCRBY", f"INCRBY key:{R} 7", (INTEGERS,)),
     Case("INCRBYFLOAT", f"INCRBYFLOAT key:{R} 0.5", (INTEGERS,)),
+    Case("INCREX", f"INCREX key:{R} BYINT 1 UBOUND 1000000000 EX 1000 ENX", (INTEGERS,)),
     Case("LCS", f"LCS key:{R} other", (TEXTS, Fill("SET other a-quick-dog-jumps-over-it", 1))),
     Case("MGET", f"MGET {words('key:' + R, 10)}", (KEYS,)),
     Case("MSET", "MSET " + words(f"key:{R} value", 10), (KEYS,)),

@@ -8,9 +8,8 @@ from persistence.rdb.dialect cimport RDB_STREAM_LISTPACKS_4, RDB_STREAM_LISTPACK
 from persistence.rdb.encode cimport RDB_STREAM_LISTPACKS, RDB_STREAM_LISTPACKS_3
 from persistence.rdb.packs cimport read_pack
 from persistence.rdb.reader cimport (
-    Reader, Text, read_length, read_string, swapped64, take, text_free,
+    Reader, Text, read_claim, read_length, read_string, swapped64, take, text_free,
 )
-from persistence.rdb.skip cimport skip_producers
 from protocol.native cimport load64
 from shards.keyspace.store cimport Store, store_pool
 from shards.memory.allocation cimport Pool
@@ -18,6 +17,10 @@ from shards.types.idtree cimport Id, id_compare, idtree_insert
 from shards.types.kinds cimport ENCODING_STREAM
 from shards.types.listpack cimport (
     Element, Listpack, element_integer, listpack_first, listpack_free, listpack_get, listpack_next,
+)
+from shards.types.producers cimport (
+    DEFAULT_DURATION, DEFAULT_MAXSIZE, producers_add_record, producers_add_settings,
+    producers_set_counters,
 )
 from shards.types.stream cimport (
     ENTRY_DELETED, ENTRY_SAME_FIELDS, Consumer, Group, Pending, Stream, stream_add_consumer,
@@ -290,6 +293,30 @@ cdef bint decode_groups(Pool *pool, Stream *stream, uint8_t type, Reader *reader
     return not reader.failed
 
 
+cdef void decode_producers(Pool *pool, Stream *stream, Reader *reader) noexcept nogil:
+    """The XADD IDMP state that ends every stream of Redis 8.6 or later, whether used or not."""
+    cdef uint64_t duration = read_length(reader)
+    cdef uint64_t maxsize = read_length(reader)
+    cdef uint64_t producers = read_claim(reader)
+    cdef uint64_t records, added, duplicates
+    cdef Text producer, token
+    if duration != DEFAULT_DURATION or maxsize != DEFAULT_MAXSIZE:
+        producers_add_settings(pool, stream, duration, maxsize)
+    while producers and read_string(reader, &producer):
+        producers -= 1
+        records = read_claim(reader)
+        while records and read_string(reader, &token):
+            records -= 1
+            producers_add_record(
+                pool, stream, producer.data, producer.n, token.data, token.n, read_id(reader))
+            text_free(&token)
+        text_free(&producer)
+    added = read_length(reader)
+    duplicates = read_length(reader)
+    if added or duplicates:
+        producers_set_counters(pool, stream, added, duplicates)
+
+
 cdef bint decode_stream(Store *store, uint32_t database, uint8_t type, Reader *reader,
                         Decoded *decoded) noexcept nogil:
     cdef Pool *pool = store_pool(store, database)
@@ -315,7 +342,7 @@ cdef bint decode_stream(Store *store, uint32_t database, uint8_t type, Reader *r
     if reader.failed or not decode_groups(pool, stream, type, reader):
         return False
     if type >= RDB_STREAM_LISTPACKS_4:
-        skip_producers(reader)
+        decode_producers(pool, stream, reader)
     return not reader.failed
 
 

@@ -21,9 +21,12 @@ from protocol.numbers import parse_int64
 from protocol.reply import Reply
 from protocol.strategies import PerStream
 from shards.arguments.options import INT64_MAX, INT64_MIN, int64, word
+from shards.commands.stream_claims import watch
+from shards.commands.stream_producers import Producers, content_token
 from shards.commands.stream_references import POLICIES, References
 from shards.lane.effects import GROUP_STATE
 from shards.views.stream import HIGHEST, LOWEST, StreamView, fits, node_entries_max
+from shards.views.stream_search import idlest
 
 if TYPE_CHECKING:
     from shards.lane.context import Context
@@ -39,6 +42,7 @@ TRIM_NODES = 100  # how many nodes' worth of entries an approximate trim may tak
 TRIM_ENTRIES = 10_000  # the same without a limit of entries in a node
 TRIM_ENTRIES_MAX = 1_000_000
 INFO_ENTRIES = 10
+PRODUCER_OPTIONS = {b"IDMP": 2, b"IDMPAUTO": 1}  # and how many arguments they take
 
 # What Redis counts as a change, but tells nobody of.
 
@@ -57,9 +61,9 @@ NO_KEY_FOR_GROUP = (
     b"ERR The XGROUP subcommand requires the key to exist. Note that for CREATE you may want to "
     b"use the MKSTREAM option to create an empty stream automatically."
 )
-DOLLAR_IN_GROUP = (
-    b"ERR The $ ID is meaningless in the context of XREADGROUP: you want to read the history of "
-    b"this consumer by specifying a proper ID, or use the > ID to get new messages. The $ ID "
+LAST_IN_GROUP = (
+    b"ERR The %s ID is meaningless in the context of XREADGROUP: you want to read the history of "
+    b"this consumer by specifying a proper ID, or use the > ID to get new messages. The %s ID "
     b"would just return an empty result set."
 )
 NEW_WITHOUT_GROUP = (
@@ -67,6 +71,7 @@ NEW_WITHOUT_GROUP = (
     b"<consumer> option."
 )
 ONLY_IN_GROUP = b"ERR The %s option is only supported by XREADGROUP. You called XREAD instead."
+PRODUCER_WITH_ID = b"ERR syntax error, IDMP/IDMPAUTO can be used only with auto-generated IDs"
 BUSY_GROUP = b"BUSYGROUP Consumer Group name already exists"
 
 READ = Keys(1, flags="RO access")
@@ -171,6 +176,9 @@ class Trimming:
     strategy_at: int = 0  # the index of MAXLEN or MINID
     policy: bytes = b""  # KEEPREF, DELREF or ACKED
     last_trimmed: StreamId | None = None  # set by a trim with DELREF or ACKED
+    producer_at: int = 0  # XADD: the index of IDMP or IDMPAUTO
+    producer: bytes = b""
+    token: bytes = b""  # IDMP's idempotent ID
 
     @property
     def is_rewritten(self) -> bool:
@@ -209,6 +217,21 @@ class Trimming:
         return words
 
 
+def parse_producer(found: Trimming, args: list[bytes], index: int) -> int:
+    """Read IDMP or IDMPAUTO; returns the index of its last argument. Raises CommandError."""
+    option = word(args[index])
+    if found.producer:
+        raise CommandError(b"ERR syntax error, IDMP/IDMPAUTO specified multiple times")
+    found.producer_at, found.producer = index, args[index + 1]
+    if not found.producer:
+        raise CommandError(b"ERR syntax error, %s requires a non-empty producer ID" % option)
+    if option == b"IDMP":
+        found.token = args[index + 2]
+        if not found.token:
+            raise CommandError(b"ERR syntax error, IDMP requires a non-empty idempotent ID")
+    return index + PRODUCER_OPTIONS[option]
+
+
 def parse_trimming(ctx: Context, args: list[bytes], adding: bool) -> Trimming:
     """Read the options of XADD, up to its id, or of XTRIM. Raises CommandError."""
     found = Trimming()
@@ -244,10 +267,12 @@ def parse_trimming(ctx: Context, args: list[bytes], adding: bool) -> Trimming:
             found.policy = option
         elif adding and option == b"NOMKSTREAM":
             found.create = False
-        elif adding and ctx.replaying and option in (b"IDMP", b"IDMPAUTO") and more > 2:
-            index += 2 if option == b"IDMP" else 1  # Redis 8 has already dropped duplicates
+        elif adding and more >= PRODUCER_OPTIONS.get(option, len(args)):
+            index = parse_producer(found, args, index)
         elif adding:
             given_id(args[index])  # a word that is no option must be the id
+            if found.producer and not ctx.replaying:
+                raise CommandError(PRODUCER_WITH_ID)
             break
         else:
             raise CommandError(SYNTAX)
@@ -319,6 +344,16 @@ def xadd(ctx: Context, args: list[bytes], reply: Reply) -> None:
     if view is None and not trimming.create:
         reply.null()
         return
+    token = trimming.producer and (trimming.token or content_token(items))
+    if token and view is not None and None in given:
+        producers = Producers(ctx, view, key)
+        original = producers.find(trimming.producer, token)
+        # Redis 8 propagates a new entry with its ID, and a duplicate with "*".
+        if original is not None or ctx.replaying:
+            producers.count_duplicate()
+            ctx.changed(key, GROUP_STATE)
+            reply.bulk(shown(original or view.last_id))
+            return
     last = LOWEST if view is None else view.last_id
     if last == HIGHEST:
         raise CommandError(EXHAUSTED)
@@ -331,13 +366,17 @@ def xadd(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
     view.append(id, items)
     trimmed = trimming.apply(view)
-    if trimming.is_rewritten or None in given:
+    if trimming.is_rewritten or None in given or token:
         logged = trimming.logged(view, args)
         if None in given:
             logged[trimming.id_at] = shown(id)
+        if token:
+            del logged[trimming.producer_at : trimming.producer_at + (3 if trimming.token else 2)]
         ctx.propagate(logged)
     else:
         ctx.propagate_raw()
+    if token:
+        Producers(ctx, view, key).add(trimming.producer, token, id)
     ctx.changed(key, b"xadd")
     if trimmed:
         ctx.notify(key, b"xtrim")
@@ -513,6 +552,7 @@ class Reading:
     acknowledged: bool = False  # NOACK
     keys_at: int = 0  # the place of the first key
     deadline_ms: int | None = None  # BLOCK; 0: none
+    idle_ms: int | None = None  # CLAIM
 
 
 def timeout_ms(ctx: Context, argument: bytes) -> int:
@@ -569,6 +609,15 @@ def parse_reading(ctx: Context, args: list[bytes], grouped: bool) -> Reading:
                 raise CommandError(ONLY_IN_GROUP % b"GROUP")
             found.group, found.consumer = args[index + 1], args[index + 2]
             index += 2
+        elif option == b"CLAIM" and more:
+            if not grouped:
+                raise CommandError(ONLY_IN_GROUP % b"CLAIM")
+            index += 1
+            found.idle_ms = int64(
+                args[index], b"ERR min-idle-time is not an integer or out of range"
+            )
+            if found.idle_ms < 0:
+                raise CommandError(b"ERR min-idle-time must be a positive integer")
         elif option == b"NOACK":
             if not grouped:
                 raise CommandError(ONLY_IN_GROUP % b"NOACK")
@@ -718,8 +767,8 @@ def xreadgroup(ctx: Context, args: list[bytes], reply: Reply) -> None:
     asked: list[tuple[bytes, StreamView, StreamId]] = []
     for key, argument in zip(reading.keys, reading.ids, strict=True):
         view = open_group(ctx, key, group, b" in XREADGROUP with GROUP option")
-        if text(argument) == b"$":
-            raise CommandError(DOLLAR_IN_GROUP)
+        if text(argument) in (b"$", b"+"):
+            raise CommandError(LAST_IN_GROUP % (text(argument), text(argument)))
         id = HIGHEST if text(argument) == b">" else strict_id(argument)
         asked.append((key, view, id))
 
@@ -731,10 +780,15 @@ def xreadgroup(ctx: Context, args: list[bytes], reply: Reply) -> None:
         history = id != HIGHEST
         top = None if history else view.top()
         serve = history or (top is not None and top > view.group_position(group)[0])
+        idle = []
+        if reading.idle_ms is not None and not history:
+            idle = idlest(view, group, ctx.now_ms - reading.idle_ms, reading.count)
+            if not (serve or idle) and reading.deadline_ms is not None:
+                watch(ctx, key, group, reading.idle_ms)
         made = see_consumer(ctx, view, key, group, consumer)
         if made and reading.acknowledged:
             ctx.propagate([b"XGROUP", b"CREATECONSUMER", key, group, consumer])
-        if not serve:
+        if not (serve or idle):
             continue
         served += 1
         if body is reply:
@@ -742,6 +796,8 @@ def xreadgroup(ctx: Context, args: list[bytes], reply: Reply) -> None:
         reply_key(body, key)
         if history:
             read_history(ctx, view, body, key, reading, following(id))
+        elif reading.idle_ms is not None:
+            read_claiming(ctx, view, body, key, reading, idle, has_new=serve)
         else:
             read_new(ctx, view, body, key, reading)
     if not served:
@@ -751,7 +807,40 @@ def xreadgroup(ctx: Context, args: list[bytes], reply: Reply) -> None:
         reply.raw(body.take())
 
 
-def read_new(ctx: Context, view: StreamView, reply: Reply, key: bytes, reading: Reading) -> None:
+def read_claiming(
+    ctx: Context,
+    view: StreamView,
+    reply: Reply,
+    key: bytes,
+    reading: Reading,
+    idle: list[tuple[int, StreamId, int]],
+    *,
+    has_new: bool,
+) -> None:
+    """Idle entries first, then new ones. Each also shows its idle time and earlier deliveries."""
+    group, consumer = reading.group, reading.consumer
+    assert group is not None
+    rows = [(id, ctx.now_ms - delivered_ms, deliveries) for delivered_ms, id, deliveries in idle]
+    for id, _, deliveries in rows:
+        view.claim(group, consumer, id, ctx.now_ms, min(deliveries + 1, INT64_MAX), ctx.now_ms)
+        log_claim(ctx, view, key, group, consumer, id, ctx.now_ms, min(deliveries + 1, INT64_MAX))
+    ctx.changed(key, GROUP_STATE, len(rows))
+    if has_new and not 0 < reading.count == len(rows):
+        rest = replace(reading, count=reading.count and reading.count - len(rows))
+        rows += [(id, 0, 0) for id in read_new(ctx, view, Reply(), key, rest)]
+    reply.array(len(rows))
+    entry = Reply(reply.resp)
+    for id, idle_ms, deliveries in rows:
+        view.reply_one(entry, id, id)
+        reply.array(4)
+        reply.raw(entry.take().removeprefix(b"*2\r\n"))
+        reply.integer(min(idle_ms, INT64_MAX))
+        reply.integer(signed(deliveries))
+
+
+def read_new(
+    ctx: Context, view: StreamView, reply: Reply, key: bytes, reading: Reading
+) -> list[StreamId]:
     group, consumer = reading.group, reading.consumer
     assert group is not None
     ids = view.read_new(reply, group, consumer, reading.count, reading.acknowledged, ctx.now_ms)
@@ -761,6 +850,7 @@ def read_new(ctx: Context, view: StreamView, reply: Reply, key: bytes, reading: 
         for id in ids:
             log_claim(ctx, view, key, group, consumer, id, ctx.now_ms, 1, last=id)
     ctx.changed(key, GROUP_STATE)
+    return ids
 
 
 def read_history(
@@ -1308,7 +1398,8 @@ def xinfo_stream(ctx: Context, args: list[bytes], reply: Reply) -> None:
             if count < 0:
                 count = INFO_ENTRIES
 
-    reply.map(9 if full else 10)
+    producers = Producers(ctx, view, args[2]).describe()
+    reply.map((9 if full else 10) + len(producers))
     reply.bulk(b"length")
     reply.integer(view.length)
     reply.bulk(b"radix-tree-keys")
@@ -1323,6 +1414,9 @@ def xinfo_stream(ctx: Context, args: list[bytes], reply: Reply) -> None:
     reply.integer(signed(view.entries_added))
     reply.bulk(b"recorded-first-entry-id")
     reply.bulk(shown(view.first_id))
+    for field, number in producers.items():
+        reply.bulk(field)
+        reply.integer(number)
     if full:
         reply.bulk(b"entries")
         view.reply_range(reply, LOWEST, HIGHEST, count)

@@ -37,6 +37,7 @@ from shards.types.idtree cimport (
     idtree_count, idtree_seek, idtree_seek_first, idtree_seek_last,
 )
 from shards.types.listpack cimport Element
+from shards.types.producers cimport producers_find
 from shards.types.stream cimport (
     READ_UNKNOWN, TRIM_ID, TRIM_LENGTH, TRIM_NONE, Consumer, Group, NamePlace, Pending, Stream,
     Trim, before_consumer, before_group, group_consumer, group_lag, id_decrement, id_increment,
@@ -811,11 +812,16 @@ cdef int xinfo_groups(Shard *shard, const Argv *argv, Buffer *out) noexcept:
     cdef NamePlace place = NamePlace(0, 0)
     cdef const Group *group
     cdef int64_t lag
+    cdef const Group *hidden
     if stream == NULL:
         return NATIVE_DECLINED
-    reply_header(out, c"*", stream.groups.count)
+    hidden = producers_find(stream)
+    reply_header(out, c"*", stream.groups.count - (hidden != NULL))
     group = <const Group *>names_next(&stream.groups, &place)
     while group != NULL:
+        if group == hidden:
+            group = <const Group *>names_next(&stream.groups, &place)
+            continue
         reply_map(out, shard.resp, 6)
         reply_bulk(out, b"name", 4)
         reply_bulk(out, group.named.name, group.named.length)

@@ -1,4 +1,4 @@
-"""XNACK, and the records of idempotent producers that Redis 8 puts in its AOF and stream.
+"""XNACK, which releases pending entries.
 
 RDB 11 needs an owner for every pending entry, so released entries belong to the consumer "".
 """
@@ -93,21 +93,3 @@ def xnack(ctx: Context, args: list[bytes], reply: Reply) -> None:
         released += 1
     ctx.changed(key, GROUP_STATE, released)
     reply.integer(released)
-
-
-@command("XCFGSET", arity=-2, flags=F.WRITE | F.FAST, keys=UPDATE, group="stream")
-def xcfgset(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Skip a stream's deduplication settings in an AOF or a replication stream. O(1)"""
-    skip_producer_state(ctx, reply)
-
-
-@command("XIDMPRECORD", arity=5, flags=F.WRITE | F.DENYOOM | F.FAST, keys=UPDATE, group="stream")
-def xidmprecord(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Skip a producer's deduplication record in an AOF or a replication stream. O(1)"""
-    skip_producer_state(ctx, reply)
-
-
-def skip_producer_state(ctx: Context, reply: Reply) -> None:
-    if not ctx.replaying:
-        raise CommandError(b"ERR idempotent stream producers are not supported")
-    reply.ok()

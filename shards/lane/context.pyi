@@ -18,6 +18,8 @@ class Settings:
     lfu_decay_time: int
     proto_max_bulk_len: int
     rdbcompression: bool
+    stream_idmp_duration: int
+    stream_idmp_maxsize: int
     active_expire: bool  # DEBUG SET-ACTIVE-EXPIRE
     skip_checksum_validation: bool  # DEBUG SET-SKIP-CHECKSUM-VALIDATION
     lazyfree_lazy_expire: bool

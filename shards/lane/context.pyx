@@ -42,6 +42,8 @@ class Settings:
         self.lfu_decay_time = 1
         self.proto_max_bulk_len = 512 << 20
         self.rdbcompression = True
+        self.stream_idmp_duration = 100
+        self.stream_idmp_maxsize = 100
         self.active_expire = True
         self.skip_checksum_validation = False
         self.lazyfree_lazy_expire = False

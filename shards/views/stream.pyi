@@ -73,6 +73,7 @@ class StreamView(View):
     ) -> bool:
         """The first entry of a range, or the last; False: there is none, and no reply."""
 
+    # `group_count` and `groups` leave out the reserved group of shards/types/producers.
     # Groups. O(log n) but for the lists; entries_read is -1 or None while it is not known
     @property
     def group_count(self) -> int: ...

@@ -44,6 +44,7 @@ from shards.types.idtree cimport (
     idtree_seek_last,
 )
 from shards.types.listpack cimport Element, listpack_skip, listpack_text
+from shards.types.producers cimport producers_find
 from shards.types.stream cimport (
     ENTRY_SAME_FIELDS,
     READ_UNKNOWN,
@@ -442,7 +443,7 @@ cdef class StreamView:
 
     @property
     def group_count(self):
-        return self.stream().groups.count
+        return self.stream().groups.count - (producers_find(self.stream()) != NULL)
 
     def has_group(self, bytes name not None):
         return stream_group(self.stream(), PyBytes_AS_STRING(name),
@@ -463,6 +464,8 @@ cdef class StreamView:
             group = <const Group *>names_next(&stream.groups, &place)
             if group == NULL:
                 return found
+            if group == producers_find(stream):
+                continue
             known = group_lag(stream, group, &lag)
             found.append((
                 PyBytes_FromStringAndSize(group.named.name, <Py_ssize_t>group.named.length),

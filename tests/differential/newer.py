@@ -78,6 +78,22 @@ def strings(rng: Random) -> Call:
     return rng.choice(calls)
 
 
+def counters(rng: Random) -> Call:
+    key, is_float = rng.choice(KEYS), rng.random() < 0.3
+    numbers: Call = [0, 1, -3, 7, 20, *((0.1, "1e20", "inf") if is_float else (-(1 << 63),))]
+    options: list[Call] = [
+        ["BYFLOAT" if is_float else "byint", rng.choice(numbers)],
+        *([name, rng.choice(numbers)] for name in ("LBOUND", "UBOUND")),
+        ["SATURATE"],
+        expiry(rng, ["PERSIST"], ["PXAT", 1]),
+        maybe(rng, "ENX"),
+    ]
+    words = [word for option in rng.sample(options, rng.randrange(6)) for word in option]
+    if rng.random() < 0.8:
+        return damaged(rng, ["INCREX", key, *words])
+    return rng.choice([["DEL", key], ["PEXPIRETIME", key], ["GET", key]])
+
+
 def streams(rng: Random) -> Call:
     key, group = rng.choice(KEYS[:2]), rng.choice("gh")
     ids = [f"1-{rng.randrange(12)}" for _ in range(rng.randrange(1, 4))]
@@ -100,7 +116,7 @@ def streams(rng: Random) -> Call:
     return rng.choice(calls)
 
 
-FAMILIES: tuple[Callable[[Random], Call], ...] = (hashes, strings, streams)
+FAMILIES: tuple[Callable[[Random], Call], ...] = (hashes, strings, counters, streams)
 STATE: list[Call] = [
     call
     for key in KEYS

@@ -41,12 +41,6 @@ def test_xnack(shardis: Shardis, redis8: Oracle) -> None:
     compare(shardis, redis8, ["XNACK s g FAIL FORCE FORCE FORCE", "XAUTOCLAIM s g d 9999999 0"])
 
 
-def test_clients_cannot_rely_on_deduplication(shardis: Shardis) -> None:
-    with shardis.client() as client:
-        for line in ("XADD s IDMP p i * f v", "XCFGSET s IDMP-MAXSIZE 5", "XIDMPRECORD s p i 1-1"):
-            assert client.call(*line.split()).startswith(b"-ERR"), line
-
-
 def test_script_show_finds_a_script_on_any_shard(shardis: Shardis, valkey9: Oracle) -> None:
     lines = ["SCRIPT FLUSH", "SCRIPT SHOW", "SCRIPT SHOW x"]
     for key in "abcd":

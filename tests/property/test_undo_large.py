@@ -42,7 +42,8 @@ XGROUP CREATECONSUMER stream all c{few}; XGROUP DELCONSUMER stream few c; XACK s
 XREADGROUP GROUP few c COUNT {few} STREAMS stream >; XAUTOCLAIM stream all d 0 {n} COUNT {few}
 XREADGROUP GROUP all d COUNT {few} STREAMS stream >; XCLAIM stream few c 0 {n} FORCE LASTID {m}
 XREADGROUP GROUP all c COUNT {few} STREAMS stream {n}; XCLAIM stream all e 0 {n} {m}
-XNACK stream all FAIL IDS 1 {n}
+XNACK stream all FAIL IDS 1 {n}; XCFGSET stream IDMP-MAXSIZE 3; XIDMPRECORD stream p {few} {n}
+XADD stream IDMP p {few} * f v; XREADGROUP GROUP few e COUNT 2 CLAIM 0 STREAMS stream >
 APPEND string {text}; SETRANGE string {n} {text}; SETBIT string {n}1 1
 BITFIELD string INCRBY u16 {n} 7
 EXPIRE {key} 1000; PEXPIRE {key} 1000000; EXPIREAT {key} 1900000000; PERSIST {key}
@@ -113,6 +114,7 @@ def test_every_write_command_is_covered() -> None:
         "INCR",
         "INCRBY",
         "INCRBYFLOAT",
+        "INCREX",
         "DECR",
         "DECRBY",
         "PFADD",
@@ -120,13 +122,12 @@ def test_every_write_command_is_covered() -> None:
         "PFDEBUG",
     }
     whole_values = {"RESTORE", "RESTORE-ASKING", "MIGRATE", "FUNCTION"}
-    ignored = {"XCFGSET", "XIDMPRECORD"}  # accepted in logs, but they store nothing
     writes = {
         command.name.split("|")[0]
         for command in TABLE.table
         if F.WRITE in command.flags and F.INTERNAL not in command.flags
     }
-    assert writes - covered - small_values - whole_values - ignored == set()
+    assert writes - covered - small_values - whole_values == set()
 
 
 @pytest.mark.parametrize("native_lane", [True, False], ids=["native", "python"])

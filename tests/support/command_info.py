@@ -20,7 +20,7 @@ from tests.support.resp_client import Node, RespClient, parse
 NEWER_DATA_COMMANDS = (
     *("HEXPIRE", "HPEXPIRE", "HEXPIREAT", "HPEXPIREAT", "HPERSIST", "HTTL", "HPTTL"),
     *("HEXPIRETIME", "HPEXPIRETIME", "HGETEX", "HSETEX", "HGETDEL"),
-    *("DELEX", "DELIFEQ", "DIGEST", "MSETEX", "XDELEX", "XACKDEL"),
+    *("DELEX", "DELIFEQ", "DIGEST", "MSETEX", "XDELEX", "XACKDEL", "INCREX"),
 )
 BEYOND_72 = frozenset(
     {

@@ -38,6 +38,14 @@ def plain(node: Node) -> Any:
     return text
 
 
+def as_of_72(docs: dict[str, Any]) -> dict[str, Any]:
+    """Leave out the arguments that later versions have added."""
+    if "arguments" not in docs:
+        return docs
+    kept = [as_of_72(one) for one in docs["arguments"] if one.get("since", "") < "7.3"]
+    return {**docs, "arguments": kept}
+
+
 def shapes(reply: Node) -> dict[str, Any]:
     """The shape of each command and subcommand of a RESP3 reply to COMMAND DOCS."""
     found: dict[str, Any] = {}
@@ -47,7 +55,7 @@ def shapes(reply: Node) -> dict[str, Any]:
             walk(docs.pop("subcommands", {}))
             history = [[version, bool(text)] for version, text in docs.get("history", [])]
             told = {field: bool(docs[field]) for field in PROSE if field in docs}
-            found[name] = {**docs, **told, "history": history}
+            found[name] = as_of_72({**docs, **told, "history": history})
 
     walk(plain(reply))
     return found

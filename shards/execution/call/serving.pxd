@@ -55,6 +55,7 @@ cdef class Serving:
     cdef public object on_answered      # called when a client at the port was answered; or None
     cdef int64_t announced_ms           # the deadline that on_deadline was called for; 0: none
     cdef list answered                  # sessions at the port that were, and go on
+    cdef readonly dict claim_waits      # see shards/commands/stream_claims.py
 
     # The command of `call` waits; `link` and `run` are a worker's, or LINK_PORT and the session's.
     cdef int block(self, const Call *call, const RunHeader *run, uint32_t link) except -1

@@ -26,6 +26,11 @@ class Serving:
         self, slots: bytes, moved: Callable[[int, Session], bytes] | None = None
     ) -> None:
         """These slots (a byte for each) have another shard: who waits for their keys is let go."""
+    @property
+    def claim_waits(self) -> dict[tuple[int, bytes, bytes], object]: ...
+    def is_awaited(self, database: int, name: bytes) -> bool: ...
+    def retry_group_readers(self, database: int, name: bytes) -> None:
+        """Run every XREADGROUP that is blocked on a key again, though it has no new entry."""
     def forget_link(self, link: int) -> None:
         """The worker has gone, and all its clients with it. O(waiters)"""
     def register(

@@ -106,6 +106,7 @@ cdef class Serving:
         self.transactions = {}
         self.tickets = {}
         self.answered = []
+        self.claim_waits = {}
 
     def __dealloc__(self):
         buffer_free(&self.reply)
@@ -481,6 +482,26 @@ cdef class Serving:
         self.serve(None)
         self.announced_ms = blocking_deadline(self.table)
         return self.announced_ms
+
+    def is_awaited(self, uint32_t database, bytes name not None):
+        cdef Key key = self.runner.keyspace.key(name, database)
+        return blocking_queue_of(self.table, database, &key) != NULL
+
+    def retry_group_readers(self, uint32_t database, bytes name not None):
+        cdef Key key = self.runner.keyspace.key(name, database)
+        cdef KeyQueue *queue = blocking_queue_of(self.table, database, &key)
+        cdef Place *place = queue.first if queue != NULL else NULL
+        cdef Waiter *waiter
+        cdef list owners = []
+        while place != NULL:
+            if place.waiter.on_removal:
+                owners.append(place.waiter.owner)
+            place = place.next
+        self.runner.start_batch()
+        for owner in owners:
+            waiter = blocking_find(self.table, owner)
+            if waiter != NULL:
+                self._try(waiter)
 
     def forget_link(self, uint32_t link):
         cdef Waiter *waiter

@@ -1,0 +1,43 @@
+"""Wakes clients blocked in XREADGROUP CLAIM once a pending entry has been idle long enough."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Final
+
+from shards.views.stream_search import has_idle
+
+if TYPE_CHECKING:
+    from shards.lane.context import Context
+
+ENTRIES_PER_TICK: Final = 20_000
+"""A group with more pending entries is checked less often, in proportion."""
+
+
+@dataclass(slots=True)
+class ClaimWait:
+    idle_ms: int  # the lowest that a blocked client has asked for
+    ticks_to_skip: int = 0
+
+
+def watch(ctx: Context, key: bytes, group: bytes, idle_ms: int) -> None:
+    """Note that a client may block on this group. O(1)"""
+    if ctx.serving is not None:
+        wait = ctx.serving.claim_waits.setdefault((ctx.database, key, group), ClaimWait(idle_ms))
+        wait.idle_ms = min(wait.idle_ms, idle_ms)
+
+
+def wake_claimers(ctx: Context, now_ms: int) -> None:
+    """Call on every cron tick. Clients that still find nothing call `watch` again."""
+    waits = ctx.serving.claim_waits
+    for (database, key, group), wait in list(waits.items()):
+        if not ctx.serving.is_awaited(database, key):
+            del waits[database, key, group]
+        elif wait.ticks_to_skip:
+            wait.ticks_to_skip -= 1
+        else:
+            found, visited = has_idle(ctx.keyspace, database, key, group, now_ms - wait.idle_ms)
+            wait.ticks_to_skip = visited // ENTRIES_PER_TICK
+            if found:
+                del waits[database, key, group]
+                ctx.serving.retry_group_readers(database, key)

@@ -1,0 +1,145 @@
+"""Deduplication for XADD IDMP. shards/types/producers.pxd describes how its state is stored.
+
+Every change is propagated as an XGROUP command, so a replica of any version can follow it.
+"""
+
+from __future__ import annotations
+
+import struct
+import sys
+from typing import TYPE_CHECKING, Final
+
+from xxhash import xxh3_64_intdigest, xxh3_128_digest
+
+from shards.types.producers import COUNTER_BASE, GROUP
+from shards.views.stream_search import lowest_suffix, names_from, sample_names
+
+if TYPE_CHECKING:
+    from shards.lane.context import Context
+    from shards.views.stream import StreamId, StreamView
+
+RECORD, SETTINGS = b"r", b"s"
+ENTRY_ID: Final = struct.Struct(">QQ")
+LIMITS: Final = struct.Struct(">II")
+EXPIRY_SAMPLE: Final = 4
+"""Records of any producer that each new record checks for expiry."""
+
+
+def content_token(items: list[bytes]) -> bytes:
+    """IDMPAUTO's idempotent ID: a hash of the fields and values, whatever the order of pairs."""
+    pairs = sorted(zip(items[::2], items[1::2], strict=True))
+    return xxh3_128_digest(b"".join(sized(field) + sized(value) for field, value in pairs))
+
+
+def sized(text: bytes) -> bytes:
+    return len(text).to_bytes(4, "big") + text
+
+
+def entry_of(record: bytes) -> StreamId:
+    ms, sequence = ENTRY_ID.unpack(record[-ENTRY_ID.size :].rjust(ENTRY_ID.size, b"\0"))
+    return ms, sequence
+
+
+class Producers:
+    """The idempotent producers of one stream, for the length of a command."""
+
+    def __init__(self, ctx: Context, view: StreamView, key: bytes) -> None:
+        self.ctx = ctx
+        self.view = view
+        self.key = key
+        self.exists = view.has_group(GROUP)
+        self.duration = ctx.settings.stream_idmp_duration
+        self.maxsize = ctx.settings.stream_idmp_maxsize
+        for name in self._names(SETTINGS, 1):
+            if len(name) == 1 + LIMITS.size:
+                self.duration, self.maxsize = LIMITS.unpack(name[1:])
+
+    def find(self, producer: bytes, token: bytes) -> StreamId | None:
+        """The entry that was added with this idempotent ID, unless that has expired. O(log n)"""
+        for record in self._names(RECORD + sized(producer) + sized(token), 1):
+            if not self._has_expired(record):
+                return entry_of(record)
+        return None
+
+    def add(self, producer: bytes, token: bytes, id: StreamId) -> None:
+        """Record an entry, and drop what exceeds the limits. O(maxsize)"""
+        self._count(added=1)
+        own = RECORD + sized(producer)
+        record = own + sized(token) + ENTRY_ID.pack(*id)
+        for stale in self._names(own + sized(token), 1):
+            self._remove(stale)
+        for name in sample_names(self.view, GROUP, xxh3_64_intdigest(record), EXPIRY_SAMPLE):
+            if name.startswith(RECORD) and self._has_expired(name):
+                self._remove(name)
+        count, oldest = lowest_suffix(self.view, GROUP, own, ENTRY_ID.size)
+        if count > self.maxsize:  # the directive was lowered
+            for name in sorted(self._names(own), key=entry_of)[: count + 1 - self.maxsize]:
+                self._remove(name)
+        elif count == self.maxsize and oldest:
+            self._remove(oldest)
+        self._insert(record)
+
+    def count_duplicate(self) -> None:
+        """This is a write, so that WAIT and WAITAOF after a retry cover the original entry."""
+        self._count(duplicates=1)
+
+    def configure(self, duration: int, maxsize: int) -> bool:
+        """Set the limits; a change also drops all records. Whether anything was written. O(n)"""
+        name = SETTINGS + LIMITS.pack(duration, maxsize)
+        if self._names(name, 1):
+            return False
+        added, duplicates = self._counters()
+        if self.exists and (duration, maxsize) != (self.duration, self.maxsize):
+            self.view.remove_group(GROUP)
+            self._log(b"DESTROY")
+            self.exists = False
+        if not self.exists:
+            self._count(added, duplicates)
+        self._insert(name)
+        return True
+
+    def describe(self) -> dict[bytes, int]:
+        """The fields for XINFO STREAM; none unless the stream has used deduplication. O(n)"""
+        if not self.exists:
+            return {}
+        live = [name for name in self._names(RECORD) if not self._has_expired(name)]
+        added, duplicates = self._counters()
+        return {
+            b"idmp-duration": self.duration,
+            b"idmp-maxsize": self.maxsize,
+            b"pids-tracked": len({name[: 5 + int.from_bytes(name[1:5], "big")] for name in live}),
+            b"iids-tracked": len(live),
+            b"iids-added": added,
+            b"iids-duplicates": duplicates,
+        }
+
+    def _names(self, prefix: bytes, count: int = sys.maxsize) -> list[bytes]:
+        return names_from(self.view, GROUP, prefix, count) if self.exists else []
+
+    def _has_expired(self, record: bytes) -> bool:
+        return entry_of(record)[0] + self.duration * 1000 <= self.ctx.now_ms
+
+    def _counters(self) -> tuple[int, int]:
+        duplicates, added = self.view.group_position(GROUP)[0] if self.exists else (0, 0)
+        return added % COUNTER_BASE, duplicates % COUNTER_BASE
+
+    def _count(self, added: int = 0, duplicates: int = 0) -> None:
+        before = self._counters()
+        position = (COUNTER_BASE | before[1] + duplicates, before[0] + added)
+        if self.exists:
+            self.view.set_group(GROUP, position, -1)
+        else:
+            self.view.add_group(GROUP, position)
+        self._log(b"SETID" if self.exists else b"CREATE", b"%d-%d" % position)
+        self.exists = True
+
+    def _insert(self, name: bytes) -> None:
+        self.view.add_consumer(GROUP, name, self.ctx.now_ms)
+        self._log(b"CREATECONSUMER", name)
+
+    def _remove(self, name: bytes) -> None:
+        self.view.remove_consumer(GROUP, name)
+        self._log(b"DELCONSUMER", name)
+
+    def _log(self, subcommand: bytes, *args: bytes) -> None:
+        self.ctx.propagate([b"XGROUP", subcommand, self.key, GROUP, *args])

@@ -1,0 +1,68 @@
+"""XREADGROUP CLAIM, against Redis 8."""
+
+from __future__ import annotations
+
+import re
+from random import Random
+from typing import Any
+
+import pytest
+
+from tests.support.datasets import ask
+from tests.support.fake_server import eventually
+from tests.support.resp_client import encode
+from tests.support.servers import Oracle, Shardis
+
+pytestmark = pytest.mark.usefixtures("ours_only")
+
+IDLE_AND_DELIVERIES = re.compile(rb":\d+\r\n(:\d+\r\n)")
+HOUR = 3_600_000
+
+
+@pytest.mark.parametrize("resp", [2, 3])
+def test_replies_match_redis_8(resp: int, shardis: Shardis, redis8: Oracle) -> None:
+    rng = Random(resp)
+    calls: list[list[Any]] = [["XGROUP", "CREATE", key, "g", 0, "MKSTREAM"] for key in "ab"]
+    for step in range(400):
+        key, id = rng.choice("ab"), f"1-{rng.randrange(1 + step // 6)}"
+        read = ["XREADGROUP", "GROUP", "g", rng.choice("cd"), *rng.choice(([], [], ["NOACK"]))]
+        read += ["COUNT", rng.randrange(4), "CLAIM", rng.choice((HOUR,) * 9 + (-1, "x"))]
+        choices = [
+            *[["XADD", key, "1-*", "f", "v"]] * 3,
+            *[["XCLAIM", key, "g", "e", 0, id, "TIME", 1000 - step, "JUSTID"]] * 3,
+            [*read, "STREAMS", key, rng.choice(">>>>0+")],
+            [*read, "STREAMS", "a", "b", ">", ">"],
+            ["XDEL", key, id] if rng.random() < 0.3 else ["XPENDING", key, "g"],
+        ]
+        calls.append(rng.choice(choices))
+    calls.append(["XREAD", "CLAIM", 1, "STREAMS", "a", 0])
+    with shardis.client(resp=resp) as ours, redis8.client(resp=resp) as theirs:
+        for call, *both in zip(calls, ours.pipeline(calls), theirs.pipeline(calls), strict=True):
+            one, other = (IDLE_AND_DELIVERIES.sub(rb"\1", reply) for reply in both)
+            assert one == other, call
+
+
+@pytest.mark.parametrize("keys", [["a"], ["a", "b"]], ids=["one shard", "two shards"])
+@pytest.mark.parametrize("cause", ["time", "XNACK"])
+def test_a_blocked_client_gets_an_entry_that_becomes_idle(
+    cause: str, keys: list[str], shardis: Shardis
+) -> None:
+    with shardis.client(60) as client, shardis.client(60) as plain, shardis.client(60) as blocked:
+        for key in keys:
+            ask(client, "XGROUP", "CREATE", key, "g", 0, "MKSTREAM")
+        streams = ["STREAMS", *keys, *">" * len(keys)]
+        ask(client, "XADD", "a", "1-1", "f", "v")
+        ask(client, "XREADGROUP", "GROUP", "g", "first", *streams)
+        plain.send(encode("XREADGROUP", "GROUP", "g", "plain", "BLOCK", 0, *streams))
+        eventually(lambda: "blocked_clients:1" in shardis.info("clients"))
+        idle_ms = 300 if cause == "time" else HOUR
+        blocked.send(
+            encode("XREADGROUP", "GROUP", "g", "second", "CLAIM", idle_ms, "BLOCK", 0, *streams)
+        )
+        if cause == "XNACK":
+            eventually(lambda: "blocked_clients:2" in shardis.info("clients"))
+            ask(client, "XNACK", "a", "g", "FAIL", "IDS", 1, "1-1")
+        assert b"1-1" in blocked.read_reply()
+        assert ask(client, "XPENDING", "a", "g", "-", "+", 1)[0][1] == b"second"
+        ask(client, "XADD", "a", "1-2", "f", "v")
+        assert b"1-2" in plain.read_reply()
