@@ -81,6 +81,7 @@ def command_for(suite: str, files: list[Path], options: argparse.Namespace) -> l
         "bind": "127.0.0.1",
         "pidfile": "redis.pid",
         "sched-batch": "no",  # as on a machine with a CPU for each process
+        "redis-version": "7.2.6",
         "shards": str(options.shards),
         "io-workers": str(options.workers),
     }

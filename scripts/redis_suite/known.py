@@ -62,6 +62,15 @@ FAILURES = {
         "The test sends `BLPOP` and `INFO` on two connections without waiting in between. With "
         "several workers, either can run first."
     ),
+    "oom-score-adj of background child": NO_FORK,
+    "client evicted due to large multi buf": (
+        "The test runs with the low `maxmemory-clients` that the failure of `client evicted due to "
+        "percentage of maxmemory` has left behind."
+    ),
+    "avoid client eviction when client is freed": (
+        "The test expects `PING` on one connection to finish after `GET` on others. A worker "
+        "answers `PING` without waiting for the shard."
+    ),
     "due to percentage of maxmemory.*tot_mem >=": (
         "The test reads `CLIENT LIST` without waiting for another connection's input to arrive."
     ),
@@ -88,9 +97,11 @@ FAILURES = {
     "^integration/aof-multi-part: .*count_message_lines": (
         "The test expects an error to be logged once, but several shards log it."
     ),
-    "^integration/aof(-multi-part)?:": (
-        "These units read and edit the AOF at Redis's path between restarts, but shardis splits it "
-        "into per-shard files. The failures have not been examined individually."
+    "^integration/aof-multi-part: .*(check_file_exist|share the same server dir)": FILE_LAYOUT,
+    "Truncate AOF to specific timestamp.*No such file": FILE_LAYOUT,
+    "Generate timestamp annotations|appendfilename contains whitespaces": FILE_LAYOUT,
+    "can start when no aof and no manifest|manifest contains the old AOF file name": (
+        "The test finds the files that an earlier test left behind when it failed. It passes alone."
     ),
     "^unit/shutdown:": FILE_LAYOUT,
     "Process title set": "The test expects the program to be named `redis-server`.",
@@ -101,7 +112,7 @@ FAILURES = {
     "LATENCY of expire events": "Large values are freed in the background, so no spike occurs.",
     "FLUSHDB ASYNC can reclaim memory": "The data takes less memory than the test expects.",
     "EVAL timeout with slow verbatim Lua script from AOF": (
-        "During `DEBUG LOADAOF`, other clients wait instead of getting `-LOADING`."
+        "During `DEBUG LOADAOF`, other clients wait or get `-BUSY`, not `-LOADING`."
     ),
     "is the memory limit honoured|only allkeys-|should only remove volatile": (
         "`used_memory` includes a fixed overhead per shard that `maxmemory` does not count."

@@ -46,6 +46,22 @@ proc pause_process pid {pause_router $pid; signal_children STOP $pid}
 proc resume_process pid {signal_children CONT $pid; resume_router $pid}
 """
 """The suite stops a server by its pid, which here is only the router's."""
+FORGET_SHARD_AOFS = """
+proc restore_plain_aof path {
+    set dir [expr {[file tail $path] eq "appendonlydir" ? [file dirname $path] : $path}]
+    set plain $dir/before-resharding/old/appendonlydir
+    if {[file exists $plain] && ![file exists $dir/appendonlydir]} {
+        file rename $plain $dir/appendonlydir
+    }
+    file delete -force {*}[glob -nocomplain -directory $dir shard-* shards.* before-resharding]
+}
+foreach name {create_aof_dir clean_aof_persistence} {
+    if {[info commands plain_$name] ne ""} {rename plain_$name ""}
+    rename $name plain_$name
+    proc $name path "restore_plain_aof \\$path; plain_$name \\$path"
+}
+"""
+"""Tests write a new AOF in the same directory, where the last server's per-shard AOFs would win."""
 
 
 class Shape(NamedTuple):
@@ -154,6 +170,8 @@ def prepare(checkout: Path, folder: Path, tests: list[Definition]) -> None:
     (folder / "tests/tmp").mkdir()
     with (folder / "tests/support/util.tcl").open("a") as helpers:
         helpers.write(PAUSE_WHOLE_SERVER)
+    with (folder / "tests/support/aofmanifest.tcl").open("a") as helpers:
+        helpers.write(FORGET_SHARD_AOFS)
     (folder / "src").mkdir()
     for name in TOOLS:
         (folder / "src" / name).symlink_to(str(oracles.tool(name)))
@@ -171,6 +189,7 @@ def _command(unit: str, port: int, timeout: int, shape: Shape) -> list[str]:
         *("--timeout", str(timeout // TESTS_PER_TIMEOUT), "--skipfile", "skipfile"),
         *("--tags", " ".join(f"-{tag}" for tag in known.SKIPPED_TAGS)),
         *("--config", "shards", str(shape.shards), "--config", "io-workers", str(shape.workers)),
+        *("--config", "redis-version", "7.2.6"),
         *("--config", "waitaof-forces-fsync", "no"),
         *("--config", "sched-batch", "no"),  # or parallel units delay every round trip
         *("--config", "pidfile", "redis.pid"),  # the suite's default is the system-wide file
