@@ -6,6 +6,7 @@ import logging
 from lua.flags import ScriptFlags
 from protocol.commands import F
 from protocol.errors import OUT_OF_MEMORY, CommandError
+from protocol.version import REPORTED, VALKEY_VERSION, version_number
 from sessions.acl.accounts import sort_denial
 
 cimport cython
@@ -15,6 +16,7 @@ from libc.stdint cimport int32_t, int64_t, uint8_t, uint32_t, uint64_t
 from libc.stdio cimport snprintf
 from libc.stdlib cimport free, malloc, realloc
 from libc.string cimport memcpy, memset, strlen
+from libc.time cimport CLOCKS_PER_SEC, clock
 
 cdef extern from "<time.h>":
     const int CLOCK_THREAD_CPUTIME_ID
@@ -96,8 +98,15 @@ cdef int64_t LOAD_NS_MAX = 500_000_000          # of a library's code, in proces
 cdef double INTEGER_MAX = 4611686018427387904.0     # half of the int64 range
 
 cdef bytes NO_MEMORY = b"-" + OUT_OF_MEMORY
-cdef const char *VERSION = b"7.2.6"
-cdef int VERSION_NUMBER = 0x00070206
+cdef bytes VALKEY = VALKEY_VERSION.encode()
+cdef int VALKEY_NUMBER = version_number(VALKEY_VERSION)
+
+cdef struct Version:            # a copy of REPORTED for code that Lua may jump out of
+    char text[16]
+    int number
+    bint has_74
+
+cdef Version reported
 
 LOG_LEVELS = (logging.DEBUG, logging.DEBUG, logging.INFO, logging.WARNING)
 logger = logging.getLogger("shardis")
@@ -368,7 +377,7 @@ cdef int run_command(Machine *m) noexcept:
     if unlikely(interpreter.caller.refused_writes is not None) and spec.flags & FLAG_WRITE \
             and not m.flags & SCRIPT_WROTE:
         return refuse_write(m)
-    if unlikely(spec.flags & FLAG_BLOCKING) and wants_to_block(m):
+    if unlikely(spec.flags & FLAG_BLOCKING) and not reported.has_74 and wants_to_block(m):
         return CALL_REFUSED
     return interpreter.caller.call(m, id)
 
@@ -562,9 +571,15 @@ cdef void add_log(lua_State *L) noexcept:
     add_number(L, b"LOG_VERBOSE", 1)
     add_number(L, b"LOG_NOTICE", 2)
     add_number(L, b"LOG_WARNING", 3)
-    add_number(L, b"REDIS_VERSION_NUM", VERSION_NUMBER)
-    lua_pushstring(L, VERSION)
+    add_number(L, b"REDIS_VERSION_NUM", reported.number)
+    lua_pushstring(L, reported.text)
     lua_setfield(L, -2, b"REDIS_VERSION")
+    # A library that a Valkey primary propagates may read these while it loads.
+    add_number(L, b"VALKEY_VERSION_NUM", VALKEY_NUMBER)
+    lua_pushstring(L, VALKEY)
+    lua_setfield(L, -2, b"VALKEY_VERSION")
+    lua_pushstring(L, b"valkey")
+    lua_setfield(L, -2, b"SERVER_NAME")
 
 
 cdef void open_redis(lua_State *L) noexcept:
@@ -785,6 +800,11 @@ cdef int unload_protected(lua_State *L) noexcept:
     return 0
 
 
+cdef int os_clock(lua_State *L) noexcept:
+    lua_pushnumber(L, <double>clock() / CLOCKS_PER_SEC)
+    return 1
+
+
 cdef void open_others(lua_State *L) noexcept:
     """The libraries that are Redis's addition to Lua's own, and what is ours of those."""
     lua_getfield(L, LUA_GLOBALSINDEX, b"string")
@@ -801,6 +821,10 @@ cdef void open_others(lua_State *L) noexcept:
     lua_newtable(L)
     open_bits(L)
     lua_setfield(L, LUA_GLOBALSINDEX, b"bit")
+    if reported.has_74:
+        lua_newtable(L)
+        add_function(L, b"clock", os_clock)
+        lua_setfield(L, LUA_GLOBALSINDEX, b"os")
 
 
 # -- errors
@@ -1140,6 +1164,10 @@ cdef class Interpreter:
                   bint has_libraries=False):
         cdef Machine *m = &self.machine
         cdef bint deprecated_api = caller.deprecated_api
+        cdef bytes version = REPORTED.text.encode()
+        snprintf(reported.text, sizeof(reported.text), b"%s", <const char *>version)
+        reported.number = version_number(REPORTED.text)
+        reported.has_74 = REPORTED.has_74
         self.table = table
         self.caller = caller
         m.owner = <void *>self

@@ -1,7 +1,32 @@
 """Which Redis this server is compatible with, and which version of itself it is."""
 
+import re
+from dataclasses import dataclass
 from typing import Final
 
-REDIS_VERSION: Final = "7.2.6"
-"""What HELLO and INFO say: clients choose their features by it."""
+REDIS_VERSION: Final = "7.4.0"
+"""The default of `redis-version`. Clients choose their features by what HELLO and INFO report."""
+VALKEY_VERSION: Final = "9.0.0"
+"""Announced to a Valkey primary, and shown to its scripts."""
 SHARDIS_VERSION: Final = "0.2.0"
+
+
+@dataclass(slots=True)
+class Reported:
+    """The `redis-version` directive. The router sets it before it forks."""
+
+    text: str = REDIS_VERSION
+    has_74: bool = True  # False keeps the replies and refusals that Redis 7.4 has changed
+
+    def set(self, text: str) -> None:
+        self.text, self.has_74 = text, version_number(text) >= version_number("7.4.0")
+
+
+REPORTED: Final = Reported()
+
+
+def version_number(text: str) -> int:
+    """One byte for each part of major.minor.patch, as in REDIS_VERSION_NUM. Raises ValueError."""
+    if not re.fullmatch(r"[0-9]{1,3}(\.[0-9]{1,3}){2}", text):
+        raise ValueError(text)
+    return int.from_bytes(bytes(map(int, text.split("."))), "big")

@@ -23,6 +23,7 @@ from actors.system.diagnosis import apply_diagnosis, keep_crash_reports
 from cluster.slot_map import first_slots
 from persistence.files.layout import LayoutError
 from protocol.cluster_mode import is_cluster_node
+from protocol.version import REPORTED
 from router.acl.users import Acl, UsersError
 from router.command_line import Finished, read_command_line
 from router.common import log
@@ -99,6 +100,7 @@ def run(config: Config, load: Callable[[Config], Program]) -> int:
         log.add_syslog(config["syslog-ident"], config.show("syslog-facility"))
     kept = keep_crash_reports(config["logfile"])
     apply_diagnosis(config.values)
+    REPORTED.set(config["redis-version"])
     log_startup(config)
     if config["cluster-member"] == "server" and not config["cluster-enabled"]:
         logger.warning(

@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from enum import Flag, auto
 from typing import Any, Final
 
+from protocol.version import REDIS_VERSION
 from router.config.key_groups import GroupRules
 from router.config.kinds import (
     INT_MIN,
@@ -34,6 +35,7 @@ from router.config.kinds import (
     host_name,
     node_name,
     processor_list,
+    redis_version,
     title_template,
 )
 from router.config.newer import ALIASES
@@ -88,6 +90,7 @@ OWN: Final = (
     # Only this server has these; configs/shardis.conf explains each.
     Directive("io-workers", Integer(0, PROCESSES_MAX), "0", clamp=(0, WORKERS_MAX)),
     Directive("shards", Integer(0, PROCESSES_MAX), "0"),
+    Directive("redis-version", Text(check=redis_version), REDIS_VERSION, IMMUTABLE),
     Directive("native-lane", Bool(), "yes"),
     Directive("pipeline-order", Choice(("concurrent", "strict")), "concurrent"),
     Directive("zeromq-io-threads", Bool(), "no", IMMUTABLE),
@@ -112,6 +115,15 @@ OWN: Final = (
     Directive("dashboard-bind", Addresses(), "127.0.0.1 -::1"),
     Directive("dashboard-user", Text(unset=True), ""),
     Directive("dashboard-password", Text(unset=True, binary=True), "", Mark.SENSITIVE),
+)
+NEWER: Final = (
+    # Of Redis 7.4, Redis 8 and Valkey; newer.py has those that only config files may name.
+    Directive("cluster-databases", Integer(1), "1", IMMUTABLE),
+    Directive("hide-user-data-from-log", Bool(), "no"),
+    Directive("max-new-connections-per-cycle", Integer(1, 1000), "10"),
+    Directive("max-new-tls-connections-per-cycle", Integer(1, 1000), "1"),
+    Directive("stream-idmp-duration", Integer(1, 86400), "100"),
+    Directive("stream-idmp-maxsize", Integer(1, 10000), "100"),
 )
 
 DIRECTIVES: Final[tuple[Directive, ...]] = (
@@ -385,6 +397,7 @@ DIRECTIVES: Final[tuple[Directive, ...]] = (
     Directive("latency-monitor-threshold", COUNT, "0"),
     Directive("latency-tracking", Bool(), "yes"),
     Directive("latency-tracking-info-percentiles", Percentiles(), "50 99 99.9"),
+    *NEWER,
     *OWN,
 )
 

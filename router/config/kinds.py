@@ -17,6 +17,7 @@ from dataclasses import dataclass
 from typing import Any, Final, Protocol
 
 from actors.system.scheduling import parse_cpulist
+from protocol.version import version_number
 from router.config.words import quote_word
 
 INT_MIN: Final = -(2**31)
@@ -279,6 +280,13 @@ def host_name(text: str) -> None:
         raise ValueRefused(f"Hostnames must be less than {HOST_NAME_CHARACTERS_MAX + 1} characters")
     if re.fullmatch(r"[A-Za-z0-9.-]*", text) is None:
         raise ValueRefused("Hostnames may only contain alphanumeric characters, hyphens or dots")
+
+
+def redis_version(text: str) -> None:
+    try:
+        version_number(text)
+    except ValueError:
+        raise ValueRefused("must be major.minor.patch, each from 0 to 255") from None
 
 
 def node_name(text: str) -> None:

@@ -39,14 +39,14 @@ TUNING: Final = """
     commandlog-large-reply-max-len commandlog-large-request-max-len commandlog-reply-larger-than
     commandlog-request-larger-than debug-context dual-channel-replication-enabled
     enable-debug-assert events-per-io-thread extended-redis-compatibility hash-seed
-    hide-user-data-from-log io-threads-always-active key-memory-histograms
+    io-threads-always-active key-memory-histograms
     lazyexpire-nested-arbitrary-keys log-format log-timestamp-format lookahead
-    max-new-connections-per-cycle max-new-tls-connections-per-cycle min-io-threads-avoid-copy-reply
+    min-io-threads-avoid-copy-reply
     min-string-size-avoid-copy-reply min-string-size-avoid-copy-reply-threaded mptcp
     prefetch-batch-max-size rdb-version-check rdma-bind rdma-completion-vector rdma-rx-size
     repl-mptcp repl-rdb-channel replica-full-sync-buffer-limit
     slot-migration-max-failover-repl-bytes slowlog-entry-max-argc slowlog-entry-max-string-len
-    stream-idmp-duration stream-idmp-maxsize vset-force-single-threaded-execution
+    vset-force-single-threaded-execution
 """
 CLIENT_ADDRESS: Final = (
     "a separate address for clients is not supported; use cluster-announce-hostname"
@@ -58,7 +58,6 @@ WITHOUT_EFFECT: Final[dict[str, Pending]] = {
     "cluster-announce-client-ipv6": refuses(CLIENT_ADDRESS, ""),
     "cluster-announce-client-port": refuses(CLIENT_ADDRESS, "0"),
     "cluster-announce-client-tls-port": refuses(CLIENT_ADDRESS, "0"),
-    "cluster-databases": refuses("cluster mode supports only one database", "1"),
     "import-mode": refuses("import mode is not supported; use shardctl migrate", "no"),
     "rdma-port": refuses("RDMA is not supported", "0"),
     "tls-auth-clients-user": refuses(

@@ -8,7 +8,7 @@ from protocol.commands import F, Place, Request, Response, command
 from protocol.errors import NOT_IN_CLUSTER, NOT_INTEGER, SYNTAX, CommandError, wrong_count
 from protocol.numbers import parse_int64
 from protocol.strategies import Local
-from protocol.version import REDIS_VERSION
+from protocol.version import REPORTED
 from sessions.acl.accounts import DEFAULT_USER
 from sessions.acl.denials import DENIED_AUTH, MULTI, TOPLEVEL
 
@@ -171,7 +171,7 @@ def hello(session: Session, args: list[bytes], reply: Reply) -> None:
         session.name = name
     session.resp = reply.resp = version
     reply.map(7)
-    for key, value in ((b"server", b"redis"), (b"version", REDIS_VERSION.encode())):
+    for key, value in ((b"server", b"redis"), (b"version", REPORTED.text.encode())):
         reply.bulk(key)
         reply.bulk(value)
     reply.bulk(b"proto")

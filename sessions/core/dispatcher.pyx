@@ -510,11 +510,13 @@ cdef class Dispatcher(DispatcherBase):
     def client_figures(self):
         """Figures about all clients of this process. O(clients)."""
         cdef Session session
-        cdef size_t memory = 0, input = 0, output = 0
+        cdef size_t memory = 0, input = 0, output = 0, subscribers = 0, watchers = 0
         cdef int i
         for session in self.sessions:
             if session is not None and session.id:
                 memory += session.memory()
+                subscribers += session.subscribed is not None and any(session.subscribed.by_kind)
+                watchers += bool(session.watched)
                 self.note_peaks(
                     session.input.buffer.size + session.argument_bytes, session.unsent())
         for i in range(PEAK_SECONDS):
@@ -523,6 +525,8 @@ cdef class Dispatcher(DispatcherBase):
         return {
             "paused_clients": len(self.paused),
             "tracking_clients": 0 if self.trackers is None else len(self.trackers.by_id),
+            "pubsub_clients": subscribers,
+            "watching_clients": watchers,
             "client_bytes": memory,
             "evicted_clients": self.evicted_clients,
             "query_buffer_bytes_max": input,

@@ -2,6 +2,8 @@
 
 import logging
 
+from sessions.stats.disconnections import DISCONNECTIONS
+
 cimport cython
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
 from libc.stdint cimport int32_t, uint32_t, uint64_t
@@ -132,6 +134,7 @@ cdef class ClientOutput(ClientListEntry):
             "Client %s scheduled to be closed ASAP for overcoming of output buffer limits.",
             self.description(),
         )
+        DISCONNECTIONS["output_limit_disconnections"] += 1
         self.abort()
         return True
 

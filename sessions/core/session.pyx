@@ -4,6 +4,7 @@ import logging
 from collections import deque
 
 from protocol.errors import INTERNAL_ERROR, CommandError
+from sessions.stats.disconnections import DISCONNECTIONS
 
 cimport cython
 from cpython.buffer cimport PyBUF_SIMPLE, PyBuffer_Release, PyObject_GetBuffer
@@ -137,6 +138,7 @@ cdef class Session(ClientPushes):
                 "Closing client that reached max query buffer length: %s (qbuf initial bytes: %s)",
                 self.description(), ascii(begin)[1:],
             )
+            DISCONNECTIONS["query_limit_disconnections"] += 1
             self.abort()
         elif unlikely(self.dispatcher.client_limit) and self.id:
             self.weigh()

@@ -23,6 +23,7 @@ from sessions.net.admission import Admission
 from sessions.net.balancer import Balancer, Take
 from sessions.net.reactor import Reactor
 from sessions.net.tls import TlsDriver
+from sessions.stats.disconnections import DISCONNECTIONS
 
 SWEEP_SECONDS_MIN: Final = 0.05
 """A process whose cron runs more often looks after its clients no more often than this."""
@@ -145,12 +146,14 @@ class Connections:
             "cycle_us_max": reactor.cycle_ns_max // 1000,
             **dispatcher.accounts.denials.figures,
             **dispatcher.client_figures(),
+            **DISCONNECTIONS,
         }
 
     def reset_statistics(self) -> None:
         self.dispatcher.counts.reset()
         self.dispatcher.accounts.denials.reset()
         self.admission.reset_statistics()
+        DISCONNECTIONS.clear()
         self.reactor.input_bytes = 0
         self.reactor.output_bytes = 0
         self.reactor.reads = 0

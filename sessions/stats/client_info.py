@@ -35,6 +35,7 @@ class ClientInfo(Protocol):
     reads_replica: bool
     no_touch: bool
     waits_for_keys: bool
+    watched: dict[tuple[int, bytes], int] | None
     watched_changed: bool
 
     @property

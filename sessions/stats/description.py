@@ -5,6 +5,8 @@ from __future__ import annotations
 import time
 from typing import TYPE_CHECKING
 
+from protocol.version import REPORTED
+
 if TYPE_CHECKING:
     from sessions.stats.client_info import ClientInfo
 
@@ -35,6 +37,7 @@ def describe(session: ClientInfo, command: str | None = None) -> bytes:
         ("psub", subscribed[2]),
         ("ssub", subscribed[1]),
         ("multi", session.queued),
+        *([("watch", len(session.watched or ()))] if REPORTED.has_74 else []),
         ("qbuf", buffers["qbuf"]),
         ("qbuf-free", buffers["qbuf-free"]),
         ("argv-mem", buffers["argv-mem"]),

@@ -4,7 +4,11 @@ It runs under a Python handler and not as a native one, because a pattern may re
 have to be fetched first, which raises NeedKeys.
 """
 
+import re
+
 from protocol.errors import SYNTAX, WRONG_TYPE, CommandError
+from protocol.slots import key_slot
+from protocol.version import REPORTED
 from shards.arguments.options import int64
 from shards.views.hash import HashView
 from shards.views.list import ListView
@@ -33,6 +37,7 @@ cdef extern from "<strings.h>" nogil:
     int strcasecmp(const char *, const char *)
 
 DENIED = b"ERR %b option of SORT denied in Cluster mode."
+TAGGED = re.compile(rb"[^{*]*\{[^}*]+\}")
 NOT_A_NUMBER = b"ERR One or more scores can't be converted into double"
 
 cdef struct Item:
@@ -99,11 +104,11 @@ cdef Sort parse(Context ctx, list args, bint may_store):
         elif not strcasecmp(name, b"BY") and left:
             sort.by = args[at]
             if ctx.cluster and has_star(sort.by):
-                raise CommandError(DENIED % b"BY")
+                require_same_slot(b"BY", sort.by, args[1])
             at += 1
         elif not strcasecmp(name, b"GET") and left:
             if ctx.cluster:
-                raise CommandError(DENIED % b"GET")
+                require_same_slot(b"GET", args[at], args[1])
             sort.gets.append(args[at])
             at += 1
         elif not strcasecmp(name, b"STORE") and left and may_store:
@@ -283,3 +288,12 @@ cdef void merge_sort(Item *items, Item *spare, Py_ssize_t count, int direction) 
             items[at] = spare[left]
             left += 1
         at += 1
+
+
+cdef int require_same_slot(bytes option, bytes pattern, bytes key) except -1:
+    """In cluster mode, a pattern needs the key's hash tag before its `*`."""
+    tagged = TAGGED.match(pattern)
+    is_local = pattern == b"#" or (tagged is not None and key_slot(tagged[0]) == key_slot(key))
+    if not (is_local and REPORTED.has_74):
+        raise CommandError(DENIED % option)
+    return 0

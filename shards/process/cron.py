@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import gc
+import logging
 import time
 
 from actors.ipc.boot import Boot
 from sessions.stats.slowlog import Monitor
+from shards.commands.stream_claims import wake_claimers
 from shards.durability.appendonly import AppendOnly
 from shards.execution.batch.executor import Executor
 from shards.lane.context import Settings
@@ -16,13 +18,18 @@ from shards.process.memory_figures import used_memory
 from shards.process.reclaimer import Reclaimer
 from shards.process.scheduler import Scheduler
 from shards.process.surveying import Surveying
-from shards.views.field_expiry import expire_fields
+from shards.views.field_expiry import expire_fields, has_field_ttls
 
 EXPIRE_STEP_SECONDS = 0.001
 EXPIRE_SHARE = 1 / 3
 """Of the time that active expiry may take: no more than redis-server's slow and fast cycles do."""
 GARBAGE_INTERVAL_SECONDS = 5.0
 """How often Python's cycle collector runs; never inside a batch."""
+FIELD_TTLS_REPLICATED = (
+    "Hash field TTLs are being replicated. Redis 7.2 and Valkey replicas cannot follow them; "
+    "shardis and Redis 8 replicas can. To keep client libraries from using field TTLs, restart "
+    "with 'redis-version 7.2.6', and remove existing ones with HPERSIST."
+)
 
 
 class Cron:
@@ -58,6 +65,7 @@ class Cron:
         self.collected_at = time.monotonic()
         self.expire_from = 0.0  # CLIENT PAUSE: keys do not expire before
         self.paused = False  # DEBUG PAUSE-CRON
+        self.has_warned_of_field_ttls = False
 
     def start(self) -> None:
         self._expire()
@@ -79,8 +87,13 @@ class Cron:
         if self.expire_from and started >= self.expire_from:
             self.set_client_pause("", 0.0)
         self.executor.serving.blocking.rest()
+        if self.executor.serving.claim_waits and not self.expire_from:
+            wake_claimers(self.runner.context, time.time_ns() // 1_000_000)
+            self.executor.expire_waiters()  # sends the replies
+            self.scheduler.serve_more()
         if self.executor.tracking.attached:
             self.executor.sweep_tracking()
+        self._warn_of_field_ttls()
         self.appendonly.cron()
         self.surveying.cron()
         page, index = self.boot.page, self.boot.index
@@ -100,6 +113,13 @@ class Cron:
             gc.collect()
         self.cron_us += int((time.monotonic() - started) * 1e6)
         self.loop.call_later(period, self._cron)
+
+    def _warn_of_field_ttls(self) -> None:
+        """Replicas do not announce what they support, so this applies to all of them."""
+        is_due = self.runner.context.effects.replicates and not self.has_warned_of_field_ttls
+        if is_due and has_field_ttls(self.keyspace):
+            self.has_warned_of_field_ttls = True
+            logging.getLogger("shardis").warning(FIELD_TTLS_REPLICATED)
 
     def _keep_memory_limit(self) -> None:
         """Evict what is above maxmemory though no command comes: other shards may have grown."""

@@ -16,7 +16,7 @@ from shards.process.cron import Cron
 from shards.process.loader import Loader
 from shards.process.memory_figures import MemoryFigures, used_memory
 from shards.process.scheduler import Scheduler
-from shards.views.field_expiry import expired_fields
+from shards.views.field_expiry import expired_fields, hashes_with_field_ttls
 
 OPERATIONS: Final = frozenset({"stats", "histograms", "histogram", "malloc", "resetstat"})
 
@@ -103,6 +103,7 @@ class StatsReporter:
                     keyspace.expiring_size(number),
                     keyspace.average_ttl_ms(number),
                     *self.memory.indexes()[number],
+                    hashes_with_field_ttls(keyspace, number),
                 ]
                 for number in range(self.runner.context.databases)
                 if keyspace.size(number)
@@ -120,6 +121,7 @@ class StatsReporter:
             "cron_us": self.cron.cron_us,
             "commands_at_once": self.scheduler.commands_at_once,
             "changes": keyspace.changes,
+            "watched_keys": self.executor.watches.figures[1],
             "tracking": self.executor.tracking.figures,
             "subscriptions": self.runner.context.channels.figures,
             **self.scripts.statistics,

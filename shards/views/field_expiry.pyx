@@ -19,7 +19,9 @@ from shards.lane.effects cimport (
 from shards.lane.events cimport EVENT_DEL, EVENT_HEXPIRED
 from shards.types.field_ttls cimport count_due, earliest_field
 from shards.types.hash cimport Hash, hash_deadline, hash_delete
-from shards.types.scoretree cimport Zset, ZsetCursor, node_member, zcursor_node, zset_seek_first
+from shards.types.scoretree cimport (
+    Zset, ZsetCursor, node_member, zcursor_node, zset_count, zset_seek_first,
+)
 from shards.views.hash_entry cimport hash_load, hash_store
 
 cdef enum:
@@ -153,3 +155,21 @@ def expire_fields(Keyspace keyspace not None, int64_t budget_us) -> bool:
 def expired_fields() -> int:
     """How many fields have expired in this process."""
     return expired_count
+
+
+def hashes_with_field_ttls(Keyspace keyspace not None, int logical) -> int:
+    """How many hashes of a database have a field with a TTL. O(1)"""
+    cdef Database *database = keyspace.store.databases[keyspace.store.physical[logical]]
+    if database == NULL or database.field_index == NULL:
+        return 0
+    return zset_count(<Zset *>database.field_index)
+
+
+def has_field_ttls(Keyspace keyspace not None) -> bool:
+    """Whether any database has a hash field with a TTL. O(databases)"""
+    cdef Store *store = keyspace.store
+    cdef uint32_t i
+    for i in range(store.database_count):
+        if store.databases[i] != NULL and store.databases[i].field_index != NULL:
+            return True
+    return False

@@ -16,13 +16,13 @@ from pathlib import Path
 import pytest
 
 from router.config import DIRECTIVES, Config, SetError
-from router.config.directives import BY_NAME, OWN, Mark
+from router.config.directives import BY_NAME, NEWER, OWN, Mark
 from tests.differential.conftest import is_72
 from tests.support.resp_client import RespClient, bulk, parse
 from tests.support.servers import ROOT, Oracle, Shardis, uses_stand_in
 
 SECONDS_MAX = 20
-OURS = {directive.name for directive in OWN}
+OURS = {directive.name for directive in (*OWN, *NEWER)}
 ALONE = {
     # What a test's machine or the oracle's connections would suffer from, or what depends on them.
     *("appendonly", "bind", "port", "watchdog-period", "rdb-key-save-delay", "key-load-delay"),

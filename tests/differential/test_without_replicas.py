@@ -54,7 +54,7 @@ def test_what_is_a_server_s_own(connect: Connect) -> None:
     # A redis-server that has had a replica counts on.
     assert client.call("ROLE") == b"*3\r\n$6\r\nmaster\r\n:0\r\n*0\r\n"
     assert client.call("LASTSAVE").startswith(b":17")
-    assert client.call("LOLWUT") == b"$17\r\nRedis ver. 7.2.6\n\r\n"
+    assert client.call("LOLWUT") == b"$17\r\nRedis ver. 7.4.0\n\r\n"
 
 
 @pytest.mark.parametrize(("call", "reply"), SINCE_7_2.items())

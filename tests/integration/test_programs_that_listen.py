@@ -20,7 +20,6 @@ import socketio
 from channels_redis.core import RedisChannelLayer
 from channels_redis.pubsub import RedisPubSubChannelLayer
 from redis.cache import CacheConfig
-from redis.connection import CacheProxyConnection
 
 from tests.support.servers import Configuration, Server, ServerPool
 from tests.support.slots import SLOTS, slot
@@ -47,11 +46,7 @@ def keys_everywhere() -> list[str]:
     ]
 
 
-def test_redis_py_keeps_what_it_has_read_until_it_changes(
-    server: Server, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    # It wants a 7.4, and refuses any redis-server 7.2, too; what it uses is all there.
-    monkeypatch.setattr(CacheProxyConnection, "MIN_ALLOWED_VERSION", "7.2.0")
+def test_redis_py_keeps_what_it_has_read_until_it_changes(server: Server) -> None:
     keys = keys_everywhere()
     with (
         redis.Redis(port=server.port) as writer,

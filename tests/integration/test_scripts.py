@@ -15,6 +15,7 @@ import contextlib
 import json
 import re
 import shlex
+import socket
 import time
 from collections.abc import Iterator
 from random import Random
@@ -65,7 +66,8 @@ def oracle() -> Iterator[Server]:
 
 @pytest.fixture(scope="module", params=[1, 3], ids=["one-shard", "three-shards"])
 def shardis(request: pytest.FixtureRequest) -> Iterator[Server]:
-    server = Shardis(Configuration(shards=request.param)).start()
+    like_the_oracle = ("--redis-version", "7.2.6")
+    server = Shardis(Configuration(shards=request.param, extra=like_the_oracle)).start()
     yield server
     server.stop()
 
@@ -363,6 +365,41 @@ def test_a_script_that_sleeps_on_the_clock_ends_once_it_is_busy(impatient, keys)
         return 7"""
     with impatient.client() as client:
         assert client.call("EVAL", script, len(keys), *keys) == b":7\r\n"
+
+
+@pytest.mark.parametrize("keys", [("a",), ("a", "b", "c")], ids=["one-key", "three-keys"])
+def test_a_script_that_is_busy_after_a_slow_command_goes_on_with_the_same_time(impatient, keys):
+    script = """
+        local started = redis.call('TIME')
+        for _ = 1, 2 do redis.call('DEBUG', 'SLEEP', 0.06) end
+        local now = redis.call('TIME')
+        return now[1] == started[1] and now[2] == started[2]"""
+    with impatient.client() as client:
+        client.call("CONFIG", "SET", "busy-reply-threshold", 10)
+        client.call("DEBUG", "SET-DISABLE-DENY-SCRIPTS", 1)
+        assert client.call("EVAL", script, len(keys), *keys) == b":1\r\n"
+
+
+def test_scripts_in_an_old_aof_write_on_a_read_only_replica() -> None:
+    with socket.socket() as absent_primary:
+        absent_primary.bind(("127.0.0.1", 0))
+        replica_of = ("--replicaof", "127.0.0.1", str(absent_primary.getsockname()[1]))
+        server = Shardis(Configuration(extra=("--appendonly", "yes", *replica_of)))
+        script = encode("EVAL", "redis.call('INCR', KEYS[1])", 1, "a")
+        (server.directory / "appendonly.aof").write_bytes(script * 2)
+        try:
+            with server.start().client() as client:
+                assert client.call("GET", "a") == b"$1\r\n2\r\n"
+                assert client.call("EVAL", "redis.call('INCR', 'a')", 0).startswith(b"-READONLY")
+        finally:
+            server.kill()
+
+
+def test_a_transaction_can_ask_all_shards_for_a_script_and_a_digest(shardis: Server) -> None:
+    with shardis.client() as client:
+        digest = client.call("SCRIPT", "LOAD", "return #KEYS").split()[1]
+        block = [["MULTI"], ["EVALSHA", digest, 3, "a", "b", "c"], ["DEBUG", "DIGEST"], ["EXEC"]]
+        assert client.pipeline(block)[-1].startswith(b"*2\r\n:3\r\n+")
 
 
 def record() -> None:

@@ -27,7 +27,7 @@ from actors.system.figures import process_figures, resident_bytes
 from protocol.cluster_mode import is_cluster_node
 from protocol.commands import F, Place, Request, Response, command
 from protocol.slots import active_groups
-from protocol.version import REDIS_VERSION, SHARDIS_VERSION
+from protocol.version import REPORTED, SHARDIS_VERSION
 from replication.status import Status
 from router.common import listeners
 from router.control.commands.latency import command_histograms
@@ -133,7 +133,7 @@ def server(figures: Figures) -> Fields:
     system = os.uname()
     uptime = int(now - admin.started)
     return [
-        ("redis_version", REDIS_VERSION),
+        ("redis_version", REPORTED.text),
         ("redis_git_sha1", "00000000"),
         ("redis_git_dirty", 0),
         ("redis_build_id", BUILD_ID),
@@ -200,7 +200,10 @@ def clients(figures: Figures) -> Fields:
             + figures.admin.shutdown.blocked_clients,
         ),
         ("tracking_clients", total(figures.clients, "tracking_clients")),
+        ("pubsub_clients", total(figures.clients, "pubsub_clients")),
+        ("watching_clients", total(figures.clients, "watching_clients")),
         ("clients_in_timeout_table", 0),
+        ("total_watched_keys", total(figures.shards, "watched_keys")),
         ("total_blocking_keys", total(figures.shards, "blocking_keys")),
         ("total_blocking_keys_on_nokey", total(figures.shards, "blocking_keys_on_nokey")),
     ]
@@ -436,6 +439,14 @@ def stats(figures: Figures) -> Fields:
         ("expire_cycle_cpu_milliseconds", total(shards, "expire_cycle_us") // 1000),
         ("evicted_keys", total(shards, "evicted")),
         ("evicted_clients", total(figures.clients, "evicted_clients")),
+        ("evicted_scripts", 0),
+        *(
+            (
+                f"client_{kind}_buffer_limit_disconnections",
+                total(figures.clients, f"{kind}_limit_disconnections"),
+            )
+            for kind in ("query", "output")
+        ),
         (
             "total_eviction_exceeded_time",
             total(shards, "above_limit_ms") + total(shards, "above_limit_now_ms"),
@@ -570,7 +581,11 @@ def cluster(figures: Figures) -> Fields:
 
 def keyspace(figures: Figures) -> Fields:
     return [
-        (f"db{number}", f"keys={one.keys},expires={one.expiring},avg_ttl={one.average_ttl_ms}")
+        (
+            f"db{number}",
+            f"keys={one.keys},expires={one.expiring},avg_ttl={one.average_ttl_ms}"
+            + (f",subexpiry={one.field_ttl_hashes}" if REPORTED.has_74 else ""),
+        )
         for number, one in merged_databases(figures.shards).items()
         if figures.node is None or number == 0  # a node has no other
     ]

@@ -13,7 +13,7 @@ from protocol.cluster_mode import is_cluster_node
 from protocol.commands import F, Place, Request, Response, command
 from protocol.errors import NOT_INTEGER, SYNTAX, CommandError
 from protocol.numbers import parse_int64
-from protocol.version import REDIS_VERSION
+from protocol.version import REPORTED
 from protocol.words import bytes_of, text_of
 from replication.primary.request import sync_path
 from router.common.log import logger
@@ -248,7 +248,7 @@ async def lolwut(admin: Admin, caller: Caller, args: list[bytes], reply: Reply) 
     """Show the version. The drawings of versions 5 and 6 are not here. O(1)"""
     if len(args) > 2 and args[1].lower() == b"version" and parse_int64(args[2]) is None:
         raise CommandError(NOT_INTEGER)
-    reply.verbatim(f"Redis ver. {REDIS_VERSION}\n".encode(), b"txt")
+    reply.verbatim(f"Redis ver. {REPORTED.text}\n".encode(), b"txt")
 
 
 @command("WAIT", arity=3, **WAITS)

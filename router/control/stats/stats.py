@@ -62,6 +62,10 @@ class ClientStats(TypedDict, total=False):
     query_buffer_bytes_max: int  # the largest of a client's buffers in the last seconds
     output_buffer_bytes_max: int
     tracking_clients: int
+    pubsub_clients: int
+    watching_clients: int
+    query_limit_disconnections: int
+    output_limit_disconnections: int
     paused_clients: int  # whose next command waits for the end of a CLIENT PAUSE
     processed: int  # commands, as in ProcessStats; a shard's own count without these
     commands: dict[str, CommandFigures]
@@ -207,6 +211,7 @@ class Database(NamedTuple):
     average_ttl_ms: int
     table_bytes: int
     expiring_table_bytes: int
+    field_ttl_hashes: int = 0
 
 
 def merged_databases(answers: Iterable[Any]) -> dict[int, Database]:

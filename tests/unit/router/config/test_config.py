@@ -417,7 +417,7 @@ def test_what_starts_no_server_says_so(
 
 
 def test_the_version_is_found_where_tools_look_for_it() -> None:
-    with pytest.raises(Finished, match=r"\bv=7\.2\.\d+ "):
+    with pytest.raises(Finished, match=r"\bv=7\.4\.\d+ "):
         read_command_line(["--version"])
 
 

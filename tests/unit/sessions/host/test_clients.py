@@ -23,8 +23,8 @@ from tests.support.rig import Client, Rig, reply_to
 NOAUTH = b"-NOAUTH Authentication required.\r\n"
 RUN_REPLY_OFF = 8
 LINE = (
-    b"id addr laddr fd name age idle flags db sub psub ssub multi qbuf qbuf-free argv-mem multi-mem"
-    b" rbs rbp obl oll omem tot-mem events cmd user redir resp lib-name lib-ver"
+    b"id addr laddr fd name age idle flags db sub psub ssub multi watch qbuf qbuf-free argv-mem"
+    b" multi-mem rbs rbp obl oll omem tot-mem events cmd user redir resp lib-name lib-ver"
 )
 
 

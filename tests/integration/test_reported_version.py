@@ -1,0 +1,113 @@
+"""The `redis-version` directive, and what Redis 7.4 added besides its commands."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+import pytest
+
+from tests.support.datasets import ask
+from tests.support.fake_server import eventually
+from tests.support.servers import Oracle, ServerError, Shardis
+
+pytestmark = pytest.mark.usefixtures("ours_only")
+
+CONSTANTS = "return {redis.REDIS_VERSION, tostring(redis.REDIS_VERSION_NUM)}"
+READ = "return redis.pcall('XREAD', 'BLOCK', 0, 'STREAMS', KEYS[1], KEYS[2], '$', '$')"
+
+
+def check_version(server: Shardis, text: bytes, number: int) -> None:
+    assert f"redis_version:{text.decode()}\r\n" in server.info("server")
+    with server.client() as client:
+        assert text in ask(client, "HELLO", 2)
+        for keys in (["a"], ["a", "b"]):
+            assert ask(client, "EVAL", CONSTANTS, len(keys), *keys) == [text, b"%d" % number]
+
+
+def test_the_default_is_7_4(shardis: Shardis) -> None:
+    check_version(shardis, b"7.4.0", 0x070400)
+    with shardis.client() as client, shardis.client() as subscriber:
+        for keys in ("aa", "ab"):
+            assert client.call("EVAL", READ, 2, *keys) == b"$-1\r\n"
+        assert client.call("EVAL", "return os.clock() > 0", 0) == b":1\r\n"
+        ask(client, "HSETEX", "h", "EX", 999, "FIELDS", 2, "f", 1, "g", 2)
+        ask(client, "WATCH", "a", "b")
+        subscriber.call("SUBSCRIBE", "channel")
+        assert b" watch=2 " in client.call("CLIENT", "INFO")
+        lines = set(shardis.info().split())
+        assert {"pubsub_clients:1", "watching_clients:1", "total_watched_keys:2"} <= lines
+        assert "db0:keys=1,expires=0,avg_ttl=0,subexpiry=1" in lines
+
+
+def test_an_older_version_keeps_its_formats(own_server: Callable[..., Shardis]) -> None:
+    server = own_server(extra=("--redis-version", "7.2.6"))
+    check_version(server, b"7.2.6", 0x070206)
+    with server.client() as client:
+        assert b"watch=" not in client.call("CLIENT", "INFO")
+        assert b"not allowed with BLOCK" in client.call("EVAL", READ, 2, "a", "a")
+
+
+def test_a_malformed_version_is_refused(own_server: Callable[..., Shardis]) -> None:
+    with pytest.raises(ServerError, match=r"major\.minor\.patch"):
+        own_server(extra=("--redis-version", "7.256.0"))
+
+
+@pytest.mark.parametrize("when", ["before the sync", "after the sync"])
+def test_field_ttls_with_a_replica_are_logged(
+    when: str, own_server: Callable[..., Shardis], redis8: Oracle
+) -> None:
+    server = own_server(extra=("--repl-diskless-sync-delay", "0"))
+    write = ("HSETEX", "h", "EX", 999, "FIELDS", 1, "f", 1)
+    with server.client(60) as client, redis8.client(60) as replica:
+        ask(client, *(write if when == "before the sync" else ("SET", "a", 1)))
+        ask(replica, "REPLICAOF", "127.0.0.1", server.port)
+        try:
+            eventually(lambda: "master_link_status:up" in redis8.info("replication"), 60)
+            if when == "after the sync":
+                assert "field TTLs" not in server.log()
+                ask(client, *write)
+            eventually(lambda: "field TTLs" in server.log())
+        finally:
+            ask(replica, "REPLICAOF", "NO", "ONE")
+
+
+def test_closing_a_client_over_a_buffer_limit_is_counted(
+    own_server: Callable[..., Shardis],
+) -> None:
+    limits = (
+        "--client-query-buffer-limit",
+        "1mb",
+        "--client-output-buffer-limit",
+        "normal 1mb 0 0",
+    )
+    server = own_server(extra=limits)
+    with server.client() as client:
+        ask(client, "SETRANGE", "a", 30 << 20, "x")
+    for kind, call in (("output", ("GET", "a")), ("query", ("SET", "a", b"x" * (8 << 20)))):
+        with server.client() as client, pytest.raises((OSError, EOFError)):
+            client.call(*call)
+        assert f"client_{kind}_buffer_limit_disconnections:1" in server.info("stats")
+
+
+def test_sort_patterns_in_the_same_slot_work_in_cluster_mode(
+    own_server: Callable[..., Shardis],
+) -> None:
+    with own_server(extra=("--cluster-enabled", "yes")).node(1).client() as client:
+        ask(client, "RPUSH", "{a}list", 1, 2)
+        ask(client, "MSET", "{a}1", 9, "{a}2", 8)
+        found = ask(client, "SORT", "{a}list", "BY", "{a}*", "GET", "#", "GET", "{a}*")
+        assert found == [b"2", b"8", b"1", b"9"]
+        for pattern in ("{b}*", "*{a}", "{a*}", "{}{a}*"):
+            assert b"denied" in client.call("SORT", "{a}list", "BY", pattern)
+
+
+def test_a_library_can_read_valkeys_constants(shardis: Shardis, valkey9: Oracle) -> None:
+    library = """#!lua name=lib
+        if server.SERVER_NAME == 'valkey' and server.VALKEY_VERSION_NUM >= 0x080000 then
+            server.register_function('f', function() return #server.VALKEY_VERSION end)
+        end"""
+    for server in (shardis, valkey9):
+        with server.client() as client:
+            ask(client, "FUNCTION", "LOAD", "REPLACE", library)
+            assert client.call("FCALL", "f", 0) == b":5\r\n"
+            ask(client, "FUNCTION", "FLUSH")
