@@ -286,8 +286,9 @@ cdef class Serving:
             key_of(place[i].queue)[:place[i].queue.length]
             for i in range(waiter.count) if place[i].queue != NULL
         ]
+        is_forced = not has_ready_key(self, waiter)     # by retry_group_readers
         ticket = self.locks.ticket(dict.fromkeys(claim.claimed, True), MODE_CHANGES,
-                                   lambda granted: self._claim_granted(claim, granted))
+                                   lambda granted: self._claim_granted(claim, granted, is_forced))
         if self.ending is not None and self.locks.frees(self.ending, ticket):
             self.locks.request_first(ticket)
         else:
@@ -296,12 +297,12 @@ cdef class Serving:
             self.locks.granted.append(ticket)
         return False
 
-    def _claim_granted(self, Transaction claim, Ticket ticket):
+    def _claim_granted(self, Transaction claim, Ticket ticket, bint is_forced):
         cdef Waiter *waiter = blocking_find(self.table, claim_owner(claim.id))
         ticket.owner = None         # avoids a reference cycle
         claim.ticket = ticket
         if (waiter == NULL or not waiter.claimed or claim.id in self.transactions
-                or not has_ready_key(self, waiter)):
+                or not (is_forced or has_ready_key(self, waiter))):
             # The worker no longer wants the reservation, or has no use for it: serve the next waiter.
             self.runner.start_batch()
             self.end_transaction(claim)
