@@ -59,8 +59,7 @@ class Requests:
         if message.get("op") == "find-client":
             return admin.redirections.find(message["id"])
         if message.get("op") == "redirect":
-            admin.redirections.send(child, message)
-            return None
+            return admin.redirections.send(child, message)
         if message.get("op") == "feed-due":
             admin.feed.due.set()
             return None

@@ -155,7 +155,7 @@ cdef int consume(Session session, const char *data, size_t n, size_t *consumed) 
             dispatcher.counts.commands += 1
             session.begin_multi()
             session.reply_here(b"+OK\r\n", 5)
-        elif spec.place == PLACE_SESSION:
+        elif spec.place == PLACE_SESSION and not awaits_redirects(session, spec):
             dispatcher.finish(session)
             if unlikely(session.state & STATE_CLOSING):
                 break       # a command in front of this one was its last
@@ -232,6 +232,12 @@ cdef int32_t translate(Session session, int32_t id, const char **raw, size_t *le
     raw[0] = out.data
     length[0] = out.used
     return dispatcher.table.lookup(out.data, dispatcher.scan.spans, dispatcher.scan.argc)
+
+
+cdef bint awaits_redirects(Session session, const CommandSpec *spec) except -1:
+    """Whether the reply must tell if invalidations in flight have reached the REDIRECT target."""
+    return (session.tracker is not None and session.tracker.redirect != 0
+            and session.rules.table.table.by_id[spec.id].name == "CLIENT|TRACKINGINFO")
 
 
 cdef bint select_database(Session session, const CommandSpec *spec, const char *raw) except -1:

@@ -63,7 +63,7 @@ class Barriers:
         self.tasks: set[asyncio.Task[Any]] = set()
         self.targets = Targets(LoopWaits(loop), loop.call_later)  # of MIGRATE
         self.acks = Acks(loop, self._locate_replicator, lambda: self.reactor.flush_sessions())
-        self.redirects = RedirectBatches(loop, self._notify_router)
+        self.redirects = RedirectBatches(loop, self._send_redirects)
         self.flush_due = False
 
     async def ask_router(
@@ -183,6 +183,9 @@ class Barriers:
         try:
             if command.name == "MONITOR":
                 reply = await self.monitors.begin(session, self.ask_router(session, args))
+            elif command.name == "CLIENT|TRACKINGINFO":
+                await self.redirects.settle()
+                reply = session.run_inside(command.id, args)
             elif command.name == "CLIENT|TRACKING":
                 reply = await self.track(session, command, args)
             elif command.name in REPLICAS_AT:
@@ -296,9 +299,9 @@ class Barriers:
         found: list[Any] | None = await self.control.request({"op": "find-client", "id": client})
         return found
 
-    def _notify_router(self, message: dict[str, Any]) -> None:
+    def _send_redirects(self, message: dict[str, Any]) -> asyncio.Future[Any]:
         assert self.control is not None
-        self.control.notify(message)
+        return self.control.start_request(message)
 
     def schedule_flush(self) -> None:
         """Send what was queued outside a tick, once, at the end of this turn of the loop."""

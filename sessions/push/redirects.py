@@ -11,17 +11,21 @@ from collections.abc import Callable
 from typing import Any, Final
 
 BATCH_BYTES_MAX: Final = 256 << 10
+SETTLE_SECONDS_MAX: Final = 1.0  # the target's process may be stopped
 ENTRY_BYTES: Final = 32  # in addition to the payload
 
 
 class RedirectBatches:
-    """`notify` sends a message to the router."""
+    """`send` starts a request to the router, which answers once the batch is delivered."""
 
     def __init__(
-        self, loop: asyncio.AbstractEventLoop, notify: Callable[[dict[str, Any]], None]
+        self,
+        loop: asyncio.AbstractEventLoop,
+        send: Callable[[dict[str, Any]], asyncio.Future[Any]],
     ) -> None:
         self.loop = loop
-        self.notify = notify
+        self.send = send
+        self.in_flight: set[asyncio.Future[Any]] = set()
         self.entries: dict[tuple[str, int], list[tuple[int, int, bytes]]] = {}  # by process
         self.size = 0
         self.is_batching = False
@@ -45,4 +49,17 @@ class RedirectBatches:
     def flush(self) -> None:
         batches, self.entries, self.size = self.entries, {}, 0
         for process, entries in batches.items():
-            self.notify({"op": "redirect", "process": process, "entries": entries})
+            request = self.send({"op": "redirect", "process": process, "entries": entries})
+            self.in_flight.add(request)
+            request.add_done_callback(self._delivered)
+
+    def _delivered(self, request: asyncio.Future[Any]) -> None:
+        self.in_flight.discard(request)
+        if not request.cancelled():
+            request.exception()  # the router has gone, which ends this process too
+
+    async def settle(self) -> None:
+        """Wait until every invalidation so far is delivered, or its target is reported gone."""
+        self.flush()
+        if self.in_flight:
+            await asyncio.wait(self.in_flight, timeout=SETTLE_SECONDS_MAX)

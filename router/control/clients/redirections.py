@@ -6,11 +6,10 @@ router ("redirect"), in order. When it is there no more, the process is told so.
 
 from __future__ import annotations
 
+import asyncio
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    import asyncio
-
     from actors.ipc.control import Message
     from router.control.supervisor.child import Child
     from router.control.supervisor.supervisor import Supervisor
@@ -29,18 +28,21 @@ class Redirections:
                 return [process.role.value, process.index]
         return None
 
-    def send(self, origin: Child, message: Message) -> None:
-        """Forward a batch of (target, origin, payload) entries to the process of their targets."""
+    def send(self, origin: Child, message: Message) -> asyncio.Future[None]:
+        """Forward (target, origin, payload) entries. The result follows any report of a loss."""
         role, index = message["process"]
         group = self.supervisor.workers if role == "worker" else self.supervisor.shards
         link = group[index].link if index < len(group) else None
         entries = message["entries"]
+        done: asyncio.Future[None] = asyncio.get_running_loop().create_future()
 
         def report(broken: list[int] | None) -> None:
             """Tell the origin which clients have lost their target; None: all of them."""
             ids = [client for _, client, _ in entries] if broken is None else broken
             if ids and origin.link is not None:
                 origin.link.notify({"op": "redirection-broken", "ids": ids})
+            if not done.done():
+                done.set_result(None)
 
         def answered(answer: asyncio.Future[list[int]]) -> None:
             failed = answer.cancelled() or answer.exception() is not None
@@ -50,3 +52,4 @@ class Redirections:
             report(None)
         else:
             link.start_request({"op": "redirected", "entries": entries}).add_done_callback(answered)
+        return done
