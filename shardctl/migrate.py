@@ -66,7 +66,7 @@ def _parse_address(context: click.Context, parameter: click.Parameter, text: str
     "--relay-host",
     default="",
     help="Relay the source through this address of this machine. Clusters are always relayed, "
-    "by default through the address that connects to the target.",
+    "by default through the address that connects to the target. That link has no TLS.",
 )
 @click.option(
     "--copy-config/--no-copy-config",
@@ -163,6 +163,7 @@ class Migration:
             closing(Server(self.target)) as target,
             self.report.progress_bar() as progress,
         ):
+            is_relay_chosen = bool(self.relay_host)
             if not self.is_scan and (topology.is_cluster or self._lacks_tls(target)):
                 self.relay_host = self.relay_host or target.local_host
             resumes = self.is_scan and Checkpoint.load(target, str(self.source)) is not None
@@ -170,6 +171,7 @@ class Migration:
                 *(topology, sources, standbys, target),
                 is_scan=self.is_scan,
                 relay_host=self.relay_host,
+                is_relay_chosen=is_relay_chosen,
                 replace=force,
                 resumes_scan=resumes,
                 pacer=self.pacer,

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
-from ipaddress import ip_address
 from itertools import islice
 from typing import Final
 
@@ -36,6 +35,7 @@ class Plan:
     target: Server
     is_scan: bool
     relay_host: str
+    is_relay_chosen: bool  # by the operator
     replace: bool
     resumes_scan: bool
     pacer: Pacer
@@ -144,18 +144,15 @@ def _relay(plan: Plan) -> Iterator[Finding]:
             f"These nodes of the source are offline: {', '.join(plan.topology.offline)}.",
             "The cutover cannot make them reject writes. Do not start them again afterwards.",
         )
-    if (plan.sources[0].address.tls or plan.target.address.tls) and not _is_local(plan.relay_host):
-        yield risk(
-            f"The target will replicate from this machine ({plan.relay_host}) without TLS.",
-            "Run shardctl on the target's machine, and connect to it over loopback.",
+    if (plan.sources[0].address.tls or plan.target.address.tls) and not plan.target.is_local:
+        problem = (
+            f"The data would go from this machine ({plan.relay_host}) to the target without TLS."
         )
-
-
-def _is_local(host: str) -> bool:
-    try:
-        return ip_address(host).is_loopback
-    except ValueError:
-        return host == "localhost"
+        advice = "Run shardctl on the target's machine, or use --mode scan."
+        if plan.is_relay_chosen:
+            yield risk(problem, advice)
+        else:
+            yield wrong(problem, f"{advice} If you trust the network, pass --relay-host.")
 
 
 def _capacity(plan: Plan) -> Iterator[Finding]:

@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import re
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
+from ipaddress import ip_address
+from itertools import count
 from typing import Any, Final
 
 from shardctl.client import Client, ProtocolError, ServerError, Target
@@ -12,6 +15,8 @@ from shardctl.figures import parse_fields, parse_info
 from shardctl.replication import Replication, replication_from
 
 SCAN_COUNT: Final = 200
+DATABASE: Final = re.compile(r"db\d+")
+PROBED_DATABASES_MAX: Final = 1 << 14
 
 Progress = Callable[[str, int, int | None], None]
 """Receives a description, the work done, and the total if it is known."""
@@ -52,6 +57,14 @@ class Server(Client):
     def local_host(self) -> str:
         """This machine's address on the route to the server."""
         return "127.0.0.1" if self.address.path else str(self._socket.getsockname()[0])
+
+    @property
+    def is_local(self) -> bool:
+        """Whether the server runs on this machine."""
+        if self.address.path:
+            return True
+        peer = self._socket.getpeername()[0]
+        return peer == self.local_host or ip_address(peer).is_loopback
 
     def refusal(self, *words: str) -> str:
         """The error that a command gets; empty if it succeeds."""
@@ -99,8 +112,27 @@ class Server(Client):
 
     def key_counts(self) -> dict[int, int]:
         """The number of keys in each database that has any."""
-        lines = self.info("keyspace").items()
-        return {int(name[2:]): parse_fields(line)["keys"] for name, line in lines}
+        text = self.optional("INFO", "keyspace") or ""
+        lines = (
+            (name, line) for name, line in parse_info(text).items() if DATABASE.fullmatch(name)
+        )
+        counts = {int(name[2:]): parse_fields(line)["keys"] for name, line in lines}
+        return counts if counts or "# Keyspace" in text else self._count_each_database()
+
+    def _count_each_database(self) -> dict[int, int]:
+        """Some managed services leave the keyspace out of INFO. That does not make them empty."""
+        selected, counts = self._database, {}
+        self.select(0)
+        for database in count():
+            if keys := self.call("DBSIZE"):
+                counts[database] = keys
+            if self.refusal("SELECT", str(database + 1)):
+                break
+            self._database = database + 1
+            if self._database == PROBED_DATABASES_MAX:
+                raise MigrationError(f"{self.address} does not say which databases have keys.")
+        self.select(selected)
+        return counts
 
     def scan(self, database: int, pacer: Pacer | None = None) -> Iterator[list[str]]:
         """Select a database and yield its keys in batches."""

@@ -121,6 +121,22 @@ def test_scan_never_succeeds_while_the_source_is_written_to(
     assert run(target, "XINFO GROUPS late") == run(source, "XINFO GROUPS late")
 
 
+def test_scan_finds_the_keys_of_a_source_whose_info_omits_them(
+    source: Server, target: Shardis, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    real = Source.call_all
+
+    def call_all(server: Source, commands: list[tuple[str, ...]]) -> list[object]:
+        return [""] if commands == [("INFO", "keyspace")] else real(server, commands)
+
+    for line in ("MSET a 1 b 2", "MOVE b 15"):
+        run(source, line)
+    monkeypatch.setattr(Source, "call_all", call_all)
+    monkeypatch.setattr(Source, "call", lambda server, *words: server.pipeline([words])[0])
+    assert "All 2 keys" in migrate(source, target, *SCAN)
+    assert "db15:keys=1," in target.info("keyspace")
+
+
 def test_scan_keeps_ttls_of_a_source_without_pexpiretime(
     source: Server, target: Shardis, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -206,7 +222,9 @@ def test_different_settings_are_reported_and_copied_on_request(
 
 @pytest.mark.skipif(not certificates.HAS_OPENSSL, reason="needs openssl")
 @pytest.mark.parametrize("mode", ["replica", "scan"])
-def test_a_tls_source_needs_no_certificate_of_ours(target: Shardis, mode: str) -> None:
+def test_a_tls_source_needs_no_certificate_of_ours(
+    target: Shardis, mode: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
     port = free_port()
     source = Oracle(*AT_ONCE, "--tls-port", str(port), *certificates.server_options()).start()
     try:
@@ -215,6 +233,12 @@ def test_a_tls_source_needs_no_certificate_of_ours(target: Shardis, mode: str) -
         words = ("migrate", f"--from=rediss://mover:p%40ss@127.0.0.1:{port}", f"--mode={mode}")
         assert "CERTIFICATE_VERIFY_FAILED" in shardctl(target, *words, code=1).output
         authority = f"--from-cacert={certificates.certificates().ca_crt}"
+        with monkeypatch.context() as patch:  # the relay's link would cross the network
+            patch.setattr(migrate_servers.Server, "is_local", False)
+            if mode == "replica":
+                assert "without" in shardctl(target, *words, authority, "--yes", code=1).output
+                assert run(target, "EXISTS a") == b"0"
+                shardctl(target, *words, authority, "--check", "--relay-host=127.0.0.1")
         assert "p@ss" not in shardctl(target, *words, authority, "--yes").output
         assert (run(target, "ROLE")[0], run(target, "GET a")) == (b"master", b"1")
     finally:
