@@ -69,6 +69,13 @@ def write_export(
     return Export(path.stat().st_size, wanted.version, dropped, warning)
 
 
+def describe_file(path: Path) -> Export:
+    """For a file that needs no writing. Raises OSError."""
+    with path.open("rb") as file:
+        version = _version(file)
+        return Export(os.fstat(file.fileno()).st_size, version, warning=_requirement(version))
+
+
 def _version(file: BinaryIO) -> int:
     """0 for a file without a signature, which is refused later."""
     digits = os.pread(file.fileno(), SIGNATURE_BYTES, 0)[-3:]

@@ -71,6 +71,15 @@ def _check_target(path: Path, force: bool) -> None:
         refuse(f"{path} exists and is not an RDB file. Use --force to overwrite it.")
 
 
+def _is_current(data: Path, dbfilename: str) -> bool:
+    """Whether dir/dbfilename holds the whole last snapshot."""
+    from persistence.files.layout import read_manifest
+    from persistence.files.merged_copy import Standing, standing
+
+    manifest = read_manifest(data)
+    return manifest is None or standing(data, dbfilename, manifest) is Standing.CURRENT
+
+
 def _parse_format(context: click.Context, option: click.Parameter, text: str) -> Format | None:
     try:
         return parse_format(text) if text else None
@@ -123,7 +132,7 @@ def export(
     from persistence.files.layout import LayoutError
     from persistence.files.snapshot_set import open_snapshot
     from persistence.rdb.merging import MergeError
-    from shardctl.export_writer import write_export
+    from shardctl.export_writer import describe_file, write_export
 
     if drop_field_ttls and wanted is None:
         raise click.UsageError("--drop-field-ttls requires --for")
@@ -132,18 +141,25 @@ def export(
     try:
         if data is not None and (data / replacement.COMMITTED).exists():
             refuse(f"An import or restore into {data} was interrupted. Start the server first.")
+        is_servers_file = False
         if data is None:
             with Client(target) as client:
                 data, dbfilename = _saved_by(client)
+            is_servers_file = path.resolve() == (data / dbfilename).resolve()
         elif _is_outdated(data, dbfilename):
             refuse(
                 f"The AOF in {data} is newer than the snapshot and cannot be exported offline. "
                 "Start a server there with `appendonly yes` and export from it."
             )
-        with open_snapshot(data, dbfilename) as files:
-            if len(files) > 1 and path.resolve() in {Path(one.name).resolve() for one in files}:
-                refuse(f"{path} is part of the snapshot being exported. Choose another file.")
-            written = write_export(files, path, wanted, drop_field_ttls=drop_field_ttls)
+        if is_servers_file:  # a restart would take a file of ours for a restored backup
+            if wanted is not None or not _is_current(data, dbfilename):
+                refuse(f"{path} belongs to the running server. Choose another file.")
+            written = describe_file(path)
+        else:
+            with open_snapshot(data, dbfilename) as files:
+                if len(files) > 1 and path.resolve() in {Path(one.name).resolve() for one in files}:
+                    refuse(f"{path} is part of the snapshot being exported. Choose another file.")
+                written = write_export(files, path, wanted, drop_field_ttls=drop_field_ttls)
     except (MergeError, LayoutError) as error:
         refuse(str(error))
     if written.warning:

@@ -12,6 +12,7 @@ import pytest
 from click.testing import CliRunner
 
 from persistence.aof.commands import commands_of
+from persistence.files.snapshot_set import is_restored
 from persistence.rdb.loader import RdbLoader
 from persistence.rdb.merging import has_keys, merge
 from replication.replica.rdb_splitter import RdbSplitter
@@ -149,6 +150,23 @@ def test_export_writes_the_format_of_the_named_server(server: Shardis, tmp_path:
         with oracle("redis8", path) as other:  # `contents` needs HPEXPIRETIME
             found = contents(other)
         assert without_field_ttls(found) == without_field_ttls(expected)
+
+
+def test_export_leaves_the_running_servers_own_file_to_it(server: Shardis) -> None:
+    """Otherwise a restart loads the export, here without its TTL, as a restored backup."""
+    dump = server.directory / "dump.rdb"
+    run(server, "HSETEX h EX 5000 FIELDS 1 f v")
+    lossy = ("export", str(dump), "--for=redis-7.2", "--drop-field-ttls")
+    assert "belongs to the running server" in shardctl(server, *lossy, code=1).output
+    run(server, "SET a 1")
+    assert "RDB 12" in shardctl(server, "export", str(server.directory)).output
+    assert not is_restored(server.directory, dump.name)
+    with oracle("redis8", dump) as other:
+        assert contents(other) == contents(server)
+    run(server, "CONFIG SET rdb-merged-copy no")
+    shardctl(server, "export", str(dump), code=1)
+    assert not dump.exists()
+    run(server, "CONFIG SET rdb-merged-copy yes")
 
 
 def without_field_ttls(data: dict) -> dict:
