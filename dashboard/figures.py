@@ -211,11 +211,8 @@ def slot_columns(text: str) -> list[array[float]]:
 
 
 def _with_latency(command: dict[str, Any], info: dict[str, str]) -> dict[str, Any]:
-    """Add percentiles, or leave out all times if the server did not time these calls.
-
-    It times only the few EXEC calls that a worker coordinates step by step.
-    """
-    if command["command"] == "exec" or not command["microseconds_per_call"]:
+    """Add percentiles, or leave out all times if the server did not time these calls."""
+    if not command["microseconds_per_call"]:
         return {**command, "microseconds_per_call": None}
     return {**command, **percentiles_of(info, command["command"])}
 

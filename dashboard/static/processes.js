@@ -78,7 +78,6 @@ export function update(frame) {
   fill(find("#commands table"), COMMANDS, frame.commands, (row) => row.command);
   find("#commands .nothing").hidden = frame.commands.length > 0;
   find("#commands table").hidden = !frame.commands.length;
-  find("#untimed").hidden = !frame.commands.some((row) => row.command === "exec");
   warn(frame);
   say(find("#saving"), [
     saving.in_background ? "Snapshot in progress." : lastSnapshot(),

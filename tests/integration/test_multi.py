@@ -7,6 +7,7 @@ sequence of (client, command); the raw replies are compared. The keys lie on dif
 from __future__ import annotations
 
 import os
+import re
 import signal
 import time
 from collections.abc import Callable, Sequence
@@ -235,6 +236,20 @@ def test_a_transaction_counts_as_its_commands_do(ours: Shardis) -> None:
         for line in (b"cmdstat_set:calls=2,", b"cmdstat_incr:calls=1,", b"cmdstat_exec:calls=1,"):
             assert line in stats, stats
         assert b"shardis" not in stats
+
+
+@pytest.mark.usefixtures("ours_only")
+@pytest.mark.parametrize("other", ["{a}2", "b"])
+def test_the_time_of_an_exec_includes_its_commands(ours: Shardis, other: str) -> None:
+    with ours.client() as client:
+        client.call("CONFIG", "RESETSTAT")
+        for call in ("MULTI", "SETRANGE a 1000000 x", f"SETRANGE {other} 1000000 x", "EXEC"):
+            client.call(*call.split())
+        stats = client.call("INFO", "commandstats", "latencystats")
+        times = dict(re.findall(rb"cmdstat_(\w+):calls=\d+,usec=(\d+)", stats))
+        assert int(times[b"exec"]) + 1 >= int(times[b"setrange"]) > 1
+        assert b"cmdstat_exec:calls=1," in stats
+        assert b"latency_percentiles_usec_exec:" in stats
 
 
 @pytest.mark.usefixtures("ours_only")

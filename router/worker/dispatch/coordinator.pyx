@@ -19,6 +19,7 @@ from protocol.envelope cimport (
     RUN_LOCKS, RUN_MULTI, RUN_NO_TOUCH, RUN_PREPARE, RUN_RELEASE, RUN_TRANSACTION, RUN_WAIT,
     TRANSACTION_COUNTER_BITS, CommandHeader, PartHeader, RunHeader, TransactionHeader,
 )
+from protocol.histogram cimport histogram_record
 from protocol.native cimport CLOCK_MONOTONIC, CLOCK_REALTIME, clock_ns, prefetch, unlikely
 from protocol.numbers cimport parse_int64
 from protocol.replies cimport skip
@@ -655,6 +656,9 @@ cdef class Transaction:
                 self.merged = self.coordinator.planner.complete_block(
                     &self.plan, session, self.request.data)
                 self.adopt_plan()
+            self.batches.counts.microseconds[self.command] += elapsed // 1000   # already counted
+            if self.batches.counts.latency_tracking:
+                histogram_record(self.batches.counts.histograms, self.command, elapsed)
             elapsed //= self.item_count     # as if all commands had taken the same time
             for item in self.items[:self.item_count]:
                 if unlikely(self.is_planned) and item.shard == LOCAL:

@@ -3,7 +3,7 @@
 from protocol.commands import Place
 
 cimport cython
-from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
+from libc.stdint cimport int32_t, int64_t, uint8_t, uint32_t, uint64_t
 from libc.stdlib cimport malloc
 from libc.string cimport memcpy, memset
 
@@ -16,6 +16,7 @@ from protocol.envelope cimport (
     ClaimHeader, CommandHeader, ForwardHeader, PartHeader, ReplyHeader, RunHeader,
     TransactionHeader, bulk_counted,
 )
+from protocol.histogram cimport histogram_record
 from protocol.native cimport out_of_memory, unlikely
 from protocol.numbers cimport parse_int64
 from protocol.reply cimport reply_error, reply_header, reply_null_array
@@ -58,6 +59,15 @@ cdef class Peer:
 
     def __dealloc__(self):
         buffer_free(&self.served)
+
+
+cdef inline void time_exec(Runner runner, uint64_t elapsed_ticks) noexcept:
+    """Add the time of an EXEC to the stats. Its worker has counted the call."""
+    cdef int32_t id = runner.table.find(b"exec", 4)
+    if id >= 0:
+        runner.command_ticks[id] += elapsed_ticks
+        if runner.latency_tracking:
+            histogram_record(runner.histograms, id, <uint64_t>(elapsed_ticks * runner.ns_per_tick))
 
 
 # Framing and sending
@@ -622,6 +632,7 @@ cdef class Answers(Answerer):
             self.runner.next_ms_ticks = next_ms_ticks
             return self.finish_part(b"", 1)
         cdef size_t start = self.out.used
+        cdef uint64_t begun = self.runner.begun
         cdef uint32_t tentative = 0
         cdef int ran
         if label == NULL:
@@ -647,6 +658,8 @@ cdef class Answers(Answerer):
             self.counted = 1
             self.store.now_ms = now_ms
             self.runner.next_ms_ticks = next_ms_ticks
+        if label == NULL and not self.part_elsewhere:
+            time_exec(self.runner, self.runner.begun - begun)
         self.finish_part(b"", 1)
         if unlikely(self.tracking.table.due):
             invalidate(self)

@@ -613,5 +613,5 @@ cdef class Runner:
                 self.failed[command.id],
             ]
             for command in self.table.table
-            if self.calls[command.id] or self.rejected[command.id]
+            if self.calls[command.id] or self.rejected[command.id] or self.command_ticks[command.id]
         }

@@ -92,10 +92,9 @@ def test_rates_and_percentiles_are_those_between_two_looks() -> None:
     assert frame["owners"] == [[0, 8191, 0], [8192, 16383, 1]]
 
 
-@pytest.mark.parametrize(("name", "usec"), [("exec", 0), ("exec", 34_000), ("multi", 0)])
-def test_calls_that_are_not_timed_show_no_times(name: str, usec: int) -> None:
-    before, now = look(0.0), look(2.0)
-    now.status.commands[name] = {"calls": 1000, "usec": usec}
+def test_calls_that_are_not_timed_show_no_times() -> None:
+    before, now, name = look(0.0), look(2.0), "multi"
+    now.status.commands[name] = {"calls": 1000, "usec": 0}
     frame = shown(now, before, before, {f"latency_percentiles_usec_{name}": "p50=34000.0"})
     assert frame["commands"] == [
         {"command": name, "calls_per_second": 500, "microseconds_per_call": None}
