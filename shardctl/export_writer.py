@@ -14,11 +14,9 @@ from pathlib import Path
 from struct import pack
 from typing import BinaryIO, Final
 
-from persistence.files.crc64 import checksum
-from persistence.files.durable import sync_directory
 from persistence.rdb.dump import dump_to_send
 from persistence.rdb.loader import RdbError
-from persistence.rdb.merging import END, LIBRARY, SIGNATURE_BYTES, MergeError, merge
+from persistence.rdb.merging import LIBRARY, SIGNATURE_BYTES, MergeError, Output, merge, replacing
 from persistence.rdb.validation import DATABASES_MAX, validate
 from shardctl.export_formats import RDB_70, RDB_72, RDB_74, RDB_VALKEY, Format
 from shards.keyspace.keyspace import Keyspace
@@ -53,17 +51,9 @@ def write_export(
         return Export(merge(files, path), version, warning=_requirement(version))
     if version <= min(wanted.version, RDB_72 if wanted.version == RDB_VALKEY else RDB_74):
         return Export(merge(files, path), version)
-    temporary = path.with_name(f"temp-{os.getpid()}.rdb")
-    try:
-        with temporary.open("wb") as output:
-            converter = _Converter(output, wanted, drop_field_ttls=drop_field_ttls)
-            converter.convert(files)
-            output.flush()
-            os.fsync(output.fileno())
-        temporary.rename(path)
-    finally:
-        temporary.unlink(missing_ok=True)
-    sync_directory(path.absolute().parent)
+    with replacing(path) as output:
+        converter = _Converter(output, wanted, drop_field_ttls=drop_field_ttls)
+        converter.convert(files)
     dropped = converter.dropped_ttls
     warning = f"{dropped} hash fields lost their TTL and will never expire." if dropped else ""
     return Export(path.stat().st_size, wanted.version, dropped, warning)
@@ -96,11 +86,10 @@ def _requirement(version: int) -> str:
 class _Converter:
     """Decodes a few keys at a time and encodes them again. LRU and LFU data is not kept."""
 
-    def __init__(self, output: BinaryIO, wanted: Format, *, drop_field_ttls: bool) -> None:
-        self._output = output
+    def __init__(self, output: Output, wanted: Format, *, drop_field_ttls: bool) -> None:
+        self._write = output.write
         self._wanted = wanted
         self._drop_field_ttls = drop_field_ttls
-        self._checksum = 0
         self._now_ms = time.time_ns() // 1_000_000
         self.dropped_ttls = 0
 
@@ -114,8 +103,6 @@ class _Converter:
                 raise MergeError(f"{file.name} is corrupt: {str(error).splitlines()[-1]}") from None
             for code in libraries if index == 0 else ():  # every shard has them all
                 self._write(bytes([LIBRARY]) + _string(code))
-        self._write(END)
-        self._output.write(pack("<Q", self._checksum))
 
     def _write_database(self, keyspace: Keyspace, database: int) -> None:
         context = Context(keyspace, Settings({}), None, DATABASES_MAX)  # type: ignore[arg-type]
@@ -153,10 +140,6 @@ class _Converter:
             fields.append(pair)
         kind = VALKEY_TIMED_HASH if self._wanted.has_field_ttls else HASH
         return kind + _length(len(fields)) + b"".join(fields) if fields else b""
-
-    def _write(self, data: bytes) -> None:
-        self._checksum = checksum(data, self._checksum)
-        self._output.write(data)
 
 
 def _name(key: bytes, database: int) -> str:

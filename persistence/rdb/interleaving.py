@@ -21,6 +21,7 @@ from persistence.rdb.merging import (
     END,
     SIGNATURE_BYTES,
     MergeError,
+    Output,
     end_of_head,
 )
 from persistence.rdb.records import scan
@@ -73,25 +74,17 @@ def _wait(incomplete: _Input, growing: bool, seconds: float) -> None:
     time.sleep(max(POLL_SECONDS, seconds))
 
 
-class _Output:
+class _Output(Output):
     def __init__(self, file: BinaryIO) -> None:
-        self._file = file
-        self._checksum = 0
+        super().__init__(file)
         self._flushed = 0
 
     def write(self, data: bytes) -> None:
-        self._checksum = checksum(data, self._checksum)
-        self._file.write(data)
+        super().write(data)
         if (pending := self._file.tell() - self._flushed) >= TURN_BYTES:
             # This starts the writeback, which keeps the final fsync short.
             os.posix_fadvise(self._file.fileno(), self._flushed, pending, os.POSIX_FADV_DONTNEED)
             self._flushed += pending
-
-    def finish(self) -> None:
-        self.write(END)
-        self._file.write(pack("<Q", self._checksum))
-        self._file.flush()
-        os.fsync(self._file.fileno())
 
 
 class _Input:

@@ -7,7 +7,8 @@ one likes. Each is checked against its checksum on the way.
 from __future__ import annotations
 
 import os
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
 from mmap import mmap
 from pathlib import Path
 from struct import pack
@@ -39,33 +40,35 @@ def merge(sources: Iterable[BinaryIO], target: Path) -> int:
 
     The target is there as a whole or not at all.
     """
+    sources = list(sources)
+    with replacing(target) as output:
+        # Only the shards that hold field TTLs write the newer version.
+        signatures = [os.pread(source.fileno(), SIGNATURE_BYTES, 0) for source in sources]
+        output.write(max(signatures, default=b""))
+        for number, source in enumerate(sources):
+            _copy(source, output, with_head=number == 0)
+    return target.stat().st_size
+
+
+@contextmanager
+def replacing(target: Path) -> Iterator[Output]:
+    """Write an RDB file, which is finished and renamed to `target` on success. Raises OSError."""
     temporary = target.with_name(f"temp-{os.getpid()}.rdb")
     try:
-        with temporary.open("wb") as output:
-            copied = _Output(output)
-            sources = list(sources)
-            # Only the shards that hold field TTLs write the newer version.
-            signatures = [os.pread(source.fileno(), SIGNATURE_BYTES, 0) for source in sources]
-            copied.write(max(signatures, default=b""))
-            for number, source in enumerate(sources):
-                _copy(source, copied, with_head=number == 0)
-            copied.write(END)
-            output.write(pack("<Q", copied.checksum))
-            output.flush()
-            os.fsync(output.fileno())
-            size = output.tell()
+        with temporary.open("wb") as file:
+            yield (output := Output(file))
+            output.finish()
         os.rename(temporary, target)
     except BaseException:
         temporary.unlink(missing_ok=True)
         raise
     sync_directory(target.absolute().parent)
-    return size
 
 
 def verify(path: Path) -> None:
     """Hold an RDB file against its checksum. O(bytes). Raises MergeError, OSError."""
     with path.open("rb") as file, open(os.devnull, "wb") as nowhere:
-        _copy(file, _Output(nowhere), with_head=True)
+        _copy(file, Output(nowhere), with_head=True)
 
 
 def is_rdb(path: Path) -> bool:
@@ -84,17 +87,26 @@ def has_keys(path: Path) -> bool:
         return True
 
 
-class _Output:
+class Output:
+    """An RDB file that is being written, and its checksum."""
+
     def __init__(self, file: BinaryIO) -> None:
         self._file = file
-        self.checksum = 0
+        self._checksum = 0
 
     def write(self, data: bytes) -> None:
-        self.checksum = checksum(data, self.checksum)
+        self._checksum = checksum(data, self._checksum)
         self._file.write(data)
 
+    def finish(self) -> None:
+        """Write the end marker and the checksum, and fsync."""
+        self.write(END)
+        self._file.write(pack("<Q", self._checksum))
+        self._file.flush()
+        os.fsync(self._file.fileno())
 
-def _copy(file: BinaryIO, output: _Output, *, with_head: bool) -> None:
+
+def _copy(file: BinaryIO, output: Output, *, with_head: bool) -> None:
     path = file.name
     size = os.fstat(file.fileno()).st_size
     head = file.read(min(size, HEAD_BYTES_MAX))
