@@ -12,7 +12,15 @@ from shardctl.client import Target
 from shardctl.migrate_cutover import FenceError, cut_over
 from shardctl.migrate_report import Report
 from shardctl.migrate_servers import MigrationError, Server, SourceChanged
-from shardctl.migrate_sync import POLL_SECONDS, RELAY_USER, DirectLink, Link, sync
+from shardctl.migrate_sync import (
+    LINK_SETTINGS,
+    POLL_SECONDS,
+    RELAY_USER,
+    DirectLink,
+    Link,
+    change_settings,
+    sync,
+)
 from shardctl.migrate_topology import Topology, connected
 from shardctl.migrate_verify import BusyKeys, Verifier
 from shardctl.render import number
@@ -34,10 +42,14 @@ class LiveMigration:
     on_synced: Callable[[], None]
     relay_host: str  # empty: the target replicates the source itself
     verify_keys: int
-    _replaced_settings: dict[str, str] = field(default_factory=dict)
+    _own_settings: dict[str, str] = field(default_factory=dict)  # the target's, for afterwards
 
     def run(self) -> None:
         """A relayed source that fails over, reshards or drops its link is synced again."""
+        with closing(Server(self.target)) as target:
+            self._own_settings = target.settings(*LINK_SETTINGS)
+        if self._own_settings["masteruser"] == RELAY_USER:  # from an earlier run
+            self._own_settings |= {"masteruser": "", "masterauth": ""}
         if not self.relay_host:
             self._finish(self._sync_directly())
             return
@@ -49,7 +61,7 @@ class LiveMigration:
                     with self.report.progress_bar() as progress:
                         relay.prepare(progress)
                         with closing(Server(self.target)) as target:
-                            self._remember(sync(relay, target, progress))
+                            sync(relay, target, progress)
                     self._finish(relay)
                     return
             except FenceError:
@@ -66,11 +78,8 @@ class LiveMigration:
 
     def _sync_directly(self) -> Link:
         with self._servers() as ((source,), target), self.report.progress_bar() as progress:
-            self._remember(sync(source, target, progress))
+            sync(source, target, progress)
         return DirectLink()
-
-    def _remember(self, replaced: dict[str, str]) -> None:
-        self._replaced_settings = replaced | self._replaced_settings
 
     def _finish(self, link: Link) -> None:
         self.report.reached("synced", f"Synced. {self.target} is a replica of {self.name}.")
@@ -111,9 +120,7 @@ class LiveMigration:
             f"run {done.undo}{where}.",
         )
         with closing(Server(self.target)) as target:
-            target.configure(self._replaced_settings)
-            if target.settings("masteruser")["masteruser"] == RELAY_USER:  # from an earlier run
-                target.configure({"masteruser": "", "masterauth": ""})
+            change_settings(target, self._own_settings)
 
     def _is_unchanged(self) -> bool:
         try:

@@ -16,6 +16,7 @@ CATCH_UP_POLL_SECONDS: Final = 0.002
 TRANSFERS_MAX: Final = 3
 LAG_BYTES_MAX: Final = 1 << 20
 """A target that is this close to a busy source counts as synced."""
+LINK_SETTINGS: Final = ("masteruser", "masterauth", "tls-replication")
 RELAY_USER: Final = "shardctl-migrate"
 """The masteruser of a target that replicates a relay, by which a later run recognizes it."""
 
@@ -56,28 +57,29 @@ def follows(target: Server, source: Server) -> bool:
     )
 
 
-def sync(source: Primary, target: Server, progress: Progress) -> dict[str, str]:
-    """Start or resume replication, and return the target's settings that this replaced.
-
-    A link started here is removed if the full sync fails.
-    """
+def sync(source: Primary, target: Server, progress: Progress) -> None:
+    """Start or resume replication. A link started here is removed if the full sync fails."""
     address, resumed = source.address, target.replication().link is not None
-    wanted = {"masteruser": address.user, "masterauth": address.password}
-    wanted["tls-replication"] = "yes" if address.tls else "no"
-    before = {name: old for name, old in target.settings(*wanted).items() if old != wanted[name]}
+    wanted = address.user, address.password, "yes" if address.tls else "no"
+    before = target.settings(*LINK_SETTINGS)
     try:
-        target.configure({name: wanted[name] for name in before})
+        change_settings(target, dict(zip(LINK_SETTINGS, wanted, strict=True)))
         target.call("REPLICAOF", address.host, str(address.port))
         _wait_for_link(source, target, progress)
     except MigrationError:
         if not resumed:
             target.call("REPLICAOF", "NO", "ONE")
-            target.configure(before)
+            change_settings(target, before)
         raise
     while (lag := source.replication().offset - _applied(source, target)) > LAG_BYTES_MAX:
         progress(f"Catching up ({human(lag)} behind)", 0, None)
         time.sleep(POLL_SECONDS)
-    return before
+
+
+def change_settings(target: Server, wanted: dict[str, str]) -> None:
+    """Set only those that differ, so that CONFIG REWRITE does not store the others."""
+    present = target.settings(*wanted)
+    target.configure({name: value for name, value in wanted.items() if value != present[name]})
 
 
 def catch_up(source: Primary, target: Server) -> int:

@@ -136,10 +136,9 @@ def once_synced(monkeypatch: pytest.MonkeyPatch, event: Callable[[], None], time
     real, left = migrate_live.sync, iter(range(times))
 
     def sync(*arguments):
-        replaced = real(*arguments)
+        real(*arguments)
         if next(left, None) is not None:
             event()
-        return replaced
 
     monkeypatch.setattr(migrate_live, "sync", sync)
 
@@ -253,6 +252,21 @@ def test_the_relay_serves_only_the_target(target: Shardis, monkeypatch: pytest.M
         assert "Done." in migrate(source, target, "--yes", "--relay-host=127.0.0.1")
     finally:
         source.kill()
+
+
+def test_the_targets_own_settings_survive_a_resync(
+    target: Shardis, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def break_link() -> None:
+        raise SourceChanged("The link broke.")
+
+    once_synced(monkeypatch, break_link)
+    run(target, "CONFIG SET masterauth mine")
+    with started(Oracle(*AT_ONCE)) as source:
+        assert "Syncing again" in migrate(source, target, "--yes", "--relay-host=127.0.0.1")
+    assert run(target, "CONFIG GET masterauth")[1] == b"mine"
+    with target.client() as client:
+        client.call("CONFIG", "SET", "masterauth", "")
 
 
 def test_batches_hold_whole_transactions_and_select_their_database() -> None:
