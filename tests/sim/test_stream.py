@@ -170,6 +170,31 @@ def test_a_key_that_expires_in_a_rolled_back_script_is_deleted_on_replicas(world
     assert counter(world, A) == 1
 
 
+def test_a_replica_follows_blocks_with_select_and_scripts(tmp_path: Path) -> None:
+    script = "redis.call('INCR', KEYS[1]) return redis.call('INCR', ARGV[1])"
+
+    def run(seed: int) -> None:
+        world = Primary(seed, tmp_path)
+        chance = world.random
+
+        def block() -> list[Call]:
+            first, second = chance.sample([A, B, C, A2], 2)
+            select = ("SELECT", chance.randrange(3))
+            calls: list[list[Call]] = [
+                [("INCR", first), select, ("INCR", first), ("DBSIZE",), ("INCR", second)],
+                [select, ("INCR", first), ("SELECT", 0), ("INCR", first)],
+                [("INCR", first), ("EVAL", script, 1, first, second), ("INCR", first)],
+            ]
+            return [("MULTI",), *chance.choice(calls), ("EXEC",)]
+
+        for _ in range(4):
+            Script(world, (block() for _ in range(20)))
+        trouble(world, ROUGH, world.scripts)
+        world.finish()
+
+    each_seed(8, run)
+
+
 def test_a_reader_cannot_expire_the_source_of_an_uncommitted_copy(world: Primary) -> None:
     """The DEL would be logged first, so replicas and the AOF would copy nothing."""
     world.call(("SET", A, 5, "PX", 50))
