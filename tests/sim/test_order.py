@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import itertools
 from dataclasses import replace
+from functools import partial
 
 import pytest
 
@@ -134,6 +135,26 @@ def test_a_script_that_waited_does_not_see_half_of_a_later_pipeline(declared, la
         executor.unlock(ticket)
         live(world, [])
         assert [int(item.value or -1) for item in parse(reader.replies).value] == [value, value]
+
+
+def test_a_shard_that_takes_a_position_does_not_move_a_waiting_script_behind_later_writes():
+    """It does so for a dead worker, a slot migration or a client of its own port."""
+    world = calm_world(1, CALM)
+    script = "return {redis.call('GET', KEYS[1]), redis.call('GET', ARGV[1] .. ARGV[2])}"
+    call = "EVAL", script, 2, A, C, B[:1], B[1:]
+    stopped = world.shards[0], world.shards[2]
+    for value in range(3):
+        together(world, call)
+        for shard in stopped:
+            shard.stop(world.clock.now_us + 20_000)
+        reader = Connection(world, 1).send(call)
+        writer = Connection(world, 8)
+        world.clock.after(1000, partial(writer.send, ("SET", A, value), ("SET", B, value)))
+        for shard in stopped:
+            world.clock.after(2000, shard.executor.take_position)
+        live(world, [])
+        first, second = parse(reader.replies).value
+        assert first.value == second.value
 
 
 def test_a_consumer_finds_the_job_that_was_stored_before_it_was_queued():

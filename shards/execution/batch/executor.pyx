@@ -183,6 +183,7 @@ cdef class Executor:
         while self.orphans and self.orphans[0][0] < before:
             position, run = self.orphans.pop(0)
             self.store.position = max(self.store.position, <int64_t>position)
+            self.locks.position = max(self.locks.position, <int64_t>position)
             self.parked.adopt_write(run)
         return 0
 
@@ -403,6 +404,7 @@ cdef class Executor:
     cdef void _reach(self, const RunHeader *run) noexcept:
         self.round_last = self.round_position + <uint32_t>(run.order - self.round_first)
         self.store.position = max(self.store.position, self.round_last)
+        self.locks.position = max(self.locks.position, self.round_last)
 
     cpdef void take_position(self) noexcept:
         """Order what this shard writes next, outside any round, after everything so far."""

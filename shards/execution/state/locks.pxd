@@ -77,6 +77,8 @@ cdef class Locks:
     cdef object granted                 # deque of tickets whose owners have yet to be resumed
     cdef object mode_waiting            # OrderedDict of tickets that wait for their mode
     cdef uint32_t mode_waiters          # how many
+    # Of the latest admitted request. The store's may be ahead of requests that have yet to arrive.
+    cdef int64_t position
 
     # Whether a command without a ticket has to wait, for its key or for the shard.
     cdef bint mode_blocks(self, bint writes) noexcept

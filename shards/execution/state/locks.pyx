@@ -327,7 +327,7 @@ cdef class Locks:
         while (self.keys_used + ticket.count) * 2 > self.keys_size:
             resize(self, self.keys_size * 2)         # nothing fails from here on
         ticket.requested = True
-        ticket.position = self.keyspace.store.position
+        ticket.position = self.position
         ticket.missing = 0
         self.tickets += 1
         if self.mode_waiters == 0 and mode_admits(self, ticket.mode):
