@@ -27,7 +27,7 @@ from router.worker.transactions.merge import (
     null,
 )
 from router.worker.transactions.scope import Shards
-from router.worker.transactions.transactions import ABSENT, Step
+from router.worker.transactions.transactions import ABSENT
 from shards.arguments.timeouts import timeout_ms
 from shards.commands.stream import BAD_ID, NEW_WITHOUT_GROUP, read_id
 
