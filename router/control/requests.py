@@ -67,7 +67,9 @@ class Requests:
             self.node_data.relay(message["messages"])
             return None
         if message.get("op") == NOTICES:
-            return admin.bus and admin.bus.follow(message["notices"])
+            if admin.bus is not None:
+                admin.bus.follow(message["notices"])
+            return None
         if message.get("op") == "slot-samples":
             self.uniting.note(message["samples"])
             return None
