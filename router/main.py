@@ -53,6 +53,7 @@ def load_program(config: Config) -> Program:
     """The server itself. Imports everything that workers and shards will need."""
     from protocol.table import NativeTable
     from replication.process.replicator import replicator_main
+    from router.control.commands.info_sections import InfoSections
     from router.control.commands.membership import routed_to_bus
     from router.table import full_table
     from router.worker.worker import worker_main
@@ -67,6 +68,7 @@ def load_program(config: Config) -> Program:
         partial(shard_main, table=native),
         table,
         partial(replicator_main, table=native),
+        InfoSections,
     )
 
 

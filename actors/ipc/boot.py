@@ -50,6 +50,7 @@ What workers and shards send:
                                                     what that sent can't be right
     {"op": "admin", "caller": {...}, "args": [..]}  -> {"reply": RESP bytes}
                                     (for ADMIN commands; a shard names itself as caller["node"])
+    {"op": "info", ...}                             (workers) see router/common/info.py
 """
 
 from __future__ import annotations
@@ -66,6 +67,7 @@ from actors.ipc.listening import Listener
 from actors.ipc.notes import Notes
 from actors.ipc.passage import Passage
 from actors.ipc.rounds import Rounds
+from actors.ipc.status_board import StatusBoard
 
 REPLICATOR: Final = 1023
 """The replicator's worker index: the highest that a transaction id has room for."""
@@ -141,6 +143,7 @@ class Boot:
     eviction_board: EvictionBoard = field(default_factory=EvictionBoard)
     aof_record: AofRecord | None = None  # a shard's
     health: Health = field(default_factory=Health)
+    status_board: StatusBoard = field(default_factory=StatusBoard)
     listeners: list[Listener] = field(default_factory=list)  # bound and listening
     accept_board: AcceptBoard = field(default_factory=AcceptBoard)
     descriptors: socket.socket | None = None  # this process's end of what brings later listeners

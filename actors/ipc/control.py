@@ -168,6 +168,7 @@ class ControlLink(asyncio.Protocol):
     ) -> None:
         self._on_request = on_request
         self._on_close = on_close
+        self.before_send: Callable[[], None] = lambda: None  # may update shared memory
         self._frames = Frames()
         # What has arrived and was not looked at yet. `request_now` leaves some, which the next
         # read must not overtake.
@@ -204,7 +205,7 @@ class ControlLink(asyncio.Protocol):
             number, frame = self._next_request(message)
         except ControlFailure as error:
             return _failed(error)
-        self._transport.write(frame)
+        self._write(frame)
         future: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
         self._waiting[number] = future
         future.add_done_callback(lambda _: self._waiting.pop(number, None))
@@ -357,4 +358,5 @@ class ControlLink(asyncio.Protocol):
 
     def _write(self, frame: bytes) -> None:
         if not self._closed and self._transport is not None:
+            self.before_send()
             self._transport.write(frame)

@@ -2,13 +2,14 @@ from typing import final
 
 from actors.ipc.mailbox import Link
 from persistence.aof.log import Log
+from shards.keyspace.census import Census
 
 @final
 class LoggedLink(Link):
     """`inner` as it is, but for when messages leave."""
 
     inner: Link
-    def __init__(self, inner: Link, log: Log) -> None: ...
+    def __init__(self, inner: Link, log: Log, census: Census | None = None) -> None: ...
     def release(self) -> bool:
         """Send what need not wait any more; True: there was some, and the link must be served."""
     def hold(self) -> None:

@@ -3,7 +3,7 @@
 All records are written before a message leaves. Under `appendfsync always` the message, and all
 later ones, wait until the records are synced, too. The messages that wait are limited like
 everything else on its way to a worker (UNREAD_BYTES_MAX in protocol/envelope). They can be held for
-other reasons, too.
+other reasons, too. The key counts that INFO shows are published before each message as well.
 
 The bulk link needs none of this: a bulk message means nothing until its part has come by this link.
 """
@@ -17,6 +17,7 @@ from libc.stdint cimport UINT64_MAX, uint64_t
 from actors.ipc.mailbox cimport Link, Message, release_function
 from persistence.aof.log cimport Log
 from protocol.native cimport likely
+from shards.keyspace.census cimport Census
 
 
 HELD = UINT64_MAX, b""
@@ -29,9 +30,11 @@ cdef class LoggedLink(Link):
 
     cdef readonly Link inner
     cdef Log log
+    cdef Census census                  # or None
     cdef object waiting                 # deque of (position, message)
 
-    def __init__(self, Link inner not None, Log log not None):
+    def __init__(self, Link inner not None, Log log not None, Census census=None):
+        self.census = census
         self.inner = inner
         self.name = inner.name
         self.log = log
@@ -41,6 +44,8 @@ cdef class LoggedLink(Link):
 
     cdef int send(self, const char *data, size_t n) except -1:
         cdef uint64_t position = self.log.settle()
+        if likely(self.census is not None):
+            self.census.before_reply()
         if likely(position == 0 and not self.waiting):
             return self.inner.send(data, n)
         self.waiting.append((position, PyBytes_FromStringAndSize(data, n)))

@@ -20,6 +20,11 @@ def waits_path(directory: str, epoch: int) -> str:
     return f"{directory}/waits.{epoch}"
 
 
+def status_path(directory: str, epoch: int) -> str:
+    """The socket on which workers ask for the status, for INFO and ROLE."""
+    return f"{directory}/status.{epoch}"
+
+
 def enable_nagle(descriptor: int) -> None:
     with (
         contextlib.suppress(OSError),

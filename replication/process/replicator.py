@@ -11,11 +11,12 @@ import contextlib
 import logging
 import os
 import time
+from collections.abc import Awaitable
 from dataclasses import replace
 from typing import Any, Final
 
 from actors.ipc.boot import Boot
-from actors.ipc.control import Message
+from actors.ipc.control import ControlLink, Message
 from actors.system.scheduling import apply_scheduling
 from protocol.requests import encode
 from protocol.table import NativeTable
@@ -23,7 +24,7 @@ from replication import orders
 from replication.history import History, new_id
 from replication.primary.handover import Handover
 from replication.primary.replicas import Replicas
-from replication.primary.request import sync_path, waits_path
+from replication.primary.request import status_path, sync_path, waits_path
 from replication.primary.waits import GETACK, ClientsLink, Waits
 from replication.process.primary_client import PrimaryClient
 from replication.process.progress import Progress
@@ -71,6 +72,22 @@ class Replicator(Worker):
         self._asleep_until = 0.0
         self._pinged_at = self._used_at = self._needed_at = time.monotonic()
         self.loop.call_later(TICK_SECONDS, self._tick)
+
+    async def _start(self) -> None:
+        with contextlib.suppress(OSError):  # workers ask the router instead
+            await self._serve_status()
+        await super()._start()
+
+    async def _serve_status(self) -> None:
+        def describe(message: Message) -> Awaitable[dict[str, Any]]:
+            self._report()
+            return self._obey(orders.Describe(**message["fields"]))
+
+        path = status_path(self.boot.directory, self.boot.epoch)
+        if not os.access(path, os.F_OK):
+            self._servers[path] = await self.loop.create_unix_server(
+                lambda: ControlLink(describe), path
+            )
 
     def connection_closed(self, session: Session) -> None:
         """The primary's session does not count towards maxclients."""
@@ -135,6 +152,7 @@ class Replicator(Worker):
         syncs, waits = sync_path(*place), waits_path(*place)
         for path in [path for path in self._servers if not os.access(path, os.F_OK)]:
             self._servers.pop(path).close()
+        await self._serve_status()
         if not os.access(syncs, os.F_OK):
             self._servers[syncs] = Handover(syncs, self.replicas, self.spawn)
         if not os.access(waits, os.F_OK):

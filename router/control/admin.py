@@ -42,6 +42,7 @@ from router.control.replication.resync import Resync
 from router.control.replication.role import Replication
 from router.control.stats.ledger import Ledgers
 from router.control.stats.resident import ResidentMemory
+from router.control.stats.samples import Freshness, Samples
 from router.control.supervisor.child import Child
 from router.control.supervisor.supervisor import Supervisor
 from router.control.topology.claims import Claims
@@ -163,6 +164,7 @@ class Admin:
         self._begin_rates()
         self.worker_ledgers, self.shard_ledgers = Ledgers(), Ledgers()
         self.replicator_ledgers = Ledgers()
+        self.samples = Samples(self._ask, supervisor.plan.status_board.counts)
         self.resident = ResidentMemory()
         self.peak_memory = 0
         self.functions = 0, 0  # libraries and functions, when they were last counted
@@ -196,10 +198,10 @@ class Admin:
         """Send a control request to every worker; their answers in worker order."""
         return await self._ask(self.supervisor.workers, request)
 
-    async def replicator_stats(self) -> list[Any]:
+    async def replicator_stats(self, needed: Freshness) -> list[Any]:
         """The replicator's stats as a worker; empty if there has never been one."""
         children = list(filter(None, [self.supervisor.replicator]))
-        asked = self._ask(children, {"op": "stats"})
+        asked = self.samples.collect("stats", children, needed)
         return await self.replicator_ledgers.stats.complete(children, asked)
 
     async def replica_output(self) -> dict[int, int]:
@@ -416,6 +418,7 @@ class Admin:
         """Keep the rates and the peak of the memory; runs as long as the server."""
         while True:
             await asyncio.sleep(SAMPLE_SECONDS)
+            self.supervisor.plan.before_send()  # for changes that need no message
             if self.cron_paused:
                 continue
             shards = range(len(self.supervisor.shards))

@@ -2,11 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 
 from actors.ipc.boot import Boot
 from protocol.commands import CommandTable
+from router.common.info import Sections, SectionsRequest
+from router.control.admin import Admin
+from router.control.supervisor.child import Child
+
+AnswerSections = Callable[[Child, SectionsRequest], Awaitable[Sections]]
 
 
 @dataclass(frozen=True, slots=True)
@@ -17,3 +22,4 @@ class Program:
     shard_main: Callable[[Boot], None]
     table: CommandTable
     replicator_main: Callable[[Boot], None] | None = None
+    info_sections: Callable[[Admin], AnswerSections] | None = None

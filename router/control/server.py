@@ -41,6 +41,7 @@ from router.control.process.dashboard import Dashboard
 from router.control.process.supervision import READY, STATUS_READY, STOPPING, Supervision
 from router.control.process.titles import child_title
 from router.control.program import Program
+from router.control.publisher import Publisher
 from router.control.replication.continuity import Continuity
 from router.control.replication.failover import Failover
 from router.control.replication.resync import Resync
@@ -127,7 +128,7 @@ async def serve(config: Config, program: Program, acl: Acl, startup: Startup) ->
                 "dropped-slots": admin.claims.state,
                 BOOT_VIEW: None if node_data is None else node_data.view.encode(),
             },
-            on_request=lambda child, message: requests.answer(child, message),
+            on_request=lambda child, message: publisher.answer(child, message),
             on_doubt=recovery.begin_anew,
             on_shard_ready=recovery.shard_ready,
             keep_descriptors=startup.descriptors,
@@ -208,6 +209,7 @@ async def serve(config: Config, program: Program, acl: Acl, startup: Startup) ->
         lambda: admin.is_configuring,
     )
     requests: Requests = Requests(admin, recovery, refusals, uniting, node_data, blocks)
+    publisher: Publisher = Publisher(admin, program, requests.answer)
     admin.resync = Resync(
         config,
         supervisor,
@@ -218,6 +220,7 @@ async def serve(config: Config, program: Program, acl: Acl, startup: Startup) ->
         replication.data_replaced,
     )
     admin.replication, admin.failover = replication, Failover(replication)
+    supervisor.plan.before_send = publisher.refresh
     if members.file is not None:
         admin.claims.keep_in(members.file)
 

@@ -8,6 +8,7 @@ import itertools
 import logging
 import os
 import time
+from collections.abc import Callable
 from functools import partial
 from typing import Any, cast
 
@@ -25,6 +26,7 @@ from actors.system.failure import run_process
 from actors.system.figures import process_figures
 from actors.system.scheduling import apply_scheduling, has_spare_cpus
 from lua.hosted import HostedScripts
+from protocol.commands import Command
 from protocol.errors import STUCK
 from protocol.replica_mode import enforced_maxmemory
 from protocol.slots import key_slot
@@ -35,6 +37,7 @@ from router.worker.batching.batcher import orders_events
 from router.worker.batching.sampling import KEYS_MAX
 from router.worker.commands import key_moves
 from router.worker.host import Host
+from router.worker.polls.polls import Polls
 from sessions.acl import accounts, denials
 from sessions.acl.renames import use_renames
 from sessions.cluster.cluster import Cluster
@@ -80,6 +83,8 @@ def keep_freed_buffers() -> None:
 
 class Worker(Host):
     """A worker process: the host, its listeners, ZeroMQ links and the control link."""
+
+    polls: Polls | None = None  # None: the router answers them
 
     def __init__(self, boot: Boot, table: NativeTable) -> None:
         super().__init__(table, len(boot.topology.shards), boot.config, uvloop.new_event_loop())
@@ -133,6 +138,20 @@ class Worker(Host):
         self.guard: Guard | None = None  # the replicator refuses nothing to its primary
         if boot.index != REPLICATOR:
             self.guard = Guard(boot.health, self.settings, self.scripts, self.reactor)
+            self.polls = Polls(self, boot, self.table, self._live_counters())
+            self.batcher.on_unconfirmed = partial(boot.status_board.counts.set_unconfirmed, index)
+
+    def _live_counters(self) -> dict[str, Callable[[], int]]:
+        """The stats that INFO reads anew for each reply."""
+        admission, counts = self.connections.admission, self.dispatcher.counts
+        traffic = "input_bytes", "output_bytes", "reads", "writes"
+        return {
+            "connections": lambda: sum(admission.connections.values()),
+            "total_connections": partial(getattr, admission, "total_connections"),
+            "processed": partial(getattr, counts, "commands"),
+            "errors": lambda: sum(counts.errors.values()),
+            **{name: partial(getattr, self.reactor, name) for name in traffic},
+        }
 
     def run(self) -> None:
         run_process(self.loop, self._start())
@@ -234,6 +253,16 @@ class Worker(Host):
 
     def connection_closed(self, session: Session) -> None:
         self.connections.admission.closed(session)
+        if self.polls is not None:
+            self.polls.hosted.discard(session.slot)
+
+    def run_barrier(self, session: Session, command: Command, args: list[bytes]) -> None:
+        if (polls := self.polls) is not None:
+            if command.id in polls.ids:
+                polls.start(session, command, args)
+                return
+            polls.hosted.add(session.slot)
+        Host.run_barrier(self, session, command, args)
 
     async def serve_replica(self, session: Session, args: list[bytes], path: str) -> bytes:
         return await relay_replica(self, session, args, path)

@@ -57,6 +57,7 @@ from shards.durability.log_loading import LogLoading, read_manifest, take_over_o
 from shards.durability.resharding import Resharding
 from shards.execution.batch.replay import run_part
 from shards.execution.call.runner import Runner
+from shards.keyspace.census import Census
 from shards.keyspace.keyspace import Keyspace
 
 SYNC_SECONDS: Final = 1.0
@@ -115,6 +116,7 @@ class AppendOnly:
         self.log.on_problem = self._write_ended
         self.log.on_sync_problem = self._sync_failed
         self.manifest = Manifest(str(values["appendfilename"]))
+        self.census: Census | None = None  # for the links
         self.links: dict[int, LoggedLink] = {}
         self.on = False  # changes are logged
         self.has_base = False  # and the files are whole: what was there before is in them, too
@@ -170,7 +172,7 @@ class AppendOnly:
 
     def wrap(self, link: Link) -> LoggedLink:
         """A main link to a worker, whose messages wait for the log."""
-        return LoggedLink(link, self.log)
+        return LoggedLink(link, self.log, self.census)
 
     def _synced(self) -> None:
         self.on_durable(self.log.synced)
@@ -697,6 +699,7 @@ class AppendOnly:
             "enabled": self.on,
             "write_error": self.write_error or self.room_error or self.sync_error,
             "current_size": self.older_size + log.file_size,
+            "file_size": log.file_size,
             "base_size": self.base_size,
             "buffer": log.buffered,
             "syncing": int(log.syncing_seconds > 0),

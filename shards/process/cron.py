@@ -12,6 +12,7 @@ from sessions.stats.slowlog import Monitor
 from shards.commands.stream_claims import wake_claimers
 from shards.durability.appendonly import AppendOnly
 from shards.execution.batch.executor import Executor
+from shards.keyspace.census import Census
 from shards.lane.context import Settings
 from shards.port.port import ShardPort
 from shards.process.memory_figures import used_memory
@@ -52,6 +53,7 @@ class Cron:
         self.executor = executor
         self.settings = settings
         self.appendonly = appendonly
+        self.census = Census(executor.runner.keyspace, boot.status_board.counts, boot.index)
         self.scheduler = scheduler
         self.surveying = surveying
         self.monitor = monitor
@@ -126,6 +128,7 @@ class Cron:
         limit = self.runner.memory_limit
         self.runner.refresh_time()
         unfinished = limit.keep()
+        self.census.publish()
         self.executor.serve_waiters()  # who is told of evicted keys need not wait for a command
         # A transaction that holds the whole shard blocks eviction, so retrying at once would spin.
         if unfinished and not self.executor.locks.has_whole:
@@ -162,6 +165,7 @@ class Cron:
             self.cron_us += int(elapsed * 1e6)
             if more_fields or self.keyspace.expired_time_cap_reached != unfinished:
                 pause = min(pause, elapsed * (1 / EXPIRE_SHARE - 1))
+        self.census.publish()
         self.loop.call_later(pause, self._expire)
 
     def _note_expiry(self, seconds: float) -> None:

@@ -89,6 +89,8 @@ class Loader:
         """Let other shards know what is loaded, so that they do not fill its place."""
         while True:
             self.runner.memory_limit.publish()
+            if self.appendonly.census is not None:
+                self.appendonly.census.publish()
             await asyncio.sleep(PUBLISH_SECONDS)
 
     async def _load(self) -> None:

@@ -43,6 +43,7 @@ from shards.execution.batch.executor import Executor
 from shards.execution.call.runner import Runner
 from shards.execution.scripts import scripts
 from shards.inspect import contract
+from shards.keyspace.census import Census
 from shards.keyspace.keyspace import Keyspace
 from shards.lane.context import Context, Settings
 from shards.lane.handler import NativeLane
@@ -148,6 +149,8 @@ class ShardProcess:
         self.appendonly.on_libraries = self.saving.on_libraries
         self.appendonly.cut = self.saving.cut
         self.appendonly.on_durable = partial(setattr, self.executor.answers, "durable")
+        self.census = Census(self.keyspace, boot.status_board.counts, boot.index)
+        self.appendonly.census = self.census
         self.appendonly.slots_of = self._slots_of
         self.appendonly.is_saving = lambda: self.saving.snapshot is not None
         self.moving = Moving(
@@ -262,6 +265,7 @@ class ShardProcess:
         control = self.router.control = await ControlLink.connect(
             self.boot.control, self._on_control, lambda: os._exit(1)
         )
+        control.before_send = self.census.publish
         self.loop.add_reader(self.appendonly.disk.fileno(), self.appendonly.disk.collect)
         self.links.link_all(self.boot.topology)
         self.appendonly.on_trouble = self.router.tell_trouble
@@ -270,7 +274,7 @@ class ShardProcess:
         self.runner.context.on_flushall = self.flush_gate.flushed
         self.monitors.tell_router(control)
         if self.port is not None:
-            self.port.reactor.before_output = self.appendonly.log.settle_output
+            self.port.reactor.before_output = self._before_port_output
             self.port.dispatcher.on_granted = self.scheduler.serve_more
             self.executor.serving.on_answered = self.port.schedule_resume
             self.port.control = control
@@ -289,6 +293,10 @@ class ShardProcess:
         self.cron.start()
         self.links.await_members()
         self.router.notify({"op": "ready"})
+
+    def _before_port_output(self) -> None:
+        self.appendonly.log.settle_output()
+        self.census.before_reply()
 
     def _answer_inside(self, message: dict[str, Any]) -> Any:
         """Answer the router in the middle of a script, if that disturbs nothing."""

@@ -22,16 +22,19 @@ from dataclasses import dataclass, field
 from itertools import compress
 from typing import TYPE_CHECKING, Any, Final
 
+from actors.ipc.live_counts import ROOM_FOR_DATABASES
 from actors.system.container import memory_bytes
 from actors.system.figures import process_figures, resident_bytes
 from protocol.cluster_mode import is_cluster_node
 from protocol.commands import F, Place, Request, Response, command
 from protocol.slots import active_groups
 from protocol.version import REPORTED, SHARDIS_VERSION
+from replication.report import replication_fields
 from replication.status import Status
 from router.common import listeners
+from router.common.info import WITHOUT_STATS, Fields, chosen_sections, section_text
 from router.control.commands.latency import command_histograms
-from router.control.replication.info import health_fields, replication_fields
+from router.control.stats.samples import Freshness
 from router.control.stats.stats import (
     Histogram,
     SurveyFigures,
@@ -52,7 +55,6 @@ if TYPE_CHECKING:
 DAY_SECONDS: Final = 86400
 BUILD_ID: Final = hashlib.sha1(SHARDIS_VERSION.encode()).hexdigest()[:16]
 SLOT_OF_LINE: Final = re.compile(rb"slot_(\d+)")
-Fields = list[tuple[str, Any]]
 
 
 @dataclass(slots=True)
@@ -71,6 +73,7 @@ class Figures:
     surveys: list[SurveyFigures | None] = field(default_factory=list)  # for slotstats and topkeys
     replication: Status = field(default_factory=Status)
     replicator: list[Any] = field(default_factory=list)  # its WorkerStats, if there is one
+    worker_answers: list[Any] = field(default_factory=list)  # without their predecessors' counts
     clients: list[Any] = field(init=False)  # ClientStats of workers and of shards' ports
 
     def __post_init__(self) -> None:
@@ -498,11 +501,8 @@ def stats(figures: Figures) -> Fields:
 
 def replication(figures: Figures) -> Fields:
     admin = figures.admin
-    status = figures.replication
-    return [
-        *replication_fields(admin.config, admin.replication, status, admin.failover.state),
-        *health_fields(admin.supervisor.plan.health, status),
-    ]
+    state = admin.replication.describe(admin.failover.state)
+    return replication_fields(state, figures.replication, admin.supervisor.plan.health)
 
 
 def cpu(figures: Figures) -> Fields:
@@ -614,6 +614,8 @@ def shards(figures: Figures) -> Fields:
     for child, answer in found:
         figure = answer or {}
         keys = sum(entry[0] for entry in figure.get("databases", {}).values())
+        if figures.admin.config["databases"] <= ROOM_FOR_DATABASES:  # the answer may be older
+            keys = supervisor.plan.status_board.counts.keys(child.index)
         saving = figure.get("persistence", {}).get("saving")
         fields.append(
             (
@@ -826,36 +828,11 @@ SECTIONS: Final[dict[str, Section]] = {
     "slotstats": slotstats,
     "topkeys": topkeys,
 }
-HIDDEN: Final = frozenset(
-    {"debug", "batching", "crosskeys", "shardlatency", "slotstats", "topkeys"}
-)
-"""Shown only by name, as in redis-server, or because they are long."""
 SURVEYED: Final = frozenset({"slotstats", "topkeys"})
 NAMES_KEYS: Final = frozenset({"topkeys", "crosskeys"})
 TOP_KEYS_MAX: Final = 20
 KEY_NAMES_BY: Final = (b"SCAN", b"0")
 """Who may not run this is told no names of keys by INFO either."""
-NOT_DEFAULT: Final = (
-    frozenset({"commandstats", "latencystats", "shards", "workers", "router", "slots"}) | HIDDEN
-)
-TITLES: Final = {"cpu": "CPU"}
-ALIASES: Final = {"module_list": "modules"}
-
-
-def chosen_sections(words: list[bytes]) -> set[str]:
-    """The sections that INFO's arguments mean; unknown ones mean nothing."""
-    if not words:
-        words = [b"default"]
-    chosen: set[str] = set()
-    for word in words:
-        name = word.decode("latin-1").lower()
-        if name in ("all", "everything"):
-            chosen.update(SECTIONS.keys() - HIDDEN)
-        elif name == "default":
-            chosen.update(SECTIONS.keys() - NOT_DEFAULT)
-        else:
-            chosen.add(ALIASES.get(name, name))
-    return chosen
 
 
 @command(
@@ -874,32 +851,41 @@ async def info(admin: Admin, caller: Caller, args: list[bytes], reply: Reply) ->
     chosen = chosen_sections(args[1:])
     if chosen & NAMES_KEYS and not may_see_keys(admin, caller):
         chosen -= NAMES_KEYS
-    status = await admin.replication.status(drain=not caller.get("exec"))
-    if chosen == {"replication"}:  # it needs no shard, so it never waits for one
-        reply.verbatim(render(Figures(admin, [], [], {}, replication=status), chosen), b"txt")
-        return
-    stats = {"op": "stats"}
-    # All at once: a busy process then keeps the caller waiting once.
+    figures = await collect(
+        admin, chosen, Freshness(), drain=not caller.get("exec"), node=caller.get("node")
+    )
+    reply.verbatim(b"\r\n".join(render_sections(figures, chosen).values()), b"txt")
+
+
+async def collect(
+    admin: Admin, chosen: set[str], needed: Freshness, *, drain: bool, node: int | None = None
+) -> Figures:
+    """Ask the processes for what the sections need, all at once: a busy one delays it once."""
+    if chosen <= WITHOUT_STATS:
+        status = await admin.replication.status(drain=drain) if "replication" in chosen else None
+        return Figures(admin, [], [], {}, node, replication=status or Status())
+    status = await admin.replication.status(drain=drain)
+    supervisor, samples = admin.supervisor, admin.samples
+    worker_answers: list[Any] = []
+
+    async def ask_workers() -> list[Any]:
+        worker_answers.extend(await samples.collect("stats", supervisor.workers, needed))
+        return worker_answers
+
     workers, shards, by_command, times, surveys, replicator = await asyncio.gather(
-        admin.worker_ledgers.stats.complete(admin.supervisor.workers, admin.ask_workers(stats)),
-        admin.shard_ledgers.stats.complete(admin.supervisor.shards, admin.ask_shards(stats)),
-        command_histograms(admin) if "latencystats" in chosen else nothing(),
+        admin.worker_ledgers.stats.complete(supervisor.workers, ask_workers()),
+        admin.shard_ledgers.stats.complete(
+            supervisor.shards, samples.collect("stats", supervisor.shards, needed)
+        ),
+        command_histograms(admin, needed) if "latencystats" in chosen else nothing(),
         shard_times(admin) if "shardlatency" in chosen else nothing(),
         admin.ask_shards({"op": "survey", "slots": True}) if chosen & SURVEYED else nothing(),
-        admin.replicator_stats(),
+        admin.replicator_stats(needed),
     )
-    figures = Figures(
-        admin,
-        workers,
-        shards,
-        dict(by_command),
-        caller.get("node"),
-        times,
-        surveys,
-        status,
-        replicator,
+    histograms = dict(by_command)
+    return Figures(
+        admin, workers, shards, histograms, node, times, surveys, status, replicator, worker_answers
     )
-    reply.verbatim(render(figures, chosen), b"txt")
 
 
 async def nothing() -> list[Any]:
@@ -920,14 +906,10 @@ def may_see_keys(admin: Admin, caller: Caller) -> bool:
     return not caller.get("exec") and admin.acl.permits(caller["user"], KEY_NAMES_BY)
 
 
-def render(figures: Figures, chosen: set[str]) -> bytes:
-    """The text of the chosen sections, in the order of SECTIONS."""
-    parts: list[str] = []
-    for name, section in SECTIONS.items():
-        if name in chosen:
-            title = TITLES.get(name, name.capitalize())
-            fields = section(figures)
-            if not isinstance(fields, str):
-                fields = "".join(f"{key}:{value}\r\n" for key, value in fields)
-            parts.append(f"# {title}\r\n{fields}")
-    return "\r\n".join(parts).encode("utf-8", "surrogateescape")
+def render_sections(figures: Figures, chosen: set[str]) -> dict[str, bytes]:
+    """The text of each chosen section, in the order of the reply."""
+    return {
+        name: section_text(name, section(figures))
+        for name, section in SECTIONS.items()
+        if name in chosen
+    }

@@ -5,12 +5,14 @@ from __future__ import annotations
 
 import asyncio
 import time
+from functools import partial
 from math import inf
 from typing import TYPE_CHECKING, Any
 
 from protocol.commands import F, Place, Request, Response, command
 from protocol.errors import CommandError, unknown_subcommand
 from protocol.help import help_reply
+from router.control.stats.samples import Freshness
 from router.control.stats.stats import Histogram, merged_histograms
 from sessions.stats.slowlog import SAMPLES_MAX
 
@@ -220,7 +222,7 @@ async def latency_doctor(admin: Admin, caller: Caller, args: list[bytes], reply:
 )
 async def latency_histogram(admin: Admin, caller: Caller, args: list[bytes], reply: Reply) -> None:
     """Show how long the calls of commands took, cumulatively."""
-    histograms = await command_histograms(admin)
+    histograms = await command_histograms(admin, Freshness())
     chosen: dict[str, Histogram] = {}
     for argument in args[2:]:
         name = argument.decode("latin-1").lower()
@@ -243,13 +245,13 @@ async def latency_histogram(admin: Admin, caller: Caller, args: list[bytes], rep
             reply.integer(count)
 
 
-async def command_histograms(admin: Admin) -> dict[str, Histogram]:
+async def command_histograms(admin: Admin, needed: Freshness) -> dict[str, Histogram]:
     """Execution times of the commands of all processes, by full name."""
-    request, supervisor = {"op": "histograms"}, admin.supervisor
+    supervisor, ask = admin.supervisor, partial(admin.samples.collect, "histograms", needed=needed)
     of_workers, of_shards = admin.worker_ledgers.histograms, admin.shard_ledgers.histograms
     workers, shards = await asyncio.gather(
-        of_workers.complete(supervisor.workers, admin.ask_workers(request)),
-        of_shards.complete(supervisor.shards, admin.ask_shards(request)),
+        of_workers.complete(supervisor.workers, ask(supervisor.workers)),
+        of_shards.complete(supervisor.shards, ask(supervisor.shards)),
     )
     return merged_histograms([*workers, *shards, admin.histogram_figures()])
 

@@ -14,8 +14,9 @@ from protocol.commands import F, Place, Request, Response, command
 from protocol.errors import NOT_INTEGER, SYNTAX, CommandError
 from protocol.numbers import parse_int64
 from protocol.version import REPORTED
-from protocol.words import bytes_of, text_of
+from protocol.words import text_of
 from replication.primary.request import sync_path
+from replication.report import role_reply
 from router.common.log import logger
 from router.control.replication.failover import replicas_at
 from router.control.replication.role import DAMAGED, Address
@@ -223,24 +224,7 @@ def _integer(word: bytes) -> int:
 async def role(admin: Admin, caller: Caller, args: list[bytes], reply: Reply) -> None:
     """Show the role and offset, with the replicas or the state of the link. O(replicas)"""
     status = await admin.replication.status(drain=not caller.get("exec"))
-    if admin.replication.primary is not None:
-        host, port = admin.replication.primary
-        reply.array(5)
-        reply.bulk(b"slave")
-        reply.bulk(bytes_of(host))
-        reply.integer(port)
-        reply.bulk(status.link.state.encode())
-        reply.integer(status.offset if status.link.state == "connected" else -1)
-        return
-    online = [replica for replica in status.replicas if replica.state == "online"]
-    reply.array(3)
-    reply.bulk(b"master")
-    reply.integer(status.offset)
-    reply.array(len(online))
-    for replica in online:
-        reply.array(3)
-        for value in (replica.ip, replica.port, replica.offset):
-            reply.bulk(str(value).encode())
+    reply.raw(role_reply(admin.replication.describe(admin.failover.state), status))
 
 
 @command("LOLWUT", arity=-1, flags=F.READONLY | F.FAST, **SERVER)

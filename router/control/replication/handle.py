@@ -4,17 +4,14 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from typing import Any, Final
+from typing import Any
 
 from actors.ipc.control import ControlClosed
 from replication import orders
 from replication.history import shared_offset
-from replication.status import Status
+from replication.status import STATUS_SECONDS_MAX, Status
 from router.control.supervisor.child import Child
 from router.control.supervisor.supervisor import Supervisor
-
-STATUS_SECONDS_MAX: Final = 5.0
-"""After this long INFO shows the last known status."""
 
 
 class ReplicatorHandle:

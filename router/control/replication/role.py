@@ -21,7 +21,8 @@ from protocol.cluster_mode import is_cluster_node
 from protocol.errors import NO_REPLICAS
 from replication import orders
 from replication.history import Position
-from replication.status import LinkStatus, Status
+from replication.report import RoleState
+from replication.status import DRAIN_SECONDS_MAX, LinkStatus, Status
 from router.common.log import logger
 from router.config import Config
 from router.control.clients.client_pause import ClientPause
@@ -32,8 +33,6 @@ from router.control.supervisor.child import Child, Role
 from router.control.supervisor.supervisor import Supervisor
 
 TICK_SECONDS: Final = 0.1
-DRAIN_SECONDS_MAX: Final = 2.0
-"""By then the watchdog has noticed a shard that holds up the stream."""
 DRAIN_IN_EXEC_SECONDS: Final = 0.01
 SETTLE_SECONDS_MAX: Final = 5.0
 """After this long a snapshot goes ahead without a position: a round may be waiting for it."""
@@ -121,6 +120,27 @@ class Replication:
             "replication": self.replicator.status.encode(),
             "replication-next-start": self.replicator.next_start,
         }
+
+    def describe(self, failover_state: str) -> RoleState:
+        config, child = self._config, self.replicator.child
+        return RoleState(
+            primary=self.primary,
+            priority=config["replica-priority"] if self.is_electable else 0,
+            is_read_only=bool(config["replica-read-only"]),
+            is_announced=bool(config["replica-announced"]),
+            counts_good_replicas=bool(
+                config["min-replicas-to-write"] and config["min-replicas-max-lag"]
+            ),
+            backlog_size=config["repl-backlog-size"],
+            failover_state=failover_state,
+            damage=self.damage.reason,
+            is_settled=self._settled.is_set(),
+            shards_respond=self._shards_respond,
+            has_replicator=child is not None,
+            replicator=child.epoch if child is not None and child.ready else 0,
+            is_replicator_stuck=child is not None and child.is_stuck,
+            status=self.replicator.status,
+        )
 
     async def status(self, *, drain: bool = True) -> Status:
         """With `drain` the offset covers all acknowledged writes, unless a shard is held up."""

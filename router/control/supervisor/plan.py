@@ -17,6 +17,7 @@ from actors.ipc.notes import Notes
 from actors.ipc.page import SharedPage
 from actors.ipc.passage import Passage
 from actors.ipc.rounds import Rounds
+from actors.ipc.status_board import StatusBoard
 from router.common.directory import PrivateDirectory
 from router.control.supervisor.child import Child
 
@@ -38,6 +39,7 @@ class Plan:
     listeners: list[Listener]  # of every worker
     configuration: Callable[[], dict[str, Any]]  # a snapshot for the next process
     on_request: Callable[[Child, Message], Any]  # what children ask, but for "ready"
+    before_send: Callable[[], None] = lambda: None  # of any message to a child
     on_doubt: Callable[[], None] = lambda: None  # all shards load their logs anew
     on_shard_ready: Callable[[int], None] = lambda index: None  # with its data
     replicator_main: Callable[[Boot], None] | None = None
@@ -54,6 +56,10 @@ class Plan:
     rounds: Rounds = field(default_factory=Rounds)
     accept_board: AcceptBoard = field(default_factory=AcceptBoard)
     eviction_board: EvictionBoard = field(default_factory=EvictionBoard)
-    aof_records: AofRecords = field(default_factory=AofRecords)
+    status_board: StatusBoard = field(default_factory=StatusBoard)
     health: Health = field(default_factory=Health)
     nodes: list[list[Any]] = field(default_factory=list)  # cluster mode: fields of each node
+
+    @property
+    def aof_records(self) -> AofRecords:
+        return self.status_board.aof_records

@@ -538,6 +538,8 @@ class Supervisor:
                 end.close()
             return
         plan = self.plan
+        link.before_send = plan.before_send
+        plan.before_send()
         is_worker = child.role is not Role.SHARD
         boot = Boot(
             index=child.index,
@@ -550,6 +552,7 @@ class Supervisor:
             rounds=plan.rounds,
             eviction_board=plan.eviction_board,
             health=plan.health,
+            status_board=plan.status_board,
             aof_record=None if is_worker else plan.aof_records[child.index],
             config=plan.configuration(),
             hash_seed=plan.hash_seed,
@@ -642,6 +645,7 @@ class Supervisor:
             page = self.plan.page
             keys, used = (page.shard(child.index, name) for name in ("keys", "limited_memory"))
             page.clear_shard(child.index)
+            self.plan.status_board.counts.clear(child.index)
             if child.joined:  # its successor needs as much
                 page.set_shard(child.index, "limited_memory", used)
         child.changed.set()

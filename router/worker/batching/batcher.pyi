@@ -1,4 +1,4 @@
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import Any, final
 
 from router.worker.batching.hints import Hints
@@ -13,6 +13,7 @@ class Batcher:
     """The batch queues of one worker."""
 
     is_enabled: bool
+    on_unconfirmed: Callable[[int], None] | None
 
     def __init__(self, host: Barriers, sampler: Sampler) -> None: ...
     @property

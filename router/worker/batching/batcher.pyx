@@ -138,6 +138,8 @@ cdef class Batcher:
     """The batch queues of one worker."""
 
     cdef public bint is_enabled
+    cdef public object on_unconfirmed   # gets the first time in `unconfirmed`, or 0; may be None
+    cdef dict unconfirmed       # when batches were answered that the shards have yet to confirm
     cdef readonly object hints
     cdef WorkerDispatcher dispatcher
     cdef object host
@@ -165,6 +167,7 @@ cdef class Batcher:
         self.arrived = []
         self.queues = {}
         self.running = []
+        self.unconfirmed = {}
         self.lookahead = PIPELINED_MAX
         self.pool = host.transactions.pool
         self.until_sample = sampler.interval
@@ -407,6 +410,8 @@ cdef class Batcher:
         batch.steps = None
         batch.release()
         self.running.remove(batch)
+        if self.unconfirmed.pop(batch, 0):
+            self._report_unconfirmed()
         if failure is None:
             return batch.is_finished or self._finish(batch)
         leave_queue(batch)
@@ -432,6 +437,9 @@ cdef class Batcher:
         cdef list members = batch.members[:]
         cdef Queue queue = leave_queue(batch)
         self.dispatcher.is_urgent |= batch.may_answer
+        if batch.may_answer and batch.steps is not None and self.on_unconfirmed is not None:
+            self.unconfirmed[batch] = clock_ns(CLOCK_MONOTONIC)
+            self._report_unconfirmed()
         self._answer(batch, clock_ns(CLOCK_MONOTONIC) - batch.started_ns)
         if queue is None:
             for group in independent_groups(batch.members):
@@ -444,6 +452,10 @@ cdef class Batcher:
         batch.may_answer = False
         batch.is_finished = True
         return True
+
+    cdef int _report_unconfirmed(self) except -1:
+        self.on_unconfirmed(next(iter(self.unconfirmed.values()), 0))
+        return 0
 
     cdef int _answer(self, Batch batch, uint64_t elapsed_ns) except -1:
         """Answer the members that have run, and remove them."""

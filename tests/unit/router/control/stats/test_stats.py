@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from router.control.commands.info import HIDDEN, SECTIONS, chosen_sections, human, lines_of, safe
+from router.common.info import HIDDEN, chosen_sections
+from router.control.commands.info import SECTIONS, human, lines_of, safe
 from router.control.stats.stats import merged_commands, merged_databases, merged_errors, total
 
 

@@ -1,58 +1,102 @@
-"""The Replication section of INFO. Sentinel parses it, so names and order are Redis's."""
+"""ROLE and the Replication section of INFO. Sentinel parses these, so the format is Redis's."""
 
 from __future__ import annotations
 
 import time
-from typing import Any
+from typing import Any, NamedTuple
 
 from actors.ipc.health import Health
 from actors.ipc.vitals import REPLICATOR
+from protocol.reply import Reply
 from replication.status import STALL_SECONDS_MIN, LinkStatus, Stall, Status
-from router.config import Config
-from router.control.replication.role import Replication
 
 Fields = list[tuple[str, Any]]
 
 
-def replication_fields(
-    config: Config, replication: Replication, status: Status, failover_state: str
-) -> Fields:
-    fields: Fields = [("role", "master" if replication.primary is None else "slave")]
-    if replication.primary is not None:
-        host, port = replication.primary
+class RoleState(NamedTuple):
+    """What the router knows of the role. Workers read it from the status board."""
+
+    primary: tuple[str, int] | None
+    priority: int
+    is_read_only: bool
+    is_announced: bool
+    counts_good_replicas: bool
+    backlog_size: int
+    failover_state: str
+    damage: str  # its reason
+    is_settled: bool  # the last change of role has taken effect
+    shards_respond: bool
+    has_replicator: bool
+    replicator: int  # its epoch; 0 unless it is ready
+    is_replicator_stuck: bool
+    status: Status  # the last that it has reported
+
+    def encode(self) -> list[Any]:
+        return [*self[:-1], self.status.encode()]
+
+    @classmethod
+    def decode(cls, fields: list[Any]) -> RoleState:
+        return cls._make([*fields[:-1], Status.decode(fields[-1])])
+
+
+def role_reply(state: RoleState, status: Status) -> bytes:
+    """O(replicas)"""
+    reply = Reply(2)
+    if state.primary is not None:
+        host, port = state.primary
+        reply.array(5)
+        reply.bulk(b"slave")
+        reply.bulk(host.encode("utf-8", "surrogateescape"))
+        reply.integer(port)
+        reply.bulk(status.link.state.encode())
+        reply.integer(status.offset if status.link.state == "connected" else -1)
+        return reply.take()
+    online = [replica for replica in status.replicas if replica.state == "online"]
+    reply.array(3)
+    reply.bulk(b"master")
+    reply.integer(status.offset)
+    reply.array(len(online))
+    for replica in online:
+        reply.bulks([str(value).encode() for value in (replica.ip, replica.port, replica.offset)])
+    return reply.take()
+
+
+def replication_fields(state: RoleState, status: Status, health: Health) -> Fields:
+    fields: Fields = [("role", "master" if state.primary is None else "slave")]
+    if state.primary is not None:
+        host, port = state.primary
         fields += [
             ("master_host", _one_line(host)),
             ("master_port", port),
             *_link_fields(status),
-            ("slave_priority", config["replica-priority"] if replication.is_electable else 0),
-            ("slave_read_only", int(config["replica-read-only"])),
-            ("replica_announced", int(config["replica-announced"])),
+            ("slave_priority", state.priority),
+            ("slave_read_only", int(state.is_read_only)),
+            ("replica_announced", int(state.is_announced)),
         ]
     fields.append(("connected_slaves", len(status.replicas)))
-    if config["min-replicas-to-write"] and config["min-replicas-max-lag"]:
+    if state.counts_good_replicas:
         fields.append(("min_slaves_good_slaves", status.good_replicas))
     for index, one in enumerate(status.replicas):
         progress = f"state={one.state},offset={one.offset},lag={one.lag_seconds}"
         fields.append((f"slave{index}", f"ip={one.ip},port={one.port},{progress}"))
     first_byte = status.offset - status.backlog_bytes + 1 if status.has_backlog else 0
     fields += [
-        ("master_failover_state", failover_state),
+        ("master_failover_state", state.failover_state),
         ("master_replid", status.replid),
         ("master_replid2", status.replid2),
         ("master_repl_offset", status.offset),
         ("second_repl_offset", status.second_offset),
         ("repl_backlog_active", int(status.has_backlog)),
-        ("repl_backlog_size", config["repl-backlog-size"]),
+        ("repl_backlog_size", state.backlog_size),
         ("repl_backlog_first_byte_offset", first_byte),
         ("repl_backlog_histlen", status.backlog_bytes),
     ]
-    if replication.damaged:
-        fields += [("damaged", 1), ("damaged_reason", replication.damage.reason)]
-    return fields
+    if state.damage:
+        fields += [("damaged", 1), ("damaged_reason", state.damage)]
+    return fields + _health_fields(health, status)
 
 
-def health_fields(health: Health, status: Status) -> Fields:
-    """These follow the replication fields, when they apply."""
+def _health_fields(health: Health, status: Status) -> Fields:
     fields: Fields = []
     if fault := health.fault:
         fields += [("stuck", 1), ("stuck_reason", fault)]

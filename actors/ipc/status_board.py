@@ -1,0 +1,24 @@
+"""What workers read in shared memory to answer INFO, ROLE and CONFIG GET (router/worker/polls)."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+
+from actors.ipc.aof_records import AofRecords
+from actors.ipc.bulletin import Bulletin
+from actors.ipc.live_counts import LiveCounts
+from actors.ipc.vitals import shared_words
+
+
+@dataclass(frozen=True, slots=True)
+class StatusBoard:
+    """Created before the first fork. The router updates its part before it sends any message."""
+
+    aof_records: AofRecords = field(default_factory=AofRecords)
+    counts: LiveCounts = field(default_factory=LiveCounts)
+    config: Bulletin = field(default_factory=Bulletin)
+    """Each directive as CONFIG GET shows it."""
+    role: Bulletin = field(default_factory=Bulletin)
+    """A RoleState (replication/report)."""
+    changed_at: memoryview = field(default_factory=lambda: shared_words(1))
+    """Monotonic ns. INFO must not reuse anything that was collected earlier."""

@@ -1,0 +1,76 @@
+"""What workers and the router both know of INFO: its sections, and their messages about it."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Any, Final, Literal, TypedDict
+
+Fields = list[tuple[str, Any]]
+
+SECTIONS: Final[tuple[str, ...]] = (
+    *("server", "clients", "memory", "persistence", "stats", "replication", "cpu", "modules"),
+    *("commandstats", "errorstats", "latencystats", "cluster", "keyspace"),
+    *("shards", "workers", "router", "slots"),
+    *("debug", "batching", "crosskeys", "shardlatency", "slotstats", "topkeys"),
+)
+"""In the order of the reply."""
+HIDDEN: Final = frozenset(SECTIONS[SECTIONS.index("debug") :])
+"""Shown only by name, as in redis-server, or because they are long."""
+DETAILED: Final = frozenset({"commandstats", "latencystats", "shards", "workers", "router"})
+NOT_DEFAULT: Final = DETAILED | {"slots"} | HIDDEN
+WITHOUT_STATS: Final = frozenset({"server", "replication", "modules", "cluster", "router", "slots"})
+"""These need no answer from the workers and shards."""
+TITLES: Final = {"cpu": "CPU"}
+ALIASES: Final = {"module_list": "modules"}
+WORKER_COUNTERS: Final = {
+    "connected_clients": "connections",
+    "total_connections_received": "total_connections",
+    "total_commands_processed": "processed",
+    "total_net_input_bytes": "input_bytes",
+    "total_net_output_bytes": "output_bytes",
+    "total_reads_processed": "reads",
+    "total_writes_processed": "writes",
+}
+"""The fields that change with commands that never leave their worker, and its stat behind each."""
+
+
+class SectionsRequest(TypedDict):
+    """From a worker. The times are monotonic ns, before which no stats may have been collected."""
+
+    op: Literal["info"]
+    sections: list[str]
+    since: int
+    shards_since: int  # except in shards that have answered no command since
+    own_since: int  # in this worker
+
+
+class Sections(TypedDict):
+    """The router's answer, with the values that the live fields were computed from."""
+
+    texts: dict[str, bytes]
+    collected_at: int  # of the oldest stats
+    workers: dict[int, dict[str, int]]  # by index: WORKER_COUNTERS, errors and info_calls
+    changes: int
+    aof_bytes: int  # of the incr files that are being written
+
+
+def chosen_sections(words: list[bytes]) -> set[str]:
+    """The sections that INFO's arguments mean; unknown ones mean nothing."""
+    chosen: set[str] = set()
+    for word in words or [b"default"]:
+        name = word.decode("latin-1").lower()
+        if name in ("all", "everything"):
+            chosen.update(set(SECTIONS) - HIDDEN)
+        elif name == "default":
+            chosen.update(set(SECTIONS) - NOT_DEFAULT)
+        else:
+            chosen.add(ALIASES.get(name, name))
+    return chosen
+
+
+def section_text(name: str, fields: Iterable[tuple[str, Any]] | str) -> bytes:
+    """A section with its title, given its fields or its lines."""
+    if not isinstance(fields, str):
+        fields = "".join(f"{key}:{value}\r\n" for key, value in fields)
+    title = TITLES.get(name, name.capitalize())
+    return f"# {title}\r\n{fields}".encode("utf-8", "surrogateescape")

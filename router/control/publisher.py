@@ -1,0 +1,83 @@
+"""Keeps the router's part of the status board current (actors/ipc/status_board)."""
+
+from __future__ import annotations
+
+import inspect
+import time
+from collections.abc import Awaitable, Callable
+from typing import Any, Final, cast
+
+from actors.ipc.control import Message
+from router.common.info import SectionsRequest
+from router.control.admin import Admin
+from router.control.program import Program
+from router.control.supervisor.child import Child
+
+LEAVE_INFO_ALONE: Final = frozenset({"redirect", "feed-due", "cluster-relay", "slot-samples"})
+"""Frequent requests that change nothing but statistics."""
+
+
+class Publisher:
+    """`refresh` runs before each control message, so no effect of a change can precede it."""
+
+    def __init__(
+        self, admin: Admin, program: Program, answer: Callable[[Child, Message], Any]
+    ) -> None:
+        self._answer = answer
+        self._sections = None if program.info_sections is None else program.info_sections(admin)
+        self._admin = admin
+        self._board = admin.supervisor.plan.status_board
+        self._values: dict[str, Any] = {}
+        self._role: object = None
+        self._state: object = None
+
+    def answer(self, child: Child, message: Message) -> Any:
+        """Handle a child's request, and note that it may change what INFO shows."""
+        op = message.get("op")
+        if op == "info" and self._sections is not None:
+            return self._sections(child, cast("SectionsRequest", message))
+        if op in LEAVE_INFO_ALONE:
+            return self._answer(child, message)
+        self.invalidate()
+        answer = self._answer(child, message)
+        self.refresh()
+        return self._invalidate_after(answer) if inspect.isawaitable(answer) else answer
+
+    async def _invalidate_after(self, answer: Awaitable[Any]) -> Any:
+        try:
+            return await answer
+        finally:
+            self.invalidate()
+
+    def refresh(self) -> None:
+        """O(directives + shards), if nothing has changed."""
+        admin = self._admin
+        config = admin.config
+        if config.values != self._values:
+            self._values = config.snapshot()
+            self._board.config.publish({name: config.show(name) for name in self._values})
+            self.invalidate()
+        role = admin.replication.describe(admin.failover.state)
+        if role != self._role:
+            self._role = role
+            self._board.role.publish(role.encode())
+        if (state := self._info_state()) != self._state:
+            self._state = state
+            self.invalidate()
+
+    def invalidate(self) -> None:
+        """Keep workers from reusing any text of INFO."""
+        self._board.changed_at[0] = time.monotonic_ns()
+
+    def _info_state(self) -> object:
+        """What INFO shows that is no statistic, and can change without an admin command."""
+        admin = self._admin
+        saver, rewriter, resync, bus = admin.saver, admin.rewriter, admin.resync, admin.bus
+        return (
+            (saver.in_background, saver.started, saver.last_save, saver.failed, saver.saves),
+            (rewriter.is_on, rewriter.in_background, rewriter.scheduled, rewriter.started),
+            (rewriter.failed, rewriter.rewrites, rewriter.place.unloaded),
+            (resync.is_active, admin.replication.damaged, admin.shutdown.continuity.deadline),
+            bus is not None and bus.view.ok,
+            [(shard.epoch, shard.state) for shard in admin.supervisor.shards],
+        )

@@ -1,0 +1,67 @@
+"""The latest answer of each process to a stats request, shared by all who accept its age."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import dataclass, field
+from typing import Any
+
+from actors.ipc.control import Message
+from actors.ipc.live_counts import LiveCounts
+from router.control.supervisor.child import Child, Role
+
+Ask = Callable[[Sequence[Child], Message], Awaitable[list[Any]]]
+
+
+@dataclass(slots=True)
+class Freshness:
+    """How recent answers must be, in monotonic ns; see SectionsRequest. The default: from now."""
+
+    since: int = field(default_factory=time.monotonic_ns)
+    shards_since: int = 0
+    own_since: int = 0
+    own: Child | None = None
+    oldest: int = field(default_factory=time.monotonic_ns)  # of the answers that were used
+
+
+@dataclass(frozen=True, slots=True)
+class Sample:
+    epoch: int
+    asked_at: int
+    replies: int  # a shard's count of them at that time
+    answers: asyncio.Future[list[Any]]
+    index: int  # in `answers`
+
+
+class Samples:
+    def __init__(self, ask: Ask, counts: LiveCounts) -> None:
+        self._ask = ask
+        self._counts = counts
+        self._latest: dict[tuple[str, int], Sample] = {}  # by operation and process number
+
+    async def collect(self, op: str, children: Sequence[Child], needed: Freshness) -> list[Any]:
+        """Each process's answer, or None. Asks only those whose last one will not do."""
+        if stale := [child for child in children if not self._is_fresh(op, child, needed)]:
+            now = time.monotonic_ns()
+            answers = asyncio.ensure_future(self._ask(stale, {"op": op}))
+            for index, child in enumerate(stale):
+                sample = Sample(child.epoch, now, self._replies(child), answers, index)
+                self._latest[op, child.number] = sample
+        samples = [self._latest[op, child.number] for child in children]
+        if pending := {sample.answers for sample in samples if not sample.answers.done()}:
+            await asyncio.wait(pending)
+        needed.oldest = min([needed.oldest, *(sample.asked_at for sample in samples)])
+        return [sample.answers.result()[sample.index] for sample in samples]
+
+    def _replies(self, child: Child) -> int:
+        return self._counts.replies(child.index) if child.role is Role.SHARD else 0
+
+    def _is_fresh(self, op: str, child: Child, needed: Freshness) -> bool:
+        sample = self._latest.get((op, child.number))
+        if sample is None or sample.epoch != child.epoch or sample.asked_at < needed.since:
+            return False
+        if child is needed.own:
+            return sample.asked_at >= needed.own_since
+        return sample.asked_at >= needed.shards_since or sample.replies == self._replies(child)

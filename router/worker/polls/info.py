@@ -1,0 +1,154 @@
+"""INFO for one choice of sections, from cached text and live counters."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Awaitable, Callable, Mapping
+from dataclasses import dataclass
+from typing import Any, Final
+
+from actors.ipc.boot import Boot
+from actors.ipc.control import Message
+from actors.ipc.live_counts import ROOM_FOR_DATABASES
+from protocol.version import REPORTED
+from replication.status import Status
+from router.common.info import (
+    DETAILED,
+    SECTIONS,
+    WITHOUT_STATS,
+    WORKER_COUNTERS,
+    Sections,
+    SectionsRequest,
+    section_text,
+)
+from router.worker.polls.role import RoleView
+from router.worker.polls.template import Live, Template
+
+LAG_NS_MAX: Final = 90_000_000
+"""Of cached stats. It leaves a margin to the 100 ms that are promised."""
+CONFIRM_POLL_SECONDS: Final = 0.001
+KEYSPACE_TITLE: Final = section_text("keyspace", "")
+
+
+@dataclass(frozen=True, slots=True)
+class Sources:
+    """What all of a worker's INFO replies are made from."""
+
+    boot: Boot
+    role: RoleView
+    ask_router: Callable[[Message], Awaitable[Any]]
+    counters: Mapping[str, Callable[[], int]]  # this worker's stats; see Sections.workers
+
+
+class InfoView:
+    def __init__(self, sources: Sources, chosen: frozenset[str]) -> None:
+        self._sources = sources
+        self._boot = boot = sources.boot
+        self._counts = boot.status_board.counts
+        self._changed_at = boot.status_board.changed_at
+        self._count_errors = sources.counters["errors"]
+        self._local: dict[str, Callable[[], bytes]] = {"replication": lambda: self._replication}
+        if boot.config["databases"] <= ROOM_FOR_DATABASES:
+            self._local["keyspace"] = self._keyspace
+        self._names = [name for name in SECTIONS if name in chosen]
+        self._remote = [name for name in self._names if name not in self._local]
+        self._has_stats = not WITHOUT_STATS.issuperset(self._remote)
+        self._has_counts = self._has_stats or "keyspace" in chosen
+        self._needs_shards = "keyspace" in self._remote
+        self._is_detailed = not DETAILED.isdisjoint(chosen)  # any command changes these
+        self.has_status = "replication" in chosen
+        self._replication = b""
+        self._template = self._build({}, {}) if not self._remote else Template((), {})
+        self._collected_at = 0
+        self._complete_at = 0  # the stats cover all that this worker acknowledged until then
+        self._errors = self._health = self._other_calls = -1
+
+    def is_ready(self, now: int, active_at: int, may_lag: bool) -> bool:
+        """Whether `text` will do for a client whose last other command was before `active_at`."""
+        if self._has_counts and not self._counts.is_confirmed(self._boot.page.workers, now):
+            return False
+        if not self._remote:
+            return True
+        if (
+            self._collected_at < max(now - LAG_NS_MAX, self._changed_at[0])
+            or self._health != self._boot.health.state[0]
+            or (self._is_detailed and not (may_lag and self._only_info_has_run()))
+        ):
+            return False
+        return not self._has_stats or (
+            may_lag
+            and active_at <= self._complete_at
+            and self._errors == self._count_errors()
+            and not self._needs_shards
+        )
+
+    def _only_info_has_run(self) -> bool:
+        counters = self._sources.counters
+        return counters["processed"]() - counters["info_calls"]() == self._other_calls
+
+    def set_status(self, status: Status) -> bool:
+        """Give the next `text` its Replication section; False if the router has to be asked."""
+        role = self._sources.role
+        if (state := role.state) is not None:
+            self._replication = role.section(state, status)
+        return state is not None
+
+    def text(self) -> bytes:
+        return self._template.fill()
+
+    async def refresh(self, active_at: int, may_lag: bool) -> None:
+        """Make `text` fit for the polls so far. Raises ControlClosed, ControlFailure."""
+        begun = time.monotonic_ns()
+        while self._has_counts and not self._counts.is_confirmed(self._boot.page.workers, begun):
+            await asyncio.sleep(CONFIRM_POLL_SECONDS)
+            if time.monotonic_ns() - begun > 10 * LAG_NS_MAX:
+                break
+        now, health = time.monotonic_ns(), self._boot.health.state[0]
+        if self.is_ready(begun, active_at, may_lag) or not self._remote:
+            return
+        is_exact = (self._has_stats and not may_lag) or health != self._health
+        is_complete = is_exact or self._needs_shards or active_at > self._complete_at
+        is_own = is_complete or self._is_detailed or self._errors != self._count_errors()
+        request = SectionsRequest(
+            op="info",
+            sections=self._remote,
+            since=now if is_exact else max(now - LAG_NS_MAX // 2, self._changed_at[0]),
+            shards_since=now if is_complete and self._has_stats else 0,
+            own_since=now if is_own and (self._has_stats or self._is_detailed) else 0,
+        )
+        sections: Sections = await self._sources.ask_router({**request})
+        own = sections["workers"].get(self._boot.index, {})
+        self._template = self._build(sections["texts"], self._live(sections, own))
+        self._collected_at, self._health = sections["collected_at"], health
+        self._errors = own.get("errors", self._count_errors())
+        self._other_calls = own["processed"] - own["info_calls"] if own.get("info_calls") else -1
+        if is_complete:
+            self._complete_at = begun
+
+    def _build(self, texts: Mapping[str, bytes], live: Live) -> Template:
+        return Template([self._local.get(name) or texts[name] for name in self._names], live)
+
+    def _keyspace(self) -> bytes:
+        return KEYSPACE_TITLE + self._counts.keyspace(self._boot.page.shards, REPORTED.has_74)
+
+    def _live(self, sections: Sections, own: Mapping[str, int]) -> Live:
+        page, records = self._boot.page, self._boot.status_board.aof_records
+        sizes = [records[shard].size for shard in range(page.shards)]
+        return {
+            "server_time_usec:": (lambda: time.time_ns() // 1000, None),
+            "rdb_changes_since_last_save:": (
+                lambda: self._counts.changes(page.shards),
+                sections["changes"],
+            ),
+            "aof_current_size:": (lambda: sum([size[0] for size in sizes]), sections["aof_bytes"]),
+            **{
+                start: (self._sources.counters[name], own[name])
+                for start, name in (
+                    *((f"{field}:", name) for field, name in WORKER_COUNTERS.items()),
+                    ("cmdstat_info:calls=", "info_calls"),
+                    (f"worker{self._boot.index}:.*,commands=", "processed"),
+                )
+                if name in own
+            },
+        }

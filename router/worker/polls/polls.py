@@ -1,0 +1,195 @@
+"""Answers INFO, ROLE and CONFIG GET at once if it can, and otherwise in batches."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field
+from functools import partial
+from typing import Any, Final, NamedTuple
+
+from actors.ipc.boot import Boot
+from actors.ipc.control import ControlClosed, ControlFailure, Message
+from actors.ipc.vitals import ROUTER
+from protocol.commands import Command, CommandTable
+from replication.status import Status
+from router.common.info import HIDDEN, chosen_sections
+from router.worker.polls.config import ConfigView
+from router.worker.polls.info import InfoView, Sources
+from router.worker.polls.role import RoleView
+from sessions.core.session import Session
+from sessions.host.barriers import Barriers
+from sessions.host.inline import answer_now, calls_of, requests_of
+
+EXACT_POLLS_MAX: Final = 16
+RAPID_NS: Final = 5_000_000
+QUIET_NS: Final = 50_000_000
+"""Stats may lag after so many polls that each came rapidly after the last, until it is quiet."""
+TOPICS_MAX: Final = 64
+CACHED_ARGUMENT_BYTES_MAX: Final = 1024
+
+
+class Poll(NamedTuple):
+    session: Session
+    command: Command
+    args: list[bytes]
+    active_at: int  # the client's other commands were answered before this time
+
+
+@dataclass(slots=True)
+class Topic:
+    """The polls with the same arguments. Those that wait share one refresh."""
+
+    view: InfoView | None  # None: ROLE
+    waiting: list[Poll] = field(default_factory=list)
+    is_refreshing: bool = False
+
+
+class Polls:
+    """`counters`: see Sources."""
+
+    def __init__(
+        self,
+        host: Barriers,
+        boot: Boot,
+        table: CommandTable,
+        counters: Mapping[str, Callable[[], int]],
+    ) -> None:
+        self._host = host
+        self._health = boot.health
+        self._config = ConfigView(boot.status_board.config)
+        self._role = RoleView(boot)
+        info_calls = partial(calls_of, host.dispatcher.counts, table["INFO"].id)
+        counters = {**counters, "info_calls": info_calls}
+        self._sources = Sources(boot, self._role, self._ask_router, counters)
+        self._info_id, self._config_id = table["INFO"].id, table["CONFIG|GET"].id
+        self.ids = frozenset({self._info_id, self._config_id, table["ROLE"].id})
+        self._role_topic = Topic(None)
+        self._topics: dict[tuple[bytes, ...], Topic] = {}
+        self.hosted: set[int] = set()
+        """Slots of the sessions that have run another barrier since their last INFO."""
+        self._seen: dict[int, tuple[int, int, int]] = {}  # slot -> client, requests, `active_at`
+        self._last_ns = self._count = 0  # of the last INFO or its reply; of rapid ones
+        self._may_lag = False
+
+    def start(self, session: Session, command: Command, args: list[bytes]) -> None:
+        """Run a barrier that is one of `ids`."""
+        now = time.monotonic_ns()
+        if command.id == self._config_id:
+            reply = self._config.reply(args, session.resp)
+        else:
+            topic = self._topic(args) if command.id == self._info_id else self._role_topic
+            if topic is None:
+                self._delegate(session, command, args)
+                return
+            active_at = 0 if topic.view is None else self._note(session, now)
+            reply = self._reply_now(topic.view, session, now, active_at)
+            if reply is None:
+                topic.waiting.append(Poll(session, command, args, active_at))
+                if not topic.is_refreshing:
+                    topic.is_refreshing = True
+                    self._host.spawn(self._serve(topic))
+                return
+        if reply is None:
+            self._delegate(session, command, args)
+            return
+        elapsed = time.monotonic_ns() - now
+        self._host.dispatcher.count_call(session, command.id, elapsed, args, reply)
+        answer_now(session, reply)
+
+    def _delegate(self, session: Session, command: Command, args: list[bytes]) -> None:
+        """Run it in the router, like any other admin command."""
+        self._host.spawn(self._host.answer_barrier(session, command, args))
+
+    def _topic(self, args: list[bytes]) -> Topic | None:
+        if self._health.culprit == ROUTER:
+            return None
+        key = tuple(args)
+        topic = self._topics.get(key)
+        if topic is None:
+            chosen = frozenset(chosen_sections(args[1:]))
+            if not HIDDEN.isdisjoint(chosen):
+                return None
+            topic = Topic(InfoView(self._sources, chosen))
+            if len(self._topics) >= TOPICS_MAX:
+                self._topics.clear()
+            if sum(map(len, args)) + len(args) <= CACHED_ARGUMENT_BYTES_MAX:
+                self._topics[key] = topic
+        return topic
+
+    def _note(self, session: Session, now: int) -> int:
+        """Count an INFO. Returns its `active_at`, or 0 if no command has ever left the worker."""
+        is_rapid = now - self._last_ns < (QUIET_NS if self._may_lag else RAPID_NS)
+        self._last_ns, self._count = now, self._count + 1 if is_rapid else 0
+        self._may_lag = self._count > EXACT_POLLS_MAX
+        slot = session.slot
+        client, requests, active_at = self._seen.get(slot, (0, 0, 0))
+        if client != session.id:
+            requests = active_at = 0
+        if requests != requests_of(session) or slot in self.hosted:
+            self.hosted.discard(slot)
+            active_at = now
+            self._seen[slot] = session.id, requests_of(session), now
+        return active_at
+
+    def _reply_now(
+        self, view: InfoView | None, session: Session, now: int, active_at: int
+    ) -> bytes | None:
+        if view is None or view.has_status:
+            state = self._role.state
+            if state is None or state.replicator or not state.is_settled:
+                return None
+            if view is None:
+                return self._role.reply(state, state.status)
+            view.set_status(state.status)
+        if not view.is_ready(now, active_at, self._may_lag):
+            return None
+        return verbatim(view.text(), session.resp)
+
+    async def _serve(self, topic: Topic) -> None:
+        while topic.waiting:
+            polls, topic.waiting = topic.waiting, []
+            try:
+                make_reply = await self._refresh(topic.view, max(one.active_at for one in polls))
+            except (OSError, ControlFailure):
+                for poll in polls:
+                    self._delegate(poll.session, poll.command, poll.args)
+                continue
+            except Exception as error:
+                for poll in polls:
+                    self._host.fail_barrier(poll.session, poll.command, poll.args, error)
+                continue
+            self._last_ns = time.monotonic_ns()
+            for session, command, args, _ in polls:
+                begun = time.monotonic_ns()
+                reply = make_reply(session.resp)
+                elapsed = time.monotonic_ns() - begun
+                self._host.dispatcher.count_call(session, command.id, elapsed, args, reply)
+                session.complete_barrier(reply)
+            self._host.schedule_flush()
+        topic.is_refreshing = False
+
+    async def _refresh(self, view: InfoView | None, active_at: int) -> Callable[[int], bytes]:
+        """Returns what makes the replies, given their protocol."""
+        status: Status | None = None
+        if view is None or view.has_status:
+            status = await self._role.status()
+        if view is not None:
+            await view.refresh(active_at, self._may_lag)
+            if status is None or view.set_status(status):
+                return lambda resp: verbatim(view.text(), resp)
+        elif status is not None and (state := self._role.state) is not None:
+            reply = self._role.reply(state, status)
+            return lambda _: reply
+        raise ControlFailure("the role is not published")
+
+    async def _ask_router(self, message: Message) -> Any:
+        if self._host.control is None:
+            raise ControlClosed("there is no router")
+        return await self._host.control.start_request(message)
+
+
+def verbatim(text: bytes, resp: int) -> bytes:
+    if resp == 3:
+        return b"=%d\r\ntxt:%b\r\n" % (len(text) + 4, text)
+    return b"$%d\r\n%b\r\n" % (len(text), text)

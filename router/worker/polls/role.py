@@ -1,0 +1,133 @@
+"""The server's role as the router publishes it, and the offsets as the replicator reports them."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from dataclasses import replace
+from typing import Final
+
+from actors.ipc.boot import Boot
+from actors.ipc.control import ControlFailure, ControlLink
+from actors.ipc.vitals import REPLICATOR
+from replication import orders
+from replication.primary.request import status_path
+from replication.report import RoleState, replication_fields, role_reply
+from replication.status import DRAIN_SECONDS_MAX, STATUS_SECONDS_MAX, LinkStatus, Status
+from router.common.info import section_text
+
+LOOK_SECONDS: Final = 0.05
+"""Between two checks of whether the replicator is still worth waiting for."""
+ROUTER_LOOK_SECONDS: Final = 0.005
+ROUTER_LOOKS_MAX: Final = 50
+
+
+def facts_of(status: Status) -> object:
+    """What the replicator reports to the router when it changes."""
+    return status.link.state, len(status.replicas), status.good_replicas
+
+
+class RoleView:
+    """Needs no router. Only `status` waits, and only while there is a replicator."""
+
+    def __init__(self, boot: Boot) -> None:
+        self._bulletin = boot.status_board.role
+        self._directory = boot.directory
+        self._health = boot.health
+        self._version = 0
+        self._state: RoleState | None = None
+        self._reply = self._section = b""  # for the state's own status; empty: not rendered yet
+        self._link: ControlLink | None = None
+        self._epoch = 0  # of the replicator at the other end
+        self._connecting = asyncio.Lock()
+        self._unheeded: object = None  # facts that the router has not taken up in time
+        self._last: Status | None = None  # that came over the link
+
+    @property
+    def state(self) -> RoleState | None:
+        """None if the router has to be asked."""
+        if self._bulletin.version[0] != self._version:
+            self._version, fields = self._bulletin.read()
+            self._state = fields and RoleState.decode(fields)
+            self._reply = self._section = b""
+        return self._state
+
+    def reply(self, state: RoleState, status: Status) -> bytes:
+        """Of ROLE."""
+        if status is not state.status:
+            return role_reply(state, status)
+        self._reply = self._reply or role_reply(state, status)
+        return self._reply
+
+    def section(self, state: RoleState, status: Status) -> bytes:
+        """Of INFO."""
+        is_constant = status is state.status and not state.has_replicator
+        if not is_constant or self._health.culprit is not None:
+            return section_text("replication", replication_fields(state, status, self._health))
+        if not self._section:
+            fields = replication_fields(state, status, self._health)
+            self._section = section_text("replication", fields)
+        return self._section
+
+    async def status(self) -> Status:
+        """With an offset that covers all acknowledged writes, unless a process is held up.
+
+        Raises OSError or ControlFailure if the router has to be asked.
+        """
+        before = self.state
+        status = await self._ask(before) if before is not None and before.replicator else None
+        if status is not None:
+            await self._let_router_act(status)
+        state = self.state
+        if before is None or state is None:
+            raise ControlFailure("the role is not published")
+        if status is None:
+            status, last = state.status, self._last
+            if last is not None and state.replicator == self._epoch:
+                status = max(status, last, key=lambda one: one.version)
+        if not (before.is_settled and state.is_settled):  # it may describe the previous primary
+            return replace(status, link=LinkStatus())
+        return status
+
+    async def _let_router_act(self, status: Status) -> None:
+        """A client that sees a link go up or down expects the refusals that follow from that."""
+        facts = facts_of(status)
+        for _ in range(ROUTER_LOOKS_MAX):
+            state = self.state
+            if state is None or facts in (facts_of(state.status), self._unheeded):
+                return
+            await asyncio.sleep(ROUTER_LOOK_SECONDS)
+        self._unheeded = facts
+
+    async def _ask(self, state: RoleState) -> Status | None:
+        if self._is_futile():
+            return None
+        link = await self._connect(state.replicator)
+        drain_seconds = DRAIN_SECONDS_MAX if state.shards_respond else 0
+        answer = link.start_request(orders.Describe(drain_seconds).encode())
+        for _ in range(round(STATUS_SECONDS_MAX / LOOK_SECONDS)):
+            await asyncio.wait([answer], timeout=LOOK_SECONDS)
+            if answer.done():
+                with contextlib.suppress(ConnectionError):
+                    self._last = Status.decode(answer.result())
+                    return self._last
+            if answer.done() or self._is_futile():
+                break
+        answer.cancel()
+        return None
+
+    def _is_futile(self) -> bool:
+        state = self.state
+        is_silent = self._health.vitals.silent_ms(REPLICATOR) > STATUS_SECONDS_MAX * 1000
+        return state is None or state.is_replicator_stuck or is_silent
+
+    async def _connect(self, epoch: int) -> ControlLink:
+        async with self._connecting:
+            if self._link is None or self._link.closed or epoch != self._epoch:
+                if self._link is not None:
+                    self._link.close()
+                self._link = self._last = None
+                loop, path = asyncio.get_running_loop(), status_path(self._directory, epoch)
+                _, self._link = await loop.create_unix_connection(ControlLink, path)
+                self._epoch = epoch
+            return self._link

@@ -1,0 +1,44 @@
+"""The text of an INFO reply, with gaps for the values that are read anew for each reply."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterable, Mapping
+
+Live = Mapping[str, tuple[Callable[[], int], int | None]]
+"""A counter, and its value when the text was rendered; with None the counter is the field.
+
+The key is a regular expression without groups, for the line up to the field's digits.
+"""
+
+
+class Template:
+    """`sections` are texts, or functions that return them."""
+
+    def __init__(self, sections: Iterable[bytes | Callable[[], bytes]], live: Live) -> None:
+        self._live = list(live.values())
+        starts = "|".join(f"({start})" for start in live) or "(?!)"
+        self._pattern = re.compile(rf"\n(?:{starts})\d+".encode())
+        self._gaps: list[tuple[Callable[[], bytes] | Callable[[], int], int | None]] = []
+        self._format = b"\r\n".join(map(self._add, sections))
+
+    def _add(self, section: bytes | Callable[[], bytes]) -> bytes:
+        if isinstance(section, bytes):
+            return self._pattern.sub(self._field, section.replace(b"%", b"%%"))
+        self._gaps.append((section, None))
+        return b"%b"
+
+    def _field(self, field: re.Match[bytes]) -> bytes:
+        group = field.lastindex or 0
+        read, then = self._live[group - 1]
+        digits = field[0][1 + len(field[group]) :]
+        self._gaps.append((read, None if then is None else int(digits) - then))
+        return b"\n%b%%d" % field[group]
+
+    def fill(self) -> bytes:
+        """O(its length)"""
+        values = [
+            read() if offset is None else max(read() + offset, 0)  # type: ignore[operator]
+            for read, offset in self._gaps
+        ]
+        return self._format % tuple(values)
