@@ -52,6 +52,20 @@ def test_each_member_is_told_only_about_the_keys_that_it_has_read(seed):
     assert [invalidated(one) for one in (first, second, third)] == [[A], [B], [E]]
 
 
+def test_a_read_that_blocks_does_not_take_over_the_next_members_keys():
+    world = calm_world(0, CALM)
+    blocked, reader = tracking(world, 2)
+    world.workers[0].host.batcher.hints.found_data(A)
+    blocked.send(("XREAD", "BLOCK", 0, "STREAMS", A, B, 0, 0))
+    reader.send(("EVAL", READ, 2, D, E))
+    rest(world)
+    assert (stats(world)["batches"], stats(world)["batched"]) == (1, 1)
+    Connection(world, 9).send(("MSET", D, 1, E, 1))
+    rest(world)
+    assert invalidated(reader) == sorted([D, E])
+    assert blocked.replies == b""
+
+
 @pytest.mark.parametrize("options", [(), ("BCAST",)], ids=["default", "bcast"])
 def test_noloop_spares_only_the_member_that_wrote(options):
     world = calm_world(0, CALM)

@@ -198,6 +198,8 @@ cdef uint32_t run_requests(Speculator self, bytes headers, bytes raw, bytes role
             store.hits, store.misses = hits, misses
             if not runner.table.specs[call.id].flags & FLAG_WRITE:      # its keymiss events
                 writes.truncate(written)
+                if has_tags:
+                    ends[i] = written
             attempt.blocked.append(i)
             if is_monitored:
                 lines.pop()
