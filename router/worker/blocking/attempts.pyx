@@ -7,7 +7,7 @@ happened, and Unanswerable if the client must be disconnected.
 
 from protocol.errors import WRONG_TYPE
 from protocol.requests import encode
-from router.worker.blocking.request import commit, lock_and_read
+from router.worker.blocking.request import commit, lock_and_read, read_for_commit
 from router.worker.commands.plans import LOOKED_AT, merge_streams
 from router.worker.transactions.merge import bulk, first_error, is_error, is_null
 from shards.commands.stream import read_id
@@ -188,7 +188,7 @@ def move(Request request, bint is_replicated, dict recording):
             return None
     cdef dict reads = {source_shard: [strategy.peek(args)]}
     reads.setdefault(target_shard, []).append([b"TYPE", target])
-    found = yield from lock_and_read(request, request.by_shard(request.keys), reads, True)
+    found = yield from read_for_commit(request, reads, [source])
     if source_shard != target_shard:
         recording[source_shard], recording[target_shard] = links[source_shard], links[target_shard]
     reply, kind = found[source_shard][0], found[target_shard].pop()
@@ -299,7 +299,7 @@ def read_group(Request request):
         (request.shard_of(key), [b"SHARDIS.LASTID", key, request.group or b""]) for key in keys]
     cdef bint expects_data = request.woken_by >= 0
     cdef Py_ssize_t at
-    replies = yield from lock_and_read(request, request.by_shard(keys), grouped(checks), True)
+    replies = yield from read_for_commit(request, grouped(checks), keys)
     for at, check in enumerate(in_order(checks, replies)):
         shard, command = steps[at]
         id = command[len(command) - 1]

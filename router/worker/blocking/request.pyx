@@ -2,7 +2,7 @@
 
 from protocol.errors import LOADING
 from protocol.replies import replies
-from router.worker.transactions.merge import bulk, items
+from router.worker.transactions.merge import bulk, integer, items
 from router.worker.transactions.shard_client import ShardAbsent, ShardLost
 from router.worker.transactions.transactions import REFUSED, ClientGone
 from shards.arguments.timeouts import duration_ms, timeout_index, timeout_ms
@@ -12,7 +12,9 @@ from libc.stdlib cimport strtoll
 from libc.string cimport strchr
 
 from protocol.cross cimport CROSS_MOVE, CROSS_PER_STREAM
-from protocol.envelope cimport RUN_LOCKS, RUN_NO_TOUCH, RUN_QUIET, RUN_RELEASE, RUN_REPLY_OFF
+from protocol.envelope cimport (
+    RUN_LOCKS, RUN_MULTI, RUN_NO_TOUCH, RUN_QUIET, RUN_RELEASE, RUN_REPLY_OFF,
+)
 from protocol.native cimport CLOCK_MONOTONIC, clock_ns
 from protocol.slots cimport key_slot
 from router.worker.dispatch.flushing cimport send_round
@@ -213,6 +215,28 @@ def lock_and_read(Request request, dict keys, dict reads, bint checks_order, bin
         request.time_ms = max(request.time_ms, strtoll(<char *>clock + 1, NULL, 10))
         del grants[shard][:1 + checks_order]
     return grants
+
+
+def read_for_commit(Request request, dict reads, list expiring):
+    """`lock_and_read` for all keys, when the replies decide writes to several shards.
+
+    These run at the latest of the shards' clocks. If one of the `expiring` keys is gone by then,
+    the reads are repeated at that time.
+    """
+    cdef dict asks = {shard: list(some) for shard, some in reads.items()}, found
+    cdef bint is_stale = False
+    for key in expiring:
+        asks[request.shard_of(key)].append([b"PEXPIRETIME", key])
+    found = yield from lock_and_read(request, request.by_shard(request.keys), asks, True)
+    for key in expiring:
+        is_stale |= 0 <= integer(found[request.shard_of(key)].pop()) < request.time_ms
+    if not is_stale:
+        return found
+    for shard, some in reads.items():
+        request.send(shard, RUN_MULTI | RUN_QUIET | RUN_NO_TOUCH,
+                     queue_of(request.dispatcher.table, some))
+    yield
+    return request.take_replies()
 
 
 def commit(Request request, list steps, bint leaves, bytes reply=None):

@@ -100,12 +100,15 @@ async def all_or_none(
 async def rename(shards: Shards, args: list[bytes], strategy: Rename) -> bytes:
     """Copy the value to the target's shard, then delete the source."""
     _, source, target = args
-    value, exists = await shards.look([b"SHARDIS.LEND", source], [b"EXISTS", target])
+    value, exists = await shards.look_for_commit(
+        [source], [b"SHARDIS.LEND", source], [b"EXISTS", target]
+    )
     if value == ABSENT:
         shards.expire([source])
         raise CommandError(NO_SUCH_KEY)
     if not strategy.overwrites and integer(exists):
         return b":0\r\n"
+    shards.expire([target])  # or a replica's RENAMENX would still find it
     store, drop = (
         [b"SHARDIS.STORE", target, b"rename_to"],
         [b"SHARDIS.DROP", source, b"rename_from"],
@@ -123,8 +126,8 @@ async def move(shards: Shards, command: Command, args: list[bytes], strategy: Mo
     take, give = strategy.take(args), strategy.give(args)
     if blocks := F.BLOCKING in command.flags:
         timeout_ms(args[-1], 0)
-    kind, target_kind, reply = await shards.look(
-        [b"TYPE", source], [b"TYPE", target], strategy.peek(args)
+    kind, target_kind, reply = await shards.look_for_commit(
+        [source], [b"TYPE", source], [b"TYPE", target], strategy.peek(args)
     )
     is_wrong = kind != NO_TYPE and not {kind, target_kind} <= {NO_TYPE, b"+%b\r\n" % strategy.type}
     if is_wrong or is_null(reply) or reply == b":0\r\n":
@@ -149,7 +152,7 @@ async def pop_first(shards: Shards, command: Command, args: list[bytes]) -> byte
     keys, options = args[positions[0] : positions[-1] + 1], args[positions[-1] + 1 :]
     if positions[0] + 1 + len(options) < abs(command.arity):  # too short with a single key
         raise CommandError(SYNTAX)
-    kinds = await shards.look(*([b"TYPE", key] for key in keys))
+    kinds = await shards.look_for_commit(keys, *([b"TYPE", key] for key in keys))
     # If none exists, any key will do to validate the arguments.
     at = next((at for at, kind in enumerate(kinds) if kind != NO_TYPE), len(keys) - 1)
     shards.expire(keys[:at])
@@ -188,11 +191,12 @@ async def read_streams(shards: Shards, command: Command, args: list[bytes]) -> b
 async def read_group(shards: Shards, command: Command, args: list[bytes]) -> bytes:
     """XREADGROUP: read the streams once all are known to have the group."""
     calls, group = per_stream(shards, command, args), option(args, b"GROUP") or b""
-    found = await shards.look(*([b"SHARDIS.LASTID", call[-2], group] for call in calls))
+    keys = [call[-2] for call in calls]
+    found = await shards.look_for_commit(keys, *([b"SHARDIS.LASTID", key, group] for key in keys))
     for at, (*_, key, id) in enumerate(calls):
         if is_error(found[at]) or (id != b">" and read_id(id) is None):
             # On its own, this stream gives the error and reads nothing.
-            shards.touch(b"EXISTS", [call[-2] for call in calls[:at]])
+            shards.touch(b"EXISTS", keys[:at])
             return await shards.run(shards.of(key), calls[at])
     replies = await shards.write(*calls)
     return first_error(replies) or merge_streams(replies, shards.resp)

@@ -143,6 +143,15 @@ class Shards(Caller):
     async def look(self, *commands: list[bytes]) -> list[bytes]:
         return await self.transaction.look(self._steps(commands))
 
+    async def look_for_commit(self, keys: Sequence[bytes], *commands: list[bytes]) -> list[bytes]:
+        """Reads that decide a write. They are repeated if a key expires before the commit."""
+        found = await self.look(*commands, *([b"PEXPIRETIME", key] for key in keys))
+        replies, expiries = found[: len(commands)], found[len(commands) :]
+        if not any(0 <= integer(when) < self.transaction.time_ms for when in expiries):
+            return replies
+        with self.transaction.at_time():
+            return await self.look(*commands)
+
     async def write(self, *commands: list[bytes]) -> list[bytes]:
         return await self.transaction.write(self._steps(commands))
 

@@ -92,6 +92,11 @@ class Transaction:
     def is_block(self) -> bool:
         return self._is_block
 
+    @property
+    def time_ms(self) -> int:
+        """When it commits: the latest of the shards' clocks as they granted the locks."""
+        return self._native.time_ms
+
     def begin_block(self) -> None:
         """Run all further commands at one timestamp, as those of an EXEC or a script."""
         self.flags |= MULTI

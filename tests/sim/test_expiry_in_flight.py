@@ -1,0 +1,73 @@
+"""Keys that expire while a cross-shard command waits for one of its shards."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from tests.sim.primary import Primary
+from tests.sim.sharers import Call, keys_of_all_shards
+
+A, B, _ = keys_of_all_shards(3)
+SIZES = pytest.mark.parametrize("size", [1, 70_000], ids=["small", "large"])
+
+
+@pytest.fixture(params=[True, False], ids=["batched", "stepwise"])
+def world(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Primary]:
+    world = Primary(1, tmp_path)
+    for worker in world.workers:
+        worker.host.batcher.is_enabled = request.param
+    yield world
+    world.abandon()
+
+
+def run_late(world: Primary, call: Call) -> bytes:
+    """A's shard grants its lock at once, and B's only after A has expired."""
+    world.call(("PEXPIRE", A, 50))
+    world.shards[1].stop(world.clock.now_us + 80_000)
+    (reply,) = world.call(call)
+    world.finish()
+    return reply
+
+
+@SIZES
+@pytest.mark.parametrize(
+    ("call", "reply"),
+    [
+        (("LMOVE", A, B, "LEFT", "LEFT"), b"$-1\r\n"),
+        (("BLMOVE", A, B, "LEFT", "LEFT", 0.01), b"*-1\r\n"),
+        (("RENAME", A, B), b"-ERR no such key\r\n"),
+        (("COPY", A, B, "REPLACE"), b":0\r\n"),
+        (("LMPOP", 2, A, B, "LEFT"), b"*2\r\n$%d\r\n%b\r\n*1\r\n$1\r\nb\r\n" % (len(B), B)),
+    ],
+    ids=["LMOVE", "BLMOVE", "RENAME", "COPY", "LMPOP"],
+)
+def test_a_source_expires_between_the_locks(
+    world: Primary, size: int, call: Call, reply: bytes
+) -> None:
+    world.call(("RPUSH", A, "a" * size, "a"), ("RPUSH", B, "b"))
+    assert run_late(world, call) == reply
+
+
+@pytest.mark.parametrize("options", [(), ("BLOCK", 10)], ids=["at once", "blocking"])
+def test_a_failed_group_read_consumes_no_other_stream(world: Primary, options: Call) -> None:
+    for key in (A, B):
+        world.call(("XADD", key, "1-1", "f", "v"), ("XGROUP", "CREATE", key, "g", 0))
+    call = ("XREADGROUP", "GROUP", "g", "c", *options, "STREAMS", A, B, ">", ">")
+    assert run_late(world, call).startswith(b"-NOGROUP")
+    assert world.call(("XPENDING", B, "g", "-", "+", 1)) == [b"*0\r\n"]
+
+
+@SIZES
+@pytest.mark.parametrize("in_exec", [False, True], ids=["alone", "in EXEC"])
+def test_renamenx_replaces_an_expired_key_on_replicas(
+    world: Primary, size: int, in_exec: bool
+) -> None:
+    world.call(("SET", A, "old", "PX", 50), ("SET", B, "b" * size))
+    world.wait(100_000)
+    call = ("RENAMENX", B, A)
+    replies = world.call(("MULTI",), call, ("EXEC",)) if in_exec else world.call(call)
+    assert replies[-1].endswith(b":1\r\n")
+    world.finish()
