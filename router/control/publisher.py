@@ -57,10 +57,11 @@ class Publisher:
             self._values = config.snapshot()
             self._board.config.publish({name: config.show(name) for name in self._values})
             self.invalidate()
-        role = admin.replication.describe(admin.failover.state)
+        # Encoded, because the status is also changed in place.
+        role = admin.replication.describe(admin.failover.state).encode()
         if role != self._role:
             self._role = role
-            self._board.role.publish(role.encode())
+            self._board.role.publish(role)
         if (state := self._info_state()) != self._state:
             self._state = state
             self.invalidate()
