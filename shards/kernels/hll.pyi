@@ -1,4 +1,2 @@
-REGISTERS: int
-
 def self_test(seed: int) -> str | None:
     """What is wrong with the registers or the estimates; None: nothing."""

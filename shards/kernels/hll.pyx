@@ -65,8 +65,6 @@ cdef extern from * nogil:
 cdef extern from "<math.h>" nogil:
     long long llroundl(long double)
 
-REGISTERS = 16384
-
 cdef uint64_t murmur64a(const uint8_t *data, size_t n) noexcept nogil:
     """MurmurHash64A with the seed that HyperLogLogs have."""
     cdef uint64_t m = 0xc6a4a7935bd1e995U

@@ -3,8 +3,6 @@ from typing import final
 from shards.lane.context import Context
 from shards.views.view import View
 
-LATEST_DEADLINE: int
-
 @final
 class HashView(View):
     """A hash by its key; a missing key is an empty hash. It survives all changes of the key."""
@@ -20,7 +18,6 @@ class HashView(View):
     @property
     def has_deadlines(self) -> bool: ...
     def deadline(self, field: bytes) -> int | None: ...  # Unix ms; 0: no TTL; None: no field
-    def set_deadline(self, field: bytes, deadline: int) -> None: ...  # KeyError
     def get(self, field: bytes) -> bytes | None: ...
     def value_length(self, field: bytes) -> int: ...  # 0 if it is missing
     def set(self, field: bytes, value: bytes) -> bool: ...  # True: it is new. Keeps its TTL

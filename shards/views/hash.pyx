@@ -7,7 +7,7 @@ from libc.string cimport memset
 
 from shards.keyspace.entry cimport EXPIRE_NONE, TYPE_HASH, Entry
 from shards.keyspace.store cimport Store, store_drop_if_empty, store_set_value, store_value_length
-from shards.types.field_ttls cimport DEADLINE_MAX, earliest_deadline
+from shards.types.field_ttls cimport earliest_deadline
 from shards.types.hash cimport (
     Hash,
     HashItem,
@@ -23,7 +23,6 @@ from shards.types.hash cimport (
     hash_random,
     hash_scan,
     hash_set,
-    hash_set_deadline,
     hash_update,
     hash_will_grow,
 )
@@ -36,8 +35,6 @@ from shards.views.hash_entry cimport hash_load, hash_store
 
 cdef enum:
     BUCKETS_A_FIELD = 10        # a scan step looks at so many times COUNT buckets at most
-
-LATEST_DEADLINE = DEADLINE_MAX
 
 
 cdef inline bytes field_of(const HashItem *item):
@@ -118,16 +115,6 @@ cdef class HashView:
         if not self.load(&hash) or not hash_has(&hash, field, len(field)):
             return None
         return hash_deadline(&hash, field, len(field))
-
-    def set_deadline(self, bytes field not None, int64_t deadline) -> None:
-        """Set when a field expires, or with 0 remove its TTL. KeyError if it is missing."""
-        cdef Hash hash
-        if not 0 <= deadline <= DEADLINE_MAX:
-            raise ValueError("the deadline is out of range")
-        if not self.load(&hash) or not hash_has(&hash, field, len(field)):
-            raise KeyError(field)
-        hash_set_deadline(&hash, field, len(field), deadline)
-        self.save(&hash)
 
     def __contains__(self, bytes field not None) -> bool:
         cdef Hash hash
