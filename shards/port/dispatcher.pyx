@@ -31,6 +31,7 @@ from sessions.core.session cimport (
 from shards.execution.state.blocking cimport LINK_PORT
 from shards.execution.batch.executor cimport Executor
 from shards.execution.batch.parked cimport is_untouched
+from shards.execution.call.exec_time cimport time_exec
 from shards.execution.call.runner cimport (
     CALL_PORT, RAN_BLOB, RAN_BLOCKED, Call, Runner, load_key, parse_command,
 )
@@ -610,6 +611,7 @@ cdef class LocalDispatcher(Dispatcher):
             return 0
         runner.start_batch()
         runner.freeze_time(store.now_ms)
+        cdef uint64_t begun = runner.begun
         if unlikely(store.listening & LISTEN_REPLICAS):
             self.executor.take_position()
         data = b"*%d\r\n" % queue.count
@@ -649,6 +651,7 @@ cdef class LocalDispatcher(Dispatcher):
             effects_end(store)
             session.end_multi()
             runner.start_batch()
+        time_exec(runner, runner.begun - begun)
         if unlikely(self.tracking.due):
             self._invalidate()
         if unlikely(has_notes(self.executor.answers.serving)):

@@ -3,7 +3,7 @@
 from protocol.commands import Place
 
 cimport cython
-from libc.stdint cimport int32_t, int64_t, uint8_t, uint32_t, uint64_t
+from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 from libc.stdlib cimport malloc
 from libc.string cimport memcpy, memset
 
@@ -16,13 +16,13 @@ from protocol.envelope cimport (
     ClaimHeader, CommandHeader, ForwardHeader, PartHeader, ReplyHeader, RunHeader,
     TransactionHeader, bulk_counted,
 )
-from protocol.histogram cimport histogram_record
 from protocol.native cimport out_of_memory, unlikely
 from protocol.numbers cimport parse_int64
 from protocol.reply cimport reply_error, reply_header, reply_null_array
 from sessions.cluster.gate cimport Gate
 from shards.execution.batch.outgoing cimport Outgoing, Outlet
 from shards.execution.batch.script_blocks cimport run_tentatively, tentative_count
+from shards.execution.call.exec_time cimport time_exec
 from shards.execution.call.runner cimport (
     GUARD_MEMORY, RAN_BLOB, RAN_BLOCKED, RAN_ELSEWHERE, RAN_SLOW, RAN_UNBLOCKED, Call, Runner,
     load_client, load_key, parse_command,
@@ -59,15 +59,6 @@ cdef class Peer:
 
     def __dealloc__(self):
         buffer_free(&self.served)
-
-
-cdef inline void time_exec(Runner runner, uint64_t elapsed_ticks) noexcept:
-    """Add the time of an EXEC to the stats. Its worker has counted the call."""
-    cdef int32_t id = runner.table.find(b"exec", 4)
-    if id >= 0:
-        runner.command_ticks[id] += elapsed_ticks
-        if runner.latency_tracking:
-            histogram_record(runner.histograms, id, <uint64_t>(elapsed_ticks * runner.ns_per_tick))
 
 
 # Framing and sending

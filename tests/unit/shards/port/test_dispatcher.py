@@ -219,6 +219,12 @@ def test_errors_are_counted_where_they_belong(port: Port) -> None:
     assert port.executor.runner.command_statistics()["set"][0] == 1
 
 
+def test_an_exec_is_timed(port: Port) -> None:
+    port.run(("MULTI",), ("SETRANGE", HERE, 1_000_000, "x"), ("EXEC",))
+    stats = port.executor.runner.command_statistics()
+    assert stats["exec"][1] >= stats["setrange"][1] > 0
+
+
 def test_inline_commands_work(port: Port) -> None:
     assert port.push(b"SET b 5\r\nINCR b\r\nget a\r\n") == [
         *(b"+OK\r\n", b":6\r\n", b"-MOVED 15495 host:1\r\n")
