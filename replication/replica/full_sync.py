@@ -173,6 +173,8 @@ class FullSync:
         self._history.invalidate()
         placeholder = self._history.replid
         libraries = loading.rdb.libraries
+        if any(name == b"slot-import" for name, _ in loading.rdb.aux):
+            path = ""  # a start would refuse to load that file
         await ask_router(
             self._host, {"op": "resync", "step": "commit", "libraries": libraries, "path": path}
         )

@@ -18,9 +18,9 @@ def fleet() -> Iterator[Fleet]:
         yield fleet
 
 
-def launch(fleet: Fleet, release: str) -> tuple[Member, ...]:
+def launch(fleet: Fleet, release: str, *options: str) -> tuple[Member, ...]:
     """A source with the lower slots, a target, and a node of ours."""
-    source, target, ours = fleet.launch(Member(release), Member(release), Member(OURS))
+    source, target, ours = fleet.launch(Member(release), Member(release), Member(OURS, *options))
     fleet.join(source, target)
     for line in ("SET b 1", "HSET {b}h f v", "XADD {b}s * f v", "SET c 1", "SET {c}2 1"):
         source.ask(line)
@@ -82,6 +82,18 @@ def test_a_promotion_drops_an_unfinished_import(
     target.crash()
     promote(fleet, ours)
     fleet.until(lambda: keys(ours) == 1)
+
+
+def test_a_replica_restarts_after_a_sync_during_an_import(fleet: Fleet) -> None:
+    """Without persistence, the sync's file would become a dump.rdb that a start refuses."""
+    source, target, ours = launch(fleet, "valkey9", "--appendonly", "no", "--save", "")
+    assert source.ask("DEBUG SLOTMIGRATION PREVENT-PAUSE 1") == "OK"
+    migrate(source, target, SLOT_OF_C)
+    fleet.until(lambda: target.ask("CLUSTER GETSLOTMIGRATIONS"))
+    replicate(fleet, (target, ours))
+    ours.crash()
+    ours.start()
+    fleet.until(lambda: keys(ours) == 2)
 
 
 def test_a_promoted_replica_continues_valkeys_setslot(fleet: Fleet) -> None:
