@@ -94,10 +94,13 @@ class Written:
 
     def __init__(self) -> None:
         self.keys: dict[tuple[int, bytes], None] = {}
+        self.expired: list[tuple[int, bytes]] = []
 
     def changed(self, database: int, key: bytes, event: bytes, kind: int, count: int) -> None:
         if event not in (b"keymiss", b"new"):
             self.keys[database, key] = None
+        if event == b"expired":
+            self.expired.append((database, key))
 
 
 @contextmanager
@@ -114,6 +117,8 @@ def logged_as_values(ctx: Context) -> Iterator[None]:
     finally:
         ctx.effects.detach(written)
     ctx.effects.rewind_log(mark)
+    for database, key in written.expired:
+        ctx.effects.log_expiry_for_excluded(database, key)
     for database, key in written.keys:
         ctx.propagate(as_restore(ctx, key, database), database)
 

@@ -46,6 +46,7 @@ class Effects:
     def published(self) -> None:
         """Send the running PUBLISH or SPUBLISH to the replicas."""
 
+    def log_expiry_for_excluded(self, database: int, key: bytes) -> None: ...
     def log_mark(self) -> tuple[int, int, int]: ...
     def rewind_log(self, mark: tuple[int, int, int]) -> None:
         """Forget what was logged since, for a command that says anew what it has done."""

@@ -663,6 +663,17 @@ cdef class Effects:
         """Send the running PUBLISH or SPUBLISH to the replicas."""
         log_published(self.keyspace.store)
 
+    def log_expiry_for_excluded(self, uint32_t database, bytes key not None):
+        """Repeat a DEL that `rewind_log` has dropped, for those who get no later command."""
+        cdef uint8_t excluded = self.state.excluded
+        cdef bint said = self.state.said
+        if excluded & AUDIENCE_ALL:
+            self.state.excluded = ~excluded & AUDIENCE_ALL
+            log_command(self.keyspace.store, database, 2)
+            log_argument(self.keyspace.store, b"DEL", 3)
+            log_argument(self.keyspace.store, key, len(key))
+            self.state.excluded, self.state.said = excluded, said
+
     def log_mark(self):
         """How much is logged, for `rewind_log`."""
         return self.state.commands, self.state.log.used, self.state.last_database

@@ -1,4 +1,4 @@
-"""Keys that expire while a cross-shard command waits for one of its shards."""
+"""Cross-shard commands meet keys that have expired, or expire while they wait for a shard."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ import pytest
 from tests.sim.primary import Primary
 from tests.sim.sharers import Call, keys_of_all_shards
 
-A, B, _ = keys_of_all_shards(3)
+A, B, C = keys_of_all_shards(3)
 SIZES = pytest.mark.parametrize("size", [1, 70_000], ids=["small", "large"])
 
 
@@ -70,4 +70,28 @@ def test_renamenx_replaces_an_expired_key_on_replicas(
     call = ("RENAMENX", B, A)
     replies = world.call(("MULTI",), call, ("EXEC",)) if in_exec else world.call(call)
     assert replies[-1].endswith(b":1\r\n")
+    world.finish()
+
+
+def test_copy_replaces_an_expired_key_of_another_database_on_replicas(world: Primary) -> None:
+    world.call(("SET", A, "new"), ("SELECT", 1), ("SET", B, "old", "PX", 50))
+    world.wait(100_000)
+    assert world.call(("COPY", A, B, "DB", 1)) == [b":1\r\n"]
+    world.finish()
+    assert world.stream[-2][0] == b"COPY"
+
+
+@pytest.mark.parametrize("tag", [A, B, C], ids=["at the source", "at the target", "elsewhere"])
+@pytest.mark.parametrize("field", [b"", b"->f"], ids=["key", "field"])
+def test_replicas_do_not_sort_by_what_has_expired(world: Primary, tag: bytes, field: bytes) -> None:
+    prefix = b"{%b}" % tag
+    key = prefix + b"1"
+    if field:
+        world.call(("HSET", key, "f", "old", "g", 1), ("HPEXPIRE", key, 50, "FIELDS", 1, "f"))
+    else:
+        world.call(("SET", key, "old", "PX", 50))
+    world.call(("RPUSH", A, 1))
+    world.wait(100_000)
+    world.call(("MULTI",), ("SORT", A, "GET", prefix + b"*" + field, "STORE", B), ("EXEC",))
+    assert world.call(("LINDEX", B, 0)) == [b"$0\r\n\r\n"]
     world.finish()

@@ -21,7 +21,7 @@ from router.worker.transactions.merge import bulk, integer, is_error, is_null, i
 from router.worker.transactions.needs import names_all_keys
 from router.worker.transactions.scope import Shards
 from router.worker.transactions.transactions import ABSENT, Step
-from shards.commands.sorting import NOT_A_NUMBER
+from shards.commands.sorting import NOT_A_NUMBER, split_pattern
 
 LARGE_BYTES: Final = 64 << 10
 
@@ -84,6 +84,14 @@ def operands(
     return [args[at] for at in positions if at not in writes], args[max(writes)] if writes else None
 
 
+def has_patterns(shards: Shards, command: Command, args: list[bytes]) -> bool:
+    """These may pass over expired hash fields, which a replica would still find."""
+    if names_all_keys(command, args):
+        return False
+    positions = shards.positions(command, args)
+    return any(split_pattern(arg) for at, arg in enumerate(args) if at not in positions)
+
+
 async def run_at(
     shards: Shards,
     command: Command,
@@ -118,7 +126,7 @@ async def run_at(
     remote = {key: value for key, value in values.items() if shards.of(key) != home}
     for key, value in remote.items():
         await transaction.borrow(key, home, value, shards.of(key), key)
-    whole = None if found else args  # fields of the found keys may have expired in their copies
+    whole = None if has_patterns(shards, command, args) else args
     if shards.in_script and not names_all_keys(command, args):
         args = [b"SHARDIS.SCRIPTED", *args]
     call = [b"SHARDIS.WITH", b"%d" % len(parcels), *map(bulk, parcels), *args]

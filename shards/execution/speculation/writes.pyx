@@ -30,6 +30,7 @@ from shards.lane.events cimport (
     CLASS_EVICTED, CLASS_EXPIRED, EVENT_EXPIRED, EVENT_KEY_MISS, EVENT_NEW, Event,
 )
 from shards.lane.keyspace_events cimport KeyspaceEvents
+from shards.views.field_expiry cimport has_due_fields
 
 cdef uint32_t FLAG_WRITE = F.WRITE
 cdef uint32_t FLAG_READONLY = F.READONLY
@@ -193,7 +194,9 @@ cdef bint put_all(Writes writes, const Call *call, dict changed, list created) e
 cdef list replicated_keys(Writes writes, const Call *call, dict changed):
     """All keys that a command has used, if replicas are to run the command itself; else None."""
     cdef Runner runner = writes.runner
-    if not (runner.shard.store.listening & LISTEN_REPLICAS
+    cdef Store *store = runner.shard.store
+    cdef Key key
+    if not (store.listening & LISTEN_REPLICAS
             and runner.table.specs[call.id].logging & LOG_VERBATIM
             and runner.table.specs[call.id].flags & FLAG_WRITE):
         return None
@@ -201,8 +204,12 @@ cdef list replicated_keys(Writes writes, const Call *call, dict changed):
     cdef list keys = [args[at] for at in runner.table.keys(call.id, args)]
     if writes.referred is None:
         return keys
-    # Fields that have expired in a copy would still be there on a replica.
-    return keys + writes.referred if changed.keys().isdisjoint(writes.referred) else None
+    for name in writes.referred:
+        # A replica would still find expired fields, whether they were deleted here or skipped.
+        key = runner.keyspace.key(name, call.database)
+        if name in changed or has_due_fields(store, store_find(store, &key)):
+            return None
+    return keys + writes.referred
 
 
 cdef list put(Writes writes, bytes name, uint32_t database, int64_t changes, bint is_new):
