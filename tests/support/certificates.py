@@ -70,6 +70,8 @@ def client_context(name: str = "") -> ssl.SSLContext:
     """The context of a client, with the certificate of this name."""
     files = certificates()
     context = ssl.create_default_context(cafile=files.ca_crt)
+    # From Python 3.13 on, the default refuses a CA made by plain `openssl req -x509`, as ours is.
+    context.verify_flags &= ~ssl.VERIFY_X509_STRICT
     if name:
         directory = files.directory
         context.load_cert_chain(directory / f"{name}.crt", directory / f"{name}.key")

@@ -157,7 +157,7 @@ def test_a_group_shares_entries_until_they_are_acknowledged(call: Call) -> None:
             b"specified.",
         ),
         ("XREAD STREAMS s >", family.NEW_WITHOUT_GROUP),
-        ("XREADGROUP GROUP g c STREAMS s $", family.DOLLAR_IN_GROUP),
+        ("XREADGROUP GROUP g c STREAMS s $", family.LAST_IN_GROUP % (b"$", b"$")),
         (
             "XREADGROUP GROUP x c STREAMS s >",
             b"NOGROUP No such key 's' or consumer group 'x' in XREADGROUP with GROUP option",

@@ -14,7 +14,7 @@ from actors.ipc.control import ANSWER, PART_BYTES, REQUEST, Frames
 from protocol.table import NativeTable
 from router.control.clients.feed import MonitorFeed
 from router.table import full_table
-from sessions.core.push_state import Viewer
+from sessions.core.push_state import Monitoring
 from sessions.push.monitors import Monitors
 from sessions.stats.feed import Feed
 
@@ -28,7 +28,7 @@ class Client:
     closed = False
 
     def __init__(self) -> None:
-        self.viewer = Viewer()
+        self.viewer = Monitoring()
         self.lines = b""
 
     def show(self, lines: bytes) -> None:
