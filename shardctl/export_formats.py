@@ -23,6 +23,10 @@ class Format:
     version: int  # the newest RDB version that it loads and that we write
 
     @property
+    def is_valkey(self) -> bool:
+        return self.server.lower().startswith("valkey")
+
+    @property
     def has_field_ttls(self) -> bool:
         return self.version >= RDB_74
 

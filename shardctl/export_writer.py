@@ -7,16 +7,27 @@ from __future__ import annotations
 
 import mmap
 import os
+import re
 import time
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from struct import pack
 from typing import BinaryIO, Final
 
 from persistence.rdb.dump import dump_to_send
-from persistence.rdb.loader import RdbError
-from persistence.rdb.merging import LIBRARY, SIGNATURE_BYTES, MergeError, Output, merge, replacing
+from persistence.rdb.loader import RdbError, RdbLoader
+from persistence.rdb.merging import (
+    CHECKSUM_BYTES,
+    END,
+    LIBRARY,
+    SIGNATURE_BYTES,
+    MergeError,
+    Output,
+    end_of_head,
+    merge,
+    replacing,
+)
 from persistence.rdb.validation import DATABASES_MAX, validate
 from shardctl.export_formats import RDB_70, RDB_72, RDB_74, RDB_VALKEY, Format
 from shards.keyspace.keyspace import Keyspace
@@ -32,6 +43,8 @@ TYPE_MAX: Final = 21
 TIMED_HASHES: Final = (24, 25)
 EXPIRY_BYTES: Final = 8
 FOOTER_BYTES: Final = 10
+STEP_US: Final = 100_000
+VALKEY_API: Final = re.compile(rb"(?<![\w.])server\.(?:register_function|p?call)\b")
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,6 +59,36 @@ def write_export(
     files: Sequence[BinaryIO], path: Path, wanted: Format | None, *, drop_field_ttls: bool
 ) -> Export:
     """The file is replaced as a whole or not at all. Raises MergeError, OSError."""
+    written = _write(files, path, wanted, drop_field_ttls=drop_field_ttls)
+    if wanted is not None and wanted.is_valkey:
+        return written
+    # Only a warning, because `server` may be a variable of the library itself.
+    warnings = [
+        f"The function library that begins with {code.splitlines()[0].decode(errors='replace')!r} "
+        "uses Valkey's `server` object. Redis lacks it, and may refuse the whole file. "
+        "Load the library with `redis` instead, and export again."
+        for code in _libraries(path)
+        if VALKEY_API.search(code)
+    ]
+    return replace(written, warning=" ".join(filter(None, [written.warning, *warnings])))
+
+
+def _libraries(path: Path) -> list[bytes]:
+    """Reads only the file's header."""
+    with path.open("rb") as file, mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ) as data:
+        head = data[: end_of_head(data)]
+    loader = RdbLoader(Keyspace(1), head + END + bytes(CHECKSUM_BYTES))
+    try:
+        while not loader.step(STEP_US):
+            pass
+    except RdbError as error:
+        raise MergeError(f"{path} is corrupt: {str(error).splitlines()[-1]}") from None
+    return loader.libraries
+
+
+def _write(
+    files: Sequence[BinaryIO], path: Path, wanted: Format | None, *, drop_field_ttls: bool
+) -> Export:
     version = max(map(_version, files), default=RDB_72)
     if wanted is None:
         return Export(merge(files, path), version, warning=_requirement(version))

@@ -169,6 +169,27 @@ def test_export_leaves_the_running_servers_own_file_to_it(server: Shardis) -> No
     run(server, "CONFIG SET rdb-merged-copy yes")
 
 
+@pytest.mark.parametrize(
+    ("api", "options", "warns"),
+    [
+        ("server", ["--for=redis-7.2"], True),
+        ("server", ["--for=redis-7.0"], True),
+        ("server", [], True),
+        ("server", ["--for=Valkey-9"], False),
+        ("redis", ["--for=redis-7.2"], False),
+    ],
+)
+def test_export_warns_of_a_library_that_only_valkey_loads(
+    tmp_path: Path, api: str, options: list[str], warns: bool
+) -> None:
+    code = f"#!lua name=mine\n{api}.register_function('f', function() return 1 end)"
+    (tmp_path / "dump.rdb").write_bytes(b"REDIS0011\xf5" + text(code) + b"\xff" + bytes(8))
+    arguments = ["export", str(tmp_path / "out.rdb"), "--data", str(tmp_path), *options]
+    done = CliRunner().invoke(main, arguments)
+    assert done.exit_code == 0, done.output
+    assert ("name=mine' uses Valkey's `server`" in done.output) == warns
+
+
 def without_field_ttls(data: dict) -> dict:
     def is_hash(entry: object) -> bool:
         return isinstance(entry[0], tuple) and isinstance(entry[0][0], dict)
