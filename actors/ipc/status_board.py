@@ -20,5 +20,7 @@ class StatusBoard:
     """Each directive as CONFIG GET shows it."""
     role: Bulletin = field(default_factory=Bulletin)
     """A RoleState (replication/report)."""
+    replica_count: memoryview = field(default_factory=lambda: shared_words(1))
+    """The connected replicas, including those that are still syncing."""
     changed_at: memoryview = field(default_factory=lambda: shared_words(1))
     """Monotonic ns. INFO must not reuse anything that was collected earlier."""

@@ -118,7 +118,7 @@ class Cron:
 
     def _warn_of_field_ttls(self) -> None:
         """Replicas do not announce what they support, so this applies to all of them."""
-        is_due = self.runner.context.effects.replicates and not self.has_warned_of_field_ttls
+        is_due = self.boot.status_board.replica_count[0] and not self.has_warned_of_field_ttls
         if is_due and has_field_ttls(self.keyspace):
             self.has_warned_of_field_ttls = True
             logging.getLogger("shardis").warning(FIELD_TTLS_REPLICATED)

@@ -71,6 +71,27 @@ def test_field_ttls_with_a_replica_are_logged(
             ask(replica, "REPLICAOF", "NO", "ONE")
 
 
+def test_field_ttls_are_not_logged_for_a_backlog_without_replicas(
+    own_server: Callable[..., Shardis], redis8: Oracle
+) -> None:
+    """As after a migration. The warning comes only once, so it must wait for a replica."""
+    server = own_server(extra=("--repl-diskless-sync-delay", "0"))
+    with server.client(60) as client, redis8.client(60) as replica:
+        try:
+            ask(replica, "REPLICAOF", "127.0.0.1", server.port)
+            eventually(lambda: "master_link_status:up" in redis8.info("replication"), 60)
+            ask(replica, "REPLICAOF", "NO", "ONE")
+            eventually(lambda: "connected_slaves:0" in server.info("replication"))
+            ask(client, "HSETEX", "h", "EX", 999, "FIELDS", 1, "f", 1)
+            ask(client, "HSETEX", "h", "PX", 500, "FIELDS", 1, "brief", 1)
+            eventually(lambda: "expired_subkeys:1" in server.info("stats"))  # cron has run
+            assert "field TTLs" not in server.log()
+            ask(replica, "REPLICAOF", "127.0.0.1", server.port)
+            eventually(lambda: "field TTLs" in server.log(), 60)
+        finally:
+            ask(replica, "REPLICAOF", "NO", "ONE")
+
+
 def test_closing_a_client_over_a_buffer_limit_is_counted(
     own_server: Callable[..., Shardis],
 ) -> None:
