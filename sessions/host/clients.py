@@ -331,6 +331,8 @@ class ClientControl:
         shard: what others do alone may go on.
         ignored: tasks that are not waited for.
         """
+        if self.released is None:  # otherwise what a shard returns has to wait in `admit`
+            await self._all_answered(shard)  # a returned script or EXEC goes on in this process
         self.settling += 1
         try:
             while self.has_batches:
@@ -338,12 +340,15 @@ class ClientControl:
         finally:
             self.settling -= 1
         barriers = [task for task in self.barriers() if task not in ignored]
-        marks = self.dispatcher.unanswered_marks(shard)
-        while not self.dispatcher.is_answered(marks):
-            await self._hear_shards()
+        await self._all_answered(shard)
         while any(task in self.barriers() and task not in self.waiting for task in barriers):
             await self._hear_shards()  # not for those that come to wait for keys
         return True
+
+    async def _all_answered(self, shard: int) -> None:
+        marks = self.dispatcher.unanswered_marks(shard)
+        while not self.dispatcher.is_answered(marks):
+            await self._hear_shards()
 
     async def _hear_shards(self) -> None:
         """Return when shards have sent something, or after a while."""

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import asyncio
+
 import pytest
 
 from protocol.replies import replies
@@ -54,3 +56,29 @@ def test_a_client_is_disconnected_if_the_shard_dies_with_its_block():
     rest(world)
     assert client.session.closed
     assert b"LOADING" not in client.replies
+
+
+@pytest.mark.parametrize("in_exec", [False, True], ids=["script", "block"])
+def test_a_pause_waits_for_what_a_shard_returns(in_exec):
+    world = calm_world(1, CALM)
+    worker = world.workers[0]
+    world.shards[0].stop(world.clock.now_us + 10_000)
+    script = ("EVAL", UNDECLARED, 1, A, B)
+    client = Connection(world, 1).send(*([("MULTI",), script, ("EXEC",)] if in_exec else [script]))
+    keys_when_paused = []
+
+    async def pause():
+        await worker.host.clients.answer({"op": "pause", "mode": "write", "until": 1e12})
+        for _ in range(2):
+            keys_when_paused.append(sum(shard.keyspace.size(0) for shard in world.shards))
+            await asyncio.sleep(0.02)
+        worker.host.clients.set_pause("", 0.0)
+
+    def begin():
+        worker.host.spawn(pause())
+        worker.wake()
+
+    world.clock.after(5_000, begin)
+    live(world, [])
+    assert client.replies.endswith(b":1\r\n")
+    assert keys_when_paused in ([0, 0], [2, 2])
