@@ -27,11 +27,13 @@ from libc.string cimport memcpy, strchr, strcmp, strlen, strstr
 from protocol.native cimport compare_bytes
 from protocol.numbers cimport parse_int64
 from protocol.reply cimport Reply, reply_bulk, reply_header, reply_null
+from shards.keyspace.entry cimport entry_encoding
 from shards.keyspace.keyspace cimport (
     TYPE_HASH, TYPE_LIST, TYPE_SET, TYPE_STRING, TYPE_ZSET, Entry, Key, Keyspace, entry_string,
     entry_type, store_read,
 )
 from shards.lane.context cimport Context
+from shards.types.kinds cimport ENCODING_HT
 
 cdef extern from "<strings.h>" nogil:
     int strcasecmp(const char *, const char *)
@@ -158,10 +160,14 @@ cdef list select(Sort sort, bytes name):
             return [member for member, _ in view.slice(start, end - 1, sort.descending)]
         elements = [member for member, _ in view.items()]
     elif entry != NULL and entry_type(entry) == TYPE_SET:
+        is_hashed = entry_encoding(entry) == ENCODING_HT
         elements = SetView.open(ctx, name).members()
-        if not sorts and (sort.store is not None or (ctx.scripts is not None and ctx.scripts.runs)):
+        if sort.store is not None or (ctx.scripts is not None and ctx.scripts.runs):
             # A set's order is random, and must not affect what is stored or what a script does.
-            sorts, sort.alpha, sort.by = True, True, None
+            if not sorts:
+                sorts, sort.alpha, sort.by = True, True, None
+            elif is_hashed and sort.alpha and sort.by is not None:
+                elements.sort()     # ties keep this order; other encodings keep Redis's
     elif store_read(ctx.keyspace.store, &key, True) == NULL:
         return []
     else:
