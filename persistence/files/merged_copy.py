@@ -9,6 +9,9 @@ A file is recorded before it is renamed into place, and a snapshot's commit reco
 makes obsolete. An unknown file is therefore an operator's, wherever a crash happens. Older versions
 keep the line but advance the snapshot number, which shows that the record is incomplete.
 
+The manifest's slots describe the shards' files of the last snapshot. A save under another name adds
+`layout=`, a fingerprint of those slots, to their line. They load only while it matches.
+
 Fingerprints depend on content only, so that a copied directory means the same as the original.
 """
 
@@ -23,9 +26,11 @@ from typing import Final
 from urllib.parse import quote
 
 from persistence.files.durable import put_in_place, replace_file
-from persistence.files.layout import MANIFEST, Manifest, is_number, unfinished
+from persistence.files.layout import MANIFEST, Manifest, is_number, shard_folders, unfinished
+from persistence.files.rdb_header import is_newer
 
 KEYWORD: Final = "copy"
+FIELDS: Final = ("current", "older", "superseded", "layout")
 NAMES_MAX: Final = 16
 SAMPLE_BYTES: Final = 64 << 10
 """Hashed at each end of a file: the creation time is in the first, the checksum in the last."""
@@ -48,10 +53,10 @@ class _Record:
     current: str = ""
     older: str = ""
     superseded: str = ""
+    layout: str = ""
 
     def line(self, key: str) -> str:
-        files = {"current": self.current, "older": self.older, "superseded": self.superseded}
-        known = (f"{kind}={value}" for kind, value in files.items() if value)
+        known = (f"{kind}={value}" for kind in FIELDS if (value := getattr(self, kind)))
         return " ".join((KEYWORD, key, str(self.saving), *known))
 
 
@@ -65,7 +70,7 @@ def _records(manifest: Manifest) -> dict[str, _Record]:
         match line.split():
             case [keyword, key, saving, *words] if keyword == KEYWORD and is_number(saving):
                 files = dict(word.partition("=")[::2] for word in words)
-                known = (files.get(kind, "") for kind in ("current", "older", "superseded"))
+                known = (files.get(kind, "") for kind in FIELDS)
                 records[key] = _Record(int(saving), *known)
     return records
 
@@ -74,10 +79,28 @@ def _is_maintained(manifest: Manifest) -> bool:
     return any(record.saving == manifest.saving for record in _records(manifest).values())
 
 
+def _layout(manifest: Manifest) -> str:
+    text = Manifest(manifest.shards, groups=manifest.groups).text()
+    return hashlib.sha256(text.encode()).hexdigest()[:32]
+
+
+def describes(manifest: Manifest, name: str) -> bool:
+    """Whether shard files of this name were saved with the manifest's slots and key groups."""
+    if not _is_maintained(manifest):  # older versions do not record the name
+        return True
+    record = _records(manifest).get(_key(name))
+    return record is not None and (
+        record.saving == manifest.saving or record.layout == _layout(manifest)
+    )
+
+
 def _lines(manifest: Manifest, name: str, record: _Record | None) -> tuple[str, ...]:
     """The manifest's other lines, with this record for `name`."""
     records = _records(manifest) if _is_maintained(manifest) else {}
     records.pop(_key(name), None)
+    for key, other in records.items():
+        if other.saving == manifest.saving:
+            records[key] = replace(other, layout=_layout(manifest))
     if record is not None:
         records[_key(name)] = record
     foreign = [line for line in manifest.others if line.split()[0] != KEYWORD]
@@ -102,7 +125,9 @@ def fingerprint(path: Path) -> str:
 
 
 def has_shard_files(directory: Path, name: str, manifest: Manifest) -> bool:
-    """Whether all files that the manifest lists exist."""
+    """Whether all files that the manifest lists exist, and belong to it."""
+    if not describes(manifest, name):
+        return False
     folders = (directory / f"shard-{index}" for index in range(len(manifest.shards)))
     names = unfinished(manifest.saving), name
     return bool(manifest.saving) and all(
@@ -118,7 +143,10 @@ def standing(directory: Path, name: str, manifest: Manifest) -> Standing:
     is_maintained = _is_maintained(manifest)
     is_complete = has_shard_files(directory, name, manifest)
     if record is None:
-        return Standing.RESTORED if is_maintained and not is_complete else Standing.UNRECORDED
+        # Shard files of this name have lost their manifest, if there are any.
+        files = (folder / name for folder in shard_folders(directory))
+        is_stale = any(path.is_file() and is_newer(path, directory / name) for path in files)
+        return Standing.RESTORED if is_maintained and not is_stale else Standing.UNRECORDED
     found = fingerprint(directory / name)
     if found == record.current and is_maintained:
         # After a save under another name, the manifest no longer describes this name's files.

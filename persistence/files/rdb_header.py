@@ -66,3 +66,11 @@ def _short_string(data: bytes, at: int) -> tuple[bytes, int]:
         raise ValueError("not a short string")
     text = data[at + 1 : end]
     return b"%d" % int.from_bytes(text, "little", signed=True) if is_integer else text, end
+
+
+def is_newer(path: Path, other: Path) -> bool:
+    """Whether an RDB file is newer by both its header and its modification time.
+
+    Neither is enough: an imported file may have an old header, and copying resets file times.
+    """
+    return path.stat().st_mtime_ns > other.stat().st_mtime_ns and created(path) >= created(other)

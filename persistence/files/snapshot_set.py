@@ -35,7 +35,7 @@ from persistence.files.layout import (
     slots_mask,
     unfinished,
 )
-from persistence.files.rdb_header import created
+from persistence.files.rdb_header import is_newer
 from protocol.slots import active_groups
 
 
@@ -109,12 +109,14 @@ def require_accounted(directory: Path, name: str) -> None:
     manifest = read_manifest(directory)
     if manifest is None and (plain := directory / name).exists():
         for path in shard_files(directory, name):
-            if _is_newer(path, plain):
+            if is_newer(path, plain):
                 raise LayoutError(
                     f"{path} is newer than {plain}, but {MANIFEST} is missing. Restore {MANIFEST} "
                     f"to load the shard files, or move shard-*/{name} away to load {plain}"
                 )
         return
+    if manifest is not None:
+        _require_described(directory, name, manifest)
     listed = manifest.shards if manifest is not None and manifest.saving else ()
     if all(slots_mask(span for ranges in listed for span in ranges)):
         return
@@ -127,12 +129,34 @@ def require_accounted(directory: Path, name: str) -> None:
             )
 
 
-def _is_newer(path: Path, other: Path) -> bool:
-    """Whether an RDB file is newer by both its header and its modification time.
+def _require_described(directory: Path, name: str, manifest: Manifest) -> None:
+    """With the slots of another snapshot, shards would skip keys or whole files."""
+    if not merged_copy.describes(manifest, name) and shard_files(directory, name):
+        without = f"load {directory / name}" if (directory / name).is_file() else "start empty"
+        raise LayoutError(
+            f"{directory / MANIFEST} was written for another dbfilename, and may not match "
+            f"shard-*/{name}. Use that dbfilename, or restore the {MANIFEST} of these files (look "
+            f"in superseded-*), or move {MANIFEST} and shard-*/{name} away to {without}"
+        )
 
-    Neither is enough: an imported file may have an old header, and copying resets file times.
-    """
-    return path.stat().st_mtime_ns > other.stat().st_mtime_ns and created(path) >= created(other)
+
+def fallback_advice(directory: Path, name: str) -> str:
+    """How to start from the plain file if the shards' files fail to load; empty if impossible."""
+    try:
+        manifest = read_manifest(directory)
+        if manifest is None:
+            return ""
+        standing = merged_copy.standing(directory, name, manifest)
+    except (LayoutError, OSError):
+        return ""
+    if standing in (merged_copy.Standing.ABSENT, merged_copy.Standing.RESTORED):
+        return ""
+    is_current = standing is merged_copy.Standing.CURRENT
+    return (
+        f"{directory / name} {'is a complete copy of' if is_current else 'may be older than'} "
+        f"this snapshot. To load it instead, move {directory / MANIFEST} and "
+        f"{directory}/shard-*/{name} to another directory, then start the server again"
+    )
 
 
 @dataclass(frozen=True, slots=True)
@@ -157,6 +181,7 @@ def sources(
         return [Source(plain, len(slots) == 1)] if plain.exists() else []
     if manifest.saving == 0:
         return []
+    _require_described(directory, name, manifest)
     found = []
     regrouped = manifest.groups != active_groups()  # any file may have keys of any slot
     for number, ranges in enumerate(manifest.shards):

@@ -105,6 +105,10 @@ class Loader:
             if not isinstance(error, LoadError):  # else the log has it
                 logger.warning("%s", error)
             if not self.values["appendonly"]:
+                directory, name = self.saved_in
+                advice = snapshot_set.fallback_advice(Path(directory), name)
+                if advice and not self.boot.snapshot:
+                    logger.warning("%s", advice)
                 logger.warning("Fatal error loading the DB, check server logs. Exiting.")
             self.router.notify({"op": "loading"})
             await asyncio.sleep(FAREWELL_SECONDS)

@@ -154,6 +154,27 @@ def test_a_backup_copied_to_dump_rdb_is_loaded_and_the_old_data_is_kept(tmp_path
         assert value_of(server) == "new"
 
 
+def test_the_copy_is_the_way_out_of_corrupt_or_missing_shard_files(tmp_path: Path) -> None:
+    data = tmp_path / "data"
+    data.mkdir()
+    with started(sharded(data)) as server:
+        write(server, "saved")
+        assert call(server, "SAVE") == OK
+    missing = shutil.copytree(data, tmp_path / "missing")
+    (missing / "shard-1/dump.rdb").unlink()
+    os.truncate(data / "shard-1/dump.rdb", 30)
+    log = tmp_path / "log"
+    with pytest.raises(ServerError), started(sharded(data, "--logfile", str(log))):
+        pass
+    assert f"{data}/dump.rdb is a complete copy" in log.read_text()
+    assert f"move {data}/shards.manifest and {data}/shard-*/dump.rdb" in log.read_text()
+    for path in (data / "shards.manifest", *data.glob("shard-*/dump.rdb")):
+        path.unlink()
+    for directory in (data, missing):
+        with started(sharded(directory)) as server:
+            assert value_of(server) == "saved"
+
+
 def test_a_failed_merge_holds_lastsave_back_and_blocks_nothing(tmp_path: Path) -> None:
     dump = tmp_path / "dump.rdb"
     with started(sharded(tmp_path, *SAVING)) as server:

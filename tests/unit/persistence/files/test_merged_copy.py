@@ -26,6 +26,8 @@ from tests.support.rdb_writer import sealed
 
 NAME = "dump.rdb"
 SLOTS = (((0, 8191),), ((8192, 16383),))
+THREE = (((0, 99),), ((100, 199),), ((200, 16383),))
+MOVED = (((0, 99),), ((100, 16383),))
 VALUES = ("backup", "old", "new")
 
 
@@ -43,20 +45,22 @@ def saver_of(directory: Path, name: str = NAME, *, copy: bool = True, shards: in
     return Saver(config, Mock(shards=[Mock()] * shards), Refusals())
 
 
-def write_shards(directory: Path, value: str) -> int:
+def write_shards(directory: Path, value: str, shards: int = 2) -> int:
     manifest = layout.read_manifest(directory)
     number = manifest.saving + 1 if manifest else 1
-    for index in range(2):
+    for index in range(shards):
         (directory / f"shard-{index}").mkdir(exist_ok=True)
         path = directory / f"shard-{index}" / layout.unfinished(number)
         path.write_bytes(rdb(value, b"%d" % index))
     return number
 
 
-def save(directory: Path, value: str, name: str = NAME, *, copy: bool = True) -> str:
+def save(
+    directory: Path, value: str, name: str = NAME, *, copy: bool = True, slots: Any = SLOTS
+) -> str:
     saver = saver_of(directory, name, copy=copy)
-    saver._target, saver._slots = (directory, name), SLOTS
-    saver._commit(Path(), write_shards(directory, value))
+    saver._target, saver._slots = (directory, name), slots
+    saver._commit(Path(), write_shards(directory, value, len(slots)))
     return asyncio.run(saver.copy.publish(directory, name, 0))
 
 
@@ -187,6 +191,44 @@ def test_each_dbfilename_loads_its_own_data(tmp_path: Path) -> None:
     (tmp_path / "third.rdb").write_bytes(rdb("backup"))
     for name, value in {NAME: "old", "other.rdb": "new", "third.rdb": "backup"}.items():
         assert start(shutil.copytree(tmp_path, tmp_path.with_suffix(f".{value}")), name) == value
+
+
+@pytest.mark.parametrize("slots", [THREE, MOVED])
+@pytest.mark.parametrize("is_restored", [True, False])
+@pytest.mark.parametrize("plain", ["current", "absent", "older"])
+def test_shard_files_never_load_with_the_slots_of_another_dbfilename(
+    tmp_path: Path, slots: Any, is_restored: bool, plain: str
+) -> None:
+    save(tmp_path, "backup", slots=slots)
+    if plain != "older":
+        save(tmp_path, "old", copy=plain == "current", slots=slots)
+    else:  # the merge never ran
+        saver = saver_of(tmp_path)
+        saver._target, saver._slots = (tmp_path, NAME), slots
+        saver._commit(Path(), write_shards(tmp_path, "old", len(slots)))
+        os.utime(tmp_path / NAME, (1, 1))
+    if is_restored:
+        (tmp_path / "other.rdb").write_bytes(rdb("backup"))
+        assert start(tmp_path, "other.rdb") == "backup"
+    save(tmp_path, "new", "other.rdb")
+    if plain == "current":
+        assert start(tmp_path) == "old"
+        assert snapshot_set.sources(tmp_path, NAME, SLOTS, 0)[0].path == tmp_path / NAME
+    else:
+        for _ in range(2):
+            with pytest.raises(layout.LayoutError, match="another dbfilename"):
+                start(tmp_path)
+        with pytest.raises(layout.LayoutError, match="another dbfilename"):
+            snapshot_set.sources(tmp_path, NAME, SLOTS, 0)
+    assert start(tmp_path, "other.rdb") == "new"
+
+
+def test_an_earlier_dbfilename_with_the_same_slots_needs_no_copy(tmp_path: Path) -> None:
+    save(tmp_path, "old", copy=False)
+    for _ in range(2):
+        save(tmp_path, "new", "other.rdb", copy=False)
+    for name, value in [(NAME, "old"), ("other.rdb", "new")] * 2:
+        assert start(tmp_path, name, copy=False) == value
 
 
 def test_the_copy_replaces_a_lost_shard_file_even_if_it_is_turned_off(tmp_path: Path) -> None:
