@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 import shutil
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -89,9 +90,11 @@ def test_import_merges_files_and_reports_duplicates(tmp_path: Path) -> None:
     assert "Duplicate" not in import_(one, two, log, data)
     merged = {b"a": b"1", b"b": b"1", b"c": b"2", b"d": b"4"}, first
     assert loaded(data / "dump.rdb") == merged
-    output = import_(one, three, data, "--force", code=1)
-    assert f"key 'b' in database 0 is in {three}" in output
-    assert "function library 'lib'" in output
+    four = rdb(tmp_path / "5.rdb", d="5")
+    output = import_(one, log, two, three, four, data, "--force", code=1)
+    assert f"key 'b' in database 0 is in {one} and {three}." in output
+    assert f"key 'd' in database 0 is in {log} and {four}." in output
+    assert re.search(rf"function library 'lib' is in \S+\.rdb and {re.escape(str(three))}", output)
     assert loaded(data / "dump.rdb") == merged
     for choice, number in (("first", 1), ("last", 3)):
         assert "key 'b'" in import_(one, three, data, "--force", f"--duplicates={choice}")
