@@ -131,7 +131,7 @@ def migrate(
     report = Report(quiet=as_json, yes=yes, fields={"mode": mode})
     migration = Migration(source, target, report, mode == "scan", Pacer(rate), relay_host)
     try:
-        topology = migration.check(force=force)
+        topology = migration.check(force=force, will_copy=bool(copy_config))
         if not only_check:
             migration.run(topology, verify_keys, copy_config)
     except MigrationError as error:
@@ -153,7 +153,7 @@ class Migration:
     relay_host: str
     differences: migrate_settings.Differences = field(default_factory=dict)
 
-    def check(self, *, force: bool) -> Topology:
+    def check(self, *, force: bool, will_copy: bool = False) -> Topology:
         with closing(Source(self.source)) as seed:
             topology = discover(seed)
         self.report.fields["primaries"] = [str(one) for one in topology.primaries]
@@ -179,7 +179,7 @@ class Migration:
             findings = check(plan, progress)
             if not any(one.is_wrong for one in findings):
                 self.differences = migrate_settings.differences(sources, target)
-                findings += migrate_settings.findings(self.differences)
+                findings += migrate_settings.findings(self.differences, will_copy=will_copy)
         self.report.fields["findings"] = [asdict(one) for one in findings]
         if not self.report.quiet:
             show_findings(findings)

@@ -48,6 +48,7 @@ def check(plan: Plan, progress: Progress) -> list[Finding]:
         found += _commands(plan)
     if not any(one.is_wrong for one in found):
         found += _functions(plan)
+        found += _target_functions(plan)
         found += _relay(plan)
         found += _capacity(plan)
         found += islice(_types(plan, progress), KEYS_SHOWN_MAX)
@@ -136,6 +137,34 @@ def _functions(plan: Plan) -> Iterator[Finding]:
         yield wrong("The function libraries cannot be copied.", str(error))
 
 
+def _may_replace(plan: Plan) -> bool:
+    return plan.replace or plan.resumes_scan or follows(plan.target, plan.sources[0])
+
+
+def _target_functions(plan: Plan) -> Iterator[Finding]:
+    if _may_replace(plan):
+        return
+    ours = libraries([plan.target])
+    if ours is None:
+        yield risk(
+            "The target does not allow FUNCTION LIST, and the sync replaces its libraries.",
+            "If it has any that you need, save them with FUNCTION DUMP first.",
+        )
+    if not ours:
+        return
+    try:
+        theirs = libraries(plan.sources)
+    except MigrationError:  # _functions reports it
+        return
+    if theirs is None and plan.is_scan:  # the target keeps its own
+        return
+    if lost := sorted(name for name, code in ours.items() if (theirs or {}).get(name) != code):
+        yield wrong(
+            f"The sync would delete or replace the target's function libraries: {', '.join(lost)}.",
+            "Use --force to replace them.",
+        )
+
+
 def _relay(plan: Plan) -> Iterator[Finding]:
     if not plan.relay_host:
         return
@@ -158,7 +187,7 @@ def _relay(plan: Plan) -> Iterator[Finding]:
 def _capacity(plan: Plan) -> Iterator[Finding]:
     sources, target = plan.sources, plan.target
     keys = sum(target.key_counts().values())
-    if keys and not (plan.replace or plan.resumes_scan or follows(target, sources[0])):
+    if keys and not _may_replace(plan):
         yield wrong(
             f"The target is not empty (keys: {number(keys)}), and the sync would delete its data.",
             "Use --force to replace it.",

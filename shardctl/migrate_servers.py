@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import ssl
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
@@ -17,6 +18,8 @@ from shardctl.replication import Replication, replication_from
 SCAN_COUNT: Final = 200
 DATABASE: Final = re.compile(r"db\d+")
 PROBED_DATABASES_MAX: Final = 1 << 14
+UNKNOWN_CA_CODES: Final = frozenset({2, 18, 19, 20, 21})
+"""OpenSSL's X509_V_ERR values for a missing issuer or a self-signed certificate."""
 
 Progress = Callable[[str, int, int | None], None]
 """Receives a description, the work done, and the total if it is known."""
@@ -157,12 +160,18 @@ class Source(Server):
     """The old server. Its errors name it, so that they are not taken for the target's."""
 
     def __init__(self, target: Target) -> None:
-        with _blaming(target):
+        self._is_connecting = True  # AUTH goes through `call`
+        with _blaming(target, is_connecting=True):
             super().__init__(target)
-            self.call_all([("CLIENT", "NO-TOUCH", "ON")])  # an error before Redis 7.2
+            try:
+                super().call_all([("CLIENT", "NO-TOUCH", "ON")])  # an error before Redis 7.2
+            except BaseException:
+                self.close()
+                raise
+        self._is_connecting = False
 
     def call(self, *words: str) -> Any:
-        with _blaming(self.address):
+        with _blaming(self.address, is_connecting=self._is_connecting):
             return super().call(*words)
 
     def call_all(self, commands: Sequence[Sequence[str]]) -> list[Any]:
@@ -175,12 +184,27 @@ class Source(Server):
 
 
 @contextmanager
-def _blaming(source: Target) -> Iterator[None]:
+def _blaming(source: Target, *, is_connecting: bool = False) -> Iterator[None]:
     try:
         yield
     except (OSError, ProtocolError, ServerError) as error:
         hint = " Set SHARDCTL_FROM_PASSWORD." if str(error).startswith("NOAUTH") else ""
+        if is_connecting and (advice := _tls_advice(source, error)):
+            hint = f". {advice}"
         raise MigrationError(f"Source {source}: {error}{hint}") from None
+
+
+def _tls_advice(source: Target, error: Exception) -> str:
+    """The likely remedy if the first exchange with a source fails."""
+    if isinstance(error, ssl.SSLCertVerificationError):
+        if error.verify_code in UNKNOWN_CA_CODES:
+            return "Pass the certificate of the CA that signed the source's with --from-cacert."
+        return ""
+    if isinstance(error, ConnectionRefusedError):
+        return ""
+    if not source.tls and isinstance(error, ConnectionError | TimeoutError | ProtocolError):
+        return "If this is a TLS port, use rediss:// or --from-tls."
+    return ""
 
 
 def parse_version(text: str) -> tuple[int, ...]:

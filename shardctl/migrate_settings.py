@@ -27,11 +27,13 @@ def differences(sources: Sequence[Server], target: Server) -> Differences:
     return {name: (value, ours[name]) for name, value in theirs.items() if value != ours[name]}
 
 
-def findings(found: Differences) -> Iterator[Finding]:
+def findings(found: Differences, *, will_copy: bool) -> Iterator[Finding]:
     for name, (theirs, ours) in found.items():
         yield risk(
             f"{name} is '{theirs}' on the source, but '{ours}' on the target.",
-            "Use --copy-config to give the target the source's value.",
+            "The target will get the source's value after the sync."
+            if will_copy
+            else "Use --copy-config to give the target the source's value.",
         )
 
 

@@ -46,7 +46,12 @@ def running() -> Iterator[Shardis]:
 @pytest.fixture
 def target(running: Shardis, source: Server) -> Iterator[Shardis]:
     yield running
-    for line in ("REPLICAOF NO ONE", "FLUSHALL", "CONFIG SET replica-read-only yes"):
+    for line in (
+        "REPLICAOF NO ONE",
+        "FLUSHALL",
+        "FUNCTION FLUSH",
+        "CONFIG SET replica-read-only yes",
+    ):
         run(running, line)
 
 

@@ -194,6 +194,28 @@ def test_scan_warns_of_hidden_functions_and_refuses_an_unknown_format(
     assert run(target, "KEYS *") == [b"a"]
 
 
+@pytest.mark.parametrize("options", [()])
+@pytest.mark.parametrize("mode", ["--mode=replica", "--mode=scan"])
+def test_the_targets_libraries_are_replaced_only_with_force(
+    source: Server, target: Shardis, mode: str
+) -> None:
+    def load(server: Server, name: str, result: int) -> None:
+        body = f"redis.register_function('{name}', function() return {result} end)"
+        with server.client() as client:
+            client.call("FUNCTION", "LOAD", f"#!lua name={name}\n{body}")
+
+    load(source, "same", 1)
+    load(target, "same", 1)
+    migrate(source, target, mode, "--check")
+    load(source, "changed", 1)
+    load(target, "changed", 2)
+    load(target, "mine", 2)
+    assert "libraries: changed, mine." in migrate(source, target, mode, "--yes", code=1)
+    assert (run(target, "FCALL changed 0"), run(target, "FCALL mine 0")) == (b"2", b"2")
+    migrate(source, target, mode, "--yes", "--force")
+    assert (run(target, "FCALL changed 0"), len(run(target, "FUNCTION LIST"))) == (b"1", 2)
+
+
 def test_check_notices_renamed_commands(source: Server, target: Shardis) -> None:
     assert "CONFIG GET, CONFIG SET, PSYNC" in migrate(source, target, "--check", code=1)
 
@@ -212,6 +234,8 @@ def test_different_settings_are_reported_and_copied_on_request(
     for name, value in wanted.items():
         assert f"{name} is '{value}' on the source" in output
         assert run(target, f"CONFIG GET {name}")[1] == before[name]
+    assert "Use --copy-config" in output
+    assert "Use --copy-config" not in migrate(source, target, "--check", "--copy-config")
     monkeypatch.setattr(Report, "is_interactive", is_asked)
     migrate(source, target, *([] if is_asked else ["--copy-config"]), answer="y\ny\n")
     with target.client() as client:
@@ -231,7 +255,12 @@ def test_a_tls_source_needs_no_certificate_of_ours(
         run(source, "SET a 1")
         run(source, "ACL SETUSER mover on >p@ss ~* &* +@all")
         words = ("migrate", f"--from=rediss://mover:p%40ss@127.0.0.1:{port}", f"--mode={mode}")
-        assert "CERTIFICATE_VERIFY_FAILED" in shardctl(target, *words, code=1).output
+        output = shardctl(target, *words, code=1).output
+        assert "CERTIFICATE_VERIFY_FAILED" in output
+        assert "--from-cacert" in output
+        for login in ("", "mover:p%40ss@"):
+            plain = f"--from=redis://{login}127.0.0.1:{port}"
+            assert "use rediss://" in shardctl(target, "migrate", plain, code=1).output
         authority = f"--from-cacert={certificates.certificates().ca_crt}"
         with monkeypatch.context() as patch:  # the relay's link would cross the network
             patch.setattr(migrate_servers.Server, "is_local", False)
