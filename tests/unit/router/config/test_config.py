@@ -134,6 +134,12 @@ def test_directives_without_effect_are_listed() -> None:
     assert config.accepted == ["activerehashing"]
 
 
+def test_hide_user_data_from_log_is_listed_as_without_effect() -> None:
+    config = Config()
+    config.load("hide-user-data-from-log yes")
+    assert config.accepted == ["hide-user-data-from-log"]
+
+
 def test_get_matches_several_patterns_and_keeps_the_clients_spelling() -> None:
     config = Config()
     assert config.matching([b"PORT", b"port", b"*max-bulk*"]) == {
