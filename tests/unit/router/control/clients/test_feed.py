@@ -28,7 +28,7 @@ class Client:
     closed = False
 
     def __init__(self) -> None:
-        self.viewer = Monitoring()
+        self.monitoring = Monitoring()
         self.lines = b""
 
     def show(self, lines: bytes) -> None:
@@ -96,7 +96,7 @@ def test_a_shard_that_was_busy_is_heard_later() -> None:
     """Whatever its long script had called was lost."""
     worker, shard = Monitors(Feed(TABLE)), Monitors(Feed(TABLE))
     client: Any = Client()
-    worker.viewers.append(client)
+    worker.clients.append(client)
     processes = Processes(worker, shard)
     feed = MonitorFeed(processes)  # type: ignore[arg-type]
 
@@ -122,7 +122,7 @@ def test_a_line_may_be_longer_than_a_message(monkeypatch: pytest.MonkeyPatch) ->
     monkeypatch.setattr(control, "FRAME_BYTES_MAX", PART_BYTES + 1000)
     one, other = Monitors(Feed(TABLE)), Monitors(Feed(TABLE))
     client: Any = Client()
-    one.viewers.append(client)
+    one.clients.append(client)
     feed = MonitorFeed(Processes(one, other))  # type: ignore[arg-type]
 
     async def scenario() -> None:

@@ -196,6 +196,7 @@ def test_its_time_may_be_up_while_it_waits_for_a_lock(shard: Shard) -> None:
 
 
 def test_a_large_reply_goes_by_the_bulk_link(shard: Shard) -> None:
+    shard.executor.answers.inline_bytes_max = 64 << 10
     wait(shard, "BLPOP", "k", "0", client=1, worker=1)
     value = b"x" * 70_000
     push_of_it = large(["RPUSH", "k", value], 1, client=9)
