@@ -53,6 +53,7 @@ def test_what_was_answered_is_there_after_a_kill(tmp_path: Path, policy: str, sh
     with started(ours(tmp_path, *options, shards=shards)) as server:
         with server.client() as client:
             write_something(client, seed=1)
+            client.call("SELECT", "0")
             client.call("SET", "last", "word")
         before = digest(server)
     with started(ours(tmp_path, *options, shards=shards)) as server:

@@ -36,23 +36,25 @@ def certificates() -> Certificates:
         subprocess.run(["openssl", *words], cwd=directory, check=True, capture_output=True)
 
     new_key = ("-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:prime256v1", "-noenc")
+    # From Python 3.13 on, clients such as redis-py insist on the key usage and the constraints.
     for name in ("ca", "other"):
         openssl(
             *("req", "-x509", *new_key, "-keyout", f"{name}.key", "-out", f"{name}.crt"),
-            *("-days", "2", "-subj", f"/CN={name}"),
+            *("-days", "2", "-subj", f"/CN={name}", "-addext", "keyUsage=keyCertSign"),
         )
+    leaf = ("-addext", "basicConstraints=CA:FALSE")
     names = "subjectAltName=DNS:localhost,IP:127.0.0.1,IP:::1"
     for name in ("server", "second", "client"):
         openssl(
             *("req", "-x509", *new_key, "-keyout", f"{name}.key", "-out", f"{name}.crt"),
-            *("-days", "2", "-subj", f"/CN={name}", "-addext", names),
+            *("-days", "2", "-subj", f"/CN={name}", "-addext", names, *leaf),
             *("-CA", "ca.crt", "-CAkey", "ca.key"),
         )
     # RSA for the ciphers that need it, and with a password.
     openssl(
         *("req", "-x509", "-newkey", "rsa:2048", "-keyout", "rsa.key", "-out", "rsa.crt"),
         *("-days", "2", "-subj", "/CN=rsa", "-addext", names, "-CA", "ca.crt", "-CAkey", "ca.key"),
-        *("-passout", f"pass:{PASSWORD}"),
+        *("-passout", f"pass:{PASSWORD}", *leaf),
     )
     return Certificates(directory)
 
@@ -70,8 +72,6 @@ def client_context(name: str = "") -> ssl.SSLContext:
     """The context of a client, with the certificate of this name."""
     files = certificates()
     context = ssl.create_default_context(cafile=files.ca_crt)
-    # From Python 3.13 on, the default refuses a CA made by plain `openssl req -x509`, as ours is.
-    context.verify_flags &= ~ssl.VERIFY_X509_STRICT
     if name:
         directory = files.directory
         context.load_cert_chain(directory / f"{name}.crt", directory / f"{name}.key")

@@ -422,10 +422,11 @@ def test_a_restarted_primary_expires_keys_and_expects_its_replicas() -> None:
 def test_directives_decide_what_becomes_of_the_old_data_and_the_sync_file(redis: Server) -> None:
     with running("--rdb-del-sync-files", "yes") as server:
         assert call(server, "SET", "old", 1) == call(server, "SAVE") == OK
+        saved = (server.directory / "dump.rdb").read_bytes()
         call(redis, "MSET", "a", 1, "b", 2)
         follow(server, redis)
         assert info(server, "memory")["lazyfreed_objects"] == "0"
-        assert not list(server.directory.glob("*.rdb"))
+        assert [path.read_bytes() for path in server.directory.glob("*.rdb")] == [saved]
         call(server, "REPLICAOF", "NO", "ONE")
         call(server, "CONFIG", "SET", "rdb-del-sync-files", "no", "replica-lazy-flush", "yes")
         follow(server, redis)
