@@ -4,6 +4,9 @@ SCAN goes in slot order, so that a slot that changes its shard is passed once. E
 own keys from the cursor on, and returns a page: its next cursor, COUNT, the slots of the keys that
 it visited (`slots_of`), and the keys that passed the filters. The merged reply ends where a single
 server would have stopped: after COUNT visited keys, or at the lowest cursor of any page.
+
+With TYPE, each key whose type is looked up is a keyspace hit. A shard cannot tell which of its keys
+will be cut off and scanned again, so it lists their slots before the keys, and the merge counts.
 """
 
 from protocol.replies import ReplyError
@@ -14,6 +17,28 @@ from libc.stdint cimport int64_t, uint8_t, uint32_t
 
 from protocol.merges cimport read_header
 from protocol.slots cimport SLOTS, key_slot
+
+cdef enum:
+    FIELDS_WITH_HITS = 5
+
+cdef int64_t hits = 0           # of the replies that this process has merged
+cdef int64_t last_hits = 0      # of the last one
+
+
+def scan_stats():
+    return {"hits": hits}
+
+
+def reset_scan_stats():
+    global hits, last_hits
+    hits = last_hits = 0
+
+
+def discard_last_merge():
+    """Take back the hits of the reply that was just merged, because the SCAN is repeated."""
+    global hits, last_hits
+    hits -= last_hits
+    last_hits = 0
 
 
 def slots_of(list keys not None):
@@ -35,6 +60,8 @@ cdef class Page:
     cdef int64_t cursor, count
     cdef const uint8_t *slots       # ascending, in `reply`
     cdef Py_ssize_t visited
+    cdef const uint8_t *hit_slots   # in `reply`
+    cdef Py_ssize_t hits
     cdef Py_ssize_t keys, keys_at   # how many, and where they begin in `reply`
 
     cdef uint32_t slot(self, Py_ssize_t i) noexcept:
@@ -50,6 +77,13 @@ cdef class Page:
             else:
                 high = middle
         return low
+
+    cdef Py_ssize_t hits_before(self, uint32_t end) noexcept:
+        """O(hits)"""
+        cdef Py_ssize_t i, total = 0
+        for i in range(self.hits):
+            total += <uint32_t>(self.hit_slots[2 * i] | self.hit_slots[2 * i + 1] << 8) < end
+        return total
 
     cdef bytes keys_before(self, uint32_t end):
         """Drop the keys from this slot on, and return the others in RESP. O(these)"""
@@ -79,13 +113,17 @@ cdef Py_ssize_t read_string(bytes reply, Py_ssize_t *at) except -1:
 cdef Page parse(bytes reply):
     cdef Page page = Page.__new__(Page)
     cdef Py_ssize_t size, at = 0
-    read_header(reply, &at, c"*")
+    cdef int64_t fields = read_header(reply, &at, c"*")
     page.reply = reply
     page.cursor = read_header(reply, &at, c":")
     page.count = read_header(reply, &at, c":")
     size = read_string(reply, &at)
     page.slots = <const uint8_t *><const char *>reply + at - size - 2
     page.visited = size // 2
+    if fields == FIELDS_WITH_HITS:
+        size = read_string(reply, &at)
+        page.hit_slots = <const uint8_t *><const char *>reply + at - size - 2
+        page.hits = size // 2
     page.keys = read_header(reply, &at, c"*")
     page.keys_at = at
     return page
@@ -111,11 +149,12 @@ cdef uint32_t first_slot_over(list pages, int64_t count) noexcept:
 
 
 cdef bytes merge_window(list replies, Window *window):
+    global hits, last_hits
     cdef list pages = [parse(reply) for reply in replies]
     cdef Page page, unfinished = None
     cdef int64_t count = (<Page>pages[0]).count, cursor = window.end % SLOTS
     cdef uint32_t full, end = window.end
-    cdef Py_ssize_t keys = 0
+    cdef Py_ssize_t keys = 0, kept_hits = 0
     for page in pages:
         if page.cursor and page.cursor % SLOTS < end:
             unfinished, cursor, end = page, page.cursor, page.cursor % SLOTS
@@ -130,6 +169,9 @@ cdef bytes merge_window(list replies, Window *window):
     for page in pages:
         pieces.append(page.keys_before(SLOTS if page is unfinished else end))
         keys += page.keys
+        kept_hits += page.hits_before(SLOTS if page is unfinished else end)
+    last_hits = kept_hits
+    hits += kept_hits
     window.reached = end
     text = b"%d" % cursor
     pieces[0] = b"*2\r\n$%d\r\n%b\r\n*%d\r\n" % (len(text), text, keys)

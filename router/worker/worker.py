@@ -29,6 +29,7 @@ from lua.hosted import HostedScripts
 from protocol.commands import Command
 from protocol.errors import STUCK
 from protocol.replica_mode import enforced_maxmemory
+from protocol.scan_pages import reset_scan_stats, scan_stats
 from protocol.slots import key_slot
 from protocol.table import NativeTable
 from replication.primary.relay import relay_replica
@@ -303,6 +304,7 @@ class Worker(Host):
                 self.cron_us = self.coordinator.commands = 0
                 self.sampler.clear()
                 reset_link_stats()
+                reset_scan_stats()
                 self.batcher.reset_stats()
             case "histograms":
                 return self.histograms()
@@ -415,6 +417,7 @@ class Worker(Host):
         return {
             **process_figures(),
             **link_stats(),
+            **scan_stats(),
             **self.connections.statistics(),
             **self.clients.stats,
             "blocked_clients": self.blocked.count + len(self.acks.blocked),

@@ -374,7 +374,9 @@ def scan(ctx: Context, args: list[bytes], reply: Reply) -> None:
     The cursor's low bits are a slot, by which the worker finds the shard. A type that does not
     exist is no mistake in Redis 7.2: no key has it.
     """
-    cursor, _, _, keys = scan_step(ctx, args)
+    cursor, _, _, hits, keys = scan_step(ctx, args)
+    for key in hits:
+        ctx.look(key)
     reply.array(2)
     reply.bulk(b"%d" % cursor)
     reply.bulks(keys)
@@ -383,16 +385,20 @@ def scan(ctx: Context, args: list[bytes], reply: Reply) -> None:
 @command("SHARDIS.SCAN", arity=-2, flags=PARTIAL, place=Place.FANOUT)
 def scan_page(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Return this shard's page of a SCAN: see protocol/scan_pages. O(COUNT)."""
-    cursor, count, visited, keys = scan_step(ctx, args)
-    reply.array(4)
+    cursor, count, visited, hits, keys = scan_step(ctx, args)
+    reply.array(5 if hits else 4)
     reply.integer(cursor)
     reply.integer(count)
     reply.bulk(slots_of(visited))
+    if hits:
+        reply.bulk(slots_of(hits))
     reply.bulks(keys)
 
 
-def scan_step(ctx: Context, args: list[bytes]) -> tuple[int, int, list[bytes], list[bytes]]:
-    """The next cursor, COUNT, the keys visited, and those of them that pass the filters."""
+def scan_step(
+    ctx: Context, args: list[bytes]
+) -> tuple[int, int, list[bytes], list[bytes], list[bytes]]:
+    """The next cursor, COUNT, and the keys visited, to count as hits, and to return."""
     cursor = scan_cursor(args[1])
     options = SCAN_OPTIONS.parse(args, 2)
 
@@ -400,19 +406,21 @@ def scan_step(ctx: Context, args: list[bytes]) -> tuple[int, int, list[bytes], l
     expired: list[bytes] = []
     cursor, visited = ctx.keyspace.scan(ctx.database, cursor, count, expired=expired)
     keys = visited
+    hits: list[bytes] = []
     if b"MATCH" in options:
         keys = matching(options[b"MATCH"], keys)
         expired = matching(options[b"MATCH"], expired)
     if b"TYPE" in options:
         wanted = word(options[b"TYPE"]).lower()
         # Each is looked up for its type, which counts, but is no use of the key.
-        keys = [key for key in keys if ctx.look(key) and ctx.type(key, counted=False) == wanted]
+        hits = keys
+        keys = [key for key in keys if ctx.type(key, counted=False) == wanted]
         for key in expired:
             ctx.look(key)
     else:
         for key in expired:
             ctx.meet(key)
-    return cursor, count, visited, keys
+    return cursor, count, visited, hits, keys
 
 
 @command(

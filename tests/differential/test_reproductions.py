@@ -179,3 +179,18 @@ def test_a_large_geo_set_is_stored_into_the_last_of_two_keys(targets, oracle, se
             return client.pipeline([("MULTI",), stepwise, search, *sizes, ("EXEC",)])
 
     assert stored(server_pool.get(Configuration(shards=4))) == stored(oracle)
+
+
+def test_scan_with_a_type_counts_each_key_as_one_hit(
+    shards: int, machine_for: Callable[..., Machine]
+) -> None:
+    """Shards scan past the end of the merged reply, and the next call scans those keys again."""
+    pairs = [word for number in range(60) for word in (b"key%d" % number, b"v")]
+    case = (
+        Step(0, (command(b"MSET", *pairs),)),
+        Step(0, (command(b"SCAN", b"TYPE", b"nosuchtype"),), iterate=True),
+        Step(0, (command(b"SCAN", b"TYPE", b"string", b"COUNT", b"1"),), iterate=True),
+        Step(0, (command(b"SCAN", b"TYPE", b"string", b"COUNT", b"1000"),), iterate=True),
+        Step(0, (command(b"SCAN", b"TYPE", b"string", b"MATCH", b"key1*"),), iterate=True),
+    )
+    assert machine_for(Configuration(shards=shards), 2, accounts=True).run(case) is None

@@ -455,7 +455,7 @@ def stats(figures: Figures) -> Fields:
             total(shards, "above_limit_ms") + total(shards, "above_limit_now_ms"),
         ),
         ("current_eviction_exceeded_time", total(shards, "above_limit_now_ms")),
-        ("keyspace_hits", total(shards, "hits")),
+        ("keyspace_hits", total([*figures.workers, *shards], "hits")),
         ("keyspace_misses", total(shards, "misses")),
         ("pubsub_channels", subscriptions[0]),
         ("pubsub_patterns", subscriptions[1]),

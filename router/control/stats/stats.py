@@ -131,6 +131,7 @@ class WorkerStats(ProcessStats, ClientStats, total=False):
     """The figures of one worker."""
 
     cron_us: int  # periodic work
+    hits: int  # of SCAN with TYPE: see protocol.scan_pages
     cross_shard: int  # commands
     cross_keys: list[tuple[bytes, int]]  # the most frequent keys of `dependent`, with estimates
     cross_prefixes: list[tuple[bytes, int, int]]  # that their keys share: colons, requests

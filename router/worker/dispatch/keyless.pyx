@@ -5,6 +5,7 @@ from bisect import bisect_left
 
 from protocol.commands import F, Place
 from protocol.errors import INTERNAL_ERROR
+from protocol.scan_pages import discard_last_merge
 from protocol.strategies import FanOut, Response
 
 cimport cython
@@ -221,6 +222,8 @@ cdef class Planner:
     cdef bint widen(self, Plan *plan) except -1:
         cdef uint32_t end = plan.window.end
         add_window(self, plan, items_of(plan)[0], SLOTS)
+        if plan.window.is_short and plan.window.end > end:
+            discard_last_merge()
         return plan.window.end > end
 
     cdef bytes merge_command(self, Plan *plan, const char *raw):
