@@ -161,3 +161,38 @@ def test_each_key_is_counted_and_scanned_once_while_slots_move(tmp_path):
         assert all(job.state == "done" for job in world.jobs)
 
     each_seed(10, run)
+
+
+@pytest.mark.parametrize("ports", [False, True], ids=["one order", "shard ports"])
+@pytest.mark.parametrize(
+    "calls",
+    [
+        [("DBSIZE",)],
+        [("SCAN", 0)],
+        [("SCRIPT", "LOAD", "return 1")],
+        [("MULTI",), ("GET", B), ("KEYS", "*"), ("EXEC",)],
+    ],
+    ids=lambda calls: calls[0][0],
+)
+def test_an_aborted_fan_out_no_longer_blocks_writes_to_other_keys(calls, ports):
+    world = world_without_tasks()
+    host = world.workers[0].host
+    host.coordinator.orders_all = not ports
+    tickets = [shard.executor.lock_keys({b"held": True}, None) for shard in world.shards]
+    reader = Connection(world, 1).send(*calls)
+    rest(world)
+    writer = Connection(world, 2).send(("SET", A, 1), ("SET", B, 1))
+    rest(world)
+    assert writer.replies == b""
+    host.dispatcher.set_stuck([2])
+    host.coordinator.give_up()
+    world.workers[0].wake()
+    rest(world)
+    assert b"LOADING" in replies(reader.replies)[-1]
+    assert writer.replies == OK + OK
+    host.dispatcher.set_stuck([])
+    for shard, ticket in zip(world.shards, tickets, strict=True):
+        assert shard.executor.locks.tickets == 1
+        shard.executor.unlock(ticket)
+    assert together(world, ("DBSIZE",))[0].replies == b":2\r\n"
+    host.coordinator.check()

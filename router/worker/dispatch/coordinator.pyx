@@ -593,8 +593,20 @@ cdef class Transaction:
             if participant.pending and (absence := self.batches.absence(participant.shard)):
                 self.error = absence
                 self.set_open(False)
+                self.mark_parked_reads()
                 return self.finish()
         return 0
+
+    cdef void mark_parked_reads(self) noexcept:
+        """Have `finish` cancel unanswered one-phase reads: while parked, they block writes.
+
+        RELEASE drops such a run like any lock request, and is refused if it has already run.
+        """
+        cdef Participant *participant
+        if self.run.flags & RUN_AT_ONCE == RUN_AT_ONCE:
+            self.run.flags &= ~RUN_AT_ONCE
+            for participant in self.participants[:self.count]:
+                participant.locked = participant.pending
 
     cdef int finish(self) except -1:
         """Release the locks and answer the client."""
