@@ -43,7 +43,7 @@ class _Trackers(Protocol):
     def cache_next(self, session: Session) -> None: ...
     def flags_of(self, session: Session) -> list[str]: ...
 
-class Subscribed:
+class _Subscribed:
     """What a client has subscribed to."""
 
     @property
@@ -88,7 +88,7 @@ class Session:
     @property
     def cluster(self) -> Cluster | None: ...  # None: cluster mode is off
     def close_after_reply(self) -> None: ...
-    subscribed: Subscribed | None  # None: to nothing
+    subscribed: _Subscribed | None  # None: to nothing
     @property
     def subscriptions(self) -> _Subscriptions | None: ...  # of its process
     @property

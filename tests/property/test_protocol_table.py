@@ -113,6 +113,13 @@ def keys_of(specs: tuple[Keys, ...], args: list[bytes], flags: F) -> list[int] |
         if keys is None:
             return None
         found += keys
+        if keys and spec.keyword and spec.first > 0 and not spec.last:
+            # An option with one key, such as STORE, may be repeated.
+            rest = iter(range(keys[0] + 1, len(args) - 1))
+            for at in rest:
+                if args[at].upper() == spec.keyword.encode():
+                    found.append(at + 1)
+                    next(rest, None)
     return found
 
 

@@ -61,7 +61,7 @@ cdef class Wait(Request):
     cdef bint has_blocked
     cdef bint is_counted        # towards ATTEMPTS_MAX
     cdef bint is_woken          # since its last attempt began
-    cdef bint is_answered_early # its attempt is still releasing locks
+    cdef bint is_answered_early  # its attempt is still releasing locks
     cdef bint gives_hint
     cdef readonly bint is_returned      # it was blocked in a shard before
     cdef bytes ending           # its reply, unless the attempt in flight finds something

@@ -53,7 +53,7 @@ cdef class Participant:
     cdef bint has_undo
     cdef list redo              # its writes in RESP; None: they cannot be repeated
     cdef size_t redo_bytes
-    cdef uint16_t redo_database # selected at the end of `redo`
+    cdef uint16_t redo_database  # selected at the end of `redo`
     cdef bytes used             # argument of SHARDIS.USED; or None
 
 cdef class Transaction:
