@@ -52,6 +52,7 @@ class Handlers:
         reply = self.shard.call(*args, resp=self.resp, database=self.database)
         if reply.startswith(b"-"):
             assert (self.changes, self.events) == (before, [])
+        self.keyspace.check()
         return reply
 
     def put_list(self, key: bytes) -> None:
