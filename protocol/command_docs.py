@@ -42,6 +42,7 @@ from pathlib import Path
 from typing import Final
 
 from protocol.commands import Command, F
+from protocol.modules import module_of
 from protocol.reply import Reply
 
 FOLDER: Final = Path(__file__).with_name("docs")
@@ -310,6 +311,8 @@ def write_command_docs(reply: Reply, command: Command) -> None:
         "group": docs.group,
         "complexity": docs.complexity,
     }
+    if module := module_of(command.name):
+        texts |= {"group": "module", "module": module.name}
     advice = {"deprecated_since": docs.deprecated_since, "replaced_by": docs.replaced_by}
     texts = {name: text for name, text in texts.items() if text}
     advice = {name: text for name, text in advice.items() if text}

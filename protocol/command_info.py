@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from protocol.commands import Command, DeclarationError, F, Keys, Request, Response
+from protocol.modules import MODULES, module_of
 from protocol.reply import Reply
 
 # The flags that COMMAND shows; the others are for the server itself.
@@ -56,6 +57,7 @@ CATEGORIES = (
     "connection",
     "transaction",
     "scripting",
+    *(module.category for module in MODULES),
 )
 # The category of a family, for commands that declare none; the keys are module names, or Redis's
 # group names where those differ.
@@ -148,6 +150,8 @@ def categories_of(command: Command) -> list[str]:
         raise DeclarationError(f"{command.name}: unknown ACL category {', '.join(sorted(unknown))}")
     if not declared and not command.subcommands and command.group in GROUP_CATEGORIES:
         declared.add(GROUP_CATEGORIES[command.group])
+    if module := module_of(command.name):
+        declared.add(module.category)
     if F.WRITE in command.flags:
         declared.add("write")
     # A script may read without any key, so reading is not what is granted there.
@@ -187,7 +191,10 @@ def write_command_info(reply: Reply, command: Command | None) -> None:
     reply.array(10)
     reply.bulk(command.name.lower().encode())
     reply.integer(command.arity)
-    _write_statuses(reply, [(flag.name or "").lower() for flag in SHOWN_FLAGS if flag in flags])
+    shown = [(flag.name or "").lower() for flag in SHOWN_FLAGS if flag in flags]
+    if module_of(command.name):
+        shown.insert((flags & (F.WRITE | F.READONLY | F.DENYOOM)).bit_count(), "module")
+    _write_statuses(reply, shown)
     reply.integer(first)
     reply.integer(last)
     reply.integer(step)

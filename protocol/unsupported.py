@@ -32,9 +32,7 @@ COMMANDS: Final = frozenset(
         *(f"hotkeys|{name}" for name in ("get", "help", "reset", "start", "stop")),
     }
 )
-CATEGORIES: Final = frozenset(
-    {"array", "bloom", "cms", "cuckoo", "json", "search", "tdigest", "timeseries", "topk"}
-)
+CATEGORIES: Final = frozenset({"array", "cms", "cuckoo", "tdigest", "timeseries", "topk"})
 
 
 def data_type(command: str) -> str | None:

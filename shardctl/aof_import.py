@@ -18,13 +18,13 @@ from persistence.snapshot.snapshot import Snapshot
 from protocol.errors import CommandError
 from protocol.table import NativeTable
 from router.table import full_table
-from shards.commands import native
 from shards.execution.batch.replay import Replay, ReplayError
 from shards.execution.call.runner import Runner
 from shards.execution.scripts import scripts
 from shards.keyspace.keyspace import Keyspace
 from shards.lane.context import Context, Settings
 from shards.lane.handler import NativeLane
+from shards.modules import native
 from shards.process.main import SCRIPT_BYTES_MAX
 
 PREAMBLE_MARKS: Final = (b"\x0caof-preamble\xc0\x01", b"\x08aof-base\xc0\x01")

@@ -17,13 +17,13 @@ from actors.ipc.mailbox import MemoryLink
 from protocol.table import NativeTable
 from router.table import full_table
 from router.worker.dispatch.dispatch import WorkerDispatcher
-from shards.commands import native
 from shards.execution.batch.executor import Executor
 from shards.execution.call.runner import Runner
 from shards.execution.state.locks import CHANGES
 from shards.keyspace.keyspace import Keyspace
 from shards.lane.context import Context, Settings
 from shards.lane.handler import NativeLane
+from shards.modules import native
 
 KEYS = 100_000
 COMMANDS = 400_000

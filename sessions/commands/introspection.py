@@ -199,10 +199,11 @@ def _shown(declared: Command) -> bytes:
 def _filter(kind: bytes, value: bytes) -> Callable[[Command], bool]:
     """What COMMAND LIST FILTERBY means. Raises CommandError.
 
-    There are no modules, so none has commands; nor has a category that does not exist.
+    A module or category that does not exist has no commands.
     """
     if kind == b"MODULE":
-        return lambda declared: False
+        name = value.decode("latin-1")
+        return lambda declared: bool((found := module_of(declared.name)) and found.name == name)
     if kind == b"ACLCAT":
         category = value.decode("latin-1").lower()
         return lambda declared: category in categories_of(declared)

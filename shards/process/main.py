@@ -35,7 +35,6 @@ from sessions.push.monitors import Monitors
 from sessions.stats import slowlog
 from sessions.stats.feed import Feed
 from sessions.stats.slowlog import Monitor
-from shards.commands import native
 from shards.durability.appendonly import AppendOnly
 from shards.durability.saving import OPERATIONS as SAVING
 from shards.durability.saving import Saving
@@ -50,6 +49,7 @@ from shards.lane.handler import NativeLane
 from shards.memory.heap import trim_memory, tune_allocator
 from shards.migration.moving import ALL_SLOTS, Moving
 from shards.migration.moving import OPERATIONS as MOVING
+from shards.modules import native
 from shards.port.port import ShardPort
 from shards.process import aof_control, links, node, stats
 from shards.process.cron import Cron

@@ -32,6 +32,7 @@ ROOMS = (
     ("persistence",),
     ("shards.inspect",),
     ("shards.commands",),
+    ("shards.modules",),
     ("lua",),
     ("shards.execution",),
     ("shards.migration", "shards.durability", "shards.port", "shards.fanout", "replication.stream"),

@@ -12,13 +12,13 @@ from random import Random
 from actors.ipc.mailbox import MemoryLink
 from protocol.table import NativeTable
 from router.table import full_table
-from shards.commands import native
 from shards.execution.batch.executor import Executor
 from shards.execution.call.runner import Runner
 from shards.execution.scripts import scripts
 from shards.keyspace.keyspace import Keyspace
 from shards.lane.context import Context, Settings
 from shards.lane.handler import NativeLane
+from shards.modules import native
 from tests.support.envelopes import RUN_MULTI, Part, Run, read_replies, requests
 from tests.support.resp_client import encode
 from tests.support.slots import slot

@@ -1,0 +1,50 @@
+"""The built-in modules, by the names and versions that clients look for."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Final
+
+if TYPE_CHECKING:
+    from protocol.reply import Reply
+
+
+@dataclass(frozen=True, slots=True)
+class Module:
+    """A group of commands that Redis ships as a module."""
+
+    name: str
+    version: int
+    """Of the Redis module whose replies it follows."""
+    prefix: str
+    """Of its commands' names."""
+    category: str
+    """Its commands' ACL category."""
+
+
+MODULES: Final = (
+    Module("ReJSON", 80200, "JSON.", "json"),
+    Module("search", 80200, "FT.", "search"),
+    Module("bf", 80200, "BF.", "bloom"),
+)
+
+
+def module_of(command: str) -> Module | None:
+    """The module of a command, given its name in upper case."""
+    name = command.removeprefix("_")
+    return next((module for module in MODULES if name.startswith(module.prefix)), None)
+
+
+def write_modules(reply: Reply) -> None:
+    """Write the list that MODULE LIST and HELLO return."""
+    reply.array(len(MODULES))
+    for module in MODULES:
+        reply.map(4)
+        reply.bulk(b"name")
+        reply.bulk(module.name.encode())
+        reply.bulk(b"ver")
+        reply.integer(module.version)
+        reply.bulk(b"path")
+        reply.bulk(b"")
+        reply.bulk(b"args")
+        reply.array(0)

@@ -1,0 +1,14 @@
+"""All native handlers of a shard: the core commands' and the modules'."""
+
+from __future__ import annotations
+
+from shards.commands import native as core
+from shards.lane.handler import NativeLane
+
+LANES = (core,)
+
+
+def register(lane: NativeLane) -> None:
+    """Add every native handler to a shard's lane."""
+    for family in LANES:
+        family.register(lane)
