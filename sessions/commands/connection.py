@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from protocol.commands import F, Place, Request, Response, command
 from protocol.errors import NOT_IN_CLUSTER, NOT_INTEGER, SYNTAX, CommandError, wrong_count
+from protocol.modules import write_modules
 from protocol.numbers import parse_int64
 from protocol.strategies import Local
 from protocol.version import REPORTED
@@ -186,7 +187,7 @@ def hello(session: Session, args: list[bytes], reply: Reply) -> None:
         reply.bulk(key)
         reply.bulk(value)
     reply.bulk(b"modules")
-    reply.array(0)
+    write_modules(reply)
 
 
 def _authenticate(session: Session, user: bytes, password: bytes, word: bytes) -> None:

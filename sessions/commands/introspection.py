@@ -9,6 +9,7 @@ from protocol.command_info import categories_of, key_flags, write_command_info
 from protocol.commands import Command, F, Place, command
 from protocol.errors import SYNTAX, CommandError, unknown_subcommand
 from protocol.key_specs import key_positions
+from protocol.modules import module_of
 from protocol.patterns import glob_match
 from protocol.strategies import Local
 

@@ -17,6 +17,7 @@ import pytest
 from protocol.command_docs import docs_of
 from protocol.command_info import categories_of, write_command_info
 from protocol.commands import Command, CommandTable, F, Keys
+from protocol.modules import module_of
 from protocol.reply import Reply
 from tests.meta.sources import ROOT
 from tests.support.command_info import BEYOND_72, digest, entries
@@ -148,7 +149,9 @@ def test_command_info_is_byte_for_byte_that_of_redis(table: CommandTable) -> Non
     differing = {
         name: text
         for name, text in own.items()
-        if digest(text) != digests.get(name) and name.upper() not in BEYOND_72
+        if digest(text) != digests.get(name)
+        and name.upper() not in BEYOND_72
+        and not module_of(name.upper())
     }
     assert not differing
 
@@ -160,7 +163,7 @@ def test_no_command_is_declared_that_redis_does_not_have(
         own.name for own in table if own.name not in reference and F.INTERNAL not in own.flags
     ]
     assert {*unknown} >= BEYOND_72
-    unknown = [name for name in unknown if name not in BEYOND_72]
+    unknown = [name for name in unknown if name not in BEYOND_72 and not module_of(name)]
     assert not unknown, unknown
 
 

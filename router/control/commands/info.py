@@ -27,6 +27,7 @@ from actors.system.container import memory_bytes
 from actors.system.figures import process_figures, resident_bytes
 from protocol.cluster_mode import is_cluster_node
 from protocol.commands import F, Place, Request, Response, command
+from protocol.modules import MODULES
 from protocol.slots import active_groups
 from protocol.version import REPORTED, SHARDIS_VERSION
 from replication.report import replication_fields
@@ -531,7 +532,8 @@ def cpu(figures: Figures) -> Fields:
 
 
 def modules(figures: Figures) -> Fields:
-    return []
+    rest = "api=1,filters=0,usedby=[],using=[],options=[]"
+    return [("module", f"name={one.name},ver={one.version},{rest}") for one in MODULES]
 
 
 def commandstats(figures: Figures) -> Fields:

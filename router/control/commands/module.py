@@ -1,4 +1,4 @@
-"""MODULE: there are none, and none can be loaded."""
+"""MODULE: the built-in modules are listed, and no others can be loaded."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any
 from protocol.commands import F, Place, command
 from protocol.errors import CommandError
 from protocol.help import help_reply
+from protocol.modules import write_modules
 
 if TYPE_CHECKING:
     from protocol.reply import Reply
@@ -23,13 +24,13 @@ NOT_LOADED = b"ERR Error loading the extension. Please check the server logs."
 NOT_UNLOADED = b"ERR Error unloading module: no such module with that name"
 HELP = (
     b"LIST",
-    b"    List the loaded modules. The list is always empty.",
+    b"    List the built-in modules.",
     b"LOAD <path> [<arg> ...]",
     b"    Not supported: this server cannot load modules.",
     b"LOADEX <path> [[CONFIG NAME VALUE] [CONFIG NAME VALUE]] [ARGS ...]",
     b"    Refused, too.",
     b"UNLOAD <name>",
-    b"    Not supported: no modules are loaded.",
+    b"    Not supported: built-in modules cannot be unloaded.",
 )
 
 
@@ -53,8 +54,8 @@ async def module_help(admin: Admin, caller: Caller, args: list[bytes], reply: Re
     **SERVER,
 )
 async def module_list(admin: Admin, caller: Caller, args: list[bytes], reply: Reply) -> None:
-    """Show the modules that are loaded: none. O(1)"""
-    reply.array(0)
+    """List the built-in modules. O(1)"""
+    write_modules(reply)
 
 
 @command("MODULE|LOAD", arity=-3, flags=LOADING, **SERVER)
