@@ -1,0 +1,1 @@
+"""The indexes of one shard, and how they follow its keyspace."""

@@ -1,0 +1,55 @@
+"""The interface between an index and its fields, and the implementation of each field type."""
+
+from __future__ import annotations
+
+from importlib import import_module
+from typing import TYPE_CHECKING, Any, Final, Protocol
+
+if TYPE_CHECKING:
+    from shards.modules.search.schema.definition import Definition, Field
+
+# Imported on first use, so that an index loads only the libraries of its own field types.
+IMPLEMENTATIONS: Final = {
+    "TAG": ("fields.tag", "TagIndex"),
+    "NUMERIC": ("fields.numeric", "NumericIndex"),
+    "GEO": ("fields.geo", "GeoIndex"),
+    "TEXT": ("fields.text", "TextIndex"),
+    "VECTOR": ("vectors.field", "VectorIndex"),
+}
+
+
+class FieldIndex(Protocol):
+    """The values of one field, by document id. Ids are small, and are reused after `remove`.
+
+    An implementation may also have `work() -> bool`, which does a short step of deferred work and
+    says whether more remains.
+    """
+
+    def prepare(self, values: list[Any]) -> Any:
+        """Convert a hash field's value, or the matches of a JSON path, without changing anything.
+
+        Returns None if there is nothing to index. Raises ValueError or CommandError to reject the
+        whole document.
+        """
+
+    def add(self, doc_id: int, prepared: Any) -> None:
+        """Index the result of `prepare` under an id that the field does not have."""
+
+    def remove(self, doc_id: int) -> None:
+        """Forget an id that was added."""
+
+    def sort_value(self, doc_id: int) -> Any:
+        """What SORTBY compares; None if the document lacks the field."""
+
+    def memory(self) -> int:
+        """An estimate in bytes. O(1)"""
+
+    def check(self) -> None:
+        """Raise AssertionError on a broken invariant."""
+
+
+def create_field_index(field: Field, definition: Definition) -> FieldIndex:
+    module, name = IMPLEMENTATIONS[field.type]
+    factory = getattr(import_module(f"shards.modules.search.{module}"), name)
+    created: FieldIndex = factory(field.vector) if field.vector else factory(field, definition)
+    return created

@@ -1,0 +1,170 @@
+"""The documents of one index on one shard: their ids, scores and field indexes."""
+
+from __future__ import annotations
+
+import marshal
+import sys
+from array import array
+from typing import TYPE_CHECKING, Any, Final
+
+from pyroaring import BitMap
+
+from protocol.errors import CommandError
+from shards.modules.search.index.field_index import FieldIndex, create_field_index
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+    from shards.modules.search.schema.definition import Definition
+
+ABSENT: Final = 0  # the fingerprint of a field without values
+DOCUMENT_OVERHEAD_BYTES: Final = 72  # the headers of its key and id objects, and allocator rounding
+SCORE_BYTES: Final = 64
+
+
+def fingerprint(values: list[Any]) -> int:
+    """A keyed 64-bit hash. Version 2 of marshal does not depend on object identity."""
+    return hash(marshal.dumps(values, 2)) or 1
+
+
+class Index:
+    """Knows nothing of the keyspace: its owner calls `put` and `delete`."""
+
+    def __init__(self, definition: Definition) -> None:
+        self.live = BitMap()
+        self.keys: list[bytes] = []
+        """By id; empty for an id that is not live."""
+        self.ids: dict[bytes, int] = {}
+        self.fields: dict[bytes, Any] = {}
+        """The FieldIndex of each attribute."""
+        self.present: dict[bytes, BitMap] = {}
+        """The documents that have a value for each attribute."""
+        self.failures = 0
+        self.last_failure: tuple[bytes, bytes] | None = None
+        """The reason and the key."""
+        self._columns: list[tuple[bytes, FieldIndex, BitMap, array[int]]] = []
+        self._free = BitMap()
+        self._scores: dict[int, float] = {}
+        self._key_bytes = 0
+        self.extend(definition)
+
+    def extend(self, definition: Definition) -> None:
+        """Adopt a definition that has further fields. They stay empty until the next `put`."""
+        self.definition = definition
+        for field in definition.fields[len(self.fields) :]:
+            created = self.fields[field.name] = create_field_index(field, definition)
+            present = self.present[field.name] = BitMap()
+            fingerprints = array("q", [ABSENT]) * len(self.keys)
+            self._columns.append((field.identifier, created, present, fingerprints))
+
+    def put(self, key: bytes, document: Mapping[bytes, list[Any]]) -> int | None:
+        """Index a document's values, by identifier. Fields that have not changed are left alone.
+
+        Returns its id, or None if a field rejects it, which removes any earlier version.
+        """
+        doc_id = self.ids.get(key)
+        changes = []
+        try:
+            for identifier, field, present, fingerprints in self._columns:
+                values = document.get(identifier)
+                new = fingerprint(values) if values else ABSENT
+                if new != (ABSENT if doc_id is None else fingerprints[doc_id]):
+                    prepared = field.prepare(values) if values else None
+                    changes.append((field, present, fingerprints, new, prepared))
+        except (ValueError, CommandError) as error:
+            self.reject(key, error)
+            return None
+        if doc_id is None:
+            doc_id = self._allocate(key)
+        for field, present, fingerprints, new, prepared in changes:
+            fingerprints[doc_id] = new
+            if doc_id in present:
+                present.remove(doc_id)
+                field.remove(doc_id)
+            if prepared is not None:
+                present.add(doc_id)
+                field.add(doc_id, prepared)
+        self._set_score(doc_id, document.get(self.definition.score_identifier or b""))
+        return doc_id
+
+    def reject(self, key: bytes, error: Exception) -> None:
+        """Count an indexing failure, and leave the key out."""
+        reason = error.message if isinstance(error, CommandError) else str(error).encode()
+        self.failures += 1
+        self.last_failure = reason, key
+        self.delete(key)
+
+    def delete(self, key: bytes) -> int | None:
+        """Remove a document, and return the id that it had."""
+        doc_id = self.ids.pop(key, None)
+        if doc_id is None:
+            return None
+        for _, field, present, fingerprints in self._columns:
+            fingerprints[doc_id] = ABSENT
+            if doc_id in present:
+                present.remove(doc_id)
+                field.remove(doc_id)
+        self._scores.pop(doc_id, None)
+        self._key_bytes -= len(key)
+        self.keys[doc_id] = b""
+        self.live.remove(doc_id)
+        self._free.add(doc_id)
+        return doc_id
+
+    def _allocate(self, key: bytes) -> int:
+        if self._free:
+            doc_id = self._free.min()
+            self._free.remove(doc_id)
+            self.keys[doc_id] = key
+        else:
+            doc_id = len(self.keys)
+            self.keys.append(key)
+            for column in self._columns:
+                column[3].append(ABSENT)
+        self.ids[key] = doc_id
+        self.live.add(doc_id)
+        self._key_bytes += len(key)
+        return doc_id
+
+    def _set_score(self, doc_id: int, values: list[Any] | None) -> None:
+        self._scores.pop(doc_id, None)
+        if values and self.definition.score_identifier:
+            try:
+                score = float(values[0])
+            except (ValueError, TypeError, OverflowError):
+                return
+            if abs(score) <= sys.float_info.max:
+                self._scores[doc_id] = score
+
+    def score(self, doc_id: int) -> float:
+        """The document's own score, or the index's default. O(1)"""
+        return self._scores.get(doc_id, self.definition.score)
+
+    def table_memory(self) -> int:
+        """An estimate of the bytes outside the field indexes. O(1)"""
+        return (
+            sys.getsizeof(self.ids)
+            + len(self.keys) * 8 * (1 + len(self._columns))
+            + len(self.ids) * DOCUMENT_OVERHEAD_BYTES
+            + len(self._scores) * SCORE_BYTES
+            + self._key_bytes
+        )
+
+    def memory(self) -> int:
+        """An estimate in bytes. O(fields)"""
+        return self.table_memory() + sum(column[1].memory() for column in self._columns)
+
+    def check(self) -> None:
+        """Raise AssertionError on a broken invariant. O(size)"""
+        assert self.live == BitMap(self.ids.values())
+        assert len(self.live) == len(self.ids)
+        assert self._free == BitMap(range(len(self.keys))) - self.live
+        assert all(self.keys[doc_id] == key for key, doc_id in self.ids.items())
+        assert self._key_bytes == sum(map(len, self.keys))
+        assert BitMap(self._scores) <= self.live
+        for _, field, present, fingerprints in self._columns:
+            assert present <= self.live
+            assert len(fingerprints) == len(self.keys)
+            assert all(fingerprints[doc_id] != ABSENT for doc_id in present)
+            assert all(fingerprints[doc_id] == ABSENT for doc_id in self._free)
+            field.check()

@@ -1,0 +1,84 @@
+"""What FT.CREATE and FT.ALTER declare about an index."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from functools import cached_property
+from typing import Any, Final, Literal
+
+FieldType = Literal["TAG", "NUMERIC", "GEO", "TEXT", "VECTOR"]
+
+DEFAULT_LANGUAGE: Final = "english"
+DEFAULT_SCORE_FIELD: Final = b"__score"
+LANGUAGES: Final = frozenset(
+    """arabic armenian basque catalan danish dutch english finnish french german greek hindi
+    hungarian indonesian irish italian lithuanian nepali norwegian portuguese romanian russian
+    serbian spanish swedish tamil turkish yiddish""".split()  # noqa: SIM905
+)
+DEFAULT_STOP_WORDS: Final = frozenset(
+    """a an and are as at be but by for if in into is it no not of on or such that the their then
+    there these they this to was will with""".split()  # noqa: SIM905
+)
+
+
+@dataclass(frozen=True)
+class Field:
+    """One attribute of the schema."""
+
+    identifier: bytes
+    """The hash field or JSON path that holds the value."""
+    name: bytes
+    """What queries call it."""
+    type: FieldType
+    sortable: bool = False
+    unf: bool = False
+    no_index: bool = False
+    no_stem: bool = False
+    weight: float = 1.0
+    separator: bytes = b""
+    """Splits a tag field's value; empty if it is not split."""
+    case_sensitive: bool = False
+    suffix_trie: bool = False
+    index_empty: bool = False
+    index_missing: bool = False
+    vector: Any = None
+
+
+@dataclass(frozen=True)
+class Definition:
+    """An index: the keys that it covers, and their fields."""
+
+    name: bytes
+    fields: tuple[Field, ...] = ()
+    on_json: bool = False
+    prefixes: tuple[bytes, ...] = (b"",)
+    language: str = DEFAULT_LANGUAGE
+    score: float = 1.0
+    score_field: bytes | None = None
+    stopwords: tuple[bytes, ...] | None = None
+    """As declared; None for the default list."""
+    max_text_fields: bool = False
+    no_offsets: bool = False
+    no_highlight: bool = False
+    no_fields: bool = False
+    no_frequencies: bool = False
+
+    @cached_property
+    def stop_words(self) -> frozenset[str]:
+        """The words that are neither indexed nor searched for, in lower case."""
+        if self.stopwords is None:
+            return DEFAULT_STOP_WORDS
+        return frozenset(word.decode(errors="replace").lower() for word in self.stopwords)
+
+    @cached_property
+    def _by_name(self) -> dict[bytes, Field]:
+        return {field.name: field for field in self.fields}
+
+    def field(self, name: bytes) -> Field | None:
+        """The field that queries know by this name. O(1)"""
+        return self._by_name.get(name)
+
+    @property
+    def score_identifier(self) -> bytes | None:
+        """Where a document may hold its own score."""
+        return self.score_field or (None if self.on_json else DEFAULT_SCORE_FIELD)
