@@ -1,5 +1,7 @@
 """Reading values in Redis's RDB formats; the contract is in decode.pxd."""
 
+import logging
+
 from libc.math cimport INFINITY
 from libc.stdint cimport INT32_MAX, INT64_MAX, UINT64_MAX, int64_t, uint8_t, uint32_t, uint64_t
 from libc.stdlib cimport strtod
@@ -15,6 +17,7 @@ from persistence.rdb.encode cimport (
     RDB_ZSET_ZIPLIST,
 )
 from persistence.rdb.hash_ttls cimport RDB_HASH_METADATA, WRITTEN_BASE, has_field_ttls
+from persistence.rdb.module_format cimport MODULE_END, RDB_MODULE
 from persistence.rdb.packs cimport (
     ZIP_END, ZIP_LONG, Zip, read_pack, zip_next, zip_open, zipmap_string,
 )
@@ -22,9 +25,11 @@ from persistence.rdb.reader cimport (
     SCORE_TEXT_MAX, Reader, Text, read_double_text, read_length, read_string, take, text_free,
     text_of_integer,
 )
+from persistence.rdb.skip cimport read_module_id
 from protocol.native cimport compare_bytes, load64
 from shards.keyspace.store cimport Store, store_pool
 from shards.memory.allocation cimport Pool, pool_alloc
+from shards.types.datatype cimport ENCODING_MODULE, Decoder
 from shards.types.dict cimport DICT_SET, Dict, dict_free, dict_hash, dict_new, dict_set
 from shards.types.hash cimport Hash, hash_length, hash_make, hash_set, hash_will_grow
 from shards.types.intset cimport Intset, intset_from, intset_get, intset_validate
@@ -39,6 +44,7 @@ from shards.types.quicklist cimport (
     ListRules, Quicklist, quicklist_append_pack, quicklist_append_plain, quicklist_new,
     quicklist_push,
 )
+from shards.types.registry cimport data_types, load_type
 from shards.types.set cimport Set, set_add, set_add_element, set_make_as
 from shards.types.zset cimport ADD_INSERTED, SortedSet, sorted_add, sorted_expect, sorted_new
 from shards.views.list cimport list_rules
@@ -527,10 +533,34 @@ cdef bint decode_collection(Store *store, uint32_t database, uint8_t type, Reade
     return decode_stream(store, database, type, reader, decoded)
 
 
+cdef bint decode_module(Store *store, uint32_t database, Reader *reader,
+                        Decoded *decoded) noexcept:
+    cdef Decoder decoder
+    memset(&decoder, 0, sizeof(decoder))
+    if not read_module_id(reader, &decoded.type, &decoder.version):
+        return False
+    decoder.reader = reader
+    decoder.pool = store_pool(store, database)
+    decoded.encoding = ENCODING_MODULE
+    try:
+        load_type(decoded.type)
+        decoded.value = data_types()[<int>decoded.type].decode(&decoder)
+    except ValueError:
+        pass
+    except Exception:
+        logging.getLogger("shardis").exception("Failed to decode a module value")
+    if decoded.value == NULL or read_length(reader) != MODULE_END or reader.failed:
+        reader.failed = True
+        decoded_free(store, database, decoded)
+    return not reader.failed
+
+
 cdef bint decode_value(Store *store, uint32_t database, uint8_t type, Reader *reader,
                        Decoded *decoded) noexcept:
     memset(decoded, 0, sizeof(Decoded))
     reader.empty = False
+    if type == RDB_MODULE:
+        return decode_module(store, database, reader, decoded)
     if not type_of(type, &decoded.type):
         return False
     if decoded.type == TYPE_STRING:

@@ -5,6 +5,7 @@ from libc.stdint cimport uint8_t, uint32_t, uint64_t
 from libc.string cimport memcpy, memmove, memset
 
 from persistence.rdb.hash_ttls cimport RDB_HASH_LISTPACK_EX, RDB_HASH_METADATA, WRITTEN_BASE
+from persistence.rdb.module_format cimport MODULE_END, RDB_MODULE
 from protocol.buffer cimport Buffer, buffer_append, buffer_reserve
 from protocol.numbers cimport format_int64
 from shards.keyspace.entry cimport (
@@ -13,6 +14,7 @@ from shards.keyspace.entry cimport (
     entry_type,
 )
 from shards.memory.allocation cimport Pool
+from shards.types.datatype cimport ENCODING_MODULE, Encoder
 from shards.types.dict cimport Dict, DictItem, DictIterator, dict_count, dict_next
 from shards.types.field_ttls cimport ENCODING_LISTPACK_EX, dict_deadline, earliest_deadline, repack
 from shards.types.idtree cimport (
@@ -25,6 +27,7 @@ from shards.types.listpack cimport (
 )
 from shards.types.lzf cimport lzf_compress
 from shards.types.quicklist cimport Compressed, Quicklist, QuicklistNode
+from shards.types.registry cimport data_types, module_id
 from shards.types.scoretree cimport (
     Node, Zset, ZsetCursor, node_member, zcursor_node, zcursor_previous, zset_count, zset_seek_last,
 )
@@ -187,7 +190,7 @@ cdef uint8_t rdb_type(const Entry *entry) noexcept nogil:
         if earliest_deadline(encoding, entry_pointer(entry)):
             return RDB_HASH_METADATA if encoding == ENCODING_HT else RDB_HASH_LISTPACK_EX
         return RDB_HASH if encoding == ENCODING_HT else RDB_HASH_LISTPACK
-    return RDB_STREAM_LISTPACKS_3
+    return RDB_MODULE if encoding == ENCODING_MODULE else RDB_STREAM_LISTPACKS_3
 
 
 cdef void encode_value(Buffer *out, const Entry *entry, Compression compress) noexcept nogil:
@@ -202,7 +205,12 @@ cdef void encode_value(Buffer *out, const Entry *entry, Compression compress) no
         encode_string(out, data, n, compress)
         return
     value = entry_pointer(entry)
-    if type == TYPE_LIST:
+    cdef Encoder encoder = Encoder(out, compress, encoding, RDB_MODULE)
+    if encoding == ENCODING_MODULE:
+        encode_length(out, module_id(type))
+        data_types()[<int>type].encode(&encoder, value)
+        encode_length(out, MODULE_END)
+    elif type == TYPE_LIST:
         encode_list(out, encoding, value, compress)
     elif type == TYPE_SET and encoding == ENCODING_INTSET:
         encode_string(out, value, intset_bytes(<const Intset *>value), compress)

@@ -31,10 +31,8 @@ from persistence.rdb.rdb cimport (
     OPCODE_SELECTDB, SIGNATURE_BYTES,
 )
 from persistence.rdb.reader cimport Reader, Text, read_length, read_string, text_free
-from persistence.rdb.skip cimport skip_value
-from persistence.rdb.unsupported cimport (
-    module_name, skip_key_metadata, skip_module_fields, unsupported_value,
-)
+from persistence.rdb.skip cimport skip_module_fields, skip_value
+from persistence.rdb.unsupported cimport skip_key_metadata, unsupported_value
 from protocol.native cimport CLOCK_MONOTONIC, clock_ns, load32, load64
 from protocol.slots cimport SLOTS, key_slot
 from shards.keyspace.entry cimport EXPIRE_NONE, TYPE_STRING, Entry
@@ -44,6 +42,7 @@ from shards.keyspace.store cimport (
 )
 from shards.memory.blob cimport Blob, blob_new
 from shards.memory.moves cimport MOVE_BYTES_MIN, move_bytes
+from shards.types.registry cimport module_name
 
 cdef enum:
     KEYS_PER_CLOCK = 32         # between two looks at the clock

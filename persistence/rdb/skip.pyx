@@ -1,6 +1,6 @@
 """Skips RDB values without decoding them; see skip.pxd."""
 
-from libc.stdint cimport UINT64_MAX, uint8_t, uint64_t
+from libc.stdint cimport UINT64_MAX, uint8_t, uint32_t, uint64_t
 
 from persistence.rdb.decoded cimport type_of
 from persistence.rdb.dialect cimport RDB_STREAM_LISTPACKS_4, RDB_STREAM_LISTPACKS_5
@@ -9,11 +9,16 @@ from persistence.rdb.encode cimport (
     RDB_STREAM_LISTPACKS_3, RDB_ZSET, RDB_ZSET_2, STRING_INT8, STRING_INT32, STRING_LZF,
 )
 from persistence.rdb.hash_ttls cimport RDB_HASH_VALKEY, has_base, has_field_ttls, is_listpack_ex
+from persistence.rdb.module_format cimport (
+    MODULE_DOUBLE, MODULE_END, MODULE_FLOAT, MODULE_SIGNED, MODULE_STRING, MODULE_UNSIGNED,
+    RDB_MODULE,
+)
 from persistence.rdb.reader cimport (
     Reader, length_or_form, read_claim, read_double_text, read_length, take,
 )
 from shards.types.idtree cimport Id
 from shards.types.kinds cimport TYPE_STREAM, EntryType
+from shards.types.registry cimport VERSION_BITS, find_module_type
 
 
 cdef void skip_string(Reader *reader) noexcept nogil:
@@ -110,9 +115,41 @@ cdef void skip_timed_hash(uint8_t type, Reader *reader) noexcept nogil:
             take(reader, 8)
 
 
+cdef void skip_module_fields(Reader *reader) noexcept nogil:
+    cdef uint64_t opcode = read_length(reader)
+    while opcode != MODULE_END and not reader.failed:
+        if opcode == MODULE_SIGNED or opcode == MODULE_UNSIGNED:
+            read_length(reader)
+        elif opcode == MODULE_FLOAT or opcode == MODULE_DOUBLE:
+            take(reader, 4 if opcode == MODULE_FLOAT else 8)
+        elif opcode == MODULE_STRING:
+            skip_string(reader)
+        else:
+            reader.failed = True
+        opcode = read_length(reader)
+
+
+cdef bint read_module_id(Reader *reader, EntryType *type, uint32_t *version) noexcept nogil:
+    cdef const uint8_t *start = reader.p
+    cdef uint64_t id = read_length(reader)
+    if reader.failed:
+        return False
+    if not find_module_type(id, type):
+        reader.p = start
+        return False
+    version[0] = id & ((1 << VERSION_BITS) - 1)
+    return True
+
+
 cdef bint skip_value(uint8_t type, Reader *reader) noexcept nogil:
     cdef EntryType found
     cdef uint64_t count
+    cdef uint32_t version
+    if type == RDB_MODULE:
+        if not read_module_id(reader, &found, &version):
+            return False
+        skip_module_fields(reader)
+        return not reader.failed
     if not type_of(type, &found):
         return False
     if found == TYPE_STREAM:

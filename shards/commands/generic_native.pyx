@@ -21,10 +21,10 @@ from shards.lane.handler cimport (
 )
 from shards.keyspace.store cimport store_has_passed, store_rename
 from shards.keyspace.keyspace cimport (
-    EXPIRE_NONE, TYPE_HASH, TYPE_LIST, TYPE_SET, TYPE_STREAM, TYPE_STRING, TYPE_ZSET, Entry,
-    EntryType, Key, entry_expire_ms, entry_type, store_copy, store_delete, store_read,
+    EXPIRE_NONE, Entry, Key, entry_expire_ms, entry_type, store_copy, store_delete, store_read,
     store_set_expire, store_write,
 )
+from shards.types.registry cimport type_name
 
 cdef extern from "<string.h>" nogil:
     size_t strnlen(const char *text, size_t n)
@@ -88,23 +88,13 @@ cdef int touch(Shard *shard, const Argv *argv, Buffer *out) noexcept:
 
 cdef int type_(Shard *shard, const Argv *argv, Buffer *out) noexcept:
     cdef Entry *entry = store_read(shard.store, &argv.key, False)
-    cdef EntryType type
     if entry == NULL:
         buffer_append(out, b"+none\r\n", 7)
         return NATIVE_DONE
-    type = entry_type(entry)
-    if type == TYPE_STRING:
-        buffer_append(out, b"+string\r\n", 9)
-    elif type == TYPE_LIST:
-        buffer_append(out, b"+list\r\n", 7)
-    elif type == TYPE_SET:
-        buffer_append(out, b"+set\r\n", 6)
-    elif type == TYPE_ZSET:
-        buffer_append(out, b"+zset\r\n", 7)
-    elif type == TYPE_HASH:
-        buffer_append(out, b"+hash\r\n", 7)
-    else:
-        buffer_append(out, b"+stream\r\n", 9)
+    cdef bytes name = type_name(entry_type(entry))
+    buffer_append(out, b"+", 1)
+    buffer_append(out, <const char *>name, len(name))
+    buffer_append(out, b"\r\n", 2)
     return NATIVE_DONE
 
 

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING
 
 from protocol.numbers import double_digits
 from protocol.reply import Reply
+from shards.inspect.contents import contents
 from shards.inspect.digest_parts import EMPTY, add, mix
 from shards.inspect.unseen import unseen
 from shards.views.hash import HashView
@@ -18,6 +19,7 @@ if TYPE_CHECKING:
     from shards.lane.context import Context
 
 TYPES = {b"string": 0, b"list": 1, b"set": 2, b"zset": 3, b"hash": 4, b"stream": 6}
+MODULE_TYPE = 5
 
 
 def bulks(reply: bytes) -> list[bytes]:
@@ -61,7 +63,7 @@ def of_value(ctx: Context, key: bytes, digest: bytes = EMPTY) -> bytes:
     kind = ctx.type(key, counted=False)
     if kind is None:
         return digest
-    digest = mix(digest, TYPES[kind].to_bytes(4))
+    digest = mix(digest, TYPES.get(kind, MODULE_TYPE).to_bytes(4))
     match kind:
         case b"string":
             digest = mix(digest, ctx.write_string(key) or b"")
@@ -85,6 +87,8 @@ def of_value(ctx: Context, key: bytes, digest: bytes = EMPTY) -> bytes:
         case b"stream":
             for part in stream_parts(ctx, key):
                 digest = mix(digest, part)
+        case _:
+            digest = mix(mix(digest, kind), contents(ctx, key))
     if ctx.expire_ms(key) not in (None, -1):
         digest = add(digest, b"!!expire!!")
     return digest

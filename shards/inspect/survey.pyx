@@ -11,11 +11,11 @@ from protocol.native cimport CLOCK_MONOTONIC, clock_ns
 from protocol.slots cimport SLOTS, key_slot
 from shards.inspect.hot_keys cimport HotKeys
 from shards.keyspace.keyspace cimport (
-    TYPE_HASH, TYPE_LIST, TYPE_SET, TYPE_STREAM, TYPE_STRING, TYPE_ZSET, Database, Entry, EntryList,
-    Keyspace, Store, entry_key, entry_string, entry_type, store_entry_footprint, store_hash,
-    store_value_length, store_walk,
+    TYPE_STRING, Database, Entry, EntryList, Keyspace, Store, entry_key, entry_string, entry_type,
+    store_entry_footprint, store_hash, store_value_length, store_walk,
 )
 from shards.keyspace.table cimport table_size
+from shards.types.registry cimport type_name
 
 cdef enum:
     STEP_KEYS = 64              # between two looks at the clock
@@ -28,10 +28,6 @@ cdef enum:
 
 cdef double RATE_SECONDS = 10.0         # over about which operations are averaged
 cdef double LEAST_RATE = 0.05           # below, a key is forgotten
-cdef dict TYPE_NAMES = {
-    TYPE_STRING: b"string", TYPE_LIST: b"list", TYPE_SET: b"set", TYPE_ZSET: b"zset",
-    TYPE_HASH: b"hash", TYPE_STREAM: b"stream",
-}
 
 
 @cython.final
@@ -143,7 +139,7 @@ cdef class Survey:
             if (size <= self.largest.least and length <= self.longest.least) or n > NAME_BYTES_MAX:
                 continue
             name = PyBytes_FromStringAndSize(key, n)
-            kind = TYPE_NAMES[entry_type(entry)]
+            kind = type_name(entry_type(entry))
             if size > self.largest.least:
                 self.largest.add((size, length_of(store, entry), kind, self.database, name))
             if length > self.longest.least:
@@ -259,4 +255,3 @@ cdef double average_of(const SlotFigures *slot, double elsewhere) noexcept:
     if slot.average:
         return slot.average
     return <double>slot.seen_bytes / slot.seen_keys if slot.seen_keys else elsewhere
-

@@ -12,6 +12,8 @@ from shards.keyspace.entry cimport (
     entry_encoding,
     entry_has_pointer,
     entry_key,
+    entry_pointer,
+    entry_type,
 )
 from shards.keyspace.field_index cimport entry_field_deadline
 from shards.keyspace.hidden cimport is_hidden
@@ -29,7 +31,9 @@ from shards.keyspace.table cimport (
     table_find_bits,
     table_size,
 )
+from shards.types.datatype cimport DataType
 from shards.types.dict cimport dict_hash
+from shards.types.registry cimport data_types
 from shards.types.scoretree cimport (
     Zset, ZsetCursor, node_member, zcursor_next, zcursor_node, zset_check, zset_find,
     zset_footprint, zset_seek_first,
@@ -53,6 +57,9 @@ cdef int check_entry(Store *store, Entry *entry, uint64_t bucket, uint32_t slot)
         require(entry.value_length == 8, "a number or a pointer must have 8 bytes")
     if entry_blob(entry) != NULL:
         require(entry_blob(entry).references > 0, "a blob without references")
+    cdef const DataType *hooks = &data_types()[<int>entry_type(entry)]
+    if hooks.check != NULL:
+        hooks.check(entry_encoding(entry), entry_pointer(entry))
     return 0
 
 

@@ -16,9 +16,11 @@ from shards.keyspace.reaper cimport (
 )
 from shards.keyspace.store cimport FORM_RAW, FORM_SHORTEST, FORM_TEXT
 from shards.keyspace.table cimport table_footprint
+from shards.types.datatype cimport ENCODING_MODULE
 from shards.types.field_ttls cimport ENCODING_LISTPACK_EX
 from shards.types.kinds cimport TypeHooks
 from shards.types.limits cimport EncodingLimits
+from shards.types.registry cimport type_name
 
 from protocol.errors import WRONG_TYPE, CommandError
 
@@ -29,15 +31,11 @@ cdef enum:
     RANDOM_TRIES_MAX = 100      # then a replica returns an expired key, as Redis does
     SCRATCH_KEYS_MAX = 4096     # a longer list of entries is given back
 
-cdef dict TYPE_NAMES = {
-    TYPE_STRING: b"string", TYPE_LIST: b"list", TYPE_SET: b"set", TYPE_ZSET: b"zset",
-    TYPE_HASH: b"hash", TYPE_STREAM: b"stream",
-}
 cdef dict ENCODING_NAMES = {
     ENCODING_RAW: b"raw", ENCODING_INT: b"int", ENCODING_EMBSTR: b"embstr", ENCODING_BLOB: b"raw",
     ENCODING_HT: b"hashtable", ENCODING_INTSET: b"intset", ENCODING_SKIPLIST: b"skiplist",
     ENCODING_QUICKLIST: b"quicklist", ENCODING_STREAM: b"stream", ENCODING_LISTPACK: b"listpack",
-    ENCODING_LISTPACK_EX: b"listpackex",
+    ENCODING_LISTPACK_EX: b"listpackex", ENCODING_MODULE: b"raw",
 }
 
 
@@ -445,7 +443,7 @@ cdef class Keyspace:
             entry = store_read(self.store, &native, False)
         else:
             entry = self.live_entry(&native)
-        return TYPE_NAMES[<int>entry_type(entry)] if entry != NULL else None
+        return type_name(entry_type(entry)) if entry != NULL else None
 
     def exists(self, int database, bytes key, bint touch=False, bint write=False) -> bool:
         """Whether there is such a key; a hit or a miss, unless it is to be written. O(1)"""

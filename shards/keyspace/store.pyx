@@ -53,7 +53,6 @@ from shards.keyspace.entry cimport (
     HEADER_BYTES,
     INLINE_BYTES_MAX,
     KEY_LENGTH_MASK,
-    TYPE_STREAM,
     TYPE_STRING,
     Entry,
     EntryEncoding,
@@ -108,7 +107,7 @@ from shards.keyspace.table cimport (
 from shards.types.dict cimport dict_rules_default
 from shards.types.edits cimport EDIT_BYTES, EDIT_RENAME, before_range
 from shards.types.kinds cimport TypeHooks
-from shards.types.registry cimport registered_types
+from shards.types.registry cimport data_types, registered_types
 from shards.types.scoretree cimport zset_rules_default
 
 
@@ -1070,7 +1069,8 @@ cdef uint64_t store_value_length(const Store *store, const Entry *entry) noexcep
 cdef bint store_drop_if_empty(Store *store, const Key *key, const Entry *entry) noexcept:
     cdef EntryType type = entry_type(entry)
     cdef uint64_t *bucket
-    if type == TYPE_STRING or type == TYPE_STREAM or store_value_length(store, entry):
+    if type == TYPE_STRING or store_value_length(store, entry) or (
+            data_types()[<int>type].keeps_empty):
         return False
     bucket = find_bucket(store, key)
     if unlikely(store.listening):

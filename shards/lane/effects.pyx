@@ -26,6 +26,7 @@ from shards.lane.events cimport (
     EVENT_EXPIRED, EVENT_GROUP_STATE, EVENT_KEY_MISS, EVENT_NEW, EVENT_NONE, Event, EventClass,
 )
 from shards.lane.records cimport MULTI_BYTES, command_length, read_select
+from shards.lane.module_events cimport CLASS_MODULE, EVENTS_MAX
 from shards.types.kinds cimport EntryEncoding, TypeHooks
 
 cdef enum:
@@ -66,8 +67,8 @@ GROUP_STATE = b"group"          # not the name of an event
 cdef dict EVENT_NUMBERS = {name: number for number, (name, _) in enumerate(EVENTS)}
 EVENT_NUMBERS[NO_EVENT] = EVENT_NONE
 EVENT_NUMBERS[GROUP_STATE] = EVENT_GROUP_STATE
-cdef const char *names[<int>EVENT_COUNT]
-cdef int classes[<int>EVENT_COUNT]
+cdef const char *names[<int>EVENTS_MAX]
+cdef int classes[<int>EVENTS_MAX]
 assert len(EVENTS) == EVENT_COUNT
 for _number in range(len(EVENTS)):
     names[_number] = PyBytes_AS_STRING(EVENTS[_number][0])
@@ -84,7 +85,15 @@ cdef EventClass event_class(Event event) noexcept nogil:
 
 cdef Event event_named(bytes name) except *:
     """The event of that name; an unknown one is a mistake of ours. KeyError"""
-    return <Event><int>EVENT_NUMBERS[name]
+    number = EVENT_NUMBERS.get(name)
+    if number is None:
+        if b"." not in name or len(EVENTS) == EVENTS_MAX:
+            raise KeyError(name)
+        number = EVENT_NUMBERS[name] = len(EVENTS)
+        EVENTS.append((name, CLASS_MODULE))
+        names[<int>number] = PyBytes_AS_STRING(name)
+        classes[<int>number] = CLASS_MODULE
+    return <Event><int>number
 
 
 cdef uint32_t logical_database(const Store *store, uint32_t physical) noexcept nogil:

@@ -17,10 +17,11 @@ from shards.lane.events cimport (
     CLASS_EVICTED, CLASS_EXPIRED, CLASS_GENERIC, CLASS_HASH, CLASS_KEY_MISS, CLASS_LIST, CLASS_NEW,
     CLASS_SET, CLASS_STREAM, CLASS_STRING, CLASS_ZSET,
 )
+from shards.lane.module_events cimport CLASS_MODULE
 
 cdef dict CLASSES = {
     "g": CLASS_GENERIC, "$": CLASS_STRING, "l": CLASS_LIST, "s": CLASS_SET, "h": CLASS_HASH,
-    "z": CLASS_ZSET, "x": CLASS_EXPIRED, "e": CLASS_EVICTED, "t": CLASS_STREAM,
+    "z": CLASS_ZSET, "x": CLASS_EXPIRED, "e": CLASS_EVICTED, "t": CLASS_STREAM, "d": CLASS_MODULE,
 }
 CLASSES["A"] = sum(CLASSES.values())
 CLASSES.update(m=CLASS_KEY_MISS, n=CLASS_NEW)
@@ -104,7 +105,12 @@ cdef class KeyspaceEvents:
             self.name_channel(b"__keyspace@", database, key.data, key.length)
             channels.publish(
                 TO_CHANNEL, self.channel.data, self.channel.used, name, strlen(name), True)
-        if self.by_event and channels.event_names:
+        if self.by_event and channels.event_names and event >= EVENT_COUNT:
+            name = event_name(event)    # a module's, whose audience is not cached
+            self.name_channel(b"__keyevent@", database, name, strlen(name))
+            channels.publish(
+                TO_CHANNEL, self.channel.data, self.channel.used, key.data, key.length, True)
+        elif self.by_event and channels.event_names:
             audience = &self.audiences[<int>event]
             if unlikely(audience.version != channels.version or audience.database != database):
                 self.find_audience(audience, database, event)

@@ -1,1 +1,6 @@
-"""Native only: what a Store knows of its types (registry.pxd)."""
+"""The table of data types. Hooks are registered natively; see registry.pxd."""
+
+from protocol.datatypes import DataTypeInfo
+
+def declare(info: DataTypeInfo) -> None:
+    """Reserve a type's number and module ids. ValueError: they are invalid or taken."""

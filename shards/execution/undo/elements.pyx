@@ -24,6 +24,7 @@ from shards.types.quicklist cimport (
     ListCursor, Quicklist, QuicklistNode, cursor_close, cursor_get, cursor_next, cursor_previous,
     quicklist_seek,
 )
+from shards.types.registry cimport data_types
 from shards.types.scoretree cimport (
     Node, Zset, ZsetCursor, node_member, zcursor_next, zcursor_node, zset_find, zset_insert,
     zset_remove, zset_seek_rank, zset_update,
@@ -40,7 +41,9 @@ cdef enum:
 
 
 cdef void record_edit(Records *records, EntryType type, const Edit *edit) noexcept nogil:
-    if type == TYPE_STRING:
+    if data_types()[<int>type].revert != NULL:
+        add_record(records, edit.kind, True, NULL, 0, edit.subject, edit.count)
+    elif type == TYPE_STRING:
         record_bytes(records, <const Blob *>edit.structure, edit)
     elif type == TYPE_LIST:
         record_list(records, <Quicklist *>edit.structure, edit)
@@ -65,7 +68,9 @@ cdef void revert_record(Store *store, const Key *key, const UndoRecord *record) 
     cdef Pool *pool = store_pool(store, key.database)
     cdef void *value = entry_pointer(entry)
     cdef List list
-    if type == TYPE_STRING:
+    if data_types()[<int>type].revert != NULL:
+        data_types()[<int>type].revert(pool, value, record_data(record), record.data_length)
+    elif type == TYPE_STRING:
         revert_bytes(store, key, record)
     elif type == TYPE_LIST:
         list_of(store, key.database, entry, &list)

@@ -20,6 +20,7 @@ from shards.memory.allocation cimport pool_alloc, pool_charge, pool_discharge, p
 from shards.memory.blob cimport (
     Blob, blob_footprint, blob_is_private, blob_references, blob_release, blob_retain,
 )
+from shards.types.datatype cimport ENCODING_MODULE, DataType
 from shards.types.edits cimport EDIT_RANKS, EDIT_REMOVE, EDIT_RENAME
 from shards.types.field_ttls cimport ENCODING_LISTPACK_EX
 from shards.types.idtree cimport Id, IdEntry, idtree_find, idtree_insert, idtree_remove
@@ -27,6 +28,7 @@ from shards.types.kinds cimport (
     ENCODING_BLOB, ENCODING_EMBSTR, ENCODING_INT, ENCODING_INTSET, ENCODING_LISTPACK, TYPE_STREAM,
     EntryEncoding, TypeHooks,
 )
+from shards.types.registry cimport data_types
 from shards.types.stream cimport Stream
 
 cdef enum:
@@ -82,6 +84,7 @@ cdef Saved *save_entry(SavedValues *values, const Entry *entry) noexcept nogil:
     cdef Saved *saved = <Saved *>pool_alloc(
         &store.kept, sizeof(Saved) + header + entry_bytes(entry))
     cdef Blob *blob = entry_blob(entry)
+    cdef const DataType *hooks = &data_types()[<int>entry_type(entry)]
     memset(saved, 0, sizeof(Saved))
     saved.records.pool = &store.kept
     saved.entry = <Entry *>(<char *>(saved + 1) + header)
@@ -94,6 +97,9 @@ cdef Saved *save_entry(SavedValues *values, const Entry *entry) noexcept nogil:
         saved.tracked = blob_is_private(blob)
         blob_retain(blob)
         blob.observers += saved.tracked
+    elif entry_encoding(entry) == ENCODING_MODULE:
+        saved.tracked = hooks.revert != NULL and not (
+            hooks.is_compact != NULL and hooks.is_compact(ENCODING_MODULE, entry_pointer(entry)))
     else:
         saved.tracked = entry_encoding(entry) not in (
             ENCODING_LISTPACK, ENCODING_LISTPACK_EX, ENCODING_INTSET)

@@ -1,0 +1,1 @@
+"""Native only: the fields of module values (module_io.pxd)."""

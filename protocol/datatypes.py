@@ -1,0 +1,34 @@
+"""The catalog of data types: what any process may know of them without loading their code."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Final
+
+
+@dataclass(frozen=True, slots=True)
+class DataTypeInfo:
+    """The declaration of a data type; shards/types/datatype.pxd has its hooks."""
+
+    number: int
+    """Tags its keys in memory, and is never stored. Below 16; from 8 on for module types."""
+    name: str
+    """For TYPE and SCAN. A module type's has nine characters and identifies it in RDB data."""
+    category: str
+    """The ACL category of its commands."""
+    implementation: str
+    """The extension module that registers the hooks. It is imported on first use."""
+    versions: tuple[int, ...] = ()
+    """A module type's RDB encoding versions. All are read, and the first is written."""
+
+
+DATA_TYPES: Final = (
+    DataTypeInfo(0, "string", "string", "shards.types.registry"),
+    DataTypeInfo(1, "list", "list", "shards.types.registry"),
+    DataTypeInfo(2, "set", "set", "shards.types.registry"),
+    DataTypeInfo(3, "zset", "sortedset", "shards.types.registry"),
+    DataTypeInfo(4, "hash", "hash", "shards.types.registry"),
+    DataTypeInfo(6, "stream", "stream", "shards.types.registry"),
+)
+
+BY_NAME: Final = {info.name: info for info in DATA_TYPES}
