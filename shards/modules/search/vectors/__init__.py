@@ -1,0 +1,1 @@
+"""VECTOR fields: exact (FLAT) and approximate (HNSW) nearest-neighbour search."""

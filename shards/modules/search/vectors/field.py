@@ -1,0 +1,115 @@
+"""The index of one VECTOR field on one shard."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Mapping
+from typing import TYPE_CHECKING, Any
+
+from pyroaring import AbstractBitMap
+
+from protocol.errors import CommandError
+from shards.modules.search.vectors.flat import Flat, Probe
+from shards.modules.search.vectors.params import VectorParams, parse_tuning
+from shards.modules.search.vectors.rows import Deadline
+from shards.modules.search.vectors.space import Space, Vectors
+
+if TYPE_CHECKING:
+    from shards.modules.search.vectors.hnsw import Hnsw
+
+
+class VectorIndex:
+    """Finds documents by the distance of their nearest vector."""
+
+    def __init__(self, params: VectorParams) -> None:
+        self.params = params
+        self._space = Space(params)
+        self._algorithm: Flat | Hnsw
+        if params.algorithm == "HNSW":
+            from shards.modules.search.vectors import hnsw  # only this loads usearch
+
+            self._algorithm = hnsw.Hnsw(self._space)
+        else:
+            self._algorithm = Flat(self._space)
+
+    @property
+    def backlog(self) -> int:
+        """The number of vectors that queries must scan because they are not in the graph yet."""
+        return self._algorithm.backlog
+
+    def prepare(self, values: list[Any]) -> list[bytes] | None:
+        """Convert a hash's blob or a path's JSON arrays, or raise ValueError."""
+        blobs = []
+        for value in values:
+            if isinstance(value, bytes):
+                blobs.append(self._space.validate(value))
+            elif isinstance(value, list) and value and isinstance(value[0], list):
+                blobs += [self._space.encode(inner) for inner in value if inner is not None]
+            else:
+                blobs.append(self._space.encode(value))
+        return blobs or None
+
+    def add(self, document: int, blobs: list[bytes]) -> None:
+        """Index a document's vectors. Amortized O(their size)."""
+        self._algorithm.add(document, blobs)
+
+    def remove(self, document: int) -> None:
+        """Forget a document. O(the size of its vectors)."""
+        self._algorithm.remove(document)
+
+    def work(self) -> bool:
+        """Do a short step of deferred work, and return whether more remains."""
+        return self._algorithm.work()
+
+    def sort_value(self, document: int) -> None:
+        """Vectors have no order."""
+
+    def knn(
+        self,
+        blob: bytes,
+        k: int,
+        allowed: AbstractBitMap | None,
+        deadline: Deadline,
+        attributes: Mapping[str, bytes] | None = None,
+    ) -> list[tuple[int, float]]:
+        """The `k` nearest allowed documents with their distances, and all that tie with the last.
+
+        The caller breaks ties by key, so that the result does not depend on the shard count.
+        """
+        vector = self._query(blob)
+        tuning = parse_tuning(self.params, attributes or {}, knn=True)
+        if k <= 0:
+            return []
+        probe = Probe(vector, k, math.inf, allowed, tuning, deadline)
+        return list(self._algorithm.search(probe).items())
+
+    def within(
+        self,
+        blob: bytes,
+        radius: float,
+        allowed: AbstractBitMap | None,
+        deadline: Deadline,
+        attributes: Mapping[str, bytes] | None = None,
+    ) -> dict[int, float]:
+        """The allowed documents at a distance of at most `radius`, with their distances."""
+        vector = self._query(blob)
+        tuning = parse_tuning(self.params, attributes or {}, knn=False)
+        if not radius >= 0:
+            raise CommandError(b"ERR Error parsing vector similarity query: negative radius")
+        return self._algorithm.search(Probe(vector, None, radius, allowed, tuning, deadline))
+
+    def memory(self) -> int:
+        """Bytes in use. O(1)."""
+        return self._algorithm.memory()
+
+    def check(self) -> None:
+        """Assert the invariants. O(vectors)."""
+        self._algorithm.check()
+
+    def _query(self, blob: bytes) -> Vectors:
+        try:
+            vector: Vectors = self._space.matrix(self._space.validate(blob))[0]
+        except ValueError as error:
+            message = f"ERR Error parsing vector similarity query: query {error}."
+            raise CommandError(message.encode()) from None
+        return vector

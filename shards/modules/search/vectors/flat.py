@@ -1,0 +1,88 @@
+"""The FLAT algorithm, and the selection of the nearest documents from measured rows."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+import numpy as np
+from pyroaring import AbstractBitMap
+
+from shards.modules.search.vectors.params import Tuning
+from shards.modules.search.vectors.rows import Deadline, Rows
+from shards.modules.search.vectors.space import Distances, Integers, Space, Vectors
+
+
+@dataclass(slots=True)
+class Probe:
+    """A query for the `k` nearest documents or, if `k` is None, for those within `radius`."""
+
+    vector: Vectors
+    k: int | None
+    radius: float
+    allowed: AbstractBitMap | None
+    tuning: Tuning
+    deadline: Deadline
+
+    def select(self, owners: Integers, distances: Distances) -> dict[int, float]:
+        """The matching documents, nearest first, including all that tie with the k-th.
+
+        A document with several vectors has the distance of its nearest one.
+        """
+        if self.k is None:
+            return _up_to(self.radius, owners, distances)
+        rows = self.k
+        while rows < len(distances):
+            found = _up_to(np.partition(distances, rows - 1)[rows - 1], owners, distances)
+            if len(found) >= self.k:
+                break
+            self.deadline.check()
+            rows *= 4
+        else:
+            found = _up_to(np.inf, owners, distances)
+        if len(found) <= self.k:
+            return found
+        bound = list(found.values())[self.k - 1]
+        return {document: distance for document, distance in found.items() if distance <= bound}
+
+
+def _up_to(bound: float, owners: Integers, distances: Distances) -> dict[int, float]:
+    rows = (distances <= bound).nonzero()[0]
+    rows = rows[distances[rows].argsort()]
+    found: dict[int, float] = {}
+    for document, distance in zip(owners[rows].tolist(), distances[rows].tolist(), strict=True):
+        found.setdefault(document, distance)
+    return found
+
+
+class Flat:
+    """Dense rows, all of which a query reads."""
+
+    backlog = 0
+
+    def __init__(self, space: Space) -> None:
+        self._rows = Rows(space)
+
+    def add(self, document: int, blobs: list[bytes]) -> None:
+        """Amortized O(the vectors' size)."""
+        self._rows.add(document, blobs)
+
+    def remove(self, document: int) -> None:
+        """O(the vectors' size)."""
+        self._rows.remove(document)
+
+    def work(self) -> bool:
+        """Nothing is deferred."""
+        return False
+
+    def search(self, probe: Probe) -> dict[int, float]:
+        """O(the allowed rows)."""
+        return probe.select(*self._rows.scan(probe.vector, probe.allowed, probe.deadline))
+
+    def memory(self) -> int:
+        """Bytes in use. O(1)."""
+        return self._rows.memory()
+
+    def check(self) -> None:
+        """Assert the invariants. O(rows)."""
+        self._rows.check()
+        assert not self._rows.dead

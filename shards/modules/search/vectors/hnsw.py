@@ -1,0 +1,105 @@
+"""The HNSW algorithm: deferred insertion into a graph, and its incremental replacement."""
+
+from __future__ import annotations
+
+import numpy as np
+
+from shards.modules.search.vectors.flat import Probe
+from shards.modules.search.vectors.graph import Graph
+from shards.modules.search.vectors.space import Space
+
+DEAD_ROWS_MIN = 64  # fewer are not worth a new graph
+MOVES_PER_REMOVAL = 2
+BACKLOG_ROWS_PER_LINK = 4096  # scanning this many rows takes about as long as one insertion
+LINKS_PER_QUERY_MAX = 16
+
+
+class Hnsw:
+    """A write only stores or marks a row. `work` links new rows, and queries scan them till then.
+
+    When half of a graph's rows are dead, it is retired, and its documents move to a new graph a
+    few at a time. Queries search both. Removals drive the move as well as `work`, so memory stays
+    bounded on a shard that is never idle.
+    """
+
+    def __init__(self, space: Space) -> None:
+        self._space = space
+        self._current = Graph(space)
+        self._retired: Graph | None = None
+
+    @property
+    def backlog(self) -> int:
+        """The number of rows that wait to be linked."""
+        return self._current.rows.count - self._current.linked
+
+    def add(self, document: int, blobs: list[bytes]) -> None:
+        """Amortized O(the vectors' size)."""
+        self._current.rows.add(document, blobs)
+
+    def remove(self, document: int) -> None:
+        """O(the size of this and MOVES_PER_REMOVAL other documents' vectors)."""
+        rows = self._current.rows
+        if self._retired and document in self._retired.rows.documents:
+            rows = self._retired.rows
+        removed = len(rows.documents[document])
+        rows.mark_dead(document)
+        budget = removed * MOVES_PER_REMOVAL
+        while budget > 0 and self._retired:
+            budget -= self._drain(self._retired)
+        self._retire_if_sparse()
+
+    def work(self) -> bool:
+        """Link or move one vector. Return whether more work remains."""
+        if self.backlog:
+            self._current.link_next()
+        elif self._retired:
+            self._drain(self._retired)
+            self._retire_if_sparse()
+        return bool(self.backlog or self._retired)
+
+    def search(self, probe: Probe) -> dict[int, float]:
+        """About O(log rows + backlog). A query also shortens a long backlog."""
+        for _ in range(min(self.backlog // BACKLOG_ROWS_PER_LINK, LINKS_PER_QUERY_MAX)):
+            probe.deadline.check()
+            self._current.link_next()
+        parts = self._current.candidates(probe)
+        if self._retired and self._retired.rows.documents:
+            parts += self._retired.candidates(probe)
+        if len(parts) == 1:
+            return probe.select(*parts[0])
+        owners, distances = zip(*parts, strict=True)
+        return probe.select(np.concatenate(owners), np.concatenate(distances))
+
+    def memory(self) -> int:
+        """Bytes in use. O(1)."""
+        return self._current.memory() + (self._retired.memory() if self._retired else 0)
+
+    def check(self) -> None:
+        """Assert the invariants. O(rows)."""
+        self._current.check()
+        rows = self._current.rows
+        if self._retired:
+            self._retired.check()
+            assert rows.documents.keys().isdisjoint(self._retired.rows.documents)
+        else:
+            assert rows.dead <= max(rows.live, DEAD_ROWS_MIN)
+
+    def _retire_if_sparse(self) -> None:
+        rows = self._current.rows
+        if not self._retired and rows.dead > max(rows.live, DEAD_ROWS_MIN):
+            self._retired, self._current = self._current, Graph(self._space)
+
+    def _drain(self, retired: Graph) -> int:
+        """Move one document or, after the last, free one page. Return the cost in rows."""
+        rows = retired.rows
+        if rows.documents:
+            document, owned = rows.documents.popitem()  # unlike iteration, skips no deleted entries
+            rows.documents[document] = owned
+            self._current.rows.add(document, [rows.blob(row) for row in owned])
+            rows.mark_dead(document)
+            return len(owned)
+        retired.unlink()
+        rows.drop_page()
+        if not rows.count:
+            self._retired = None
+        return MOVES_PER_REMOVAL

@@ -1,0 +1,96 @@
+"""A vector space: validates vectors of one type and size, and measures distances between them."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, TypeAlias
+
+import numkong
+import numpy as np
+from numpy.typing import NDArray
+
+from shards.modules.search.vectors.params import VectorParams
+
+Vectors: TypeAlias = NDArray[Any]
+Distances: TypeAlias = NDArray[np.float64]
+Integers: TypeAlias = NDArray[np.int64]
+
+# NumPy has no bfloat16, so those elements are stored as their bits.
+STORED_AS = {
+    "FLOAT32": "<f4",
+    "FLOAT64": "<f8",
+    "FLOAT16": "<f2",
+    "BFLOAT16": "<u2",
+    "INT8": "i1",
+    "UINT8": "u1",
+}
+BFLOAT16_EXPONENT = 0x7F80
+NUMBER_TYPES = {int, float}
+
+KERNELS: dict[str, Callable[..., Any]] = {
+    "L2": numkong.sqeuclidean,
+    "IP": numkong.dot,
+    "COSINE": numkong.angular,
+}
+
+
+class Space:
+    """Vectors are passed around as blobs: their little-endian elements, as in a hash field."""
+
+    def __init__(self, params: VectorParams) -> None:
+        self.params = params
+        self.dtype = np.dtype(STORED_AS[params.type])
+        self.blob_bytes = params.blob_bytes
+        self._kernel = KERNELS[params.metric]
+        self._options = {"dtype": "bf16"} if params.type == "BFLOAT16" else {}
+
+    def matrix(self, buffer: Any) -> Vectors:
+        """View concatenated blobs as rows, without copying them."""
+        return np.frombuffer(buffer, self.dtype).reshape(-1, self.params.dim)
+
+    def validate(self, blob: bytes) -> bytes:
+        """Return `blob`, or raise ValueError if it is not a vector of this space."""
+        if len(blob) != self.blob_bytes:
+            raise ValueError(
+                f"vector blob size ({len(blob)}) does not match "
+                f"index's expected size ({self.blob_bytes})"
+            )
+        elements = np.frombuffer(blob, self.dtype)
+        if self.params.type == "BFLOAT16":
+            finite = (elements & BFLOAT16_EXPONENT) != BFLOAT16_EXPONENT
+        else:
+            finite = np.isfinite(elements)
+        if not finite.all():
+            raise ValueError("vector contains NaN or infinity")
+        return blob
+
+    def encode(self, numbers: object) -> bytes:
+        """Convert a JSON array to a blob, or raise ValueError."""
+        if not isinstance(numbers, list) or not set(map(type, numbers)) <= NUMBER_TYPES:
+            raise ValueError("vector is not an array of numbers")
+        if len(numbers) != self.params.dim:
+            raise ValueError(f"vector has {len(numbers)} elements, expected {self.params.dim}")
+        exact = np.array(numbers, np.float64)
+        with np.errstate(all="ignore"):
+            if self.params.type == "BFLOAT16":
+                bits = exact.astype(np.float32).view(np.uint32)
+                stored = ((bits + 0x7FFF + (bits >> 16 & 1)) >> 16).astype(self.dtype)  # to even
+            else:
+                stored = exact.astype(self.dtype)
+        if self.dtype.itemsize == 1 and (stored != exact).any():
+            raise ValueError(f"vector has an element that is not a valid {self.params.type}")
+        return self.validate(stored.tobytes())
+
+    def measure(self, rows: Vectors, query: Vectors) -> Distances:
+        """Apply the kernel to each row separately, so that a row's position cannot matter."""
+        return np.asarray(self._kernel(rows, query, **self._options), np.float64).reshape(-1)
+
+    def distances(self, measured: Distances) -> Distances:
+        """Turn the results of `measure` into RediSearch's distances. An overflow is infinite."""
+        if self.params.metric == "IP":
+            measured = 1.0 - measured
+        if self.params.type != "FLOAT64":
+            with np.errstate(over="ignore"):
+                measured = measured.astype(np.float32).astype(np.float64)
+        measured[np.isnan(measured)] = np.inf
+        return measured
