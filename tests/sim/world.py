@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import itertools
 import os
 from collections import deque
 from collections.abc import Callable
@@ -67,6 +68,14 @@ class Options:
     span_us: int = 60_000  # in which deaths happen
 
 
+FIRST_OWNERS = [number * SHARDS // SLOTS for number in range(SLOTS)]
+
+
+def only(index: int) -> bytes:
+    """A translation table that turns the slots' owners into one shard's mask."""
+    return bytes(index) + b"\1" + bytes(255 - index)
+
+
 class SimShard:
     """One incarnation of a shard."""
 
@@ -86,7 +95,7 @@ class SimShard:
             epoch=epoch,
         )
         self.join_order()
-        self.executor.runner.set_slots(bytes(owner == index for owner in world.owners))
+        self.executor.runner.set_slots(bytes(world.owners).translate(only(index)))
         ShardScripts(self.executor.runner, SCRIPT_BYTES_MAX).join(self.executor)
         self.executor.serving.on_deadline = self.await_deadline
         if world.seed % 3:  # let moderate values exercise the bulk link too
@@ -297,7 +306,7 @@ class World:
         self.workers_lost = 0
         self.settled = 0  # transactions that a dead worker had left
         self.completed = 0  # and how many of them were committed
-        self.owners = [number * SHARDS // SLOTS for number in range(SLOTS)]
+        self.owners = list(FIRST_OWNERS)
         self.deaths: dict[int, list[int]] = {}  # slot -> when its contents were lost
         self.outages: dict[tuple[int, int], list[list[int | None]]] = {}
         self.shards = [SimShard(self, index, 1) for index in range(SHARDS)]
@@ -339,10 +348,10 @@ class World:
     def topology(self) -> Topology:
         slots = []
         first = 0
-        for number in range(1, SLOTS + 1):
-            if number == SLOTS or self.owners[number] != self.owners[first]:
-                slots.append((first, number - 1, self.owners[first]))
-                first = number
+        for owner, run in itertools.groupby(self.owners):
+            end = first + len(list(run))
+            slots.append((first, end - 1, owner))
+            first = end
         return Topology(
             self.version,
             [(shard.index, shard.epoch, shard.alive) for shard in self.shards],
