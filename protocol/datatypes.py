@@ -29,6 +29,7 @@ DATA_TYPES: Final = (
     DataTypeInfo(3, "zset", "sortedset", "shards.types.registry"),
     DataTypeInfo(4, "hash", "hash", "shards.types.registry"),
     DataTypeInfo(6, "stream", "stream", "shards.types.registry"),
+    DataTypeInfo(9, "MBbloom--", "bloom", "shards.modules.bloom.datatype", versions=(4,)),
 )
 
 BY_NAME: Final = {info.name: info for info in DATA_TYPES}

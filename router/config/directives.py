@@ -28,6 +28,7 @@ from router.config.kinds import (
     OomScores,
     OutputLimits,
     Percentiles,
+    Probability,
     SavePoints,
     ShutdownOptions,
     Text,
@@ -118,6 +119,9 @@ OWN: Final = (
 )
 NEWER: Final = (
     # Of Redis 7.4, Redis 8 and Valkey; newer.py has those that only config files may name.
+    Directive("bf-error-rate", Probability(cap=0.25), "0.01"),
+    Directive("bf-expansion-factor", Integer(0, 32768), "2"),
+    Directive("bf-initial-size", Integer(1, 1 << 30), "100"),
     Directive("cluster-databases", Integer(1), "1", IMMUTABLE),
     Directive("hide-user-data-from-log", Bool(), "no"),
     Directive("max-new-connections-per-cycle", Integer(1, 1000), "10"),

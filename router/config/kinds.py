@@ -17,8 +17,9 @@ from dataclasses import dataclass
 from typing import Any, Final, Protocol
 
 from actors.system.scheduling import parse_cpulist
+from protocol.numbers import parse_double
 from protocol.version import version_number
-from router.config.words import quote_word
+from router.config.words import bytes_of, quote_word
 
 INT_MIN: Final = -(2**31)
 INT_MAX: Final = 2**31 - 1
@@ -184,6 +185,21 @@ class Integer:
         in_units = self.memory and value >= 0
         shown = memory_text(value) if in_units else self.show(value)
         return Rewritten.one(f"{name} {shown}", value != default)
+
+
+@dataclass(frozen=True, slots=True)
+class Probability(TextValue):
+    """A number between 0 and 1, both excluded. One above `cap` counts as `cap`."""
+
+    cap: float
+    several: bool = False
+    accumulates: bool = False
+
+    def parse(self, arguments: Sequence[str], current: Any) -> float:
+        value = parse_double(bytes_of(arguments[0]))
+        if value is None or not 0 < value < 1:
+            raise ValueRefused("argument must be a number between 0 and 1, exclusive")
+        return min(value, self.cap)
 
 
 @dataclass(frozen=True, slots=True)

@@ -24,6 +24,7 @@ def hello(session: Session, args: list[bytes], reply: Reply) -> None:
     raw = elements(reply.take()) or []
     fields = dict(zip(raw[::2], raw[1::2], strict=True))
     fields[b"$4\r\nmode\r\n"] = b"$8\r\nsentinel\r\n"
+    fields[b"$7\r\nmodules\r\n"] = b"*0\r\n"
     del fields[b"$4\r\nrole\r\n"]
     reply.map(len(fields))
     for name, value in fields.items():

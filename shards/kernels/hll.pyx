@@ -20,6 +20,7 @@ from libc.stdlib cimport free, realloc
 from libc.string cimport memcpy, memmove, memset
 
 from protocol.native cimport load16, load32, load64, out_of_memory, store64
+from shards.kernels.murmur cimport murmur64a
 
 cdef extern from *:
     """
@@ -65,30 +66,9 @@ cdef extern from * nogil:
 cdef extern from "<math.h>" nogil:
     long long llroundl(long double)
 
-cdef uint64_t murmur64a(const uint8_t *data, size_t n) noexcept nogil:
-    """MurmurHash64A with the seed that HyperLogLogs have."""
-    cdef uint64_t m = 0xc6a4a7935bd1e995U
-    cdef uint64_t h = <uint64_t>0xadc83b19U ^ (n * m)
-    cdef const uint8_t *end = data + (n & ~<size_t>7)
-    cdef uint64_t k
-    cdef int i
-    while data != end:
-        k = load64(data) * m
-        k ^= k >> 47
-        h = (h ^ (k * m)) * m
-        data += 8
-    if n & 7:
-        k = 0
-        for i in range(<int>(n & 7)):
-            k |= <uint64_t>data[i] << (8 * i)
-        h = (h ^ k) * m
-    h = (h ^ (h >> 47)) * m
-    return h ^ (h >> 47)
-
-
 cdef int register_of(const uint8_t *data, size_t n, int *value) noexcept nogil:
     """Which register an element belongs to, and what it may raise it to (1 to 51)."""
-    cdef uint64_t hash = murmur64a(data, n)
+    cdef uint64_t hash = murmur64a(data, n, 0xadc83b19U)
     cdef uint64_t rest = (hash >> INDEX_BITS) | <uint64_t>1 << HASH_BITS
     value[0] = 1
     while not rest & 1:

@@ -18,6 +18,9 @@ class Settings:
     lfu_decay_time: int
     proto_max_bulk_len: int
     rdbcompression: bool
+    bf_error_rate: float
+    bf_expansion_factor: int
+    bf_initial_size: int
     stream_idmp_duration: int
     stream_idmp_maxsize: int
     active_expire: bool  # DEBUG SET-ACTIVE-EXPIRE

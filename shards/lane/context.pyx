@@ -42,6 +42,9 @@ class Settings:
         self.lfu_decay_time = 1
         self.proto_max_bulk_len = 512 << 20
         self.rdbcompression = True
+        self.bf_error_rate = 0.01
+        self.bf_expansion_factor = 2
+        self.bf_initial_size = 100
         self.stream_idmp_duration = 100
         self.stream_idmp_maxsize = 100
         self.active_expire = True

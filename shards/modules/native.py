@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from shards.commands import native as core
 from shards.lane.handler import NativeLane
+from shards.modules.bloom import filter as bloom
 
-LANES = (core,)
+LANES = (core, bloom)
 
 
 def register(lane: NativeLane) -> None:

@@ -18,6 +18,7 @@ import pytest
 
 from tests.differential.conftest import is_72
 from tests.meta.sources import ROOT
+from tests.support.modules import without_modules
 from tests.support.resp_client import RespClient
 from tests.support.servers import Configuration, Oracle, Server, Shardis
 
@@ -250,7 +251,7 @@ class Stage:
 
 def comparable(reply: bytes) -> bytes:
     """A reply without times and numbers of clients and entries, which two servers never share."""
-    reply = re.sub(rb"(?<=\r\nid\r\n):\d+", b":n", reply)  # of HELLO
+    reply = re.sub(rb"(?<=\r\nid\r\n):\d+", b":n", without_modules(reply))  # of HELLO
     reply = re.sub(rb"(?<=\r\nversion\r\n)\$\d+\r\n7\.[24]\.\d+", b"7.2.n", reply)
     return CLIENT_LINE.sub(rb"(\2's client, which ran \1)", LOG_VALUES.sub(rb"\1", reply))
 

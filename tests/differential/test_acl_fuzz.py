@@ -12,6 +12,7 @@ from random import Random
 import pytest
 
 from protocol.commands import Command, F
+from protocol.modules import MODULES
 from router.acl.catalog import Catalog
 from router.table import full_table
 from tests.differential.conftest import is_72
@@ -28,6 +29,7 @@ WORDS = (
     *KEYS, *KEYS, "0", "1", "2", "1", "2", "3", "STORE", "STREAMS", "GET", "SET", "BY", "COUNT",
     "LIMIT", "KEYS", "OVERFLOW", "STOREDIST", "u8", "left", "GROUP", "-1", "2x",
 )  # fmt: skip
+CATEGORIES = [name for name in CATALOG.categories if name not in {m.category for m in MODULES}]
 NOT_RUN = F.BLOCKING | F.ADMIN | F.NOSCRIPT
 
 
@@ -37,7 +39,7 @@ class Fuzz:
     def __init__(self, ours: RespClient, theirs: RespClient, seed: int) -> None:
         self.random = Random(seed)
         known: dict[str, set[str]] = {}
-        for category in CATALOG.categories:
+        for category in CATEGORIES:
             for name in theirs.call("ACL", "CAT", category).split(b"\r\n")[2::2]:
                 known.setdefault(name.decode(), set()).add(category)
         self.names = [
@@ -62,7 +64,7 @@ class Fuzz:
             sign = draw.choice("++-")
             kind = draw.random()
             if kind < 0.4:
-                found.append(f"{sign}@{draw.choice(list(CATALOG.categories))}")
+                found.append(f"{sign}@{draw.choice(CATEGORIES)}")
             elif kind < 0.95:
                 found.append(f"{sign}{draw.choice(self.names)}")
             else:

@@ -1,4 +1,4 @@
-"""What clients and tools send at their start, to a server without modules, replicas and a log."""
+"""What clients and tools send at their start, to a server without replicas and an AOF."""
 
 from __future__ import annotations
 
@@ -6,12 +6,12 @@ from collections.abc import Callable
 
 import pytest
 
+from tests.support.modules import module_list
 from tests.support.resp_client import RespClient
 from tests.support.servers import Oracle
 
 CALLS = (
     *(
-        "MODULE LIST",
         "MODULE LIST x",
         "MODULE",
         "MODULE NOSUCH",
@@ -47,6 +47,8 @@ def test_they_get_what_redis_answers(connect: Connect, oracle: Oracle, resp: int
         for call in CALLS:
             words = call.split()
             assert client.call(*words) == theirs.call(*words), call
+    assert client.call("MODULE", "LIST") == module_list(resp)
+    assert client.call("HELLO").endswith(module_list(resp))
 
 
 def test_what_is_a_server_s_own(connect: Connect) -> None:

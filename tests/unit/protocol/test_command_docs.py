@@ -24,6 +24,7 @@ from protocol.command_docs import (
     write_command_docs,
 )
 from protocol.commands import Command, CommandTable, F, Place, Request, Response
+from protocol.modules import module_of
 from protocol.reply import Reply
 from router.table import full_table
 from tests.meta.sources import ROOT
@@ -169,7 +170,10 @@ def test_a_wrong_entry_is_refused(text: str) -> None:
 
 
 def test_every_command_of_redis_is_described_and_no_other() -> None:
-    assert set(documented()) == set(NAMES) | BEYOND_72
+    core = {name for name in documented() if not module_of(name)}
+    assert core == set(NAMES) | BEYOND_72
+    public = {one.name for one in full_table() if F.INTERNAL not in one.flags}
+    assert set(documented()) - core == {name for name in public if module_of(name)}
     assert set(DIGESTS) == {name.lower() for name in NAMES}
 
 

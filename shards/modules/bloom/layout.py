@@ -1,0 +1,59 @@
+"""The shape of a Bloom filter, and its encoding as the first chunk of BF.SCANDUMP."""
+
+from __future__ import annotations
+
+from struct import Struct
+from typing import Final, NamedTuple
+
+HEADER: Final = Struct("<QIII")
+LAYER: Final = Struct("<QQQddIQB")
+NONSCALING: Final = 8
+
+
+class LayerShape(NamedTuple):
+    """One fixed-size filter, with its fields in their encoded order."""
+
+    size: int
+    bits: int
+    items: int
+    error: float
+    bits_per_item: float
+    hashes: int
+    capacity: int
+    log_bits: int
+
+
+class Shape(NamedTuple):
+    """Everything about a filter but its bitmaps."""
+
+    items: int
+    options: int
+    growth: int
+    layers: list[LayerShape]
+
+    @property
+    def scales(self) -> bool:
+        return not self.options & NONSCALING
+
+    def pack(self) -> bytes:
+        header = HEADER.pack(self.items, len(self.layers), self.options, self.growth)
+        return header + b"".join(LAYER.pack(*layer) for layer in self.layers)
+
+    def locate(self, offset: int) -> tuple[int, int] | None:
+        """The layer, and the offset in it, of a byte of all bitmaps laid end to end."""
+        for index, layer in enumerate(self.layers):
+            if 0 <= offset < layer.size:
+                return index, offset
+            offset -= layer.size
+        return None
+
+
+def unpack(data: bytes) -> Shape | None:
+    """The shape in a first chunk, with its values unchecked; None if its length is wrong."""
+    if len(data) < HEADER.size:
+        return None
+    items, count, options, growth = HEADER.unpack_from(data)
+    if len(data) != HEADER.size + count * LAYER.size:
+        return None
+    layers = [LayerShape(*fields) for fields in LAYER.iter_unpack(data[HEADER.size :])]
+    return Shape(items, options, growth, layers)
