@@ -1,0 +1,1 @@
+"""The indexes of TAG, NUMERIC, GEO and TEXT fields, on one shard."""

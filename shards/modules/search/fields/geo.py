@@ -1,0 +1,61 @@
+"""The index of a GEO field. Positions are 52-bit geohashes, as in GEOADD."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable
+from typing import Any
+
+from pyroaring import BitMap
+
+from protocol.numbers import parse_double
+from shards.kernels import geohash
+from shards.modules.search.fields.columns import scalars
+from shards.modules.search.fields.points import PointIndex, Points
+from shards.modules.search.schema.definition import Definition, Field
+
+POSITION = re.compile(rb"\s*+([^\s,]++)(?:\s*+,\s*+|\s++)([^\s,]++)\s*+")
+LATITUDE_MAX = 85.05112878
+STEP = 4096
+"""Documents between two checks of the deadline."""
+
+
+def position(value: object) -> float:
+    """The geohash of "longitude,latitude"."""
+    text = value.encode(errors="replace") if isinstance(value, str) else value
+    if isinstance(text, bytes) and (found := POSITION.fullmatch(text)):
+        longitude, latitude = parse_double(found[1]), parse_double(found[2])
+        if longitude is not None and latitude is not None:
+            if abs(longitude) > 180 or abs(latitude) > LATITUDE_MAX:
+                raise ValueError(f"Invalid geo coordinates: {longitude}, {latitude}")
+            return float(geohash.encode(longitude, latitude))
+    raise ValueError('Invalid geo string: expected "longitude,latitude"')
+
+
+class GeoIndex(PointIndex):
+    """Finds the documents that have a position in a circle."""
+
+    def __init__(self, field: Field, definition: Definition) -> None:
+        super().__init__()
+
+    def prepare(self, values: list[Any]) -> Points:
+        """The distinct positions. Raises ValueError for anything else."""
+        return tuple(dict.fromkeys(map(position, scalars(values))))
+
+    def near(
+        self, centre: tuple[float, float], metres: float, among: BitMap, check: Callable[[], None]
+    ) -> BitMap:
+        """The documents of `among` within a radius. O(log N + M) for M in the surrounding cells"""
+        shape = geohash.Shape(*centre, metres, 0, 1, False)
+        areas = shape.areas()
+        if sum(self.pairs.estimate(start, end - 1) for start, end in areas) <= len(among) * 16:
+            among = among & BitMap().union(
+                *(BitMap(self.pairs.between(start, end - 1)) for start, end in areas)
+            )
+        found = BitMap()
+        for count, doc_id in enumerate(among):
+            if not count % STEP:
+                check()
+            if any(map(shape.within, self.points(doc_id))):
+                found.add(doc_id)
+        return found

@@ -1,0 +1,51 @@
+"""Text analysis: case folding, tokenization and stemming."""
+
+from __future__ import annotations
+
+import re
+from functools import cache
+from typing import Any
+
+WORD = re.compile(rb"(?:[0-9A-Za-z_\x80-\xff]++|\\.)++", re.DOTALL)
+ESCAPE = re.compile(rb"\\([^0-9A-Za-z\x80-\xff])")
+BLANKS = bytes(byte if WORD.match(bytes([byte])) else ord(" ") for byte in range(256))
+STEMMED_LENGTHS = range(4, 128)
+"""In bytes. RediSearch does not stem shorter words either."""
+
+
+def fold(text: bytes) -> bytes:
+    """UTF-8 text in lower case. Invalid bytes stay as they are."""
+    if text.isascii():
+        return text.lower()
+    return text.decode(errors="surrogateescape").lower().encode(errors="surrogateescape")
+
+
+def unescape(text: bytes) -> bytes:
+    """Remove the backslashes that precede punctuation or whitespace."""
+    return ESCAPE.sub(rb"\1", text) if b"\\" in text else text
+
+
+def tokenize(text: bytes) -> list[bytes]:
+    """The words in lower case. Unescaped ASCII punctuation separates them, except `_`."""
+    if b"\\" in text:
+        return [unescape(word) for word in WORD.findall(fold(text))]
+    return fold(text).translate(BLANKS).split()
+
+
+@cache
+def stemmer(language: str) -> Any:
+    """The Snowball stemmer of a language."""
+    import Stemmer  # only TEXT fields need it
+
+    return Stemmer.Stemmer(language, 0)
+
+
+def stem(word: bytes, language: str) -> bytes:
+    """The stem of a lower-case word."""
+    if len(word) not in STEMMED_LENGTHS:
+        return word
+    try:
+        stemmed: str = stemmer(language).stemWord(word.decode())
+    except UnicodeError:
+        return word
+    return stemmed.encode() or word
