@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
+from zlib import crc32
 
 if TYPE_CHECKING:
     from protocol.reply import Reply
@@ -33,6 +34,11 @@ def module_of(command: str) -> Module | None:
     """The module of a command, given its name in upper case."""
     name = command.removeprefix("_")
     return next((module for module in MODULES if name.startswith(module.prefix)), None)
+
+
+def index_bit(name: bytes) -> int:
+    """The bit that stands for a search index or alias in the shared page. Names may share one."""
+    return 1 << crc32(name) % 63
 
 
 def write_modules(reply: Reply) -> None:

@@ -12,6 +12,7 @@ from typing import Final
 from persistence.aof import manifest as manifests
 from persistence.aof.backup import MANIFEST_ENDING, BackupError, mapped
 from persistence.files.rdb_header import has_signature
+from persistence.rdb.definitions import definitions_in, libraries_in, search_fields
 from persistence.rdb.loader import RdbError, RdbLoader
 from persistence.rdb.validation import DATABASES_MAX, STEP_US
 from persistence.snapshot.snapshot import Snapshot
@@ -25,6 +26,7 @@ from shards.keyspace.keyspace import Keyspace
 from shards.lane.context import Context, Settings
 from shards.lane.handler import NativeLane
 from shards.modules import native
+from shards.modules.definitions import current_definitions, restore_definitions
 from shards.process.main import SCRIPT_BYTES_MAX
 
 PREAMBLE_MARKS: Final = (b"\x0caof-preamble\xc0\x01", b"\x08aof-base\xc0\x01")
@@ -67,21 +69,22 @@ def convert(files: list[Path], target: Path) -> None:
     scripts.register(lane)
     context = Context(keyspace, Settings({}), table.table, DATABASES_MAX)
     runner = Runner(table, keyspace, context, lane)
-    functions = scripts.ShardScripts(runner, SCRIPT_BYTES_MAX).functions
+    scripts.ShardScripts(runner, SCRIPT_BYTES_MAX)  # the context keeps it
     for path in files:
         try:
-            start, libraries = _load_preamble(keyspace, path)
-            functions.restore(libraries, b"REPLACE")
+            start, definitions = _load_preamble(keyspace, path)
+            restore_definitions(context, definitions, b"REPLACE")
             _replay(runner, path, start)
         except (RdbError, ReplayError, CommandError) as error:
             raise BackupError(f"{path} cannot be loaded: {str(error).splitlines()[-1]}") from None
     with target.open("wb") as output:
-        aux = [(b"ctime", b"%d" % time.time())]
-        Snapshot(keyspace, output.write, aux=aux, libraries=functions.codes).step(0)
+        definitions = current_definitions(context)
+        aux = [(b"ctime", b"%d" % time.time()), *search_fields(definitions)]
+        Snapshot(keyspace, output.write, aux=aux, libraries=libraries_in(definitions)).step(0)
 
 
 def _load_preamble(keyspace: Keyspace, path: Path) -> tuple[int, list[bytes]]:
-    """Where the commands begin, and the function libraries before them."""
+    """Where the commands begin, and the libraries and indexes before them."""
     with mapped(path) as data:
         if not has_signature(data):
             return 0, []
@@ -89,7 +92,7 @@ def _load_preamble(keyspace: Keyspace, path: Path) -> tuple[int, list[bytes]]:
         try:
             while not loader.step(STEP_US):
                 pass
-            return loader.position, loader.libraries
+            return loader.position, definitions_in(loader)
         finally:
             del loader  # it pins the mapping
 

@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Final
 
 from persistence.aof.backup import BackupError, mapped
+from persistence.rdb.definitions import definitions_in, search_fields
 from persistence.rdb.loader import RdbLoader
 from persistence.rdb.validation import DATABASES_MAX, STEP_US
 from persistence.snapshot.snapshot import Snapshot
@@ -43,6 +44,7 @@ def merge_files(
         report(f"Duplicates in the files: {merged.duplicates}. Kept the {duplicates} of each.")
     with target.open("wb") as output:
         aux, libraries = [(b"ctime", b"%d" % time.time())], merged.libraries.values()
+        aux += merged.indexes
         Snapshot(merged.keyspace, output.write, aux=aux, libraries=libraries).step(0)
     check_rdb(target, shown=Path("The merged file"))  # two libraries may define one function
 
@@ -81,6 +83,7 @@ class _Merged:
         # A snapshot needs the effects that a context attaches to the keyspace.
         self._context = Context(self.keyspace, Settings({}), None, DATABASES_MAX)  # type: ignore[arg-type]
         self.libraries: dict[bytes, bytes] = {}
+        self.indexes: dict[tuple[bytes, bytes], None] = {}  # the distinct aux fields, in order
         self._library_files: dict[bytes, Path] = {}
         self.duplicates = 0
         self.duplicate_keys: list[tuple[int, bytes]] = []  # those to show, with their databases
@@ -108,6 +111,7 @@ class _Merged:
             try:
                 while not loader.step(STEP_US):
                     pass
+                self.indexes |= dict.fromkeys(search_fields(definitions_in(loader)))
                 return loader.libraries
             finally:
                 del loader  # it pins the mapping

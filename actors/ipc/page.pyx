@@ -50,13 +50,19 @@ cdef void clear(SharedPage page, int64_t *line) noexcept:
     memset(line, 0, PROCESS_BYTES)
 
 
+cdef inline int64_t *index_builds(SharedPage page) noexcept:
+    """After the last shard's figures: a mask for each shard, see `set_index_builds`."""
+    return page_shard(page, <int>SHARDS_MAX)
+
+
 cdef class SharedPage:
     """Counters that every process forked after its making sees."""
 
     def __cinit__(self, int workers, int shards):
         self.base = NULL
         self.bytes = (<size_t>SHARED_FIELDS * LINE_BYTES
-                      + <size_t>(<int>WORKERS_MAX + <int>SHARDS_MAX) * PROCESS_BYTES)
+                      + <size_t>(<int>WORKERS_MAX + <int>SHARDS_MAX) * PROCESS_BYTES
+                      + <size_t>SHARDS_MAX * sizeof(int64_t))
         cdef void *base = mmap(NULL, self.bytes, PROT_READ | PROT_WRITE,
                                MAP_SHARED | MAP_ANONYMOUS, -1, 0)
         if base == MAP_FAILED:
@@ -158,6 +164,19 @@ cdef class SharedPage:
         cdef int at = FIELDS[field]
         return page_sum(self, <ProcessField>at)
 
+    def set_index_builds(self, int index, int64_t mask):
+        """Publish which search indexes a shard is building, by protocol.modules.index_bit. O(1)."""
+        self.line(True, index)      # checks the index
+        atomic_store(index_builds(self) + index, mask)
+
+    def index_builds(self):
+        """The union of all shards' masks. O(shards)."""
+        cdef int64_t mask = 0
+        cdef int i
+        for i in range(page_shards(self)):
+            mask |= atomic_load(index_builds(self) + i)
+        return mask
+
     def clear_worker(self, int index):
         """Forget the figures of a dead worker. O(1)."""
         clear(self, self.line(False, index))
@@ -165,3 +184,4 @@ cdef class SharedPage:
     def clear_shard(self, int index):
         """Forget the figures of a dead shard. O(1)."""
         clear(self, self.line(True, index))
+        self.set_index_builds(index, 0)

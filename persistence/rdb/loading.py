@@ -17,6 +17,7 @@ from collections.abc import Callable, Sequence
 from typing import Any, Final
 
 from persistence.files.snapshot_set import Source
+from persistence.rdb.definitions import definitions_in
 from persistence.rdb.loader import RdbError, RdbLoader
 from protocol.errors import CommandError
 from shards.keyspace.keyspace import Keyspace
@@ -181,8 +182,8 @@ class Loading:
             loader.expired,
             skipped,
         )
-        if loader.libraries:
-            self._on_libraries(loader.libraries)
+        if definitions := definitions_in(loader):
+            self._on_libraries(definitions)
         self._loaded += loader.loaded
         self.expired += loader.expired
         self._read_before += loader.position

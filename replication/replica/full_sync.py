@@ -18,6 +18,7 @@ from collections.abc import AsyncIterator, Iterator
 from pathlib import Path
 from typing import IO, TYPE_CHECKING, Final
 
+from persistence.rdb.definitions import definitions_in
 from persistence.rdb.loader import RdbError
 from replication.replica.cluster_commands import NOTICES, notices_of_sync
 from replication.replica.errors import BadData, LinkError, printable
@@ -172,7 +173,7 @@ class FullSync:
         database = check_metadata(self._host, loading.rdb)
         self._history.invalidate()
         placeholder = self._history.replid
-        libraries = loading.rdb.libraries
+        libraries = definitions_in(loading.rdb)
         if any(name == b"slot-import" for name, _ in loading.rdb.aux):
             path = ""  # a start would refuse to load that file
         await ask_router(

@@ -8,6 +8,7 @@ import time
 from typing import TYPE_CHECKING, Final
 
 from actors.ipc.control import ControlFailure
+from persistence.rdb.definitions import definitions_in, search_commands
 from persistence.rdb.loader import RdbLoader
 from protocol.errors import CommandError
 from replication.replica.errors import BadData, LinkError, printable
@@ -45,6 +46,10 @@ def check_metadata(host: Host, rdb: RdbLoader) -> int:
             functions.restore(rdb.libraries, b"FLUSH")
         except CommandError as error:
             raise BadData(f"Failed loading library, {printable(error.message)}") from None
+    try:
+        search_commands(definitions_in(rdb))
+    except ValueError:
+        raise BadData("The search index definitions are corrupt") from None
     text = dict(rdb.aux).get(b"repl-stream-db", b"0")
     if text not in (b"%d" % number for number in range(-1, host.databases)):
         raise BadData(f"repl-stream-db is {printable(text)}, but 'databases' is {host.databases}")

@@ -5,6 +5,7 @@ from protocol.commands import F, Place
 from protocol.errors import CommandError
 from protocol.requests import encode
 from protocol.strategies import Selection
+from replication.replica import search_commands
 from replication.replica.cluster_commands import NAMES, translate
 from replication.replica.errors import BadData, printable
 from replication.replica.framing import FRAMING
@@ -89,6 +90,8 @@ cdef class Routing:
         if unlikely(id < 0):
             if word(self, 0).upper() in NAMES:
                 return add_cluster_command(self)
+            if word(self, 0).upper() in search_commands.NAMES:
+                return add_translated(self, search_commands.translate(words(self)))
             name = b" ".join(words(self)[:2 if id == UNKNOWN_SUBCOMMAND else 1])
             reason = command_refusal(words(self))
             raise BadData(f"unknown command '{printable(name)}'" + (
@@ -268,12 +271,17 @@ cdef Part importing_part(Routing self, uint32_t key, uint32_t wave):
 # Strategies
 
 cdef int add_cluster_command(Routing self) except -1:
-    cdef uint32_t shard, wave
-    cdef bytes text
     command, notice = translate(words(self))
     if notice is not None:
         self.round.notices = self.round.notices or []
         self.round.notices.append(notice)
+    return add_translated(self, command)
+
+
+cdef int add_translated(Routing self, list command) except -1:
+    """Run this in every shard, in place of the primary's command."""
+    cdef uint32_t shard, wave
+    cdef bytes text
     if command is not None:
         text, wave = b"#-\n" + encode(command), self.round.fence()
         for shard in range(self.shard_count):

@@ -7,9 +7,9 @@ Contract
 2. A cross-shard transaction goes out as one MULTI/EXEC at the stamp of its earliest part. It held
    all its locks then, so the records that its other parts overtake are for other keys. Nothing
    passes a transaction with a missing part.
-3. FLUSHALL, FLUSHDB, SWAPDB and FUNCTION are in every part. Each goes out once, after what precedes
-   it in all parts. So does a cross-shard command, in place of the marks (SHARDIS.PART) that the
-   shards of all its keys have logged.
+3. FLUSHALL, FLUSHDB, SWAPDB, FUNCTION and FT.* are in every part. Each goes out once, after what
+   precedes it in all parts. So does a cross-shard command, in place of the marks (SHARDIS.PART)
+   that the shards of all its keys have logged.
 4. Other records are copied without parsing. The output never ends inside a transaction.
 """
 
@@ -107,6 +107,8 @@ cdef inline bint is_part(const Frame *frame) noexcept nogil:
 cdef bint is_global(const char *command) noexcept nogil:
     read_length(&command)
     cdef size_t n = read_length(&command)
+    if n > 3 and command[2] == c".":
+        return not strncasecmp(command, b"FT.", 3)
     if n == 8:
         return not strncasecmp(command, b"FLUSHALL", n) or not strncasecmp(command, b"FUNCTION", n)
     if n == 7:

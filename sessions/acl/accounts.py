@@ -29,8 +29,11 @@ from sessions.acl.permissions import (
 from sessions.stats.client_info import ClientInfo
 
 if TYPE_CHECKING:
+    from collections.abc import Sequence
+
     from protocol.commands import Command
     from protocol.table import NativeTable
+    from sessions.acl.permissions import CompiledSelector
 
 DEFAULT_USER: Final = b"default"
 DEFAULT_NUMBER: Final = 1
@@ -65,6 +68,7 @@ class Account:
     enabled: bool = True
     nopass: bool = True
     passwords: tuple[bytes, ...] = ()  # SHA-256 in hexadecimal
+    selectors: Sequence[CompiledSelector] = ((None, None, None, []),)  # as in `permissions`
 
     def accepts(self, password: bytes) -> bool:
         """Whether one may become this user by it. Takes the same time for any wrong password."""
@@ -113,7 +117,8 @@ class Accounts:
             self.by_name[name] = self.by_number[number] = account
             account.enabled, account.nopass = enabled, nopass
             account.passwords = tuple(passwords)
-            account.permissions.assign([tuple(selector) for selector in selectors])
+            account.selectors = [tuple(selector) for selector in selectors]
+            account.permissions.assign(account.selectors)
             if channels is not None:
                 lost[number] = channels
         return lost

@@ -20,6 +20,7 @@ from persistence.aof import manifest as manifests
 from persistence.aof.manifest import Manifest, ManifestError, Part
 from persistence.files.disk import make_directory, rename_file, truncate_to
 from persistence.files.rdb_header import has_signature
+from persistence.rdb.definitions import definitions_in
 from persistence.rdb.loader import RdbError, RdbLoader
 from persistence.rdb.loading import LoadError
 from shards.execution.batch.replay import Replay, ReplayError, UnsupportedData
@@ -193,8 +194,8 @@ class LogLoading:
                 part.name,
             )
             raise LoadError(str(error)) from None
-        if loader.libraries:
-            self._on_libraries(loader.libraries)
+        if definitions := definitions_in(loader):
+            self._on_libraries(definitions)
         return loader.position
 
     async def _replay(self, part: Part, replay: Replay, data: mmap.mmap) -> None:

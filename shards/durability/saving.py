@@ -37,6 +37,7 @@ from typing import Any, Final
 from persistence.files.layout import ranges_in
 from persistence.files.rdb_header import Position, position_fields
 from persistence.files.snapshot_set import Source
+from persistence.rdb.definitions import libraries_in, search_fields
 from persistence.rdb.loading import LoadError, Loading, restore_libraries
 from persistence.snapshot.snapshot import Snapshot
 from persistence.snapshot.snapshot_file import SnapshotFile
@@ -89,7 +90,7 @@ class Saving:
         self.granted: asyncio.Future[None] | None = None  # of the hold
         self.snapshot: Snapshot | None = None
         self.task: asyncio.Task[dict[str, Any]] | None = None
-        self.libraries: Callable[[], list[bytes]] = list  # of functions, to be saved
+        self.libraries: Callable[[], list[bytes]] = list  # see persistence/rdb/definitions
         self.on_libraries: Callable[[list[bytes]], object] = lambda texts: None
         self.restore_libraries: Callable[[list[bytes], bytes], object] = lambda codes, policy: None
         self.loaded = 0  # keys, by the last load
@@ -237,6 +238,7 @@ class Saving:
         is_base: of a log (aof-base). slots: of these only (a byte for each); None: of all that have
         keys here. only_keys: without aux fields and functions.
         """
+        definitions = [] if only_keys else self.libraries()
         aux = [
             (b"redis-ver", REDIS_VERSION.encode()),
             (b"redis-bits", b"64"),
@@ -244,12 +246,13 @@ class Saving:
             (b"used-mem", b"%d" % self.keyspace.used_memory),
             *(position_fields(position) if position else ()),
             (b"aof-base", b"%d" % is_base),
+            *search_fields(definitions),
         ]
         return Snapshot(
             self.keyspace,
             write,
             aux=() if only_keys else aux,
-            libraries=() if only_keys else self.libraries(),
+            libraries=libraries_in(definitions),
             compress=bool(self.values["rdbcompression"]),
             checked=bool(self.values["rdbchecksum"]),
             policy=str(self.values["maxmemory-policy"]).encode(),
@@ -349,6 +352,9 @@ class Saving:
             await self.load(loading)
         except LoadError as error:
             return {"error": str(error)}
+        finally:
+            if (search := self.executor.runner.context.search) is not None:
+                search.follower.rebuild()
         return {"error": ""}
 
     def figures(self) -> dict[str, Any]:

@@ -23,6 +23,8 @@ cdef class Context:
     cdef public object tracking     # execution.tracking.Tracking; None: nobody can track
     cdef public object scripts      # execution.scripts.ShardScripts
     cdef public object replica      # durability.replica.ShardReplica
+    cdef public object search       # modules.search.index.catalog.Catalog; None before any index
+    cdef public object on_search    # callable(Catalog): that was just created; or None
     cdef public object on_flushall  # callable(): FLUSHALL has run; or None
     cdef public object feed         # sessions.feed.Feed: what MONITOR shows of scripts; or None
     cdef public object transaction  # execution.waiting.Transaction of the running command, or None

@@ -63,6 +63,8 @@ class Context:
     watches: Any  # shards.execution.watches.Watches
     tracking: Any  # shards.execution.tracking.Tracking, or None
     replica: Any  # shards.replica.replica.ShardReplica
+    search: Any  # shards.modules.search.index.catalog.Catalog; None before the first index
+    on_search: Callable[[Any], object] | None  # gets that when it is created
     on_flushall: Callable[[], object] | None
     feed: Any  # sessions.feed.Feed: what MONITOR shows of scripts
     cluster: bool  # the caller is at the shard's own port: only database 0 exists for it

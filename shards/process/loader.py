@@ -19,6 +19,7 @@ from shards.durability.saving import Saving
 from shards.execution.call.runner import Runner
 from shards.execution.scripts.scripts import ShardScripts
 from shards.migration.moving import Moving
+from shards.modules.definitions import current_definitions, restore_definitions
 from shards.process.router_client import RouterClient
 
 LOAD_FAILED = 65  # EX_DATAERR
@@ -117,11 +118,10 @@ class Loader:
             self.loading = None
 
     async def _fetch_libraries(self) -> None:
-        """Have the functions that all others have, which may be younger than the last snapshot."""
-        codes = await self.router.ask({"op": "libraries"})
-        functions = self.scripts.functions
-        if codes is not None and codes != functions.codes:
-            functions.restore(codes, b"FLUSH")
+        """Copy the other shards' functions and indexes, which may be newer than the snapshot."""
+        definitions = await self.router.ask({"op": "libraries"})
+        if definitions is not None and definitions != current_definitions(self.runner.context):
+            restore_definitions(self.runner.context, definitions, b"FLUSH")
 
     async def _load_log(self) -> None:
         started = time.monotonic()

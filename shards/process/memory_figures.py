@@ -63,5 +63,7 @@ class MemoryFigures:
 
 
 def used_memory(executor: Executor) -> int:
-    """The shard's share of INFO's used_memory: its keys and its tracking table."""
-    return executor.runner.keyspace.used_memory + int(executor.tracking.figures[-1])
+    """The shard's share of INFO's used_memory: its keys, search indexes and tracking table."""
+    runner = executor.runner
+    tracked = int(executor.tracking.figures[-1])
+    return runner.keyspace.used_memory + runner.memory_limit.search_bytes + tracked

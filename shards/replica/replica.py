@@ -15,6 +15,7 @@ from shards.execution.batch.replay import run_replicated
 from shards.execution.call.runner import Runner
 from shards.keyspace.staging import Staging
 from shards.memory.assembly import Assembly
+from shards.modules.definitions import restore_definitions
 from shards.replica.local_expiry import LocalExpiry
 from shards.replica.operands import Operands
 
@@ -27,7 +28,7 @@ Outcome = tuple[bytes, list[bytes], list[bytes]]
 class SyncStep(TypedDict):
     op: Literal["resync"]
     step: Literal["count", "begin", "flush", "stop-log", "commit", "abort"]
-    libraries: list[bytes]
+    libraries: list[bytes]  # and search indexes: see persistence/rdb/definitions
 
 
 class ShardReplica:
@@ -111,7 +112,7 @@ class ShardReplica:
         functions = context.scripts.functions
         limited, functions.limited = functions.limited, False
         try:
-            functions.restore(libraries, b"FLUSH")
+            restore_definitions(context, libraries, b"FLUSH")
         finally:
             functions.limited = limited
         for database in range(context.databases):

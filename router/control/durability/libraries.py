@@ -1,4 +1,4 @@
-"""Libraries of functions for a shard that has started again: all shards have the same."""
+"""Function libraries and search indexes for a new shard process: all shards have the same."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ ASK_SECONDS_MAX: Final = 5.0
 
 
 async def libraries_beside(supervisor: Supervisor, child: Child) -> list[bytes] | None:
-    """The code of each library that the other shards have; None: none of them serves.
+    """What the others have (persistence/rdb/definitions); None: none of them serves.
 
     FUNCTION LOAD and its like need all shards, so nothing changes until `child` serves.
     """

@@ -95,7 +95,7 @@ cdef class Runner:
     cdef public bint native_lane
     cdef Reply reply                    # of the outermost Python handler
     cdef uint32_t depth                 # of commands that run others
-    cdef uint32_t user                  # for whom the last Python handler was called
+    cdef readonly uint32_t user         # for whom the last Python handler was called
     cdef uint32_t guards                # of Guard
     cdef readonly MemoryLimit memory_limit
     cdef uint8_t owned[2048]            # a bit for each slot

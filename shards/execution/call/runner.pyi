@@ -37,6 +37,8 @@ class Runner:
     @property
     def commands_processed(self) -> int: ...
     @property
+    def user(self) -> int: ...  # the ACL user of the running Python handler; 0: the server
+    @property
     def lent(self) -> set[bytes] | None: ...
     def __init__(
         self,

@@ -38,6 +38,7 @@ cdef class MemoryLimit:
     cdef Store *store
     cdef object tracking
     cdef const uint64_t *tracked        # its bytes
+    cdef public uint64_t search_bytes   # of the search indexes
     cdef SharedPage page                # None: this shard is the only one
     cdef EvictionBoard board            # likewise
     cdef int index                      # of this shard in both

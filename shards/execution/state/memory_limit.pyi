@@ -11,6 +11,7 @@ class MemoryLimit:
     """maxmemory, as one shard keeps it."""
 
     monitor: Monitor | None
+    search_bytes: int
     @property
     def evictor(self) -> Evictor: ...
     @property

@@ -33,13 +33,14 @@ cdef uint64_t nothing_tracked = 0
 
 
 cdef inline uint64_t counted(MemoryLimit limit) noexcept:
-    """What the limit is about: data, and what is remembered of clients' caches. O(1)
+    """What the limit is about: data, search indexes and the tracking table. O(1)
 
     But not what a transaction may have to put back (execution/undo): a key that is evicted meanwhile
     is kept there, so no eviction would ever make room.
     """
     cdef uint64_t aside = limit.store.kept.bytes + limit.uncounted
-    return limit.tracked[0] + (limit.store.used_memory - aside if limit.store.used_memory > aside else 0)
+    cdef uint64_t data = limit.store.used_memory - aside if limit.store.used_memory > aside else 0
+    return data + limit.tracked[0] + limit.search_bytes
 
 
 cdef inline int64_t excess(MemoryLimit limit) noexcept:

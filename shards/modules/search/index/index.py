@@ -13,13 +13,14 @@ from protocol.errors import CommandError
 from shards.modules.search.index.field_index import FieldIndex, create_field_index
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import Callable, Mapping
 
     from shards.modules.search.schema.definition import Definition
 
 ABSENT: Final = 0  # the fingerprint of a field without values
 DOCUMENT_OVERHEAD_BYTES: Final = 72  # the headers of its key and id objects, and allocator rounding
 SCORE_BYTES: Final = 64
+SUBSETS_MAX: Final = 16
 
 
 def fingerprint(values: list[Any]) -> int:
@@ -31,6 +32,12 @@ class Index:
     """Knows nothing of the keyspace: its owner calls `put` and `delete`."""
 
     def __init__(self, definition: Definition) -> None:
+        self.definition = definition
+        self.uses = 0
+        self.clear()
+
+    def clear(self) -> None:
+        """Forget all documents."""
         self.live = BitMap()
         self.keys: list[bytes] = []
         """By id; empty for an id that is not live."""
@@ -42,11 +49,12 @@ class Index:
         self.failures = 0
         self.last_failure: tuple[bytes, bytes] | None = None
         """The reason and the key."""
+        self._subsets: dict[Callable[[bytes], bool], BitMap] = {}
         self._columns: list[tuple[bytes, FieldIndex, BitMap, array[int]]] = []
         self._free = BitMap()
-        self._scores: dict[int, float] = {}
+        self.scores: dict[int, float] = {}
         self._key_bytes = 0
-        self.extend(definition)
+        self.extend(self.definition)
 
     def extend(self, definition: Definition) -> None:
         """Adopt a definition that has further fields. They stay empty until the next `put`."""
@@ -87,6 +95,16 @@ class Index:
         self._set_score(doc_id, document.get(self.definition.score_identifier or b""))
         return doc_id
 
+    def accepts(self, document: Mapping[bytes, list[Any]]) -> bool:
+        """Whether `put` would index the document."""
+        try:
+            for identifier, field, _, _ in self._columns:
+                if values := document.get(identifier):
+                    field.prepare(values)
+        except (ValueError, CommandError):
+            return False
+        return True
+
     def reject(self, key: bytes, error: Exception) -> None:
         """Count an indexing failure, and leave the key out."""
         reason = error.message if isinstance(error, CommandError) else str(error).encode()
@@ -104,10 +122,12 @@ class Index:
             if doc_id in present:
                 present.remove(doc_id)
                 field.remove(doc_id)
-        self._scores.pop(doc_id, None)
+        self.scores.pop(doc_id, None)
         self._key_bytes -= len(key)
         self.keys[doc_id] = b""
         self.live.remove(doc_id)
+        for subset in self._subsets.values():
+            subset.discard(doc_id)
         self._free.add(doc_id)
         return doc_id
 
@@ -123,22 +143,39 @@ class Index:
                 column[3].append(ABSENT)
         self.ids[key] = doc_id
         self.live.add(doc_id)
+        for includes, subset in self._subsets.items():
+            if includes(key):
+                subset.add(doc_id)
         self._key_bytes += len(key)
         return doc_id
 
     def _set_score(self, doc_id: int, values: list[Any] | None) -> None:
-        self._scores.pop(doc_id, None)
+        self.scores.pop(doc_id, None)
         if values and self.definition.score_identifier:
             try:
                 score = float(values[0])
             except (ValueError, TypeError, OverflowError):
                 return
             if abs(score) <= sys.float_info.max:
-                self._scores[doc_id] = score
+                self.scores[doc_id] = score
 
     def score(self, doc_id: int) -> float:
         """The document's own score, or the index's default. O(1)"""
-        return self._scores.get(doc_id, self.definition.score)
+        return self.scores.get(doc_id, self.definition.score)
+
+    def subset(self, includes: Callable[[bytes], bool]) -> BitMap:
+        """The documents whose keys pass a test. O(1) for the latest tests, else O(documents)."""
+        found = self._subsets.pop(includes, None)
+        if found is None:
+            found = BitMap(doc_id for key, doc_id in self.ids.items() if includes(key))
+            if len(self._subsets) == SUBSETS_MAX:
+                del self._subsets[next(iter(self._subsets))]
+        self._subsets[includes] = found
+        return found
+
+    def work(self) -> bool:
+        """Do a short step of the fields' deferred work. Returns whether more remains."""
+        return any(field.work() for field in self.fields.values() if hasattr(field, "work"))
 
     def table_memory(self) -> int:
         """An estimate of the bytes outside the field indexes. O(1)"""
@@ -146,7 +183,7 @@ class Index:
             sys.getsizeof(self.ids)
             + len(self.keys) * 8 * (1 + len(self._columns))
             + len(self.ids) * DOCUMENT_OVERHEAD_BYTES
-            + len(self._scores) * SCORE_BYTES
+            + len(self.scores) * SCORE_BYTES
             + self._key_bytes
         )
 
@@ -161,7 +198,9 @@ class Index:
         assert self._free == BitMap(range(len(self.keys))) - self.live
         assert all(self.keys[doc_id] == key for key, doc_id in self.ids.items())
         assert self._key_bytes == sum(map(len, self.keys))
-        assert BitMap(self._scores) <= self.live
+        assert BitMap(self.scores) <= self.live
+        for includes, subset in self._subsets.items():
+            assert subset == BitMap(doc_id for key, doc_id in self.ids.items() if includes(key))
         for _, field, present, fingerprints in self._columns:
             assert present <= self.live
             assert len(fingerprints) == len(self.keys)

@@ -4,7 +4,10 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from functools import cached_property
-from typing import Any, Final, Literal
+from typing import TYPE_CHECKING, Final, Literal
+
+if TYPE_CHECKING:
+    from shards.modules.search.vectors.params import VectorParams
 
 FieldType = Literal["TAG", "NUMERIC", "GEO", "TEXT", "VECTOR"]
 
@@ -41,7 +44,7 @@ class Field:
     suffix_trie: bool = False
     index_empty: bool = False
     index_missing: bool = False
-    vector: Any = None
+    vector: VectorParams | None = None
 
 
 @dataclass(frozen=True)
@@ -78,7 +81,13 @@ class Definition:
         """The field that queries know by this name. O(1)"""
         return self._by_name.get(name)
 
-    @property
+    @cached_property
+    def identifiers(self) -> frozenset[bytes]:
+        """The hash fields or JSON paths that indexing reads."""
+        score = () if self.score_identifier is None else (self.score_identifier,)
+        return frozenset((*score, *(field.identifier for field in self.fields)))
+
+    @cached_property
     def score_identifier(self) -> bytes | None:
         """Where a document may hold its own score."""
         return self.score_field or (None if self.on_json else DEFAULT_SCORE_FIELD)

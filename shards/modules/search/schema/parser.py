@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
+import logging
 import math
 from dataclasses import replace
-from importlib import import_module
 from typing import Any, Final, cast
 
 from protocol.errors import CommandError
@@ -16,6 +16,7 @@ from shards.modules.search.schema.definition import (
     Field,
     FieldType,
 )
+from shards.modules.search.vectors.params import parse_params
 
 FIELDS_MAX: Final = 1024
 PREFIXES_MAX: Final = 1024
@@ -62,6 +63,14 @@ def quoted(word: bytes) -> bytes:
 
 def unsupported(what: bytes) -> CommandError:
     return CommandError(b"ERR %b is not supported by shardis" % what)
+
+
+def log_skipped(command: list[bytes], error: CommandError) -> None:
+    """Report a stored or replicated command that cannot be applied here."""
+    logging.getLogger("shardis").warning(
+        "Skipped %a for the search index %a: %a",
+        *(quoted(text).decode(errors="replace") for text in (*command[:2], error.message)),
+    )
 
 
 def checked_name(name: bytes, what: bytes) -> bytes:
@@ -189,7 +198,6 @@ def parse_field(words: Words, on_json: bool) -> Field:
         check_path(identifier)
     options: dict[str, Any] = {}
     if kind == b"VECTOR":
-        parse_params = import_module("shards.modules.search.vectors.params").parse_params
         options["vector"], words.at = parse_params(words.words, words.at)
     elif kind == b"TAG" and not on_json:
         options["separator"] = b","

@@ -1,0 +1,62 @@
+"""What every shard stores beside its keys: function libraries and search indexes.
+
+They travel together as a list of texts. A library is its source. All indexes are one more text: a
+marker and the commands that recreate them, which an RDB file holds in an aux field.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Final, Protocol
+
+import msgpack
+
+SEARCH_FIELD: Final = b"shardis-search"
+SEARCH_MARKER: Final = b"\0search\0"  # a library begins with "#!"
+
+
+class Head(Protocol):
+    """What has been read of an RDB file."""
+
+    @property
+    def aux(self) -> list[tuple[bytes, bytes]]: ...
+    @property
+    def libraries(self) -> list[bytes]: ...
+
+
+def definitions_in(head: Head) -> list[bytes]:
+    indexes = [SEARCH_MARKER + value for name, value in head.aux if name == SEARCH_FIELD]
+    return [*head.libraries, *indexes]
+
+
+def libraries_in(definitions: Iterable[bytes]) -> list[bytes]:
+    return [text for text in definitions if not text.startswith(SEARCH_MARKER)]
+
+
+def search_fields(definitions: Iterable[bytes]) -> list[tuple[bytes, bytes]]:
+    """The aux fields that hold the indexes."""
+    return [
+        (SEARCH_FIELD, text.removeprefix(SEARCH_MARKER))
+        for text in definitions
+        if text.startswith(SEARCH_MARKER)
+    ]
+
+
+def pack_search(commands: list[list[bytes]]) -> list[bytes]:
+    """The definitions for the commands that recreate all indexes."""
+    return [SEARCH_MARKER + msgpack.packb(commands)] if commands else []
+
+
+def search_commands(definitions: Iterable[bytes]) -> list[list[bytes]]:
+    """The reverse of `pack_search`. Raises ValueError if the data is corrupt."""
+    commands = []
+    for _, value in search_fields(definitions):
+        found = msgpack.unpackb(value)
+        if not isinstance(found, list) or not all(map(_is_command, found)):
+            raise ValueError("not a list of commands")
+        commands += found
+    return commands
+
+
+def _is_command(words: object) -> bool:
+    return isinstance(words, list) and len(words) > 2 and all(type(word) is bytes for word in words)

@@ -1,0 +1,29 @@
+"""The commands that a Redis primary with search propagates, and this server has no handler for."""
+
+from __future__ import annotations
+
+import logging
+from typing import Final
+
+from replication.replica.errors import printable
+
+APPLIED: Final = (
+    *(b"FT.CREATE", b"FT._CREATEIFNX", b"FT.ALTER", b"FT._ALTERIFNX"),
+    *(b"FT.DROPINDEX", b"FT._DROPINDEXIFX", b"FT.DROP", b"FT._DROPIFX"),
+    *(b"FT.ALIASADD", b"FT._ALIASADDIFNX", b"FT.ALIASUPDATE", b"FT.ALIASDEL", b"FT._ALIASDELIFX"),
+)
+SKIPPED: Final = (b"FT.SYNUPDATE", b"FT.SYNADD", b"FT.DICTADD", b"FT.DICTDEL")
+"""Synonyms and spelling dictionaries. They are not keys."""
+NAMES: Final = frozenset({*SKIPPED, *(b"_" + name for name in APPLIED + SKIPPED)})
+"""A leading underscore marks the variant that runs on one node of a cluster."""
+
+logger = logging.getLogger("shardis")
+
+
+def translate(args: list[bytes]) -> list[bytes] | None:
+    """The command for all shards, if there is one."""
+    name = args[0].upper().removeprefix(b"_")
+    if name in APPLIED:
+        return [name, *args[1:]]
+    logger.warning("Skipped the primary's %s, which is not supported", printable(name))
+    return None

@@ -1,0 +1,34 @@
+"""Saves and restores a shard's function libraries and search indexes together."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from persistence.rdb.definitions import libraries_in, pack_search, search_commands
+from protocol.errors import CommandError
+
+if TYPE_CHECKING:
+    from shards.lane.context import Context
+
+
+def current_definitions(ctx: Context) -> list[bytes]:
+    """In the form of persistence/rdb/definitions."""
+    indexes = [] if ctx.search is None else pack_search(ctx.search.commands())
+    return [*ctx.scripts.functions.codes, *indexes]
+
+
+def restore_definitions(ctx: Context, definitions: list[bytes], policy: bytes) -> None:
+    """Apply a policy of FUNCTION RESTORE to both kinds. Raises CommandError.
+
+    An index replaces one of the same name under every policy.
+    """
+    try:
+        commands = search_commands(definitions)
+    except ValueError:
+        raise CommandError(b"ERR The search index definitions are corrupt") from None
+    ctx.scripts.functions.restore(libraries_in(definitions), policy)
+    if commands or ctx.search is not None:
+        from shards.modules.search.index.catalog import catalog_of
+
+        catalog = catalog_of(ctx)
+        catalog.restore(commands if policy == b"FLUSH" else [*catalog.commands(), *commands])

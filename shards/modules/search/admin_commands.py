@@ -1,0 +1,226 @@
+"""The commands that create, describe and drop search indexes."""
+
+from __future__ import annotations
+
+from functools import wraps
+from typing import TYPE_CHECKING, Any, Final
+
+from protocol.commands import F, Place, Request, Response, command
+from protocol.errors import CommandError
+from protocol.strategies import FanOut
+from shards.commands.propagation import UNLINK_KEYS_MAX
+from shards.modules.search.index import info
+from shards.modules.search.index.access import find_index, refuse_at_shard_port
+from shards.modules.search.index.acl import WRITE, permitted_keys
+from shards.modules.search.schema.parser import (
+    Words,
+    add_fields,
+    log_skipped,
+    parse_create,
+    quoted,
+    unsupported,
+)
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from protocol.reply import Reply
+    from shards.lane.context import Context
+    from shards.modules.search.index.index import Index
+
+    Change = Callable[[Context, list[bytes]], list[bytes] | None]
+    Handler = Callable[[Context, list[bytes], Reply], None]
+
+UNKNOWN_INDEX: Final = b"Unknown Index name"
+ALL_SHARDS: Final = FanOut(Response.ALL_SUCCEEDED, Request.DEFAULT)
+ADDS: Final[dict[str, Any]] = {"flags": F.WRITE | F.DENYOOM, "cross": ALL_SHARDS}
+REMOVES: Final[dict[str, Any]] = {"flags": F.WRITE, "cross": ALL_SHARDS}
+DROPS: Final[dict[str, Any]] = {**REMOVES, "acl": ("dangerous",)}
+
+
+def definition_change(change: Change) -> Handler:
+    """Make a handler of a function that returns the command to propagate, if it changed anything.
+
+    A command from the AOF or a primary never fails, since that would keep the keys from loading.
+    """
+
+    @wraps(change)
+    def handler(ctx: Context, args: list[bytes], reply: Reply) -> None:
+        refuse_at_shard_port(ctx)
+        try:
+            effect = change(ctx, args)
+        except CommandError as error:
+            if not ctx.replaying:
+                raise
+            log_skipped(args, error)
+            effect = None
+        if effect is not None:
+            ctx.keyspace.changes += 1
+            ctx.propagate(effect)
+        reply.ok()
+
+    return handler
+
+
+def is_conditional(args: list[bytes]) -> bool:
+    """Whether it is one of the idempotent variants, which Redis propagates."""
+    return args[0].upper().endswith((b"IFNX", b"IFX"))
+
+
+def exists(ctx: Context, name: bytes) -> bool:
+    return ctx.search is not None and ctx.search.find(name) is not None
+
+
+@command("FT.CREATE", arity=-2, **ADDS)
+@command("FT._CREATEIFNX", arity=-2, **ADDS)
+@definition_change
+def create(ctx: Context, args: list[bytes]) -> list[bytes] | None:
+    """Create an index, which is then built in the background. O(indexes)"""
+    if ctx.database != 0:
+        raise CommandError(b"Cannot create index on db != 0")
+    if is_conditional(args) and exists(ctx, args[1]):
+        return None
+    definition = parse_create(args)
+    from shards.modules.search.index.catalog import catalog_of
+
+    catalog_of(ctx).create(definition)
+    return [b"FT.CREATE", *args[1:]]
+
+
+@command("FT.ALTER", arity=-5, **ADDS)
+@command("FT._ALTERIFNX", arity=-5, **ADDS)
+@definition_change
+def alter(ctx: Context, args: list[bytes]) -> list[bytes] | None:
+    """Add fields to an index, which are then filled in the background. O(indexes)"""
+    index = find_index(ctx, args[1], info.UNKNOWN_INDEX)
+    words = Words(args, 2)
+    if words.accept(b"SKIPINITIALSCAN"):
+        raise unsupported(b"FT.ALTER option SKIPINITIALSCAN")
+    if not (words.accept(b"SCHEMA") and words.accept(b"ADD")):
+        raise CommandError(b"ALTER must be followed by SCHEMA ADD")
+    name = args[6] if len(args) > 6 and args[5].upper() == b"AS" else args[4]
+    if is_conditional(args) and index.definition.field(name) is not None:
+        return None
+    ctx.search.alter(index, add_fields(index.definition, args, words.at))
+    return [b"FT.ALTER", index.definition.name, *args[2:]]
+
+
+@command("FT.DROPINDEX", arity=-2, **DROPS)
+@command("FT._DROPINDEXIFX", arity=-2, **DROPS)
+@definition_change
+def drop_index(ctx: Context, args: list[bytes]) -> list[bytes] | None:
+    """Drop an index, and with DD its documents. O(documents)"""
+    return drop(ctx, args, deletes=has_option(args, b"DD"))
+
+
+@command("FT.DROP", arity=-2, **DROPS)
+@command("FT._DROPIFX", arity=-2, **DROPS)
+@definition_change
+def drop_with_documents(ctx: Context, args: list[bytes]) -> list[bytes] | None:
+    """Drop an index, and without KEEPDOCS its documents. O(documents)"""
+    return drop(ctx, args, deletes=not has_option(args, b"KEEPDOCS"))
+
+
+def has_option(args: list[bytes], option: bytes) -> bool:
+    """Clients send an empty argument in place of the option."""
+    words = [word.upper() for word in args[2:]]
+    for word in words:
+        if word not in (option, b"", b"_FORCEKEEPDOCS"):
+            raise CommandError(b"Unknown argument `%b`" % quoted(word))
+    return option in words
+
+
+def drop(ctx: Context, args: list[bytes], *, deletes: bool) -> list[bytes] | None:
+    if is_conditional(args) and not exists(ctx, args[1]):
+        return None
+    index = find_index(ctx, args[1], UNKNOWN_INDEX)
+    if deletes and args[-1].upper() != b"_FORCEKEEPDOCS":
+        delete_documents(ctx, args[1], index)
+    ctx.search.drop(index)
+    return [b"FT.DROPINDEX", index.definition.name]
+
+
+def delete_documents(ctx: Context, name: bytes, index: Index) -> None:
+    """Permission depends on the prefixes and not on the keys, so that all shards agree."""
+    if not ctx.replaying:
+        writable = permitted_keys(ctx, ("FT.DROPINDEX", "FT.DROP"), name, WRITE)
+        if not writable.covers(index.definition.prefixes):
+            raise CommandError(b"NOPERM No permissions to delete all keys that the index covers")
+    keys = ctx.search.follower.documents(index)
+    for key in keys:
+        ctx.delete(key, 0)
+        ctx.changed(key, b"del", database=0)
+    for at in range(0, len(keys), UNLINK_KEYS_MAX):
+        ctx.propagate([b"UNLINK", *keys[at : at + UNLINK_KEYS_MAX]], 0)
+
+
+@command("FT.ALIASADD", arity=3, **ADDS)
+@command("FT._ALIASADDIFNX", arity=3, **ADDS)
+@definition_change
+def add_alias(ctx: Context, args: list[bytes]) -> list[bytes] | None:
+    """Give an index another name. O(1)"""
+    if is_conditional(args) and exists(ctx, args[1]):
+        return None
+    index = alias_target(ctx, args[2])
+    ctx.search.set_alias(args[1], index, may_replace=False)
+    return [b"FT.ALIASADD", *args[1:]]
+
+
+@command("FT.ALIASUPDATE", arity=3, **ADDS)
+@definition_change
+def update_alias(ctx: Context, args: list[bytes]) -> list[bytes] | None:
+    """Add an alias, or point it at another index. O(1)"""
+    index = alias_target(ctx, args[2])
+    ctx.search.set_alias(args[1], index, may_replace=True)
+    return [b"FT.ALIASUPDATE", *args[1:]]
+
+
+def alias_target(ctx: Context, name: bytes) -> Index:
+    error = b"Unknown index name (or name is an alias itself)"
+    index = find_index(ctx, name, error)
+    if index.definition.name != name:
+        raise CommandError(error)
+    return index
+
+
+@command("FT.ALIASDEL", arity=2, **REMOVES)
+@command("FT._ALIASDELIFX", arity=2, **REMOVES)
+@definition_change
+def delete_alias(ctx: Context, args: list[bytes]) -> list[bytes] | None:
+    """Remove an alias. O(1)"""
+    if ctx.search is None or args[1] not in ctx.search.aliases:
+        if is_conditional(args):
+            return None
+        raise CommandError(b"Alias does not exist")
+    ctx.search.delete_alias(args[1])
+    return [b"FT.ALIASDEL", args[1]]
+
+
+@command("FT._LIST", arity=1, flags=F.READONLY, acl=("admin",))
+def list_indexes(ctx: Context, args: list[bytes], reply: Reply) -> None:
+    """Return the names of all indexes. O(indexes)"""
+    names = [] if ctx.search is None else sorted(ctx.search.indexes)
+    reply.set(len(names))
+    for name in names:
+        reply.bulk(name)
+
+
+def merge_info(args: list[bytes], replies: list[bytes]) -> bytes:
+    return info.merge([reply.partition(b"\r\n")[2][:-2] for reply in replies])
+
+
+@command(
+    "FT.INFO",
+    arity=2,
+    flags=F.READONLY,
+    cross=FanOut(merge_info, Request.DEFAULT, partial="SHARDIS.INDEXINFO"),
+)
+def index_info(ctx: Context, args: list[bytes], reply: Reply) -> None:
+    """Describe an index and the progress of its build. O(fields)"""
+    reply.raw(info.merge([info.describe(ctx, args[1], reply.resp)]))
+
+
+@command("SHARDIS.INDEXINFO", arity=2, flags=F.READONLY | F.INTERNAL, place=Place.FANOUT)
+def partial_index_info(ctx: Context, args: list[bytes], reply: Reply) -> None:
+    """Return this shard's part of FT.INFO. O(fields)"""
+    reply.bulk(info.describe(ctx, args[1], reply.resp))

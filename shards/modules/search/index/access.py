@@ -1,0 +1,80 @@
+"""How a command reaches an index. Any process may import this."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Any, Final
+
+from protocol.errors import CommandError
+from shards.modules.search.index.acl import readable_keys
+from shards.modules.search.schema.parser import quoted
+
+if TYPE_CHECKING:
+    from pyroaring import BitMap
+
+    from shards.lane.context import Context
+    from shards.modules.search.index.index import Index
+
+AT_SHARD_PORT: Final = b"ERR Search commands need all shards: send them to the server's main port"
+
+
+@dataclass(frozen=True, slots=True)
+class View:
+    """An index as one command sees it. Valid until that command ends."""
+
+    ctx: Context
+    index: Index
+    visible: BitMap
+    """The documents that the user may read. It must not be modified."""
+
+    def load(self, doc_id: int) -> dict[bytes, bytes]:
+        """All fields of a hash, or the text of a JSON value under `$`."""
+        from shards.modules.search.index.documents import read_whole
+
+        return read_whole(self.ctx.keyspace, self.index.definition, self.index.keys[doc_id])
+
+    def values(self, doc_id: int, identifier: bytes) -> list[Any]:
+        """The value of a hash field, or the matches of a JSON path. Raises CommandError."""
+        from shards.modules.search.index.documents import read_values
+
+        key = self.index.keys[doc_id]
+        found = read_values(self.ctx.keyspace, self.index.definition, key, (identifier,))
+        return (found or {}).get(identifier, [])
+
+    def texts(self, doc_id: int, path: bytes) -> list[bytes]:
+        """The matches of a JSON path, each as JSON text. Raises CommandError."""
+        from shards.modules.search.index.documents import read_texts
+
+        return read_texts(self.ctx.keyspace, self.index.keys[doc_id], path)
+
+
+def is_at_shard_port(ctx: Context) -> bool:
+    """Whether the command came through this shard's own port, and so runs in no other shard."""
+    return ctx.cluster and ctx.runner.gate is None
+
+
+def refuse_at_shard_port(ctx: Context) -> None:
+    if is_at_shard_port(ctx):
+        raise CommandError(AT_SHARD_PORT)
+
+
+def find_index(ctx: Context, name: bytes, error: bytes = b"") -> Index:
+    """The index with this name or alias, which may be behind the keyspace. Raises CommandError."""
+    refuse_at_shard_port(ctx)
+    index: Index | None = None if ctx.search is None else ctx.search.find(name)
+    if index is None:
+        raise CommandError(error or b"No such index %b" % quoted(name))
+    return index
+
+
+def open_index(ctx: Context, name: bytes) -> View:
+    """An index that reflects every write so far. Raises CommandError.
+
+    This completes a build that is in progress. Workers avoid that by holding queries back.
+    """
+    index = find_index(ctx, name)
+    ctx.search.follower.catch_up(index)
+    index.uses += 1
+    readable = readable_keys(ctx, name)
+    is_unrestricted = readable.covers(index.definition.prefixes)
+    return View(ctx, index, index.live if is_unrestricted else index.subset(readable))

@@ -1,0 +1,67 @@
+"""The keys that the user of the running command may reach through an index."""
+
+from __future__ import annotations
+
+import re
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Final
+
+from protocol.glob import match
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+    from shards.lane.context import Context
+
+READ: Final = 1  # as in protocol/table.pxd
+WRITE: Final = 2
+QUERIES: Final = ("FT.SEARCH", "FT.AGGREGATE")
+PREFIX_PATTERN: Final = re.compile(rb"([^*?\[\\]*)\*")
+
+
+@dataclass(frozen=True, slots=True)
+class KeyPatterns:
+    """A test of key names. Users with the same patterns have equal ones."""
+
+    patterns: tuple[bytes, ...] | None
+    """None permits all keys."""
+
+    def __call__(self, key: bytes) -> bool:
+        return self.patterns is None or any(match(pattern, key) for pattern in self.patterns)
+
+    def covers(self, prefixes: Iterable[bytes]) -> bool:
+        """Whether all keys with these prefixes are certain to pass."""
+        if self.patterns is None:
+            return True
+        matches = map(PREFIX_PATTERN.fullmatch, self.patterns)
+        permitted = tuple(found[1] for found in matches if found)
+        return all(prefix.startswith(permitted) for prefix in prefixes)
+
+
+ALL_KEYS: Final = KeyPatterns(None)
+
+
+def permitted_keys(ctx: Context, commands: Iterable[str], index: bytes, access: int) -> KeyPatterns:
+    """The key patterns of the user's selectors that permit one of these commands on an index."""
+    user = ctx.runner.user
+    accounts = ctx.scripts.accounts if user and ctx.scripts is not None else None
+    if accounts is None or not accounts.limits(user):
+        return ALL_KEYS
+    ids = [ctx.table[name].id for name in commands if name in ctx.table]
+    account = accounts.by_number.get(user)
+    patterns = []
+    for bits, keys, _, first_arguments in account.selectors if account else ():
+        if (
+            bits is None
+            or any(bits[id // 8] >> id % 8 & 1 for id in ids)
+            or any(id in ids and word.lower() == index.lower() for id, word in first_arguments)
+        ):
+            if keys is None:
+                return ALL_KEYS
+            patterns += [pattern for pattern, granted in keys if granted & access]
+    return KeyPatterns(tuple(patterns))
+
+
+def readable_keys(ctx: Context, index: bytes) -> KeyPatterns:
+    """The keys that the user's queries may show."""
+    return permitted_keys(ctx, QUERIES, index, READ)

@@ -1,0 +1,175 @@
+"""The indexes and aliases of one shard. All shards have the same definitions."""
+
+from __future__ import annotations
+
+from time import monotonic
+from typing import TYPE_CHECKING, Final
+
+from protocol.errors import CommandError
+from protocol.modules import index_bit
+from shards.lane.effects import TO_AOF
+from shards.modules.search.index.access import is_at_shard_port
+from shards.modules.search.index.follower import Follower
+from shards.modules.search.index.index import Index
+from shards.modules.search.schema.parser import (
+    checked_name,
+    create_command,
+    log_skipped,
+    parse_create,
+)
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable
+
+    from shards.lane.context import Context
+    from shards.modules.search.schema.definition import Definition
+
+INDEXES_MAX: Final = 4096
+ALIASES_MAX: Final = 4096
+EXISTS: Final = b"Index already exists"
+ALIAS_EXISTS: Final = b"Alias already exists"
+
+
+class Catalog:
+    """A shard creates it as `ctx.search` with its first index."""
+
+    def __init__(self, ctx: Context) -> None:
+        self._ctx = ctx
+        self.indexes: dict[bytes, Index] = {}
+        self.aliases: dict[bytes, bytes] = {}
+        self.on_work: Callable[[], object] = lambda: None
+        """Called when `run_slice` has something new to do."""
+        self.follower = Follower(ctx, lambda: self.on_work())
+        self._sizes: dict[Index, int] = {}
+        self._bytes = 0
+
+    def find(self, name: bytes) -> Index | None:
+        """The index with this name or alias."""
+        return self.indexes.get(self.aliases.get(name, name))
+
+    # Changes. Each raises CommandError before it changes anything.
+
+    def create(self, definition: Definition) -> None:
+        index = self._new_index(definition)
+        self.indexes[definition.name] = index
+        self._follow([index])
+
+    def _new_index(self, definition: Definition) -> Index:
+        if self.find(definition.name) is not None:
+            raise CommandError(EXISTS)
+        if len(self.indexes) >= INDEXES_MAX:
+            raise CommandError(b"ERR A server can have at most %d indexes" % INDEXES_MAX)
+        return Index(definition)
+
+    def alter(self, index: Index, definition: Definition) -> None:
+        index.extend(definition)
+        self._follow([index])
+
+    def drop(self, index: Index) -> None:
+        name = index.definition.name
+        del self.indexes[name]
+        self.aliases = {alias: to for alias, to in self.aliases.items() if to != name}
+        self._follow([])
+
+    def set_alias(self, alias: bytes, index: Index, *, may_replace: bool) -> None:
+        checked_name(alias, b"The alias")
+        if alias in self.indexes:
+            raise CommandError(b"Alias conflicts with an existing index name")
+        if alias in self.aliases and not may_replace:
+            raise CommandError(ALIAS_EXISTS)
+        if alias not in self.aliases and len(self.aliases) >= ALIASES_MAX:
+            raise CommandError(b"ERR A server can have at most %d aliases" % ALIASES_MAX)
+        self.aliases[alias] = index.definition.name
+        self.on_work()
+
+    def delete_alias(self, alias: bytes) -> None:
+        del self.aliases[alias]
+
+    def flushed(self) -> None:
+        """Database 0 was flushed, which drops all indexes.
+
+        A shard's own port flushes only that shard, so they stay, also when the AOF is replayed.
+        """
+        if not is_at_shard_port(self._ctx):
+            self.restore([])
+            return
+        with self._ctx.effects.only(TO_AOF):
+            for command in self.commands():
+                self._ctx.propagate(command, 0)
+
+    # Persistence
+
+    def commands(self) -> list[list[bytes]]:
+        """The commands that recreate all indexes and aliases."""
+        return [
+            *(create_command(index.definition) for index in self.indexes.values()),
+            *([b"FT.ALIASADD", alias, name] for alias, name in self.aliases.items()),
+        ]
+
+    def restore(self, commands: Iterable[list[bytes]]) -> None:
+        """Have exactly what these `commands` define. An unchanged index keeps its contents.
+
+        Of two definitions with one name, the later counts.
+        """
+        before, self.indexes, self.aliases = self.indexes, {}, {}
+        created = []
+        for command in {(words[0], words[1]): words for words in commands}.values():
+            try:
+                match command:
+                    case [b"FT.CREATE", name, *_]:
+                        definition = parse_create(command)
+                        index = before.get(name)
+                        if index is None or index.definition != definition:
+                            created.append(index := self._new_index(definition))
+                        self.indexes[name] = index
+                    case [b"FT.ALIASADD", alias, name] if name in self.indexes:
+                        self.aliases[alias] = name
+                    case _:
+                        raise CommandError(b"not a valid definition")
+            except CommandError as error:
+                log_skipped(command, error)
+        self._follow(created)
+
+    def _follow(self, to_build: list[Index]) -> None:
+        self.follower.follow(self.indexes.values(), to_build)
+        self._sizes = {index: self._sizes.get(index, 0) for index in self.indexes.values()}
+        self._bytes = sum(self._sizes.values())
+        self._count_memory()
+
+    # Background work
+
+    def run_slice(self, seconds: float) -> bool:
+        """Work for about so long, outside any command. Returns whether more remains."""
+        has_more = self.follower.run_slice(seconds)
+        touched, until = self.follower.touched, monotonic() + seconds
+        self._count_memory()
+        for index in list(touched):
+            while index in touched and monotonic() < until:
+                if not index.work():
+                    touched.remove(index)
+        return has_more or bool(touched)
+
+    def _count_memory(self) -> None:
+        for index in self.follower.touched:
+            size = index.memory()
+            self._bytes += size - self._sizes[index]
+            self._sizes[index] = size
+        self._ctx.runner.memory_limit.search_bytes = self._bytes + self.follower.memory()
+
+    def build_mask(self) -> int:
+        """The `index_bit` of each name and alias of the indexes that are being built."""
+        names = {index.definition.name for index in self.follower.building()}
+        if not names:
+            return 0
+        names.update([alias for alias, name in self.aliases.items() if name in names])
+        return sum({index_bit(name) for name in names})
+
+
+def catalog_of(ctx: Context) -> Catalog:
+    """The shard's catalog, which is created if there is none."""
+    if ctx.search is None:
+        ctx.search = Catalog(ctx)
+        if ctx.on_search is not None:
+            ctx.on_search(ctx.search)
+    catalog: Catalog = ctx.search
+    return catalog

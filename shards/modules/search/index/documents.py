@@ -1,0 +1,48 @@
+"""Reads hashes and JSON values as documents. No read touches a key or counts in the stats."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+from shards.modules.search.index.keys import hash_items, hash_values
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+    from shards.keyspace.keyspace import Keyspace
+    from shards.modules.search.schema.definition import Definition
+
+
+def read_values(
+    keyspace: Keyspace, definition: Definition, key: bytes, identifiers: Iterable[bytes]
+) -> dict[bytes, list[Any]] | None:
+    """The values of some hash fields or JSON paths; None if the key holds no such document.
+
+    Raises CommandError for a path that is invalid, or too costly for this document.
+    """
+    if not definition.on_json:
+        return hash_values(keyspace, key, identifiers)
+    return None
+
+
+def read_texts(keyspace: Keyspace, key: bytes, path: bytes) -> list[bytes]:
+    """The matches of a JSON path, each as JSON text. Raises CommandError."""
+    return []
+
+
+def read_whole(keyspace: Keyspace, definition: Definition, key: bytes) -> dict[bytes, bytes]:
+    """All fields of a hash, or the text of a JSON value under `$`."""
+    if not definition.on_json:
+        return hash_items(keyspace, key)
+    return {}
+
+
+def read_indexed(
+    keyspace: Keyspace, definition: Definition, key: bytes
+) -> dict[bytes, list[Any]] | None:
+    """What `Index.put` takes. Raises CommandError."""
+    document = read_values(keyspace, definition, key, definition.identifiers)
+    if document and definition.on_json:
+        for identifier, values in document.items():
+            document[identifier] = [value for value in values if value is not None]
+    return document

@@ -1,0 +1,173 @@
+"""FT.INFO: each shard describes its part of an index, and the parts are merged into one reply."""
+
+from __future__ import annotations
+
+import marshal
+from collections import Counter
+from typing import TYPE_CHECKING, Any, Final
+
+from protocol.reply import Reply
+from shards.modules.search.index.access import find_index
+from shards.modules.search.index.acl import readable_keys
+from shards.modules.search.schema.definition import DEFAULT_LANGUAGE, Definition, Field
+from shards.modules.search.schema.parser import (
+    FIELD_FLAGS,
+    INDEX_FLAGS,
+    create_command,
+    parse_create,
+)
+
+if TYPE_CHECKING:
+    from shards.lane.context import Context
+    from shards.modules.search.index.index import Index
+
+UNKNOWN_INDEX: Final = b"Unknown index name"
+BUILD_SECONDS: Final = 0.002
+"""FT.INFO helps a build for so long, which completes a small one."""
+BACKLOG_MAX: Final = 1000
+"""With more vectors left to insert into graphs, an index counts as being built."""
+MEGABYTE: Final = 1 << 20
+NOT_AVAILABLE: Final = b"N/A"
+
+
+def describe(ctx: Context, name: bytes, resp: int) -> bytes:
+    """This shard's part, for `merge`. Raises CommandError."""
+    index = find_index(ctx, name, UNKNOWN_INDEX)
+    follower = ctx.search.follower
+    follower.catch_up(index, BUILD_SECONDS)
+    counts = Counter(
+        documents=len(index.ids),
+        ids=len(index.keys),
+        records=sum(map(len, index.present.values())),
+        failures=index.failures,
+        table=index.table_memory(),
+    )
+    for field in index.definition.fields:
+        counts[field.type] += index.fields[field.name].memory()
+    failure = index.last_failure
+    if failure is not None and not readable_keys(ctx, name)(failure[1]):
+        failure = None
+    return marshal.dumps(
+        {
+            "resp": resp,
+            "definition": create_command(index.definition),
+            "counts": dict(counts),
+            "uses": index.uses,
+            "progress": min(follower.progress(index), graph_progress(index)),
+            "failure": failure,
+        }
+    )
+
+
+def graph_progress(index: Index) -> float:
+    """Vectors that are not yet in their graph are found too, but more slowly."""
+    backlog: int = sum(getattr(field, "backlog", 0) for field in index.fields.values())
+    return 1 if backlog <= BACKLOG_MAX else max(0, 1 - backlog / max(len(index.ids), 1))
+
+
+def merge(descriptions: list[bytes]) -> bytes:
+    """The reply, in RediSearch's order."""
+    parts = [marshal.loads(description) for description in descriptions]
+    reply = Reply(parts[0]["resp"])
+    definition = parse_create(parts[0]["definition"])
+    counts: Counter[str] = Counter()
+    for part in parts:
+        counts.update(part["counts"])
+    inverted = sum(counts[kind] for kind in ("TAG", "NUMERIC", "GEO", "TEXT"))
+    progress = sum(part["progress"] for part in parts) / len(parts)
+    failures = [part["failure"] for part in parts if part["failure"]]
+    reason, key = failures[0] if failures else (NOT_AVAILABLE, NOT_AVAILABLE)
+    info = {
+        "index_name": definition.name,
+        "index_options": [flag for flag, name in INDEX_FLAGS.items() if getattr(definition, name)],
+        "index_definition": describe_definition(definition),
+        "attributes": [describe_field(field, reply.resp) for field in definition.fields],
+        "num_docs": counts["documents"],
+        "max_doc_id": counts["ids"],
+        "num_terms": counts["terms"],
+        "num_records": counts["records"],
+        "inverted_sz_mb": inverted / MEGABYTE,
+        "vector_index_sz_mb": counts["VECTOR"] / MEGABYTE,
+        "total_inverted_index_blocks": 0,
+        "offset_vectors_sz_mb": 0.0,
+        "doc_table_size_mb": counts["table"] / MEGABYTE,
+        "sortable_values_size_mb": 0.0,
+        "key_table_size_mb": 0.0,
+        "tag_overhead_sz_mb": 0.0,
+        "text_overhead_sz_mb": 0.0,
+        "total_index_memory_sz_mb": (inverted + counts["VECTOR"] + counts["table"]) / MEGABYTE,
+        "geoshapes_sz_mb": 0.0,
+        "records_per_doc_avg": counts["records"] / max(counts["documents"], 1),
+        "bytes_per_record_avg": inverted / max(counts["records"], 1),
+        "offsets_per_term_avg": 0.0,
+        "offset_bits_per_record_avg": 0.0,
+        "hash_indexing_failures": counts["failures"],
+        "total_indexing_time": 0.0,
+        "indexing": int(progress < 1),
+        "percent_indexed": progress,
+        "number_of_uses": max(part["uses"] for part in parts),
+        "cleaning": 0,
+        "gc_stats": dict.fromkeys(("bytes_collected", "total_ms_run", "total_cycles"), 0.0),
+        "cursor_stats": dict.fromkeys(
+            ("global_idle", "global_total", "index_capacity", "index_total"), 0
+        ),
+        **({} if definition.stopwords is None else {"stopwords_list": [*definition.stopwords]}),
+        "Index Errors": {
+            "indexing failures": counts["failures"],
+            "last indexing error": reason,
+            "last indexing error key": key,
+            "background indexing status": "OK",
+        },
+    }
+    write(reply, info)
+    return reply.take()
+
+
+def describe_definition(definition: Definition) -> dict[str, Any]:
+    described: dict[str, Any] = {
+        "key_type": "JSON" if definition.on_json else "HASH",
+        "prefixes": [*definition.prefixes],
+    }
+    if definition.language != DEFAULT_LANGUAGE:
+        described["default_language"] = definition.language
+    described["default_score"] = definition.score
+    if definition.score_field is not None:
+        described["score_field"] = definition.score_field
+    return {**described, "indexes_all": "false"}
+
+
+def describe_field(field: Field, resp: int) -> list[Any] | dict[Any, Any]:
+    """RESP2 appends the flags to the pairs, and RESP3 has them in a list of their own."""
+    pairs: list[Any] = ["identifier", field.identifier, "attribute", field.name, "type", field.type]
+    if field.type == "TEXT":
+        pairs += ["WEIGHT", field.weight]
+    elif field.type == "TAG":
+        pairs += ["SEPARATOR", field.separator]
+    elif field.vector is not None:
+        pairs += field.vector.info()
+    flags = [flag for flag, name in FIELD_FLAGS.items() if getattr(field, name)]
+    if field.type == "NUMERIC" and field.sortable and not field.unf:
+        flags.insert(1, b"UNF")
+    if resp == 2:
+        return pairs + flags
+    return {**dict(zip(pairs[::2], pairs[1::2], strict=True)), "flags": flags}
+
+
+def write(reply: Reply, value: Any) -> None:
+    if isinstance(value, dict):
+        reply.map(len(value))
+        for name, item in value.items():
+            write(reply, name)
+            write(reply, item)
+    elif isinstance(value, list):
+        reply.array(len(value))
+        for item in value:
+            write(reply, item)
+    elif isinstance(value, str):
+        reply.status(value.encode())
+    elif isinstance(value, bytes):
+        reply.bulk(value)
+    elif isinstance(value, int):
+        reply.integer(value)
+    else:
+        reply.double(value)

@@ -1,0 +1,207 @@
+"""The keyspace as search sees it: which documents changed, and reads that leave no trace.
+
+Indexes cover database 0 only.
+"""
+
+cimport cython
+from libc.stdint cimport int64_t, uint32_t
+from libc.string cimport memcmp, memset
+
+from shards.keyspace.entry cimport TYPE_HASH, TYPE_STREAM, Entry, entry_expire_ms, entry_type
+from shards.keyspace.keyspace cimport Keyspace
+from shards.keyspace.store cimport (
+    LISTEN_CHANGED, LISTEN_REMOVED, Database, Key, RemoveReason, Store, store_find,
+)
+from shards.lane.effects cimport Consumer, effects_attach, effects_detach
+from shards.lane.events cimport EVENT_KEY_MISS, EVENT_NEW, Event
+from shards.types.field_ttls cimport earliest_deadline
+from shards.types.hash cimport (
+    Hash, HashItem, HashIterator, hash_deadline, hash_get, hash_length, hash_next,
+)
+from shards.views.hash_entry cimport hash_load
+
+
+cdef inline bint may_be_document(const Entry *entry) noexcept nogil:
+    """Module types, JSON among them, are numbered after the core types."""
+    return entry_type(entry) == TYPE_HASH or entry_type(entry) > TYPE_STREAM
+
+
+cdef void on_changed(void *owner, Store *store, const Key *key, Event event,
+                     int64_t count) noexcept nogil:
+    if key.database != store.physical[0] or event == EVENT_KEY_MISS or event == EVENT_NEW:
+        return
+    # A rollback announces a key before it restores it.
+    cdef Entry *entry = store_find(store, key)
+    if entry == NULL or may_be_document(entry):
+        note(owner, key)
+
+
+cdef void on_removed(void *owner, Store *store, const Key *key, Entry *entry,
+                     RemoveReason reason) noexcept nogil:
+    if key.database == store.physical[0] and may_be_document(entry):
+        note(owner, key)
+
+
+cdef void on_emptied(void *owner, Store *store, uint32_t database) noexcept with gil:
+    if database == store.physical[0]:
+        (<ChangedKeys>owner).invalidate()
+
+
+cdef void on_swapped(void *owner, Store *store, uint32_t first, uint32_t second) noexcept with gil:
+    if first == 0 or second == 0:
+        (<ChangedKeys>owner).invalidate()
+
+
+cdef void note(void *owner, const Key *key) noexcept with gil:
+    cdef ChangedKeys changed = <ChangedKeys>owner
+    if not changed.invalidated and changed.matches(key.data, key.length):
+        changed.keys.add(key.data[:key.length])
+        changed.wake()
+
+
+@cython.final
+@cython.no_gc_clear
+cdef class ChangedKeys:
+    """Collects the names of the documents that were written or removed."""
+
+    cdef Keyspace keyspace
+    cdef Consumer consumer
+    cdef list prefixes          # sorted, and none begins with another; empty while detached
+    cdef const Database *database   # as of the last `reset`; only compared
+    cdef bint invalidated
+    cdef object on_change
+    cdef readonly set keys
+    cdef public bint is_armed
+
+    def __cinit__(self, Keyspace keyspace not None, on_change):
+        self.keyspace = keyspace
+        self.on_change = on_change
+        self.prefixes = []
+        self.keys = set()
+        self.consumer.owner = <void *>self
+        self.consumer.wants = LISTEN_CHANGED | LISTEN_REMOVED
+        self.consumer.changed = on_changed
+        self.consumer.removed = on_removed
+        self.consumer.emptied = on_emptied
+        self.consumer.swapped = on_swapped
+
+    def __dealloc__(self):
+        if self.prefixes and self.keyspace.store.hooks.effects != NULL:
+            effects_detach(self.keyspace.store, &self.consumer)
+
+    def watch(self, prefixes):
+        """Collect the keys with these prefixes from now on. Without any, detach. O(n log n)"""
+        cdef list shortest = []
+        for prefix in sorted(prefixes):
+            if not shortest or not prefix.startswith(shortest[len(shortest) - 1]):
+                shortest.append(prefix)
+        if shortest and not self.prefixes:
+            effects_attach(self.keyspace.store, &self.consumer)
+            self.reset()
+        elif self.prefixes and not shortest:
+            effects_detach(self.keyspace.store, &self.consumer)
+            self.reset()
+        self.prefixes = shortest
+
+    @property
+    def is_replaced(self):
+        """Whether the whole database was flushed, swapped or restored since the last `reset`."""
+        cdef Store *store = self.keyspace.store
+        return self.invalidated or self.database != store.databases[store.physical[0]]
+
+    def reset(self):
+        """Forget all changes."""
+        cdef Store *store = self.keyspace.store
+        self.database = store.databases[store.physical[0]]
+        self.invalidated = False
+        self.keys.clear()
+
+    cpdef invalidate(self):
+        """Treat the database as replaced."""
+        self.invalidated = True
+        self.on_change()
+
+    cdef wake(self):
+        if self.is_armed:
+            self.is_armed = False
+            self.on_change()
+
+    cdef bint matches(self, const char *key, size_t n) except -1:
+        """O(log prefixes)"""
+        cdef Py_ssize_t low = 0, high = len(self.prefixes), middle
+        cdef bytes prefix
+        cdef int order
+        while low < high:
+            middle = (low + high) // 2
+            prefix = <bytes>self.prefixes[middle]
+            order = memcmp(key, <const char *>prefix, min(n, <size_t>len(prefix)))
+            if order == 0 and n >= <size_t>len(prefix):
+                return True
+            if order > 0:
+                low = middle + 1
+            else:
+                high = middle
+        return False
+
+
+cdef bint open_hash(Keyspace keyspace, bytes name, Hash *hash) except -1:
+    cdef Key key = keyspace.key(name, 0)
+    cdef Entry *entry = keyspace.live_entry(&key)
+    if entry == NULL or entry_type(entry) != TYPE_HASH:
+        return False
+    hash_load(keyspace.store, &key, entry, hash)
+    return hash_length(hash) > 0
+
+
+def hash_values(Keyspace keyspace not None, bytes name not None, fields):
+    """{field: [value]} for those fields that a hash has; None if there is no hash. O(fields)"""
+    cdef Hash hash
+    cdef HashItem item
+    cdef bytes field
+    cdef dict found = {}
+    if not open_hash(keyspace, name, &hash):
+        return None
+    for field in fields:
+        if hash_get(&hash, field, len(field), &item):
+            found[field] = [item.value[:item.value_length]]
+    return found
+
+
+def hash_items(Keyspace keyspace not None, bytes name not None):
+    """All fields of a hash with their values; none if there is no hash. O(its size)"""
+    cdef Hash hash
+    cdef HashIterator iterator
+    cdef HashItem item
+    cdef dict found = {}
+    memset(&iterator, 0, sizeof(iterator))
+    if open_hash(keyspace, name, &hash):
+        while hash_next(&hash, &iterator, &item):
+            found[item.field[:item.field_length]] = item.value[:item.value_length]
+    return found
+
+
+def next_expiry(Keyspace keyspace not None, bytes name not None):
+    """The last millisecond before the key or another of its fields expires; 0 if none will.
+
+    None if the key is missing or has expired. O(1), or O(fields) while expired ones remain.
+    """
+    cdef Key key = keyspace.key(name, 0)
+    cdef Entry *entry = keyspace.live_entry(&key)
+    cdef Hash hash
+    cdef HashIterator iterator
+    cdef HashItem item
+    cdef int64_t deadline, field_ms = 0
+    if entry == NULL:
+        return None
+    cdef int64_t key_ms = max(entry_expire_ms(entry), 0)
+    if entry_type(entry) == TYPE_HASH:
+        hash_load(keyspace.store, &key, entry, &hash)
+        field_ms = earliest_deadline(hash.encoding, hash.value)
+        if 0 < field_ms < hash.now_ms:
+            field_ms = 0
+            memset(&iterator, 0, sizeof(iterator))
+            while hash_next(&hash, &iterator, &item):
+                deadline = hash_deadline(&hash, item.field, item.field_length)
+                if deadline and (not field_ms or deadline < field_ms):
+                    field_ms = deadline
+    return min(key_ms, field_ms) if key_ms and field_ms else key_ms or field_ms

@@ -1,0 +1,75 @@
+"""Lists the keys that some indexes must look at again: all of them, or those of some slots."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from persistence.files.layout import ranges_in
+from protocol.slots import key_slot
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from shards.keyspace.keyspace import Keyspace
+    from shards.modules.search.index.index import Index
+
+PAGE_KEYS: Final = 64
+UNFINISHED: Final = 0.99
+"""The most progress that an unfinished scan reports."""
+
+
+def matching_keys(
+    keyspace: Keyspace, prefixes: tuple[bytes, ...], slots: bytes | None
+) -> Iterator[tuple[int, list[bytes]]]:
+    """Pages of the keys with these prefixes, each with the number of keys that it has passed."""
+    for first, last in ranges_in(slots):
+        cursor = first
+        while True:
+            cursor, keys = keyspace.scan(0, cursor, PAGE_KEYS, first_slot=first, last_slot=last)
+            yield len(keys), [key for key in keys if key.startswith(prefixes)]
+            if not cursor:
+                break
+
+
+class Scan:
+    """Survives any change of the keyspace between its steps.
+
+    `gained` and `lost` have a byte for each slot. Without them, all keys are scanned.
+    """
+
+    def __init__(
+        self,
+        keyspace: Keyspace,
+        indexes: list[Index],
+        gained: bytes | None = None,
+        lost: bytes | None = None,
+    ) -> None:
+        self.indexes = set(indexes)
+        self.page: list[bytes] = []
+        """Keys that were found and not yet indexed."""
+        self._passed = 0
+        self._expected = max(keyspace.size(0), 1)
+        self._pages = self._walk(keyspace, gained, lost)
+
+    def _walk(
+        self, keyspace: Keyspace, gained: bytes | None, lost: bytes | None
+    ) -> Iterator[tuple[int, list[bytes]]]:
+        if lost is not None and any(lost):
+            for index in list(self.indexes):
+                at = 0
+                while index in self.indexes and (keys := index.keys[at : at + PAGE_KEYS]):
+                    at += len(keys)
+                    yield len(keys), [key for key in keys if lost[key_slot(key)]]
+        prefixes = {prefix for index in self.indexes for prefix in index.definition.prefixes}
+        yield from matching_keys(keyspace, tuple(prefixes), gained)
+
+    def advance(self) -> bool:
+        """Fetch the next page, which may be empty. False at the end."""
+        passed, self.page = next(self._pages, (-1, []))
+        self._passed += passed
+        return passed >= 0
+
+    @property
+    def progress(self) -> float:
+        """An estimate from 0 to 1."""
+        return min(self._passed / self._expected, UNFINISHED)
