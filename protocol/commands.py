@@ -151,7 +151,10 @@ def command(
         if F.WRITE in flags:
             raise DeclarationError(f"{name}: a multi-key write needs a strategy (cross=...)")
         cross = Compute()
-    if isinstance(cross, PerKey):
+    if isinstance(cross, PerKey) and specs[0].last_index != -1:
+        if F.WRITE in flags:
+            raise DeclarationError(f"{name}: a PerKey write must end with its keys and values")
+    elif isinstance(cross, PerKey):  # clients could not split the others by these tips
         request, response = Request.MULTI_SHARD, cross.merge
     if isinstance(cross, FanOut):
         place, request = Place.FANOUT, cross.request

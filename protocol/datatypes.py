@@ -29,6 +29,7 @@ DATA_TYPES: Final = (
     DataTypeInfo(3, "zset", "sortedset", "shards.types.registry"),
     DataTypeInfo(4, "hash", "hash", "shards.types.registry"),
     DataTypeInfo(6, "stream", "stream", "shards.types.registry"),
+    DataTypeInfo(8, "ReJSON-RL", "json", "shards.modules.json.datatype", versions=(3, 4)),
     DataTypeInfo(9, "MBbloom--", "bloom", "shards.modules.bloom.datatype", versions=(4,)),
 )
 

@@ -43,10 +43,22 @@ class Response(Enum):
 class PerKey:
     """The keys are independent, so each shard runs the command on its own (MGET, DEL).
 
-    All arguments must be keys or their values. The default merge lists the replies in key order.
+    The arguments are keys or their values. A read may have more after its last key, which every
+    shard gets (JSON.MGET). The default merge lists the replies in key order.
     """
 
     merge: Response = Response.DEFAULT
+
+
+@dataclass(frozen=True, slots=True)
+class Validated:
+    """Like PerKey, but an error about any key prevents all writes (JSON.MSET).
+
+    The reply is OK, or else the first other one of a shard.
+    """
+
+    check: bytes
+    """A read that takes a key with its values, and fails as the command would."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -191,6 +203,7 @@ class Stepwise:
 
 Strategy = (
     PerKey
+    | Validated
     | AllOrNone
     | FirstNonEmpty
     | Move

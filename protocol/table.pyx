@@ -37,6 +37,7 @@ cdef dict CHANNELS = {
 }
 cdef dict STRATEGIES = {
     strategies.PerKey: cross.CROSS_PER_KEY,
+    strategies.Validated: cross.CROSS_PER_KEY,      # once it has succeeded
     strategies.AllOrNone: cross.CROSS_ALL_OR_NONE,
     strategies.FirstNonEmpty: cross.CROSS_FIRST_NON_EMPTY,
     strategies.Move: cross.CROSS_MOVE,

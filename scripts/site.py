@@ -41,6 +41,7 @@ CHAPTERS = {
     "Usage": (
         *("migrating", "newer-commands", "differences", "transactions"),
         *("key-groups", "scripts", "pubsub", "cluster"),
+        "json",
         "bloom",
     ),
     "Administration": (

@@ -5,8 +5,9 @@ from __future__ import annotations
 from shards.commands import native as core
 from shards.lane.handler import NativeLane
 from shards.modules.bloom import filter as bloom
+from shards.modules.json import native as json
 
-LANES = (core, bloom)
+LANES = (core, bloom, json)
 
 
 def register(lane: NativeLane) -> None:

@@ -374,7 +374,7 @@ def test_clients_get_loading_while_the_file_is_loaded(replica, scripted) -> None
 
 @pytest.mark.parametrize(
     ("bad", "reason"),
-    [(("JSON.SET", "k"), "unknown command 'JSON.SET'"), (("SET", "k", 1, "NEW"), "syntax error")],
+    [(("TS.ADD", "k"), "unknown command 'TS.ADD'"), (("SET", "k", 1, "NEW"), "syntax error")],
 )
 def test_a_command_that_is_not_understood_stops_the_link(replica, scripted, bad, reason) -> None:
     scripted.full_sync(rdb_with())

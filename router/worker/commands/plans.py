@@ -13,7 +13,16 @@ from typing import Final
 from protocol.commands import Command, F, Response
 from protocol.errors import NO_SUCH_KEY, SYNTAX, WRONG_TYPE, CommandError, wrong_count
 from protocol.merges import merge
-from protocol.strategies import AllOrNone, Compute, FirstNonEmpty, Move, PerKey, PerStream, Rename
+from protocol.strategies import (
+    AllOrNone,
+    Compute,
+    FirstNonEmpty,
+    Move,
+    PerKey,
+    PerStream,
+    Rename,
+    Validated,
+)
 from router.worker.commands.operands import run_with_copies
 from router.worker.commands.replicated import write_as
 from router.worker.transactions.merge import (
@@ -42,6 +51,8 @@ def run_plan(shards: Shards, command: Command, args: list[bytes]) -> Awaitable[b
     match strategy := command.cross:
         case PerKey():
             return per_key(shards, command, args)
+        case Validated():
+            return validated(shards, command, args, strategy)
         case AllOrNone():
             return all_or_none(shards, command, args, strategy)
         case FirstNonEmpty():
@@ -72,7 +83,9 @@ def split_keys(
 
 
 async def per_key(shards: Shards, command: Command, args: list[bytes]) -> bytes:
-    steps = [(shard, [args[0], *part]) for shard, part in split_keys(shards, command, args)]
+    shared = args[len(args) + 1 + command.keys[0].last_index :]
+    parts = split_keys(shards, command, args)
+    steps = [(shard, [args[0], *part, *shared]) for shard, part in parts]
     replies = await shards.execute(command, steps)
     if command.response is not Response.DEFAULT or first_error(replies):
         return merge(command.response, replies)
@@ -81,6 +94,22 @@ async def per_key(shards: Shards, command: Command, args: list[bytes]) -> bytes:
         values.setdefault(shard, []).extend(items(reply))
     remaining = {shard: iter(some) for shard, some in values.items()}
     return array([next(remaining[shards.of(key)]) for key in shards.keys(command, args)])
+
+
+async def validated(
+    shards: Shards, command: Command, args: list[bytes], strategy: Validated
+) -> bytes:
+    step, positions = command.keys[0].step, shards.positions(command, args)
+    if positions[-1] + step > len(args):
+        raise wrong_count(command.name.encode())
+    checks = [[strategy.check, *args[at : at + step]] for at in positions]
+    if error := first_error(await shards.look_for_commit(shards.keys(command, args), *checks)):
+        return error
+    # A repeated key stays in one command, or its later values would be validated after a change.
+    parts: dict[bytes, list[bytes]] = {}
+    for check in checks:
+        parts.setdefault(check[1], [args[0]]).extend(check[1:])
+    return next((reply for reply in await shards.write(*parts.values()) if reply != OK), OK)
 
 
 async def all_or_none(

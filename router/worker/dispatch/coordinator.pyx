@@ -2,7 +2,8 @@
 
 from collections import deque
 
-from protocol.commands import F, Request, Response
+from protocol.commands import F, Response
+from protocol.strategies import PerKey
 from protocol.errors import LOADING
 
 cimport cython
@@ -184,6 +185,8 @@ cdef class Transaction:
     cdef Buffer request             # as the client sent it
     cdef Span name                  # of a multi-key command, in `request`
     cdef uint32_t key_step
+    cdef Span shared                # the arguments after its last key, which every shard gets
+    cdef uint32_t shared_count
 
     def __dealloc__(self):
         self.trim()
@@ -305,13 +308,15 @@ cdef class Transaction:
                 queue.add(&item.header, self.request.data + item.offset, 0, 0)
                 item = item.next
             return queue
-        reply_header(&queue.raw, c"*", 1 + participant.item_count * self.key_step)
+        reply_header(
+            &queue.raw, c"*", 1 + participant.item_count * self.key_step + self.shared_count)
         reply_bulk(&queue.raw, self.request.data + self.name.offset, self.name.length)
         header = item.header
         header.key_offset += queue.raw.used
         while item != NULL:
             buffer_append(&queue.raw, self.request.data + item.offset, item.header.length)
             item = item.next
+        buffer_append(&queue.raw, self.request.data + self.shared.offset, self.shared.length)
         header.length = queue.raw.used
         buffer_append(&queue.headers, &header, sizeof(header))
         queue.count = 1
@@ -775,7 +780,7 @@ cdef class Coordinator:
             raise MemoryError
         policies = bytearray(batches.table.count)
         for command in batches.table.table:
-            if command.request is Request.MULTI_SHARD and len(command.keys) == 1:
+            if isinstance(command.cross, PerKey) and len(command.keys) == 1:
                 policies[command.id] = POLICIES.get(command.response, POLICY_NONE)
         self.policies = bytes(policies)
 
@@ -808,7 +813,7 @@ cdef class Coordinator:
 
     cdef int begin(self, Session session, const CommandSpec *spec, const char *raw) except -1:
         cdef const Span *span = self.batches.scan.spans
-        cdef uint32_t arguments = self.batches.scan.argc - 1, step = spec.key_step
+        cdef uint32_t arguments = self.batches.scan.argc + spec.key_last, step = spec.key_step
         cdef uint8_t policy = (<const char *>self.policies)[spec.id]
         cdef Item *item
         if spec.strategy == CROSS_FAN_OUT and not spec.flags & FLAG_WRITE:
@@ -836,8 +841,13 @@ cdef class Coordinator:
             span += step
             end = span.offset + span.length + 2
             item.header.length = end - item.offset
+        span = &self.batches.scan.spans[self.batches.scan.argc - 1]
+        transaction.shared.offset = end
+        transaction.shared.length = span.offset + span.length + 2 - end
+        transaction.shared_count = self.batches.scan.argc - 1 - arguments
         return transaction.start(
-            session, raw, end, transaction.items[0].offset + transaction.split(0, None))
+            session, raw, end + transaction.shared.length,
+            transaction.items[0].offset + transaction.split(0, None) + transaction.shared.length)
 
     cdef int begin_exec(self, Session session, CommandQueue queue, uint16_t id) except -1:
         cdef const CommandHeader *header = queue.header(0)

@@ -1,1 +1,204 @@
-"""The JSON.* commands."""
+"""The JSON commands that set, get and delete whole values."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+from protocol.commands import F, Keys, command
+from protocol.errors import SYNTAX, CommandError, wrong_count
+from protocol.reply import Reply
+from protocol.strategies import PerKey, Validated
+from shards.arguments.options import Option, Options, word
+from shards.modules.json import errors, precision, replies, writes
+from shards.modules.json.document import admit_document, open_document, store_document
+from shards.modules.json.operands import GROWS, READS, SHRINKS, Update, optional_path
+from shards.modules.json.path import Path, compile_path
+from shards.modules.json.text import Layout
+from shards.modules.json.values import parse
+
+if TYPE_CHECKING:
+    from shards.lane.context import Context
+
+
+def float_type(argument: bytes) -> bytes:
+    if argument.upper() not in precision.TYPES:
+        raise CommandError(b"ERR invalid FPHA type")
+    return argument.upper()
+
+
+SET_OPTIONS = Options(
+    Option(b"NX", excludes=(b"NX", b"XX")),
+    Option(b"XX", excludes=(b"NX", b"XX")),
+    Option(b"FPHA", float_type),
+)
+
+
+@command("JSON.SET", arity=-4, **GROWS)
+def set_(ctx: Context, args: list[bytes], reply: Reply) -> None:
+    """Replace the values at a path, or add a member. O(path + values)"""
+    options = SET_OPTIONS.parse(args, 4)
+    path, value = compile_path(args[2]), parse(args[3])
+    if b"FPHA" in options:
+        precision.narrow_arrays(value, options.pop(b"FPHA"))
+    document = open_document(ctx, args[1], write=True)
+    addresses = writes.plan_set(ctx, document, path, value, next(iter(options), b""))
+    if not addresses:
+        reply.null()
+        return
+    writes.apply_set(ctx, args[1], document, addresses, value)
+    ctx.changed(args[1], b"json.set")
+    reply.ok()
+
+
+def validate_triplets(ctx: Context, args: list[bytes]) -> list[tuple[bytes, Path, Any]]:
+    """Parse JSON.MSET's arguments, and check each triplet against the keys as they are now."""
+    if len(args) % 3 != 1:
+        raise wrong_count(args[0])
+    triplets = []
+    for at in range(1, len(args), 3):
+        document = open_document(ctx, args[at], write=args[0].upper() == b"JSON.MSET")
+        path, value = compile_path(args[at + 1]), parse(args[at + 2])
+        writes.plan_set(ctx, document, path, value)
+        triplets.append((args[at], path, value))
+    return triplets
+
+
+@command(
+    "SHARDIS.JSONCHECK",
+    arity=-4,
+    flags=F.READONLY | F.INTERNAL,
+    keys=Keys(1, -1, 3, flags="RO"),
+    group="internal",
+)
+def check_triplets(ctx: Context, args: list[bytes], reply: Reply) -> None:
+    """Return the error that JSON.MSET would, or OK."""
+    validate_triplets(ctx, args)
+    reply.ok()
+
+
+@command(
+    "JSON.MSET",
+    arity=-4,
+    cross=Validated(check=b"SHARDIS.JSONCHECK"),
+    **{**GROWS, "keys": Keys(1, -1, 3, flags="RW access update")},
+)
+def mset(ctx: Context, args: list[bytes], reply: Reply) -> None:
+    """Set several values, or after an error none. Null if one had no place to go. O(values)"""
+    is_complete = True
+    for key, path, value in validate_triplets(ctx, args):
+        document = open_document(ctx, key, write=True)
+        try:
+            addresses = writes.plan_set(ctx, document, path, value)
+        except CommandError:  # an earlier triplet has changed the same key
+            addresses = []
+        writes.apply_set(ctx, key, document, addresses, value)
+        ctx.changed(key, b"json.mset", bool(addresses))
+        is_complete &= bool(addresses)
+    if is_complete:
+        reply.ok()
+    else:
+        reply.null()
+
+
+@command("JSON.MERGE", arity=-4, **GROWS)
+def merge(ctx: Context, args: list[bytes], reply: Reply) -> None:
+    """Apply a merge patch to the values at a path. O(path + patch)"""
+    if len(args) > 4:
+        raise CommandError(SYNTAX)
+    path, patch = compile_path(args[2]), parse(args[3])
+    document = open_document(ctx, args[1], write=True)
+    addresses = writes.targets(document, path)
+    if not addresses:
+        reply.null()
+        return
+    if document is None:
+        admit_document(ctx, patch)
+        store_document(ctx, args[1], patch)
+    else:
+        writes.merge(document, addresses, patch)
+    ctx.changed(args[1], b"json.merge")
+    reply.ok()
+
+
+@command("JSON.GET", arity=-2, **READS)
+def get(ctx: Context, args: list[bytes], reply: Reply) -> None:
+    """Return the values at some paths as JSON text. O(paths + reply)"""
+    whitespace = {b"INDENT": b"", b"NEWLINE": b"", b"SPACE": b""}
+    paths: dict[bytes, Path] = {}
+    rest = iter(args[2:])
+    for argument in rest:
+        keyword = word(argument)
+        if keyword in whitespace:
+            if (text := next(rest, None)) is None:
+                raise wrong_count(args[0])
+            whitespace[keyword] = text
+        elif keyword == b"FORMAT":
+            raise CommandError(b"ERR the FORMAT option of JSON.GET is not supported")
+        elif keyword != b"NOESCAPE":
+            paths[argument] = compile_path(argument)
+    document = open_document(ctx, args[1])
+    if document is None:
+        reply.null()
+        return
+    layout = Layout(*whitespace.values()) if any(whitespace.values()) else None
+    text = document.format(paths or {b".": compile_path(b".")}, layout)
+    if text is None:
+        raise CommandError(errors.NO_PATH)
+    reply.bulk(text)
+
+
+@command(
+    "JSON.MGET",
+    arity=-3,
+    cross=PerKey(),
+    **{**READS, "keys": Keys(1, -2, flags="RO access")},
+)
+def mget(ctx: Context, args: list[bytes], reply: Reply) -> None:
+    """Return the values at one path in several keys. O(keys * path + reply)"""
+    paths = {args[-1]: compile_path(args[-1])}
+    texts: list[bytes | None] = []
+
+    def fetch(key: bytes) -> int:
+        try:
+            document = open_document(ctx, key)
+        except CommandError:  # like MGET, it passes over other types
+            document = None
+        texts.append(None if document is None else document.format(paths, None))
+        return len(texts[-1] or b"")
+
+    replies.check_size(map(fetch, args[1:-1]))
+    replies.write(reply, texts)
+
+
+@command("JSON.DEL", arity=-2, **SHRINKS)
+@command("JSON.FORGET", arity=-2, **SHRINKS)
+def delete(ctx: Context, args: list[bytes], reply: Reply) -> None:
+    """Delete the values at a path, and the key if that empties it. O(path + values)"""
+    path = optional_path(args)
+    document = open_document(ctx, args[1], write=True)
+    count = 0
+    if document is not None and not path.steps:
+        count = ctx.delete(args[1])
+    elif document is not None:
+        count = writes.delete(document, (match.address for match in document.select(path)))
+        if count and (root := document.at(())) is not None and root.length == 0:
+            ctx.delete(args[1])
+    ctx.changed(args[1], b"json.del", bool(count))
+    reply.integer(count)
+
+
+@command("JSON.CLEAR", arity=-2, **SHRINKS)
+def clear(ctx: Context, args: list[bytes], reply: Reply) -> None:
+    """Empty the arrays and objects at a path, and zero the numbers. O(path + values)"""
+    blanks = {b"array": [], b"object": {}, b"integer": 0, b"number": 0}
+    update = Update(ctx, args[1], optional_path(args), blanks, b"")
+    changes = {
+        address: blanks[match.type]
+        for address, match in update.matches.items()
+        if match.length or match.value()
+    }
+    addresses = writes.outermost(changes)
+    for address in addresses:
+        update.document.put(address, changes[address])
+    ctx.changed(args[1], b"json.clear", bool(addresses))
+    reply.integer(len(addresses))

@@ -1,0 +1,29 @@
+"""The limits on documents, paths and replies; docs/json.md lists them."""
+
+from typing import Final
+
+DEPTH_MAX: Final = 128
+"""Nested arrays and objects in a document."""
+VALUE_BYTES: Final = 8
+DOCUMENT_BYTES_MAX: Final = 256 << 20
+"""A document's size: VALUE_BYTES per value and per name, plus the text of its strings and names.
+
+Unlike its memory usage, this is the same for all copies of a document.
+"""
+TEXT_BYTES_MAX: Final = 256 << 20
+"""A JSON argument."""
+
+# What another server has accepted must load and replicate, so only these apply to it.
+LOADED_DEPTH_MAX: Final = 512
+LOADED_BYTES_MAX: Final = 2 << 30
+
+PATH_BYTES_MAX: Final = 64 << 10
+FILTER_DEPTH_MAX: Final = 32
+"""Nested filters, parentheses and negations."""
+PATH_STEPS_BASE: Final = 1_000_000
+PATH_STEPS_PER_VALUE: Final = 16
+"""A command's paths may take the base number of steps, and so many per 8 bytes of the document."""
+REGEX_BYTES_MAX: Final = 1 << 20
+"""The memory of a compiled pattern."""
+
+REPLY_BYTES_MAX: Final = 512 << 20

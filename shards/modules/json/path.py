@@ -1,0 +1,275 @@
+"""Compiles JSONPath (`$.a[0]`) and legacy paths (`.a[0]`, `a`) into steps.
+
+The dialect is Redis's, which predates RFC 9535. selection.pyx evaluates the steps.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable
+from functools import lru_cache
+from typing import Any, Final, NamedTuple, NoReturn
+
+from protocol.errors import CommandError
+from shards.modules.json import errors, limits
+
+CACHED_PATHS: Final = 1024
+CACHED_PATH_BYTES_MAX: Final = 256
+INDEX_MAX: Final = 1 << 62  # larger numbers are clamped, which selects the same elements
+
+
+class Slice(NamedTuple):
+    start: int | None
+    stop: int | None
+    step: int
+
+
+class Wildcard(NamedTuple):
+    """Selects all children."""
+
+
+class Descent(NamedTuple):
+    """Selects the value and all arrays and objects below it, for the next step."""
+
+
+class Union(NamedTuple):
+    selectors: tuple[Step, ...]
+
+
+class Filter(NamedTuple):
+    """Selects the children that meet a condition."""
+
+    condition: Condition
+
+
+class Query(NamedTuple):
+    """A path in a filter. As a condition, it holds if it matches anything."""
+
+    is_absolute: bool
+    steps: tuple[Step, ...]
+
+
+class Comparison(NamedTuple):
+    operator: str
+    left: Any  # a Query or a literal
+    right: Any
+
+
+class Not(NamedTuple):
+    condition: Condition
+
+
+class AllOf(NamedTuple):
+    conditions: tuple[Condition, ...]
+
+
+class AnyOf(NamedTuple):
+    conditions: tuple[Condition, ...]
+
+
+Step = str | int | Slice | Wildcard | Descent | Union | Filter
+Condition = Query | Comparison | Not | AllOf | AnyOf
+
+
+class Path(NamedTuple):
+    steps: tuple[Step, ...]
+    is_legacy: bool
+    is_definite: bool
+    """All steps are names or indexes, so it has at most one match."""
+
+
+SPACE: Final = re.compile(r"[ \t\r\n]*")
+NAME: Final = re.compile(r"""[^.\[\]()*,'" \t\r\n]+""")
+NAME_IN_FILTER: Final = re.compile(r"""[^.\[\]()*,'" \t\r\n=!<>&|]+""")
+STRING: Final = re.compile(r""""(?:[^"\\]|\\.)*+"|'(?:[^'\\]|\\.)*+'""", re.DOTALL)
+ESCAPE: Final = re.compile(r"\\(?:u([0-9a-fA-F]{4})|(.))", re.DOTALL)
+ESCAPED: Final = dict(zip("bfnrt/\\\"'", "\b\f\n\r\t/\\\"'", strict=True))
+INTEGER: Final = re.compile(r"-?[0-9]{1,20}")
+NUMBER: Final = re.compile(r"-?[0-9]+(?:\.[0-9]+)?(?:[eE][-+]?[0-9]+)?")
+OPERATOR: Final = re.compile(r"==|!=|<=|>=|=~|<|>")
+WORDS: Final = {"true": True, "false": False, "null": None}
+
+
+def compile_path(text: bytes) -> Path:
+    """Raises CommandError."""
+    return (_compile_cached if len(text) <= CACHED_PATH_BYTES_MAX else _compile)(text)
+
+
+def _compile(raw: bytes) -> Path:
+    if len(raw) > limits.PATH_BYTES_MAX:
+        raise CommandError(errors.PATH_TOO_LONG)
+    try:
+        text = raw.decode()
+    except UnicodeDecodeError as error:
+        raise _syntax_error(error.start, "UTF-8") from None
+    is_legacy = text[:2] not in ("$", "$.", "$[")
+    if text == ".":
+        return Path((), True, True)
+    if is_legacy:
+        text = ("$" if text.startswith(".") else "$.") + text
+    parser = _Parser(text)
+    steps = parser.steps(NAME)
+    parser.skip_space()
+    if parser.at < len(text):
+        parser.fail("'.', '[' or the end of the path")
+    return Path(steps, is_legacy, all(isinstance(step, str | int) for step in steps))
+
+
+_compile_cached: Final = lru_cache(CACHED_PATHS)(_compile)
+
+
+def _syntax_error(position: int, expected: str) -> CommandError:
+    return CommandError(f"Error occurred at position {position}, expected {expected}".encode())
+
+
+def _unescape(found: re.Match[str]) -> str:
+    # An unknown escape is kept, so that a regular expression can have a plain \d.
+    return chr(int(found[1], 16)) if found[1] else ESCAPED.get(found[2], found[0])
+
+
+class _Parser:
+    """A recursive descent parser that starts after the `$`."""
+
+    def __init__(self, text: str) -> None:
+        self.text = text
+        self.at = 1
+        self.depth = 0
+
+    def fail(self, expected: str) -> NoReturn:
+        raise _syntax_error(self.at + 1, expected)
+
+    def scan(self, pattern: re.Pattern[str]) -> str | None:
+        found = pattern.match(self.text, self.at)
+        if found is None:
+            return None
+        self.at = found.end()
+        return found[0]
+
+    def skip_space(self) -> None:
+        self.scan(SPACE)
+
+    def take(self, token: str) -> bool:
+        """Consume a token, and the whitespace before it."""
+        self.skip_space()
+        if not self.text.startswith(token, self.at):
+            return False
+        self.at += len(token)
+        return True
+
+    def expect(self, token: str) -> None:
+        if not self.take(token):
+            self.fail(f"'{token}'")
+
+    def steps(self, names: re.Pattern[str]) -> tuple[Step, ...]:
+        steps: list[Step] = []
+        while True:
+            if self.take(".."):
+                steps += [Descent(), self.after_dot(names)]
+            elif self.take("."):
+                steps.append(self.after_dot(names))
+            elif self.take("["):
+                steps.append(self.brackets())
+            else:
+                return tuple(steps)
+
+    def after_dot(self, names: re.Pattern[str]) -> Step:
+        if (name := self.scan(names)) is not None:
+            return name
+        if self.take("["):
+            return self.brackets()
+        if not self.take("*"):
+            self.fail("a name, '*' or '['")
+        return Wildcard()
+
+    def brackets(self) -> Step:
+        selectors = [self.selector()]
+        while self.take(","):
+            selectors.append(self.selector())
+        self.expect("]")
+        return selectors[0] if len(selectors) == 1 else Union(tuple(selectors))
+
+    def selector(self) -> Step:
+        if self.take("*"):
+            return Wildcard()
+        if self.take("?"):
+            return Filter(self.nested(self.any_of))
+        if (name := self.string()) is not None:
+            return name
+        start = self.integer()
+        if not self.take(":"):
+            if start is None:
+                self.fail("a string, an index, a slice, '*' or a filter")
+            return start
+        stop = self.integer()
+        step = self.integer() if self.take(":") else None
+        if step is not None and step < 1:
+            self.fail("a positive step")
+        return Slice(start, stop, step or 1)
+
+    def integer(self) -> int | None:
+        self.skip_space()
+        digits = self.scan(INTEGER)
+        return None if digits is None else max(-INDEX_MAX, min(int(digits), INDEX_MAX))
+
+    def string(self) -> str | None:
+        quoted = self.scan(STRING)
+        if quoted is None:
+            return None
+        try:
+            text = ESCAPE.sub(_unescape, quoted[1:-1])
+            return text.encode("utf-16", "surrogatepass").decode("utf-16")
+        except UnicodeDecodeError:
+            self.fail("a complete surrogate pair")
+
+    def nested(self, rule: Callable[[], Condition]) -> Condition:
+        self.depth += 1
+        if self.depth > limits.FILTER_DEPTH_MAX:
+            raise CommandError(errors.FILTER_TOO_DEEP)
+        condition = rule()
+        self.depth -= 1
+        return condition
+
+    def any_of(self) -> Condition:
+        conditions = [self.all_of()]
+        while self.take("||"):
+            conditions.append(self.all_of())
+        return conditions[0] if len(conditions) == 1 else AnyOf(tuple(conditions))
+
+    def all_of(self) -> Condition:
+        conditions = [self.condition()]
+        while self.take("&&"):
+            conditions.append(self.condition())
+        return conditions[0] if len(conditions) == 1 else AllOf(tuple(conditions))
+
+    def condition(self) -> Condition:
+        if self.take("!"):
+            return Not(self.nested(self.condition))
+        if self.take("("):
+            condition = self.nested(self.any_of)
+            self.expect(")")
+            return condition
+        left = self.operand()
+        self.skip_space()
+        if (operator := self.scan(OPERATOR)) is not None:
+            return Comparison(operator, left, self.operand())
+        if not isinstance(left, Query):
+            self.fail("a comparison operator")
+        return left
+
+    def operand(self) -> Any:
+        if self.take("@"):
+            return Query(False, self.steps(NAME_IN_FILTER))
+        if self.take("$"):
+            return Query(True, self.steps(NAME_IN_FILTER))
+        if (text := self.string()) is not None:
+            return text
+        if (digits := self.scan(NUMBER)) is not None:
+            if INTEGER.fullmatch(digits) and -(1 << 63) <= int(digits) < 1 << 64:
+                return int(digits)
+            if abs(float(digits)) == float("inf"):
+                self.fail("a finite number")
+            return float(digits)
+        for word, value in WORDS.items():
+            if self.take(word):
+                return value
+        self.fail("'@', '$' or a literal")

@@ -1,0 +1,27 @@
+"""The regular expressions of filters. RE2 matches in linear time, so none can hang a shard."""
+
+from __future__ import annotations
+
+from functools import lru_cache
+from typing import Any, Final
+
+from shards.modules.json import limits
+
+CACHED_PATTERNS: Final = 16
+
+
+@lru_cache(CACHED_PATTERNS)
+def compile_pattern(pattern: str) -> Any:
+    """The RE2 object; None if the pattern is invalid or too large, and so matches nothing."""
+    import re2
+
+    options = re2.Options()
+    options.max_mem = limits.REGEX_BYTES_MAX
+    options.log_errors = False
+    options.never_capture = True
+    try:
+        return re2.compile(pattern, options)
+    except re2.error:
+        return None
+    finally:
+        re2.purge()  # its own cache holds far more patterns

@@ -1,0 +1,58 @@
+"""Narrow floating-point types, for JSON.SET's FPHA option and for typed arrays in RDB files.
+
+Numbers are always stored as doubles. A narrow one becomes the double with the fewest digits that
+rounds back to it as a float32, so 1.1 still reads as 1.1.
+"""
+
+from __future__ import annotations
+
+import struct
+from typing import Any, Final
+
+from protocol.errors import CommandError
+from shards.modules.json import errors
+
+TYPES: Final = (b"FP16", b"BF16", b"FP32", b"FP64")
+FLOAT16: Final = struct.Struct("<e")
+FLOAT32: Final = struct.Struct("<f")
+BITS32: Final = struct.Struct("<I")
+BFLOAT16_OVERFLOW: Final = 0x7F80
+
+
+def shortest_float32(number: float) -> float:
+    """Raises OverflowError."""
+    packed = FLOAT32.pack(number)
+    (number,) = FLOAT32.unpack(packed)
+    for digits in (6, 7, 8):
+        short = float(f"{number:.{digits}g}")
+        if FLOAT32.pack(short) == packed:
+            return short
+    return float(f"{number:.9g}")
+
+
+def _round(number: float, type_name: bytes) -> float:
+    if type_name == b"FP64":
+        return number
+    if type_name == b"FP16":
+        (number,) = FLOAT16.unpack(FLOAT16.pack(number))
+    elif type_name == b"BF16":
+        (bits,) = BITS32.unpack(FLOAT32.pack(number))
+        bits = (bits + 0x7FFF + (bits >> 16 & 1)) >> 16  # to nearest, ties to even
+        if bits & 0x7FFF >= BFLOAT16_OVERFLOW:
+            raise OverflowError
+        (number,) = FLOAT32.unpack(BITS32.pack(bits << 16))
+    return shortest_float32(number)
+
+
+def narrow_arrays(value: Any, type_name: bytes) -> None:
+    """Round, in place, every array that has only numbers and at least one float."""
+    if not isinstance(value, list | dict):
+        return
+    if isinstance(value, list) and {type(element) for element in value} - {int} == {float}:
+        try:
+            value[:] = [_round(float(number), type_name) for number in value]
+        except OverflowError:
+            raise CommandError(errors.OUT_OF_RANGE % type_name.replace(b"FP", b"F")) from None
+        return
+    for child in value.values() if isinstance(value, dict) else value:
+        narrow_arrays(child, type_name)

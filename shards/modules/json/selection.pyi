@@ -1,0 +1,31 @@
+from typing import Any, TypeAlias, final
+
+Address: TypeAlias = tuple[str | int, ...]
+
+@final
+class Match:
+    """A value in a document. It must not be used after the document has changed."""
+
+    @property
+    def type(self) -> bytes:
+        """As JSON.TYPE names it. O(1)"""
+    @property
+    def length(self) -> int:
+        """Elements, members, or the bytes of a string. O(1)"""
+    @property
+    def address(self) -> Address:
+        """The names and indexes that lead to it. O(depth)"""
+    def value(self) -> Any:
+        """O(n)"""
+    def text(self) -> bytes:
+        """O(n)"""
+    def size(self) -> int:
+        """As limits.py defines it. O(n)"""
+    def memory(self) -> int:
+        """O(n)"""
+    def names(self) -> list[bytes]:
+        """O(members)"""
+    def child(self, part: str | int) -> Match | None:
+        """O(1)"""
+    def index(self, value: Any, start: int, stop: int) -> int:
+        """The first element in the range that equals the value, or -1. O(n)"""

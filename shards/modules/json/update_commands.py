@@ -1,0 +1,177 @@
+"""The JSON commands that change numbers, strings, booleans and arrays in place."""
+
+from __future__ import annotations
+
+import math
+import operator
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any, Final
+
+from protocol.commands import command
+from protocol.errors import CommandError
+from protocol.reply import Reply
+from shards.arguments.options import INT64_MAX, INT64_MIN, int64
+from shards.modules.json import errors, replies
+from shards.modules.json.operands import GROWS, SHRINKS, Update, optional_path
+from shards.modules.json.path import compile_path
+from shards.modules.json.text import format_numbers
+from shards.modules.json.values import parse
+
+if TYPE_CHECKING:
+    from shards.lane.context import Context
+
+ARRAYS: Final = (b"array",)
+
+
+def power(base: float, exponent: float) -> float:
+    if isinstance(base, float):
+        return math.pow(base, exponent)
+    if not 0 <= exponent < (1 << 32 if abs(base) <= 1 else 64):
+        raise CommandError(errors.OVERFLOW)
+    return int(base**exponent)
+
+
+OPERATIONS: Final[dict[bytes, Callable[[Any, Any], float]]] = {
+    b"json.numincrby": operator.add,
+    b"json.nummultby": operator.mul,
+    b"json.numpowby": power,
+}
+
+
+def calculate(operation: Callable[[Any, Any], float], left: float, right: float) -> float:
+    """In 64-bit integers if both fit them, and otherwise in doubles."""
+    if type(left) is int and type(right) is int and max(left, right) <= INT64_MAX:
+        result = operation(left, right)
+        if not INT64_MIN <= result <= INT64_MAX:
+            raise CommandError(errors.OVERFLOW)
+        return result
+    try:
+        result = operation(float(left), float(right))
+    except (OverflowError, ValueError):
+        result = math.nan
+    if not math.isfinite(result):
+        raise CommandError(errors.NOT_FINITE)
+    return result
+
+
+@command("JSON.NUMINCRBY", arity=4, **SHRINKS)
+@command("JSON.NUMMULTBY", arity=4, **SHRINKS)
+@command("JSON.NUMPOWBY", arity=4, **SHRINKS)
+def arithmetic(ctx: Context, args: list[bytes], reply: Reply) -> None:
+    """Add to, multiply or exponentiate the numbers at a path. O(path)"""
+    name, path = args[0].lower(), compile_path(args[2])
+    error = errors.NO_NUMBER if reply.resp == 2 else b""
+    update = Update(ctx, args[1], path, (b"integer", b"number"), error)
+    operand = parse(args[3], b"ERR ") if update.matches else 0
+    if type(operand) not in (int, float):
+        raise CommandError(errors.BAD_NUMBER)
+    results = {
+        address: calculate(OPERATIONS[name], match.value(), operand)
+        for address, match in update.matches.items()
+    }
+    for address, result in results.items():
+        update.document.put(address, result)
+    ctx.changed(args[1], name, bool(results))
+    if reply.resp == 3:
+        replies.write(reply, update.per_match(results))
+    elif path.is_legacy:
+        reply.bulk(format_numbers([update.last(results)]))
+    else:
+        reply.bulk(b"[%b]" % format_numbers(update.per_match(results)))
+
+
+@command("JSON.TOGGLE", arity=3, **SHRINKS)
+def toggle(ctx: Context, args: list[bytes], reply: Reply) -> None:
+    """Negate the booleans at a path. O(path)"""
+    update = Update(ctx, args[1], compile_path(args[2]), (b"boolean",), errors.NO_BOOLEAN)
+    results = {address: not match.value() for address, match in update.matches.items()}
+    for address, result in results.items():
+        update.document.put(address, result)
+    ctx.changed(args[1], b"json.toggle", bool(results))
+    if update.path.is_legacy:
+        reply.bulk(b"true" if update.last(results) else b"false")
+    else:
+        update.answer(reply, results)
+
+
+@command("JSON.STRAPPEND", arity=-3, **GROWS)
+def strappend(ctx: Context, args: list[bytes], reply: Reply) -> None:
+    """Append to the strings at a path. O(path + strings)"""
+    update = Update(ctx, args[1], optional_path(args[:-1]), (b"string",), errors.NO_STRING)
+    suffix = parse(args[-1], b"ERR ") if update.matches else ""
+    if not isinstance(suffix, str):
+        raise CommandError(errors.EXPECTED % b"string")
+    update.document.admit((address, suffix) for address in update.matches)
+    added = len(suffix.encode())
+    lengths = {address: match.length + added for address, match in update.matches.items()}
+    results = {address: match.value() + suffix for address, match in update.matches.items()}
+    for address, result in results.items():
+        update.document.put(address, result)
+    ctx.changed(args[1], b"json.strappend", bool(results))
+    update.answer(reply, lengths)
+
+
+def insert(
+    ctx: Context, args: list[bytes], reply: Reply, index: int | None, texts: list[bytes]
+) -> None:
+    path, values = compile_path(args[2]), [parse(text) for text in texts]
+    update = Update(ctx, args[1], path, ARRAYS, errors.NO_ARRAY)
+    lengths = {address: match.length for address, match in update.matches.items()}
+    if index is not None and any(abs(index) > length for length in lengths.values()):
+        raise CommandError(errors.INDEX_OUT_OF_BOUNDS)
+    update.document.admit((address, values) for address in lengths)
+    for address in update.addresses():
+        at = lengths[address] if index is None else index + lengths[address] * (index < 0)
+        update.document.insert_elements(address, at, values)
+        lengths[address] += len(values)
+    ctx.changed(args[1], args[0].lower(), bool(lengths))
+    update.answer(reply, lengths)
+
+
+@command("JSON.ARRAPPEND", arity=-4, **GROWS)
+def arrappend(ctx: Context, args: list[bytes], reply: Reply) -> None:
+    """Append to the arrays at a path. O(path + values)"""
+    insert(ctx, args, reply, None, args[3:])
+
+
+@command("JSON.ARRINSERT", arity=-5, **GROWS)
+def arrinsert(ctx: Context, args: list[bytes], reply: Reply) -> None:
+    """Insert into the arrays at a path. O(path + values + elements after the index)"""
+    insert(ctx, args, reply, int64(args[3], errors.BAD_INTEGER), args[4:])
+
+
+@command("JSON.ARRPOP", arity=-2, **SHRINKS)
+def arrpop(ctx: Context, args: list[bytes], reply: Reply) -> None:
+    """Remove an element from the arrays at a path. O(path + value + elements after it)"""
+    path = optional_path(args, extra=1)
+    index = int64(args[3], errors.BAD_INTEGER) if len(args) > 3 else -1
+    update = Update(ctx, args[1], path, ARRAYS, errors.NO_ARRAY)
+    indexes = {
+        address: max(0, min(index + match.length * (index < 0), match.length - 1))
+        for address, match in update.matches.items()
+    }
+    popped = {address: match.child(indexes[address]) for address, match in update.matches.items()}
+    replies.check_size(element.size() for element in update.per_match(popped) if element)
+    texts = {address: element and element.text() for address, element in popped.items()}
+    for address in update.addresses():
+        if texts[address] is not None:
+            update.document.remove_elements(address, [indexes[address]])
+    ctx.changed(args[1], b"json.arrpop", any(texts.values()))
+    update.answer(reply, texts)
+
+
+@command("JSON.ARRTRIM", arity=5, **SHRINKS)
+def arrtrim(ctx: Context, args: list[bytes], reply: Reply) -> None:
+    """Keep only a range of the arrays at a path. O(path + removed values + elements that shift)"""
+    path = compile_path(args[2])
+    start, stop = (int64(argument, errors.BAD_INTEGER) for argument in args[3:])
+    update = Update(ctx, args[1], path, ARRAYS, errors.NO_ARRAY)
+    lengths = {address: match.length for address, match in update.matches.items()}
+    for address in update.addresses():
+        length = lengths[address]
+        first, last = (max(0, index + length) if index < 0 else index for index in (start, stop))
+        kept = range(length)[first : last + 1] or range(0)
+        update.document.remove_elements(address, [*range(kept.start), *range(kept.stop, length)])
+        lengths[address] = len(kept)
+    ctx.changed(args[1], b"json.arrtrim", bool(lengths))
+    update.answer(reply, lengths)

@@ -1,0 +1,125 @@
+"""Writes that may touch many places of a document: set, merge and delete.
+
+All checks come before the first change. Changes are made from the deepest address up, so that
+none moves a place that is still to be changed.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import TYPE_CHECKING, Any
+
+from protocol.errors import CommandError
+from shards.modules.json import errors
+from shards.modules.json.document import admit_document, store_document
+
+if TYPE_CHECKING:
+    from shards.lane.context import Context
+    from shards.modules.json.document import Document
+    from shards.modules.json.path import Path
+    from shards.modules.json.selection import Address, Match
+
+
+def deepest_first(addresses: Iterable[Address]) -> list[Address]:
+    return sorted(addresses, key=len, reverse=True)
+
+
+def outermost(addresses: Iterable[Address]) -> list[Address]:
+    """The distinct addresses that are not inside another one."""
+    distinct = dict.fromkeys(addresses)
+    depths = {len(address) for address in distinct}
+    if len(depths) == 1:
+        return list(distinct)
+    return [
+        address
+        for address in distinct
+        if not any(address[:depth] in distinct for depth in depths if depth < len(address))
+    ]
+
+
+def targets(document: Document | None, path: Path, condition: bytes = b"") -> list[Address]:
+    """The distinct places that a path sets: its matches, or else one new member.
+
+    `condition` is NX, XX or empty.
+    """
+    if document is None:
+        if path.steps:
+            raise CommandError(errors.NOT_AT_ROOT)
+        return [] if condition == b"XX" else [()]
+    if matches := document.select(path):
+        return [] if condition == b"NX" else list({match.address: None for match in matches})
+    if condition == b"XX":
+        return []
+    if not path.is_definite:
+        raise CommandError(errors.NOT_STATIC)
+    name = path.steps[-1]
+    if not isinstance(name, str):
+        raise CommandError(errors.INDEX_OUT_OF_RANGE)
+    parents = document.select(path._replace(steps=path.steps[:-1]))
+    return [(*parent.address, name) for parent in parents if parent.type == b"object"]
+
+
+def plan_set(
+    ctx: Context, document: Document | None, path: Path, value: Any, condition: bytes = b""
+) -> list[Address]:
+    """Where a value is to be set. Raises CommandError if it cannot be."""
+    addresses = outermost(targets(document, path, condition))
+    if document is None or addresses == [()]:
+        admit_document(ctx, value)
+    else:
+        document.admit((address, value) for address in addresses)
+    return addresses
+
+
+def apply_set(
+    ctx: Context, key: bytes, document: Document | None, addresses: list[Address], value: Any
+) -> None:
+    for address in addresses:
+        if document is None or not address:
+            store_document(ctx, key, value)
+        else:
+            document.put(address, value)
+
+
+def merge(document: Document, addresses: list[Address], patch: Any) -> None:
+    """Apply a merge patch (RFC 7386). As in Redis, a new member gets the patch as it is."""
+    document.admit((address, patch) for address in addresses)
+    for address in deepest_first(addresses):
+        target = document.at(address)
+        if target is None:
+            document.put(address, patch)
+        else:
+            _merge_into(document, address, target, patch)
+
+
+def _merge_into(document: Document, address: Address, target: Match | None, patch: Any) -> None:
+    if not isinstance(patch, dict) or target is None or target.type != b"object":
+        document.put(address, _without_nulls(patch))
+        return
+    for name, value in patch.items():
+        member = (*address, name)
+        current = document.at(member)
+        if value is not None:
+            _merge_into(document, member, current, value)
+        elif current is not None:
+            document.remove_member(member)
+
+
+def _without_nulls(patch: Any) -> Any:
+    if not isinstance(patch, dict):
+        return patch
+    return {name: _without_nulls(value) for name, value in patch.items() if value is not None}
+
+
+def delete(document: Document, addresses: Iterable[Address]) -> int:
+    """Remove values other than the root. Those inside another one are not counted."""
+    doomed = outermost(addresses)
+    indexes: dict[Address, list[int]] = {}
+    for address in doomed:
+        if isinstance(address[-1], str):
+            document.remove_member(address)
+        else:
+            indexes.setdefault(address[:-1], []).append(address[-1])
+    for array in deepest_first(indexes):
+        document.remove_elements(array, sorted(indexes[array]))
+    return len(doomed)
