@@ -1,0 +1,1 @@
+"""The query language, and how a shard evaluates and ranks a query."""

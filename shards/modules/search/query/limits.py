@@ -1,0 +1,44 @@
+"""Limits on the size and cost of a query, and the clock that stops one."""
+
+from __future__ import annotations
+
+import math
+from time import monotonic
+
+from protocol.errors import CommandError
+
+QUERY_BYTES_MAX = 1 << 20
+QUERY_DEPTH_MAX = 64
+QUERY_TERMS_MAX = 32_768
+"""Clauses, words and tags together."""
+TEXT_TERMS_MAX = 1024
+"""Full-text terms cost more than the others, because each is scored."""
+PATTERN_BYTES_MAX = 512
+EXPANSIONS_MAX = 100_000
+"""Words or tags that one pattern matches in one field of one shard."""
+WEIGHT_MAX = 1e6
+RESULTS_MAX = 1_000_000
+"""Of LIMIT's offset plus count, and of KNN's count."""
+RETURNED_FIELDS_MAX = 4096
+RESULT_BYTES_MAX = 256 << 20
+"""Of the content that one shard returns for one query."""
+DEFAULT_TIMEOUT_MS = 5000
+
+TIMED_OUT = b"ERR Timeout limit was reached"
+
+
+def exceeded(what: str, limit: int) -> CommandError:
+    """The error for a query that is over a limit."""
+    return CommandError(f"ERR query exceeds the limit of {limit} {what}".encode())
+
+
+class Deadline:
+    """Long loops call `check` between bounded steps. A timeout of 0 never expires."""
+
+    def __init__(self, timeout_ms: int) -> None:
+        self.at = monotonic() + timeout_ms / 1000 if timeout_ms else math.inf
+
+    def check(self) -> None:
+        """Raise CommandError if the time is up."""
+        if monotonic() > self.at:
+            raise CommandError(TIMED_OUT)

@@ -1,0 +1,136 @@
+"""The syntax tree of a query. Parameters are already substituted and escapes removed."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+
+@dataclass(slots=True, kw_only=True)
+class Node:
+    """Any clause."""
+
+    weight: float = 1.0
+
+
+@dataclass(slots=True)
+class Everything(Node):
+    """`*`"""
+
+
+@dataclass(frozen=True, slots=True)
+class Pattern:
+    """A prefix, suffix, infix or wildcard pattern.
+
+    `segments` are the parts between asterisks. Each is a list of the literals between the
+    pattern's question marks.
+    """
+
+    segments: list[list[bytes]]
+
+
+@dataclass(frozen=True, slots=True)
+class Fuzzy:
+    """The words within a Levenshtein distance."""
+
+    word: bytes
+    distance: int
+
+
+@dataclass(slots=True)
+class Term(Node):
+    """One word of a full-text query, or the words that match a pattern."""
+
+    text: bytes | Pattern | Fuzzy
+    fields: tuple[bytes, ...] | None
+    """None stands for all TEXT fields."""
+    verbatim: bool = False
+
+
+@dataclass(slots=True)
+class Intersection(Node):
+    """All children must match. A phrase is one of these too."""
+
+    children: list[Node]
+    slop: int | None = None
+    in_order: bool | None = None
+    phrase: bool = False
+
+
+@dataclass(slots=True)
+class Union(Node):
+    """Any child may match."""
+
+    children: list[Node]
+
+
+@dataclass(slots=True)
+class Negation(Node):
+    """`-child`"""
+
+    child: Node
+
+
+@dataclass(slots=True)
+class Optional(Node):
+    """`~child`: matches every document, and raises the score of those that match the child."""
+
+    child: Node
+
+
+@dataclass(slots=True)
+class Tags(Node):
+    """`@field:{a | b}`"""
+
+    field: bytes
+    tags: list[bytes | Pattern]
+
+
+@dataclass(slots=True)
+class Range(Node):
+    """`@field:[low high]`. Both ends are inclusive: an exclusive one moves to the next double."""
+
+    field: bytes
+    low: float
+    high: float
+
+
+@dataclass(slots=True)
+class Radius(Node):
+    """`@field:[longitude latitude radius unit]`"""
+
+    field: bytes
+    longitude: float
+    latitude: float
+    metres: float
+
+
+@dataclass(slots=True)
+class Missing(Node):
+    """`ismissing(@field)`"""
+
+    field: bytes
+
+
+@dataclass(slots=True)
+class Similarity(Node):
+    """What both kinds of vector query have."""
+
+    field: bytes
+    vector: bytes
+    attributes: dict[str, bytes]
+    distance_name: bytes | None = None
+
+
+@dataclass(slots=True, kw_only=True)
+class VectorRange(Similarity):
+    """`@field:[VECTOR_RANGE radius $vector]`"""
+
+    radius: float
+
+
+@dataclass(slots=True, kw_only=True)
+class Nearest(Similarity):
+    """`filter=>[KNN count @field $vector]`, which can only be the root."""
+
+    count: int
+    filter: Node

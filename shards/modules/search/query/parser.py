@@ -1,0 +1,228 @@
+"""A recursive-descent parser for the query language.
+
+In dialect 2, `-`, `~` and `@field:` bind tightest, then intersection, then `|`. In dialect 1 a run
+of plain words is one operand, and `|` binds tighter than intersection.
+"""
+
+from __future__ import annotations
+
+import re
+
+from shards.modules.search.query import limits, nodes, predicates
+from shards.modules.search.query.limits import exceeded
+from shards.modules.search.query.scanner import (
+    QUOTED,
+    WORD,
+    WORD_SOURCE,
+    Scanner,
+    escaped,
+    pattern,
+    shown,
+    unescape,
+)
+
+Fields = tuple[bytes, ...] | None
+
+# Punctuation without a meaning separates words, as it does in documents.
+SEPARATORS = re.compile(
+    rb"(?:[\x00-\x20!#&+,./;<>?^`\x7f]++|=(?!>)|(?<=[\w\x80-\xff])'|'(?![^']*+'))*+"
+)
+AFFIXED = re.compile(rb"(\*?)(\$?)(%b)(\*?)" % WORD_SOURCE, re.DOTALL)
+PLAIN_WORD = re.compile(rb"%b(?![*(])" % WORD_SOURCE, re.DOTALL)
+NEGATIVE_NUMBER = re.compile(rb"-\d++(?:\.\d++)?(?![\w\x80-\xff\\*])")
+WILDCARD = re.compile(rb"""(")?w'((?:[^'\\]++|\\.)*+)'(?(1)")""", re.DOTALL)
+FUZZY = re.compile(rb"(%%{1,3})(\$?)(%b)\1" % WORD_SOURCE, re.DOTALL)
+IS_MISSING = re.compile(rb"ismissing\s*+\(", re.IGNORECASE)
+COMPARISON = re.compile(rb"[=!<>]=|[<>]")
+ATTRIBUTES = re.compile(rb"=>\s*+\{")
+TEXT_ALTERNATIVE = re.compile(rb"\|(?![\s(~-]*+@)")
+OPERAND_ENDS = (b"", b")", b"|", b"=")
+
+
+def parse(text: bytes, params: dict[bytes, bytes], dialect: int) -> nodes.Node:
+    """The syntax tree of a query. Raises CommandError. O(length)"""
+    if len(text) > limits.QUERY_BYTES_MAX:
+        raise exceeded("bytes", limits.QUERY_BYTES_MAX)
+    return Parser(text, params, dialect).query()
+
+
+def intersection(children: list[nodes.Node]) -> nodes.Node:
+    """An intersection, unless there is only one child."""
+    return children[0] if len(children) == 1 else nodes.Intersection(children)
+
+
+def union(children: list[nodes.Node]) -> nodes.Node:
+    """A union, unless there is only one child."""
+    return children[0] if len(children) == 1 else nodes.Union(children)
+
+
+class Parser(Scanner):
+    """`fields` is always the innermost field modifier's list."""
+
+    depth = 0
+    terms = 0
+    text_terms = 0
+
+    def query(self) -> nodes.Node:
+        """The whole text."""
+        if not self.skip(SEPARATORS):
+            return nodes.Union([])
+        node = self.expression(None)
+        if self.take(b"=>"):
+            self.expect(b"[")
+            node = self.with_attributes(predicates.nearest(self, node))
+        if self.skip(SEPARATORS):
+            raise self.error("expected the end of the query")
+        return node
+
+    def count_term(self) -> None:
+        """Count a clause or a tag against the limit."""
+        self.terms += 1
+        if self.terms > limits.QUERY_TERMS_MAX:
+            raise exceeded("terms", limits.QUERY_TERMS_MAX)
+
+    def expression(self, fields: Fields) -> nodes.Node:
+        """Operands, up to a closing parenthesis or the end."""
+        alternatives = [[self.operand(fields)]]
+        while True:
+            if self.skip(SEPARATORS) not in OPERAND_ENDS:
+                alternatives[-1].append(self.operand(fields))
+            elif self.take(b"|"):
+                alternatives.append([self.operand(fields)])
+            else:
+                return union([intersection(operands) for operands in alternatives])
+
+    def operand(self, fields: Fields) -> nodes.Node:
+        """One operand of an intersection."""
+        choices = [self.with_attributes(self.clause(fields))]
+        while self.dialect == 1 and self.skip(SEPARATORS) == b"|":
+            self.at += 1
+            choices.append(self.with_attributes(self.clause(fields)))
+        return union(choices)
+
+    def with_attributes(self, node: nodes.Node) -> nodes.Node:
+        """Apply `=>{...}` if it comes next."""
+        if not self.match(ATTRIBUTES):
+            return node
+        inner_weight, node.weight = node.weight, 1.0
+        for name, value in predicates.attributes(self):
+            predicates.set_attribute(node, name, value)
+        node.weight *= inner_weight
+        return node
+
+    def clause(self, fields: Fields) -> nodes.Node:
+        """Anything that binds tighter than intersection and union."""
+        self.count_term()
+        self.depth += 1
+        if self.depth > limits.QUERY_DEPTH_MAX:
+            raise exceeded("levels of nesting", limits.QUERY_DEPTH_MAX)
+        first = self.skip(SEPARATORS)
+        node: nodes.Node
+        if first == b"@":
+            node = self.field_clause(fields)
+        elif first == b"(":
+            self.at += 1
+            node = self.expression(fields)
+            if self.skip() == b"=":
+                raise self.error("KNN must come last, outside any parentheses")
+            self.expect(b")")
+        elif found := self.match(NEGATIVE_NUMBER):
+            node = self.term(found[0], fields)
+        elif first in (b"-", b"~"):
+            self.at += 1
+            child = self.with_attributes(self.clause(fields))
+            node = nodes.Negation(child) if first == b"-" else nodes.Optional(child)
+        elif self.match(IS_MISSING):
+            self.needs_dialect_2("ismissing")
+            self.expect(b"@")
+            node = nodes.Missing(self.word("a field name"))
+            self.expect(b")")
+        else:
+            node = self.text_clause(fields)
+        self.depth -= 1
+        return node
+
+    def field_clause(self, outer: Fields) -> nodes.Node:
+        """A clause that starts with `@`."""
+        if outer is not None and self.dialect > 1:
+            raise self.error("field modifiers cannot be nested")
+        self.at += 1
+        names = [self.word("a field name (give a JSON path a name with AS)")]
+        if found := self.match(COMPARISON):
+            return predicates.comparison(self, names[0], found[0])
+        while self.take(b"|"):
+            self.count_term()
+            self.take(b"@")
+            names.append(self.word("a field name"))
+        self.expect(b":")
+        opening = self.skip()
+        if opening not in (b"{", b"["):
+            choices = [self.clause(tuple(names))]
+            while self.dialect == 1 and self.match(TEXT_ALTERNATIVE):
+                choices.append(self.clause(tuple(names)))
+            return union(choices)
+        if len(names) > 1:
+            raise self.error("only TEXT fields can be listed together")
+        self.at += 1
+        if opening == b"[":
+            node = predicates.bracketed(self, names[0])
+            self.expect(b"]")
+            return node
+        tags = [predicates.tag(self)]
+        while self.take(b"|"):
+            self.count_term()
+            tags.append(predicates.tag(self))
+        self.expect(b"}")
+        return nodes.Tags(names[0], tags)
+
+    def text_clause(self, fields: Fields) -> nodes.Node:
+        """A word, a pattern, a phrase or `*`."""
+        if found := self.match(WILDCARD):
+            return self.term(predicates.wildcard(self, found[2]), fields, verbatim=True)
+        if found := self.match(QUOTED):
+            return self.phrase(found[0][1:-1], fields)
+        if found := self.match(FUZZY):
+            word = self.lookup(found[3]) if found[2] else unescape(found[3])
+            if len(word) > limits.PATTERN_BYTES_MAX:
+                raise exceeded("bytes in a pattern", limits.PATTERN_BYTES_MAX)
+            return self.term(nodes.Fuzzy(word, len(found[1])), fields)
+        if found := self.match(AFFIXED):
+            text = escaped(self.lookup(found[3])) if found[2] else found[3]
+            words = [self.term(pattern(found[1] + text + found[4], b"*"), fields)]
+            if self.dialect == 1 and not (found[1] or found[4]):
+                while self.skip(SEPARATORS) and (found := self.match(PLAIN_WORD)):
+                    words.append(self.term(unescape(found[0]), fields))
+            return intersection(words)
+        if self.skip() == b"*" and fields is None:
+            if self.depth > 1:
+                self.needs_dialect_2("a nested '*'")
+            self.at += 1
+            return nodes.Everything()
+        if self.skip() == b'"':
+            raise self.error("the quote is not closed")
+        raise self.error(
+            f"unexpected '{shown(self.skip()).decode()}'" if self.skip() else "expected a term"
+        )
+
+    def phrase(self, text: bytes, fields: Fields) -> nodes.Node:
+        """The text between quotes."""
+        if self.dialect > 1 and text.startswith(b"$") and text[1:] in self.params:
+            return self.term(self.params[text[1:]], fields, verbatim=True)
+        if not text:
+            self.needs_dialect_2("an empty value")
+            return self.term(b"", fields, verbatim=True)
+        words = [
+            self.term(unescape(found[0]), fields, verbatim=True) for found in WORD.finditer(text)
+        ]
+        if not words:
+            return nodes.Union([])
+        return nodes.Intersection(words, slop=0, in_order=True, phrase=True)
+
+    def term(
+        self, text: bytes | nodes.Pattern | nodes.Fuzzy, fields: Fields, verbatim: bool = False
+    ) -> nodes.Node:
+        """A full-text term, counted against the limit."""
+        self.text_terms += 1
+        if self.text_terms > limits.TEXT_TERMS_MAX:
+            raise exceeded("full-text terms", limits.TEXT_TERMS_MAX)
+        return nodes.Term(text, fields, verbatim)

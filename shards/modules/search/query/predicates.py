@@ -1,0 +1,186 @@
+"""Parses the clauses that test one field (tags, ranges, geo and vectors) and query attributes."""
+
+from __future__ import annotations
+
+import math
+import re
+from collections.abc import Iterator
+
+from protocol.errors import CommandError
+from shards.modules.search.query import nodes
+from shards.modules.search.query.limits import RESULTS_MAX, WEIGHT_MAX, exceeded
+from shards.modules.search.query.scanner import (
+    QUOTED,
+    WORD_SOURCE,
+    Scanner,
+    escaped,
+    inclusive,
+    pattern,
+    shown,
+    to_number,
+    unescape,
+)
+
+TAG_END = rb"(?=\s*+[|}])"
+QUOTED_TAG = re.compile(rb"(w|\*?)(%b)(\*?)%b" % (QUOTED.pattern, TAG_END), re.DOTALL)
+PARAMETER_TAG = re.compile(rb"(\*?)\$(%b)(\*?)%b" % (WORD_SOURCE, TAG_END), re.DOTALL)
+TAG_WORD = re.compile(rb"(?:[^\s|{}\\]++|\\.)++", re.DOTALL)
+VECTOR_RANGE = re.compile(rb"VECTOR_RANGE\b", re.IGNORECASE)
+SHAPE_QUERY = re.compile(rb"(WITHIN|CONTAINS|INTERSECTS|DISJOINT)\b", re.IGNORECASE)
+METRES = {b"m": 1.0, b"km": 1000.0, b"mi": 1609.34, b"ft": 0.3048}
+LATITUDE_MAX = 85.05112878
+BOOLEANS = {b"true": True, b"1": True, b"false": False, b"0": False}
+COUNT = re.compile(rb"\d{1,18}")
+ATTRIBUTES_MAX = 16
+
+
+def wildcard(scanner: Scanner, quoted: bytes) -> bytes | nodes.Pattern:
+    """The text between the quotes of `w'...'`."""
+    scanner.needs_dialect_2("a wildcard pattern")
+    return pattern(scanner.lookup(quoted[1:]) if quoted.startswith(b"$") else quoted, b"*?")
+
+
+def tag(scanner: Scanner) -> bytes | nodes.Pattern:
+    """One alternative between braces."""
+    if found := scanner.match(QUOTED_TAG):
+        before, text, after = found[1], found[2][1:-1], found[3]
+        if before == b"w":
+            return wildcard(scanner, text + after)
+        return pattern(before + escaped(unescape(text)) + after, b"*")
+    if found := scanner.match(PARAMETER_TAG):
+        return pattern(found[1] + escaped(scanner.lookup(found[2])) + found[3], b"*")
+    words = []
+    while found := scanner.match(TAG_WORD):
+        words.append(found[0])
+    if not words:
+        raise scanner.error("expected a tag")
+    return pattern(b" ".join(words), b"*")
+
+
+def comparison(scanner: Scanner, field: bytes, operator: bytes) -> nodes.Node:
+    """The rest of `@field>=number`."""
+    scanner.needs_dialect_2("a comparison")
+    number = scanner.number()
+    low, high = {
+        b">": (inclusive(number, math.inf), math.inf),
+        b">=": (number, math.inf),
+        b"<": (-math.inf, inclusive(number, -math.inf)),
+        b"<=": (-math.inf, number),
+    }.get(operator, (number, number))
+    node = nodes.Range(field, low, high)
+    return nodes.Negation(node) if operator == b"!=" else node
+
+
+def bracketed(scanner: Scanner, field: bytes) -> nodes.Node:
+    """What follows `@field:[`, without the closing bracket."""
+    if scanner.match(VECTOR_RANGE):
+        scanner.needs_dialect_2("VECTOR_RANGE")
+        distance = scanner.number()
+        if distance < 0:
+            raise scanner.error("the radius must not be negative")
+        return nodes.VectorRange(field, vector(scanner), {}, radius=distance)
+    if found := scanner.match(SHAPE_QUERY):
+        raise CommandError(b"ERR the GEOSHAPE query %b is not supported" % found[0].upper())
+    low_is_open, low = scanner.take(b"("), scanner.number()
+    if scanner.skip() == b"]" and not low_is_open:
+        return nodes.Range(field, low, low)
+    scanner.take(b",")
+    high_is_open, high = scanner.take(b"("), scanner.number()
+    if scanner.skip() in b"]" or low_is_open or high_is_open:
+        return nodes.Range(
+            field,
+            inclusive(low, math.inf) if low_is_open else low,
+            inclusive(high, -math.inf) if high_is_open else high,
+        )
+    return radius(field, low, high, scanner.number(), scanner.value("a unit"))
+
+
+def radius(field: bytes, longitude: float, latitude: float, size: float, unit: bytes) -> nodes.Node:
+    """A checked geo filter."""
+    if unit.lower() not in METRES:
+        raise CommandError(b"Invalid GeoFilter unit '%b': use m, km, mi or ft" % shown(unit))
+    if abs(longitude) > 180 or abs(latitude) > LATITUDE_MAX:
+        raise CommandError(b"Invalid GeoFilter lat/lon")
+    if not 0 < size < math.inf:
+        raise CommandError(b"Invalid GeoFilter radius")
+    return nodes.Radius(field, longitude, latitude, size * METRES[unit.lower()])
+
+
+def vector(scanner: Scanner) -> bytes:
+    """The query vector, which is always a parameter."""
+    if (blob := scanner.parameter()) is None:
+        raise scanner.error("expected a $parameter with the vector")
+    return blob
+
+
+def nearest(scanner: Scanner, condition: nodes.Node) -> nodes.Nearest:
+    """What follows `=>[`."""
+    scanner.needs_dialect_2("KNN")
+    if scanner.word("KNN").upper() != b"KNN":
+        raise scanner.error("expected KNN")
+    count = scanner.value("the number of neighbours")
+    if not COUNT.fullmatch(count):
+        raise scanner.error("the number of neighbours must be a non-negative integer")
+    if int(count) > RESULTS_MAX:
+        raise exceeded("neighbours", RESULTS_MAX)
+    scanner.expect(b"@")
+    field = scanner.word("a field name")
+    node = nodes.Nearest(field, vector(scanner), {}, count=int(count), filter=condition)
+    while not scanner.take(b"]"):
+        name = scanner.word("an attribute or ']'").upper()
+        name = b"YIELD_DISTANCE_AS" if name == b"AS" else name
+        set_attribute(node, name, scanner.value("the attribute's value"))
+    return node
+
+
+def attributes(scanner: Scanner) -> Iterator[tuple[bytes, bytes]]:
+    """The upper-case names and the values that follow `=>{`."""
+    for _ in range(ATTRIBUTES_MAX + 1):
+        if scanner.take(b"}"):
+            return
+        scanner.expect(b"$")
+        name = scanner.word("an attribute").upper()
+        scanner.expect(b":")
+        yield name, scanner.value("the attribute's value")
+        if scanner.skip() != b"}":
+            scanner.expect(b";")
+    raise exceeded("attributes in a clause", ATTRIBUTES_MAX)
+
+
+def set_attribute(node: nodes.Node, name: bytes, value: bytes) -> None:
+    """Apply a query attribute. A vector field checks the ones that tune its search."""
+    invalid = CommandError(b"Invalid value (%b) for `%b`" % (shown(value), shown(name).lower()))
+    if name == b"WEIGHT":
+        weight = to_number(value)
+        if weight is None or not 0 <= weight <= WEIGHT_MAX:
+            raise invalid
+        node.weight = weight
+    elif isinstance(node, nodes.Similarity):
+        set_vector_attribute(node, name, value)
+    elif name == b"SLOP":
+        if value != b"-1" and not COUNT.fullmatch(value):
+            raise invalid
+        if isinstance(node, nodes.Intersection):  # other clauses have no distance to limit
+            node.slop = int(value)
+    elif name in (b"INORDER", b"PHONETIC"):
+        if (flag := BOOLEANS.get(value.lower())) is None:
+            raise invalid
+        if name == b"PHONETIC" and flag:
+            raise CommandError(b"ERR the query attribute $phonetic is not supported")
+        if name == b"INORDER" and isinstance(node, nodes.Intersection):
+            node.in_order = flag
+    else:
+        raise CommandError(b"Invalid attribute %b" % shown(name).lower())
+
+
+def set_vector_attribute(node: nodes.Similarity, name: bytes, value: bytes) -> None:
+    """Apply an attribute to a KNN or range clause."""
+    key = shown(name).decode()
+    if name == b"YIELD_DISTANCE_AS" and node.distance_name is None:
+        node.distance_name = value
+    elif name == b"YIELD_DISTANCE_AS" or key in node.attributes:
+        raise CommandError(b"ERR the attribute %b was specified twice" % shown(name))
+    elif len(node.attributes) == ATTRIBUTES_MAX:
+        raise exceeded("attributes in a clause", ATTRIBUTES_MAX)
+    else:
+        node.attributes[key] = value

@@ -1,0 +1,215 @@
+"""Measures what a shard knows about relevance, and finds the matches that could rank highest.
+
+Scores need the statistics of all shards, which a shard usually lacks. But a document that has at
+least another's boost and term frequencies, and at most its norm, outranks it under any statistics.
+A shard therefore drops every match that enough others dominate in this way.
+"""
+
+from __future__ import annotations
+
+import heapq
+from collections.abc import Iterator
+from typing import TYPE_CHECKING, NamedTuple
+
+import numpy as np
+from numpy.typing import NDArray
+from pyroaring import BitMap
+
+from shards.modules.search.fields.columns import Floats, Ids, to_array, to_bitmap
+from shards.modules.search.fields.vocabulary import documents
+from shards.modules.search.query import nodes
+from shards.modules.search.query.positions import spread
+from shards.modules.search.query.scoring import Features, Scorer, Statistics
+
+if TYPE_CHECKING:
+    from shards.modules.search.query.evaluate import Evaluator, Match
+
+CHUNK_CELLS = 1 << 20
+"""Documents times terms that are measured at once."""
+COMPARISONS_MAX = 1 << 22
+"""Pairs of documents that one pass compares. Fewer only leave more candidates."""
+ROUNDING = 1e-9
+"""Far more than the relative error between scores that are computed here and in the merge."""
+PROXIMITY_SCORERS = ("BM25", "TFIDF", "TFIDF.DOCNORM")
+Rows = NDArray[np.intp]
+
+
+class ScoredTerm(NamedTuple):
+    """A full-text term that is not negated."""
+
+    match: Match
+    weight: float
+    ids: BitMap
+    """The documents in which it counts, because the clauses around it match too."""
+
+
+class Measures(NamedTuple):
+    """The features of some documents, as arrays."""
+
+    ids: Ids
+    gains: Floats
+    """Row 0 has the boosts, and each further row one term's frequencies."""
+    norms: Floats
+
+    def select(self, rows: Rows) -> Measures:
+        """Those of some of the documents."""
+        return Measures(self.ids[rows], self.gains[:, rows], self.norms[rows])
+
+
+def scored_terms(match: Match, weight: float, ids: BitMap) -> Iterator[ScoredTerm]:
+    """The terms below a clause, with the product of the weights on the way."""
+    if not (weight := weight * match.node.weight):
+        return
+    if isinstance(match.node, nodes.Term):
+        yield ScoredTerm(match, weight, ids & match.ids)
+    elif match.children:
+        ids = ids & match.ids
+        for child in match.children:
+            yield from scored_terms(child, weight, ids)
+
+
+def gather(column: Ids, ids: Ids) -> Floats:
+    """A column's values for sorted ids, with 0 beyond its end."""
+    values = np.zeros(len(ids))
+    stored = ids[: np.searchsorted(ids, len(column))]
+    values[: len(stored)] = column[stored]
+    return values
+
+
+class Relevance:
+    """The scoring inputs of one evaluated query."""
+
+    def __init__(self, evaluator: Evaluator, root: Match) -> None:
+        self.index = evaluator.index
+        self.fields = evaluator.text_fields
+        self.deadline = evaluator.deadline
+        self.scorer = evaluator.options.scorer
+        self.root = root
+        self.terms = [] if self.scorer == "DOCSCORE" else list(scored_terms(root, 1.0, root.ids))
+        self.needs_statistics = bool(self.terms) and self.scorer != "DISMAX"
+
+    def statistics(self, leaders: list[Features]) -> Statistics:
+        """This shard's share. A term's document frequency counts the fields that it searches."""
+        terms = [
+            (weight, len(documents(word for words in match.words.values() for word in words)))
+            for match, weight, _ in (self.terms if self.needs_statistics else ())
+        ]
+        lengths = [(field.field.weight, field.total_length) for field in self.fields]
+        return Statistics(len(self.index.live), lengths, terms, leaders)
+
+    def features(self, among: BitMap) -> dict[int, Features]:
+        """The features of each document. O(documents * terms)"""
+        found: dict[int, Features] = {}
+        for ids, gains, norms in self._measure_all(among):
+            pairs: list[list[tuple[int, float]]] = [[] for _ in ids]
+            for term, counts in enumerate(gains[1:]):
+                rows = np.flatnonzero(counts)
+                for row, count in zip(rows.tolist(), counts[rows].tolist(), strict=True):
+                    pairs[row].append((term, count))
+            columns = zip(ids.tolist(), gains[0].tolist(), norms.tolist(), pairs, strict=True)
+            for doc_id, boost, norm, frequencies in columns:
+                found[doc_id] = boost, norm, frequencies if self.needs_statistics else None
+        return found
+
+    def contenders(self, among: BitMap, count: int, scorer: Scorer | None = None) -> BitMap:
+        """A superset of the `count` best documents by (score, key).
+
+        Without the merge's scorer, they are those that could be best under any statistics.
+        """
+        if len(among) <= count:
+            return among
+        if not self.terms and not self.index.scores:
+            return BitMap(heapq.nsmallest(count, among, key=self.index.keys.__getitem__))
+        while True:
+            passes = [self._prune(some, count, scorer) for some in self._measure_all(among)]
+            before, among = len(among), to_bitmap(np.concatenate(passes))
+            if len(passes) == 1 or len(among) > before // 2:
+                return among
+
+    def _measure_all(self, among: BitMap) -> Iterator[Measures]:
+        step = CHUNK_CELLS // (len(self.terms) + 8)
+        for start in range(0, len(among), step):
+            yield self._measure(among[start : start + step])
+
+    def _measure(self, among: BitMap) -> Measures:
+        ids = to_array(among)
+        boosts = np.full(len(ids), max(self.index.definition.score, 0.0))
+        if self.index.scores:
+            boosts = np.maximum(np.fromiter(map(self.index.score, among), float, len(ids)), 0)
+        if not self.needs_statistics:
+            scores = self._dismax(self.root, among, ids) if self.terms else boosts
+            return Measures(ids, scores[None], np.zeros(len(ids)))
+        if self.scorer in PROXIMITY_SCORERS and len(self.terms) > 1:
+            parts = [term.match.words for term in self.terms]
+            boosts /= spread(self.fields, parts, ids, self.deadline)
+        gains = np.array(
+            [boosts, *(self._frequencies(term.match, term.ids & among, ids) for term in self.terms)]
+        )
+        norms = np.zeros(len(ids))
+        for field in self.fields:
+            if self.scorer == "TFIDF":
+                norms = np.maximum(norms, field.field.weight * gather(field.top_frequencies, ids))
+            elif self.scorer != "BM25":
+                norms += field.field.weight * gather(field.lengths, ids)
+        # All documents that score 0 must look alike, so that only their keys order them.
+        zero = (boosts == 0) | ~gains[1:].any(axis=0)
+        gains[:, zero] = norms[zero] = 0
+        return Measures(ids, gains, norms)
+
+    def _frequencies(self, term: Match, among: BitMap, ids: Ids) -> Floats:
+        self.deadline.check()
+        total = np.zeros(len(ids))
+        for field, words in term.words.items():
+            if words and among:
+                total += field.field.weight * field.frequencies(words, among, ids)
+        return total
+
+    def _dismax(self, match: Match, among: BitMap, ids: Ids) -> Floats:
+        among = among & match.ids
+        total = self._frequencies(match, among, ids)
+        combine = np.maximum if isinstance(match.node, nodes.Union) else np.add
+        for child in match.children:
+            total = combine(total, self._dismax(child, among, ids))
+        return total * match.node.weight
+
+    def _prune(self, measures: Measures, count: int, scorer: Scorer | None) -> Ids:
+        ids, gains, norms = measures
+        if scorer and self.needs_statistics and len(ids) > count:
+            scores = scorer.rank((gains[0], norms, list(enumerate(gains[1:]))))
+            lowest = np.partition(scores, -count)[-count]
+            measures = measures.select(np.flatnonzero(scores >= lowest * (1 - ROUNDING)))
+        measures = measures.select(self._best_of_each_kind(measures, count))
+        ids, gains, norms = measures
+        if len(ids) <= count:
+            return ids
+        # Any strictly monotonic function tells dominance from equality, and finds strong rivals.
+        strength = np.log1p(gains).sum(axis=0) - np.log1p(norms)
+        rivals = np.argsort(-strength)[: COMPARISONS_MAX // len(ids)]
+        beats = (strength[:, None] < strength[rivals]) & (norms[:, None] >= norms[rivals])
+        for row in gains:
+            self.deadline.check()
+            having = np.flatnonzero(row > row.min())
+            beats[having] &= row[having, None] <= row[rivals]
+        kept: Ids = ids[np.count_nonzero(beats, axis=1) < count]
+        return kept
+
+    def _best_of_each_kind(self, measures: Measures, count: int) -> Rows:
+        """Of the documents with the same gains, the first `count` by (norm, key)."""
+        ids, gains, norms = measures
+        signatures = np.zeros(len(ids))
+        for number, row in enumerate(gains):
+            signatures += row * np.log(number + np.pi)  # a collision only splits a kind
+        order = np.lexsort((norms, signatures))
+        gains, norms = gains[:, order], norms[order]
+        new_kind = np.append(True, (gains[:, 1:] != gains[:, :-1]).any(axis=0))
+        new_tie = new_kind | np.append(True, norms[1:] != norms[:-1])
+        rows = np.arange(len(ids))
+        room = count - (rows - np.maximum.accumulate(np.where(new_kind, rows, 0)))
+        starts = np.flatnonzero(new_tie)
+        ends = np.append(starts[1:], len(ids))
+        keys = self.index.keys
+        for tie in np.flatnonzero((room[starts] > 0) & (room[starts] < ends - starts)):
+            tied = order[starts[tie] : ends[tie]]
+            names = [keys[doc_id] for doc_id in ids[tied].tolist()]
+            tied[:] = tied[sorted(range(len(names)), key=names.__getitem__)]
+        return order[room > 0]

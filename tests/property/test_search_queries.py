@@ -1,0 +1,158 @@
+"""FT.SEARCH without a server: against a brute-force model, on one shard and on several."""
+
+import random
+import struct
+import zlib
+
+import pytest
+
+from protocol.errors import CommandError
+from shards.modules.search.index.index import Index
+from shards.modules.search.query import positions, relevance
+from shards.modules.search.query.merge import merge
+from shards.modules.search.query.scoring import SCORERS
+from shards.modules.search.query.search import Search, survey
+from shards.modules.search.schema.parser import parse_create
+from tests.support.resp_client import parse
+from tests.support.search_model import SCHEMA, bm25_scores, random_document, random_query
+
+
+def words(*args):
+    return [arg if isinstance(arg, bytes) else str(arg).encode() for arg in args]
+
+
+class Part:
+    """One shard's view of its hashes."""
+
+    def __init__(self):
+        self.index = Index(parse_create(words("FT.CREATE", "index", *SCHEMA.split())))
+        self.visible = self.index.live
+        self.hashes = {}
+
+    def put(self, key, document):
+        self.hashes[key] = dict(zip(words(*document), words(*document.values()), strict=True))
+        self.index.put(key, {name: [value] for name, value in self.hashes[key].items()})
+
+    def load(self, doc_id):
+        return self.hashes[self.index.keys[doc_id]]
+
+    def values(self, doc_id, name):
+        return [self.load(doc_id)[name]] if name in self.load(doc_id) else []
+
+
+class Shards:
+    def __init__(self, count, documents):
+        self.parts = [Part() for _ in range(count)]
+        for key, document in documents.items():
+            self.parts[zlib.crc32(key) % count].put(key, document)
+
+    def search(self, *args, surveyed=False):
+        command = words("FT.SEARCH", "index", *args)
+        known = [survey(part, command) for part in self.parts] if surveyed else None
+        raw = merge([Search(part, command, 2).part(known) for part in self.parts])
+        total, *rest = (node.value for node in parse(raw).value)
+        return int(total), rest
+
+
+def corpus(rng, size=150):
+    return {
+        b"doc:%d" % number: random_document(rng) | {"v": struct.pack("f", rng.randrange(30))}
+        for number in rng.sample(range(1000), size)
+    }
+
+
+@pytest.fixture(params=range(2))
+def rng(request, monkeypatch):
+    if request.param:
+        monkeypatch.setattr(relevance, "CHUNK_CELLS", 600)
+        monkeypatch.setattr(positions, "CHUNK_WORDS", 100)
+    return random.Random(request.param)
+
+
+def test_matches_and_scores_are_those_of_the_model(rng):
+    documents = corpus(rng)
+    shards = Shards(3, documents)
+    for _ in range(80):
+        query = random_query(rng)
+        expected = bm25_scores(query, documents)
+        total, rows = shards.search(
+            query.text, "NOCONTENT", "WITHSCORES", "LIMIT", 0, 999, "DIALECT", 2
+        )
+        scores = dict(zip(rows[::2], map(float, rows[1::2]), strict=True))
+        assert scores == pytest.approx(expected), query.text
+        assert total == len(expected)
+        assert list(scores) == sorted(scores, key=lambda key, scores=scores: (-scores[key], key))
+
+
+def test_a_page_is_a_slice_of_the_whole_ranking_on_any_number_of_shards(rng):
+    documents = corpus(rng)
+    for key in list(documents)[:: rng.choice((7, 999))][1:]:
+        documents[key]["__score"] = rng.choice((0, 0.5))
+    one, several = Shards(1, documents), Shards(3, documents)
+    for scorer in SCORERS * 10:
+        args = (random_query(rng).text, "NOCONTENT", "WITHSCORES", "SCORER", scorer, "DIALECT", 2)
+        total, rows = one.search(*args, "LIMIT", 0, 999)
+        start, count = rng.randrange(3), rng.randrange(5)
+        page = total, rows[2 * start : 2 * (start + count)]
+        assert several.search(*args, "LIMIT", start, count) == page, args
+        assert several.search(*args, "LIMIT", start, count, surveyed=True) == page, args
+
+
+@pytest.mark.parametrize("neighbours", [None, 12])
+def test_sorting_puts_missing_values_last_and_breaks_ties_by_key(rng, neighbours):
+    documents = corpus(rng)
+    shards = Shards(3, documents)
+    for _ in range(40):
+        query, name = random_query(rng, 1), rng.choice(("price", "title", "tags"))
+        text, descending = query.text, rng.random() < 0.5
+        keys = sorted(key for key, document in documents.items() if query.matches(document))
+        if neighbours:
+            text = f"({text})=>[KNN {neighbours} @v $v AS distance]"
+            keys.sort(key=lambda key: struct.unpack("f", documents[key]["v"]))
+            keys = sorted(keys[:neighbours])
+            name = rng.choice((name, "distance"))
+        values = {
+            key: struct.unpack("f", documents[key]["v"])
+            if name == "distance"
+            else documents[key].get(name)
+            for key in keys
+        }
+        expected = sorted(filter(values.get, keys), key=values.get, reverse=descending)
+        expected += [key for key in keys if values[key] is None]
+        start, count = rng.randrange(4), rng.choice((1, 5, 40))
+        assert shards.search(
+            *(text, "NOCONTENT", "SORTBY", name, "DESC" if descending else "ASC"),
+            *("LIMIT", start, count, "PARAMS", 2, "v", bytes(4), "DIALECT", 2),
+        ) == (len(keys), expected[start : start + count]), text
+
+
+PIECES = [
+    *words(
+        *"()[]{}|-~*%@$:;'\"\\ ,=<>!?", "=>", "w'", "@title:", "@tags:{", "@price:[", "$v", "$n"
+    ),
+    *words("=>[KNN 2 @v $v", "@v:[VECTOR_RANGE 9 $v]", "=>{$weight:", "ismissing(", " AS d", "inf"),
+    *words("1e999", "-1", "0", "the", "run", "km", "é", b"\xff", b"\0", "\r\n"),
+]
+OPTIONS = b"""
+    NOCONTENT VERBATIM NOSTOPWORDS WITHSCORES WITHSORTKEYS FILTER GEOFILTER INKEYS INFIELDS RETURN
+    AS SORTBY DESC LIMIT LANGUAGE SCORER TFIDF SLOP INORDER HIGHLIGHT SUMMARIZE FIELDS FRAGS LEN
+    TAGS body price v 0 0 1 1 2 -1 (1 99999999999999999
+""".split()
+
+
+def test_damaged_queries_get_a_result_or_a_one_line_error(rng):
+    shards, results, messages = Shards(2, corpus(rng, 20)), 0, set()
+    for _ in range(1500):
+        text = bytearray(random_query(rng, 1).text.encode() if rng.random() < 0.8 else b"")
+        for _ in range(rng.randrange(4)):
+            at = rng.choice((len(text), rng.randint(0, len(text))))
+            text[at : at + rng.randrange(3)] = rng.choice(PIECES)
+        options = rng.choices(OPTIONS, k=rng.choice((0, 0, 1, 2, 4)))
+        params = ("PARAMS", 4, "v", bytes(4), "n", rng.choice(PIECES))
+        try:
+            shards.search(bytes(text), *params, "DIALECT", rng.randint(1, 2), *options)
+            results += 1
+        except CommandError as error:
+            messages.add(error.message.decode("ascii"))
+    assert min(results, len(messages)) > 100
+    assert all(map(str.isprintable, messages))

@@ -1,0 +1,145 @@
+"""Random documents and queries, with a brute-force model of which match and how they score."""
+
+import fnmatch
+import itertools
+import math
+from dataclasses import dataclass, field
+
+SCHEMA = """
+    SCHEMA title TEXT WEIGHT 2 SORTABLE body TEXT tags TAG INDEXMISSING price NUMERIC
+    v VECTOR FLAT 6 TYPE FLOAT32 DIM 1 DISTANCE_METRIC L2
+"""
+WEIGHTS = {"title": 2, "body": 1}
+STEMS = {"runs": "run", "running": "run", "cats": "cat"}
+WORDS = ["run", "runs", "running", "cat", "cats", "dog", "fox", "red", "blue"]
+TAGS = ["x", "y", "new york", "a-b"]
+
+
+def random_document(rng):
+    """A hash's fields, without the vector."""
+    document = {
+        "title": " ".join(rng.choices(WORDS, k=rng.randint(1, 3))),
+        "body": " ".join(rng.choices([*WORDS, "the"], k=rng.randint(1, 9))),
+        "tags": ",".join(rng.sample(TAGS, rng.randint(1, 2))),
+        "price": str(rng.randrange(10)),
+    }
+    return {name: value for name, value in document.items() if rng.random() < 0.85} or document
+
+
+def words_of(document, name):
+    return [word for word in document.get(name, "").split() if word != "the"]
+
+
+@dataclass
+class Clause:
+    """A query in dialect 2. `frequency` is set for a full-text term."""
+
+    text: str
+    matches: object
+    children: list = field(default_factory=list)
+    frequency: object = None
+    weight: float = 1
+
+    def terms(self):
+        return [self] if self.frequency else [t for child in self.children for t in child.terms()]
+
+
+def term(text, test, names):
+    def frequency(document):
+        return sum(WEIGHTS[name] * sum(map(test, words_of(document, name))) for name in names)
+
+    return Clause(text, lambda document: frequency(document) > 0, frequency=frequency)
+
+
+def random_text(rng):
+    names = rng.choice((["title"], ["body"], ["title", "body"]))
+    prefix = f"@{'|'.join(names)}:" if len(names) == 1 or rng.random() < 0.2 else ""
+    word, other = rng.sample(WORDS, 2)
+    kind = rng.randrange(6)
+    if kind == 0:
+        glob = rng.choice(("ru*", "*s", "*un*", "w'?o?'", "w'r*n*g'"))
+        bare = glob.removeprefix("w'").rstrip("'")
+        return term(prefix + glob, lambda found: fnmatch.fnmatch(found, bare), names)
+    if kind > 2:
+        root = STEMS.get(word, word)
+        return term(prefix + word, lambda found: STEMS.get(found, found) == root, names)
+    parts = [term(one, one.__eq__, names) for one in (word, other)]
+    if kind == 1:
+
+        def has_phrase(document):
+            return any((word, other) in itertools.pairwise(words_of(document, n)) for n in names)
+
+        return Clause(f'{prefix}"{word} the {other}"', has_phrase, parts)
+    slop, in_order = rng.randrange(3), rng.random() < 0.5
+
+    def is_close(document):
+        words = [(name, found) for name in WEIGHTS for found in words_of(document, name)]
+        places = [
+            [at for at, (name, found) in enumerate(words) if found == one and name in names]
+            for one in (word, other)
+        ]
+        gaps = (second - first for first, second in itertools.product(*places))
+        return any(0 < (gap if in_order else abs(gap)) <= slop + 1 for gap in gaps)
+
+    attributes = f"=>{{$slop: {slop}; $inorder: {in_order}}}"
+    return Clause(f'({prefix}("{word}" "{other}")){attributes}', is_close, parts)
+
+
+def random_filter(rng):
+    kind = rng.randrange(4)
+    if kind == 0:
+        return Clause("ismissing(@tags)", lambda document: "tags" not in document)
+    if kind == 1:
+        tags = rng.sample(TAGS, 2)
+        text = "@tags:{{{} | {}}}".format(tags[0].upper().replace("-", "\\-"), f'"{tags[1]}"')
+        return Clause(text, lambda document: bool({*tags} & {*document.get("tags", "").split(",")}))
+    low, high = sorted(rng.choices(range(10), k=2))
+    if kind == 2:
+        return Clause(f"@price>={low}", lambda document: int(document.get("price", -1)) >= low)
+    text = f"@price:[({low} {high}]"
+    return Clause(text, lambda document: low < int(document.get("price", -1)) <= high)
+
+
+def random_query(rng, depth=2):
+    kind = rng.randrange(8 if depth else 3)
+    if kind < 3:
+        clause = random_text(rng) if kind else random_filter(rng)
+        if clause.frequency and rng.random() < 0.2:
+            clause.weight = rng.choice((0.5, 3))
+            clause.text += f"=>{{$weight: {clause.weight}}}"
+        return clause
+    child = random_query(rng, depth - 1)
+    if kind == 3:
+        return Clause(f"-({child.text})", lambda document: not child.matches(document))
+    if kind == 4:
+        return Clause(f"~({child.text})", lambda _: True, [child])
+    children = [child, *(random_query(rng, depth - 1) for _ in range(rng.randint(1, 2)))]
+    separator, combine = (" ", all) if kind == 5 else (" | ", any)
+    text = f"({separator.join(one.text for one in children)})"
+    return Clause(text, lambda document: combine(c.matches(document) for c in children), children)
+
+
+def bm25_scores(query, documents):
+    """The score of each matching key."""
+
+    def length(document):
+        return sum(weight * len(words_of(document, name)) for name, weight in WEIGHTS.items())
+
+    average = sum(map(length, documents.values())) / max(len(documents), 1)
+    counts = {id(one): sum(map(one.matches, documents.values())) for one in query.terms()}
+
+    def score(clause, document):
+        if not clause.matches(document):
+            return 0
+        if not clause.frequency:
+            return sum(score(child, document) for child in clause.children)
+        count, frequency = counts[id(clause)], clause.frequency(document)
+        idf = math.log(1 + (len(documents) - count + 0.5) / (count + 0.5))
+        damping = 1.2 * (0.25 + 0.75 * length(document) / average)
+        return clause.weight * idf * frequency * 2.2 / (frequency + damping)
+
+    return {
+        key: score(query, document) if counts else 1.0
+        for key, document in documents.items()
+        if query.matches(document)
+    }
