@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import gc
-import itertools
 import logging
 import os
 import time
@@ -60,7 +59,6 @@ GARBAGE_INTERVAL_SECONDS = 5.0
 CRON_SECONDS = 0.1
 IDLE_CRON_SECONDS = 0.5
 HEAP_BLOCK_BYTES_MAX = 8 << 20
-LINGER_PERIODS_MAX = 4  # for the replies of a pipeline that takes several round trips
 LINGER_SECONDS = 0.001
 """How long a few replies wait for others of the same pipeline."""
 SHUTDOWN_POLL_SECONDS = 0.002
@@ -178,7 +176,6 @@ class Worker(Host):
         )
         self.monitors.tell_router(self.control)
         self._run_reactor()
-        self.linger_ends = itertools.cycle([False] * (LINGER_PERIODS_MAX - 1) + [True])
         self.reactor.on_linger = self._linger
         keep_freed_buffers()
         self.reactor.on_more = partial(self.loop.call_soon, self.reactor.go_on)
@@ -245,7 +242,7 @@ class Worker(Host):
         self.reactor.collect()
 
     def _linger(self) -> None:
-        self.loop.call_later(LINGER_SECONDS, self.reactor.flush_lingering, next(self.linger_ends))
+        self.loop.call_later(LINGER_SECONDS, self.reactor.flush_lingering)
 
     # Connections
 

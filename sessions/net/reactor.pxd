@@ -21,7 +21,8 @@ cdef class Reactor(Poller):
     cdef Py_ssize_t told        # how many of them have been
     cdef list later_hearers     # those that come after them
     cdef public int hearers_max # written to in a turn
-    cdef list lingering         # sessions with replies that wait for more; may name one twice
+    cdef dict lingering         # sessions whose replies wait for more -> periods so far
+    cdef bint linger_due        # `flush_lingering` is
     cdef bint pumping           # events of epoll are being served; they name sessions by address
     cdef list closed_meanwhile  # sessions that must outlive these events
     cdef char *buffer           # for reads; shared by all connections

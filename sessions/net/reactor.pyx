@@ -65,6 +65,7 @@ cdef enum:
     SEND_BYTES_MAX = 1 << 20            # to a client per turn: one that reads as fast is never full
     BUSY_EVENTS_MIN = 4                 # fewer: the next ones are not worth another look yet
     LINGER_BYTES_MAX = 16384            # more output than this does not wait for further replies
+    LINGER_PERIODS_MAX = 4              # for a pipeline that takes several round trips
     HEARERS_MAX = 256                   # subscribers that are written to before others have a turn
 
 cdef uint8_t PLACE_SHARD = Place.SHARD.value
@@ -105,7 +106,7 @@ cdef class Reactor(Poller):
         self.dispatcher = dispatcher
         self.on_accept = on_accept
         self.listening = []
-        self.lingering = []
+        self.lingering = {}
         self.hearers = []
         self.later_hearers = []
         self.hearers_max = HEARERS_MAX
@@ -537,6 +538,8 @@ cdef class Reactor(Poller):
         return 0
 
     cdef int _send(self, Session session) except -1:
+        if unlikely(len(self.lingering) > 0):
+            self.lingering.pop(session, None)
         if likely(session.fd >= 0):
             self._flush_session(session)
         else:
@@ -558,22 +561,28 @@ cdef class Reactor(Poller):
             or session.output.tail.used > LINGER_BYTES_MAX
         ):
             return False
-        if not self.lingering:
+        if not self.linger_due:
+            self.linger_due = True
             self.on_linger()
-        self.lingering.append(session)
+        self.lingering.setdefault(session, 0)
         return True
 
-    def flush_lingering(self, bint stopped_too=True):
+    def flush_lingering(self):
         """Write the replies that were held back. Due once after each `on_linger()`.
 
-        Without `stopped_too`, a pipeline that needs further round trips lingers on.
+        A pipeline that needs further round trips lingers on, for LINGER_PERIODS_MAX of these calls.
         """
         cdef Session session
-        cdef list lingering = self.lingering
-        self.lingering = []
-        for session in dict.fromkeys(lingering):
-            if not session.state & STATE_CLOSED and session.output.tail.used and (
-                    stopped_too or not session.state or not self._lingers(session)):
+        cdef dict lingering = self.lingering
+        cdef int periods
+        self.lingering = {}
+        self.linger_due = False
+        for session, periods in lingering.items():
+            if session.state & STATE_CLOSED or not session.output.tail.used:
+                continue
+            if session.state and periods + 1 < LINGER_PERIODS_MAX and self._lingers(session):
+                self.lingering[session] = periods + 1
+            else:
                 self._send(session)
 
     def flush_sessions(self):

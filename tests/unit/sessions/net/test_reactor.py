@@ -450,11 +450,29 @@ def test_replies_also_wait_while_their_pipeline_stops_for_a_round_trip(
     for shard in (0, 1, 0):
         rig.tick()
         if shard == 1:
-            rig.reactor.flush_lingering(False)
+            rig.reactor.flush_lingering()
         assert received(connection) is None
         rig.shards[shard].answer(reply_to(rig.shards[shard].runs()[0], b"*-1\r\n"))
     rig.tick()
     assert received(connection) == b"*-1\r\n" * 3
+
+
+def test_each_pipeline_lingers_for_its_own_four_periods(
+    rig: Rig, connection: socket.socket
+) -> None:
+    rig.reactor.on_linger = lambda: None
+    for periods in (3, 3, 4):
+        connection.sendall(b"".join(encode("BLPOP", rig.key(shard), 0) for shard in (0, 1)))
+        rig.tick()
+        rig.shards[0].answer(reply_to(rig.shards[0].runs()[0], b":0\r\n"))
+        rig.tick()
+        for _ in range(periods):
+            rig.reactor.flush_lingering()
+        early = received(connection)
+        assert early == (b":0\r\n" if periods == 4 else None)
+        rig.shards[1].answer(reply_to(rig.shards[1].runs()[0], b":1\r\n"))
+        rig.tick()
+        assert (early or b"") + (received(connection) or b"") == b":0\r\n:1\r\n"
 
 
 @pytest.mark.parametrize(
