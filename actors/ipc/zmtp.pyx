@@ -74,7 +74,7 @@ cdef enum:
     READ_BYTES = 1 << 16                # read at once
     LARGE_READ_BYTES_MAX = 1 << 20      # of a message whose length is known
     INPUT_KEEP_BYTES = 1 << 20          # a larger buffer is given back when it is empty
-    OUTPUT_KEEP_BYTES = 8 << 20         # likewise; a smaller one stays until a small message
+    OUTPUT_KEEP_BYTES = 8 << 20         # likewise; a smaller one stays until `trim_links`
     SOCKET_BYTES = 1 << 20              # wanted in the socket itself; the kernel may give less
     RETRY_NS = 10_000_000               # until the other end listens
     GREETING_BYTES = 64
@@ -89,6 +89,7 @@ READY = b"\5READY" + b"\x0bSocket-Type\0\0\0\6DEALER" + b"\x08Identity\0\0\0\0"
 HELLO = GREETING + bytes([COMMAND, len(READY)]) + READY
 
 cdef uint64_t messages_sent = 0, reads = 0      # by all links of this process
+cdef set untrimmed = set()                      # links that have emptied their output buffer
 
 
 def link_stats():
@@ -99,6 +100,15 @@ def link_stats():
 def reset_link_stats():
     global messages_sent, reads
     messages_sent = reads = 0
+
+
+def trim_links():
+    """Free the output buffers that a burst has left behind. Call this periodically."""
+    cdef ZmtpLink link
+    while untrimmed:
+        link = untrimmed.pop()
+        if link.output.used == 0:
+            buffer_free(&link.output)
 
 
 class ProtocolError(ConnectionError):
@@ -163,6 +173,11 @@ cdef class ZmtpLink(Link):
         Not for messages after one that was received: they have been read from the socket with it.
         """
         return self.poll.fileno()
+
+    @property
+    def buffer_bytes(self):
+        """The memory allocated for input and output."""
+        return self.input.size + self.output.size
 
     def join(self, int poll, uint64_t tag):
         """Be waited for in this epoll set, by events with this tag, and not by `fileno()`."""
@@ -328,8 +343,6 @@ cdef class ZmtpLink(Link):
             message.msg_iovlen = 2
             sent = sendmsg(self.fd, &message, MSG_NOSIGNAL | MSG_DONTWAIT)
             if likely(sent == <ssize_t>(header_bytes + n)):
-                if unlikely(self.output.size) and n < READ_BYTES:   # the burst is over
-                    buffer_free(&self.output)
                 return 0
             if sent < 0:
                 if not self._is_heard():
@@ -368,6 +381,8 @@ cdef class ZmtpLink(Link):
             self.sent = self.output.used = 0
             if self.output.size > OUTPUT_KEEP_BYTES:
                 buffer_free(&self.output)
+            elif self.output.size:
+                untrimmed.add(self)
         elif self.sent > self.output.used // 2:     # so that each byte is moved once or so
             buffer_consume(&self.output, self.sent)
             self.sent = 0
@@ -395,6 +410,10 @@ cdef class ZmtpLink(Link):
         while True:
             if self._next(message):
                 return True
+            if self.taken == self.input.used:
+                self.taken = self.input.used = 0
+                if unlikely(self.input.size > INPUT_KEEP_BYTES):
+                    buffer_free(&self.input)
             if self.drained:
                 self.drained = False    # what comes from now on makes it readable again
                 return False
@@ -469,11 +488,7 @@ cdef class ZmtpLink(Link):
         cdef ssize_t n
         global reads
         reads += 1
-        if self.taken == self.input.used:
-            self.taken = self.input.used = 0
-            if unlikely(self.input.size > INPUT_KEEP_BYTES):
-                buffer_free(&self.input)
-        elif self.taken and self.input.size - self.input.used < READ_BYTES:
+        if self.taken and self.input.size - self.input.used < READ_BYTES:
             memmove(self.input.data, self.input.data + self.taken, self.input.used - self.taken)
             self.input.used -= self.taken
             self.taken = 0

@@ -18,7 +18,7 @@ from actors.ipc.boot import REPLICATOR, Boot, Topology, coordinator, link_path
 from actors.ipc.control import ControlLink
 from actors.ipc.links import SocketLink, open_links
 from actors.ipc.vitals import ROUTER
-from actors.ipc.zmtp import ZmtpLink, link_stats, reset_link_stats
+from actors.ipc.zmtp import ZmtpLink, link_stats, reset_link_stats, trim_links
 from actors.system.container import processors
 from actors.system.diagnosis import apply_diagnosis
 from actors.system.failure import run_process
@@ -446,6 +446,7 @@ class Worker(Host):
         page.set_worker(index, "cycle_us", self.reactor.cycle_ns // 1000)
         now = time.monotonic()
         self.connections.sweep()
+        trim_links()
         if self.connections.balancer is not None:
             self.connections.balancer.poll()
         self.dispatcher.evict_clients()

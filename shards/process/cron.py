@@ -8,6 +8,7 @@ import logging
 import time
 
 from actors.ipc.boot import Boot
+from actors.ipc.zmtp import trim_links
 from sessions.stats.slowlog import Monitor
 from shards.commands.stream_claims import wake_claimers
 from shards.durability.appendonly import AppendOnly
@@ -98,6 +99,7 @@ class Cron:
         self._warn_of_field_ttls()
         self.appendonly.cron()
         self.surveying.cron()
+        trim_links()
         page, index = self.boot.page, self.boot.index
         page.set_shard(index, "used_memory", used_memory(self.executor))
         page.set_shard(index, "keys", self.keyspace.total_size)

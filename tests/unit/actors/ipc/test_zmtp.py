@@ -18,7 +18,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from actors.ipc.zmtp import GREETING, HELLO, READY, ProtocolError, ZmtpLink
+from actors.ipc.zmtp import GREETING, HELLO, READY, ProtocolError, ZmtpLink, trim_links
 
 PATIENCE_SECONDS = 5.0
 MORE = 0x01
@@ -243,3 +243,24 @@ def test_endpoints_that_cannot_be(tmp_path: Path) -> None:
     with pytest.raises(OSError, match="in use"):
         ZmtpLink(f"ipc://{tmp_path}/link", True)
     first.close()
+
+
+def test_idle_links_give_back_the_buffers_of_a_burst(tmp_path: Path) -> None:
+    with ExitStack() as stack:
+        sender, receiver = (ZmtpLink(f"ipc://{tmp_path}/link", bind) for bind in (True, False))
+        stack.callback(sender.close)
+        stack.callback(receiver.close)
+        for burst in (b"a" * (5 << 20) + b"x", b"b" * (5 << 20) + b"y"):
+            sender.post(burst)
+            deadline = time.monotonic() + PATIENCE_SECONDS
+            while (message := receiver.fetch()) is None:
+                assert time.monotonic() < deadline
+                sender.fetch()  # sends more
+                if sender.buffer_bytes > 2 << 20 and receiver.buffer_bytes < 1 << 20:
+                    trim_links()  # which must leave unsent bytes alone
+            assert message == burst
+            assert receiver.fetch() is None
+            assert receiver.buffer_bytes < 1 << 20
+        assert sender.buffer_bytes > 2 << 20
+        trim_links()
+        assert sender.buffer_bytes < 1 << 20
