@@ -28,7 +28,6 @@ from replication.status import SyncStats
 from router.acl.users import Acl
 from router.config import Config, SetError, is_sensitive, set_failed
 from router.control.clients.feed import MonitorFeed
-from router.control.clients.redirections import Redirections
 from router.control.durability.errors import SaveError
 from router.control.durability.rewriting import Rewriter
 from router.control.durability.saving import Saver
@@ -170,7 +169,6 @@ class Admin:
         self.functions = 0, 0  # libraries and functions, when they were last counted
         self.pause = saver.barrier.client_pause
         self.feed = MonitorFeed(supervisor)
-        self.redirections = Redirections(supervisor)
         self.open_slots = OpenSlots(supervisor, moves)
         self.claims = Claims(supervisor, self.open_slots)
         self.migrations = Migrations(moves)

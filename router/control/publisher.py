@@ -13,7 +13,7 @@ from router.control.admin import Admin
 from router.control.program import Program
 from router.control.supervisor.child import Child
 
-LEAVE_INFO_ALONE: Final = frozenset({"redirect", "feed-due", "cluster-relay", "slot-samples"})
+LEAVE_INFO_ALONE: Final = frozenset({"feed-due", "cluster-relay", "slot-samples"})
 """Frequent requests that change nothing but statistics."""
 
 

@@ -12,6 +12,7 @@ from replication.replica.cluster_commands import NOTICES
 from replication.replica.messages import ResyncRequest
 from router.control.admin import Admin
 from router.control.clients.admin_blocks import AdminBlocks
+from router.control.clients.redirections import find_client
 from router.control.clients.refusals import Refusals, log_failure
 from router.control.durability import exporting
 from router.control.durability.libraries import libraries_beside
@@ -57,9 +58,7 @@ class Requests:
         if message.get("op") == "others-keys":
             return admin.open_slots.others_keys(child.index, message)
         if message.get("op") == "find-client":
-            return admin.redirections.find(message["id"])
-        if message.get("op") == "redirect":
-            return admin.redirections.send(child, message)
+            return find_client(supervisor, message["id"])
         if message.get("op") == "feed-due":
             admin.feed.due.set()
             return None

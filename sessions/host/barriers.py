@@ -29,7 +29,7 @@ from sessions.host.acks import REPLICAS_AT, Acks
 from sessions.host.clients import Readmit, send_here, sessions_of
 from sessions.net.reactor import Reactor
 from sessions.push.monitors import Monitors
-from sessions.push.redirects import RedirectBatches
+from sessions.push.redirects import RedirectLinks
 
 logger = logging.getLogger("shardis")
 
@@ -63,7 +63,7 @@ class Barriers:
         self.tasks: set[asyncio.Task[Any]] = set()
         self.targets = Targets(LoopWaits(loop), loop.call_later)  # of MIGRATE
         self.acks = Acks(loop, self._locate_replicator, lambda: self.reactor.flush_sessions())
-        self.redirects = RedirectBatches(loop, self._send_redirects)
+        self.redirects = RedirectLinks(loop, self._redirections_broken)
         self.flush_due = False
 
     async def ask_router(
@@ -287,21 +287,22 @@ class Barriers:
         for target in sessions_of(self.dispatcher):
             if target.id == client:
                 return partial(send_here, trackers, target)
-        process = await self.find_client(client)
-        if process is None:
-            return None
-        role, index = process
-        return partial(self.redirects.add, (role, index), client, origin)
+        path = await self.find_client(client)
+        link = None if path is None else await self.redirects.connect(path)
+        return None if link is None else partial(link.add, client, origin)
 
-    async def find_client(self, client: int) -> list[Any] | None:
-        """The process that has a client of another process; None: there is no such client."""
+    async def find_client(self, client: int) -> str | None:
+        """The socket for invalidations to a client of another process; None: it does not exist."""
         assert self.control is not None
-        found: list[Any] | None = await self.control.request({"op": "find-client", "id": client})
-        return found
+        path: str | None = await self.control.request({"op": "find-client", "id": client})
+        return path
 
-    def _send_redirects(self, message: dict[str, Any]) -> asyncio.Future[Any]:
-        assert self.control is not None
-        return self.control.start_request(message)
+    def _redirections_broken(self, clients: list[int]) -> None:
+        trackers = self.dispatcher.trackers
+        for client in clients:
+            if (session := trackers.by_id.get(client)) is not None:
+                trackers.redirection_broken(session)
+        self.schedule_flush()
 
     def schedule_flush(self) -> None:
         """Send what was queued outside a tick, once, at the end of this turn of the loop."""

@@ -18,10 +18,9 @@ hold connections, workers and shards alike, by control messages:
     {"op": "handover", "step"}         see router/worker/blocking/handover.py
     {"op": "settle"}                   -> True when all that runs now has ended
     {"op": "leave-shard", "shard"}     -> when nothing of this process is open in that shard
-    {"op": "has-client", "id"}         -> whether this client is here
-    {"op": "redirected", "entries"}     invalidations as (target, origin, payload) -> the origins
-                                        whose target has gone
-    {"op": "redirection-broken", "ids"} the REDIRECT target of these clients has gone
+    {"op": "redirect-to", "id", "directory"}
+                                       -> the socket, in that directory, that takes this client's
+                                          invalidations; None if the client is not here
 
 `ClientControl` answers them for any process that has a Dispatcher.
 """
@@ -35,6 +34,7 @@ from operator import attrgetter
 from typing import TYPE_CHECKING, Any, Final
 
 from sessions.core.dispatcher import WRITES_HELD
+from sessions.push.redirects import Entry, RedirectListener
 from sessions.stats.description import describe
 
 if TYPE_CHECKING:
@@ -46,7 +46,7 @@ POLL_SECONDS: Final = 0.001
 OPERATIONS: Final = frozenset(
     {
         *("clients", "kill", "pause", "hold-slots", "settle", "leave-shard", "unblock"),
-        *("has-client", "redirected", "redirection-broken", "demoted", "handover"),
+        *("redirect-to", "demoted", "handover"),
     }
 )
 EXCLUSIVE: Final = "exclusive"
@@ -126,10 +126,12 @@ def _matches(session: Session, filters: dict[str, Any], caller: int) -> bool:
     return all(FACTS[name](session) == value for name, value in filters.items() if name in FACTS)
 
 
-def send_here(trackers: Trackers, target: Session, payload: bytes) -> bool:
+def send_here(trackers: Trackers, target: Session, payload: bytes | None) -> bool:
     """Send a client of this process what another one redirects to it; False: it has gone."""
     if target.closed:
         return False
+    if payload is None:  # all keys
+        payload = b"$-1\r\n" if target.resp == 2 else b"_\r\n"
     trackers.deliver(target, payload)
     return True
 
@@ -158,6 +160,7 @@ class ClientControl:
         self.admin_blocks: set[Any] = set()  # the tasks that wait for the router's permission
         self._before_block: tuple[str, list[Session], frozenset[Session]] = "", [], frozenset()
         self.timer: asyncio.TimerHandle | None = None
+        self._redirects = RedirectListener(loop, self._deliver_redirected)
         self.found: dict[int, Session] = {}  # those that were looked for
         # (EVALSHA or FCALL, script) -> whether it says that it only reads: for the present pause
         self.readers: dict[tuple[bytes, bytes], bool] = {}
@@ -197,21 +200,14 @@ class ClientControl:
                 return self.settle()
             case "leave-shard":
                 return self._leave(message["shard"])
-            case "has-client":
-                return self.find(message["id"]) is not None
-            case "redirected":
-                return self._deliver_redirected(message["entries"])
-            case "redirection-broken":
-                for client in message["ids"]:
-                    session = self.dispatcher.trackers.by_id.get(client)
-                    if session is not None:
-                        self.dispatcher.trackers.redirection_broken(session)
-                self.flush()
+            case "redirect-to":
+                if self.find(message["id"]) is not None:
+                    return self._redirects.listen(message["directory"])
             case operation:
                 raise ValueError(f"unknown control operation {operation!r}")
         return None
 
-    def _deliver_redirected(self, entries: list[tuple[int, int, bytes]]) -> list[int]:
+    def _deliver_redirected(self, entries: list[Entry]) -> list[int]:
         targets = {client: self.find(client) for client in {entry[0] for entry in entries}}
         broken = []
         for client, origin, payload in entries:

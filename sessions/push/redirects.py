@@ -1,65 +1,155 @@
-"""Batches the invalidations that CLIENT TRACKING REDIRECT sends to other processes.
+"""Carries the invalidations of CLIENT TRACKING REDIRECT to a client of another process.
 
-The first one of a loop iteration leaves at once. The rest follow in one control message per
-target process; see router/control/clients/redirections.py.
+The target's process listens on a Unix socket, whose path the router finds out once
+(router/control/clients/redirections.py). Each process that redirects to it keeps one connection.
 """
 
 from __future__ import annotations
 
 import asyncio
+import logging
+import os
+import socket
 from collections.abc import Callable
+from functools import partial
 from typing import Any, Final
 
+from actors.ipc.control import ControlLink, Message
+
 BATCH_BYTES_MAX: Final = 256 << 10
-SETTLE_SECONDS_MAX: Final = 1.0  # the target's process may be stopped
+UNDELIVERED_BYTES_MAX: Final = 64 << 20  # to one process; with more, its clients flush their caches
+WAIT_SECONDS_MAX: Final = 1.0  # the target's process may be stopped
 ENTRY_BYTES: Final = 32  # in addition to the payload
 
+Entry = tuple[int, int, bytes | None]
+"""The IDs of the target and of the tracking client, and the payload; None invalidates all keys."""
 
-class RedirectBatches:
-    """`send` starts a request to the router, which answers once the batch is delivered."""
+logger = logging.getLogger("shardis")
+
+
+class RedirectListener:
+    """The receiving end. `deliver` returns the tracking clients whose target has gone."""
+
+    def __init__(
+        self, loop: asyncio.AbstractEventLoop, deliver: Callable[[list[Entry]], list[int]]
+    ) -> None:
+        self._loop = loop
+        self._deliver = deliver
+        self._server: asyncio.AbstractServer | None = None
+        self._opening = asyncio.Lock()
+
+    async def listen(self, directory: str) -> str:
+        """The socket's path. It is created on first use, and again if it has been deleted."""
+        path = f"{directory}/r.{os.getpid()}"
+        async with self._opening:
+            if self._server is None or not os.access(path, os.F_OK):
+                if self._server is not None:
+                    self._server.close()  # its connections stay open
+                    self._server = None
+                self._server = await self._loop.create_unix_server(
+                    lambda: ControlLink(self._receive), path, backlog=socket.SOMAXCONN
+                )
+        return path
+
+    def _receive(self, message: Message) -> list[int]:
+        return self._deliver(message["entries"])
+
+
+class RedirectLink:
+    """The sending end. A loop iteration's first invalidation leaves at once, the rest in batches.
+
+    `on_broken` gets the IDs of the tracking clients whose target has gone.
+    """
 
     def __init__(
         self,
         loop: asyncio.AbstractEventLoop,
-        send: Callable[[dict[str, Any]], asyncio.Future[Any]],
+        link: ControlLink,
+        on_broken: Callable[[list[int]], None],
     ) -> None:
-        self.loop = loop
-        self.send = send
+        self.link = link
         self.in_flight: set[asyncio.Future[Any]] = set()
-        self.entries: dict[tuple[str, int], list[tuple[int, int, bytes]]] = {}  # by process
-        self.size = 0
-        self.is_batching = False
+        self._loop = loop
+        self._on_broken = on_broken
+        self._entries: list[Entry] = []
+        self._size = 0  # of these
+        self._undelivered = 0  # bytes in flight
+        self._dropped: set[tuple[int, int]] = set()  # (target, origin) that have missed some
+        self._is_batching = False
 
-    def add(self, process: tuple[str, int], target: int, origin: int, payload: bytes) -> bool:
-        """Queue an invalidation. Always True: the router reports later if the target has gone."""
-        if self.size + len(payload) > BATCH_BYTES_MAX:
+    def add(self, target: int, origin: int, payload: bytes) -> bool:
+        """Queue an invalidation. False: the target's process has gone."""
+        if self.link.closed:
+            return False
+        if self._size + len(payload) > BATCH_BYTES_MAX:
             self.flush()
-        self.entries.setdefault(process, []).append((target, origin, payload))
-        self.size += len(payload) + ENTRY_BYTES
-        if not self.is_batching:
-            self.is_batching = True
-            self.loop.call_soon(self._end_batching)
+        if self._undelivered > UNDELIVERED_BYTES_MAX:
+            self._dropped.add((target, origin))
+            return True
+        self._entries.append((target, origin, payload))
+        self._size += len(payload) + ENTRY_BYTES
+        if not self._is_batching:
+            self._is_batching = True
+            self._loop.call_soon(self._end_batching)
             self.flush()
         return True
 
     def _end_batching(self) -> None:
-        self.is_batching = False
+        self._is_batching = False
         self.flush()
 
     def flush(self) -> None:
-        batches, self.entries, self.size = self.entries, {}, 0
-        for process, entries in batches.items():
-            request = self.send({"op": "redirect", "process": process, "entries": entries})
-            self.in_flight.add(request)
-            request.add_done_callback(self._delivered)
+        """Send the queued invalidations."""
+        if not self._entries:
+            return
+        entries, size = self._entries, self._size
+        self._entries, self._size = [], 0
+        self._undelivered += size
+        request = self.link.start_request({"op": "redirected", "entries": entries})
+        self.in_flight.add(request)
+        origins = {origin for _, origin, _ in entries}
+        request.add_done_callback(partial(self._delivered, origins, size))
 
-    def _delivered(self, request: asyncio.Future[Any]) -> None:
+    def _delivered(self, origins: set[int], size: int, request: asyncio.Future[Any]) -> None:
         self.in_flight.discard(request)
-        if not request.cancelled():
-            request.exception()  # the router has gone, which ends this process too
+        self._undelivered -= size
+        has_failed = request.cancelled() or request.exception() is not None
+        if broken := sorted(origins) if has_failed else request.result():
+            self._on_broken(broken)
+        if self._dropped and self._undelivered <= UNDELIVERED_BYTES_MAX:
+            self._entries += [(target, origin, None) for target, origin in self._dropped]
+            self._dropped.clear()
+            self.flush()
+
+
+class RedirectLinks:
+    """A process's connections to the processes of its clients' targets."""
+
+    def __init__(
+        self, loop: asyncio.AbstractEventLoop, on_broken: Callable[[list[int]], None]
+    ) -> None:
+        self._loop = loop
+        self._on_broken = on_broken
+        self._links: dict[str, RedirectLink] = {}  # by path
+        self._connecting = asyncio.Lock()
+
+    async def connect(self, path: str) -> RedirectLink | None:
+        """The link to the process that listens there; None if it cannot be reached."""
+        async with self._connecting:
+            self._links = {at: one for at, one in self._links.items() if not one.link.closed}
+            if path not in self._links:
+                try:
+                    async with asyncio.timeout(WAIT_SECONDS_MAX):
+                        _, link = await self._loop.create_unix_connection(ControlLink, path)
+                except OSError as error:
+                    logger.warning("Cannot redirect invalidations to %s: %r", path, error)
+                    return None
+                self._links[path] = RedirectLink(self._loop, link, self._on_broken)
+            return self._links[path]
 
     async def settle(self) -> None:
         """Wait until every invalidation so far is delivered, or its target is reported gone."""
-        self.flush()
-        if self.in_flight:
-            await asyncio.wait(self.in_flight, timeout=SETTLE_SECONDS_MAX)
+        for link in self._links.values():
+            link.flush()
+        if in_flight := [request for link in self._links.values() for request in link.in_flight]:
+            await asyncio.wait(in_flight, timeout=WAIT_SECONDS_MAX)

@@ -344,3 +344,27 @@ def test_keys_beyond_the_limit_are_given_up(ours: Shardis) -> None:
             assert len(forgotten) == 297
         finally:
             other.call("CONFIG", "SET", "tracking-table-max-keys", "1000000")
+
+
+@pytest.mark.usefixtures("ours_only")
+def test_redirected_invalidations_reach_another_worker_without_the_router(
+    own_server: Callable[..., Shardis],
+) -> None:
+    ours = own_server(shards=2, workers=2)
+    with contextlib.ExitStack() as opened:
+        origin = opened.enter_context(ours.client(resp=3))
+        here = ours.worker_of(origin)
+        others = (opened.enter_context(ours.client(resp=3)) for _ in range(100))
+        target = next(client for client in others if ours.worker_of(client) != here)
+        target_id = int(target.call("CLIENT", "ID")[1:])
+        assert origin.call("CLIENT", "TRACKING", "ON", "REDIRECT", target_id) == b"+OK\r\n"
+        os.kill(ours.pid, signal.SIGSTOP)
+        try:
+            origin.call("MGET", "a", "b")
+            origin.call("SET", "a", 1)
+            assert target.read_reply(5) == b">2\r\n$10\r\ninvalidate\r\n*1\r\n$1\r\na\r\n"
+        finally:
+            os.kill(ours.pid, signal.SIGCONT)
+        os.kill(ours.worker_pids()[1 - here], signal.SIGKILL)
+        origin.call("SET", "b", 1)
+        assert origin.read_reply(5) == b">2\r\n$21\r\ntracking-redir-broken\r\n:%d\r\n" % target_id

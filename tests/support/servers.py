@@ -501,6 +501,14 @@ class Shardis(Server):
         """I/O worker index -> pid."""
         return {} if uses_stand_in() else self._roles("worker")
 
+    def worker_of(self, client: RespClient) -> int:
+        """The index of the worker that serves a connection over IPv4."""
+        client.call("PING")  # it has been accepted
+        ends = self.port, client.socket.getsockname()[1]
+        rows = [line.split() for line in Path("/proc/net/tcp").read_text().splitlines()[1:]]
+        inodes = {row[9] for row in rows if (int(row[1][-4:], 16), int(row[2][-4:], 16)) == ends}
+        return next(index for index, pid in self.worker_pids().items() if inodes & _sockets(pid))
+
     def _roles(self, role: str) -> dict[int, int]:
         """By INFO if it names pids, else by process titles, else by who holds the listener."""
         living = set(self.pids()) - {self.pid}

@@ -1,23 +1,102 @@
-"""Redirected invalidations leave in order: the first at once, the rest in batches."""
+"""Redirected invalidations go straight to the target's process, in order and in bounded memory."""
 
-from types import SimpleNamespace
-from unittest.mock import Mock
+import asyncio
+import os
 
-from sessions.push.redirects import BATCH_BYTES_MAX, RedirectBatches
+import pytest
 
-WORKER = "worker", 1
+from sessions.push import redirects
+from sessions.push.redirects import BATCH_BYTES_MAX, RedirectLinks, RedirectListener
+
+TARGET, GONE, ORIGIN = 7, 8, 9
 
 
-def test_the_first_leaves_at_once_and_the_rest_in_bounded_batches():
-    sent, due = [], []
-    batches = RedirectBatches(
-        SimpleNamespace(call_soon=due.append), lambda message: sent.append(message) or Mock()
-    )
-    payloads = [b"a", b"b", b"c", bytes(BATCH_BYTES_MAX), b"d"]
-    for payload in payloads:
-        batches.add(WORKER, 7, 8, payload)
-        assert sent
-    (end,) = due
-    end()
-    assert [len(message["entries"]) for message in sent] == [1, 2, 1, 1]
-    assert [entry[2] for message in sent for entry in message["entries"]] == payloads
+class Ends:
+    async def open(self, directory):
+        self.batches, self.broken = [], []
+        loop = asyncio.get_running_loop()
+        self.listener = RedirectListener(loop, self.deliver)
+        self.links = RedirectLinks(loop, self.broken.extend)
+        self.path = await self.listener.listen(str(directory))
+        self.link = await self.links.connect(self.path)
+        return self
+
+    def deliver(self, entries):
+        self.batches.append([payload for _, _, payload in entries])
+        return [origin for target, origin, _ in entries if target == GONE]
+
+    async def settle(self):
+        self.link.flush()
+        while self.link.in_flight:
+            await self.links.settle()
+
+
+@pytest.fixture
+def run(tmp_path):
+    async def with_ends(test):
+        ends = await Ends().open(tmp_path)
+        try:
+            await test(ends)
+        finally:
+            ends.link.link.close()
+            await ends.link.link.wait_closed()
+            ends.listener._server.close()
+            await asyncio.sleep(0.01)  # the other end sees it
+
+    return lambda test: asyncio.run(asyncio.wait_for(with_ends(test), 20))
+
+
+def test_the_first_leaves_at_once_and_the_rest_in_bounded_batches(run):
+    async def test(ends):
+        large = bytes(BATCH_BYTES_MAX)
+        for payload in (b"a", b"b", b"c", large, b"d"):
+            assert ends.link.add(TARGET, ORIGIN, payload)
+            assert ends.link.in_flight
+        await ends.settle()
+        assert ends.batches == [[b"a"], [b"b", b"c"], [large], [b"d"]]
+        assert ends.broken == []
+
+    run(test)
+
+
+def test_a_target_or_process_that_has_gone_is_reported(run):
+    async def test(ends):
+        ends.link.add(GONE, ORIGIN, b"a")
+        await ends.settle()
+        assert ends.broken == [ORIGIN]
+        ends.link.add(TARGET, 10, b"a")
+        ends.link.link.close()
+        await ends.settle()
+        assert ends.broken == [ORIGIN, 10]
+        assert not ends.link.add(TARGET, ORIGIN, b"a")
+        assert await ends.links.connect(ends.path + "0") is None
+
+    run(test)
+
+
+def test_a_process_that_falls_behind_is_told_to_invalidate_everything(run, monkeypatch):
+    async def test(ends):
+        for payload in (b"a" * 200, b"b", b"c"):
+            ends.link.add(TARGET, ORIGIN, payload)
+        await ends.settle()
+        ends.link.add(TARGET, ORIGIN, b"d")
+        await ends.settle()
+        assert ends.batches == [[b"a" * 200], [None], [b"d"]]
+
+    monkeypatch.setattr(redirects, "UNDELIVERED_BYTES_MAX", 100)
+    run(test)
+
+
+def test_a_deleted_socket_is_created_again_and_its_links_stay(run, tmp_path):
+    async def test(ends):
+        ends.link.add(TARGET, ORIGIN, b"before")
+        await ends.settle()
+        os.unlink(ends.path)
+        assert await ends.listener.listen(str(tmp_path)) == ends.path
+        assert os.access(ends.path, os.F_OK)
+        assert await ends.links.connect(ends.path) is ends.link
+        ends.link.add(TARGET, ORIGIN, b"a")
+        await ends.settle()
+        assert ends.batches == [[b"before"], [b"a"]]
+
+    run(test)
