@@ -196,3 +196,26 @@ def test_an_aborted_fan_out_no_longer_blocks_writes_to_other_keys(calls, ports):
         shard.executor.unlock(ticket)
     assert together(world, ("DBSIZE",))[0].replies == b":2\r\n"
     host.coordinator.check()
+
+
+def test_a_script_load_that_is_aborted_on_some_shards_takes_effect_on_all():
+    world = calm_world(1, CALM)
+    host = world.workers[0].host
+    digest = hashlib.sha1(b"return 1").hexdigest()
+    ticket = world.shards[2].executor.lock_keys({b"held": True}, None)
+    loader = Connection(world, 1).send(("SCRIPT", "LOAD", "return 1"))
+    rest(world)
+    host.dispatcher.set_stuck([2])
+    host.coordinator.give_up()
+    world.workers[0].wake()
+    rest(world)
+    assert loader.replies.startswith(b"-LOADING")
+    host.dispatcher.set_stuck([])
+    world.shards[2].executor.unlock(ticket)
+    caches = [shard.executor.runner.context.scripts.scripts for shard in world.shards]
+    assert [len(cache) for cache in caches] == [1, 1, 0]
+    calls = [("EVALSHA", digest, 1, key) for key in (A, B, C)]
+    client = Connection(world, 2).send(("SCRIPT", "EXISTS", digest), *calls)
+    rest(world)
+    assert client.replies == b"*1\r\n" + b":1\r\n" * 4
+    assert [len(cache) for cache in caches] == [1, 1, 1]
