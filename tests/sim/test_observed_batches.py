@@ -8,7 +8,7 @@ import time
 import pytest
 
 from protocol.replies import replies
-from sessions.stats.feed import Feed, text
+from sessions.stats.feed import Feed, merge, text
 from tests.sim.sharers import calm_world, each_seed
 from tests.sim.test_batching import CALM, A, B, C, Connection, D, E, rest, stats
 from tests.sim.test_tracking import ONE_WORKER, STOPPING, Cacher, stale
@@ -16,6 +16,7 @@ from tests.support.resp_client import parse
 from tests.support.shard import TABLE
 
 COPY = "return redis.call('set', KEYS[2], redis.call('get', KEYS[1]) or 0)"
+COUNT = "return redis.call('incr', KEYS[1])"
 READ = "return redis.call('mget', unpack(KEYS))"
 WRITE = "for _, key in ipairs(KEYS) do redis.call('set', key, ARGV[1]) end"
 
@@ -125,3 +126,53 @@ def test_monitor_shows_each_batched_call_once_and_in_order():
     )
     assert (stats(world)["batches"], stats(world)["batched"]) == (2, 3)
     assert not any(shard.executor.runner.context.feed.take()[0] for shard in world.shards)
+
+
+def monitored_world():
+    """A world under MONITOR, and a function that returns the commands shown so far."""
+    world = calm_world(0, CALM)
+    feeds = [world.workers[0].host.dispatcher.feed]
+    world.workers[0].host.dispatcher.set_feed(True)
+    for shard in world.shards:
+        shard.executor.runner.context.feed = feed = Feed(TABLE)
+        feed.on = True
+        feeds.append(feed)
+
+    def shown():
+        lines, _ = merge([feed.take()[0] for feed in feeds], time.monotonic_ns())
+        return [b"".join(one) for one in re.findall(rb'\[0 (lua)?\] "(\w+)"', text(lines, 0))]
+
+    return world, shown
+
+
+@pytest.mark.parametrize("keys", [(A,), (A, B, C)], ids=["one shard", "three shards"])
+def test_monitor_does_not_stop_a_pipeline_at_each_script(keys):
+    world, shown = monitored_world()
+    calls = [call for key in keys * 6 for call in (("EVAL", COUNT, 1, key), ("GET", key))]
+    client = Connection(world, 1).send(*calls)
+    rest(world)
+    assert replies(client.replies) == [
+        reply for n in range(1, 7) for _ in keys for reply in (b":%d\r\n" % n, b"$1\r\n%d\r\n" % n)
+    ]
+    assert shown() == [b"EVAL", b"luaincr", b"GET"] * 6 * len(keys)
+    assert stats(world)["batches"] == 1
+
+
+@pytest.mark.parametrize(
+    ("unfit", "calls"),
+    [
+        (("EVAL", "redis.call('select', 1) return redis.call('get', KEYS[1])", 1, A), []),
+        (("EVAL", "return redis.call('dbsize')", 1, A), [b"luadbsize"]),
+        (("EVALSHA", "0" * 40, 1, A), []),
+    ],
+    ids=["other database", "all shards", "unknown"],
+)
+def test_monitor_shows_a_script_once_although_it_leaves_its_batch(unfit, calls):
+    world, shown = monitored_world()
+    count = "EVAL", COUNT, 1, A
+    client = Connection(world, 1).send(unfit, count, unfit, unfit, count, count)
+    rest(world)
+    assert len(replies(client.replies)) == 6
+    assert replies(client.replies)[-1] == b":3\r\n"
+    left, counted = [unfit[0].encode(), *calls], [b"EVAL", b"luaincr"]
+    assert shown() == [*left, *counted, *left, *left, *counted, *counted]

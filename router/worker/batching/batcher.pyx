@@ -202,7 +202,9 @@ cdef class Batcher:
         member.has_shard = (
             session.gathers_scripts and dispatcher.table.specs[id].flags & FLAG_SCRIPT
             and not (dispatcher.renames or session.debugs or session.tracker is not None
-                     or session.run_flags & RUN_REPLY_OFF or dispatcher.feed.on))
+                     or session.run_flags & RUN_REPLY_OFF))
+        if member.has_shard:
+            dispatcher.feed.retract()   # MONITOR shows it when the batch commits
         session.gathers_scripts = False
         self.arrived.append(member)     # for later: the session is still using the shared scanner
         if dispatcher.on_flush is None:
@@ -319,6 +321,8 @@ cdef class Batcher:
         session.gathers_scripts = False
         member.put_back(1)
         if member.has_shard:
+            if self.dispatcher.feed.on:     # or it would come straight back
+                self.dispatcher.script_backoff.setdefault(session.slot, 1)
             session.put_back(encode(member.args))
             session.complete_barrier(b"")       # the session parses it again, for its shard
         else:

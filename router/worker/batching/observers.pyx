@@ -40,8 +40,8 @@ cdef int record_for_monitor(list members, Py_ssize_t count, list script_lines) e
             break
         dispatcher, session = member.dispatcher, member.session
         for i, command in enumerate(member.commands[:count - at]):
-            # The session has recorded the command that it waits for, unless that is EXEC.
-            if (i or member.is_exec) and dispatcher.scan_command(
+            # The session has recorded the command that it waits for, except in these cases.
+            if (i or member.is_exec or member.has_shard) and dispatcher.scan_command(
                     &dispatcher.no_limits, command.raw, len(command.raw)):
                 dispatcher.feed.note(command.header.id, session.feed_source, session.database,
                                      command.raw, dispatcher.scan.spans, dispatcher.scan.argc)

@@ -21,8 +21,8 @@ from sessions.buffers.ring cimport Pending
 from sessions.cluster.gate cimport Gate
 from sessions.core.admission cimport may_pipeline
 from sessions.core.session cimport (
-    ATTENTION_ASKING, ATTENTION_CACHING, ATTENTION_SCRIPT, ATTENTION_SKIP, STATE_BARRIER,
-    STATE_CLOSED, Session,
+    ATTENTION_ACL, ATTENTION_ASKING, ATTENTION_CACHING, ATTENTION_FEED, ATTENTION_SCRIPT,
+    ATTENTION_SKIP, STATE_BARRIER, STATE_CLOSED, Session,
 )
 
 cdef enum:
@@ -40,6 +40,10 @@ cdef bint stops_pipeline(WorkerState worker, Session session, int32_t shard,
         if worker.single:
             return False
         if session.hosts_script or session.gathers_scripts:
+            return True
+        if unlikely(session.attention & ATTENTION_FEED):
+            # Only a batch can show MONITOR each script's calls before the next command.
+            session.gathers_scripts = may_gather(worker, session, shard, length)
             return True
     elif not worker.may_block(spec, raw):
         return False
@@ -61,6 +65,17 @@ cdef bint stops_pipeline(WorkerState worker, Session session, int32_t shard,
         if session.round == 0:
             session.round = next_generation(worker)
     return False
+
+
+cdef bint may_gather(WorkerState worker, Session session, int32_t shard, size_t length) except -1:
+    """Whether a script that one shard could run should start a batch for its pipeline instead."""
+    return (
+        shard >= 0 and session.unparsed >= length
+        and not session.attention & ~<uint32_t>(ATTENTION_FEED | ATTENTION_ACL | ATTENTION_SCRIPT)
+        and worker.renames is None and worker.gate is None and session.tracker is None
+        and not session.run_flags & RUN_REPLY_OFF
+        and not (worker.script_backoff and in_backoff(worker, session))
+    )
 
 
 cdef bint reads_from_now(WorkerState worker, const CommandSpec *spec, const char *raw) noexcept:
