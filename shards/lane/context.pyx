@@ -180,13 +180,15 @@ cdef class Context:
     def need(self, keys):
         if self.slots is None:
             return
-        lent = self.runner.lent or () if self.runner is not None else ()
         keys = list(dict.fromkeys(keys))
-        missing = [key for key in keys if key not in lent and not self.slots[key_slot(key)]]
-        if self.scripts is not None:
-            missing = self.scripts.lacking(keys, missing)
+        missing = self._remote(keys) if self.scripts is None else self.scripts.lacking(
+            keys, self._remote)
         if missing:
             raise NeedKeys(missing)
+
+    def _remote(self, list keys):
+        lent = self.runner.lent or () if self.runner is not None else ()
+        return [key for key in keys if key not in lent and not self.slots[key_slot(key)]]
 
     def flush(self, int database, bint lazily=False):
         self.keyspace.store.changes += self.keyspace.flush(database, lazily)

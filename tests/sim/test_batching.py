@@ -535,3 +535,36 @@ def test_large_writes_commit_on_the_executing_shard(logged, other):
     assert (client.replies, stats(world)["batched"]) == (b":1\r\n", 1)
     assert direct(world, "STRLEN", A) == b"1100000"
     assert direct(world, "GET", B) == (b"1" if other == "INCR" else None)
+
+
+def test_commands_on_the_keys_of_a_batched_command_join_its_batch():
+    world = calm_world(1, CALM)
+    direct(world, "SET", A, "x")
+    client = Connection(world, 1).send(("RENAME", A, B), ("APPEND", B, "y"), ("GET", B), ("GET", C))
+    while not client.replies:
+        world.clock.step()
+    assert client.replies == b"+OK\r\n:2\r\n$2\r\nxy\r\n"
+    rest(world)
+    assert client.replies.endswith(b"xy\r\n$-1\r\n")
+    assert direct(world, "GET", B) == b"xy"
+
+
+def test_many_commands_on_other_keys_do_not_wait_for_the_batch_in_flight():
+    world = calm_world(1, CALM)
+    executor = world.shards[0].executor
+    ticket = executor.lock_keys({A: True}, None)
+    direct(world, "RPUSH", A, "x")
+    first = Connection(world, 1).send(("RPOPLPUSH", A, B))
+    while not executor.locks.tickets > 1:
+        world.clock.step()
+    behind = Connection(world, 2).send(("RPOPLPUSH", B, C))
+    further_behind = Connection(world, 3).send(("RPOPLPUSH", C, A))
+    free = [Connection(world, n).send(*[("SINTER", E, F)] * 32) for n in (4, 5)]
+    while not all(one.replies for one in free):
+        world.clock.step()
+    assert [one.replies for one in free] == [b"*0\r\n" * 32] * 2
+    assert executor.locks.tickets == 2  # the first batch has not been split, and the others wait
+    assert first.replies == behind.replies == further_behind.replies == b""
+    executor.unlock(ticket)
+    live(world, [])
+    assert first.replies == behind.replies == further_behind.replies == b"$1\r\nx\r\n"

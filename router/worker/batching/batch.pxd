@@ -44,6 +44,7 @@ cdef class Batch(Transaction):
     cdef object queue           # that it holds up; or None
     cdef bint is_finished       # it has no members left, and waits only for its shards
     cdef bint is_full           # more members were waiting
+    cdef bint overlaps          # another batch of its queue was in flight
     cdef bint is_split          # from another batch
     cdef int age                # timer ticks
     cdef int64_t started_ns

@@ -154,7 +154,7 @@ cdef list choose_home(Batch batch):
     cdef dict large = {
         key: shard_of(batch.dispatcher, key) for key, flags in batch.flags.items() if flags & LARGE}
     cdef list now = batch.members, later = [], unfit = []
-    cdef Py_ssize_t most = -1
+    cdef Py_ssize_t size, most = -1
     cdef Member member
     if len(large) > 1 and len(set(large.values())) > 1:
         now = []
@@ -174,8 +174,12 @@ cdef list choose_home(Batch batch):
         batch.members = now + later
     if batch.home < 0:
         for shard in large.values() if large else batch.copies:
-            if len(batch.copies[shard]) > most:
-                batch.home, most = shard, len(batch.copies[shard])
+            size = len(batch.copies[shard])
+            if batch.overlaps and shard == batch.hints.last_home:
+                size //= 2      # it is probably busy with the other batch
+            if size > most:
+                batch.home, most = shard, size
+        batch.hints.last_home = batch.home
     batch.copies.pop(batch.home, None)
     return now
 

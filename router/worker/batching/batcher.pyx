@@ -3,6 +3,7 @@
 A lone client gets a batch of one at once. Batches advance whenever the dispatcher is about to
 flush, so their requests share its messages. Batches on a hot key run one at a time in the whole
 server, so their size decides the throughput: the next one waits briefly for clients to come back.
+When enough commands wait for other keys, they start a second batch, which another shard executes.
 
 Members are strangers to each other, and must not suffer for long from each other's keys or shards.
 A batch that takes longer than STALL_SECONDS stops holding up its queue. If it has not committed
@@ -40,7 +41,8 @@ LINGER_SHARE = 0.85             # of the clients seen during the last batch, tha
 LINGER_SECONDS = 0.002
 
 cdef enum:
-    IN_FLIGHT_MAX = 2           # batches per queue, when more members wait than fit into one
+    IN_FLIGHT_MAX = 2           # batches per queue
+    OVERLAP_COMMANDS_MIN = 64   # on other keys, that are worth a batch beside the one in flight
     READY_STREAK_MIN = 32
     COPIED_BYTES_MAX = 8 << 10  # per command; with more, pipelines join in shorter stretches
     REVIEW_EVERY = 17           # batches with undeclared keys
@@ -83,6 +85,7 @@ cdef class Queue:
     cdef int in_flight
     cdef object linger          # the timer that ends the wait for `expected` members; or None
     cdef Py_ssize_t expected
+    cdef size_t examined        # commands that were waiting at the last `take_disjoint`
 
 
 cdef Queue leave_queue(Batch batch):
@@ -122,6 +125,30 @@ cdef list compatible(Queue queue):
     return now
 
 
+cdef Py_ssize_t take_disjoint(Queue queue, list running) except -1:
+    """Move the members that need no key of the queue's batches to its front; how many, or 0 if few.
+
+    Nobody overtakes a member with which it shares a key. O(keys)
+    """
+    cdef set taken = set()
+    cdef list now = [], later = []
+    cdef Batch batch
+    cdef Member member
+    for batch in running:
+        for member in batch.members if batch.queue is queue else ():
+            taken.update(member.keys)
+    for member in queue.members:
+        if taken.isdisjoint(member.keys):
+            now.append(member)
+        else:
+            taken.update(member.keys)
+            later.append(member)
+    if command_count(now) < OVERLAP_COMMANDS_MIN:
+        return 0
+    queue.members = now + later
+    return len(now)
+
+
 cdef bint make_way(Batch batch) except -1:
     """Let the next batch request its locks in the messages that commit this one; whether it may."""
     cdef Queue queue = batch.queue
@@ -151,6 +178,7 @@ cdef class Batcher:
     cdef list running           # batches
     cdef Pool pool
     cdef bint has_timer
+    cdef bint finds_keys        # the last batch had undeclared keys, so overlaps are unpredictable
     cdef int until_sample
     cdef uint32_t lookahead     # up to PIPELINED_MAX; lower while long stretches do not pay
     cdef uint64_t dependent, batches, batched, batch_ns, with_undeclared
@@ -347,7 +375,13 @@ cdef class Batcher:
                     break
                 taken += 1
             if queue.in_flight and taken == len(queue.members):
-                return 0
+                if self.finds_keys or count < max(<size_t>OVERLAP_COMMANDS_MIN, 2 * queue.examined):
+                    return 0
+                queue.examined = count
+                taken = take_disjoint(queue, self.running)
+                if not taken:
+                    return 0
+            queue.examined = 0
             queue.in_flight += 1
             self._launch(queue.members[:taken], queue)
             del queue.members[:taken]
@@ -364,6 +398,7 @@ cdef class Batcher:
         batch.unbatch = self._unbatch
         batch.queue = queue
         batch.is_split = queue is None
+        batch.overlaps = queue is not None and queue.in_flight > 1
         batch.is_full = queue is not None and len(members) < len(queue.members)
         batch.started_ns = clock_ns(CLOCK_MONOTONIC)
         self.running.append(batch)
@@ -468,6 +503,7 @@ cdef class Batcher:
         cdef Command command
         cdef uint64_t share_ns = elapsed_ns // (count or 1)
         cdef bytes times = batch.times or (<char *>&share_ns)[:sizeof(share_ns)] * count
+        self.finds_keys = len(batch.undeclared) > 0
         if batch.undeclared and batch.replies:
             self._learn(batch)
         for member in batch.members:

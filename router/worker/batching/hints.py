@@ -31,6 +31,7 @@ class Hints:
         self.streak = 0  # of such commands, on any keys
         self.wanted: OrderedDict[int, Wanted] = OrderedDict()
         self.sequences = Sequences()
+        self.last_home = -1  # the shard that was last chosen to execute a batch
 
     def found_data(self, first_key: bytes) -> None:
         """A blocking command did not have to block, so the next one probably will not either."""

@@ -39,7 +39,8 @@ cdef class Member:
     # These two return False if the request exceeds a limit, or one of its shards is down.
     cdef bint take_command(self) except -1
     cdef bint take_exec(self) except -1
-    # Also take the session's next commands, up to the last that needs a batch or is a script.
+    # Also take the session's next commands, up to the last that needs a batch or is a script, and
+    # those right after it that use the same keys.
     # skips: tells by a script's text, digest or name that it cannot be batched; or None.
     cdef int take_pipeline(self, uint32_t count_max, skips) except -1
     # False if a watched key has moved or its shard has restarted.

@@ -22,6 +22,7 @@ from sessions.core.session cimport ATTENTION_ACL, ATTENTION_FEED, STATE_BARRIER,
 cdef enum:
     KEYS_MAX = 4096                 # of one command
     PLAIN_COMMANDS_MAX = 8          # in a row, between two of a pipeline that need a batch
+    RECENT_KEYS_MAX = 16            # that `repeats_keys` compares with
     REQUEST_BYTES_MAX = 4 << 20     # of a command or EXEC, which then fills a batch by itself
 
 cdef uint32_t FLAG_SCRIPT = F.NO_MANDATORY_KEYS
@@ -109,6 +110,18 @@ cdef Command add_pipelined(Member member, size_t at, skips):
     return add(member, id, raw[:found.length])
 
 
+cdef bint repeats_keys(Member member, Py_ssize_t start) except -1:
+    """Whether the keys from this index on are among those just before it.
+
+    A command on such keys, like the read of a stored result, needs no further lock or copy.
+    """
+    cdef list recent = member.keys[max(start - RECENT_KEYS_MAX, 0):start]
+    for key in member.keys[start:]:
+        if key not in recent:
+            return False
+    return True
+
+
 cdef bint is_stateless(Member member, const CommandSpec *spec, const char *raw) except -1:
     """Whether any process can answer a keyless command. SELECT must keep the database."""
     if spec.strategy != CROSS_LOCAL:
@@ -155,7 +168,8 @@ cdef class Member:
             command = add_pipelined(self, self.size - size, skips)
             if command is None:
                 break
-            if command.script is not None or command.spans_shards:
+            if command.script is not None or command.spans_shards or (
+                    len(self.commands) == count + 1 and repeats_keys(self, keys)):
                 input_skip(&session.input, self.size - size)
                 count, keys = len(self.commands), len(self.keys)
                 size, key_bytes = self.size, self.key_bytes

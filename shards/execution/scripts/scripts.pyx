@@ -184,15 +184,15 @@ cdef class ShardScripts(Caller):
         if self.evaluate(&call, how, reply.out) == NATIVE_ELSEWHERE:
             raise CommandError(NOT_WITHOUT_NATIVES)
 
-    def lacking(self, list keys not None, list remote not None):
+    def lacking(self, list keys not None, remote_of not None):
         """The undeclared keys that the running command may not use yet; see `Context.need`."""
         if self.speculator is None:     # nothing is ever locked
-            return remote
+            return remote_of(keys)
         if self.speculator.attempt is not None:
             return [] if self.speculator.attempt.admits_keys(keys) else keys
         if self.machine != NULL and self.may_move:
             return keys                 # a batch will lock them
-        return remote + self.lock_queries.unlocked(keys)
+        return remote_of(keys) + self.lock_queries.unlocked(keys)
 
     cdef int evaluate(self, const Call *outer, int how, Buffer *out) noexcept:
         """Run EVAL or one of its relatives; `how`: lua.scripts.Evaluation.
