@@ -23,12 +23,12 @@ class DataTypeInfo:
 
 
 DATA_TYPES: Final = (
-    DataTypeInfo(0, "string", "string", "shards.types.registry"),
-    DataTypeInfo(1, "list", "list", "shards.types.registry"),
-    DataTypeInfo(2, "set", "set", "shards.types.registry"),
-    DataTypeInfo(3, "zset", "sortedset", "shards.types.registry"),
-    DataTypeInfo(4, "hash", "hash", "shards.types.registry"),
-    DataTypeInfo(6, "stream", "stream", "shards.types.registry"),
+    DataTypeInfo(0, "string", "string", "shards.datatypes.string"),
+    DataTypeInfo(1, "list", "list", "shards.datatypes.list"),
+    DataTypeInfo(2, "set", "set", "shards.datatypes.set"),
+    DataTypeInfo(3, "zset", "sortedset", "shards.datatypes.zset"),
+    DataTypeInfo(4, "hash", "hash", "shards.datatypes.hash"),
+    DataTypeInfo(6, "stream", "stream", "shards.datatypes.stream"),
     DataTypeInfo(8, "ReJSON-RL", "json", "shards.modules.json.datatype", versions=(3, 4)),
     DataTypeInfo(9, "MBbloom--", "bloom", "shards.modules.bloom.datatype", versions=(4,)),
 )

@@ -2,32 +2,22 @@
 
 The file is read piece by piece into a keyspace of its own, which holds a few keys at a time.
 Nobody else uses that: a collection stays as it is while it is read, with clients served meanwhile.
-Streams, which take many commands with their groups, come as RESTORE.
+Types without a `commands` hook, such as streams and module types, come as RESTORE.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Sequence
-from itertools import chain, islice
+from collections.abc import Iterable, Iterator, Sequence
 from mmap import mmap
-from typing import Final, TypeVar
+from typing import Final
 
+from persistence.aof.value_commands import value_commands
 from persistence.rdb.dump import as_restore
 from persistence.rdb.loader import RdbLoader
 from protocol.requests import encode
 from shards.keyspace.keyspace import Keyspace
 from shards.lane.context import Context, Settings
-from shards.views.hash import HashView
-from shards.views.list import ListView
-from shards.views.set import SetView
-from shards.views.zset import ZsetView
 
-Item = TypeVar("Item")
-
-ITEMS_MAX: Final = 64
-"""Elements of a collection in one command, as redis-server has it."""
-READ_MAX: Final = 1024
-"""Elements that are read of a collection at a time."""
 PIECE_WORDS: Final = 256
 """With so many, the commands made so far are a piece."""
 
@@ -71,51 +61,11 @@ def joined(commands: Iterable[Sequence[bytes]]) -> Iterator[bytes]:
 
 def made_by(context: Context, key: bytes) -> Iterator[Sequence[bytes]]:
     """The commands that make a key of the context's database."""
-    keyspace, database = context.keyspace, context.database
-    match context.type(key):
-        case b"string":
-            yield b"SET", key, keyspace.read_string(database, key) or b""
-        case b"list":
-            values = ListView.open(context, key)
-            elements = in_order(values.range, len(values))
-            yield from with_items(b"RPUSH", key, ((value,) for value in elements))
-        case b"set":
-            members = scanned(SetView.open(context, key).scan)
-            yield from with_items(b"SADD", key, ((member,) for member in members))
-        case b"hash":
-            view = HashView.open(context, key)
-            yield from with_items(b"HMSET", key, scanned(view.scan))
-            for field, _ in scanned(view.scan) if view.has_deadlines else ():
-                if deadline := view.deadline(field):
-                    yield b"HPEXPIREAT", key, b"%d" % deadline, b"FIELDS", b"1", field
-        case b"zset":
-            zset = ZsetView.open(context, key)
-            pairs = in_order(zset.slice, len(zset))
-            yield from with_items(b"ZADD", key, ((b"%.17g" % score, item) for item, score in pairs))
-        case _:
-            yield as_restore(context, key)
-            return
-    expire_ms = keyspace.expire_ms(database, key) or -1
+    commands = value_commands(context, key)
+    if commands is None:
+        yield as_restore(context, key)
+        return
+    yield from commands
+    expire_ms = context.expire_ms(key) or -1
     if expire_ms >= 0:
         yield b"PEXPIREAT", key, b"%d" % expire_ms
-
-
-def in_order(read: Callable[[int, int], list[Item]], size: int) -> Iterator[Item]:
-    for first in range(0, size, READ_MAX):
-        yield from read(first, first + READ_MAX - 1)
-
-
-def scanned(scan: Callable[[int, int], tuple[int, list[Item]]]) -> Iterator[Item]:
-    cursor, items = scan(0, READ_MAX)
-    yield from items
-    while cursor:
-        cursor, items = scan(cursor, READ_MAX)
-        yield from items
-
-
-def with_items(
-    name: bytes, key: bytes, items: Iterable[tuple[bytes, ...]]
-) -> Iterator[Sequence[bytes]]:
-    items = iter(items)
-    while some := [*islice(items, ITEMS_MAX)]:
-        yield name, key, *chain.from_iterable(some)

@@ -17,37 +17,36 @@ from libc.stdint cimport int32_t, int64_t, uint8_t, uint32_t, uint64_t
 from libc.stdlib cimport free, malloc
 from libc.string cimport memcpy, memset
 
+from persistence.migration.piece_log cimport PieceLog
+from persistence.rdb.core_types cimport CoreType, core_type
 from persistence.rdb.decode cimport decode_piece, decode_value, decoded_free
 from persistence.rdb.decoded cimport Decoded, Growing
-from persistence.rdb.encode cimport (
-    COMPRESS_NOT, RDB_STREAM_LISTPACKS_3, RDB_STRING, encode_length, encode_stream_rest,
-    RDB_HASH_LISTPACK, encode_value, rdb_type,
-)
+from persistence.rdb.encode cimport COMPRESS_NOT, RDB_HASH_LISTPACK, RDB_STRING, encode_length
 from persistence.rdb.reader cimport Reader, read_length
+from persistence.rdb.values cimport encode_value, rdb_type
 from persistence.snapshot.frozen cimport (
-    Frozen, frozen_free, frozen_length, frozen_new, frozen_write, is_large,
+    Frozen, frozen_free, frozen_length, frozen_new, frozen_write, has_parts,
 )
-from persistence.migration.piece_log cimport PieceLog
 from protocol.buffer cimport Buffer, buffer_append, buffer_free
 from protocol.native cimport unlikely
 from shards.keyspace.entry cimport (
-    ENCODING_EMBSTR, ENCODING_INT, ENCODING_QUICKLIST, TYPE_STREAM, TYPE_STRING, Entry,
-    EntryEncoding, entry_blob, entry_encoding, entry_expire_ms, entry_lru, entry_pointer,
-    entry_set_lru, entry_type,
+    ENCODING_EMBSTR, ENCODING_INT, ENCODING_QUICKLIST, TYPE_STRING, Entry, EntryEncoding,
+    entry_blob, entry_encoding, entry_expire_ms, entry_lru, entry_pointer, entry_set_lru,
+    entry_type,
 )
 from shards.keyspace.keyspace cimport Key, Keyspace
 from shards.keyspace.reaper cimport let_database_go
 from shards.keyspace.store cimport (
     FORM_RAW, FORM_SHORTEST, FORM_TEXT, FREE_LATER_BYTES, FREE_LATER_EFFORT, LISTEN_BEFORE,
-    REMOVED_EXPIRED, Database, store_delete, store_find, store_is_expired, store_pool,
+    REMOVED_EXPIRED, Database, Store, store_delete, store_find, store_is_expired, store_pool,
     store_prefetch_all, store_remove, store_set_blob, store_set_string, store_set_value,
 )
 from shards.lane.effects cimport Consumer, effects_attach, effects_detach
 from shards.memory.allocation cimport pool_discharge
 from shards.memory.blob cimport Blob, blob_new, blob_release
-from shards.types.kinds cimport ENCODING_LISTPACK, TypeHooks
+from shards.types.datatype cimport Encoder
+from shards.types.kinds cimport ENCODING_LISTPACK, EntryType, TypeHooks
 from shards.types.quicklist cimport PLAIN_BYTES_MIN, ListRules, Quicklist
-from shards.types.stream cimport Stream
 
 
 cdef packed struct Label:
@@ -97,6 +96,10 @@ cdef bint on_keep_value(void *owner, const TypeHooks *hooks, EntryEncoding encod
     return True
 
 
+cdef inline bint has_trailer(EntryType type) noexcept nogil:
+    return core_type(type) != NULL and core_type(type).encode_trailer != NULL
+
+
 @cython.final
 @cython.no_gc_clear
 cdef class Lent:
@@ -134,18 +137,11 @@ cdef class Lent:
             piece = self.parcel[self.sent : self.sent + PIECE_BYTES]
             self.sent += PIECE_BYTES
             return piece
-        if self.frozen.type != TYPE_STREAM or self.out.used == 0:
+        if self.out.used == 0 or not has_trailer(self.frozen.type):
             frozen_write(self.frozen, &self.out, self.piece_bytes)
         piece = PyBytes_FromStringAndSize(self.out.data, self.out.used)
         self.out.used = 0
         return piece
-
-
-cdef inline bint grows(const Store *store, const Entry *entry) noexcept nogil:
-    """Whether a collection is made piece by piece elsewhere."""
-    if entry_type(entry) == TYPE_STREAM:
-        return parcel_is_large(store, entry) and (<const Stream *>entry_pointer(entry)).length
-    return entry_type(entry) != TYPE_STRING and is_large(store, entry, store.inline_bytes_max)
 
 
 def lend(ctx, bytes key not None, database=None):
@@ -159,7 +155,8 @@ def lend(ctx, bytes key not None, database=None):
     cdef Lent lent = Lent.__new__(Lent)
     cdef bint live = entry != NULL and not store_is_expired(keyspace.store, entry)
     cdef size_t bytes_max = keyspace.store.inline_bytes_max
-    cdef bint is_collection = live and grows(keyspace.store, entry)
+    cdef bint is_collection = live and has_parts(entry) and parcel_is_large(keyspace.store, entry)
+    cdef Encoder encoder
     lent.keyspace = keyspace
     if is_collection or (live and is_long(keyspace.store, entry)):
         lent.frozen = frozen_new(keyspace.store, native.database, entry, False, COMPRESS_NOT)
@@ -167,11 +164,12 @@ def lend(ctx, bytes key not None, database=None):
         lent.piece_bytes = bytes_max // 2 if is_collection else bytes_max * 3
         if is_collection:
             lent.watch()
-        start(&lent.out, entry, is_collection)
+        # A module value is sent in pieces, too, but decoded whole.
+        start(&lent.out, entry, is_collection and lent.frozen.core != NULL)
         encode_length(&lent.out, frozen_length(lent.frozen))
-        if lent.frozen.type == TYPE_STREAM:
-            encode_stream_rest(
-                &lent.out, <const Stream *>entry_pointer(entry), COMPRESS_NOT, True)
+        if has_trailer(entry_type(entry)):
+            encoder = Encoder(&lent.out, COMPRESS_NOT, entry_encoding(entry), rdb_type(entry))
+            lent.frozen.core.encode_trailer(&encoder, entry_pointer(entry))
         return lent
     lent.parcel = pack(ctx, key, database)
     return lent.parcel if <size_t>len(lent.parcel) <= bytes_max else lent
@@ -265,17 +263,15 @@ cdef class Parcel:
         reader.exact = True
         reader.rules = &rules
         again = reader
-        if self.growing.decoded.value == NULL:
+        cdef bint is_first = self.growing.decoded.value == NULL
+        if is_first:
             read_length(&again)         # of elements
-        if self.log is not None and self.label.type != RDB_STREAM_LISTPACKS_3:
-            self.log.add(self.label.type, &again)
-        elif self.log is not None and self.growing.decoded.value == NULL:
-            self.log.begin_stream(&again)
         if not decode_piece(
                 self.keyspace.store, self.database, self.label.type, &reader, &self.growing):
             raise AssertionError("another shard sent a broken piece")
-        if self.log is not None and self.label.type == RDB_STREAM_LISTPACKS_3:
-            self.log.add_entries(<const Stream *>self.growing.decoded.value)
+        if self.log is not None:
+            core_type(self.growing.decoded.type).log_piece(
+                self.log, self.label.type, &again, self.growing.decoded.value, is_first)
         return 0
 
     @property
@@ -330,8 +326,9 @@ cdef class Parcel:
         cdef Key native
         cdef Entry *entry
         cdef Blob *blob = self.blob
-        if self.is_logged and self.label.type == RDB_STREAM_LISTPACKS_3:
-            self.log.end_stream(<const Stream *>self.growing.decoded.value)
+        cdef const CoreType *core = core_type(self.growing.decoded.type)
+        if self.is_logged and self.held != NULL and core.log_end != NULL:
+            core.log_end(self.log, self.growing.decoded.value)
         if self.is_logged and self.label.expire_ms >= 0:
             self.log.expire(self.label.expire_ms)
         if self.held != NULL:

@@ -7,9 +7,24 @@ there before the first piece, and not used before the last one.
 from libc.stdint cimport int64_t, uint32_t
 
 from persistence.rdb.reader cimport Reader
+from protocol.buffer cimport Buffer
 from shards.keyspace.keyspace cimport Keyspace
+from shards.keyspace.store cimport Store
 from shards.types.idtree cimport Id
-from shards.types.stream cimport Stream
+
+cdef enum:
+    NUMBER_BYTES_MAX = 128
+
+cdef struct Words:              # arguments of one command: the length of each, and its bytes
+    Buffer text
+    uint32_t count
+
+# Turn the next element of a piece into arguments. False: it is invalid.
+ctypedef bint (*AddWords)(Words *words, Reader *reader) noexcept nogil
+
+cdef void add_word(Words *words, const char *data, size_t n) noexcept nogil
+cdef bint add_text(Words *words, Reader *reader) noexcept nogil     # one RDB string
+cdef void log_words(Store *store, const Words *words) noexcept nogil
 
 cdef class PieceLog:
     cdef Keyspace keyspace
@@ -17,16 +32,10 @@ cdef class PieceLog:
     cdef bytes key
     cdef Id last                # of a stream's entries that are logged
 
-    # Elements: `type` is one of RDB's that `decode_piece` takes. O(the piece)
-    cdef void add(self, int type, Reader *reader) noexcept
+    # Log a command's name and the key. The other arguments and `log_done` follow.
+    cdef void begin(self, uint32_t argc, const char *name) noexcept
+    # Log one command with all elements of a piece. O(the piece)
+    cdef void add(self, const char *name, Reader *reader, AddWords add_words) noexcept
     # The next bytes of a string.
     cdef void append(self, const char *data, size_t n) noexcept
-    # A stream: its groups, from what follows the nodes in RDB's format; entries as far as they have
-    # come; the rest.
-    cdef void begin_stream(self, Reader *reader) noexcept
-    cdef void add_entries(self, const Stream *stream) noexcept
-    cdef void end_stream(self, const Stream *stream) noexcept
     cdef void expire(self, int64_t expire_ms) noexcept
-
-    cdef void _begin(self, uint32_t argc, const char *name) noexcept
-    cdef void _log_id(self, Id id) noexcept

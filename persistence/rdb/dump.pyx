@@ -10,11 +10,11 @@ from persistence.rdb.decode cimport decode_value, decoded_free
 from persistence.rdb.decoded cimport Decoded
 from persistence.rdb.dialect cimport is_known_version, value_type
 from persistence.rdb.encode cimport (
-    COMPRESS_NOT, COMPRESS_NOW, RDB_VERSION, RDB_VERSION_70, Compression, encode_for_70,
-    encode_value, rdb_type,
+    COMPRESS_NOT, COMPRESS_NOW, RDB_VERSION, RDB_VERSION_70, Compression,
 )
 from persistence.rdb.hash_ttls cimport version_for
 from persistence.rdb.reader cimport Reader
+from persistence.rdb.values cimport encode_for_70, encode_value, rdb_type
 from protocol.buffer cimport Buffer, buffer_append, buffer_free
 from protocol.native cimport load16, load64
 from shards.keyspace.entry cimport TYPE_STRING, Entry, entry_expire_ms

@@ -10,16 +10,10 @@ Compressing a string takes a hundred times as long as copying it. Who can't wait
 `compress_marked` is for another thread.
 """
 
-from libc.stdint cimport uint8_t, uint64_t
+from libc.stdint cimport uint64_t
 
 from protocol.buffer cimport Buffer
-from shards.types.idtree cimport Id
 from shards.types.listpack cimport Listpack
-from shards.types.quicklist cimport QuicklistNode
-from shards.types.scoretree cimport Node
-from shards.types.stream cimport Stream
-from shards.keyspace.entry cimport Entry
-
 
 cdef enum RdbType:
     RDB_STRING = 0
@@ -78,20 +72,12 @@ cdef void append_marked(MarkedBuffer *target, MarkedBuffer *source) noexcept nog
 # While the strings hardly get smaller by it, most are left as they are.
 cdef void compress_marked(const MarkedBuffer *source, Buffer *out, Gain *gain) noexcept nogil
 
+# `n` bytes of LZF data that expand to `length`.
+cdef void encode_compressed(Buffer *out, const void *data, size_t n, size_t length) noexcept nogil
 cdef void encode_length(Buffer *out, uint64_t length) noexcept nogil
 cdef void encode_string(Buffer *out, const void *data, size_t n,
                         Compression compress) noexcept nogil
-# The parts of a large list and a large sorted set.
-cdef void encode_list_node(Buffer *out, const QuicklistNode *node,
-                           Compression compress) noexcept nogil
-cdef void encode_member(Buffer *out, const Node *node, Compression compress) noexcept nogil
-# A node of a stream, and what comes after all nodes. `active`: with when each consumer was so last.
-cdef void encode_stream_node(Buffer *out, Id id, const Listpack *pack,
-                             Compression compress) noexcept nogil
-cdef void encode_stream_rest(Buffer *out, const Stream *stream, Compression compress,
-                             bint active) noexcept nogil
-cdef uint8_t rdb_type(const Entry *entry) noexcept nogil
-# The value of an entry, without its type.
-cdef void encode_value(Buffer *out, const Entry *entry, Compression compress) noexcept nogil
-# Type and value, as Redis 7.0 reads them. Of a stream it has not when a consumer was last active.
-cdef void encode_for_70(Buffer *out, const Entry *entry, Compression compress) noexcept nogil
+
+
+cdef inline void encode_pack(Buffer *out, const void *pack, Compression compress) noexcept nogil:
+    encode_string(out, pack, (<const Listpack *>pack).bytes, compress)

@@ -3,10 +3,9 @@
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 from libc.stdio cimport snprintf
 
-from persistence.rdb.encode cimport (
-    RDB_VERSION, encode_length, encode_string, encode_value, rdb_type,
-)
+from persistence.rdb.encode cimport RDB_VERSION, encode_length, encode_string
 from persistence.rdb.hash_ttls cimport RDB_VERSION_FIELD_TTLS
+from persistence.rdb.values cimport encode_value, rdb_type
 from protocol.buffer cimport buffer_append, buffer_reserve
 from protocol.native cimport store64
 from shards.keyspace.entry cimport EXPIRE_NONE, Entry, entry_expire_ms, entry_key

@@ -1,7 +1,8 @@
 """A big value as it is at one moment, written piece by piece while it goes on changing.
 
     frozen = frozen_new(...)        notes its *parts*: buckets of a dict, leaves of a sorted set,
-                                    nodes of a list or stream, stretches of a long string
+                                    nodes of a list or stream, stretches of a long string,
+                                    the numbered parts of a module value
     frozen_touch(frozen, node)      (before_node) a part is about to change: it is copied
     frozen_write(frozen, out, n)    writes what is left, about n bytes at a time
 
@@ -20,12 +21,14 @@ Contract
 O(parts) to make, and 20 bytes of memory for each part; a bit for each bucket. And what is copied.
 """
 
-from libc.stdint cimport uint32_t, uint64_t
+from libc.stdint cimport uint8_t, uint32_t, uint64_t
 
+from persistence.rdb.core_types cimport CoreType
 from persistence.rdb.encode cimport Compression
 from protocol.buffer cimport Buffer
 from shards.keyspace.entry cimport Entry
 from shards.keyspace.store cimport Store
+from shards.types.datatype cimport DataType
 from shards.types.idtree cimport Id
 from shards.types.kinds cimport EntryEncoding, EntryType, TypeHooks
 
@@ -36,6 +39,9 @@ cdef struct Frozen:
     void *structure             # NULL: it has gone, and all of it is copied. Of a string, its Blob
     EntryType type
     EntryEncoding encoding
+    uint8_t rdb_type            # at that moment
+    const DataType *datatype
+    const CoreType *core        # NULL for a module value
     uint32_t database           # logical
     Buffer label                # all that comes before the parts but the database
     Buffer copied               # parts that have changed since; of a list they are apart
@@ -44,21 +50,22 @@ cdef struct Frozen:
     uint64_t *done              # owned: a dict's, a bit for each copied bucket; others have:
     Id *ids                     # owned: of a stream's nodes
     void **parts                # owned: a part, a tagged PartCopy, or NULL: written or copied. Of a
-                                # string those that were copied; NULL: none was
+                                # string or module value those that were copied; NULL: none was
     uint32_t *places            # owned: numbers of parts from 1 on, by address
     uint32_t mask
     size_t copied_bytes         # of parts that are not written yet
     size_t length               # of a string
     Compression compress
-    bint timed                  # a hash that had field TTLs at that moment
     bint kept                   # by its owner: the structure is ours, nobody else has it
 
+# Whether a value that is not a string can be written in parts.
+cdef bint has_parts(const Entry *entry) noexcept nogil
 # Whether a value is better written so: it is neither small nor of a kind that goes in one step.
 # `bytes_min`: a collection is large from there on, a string from 32 times as much.
 cdef bint is_large(const Store *store, const Entry *entry, uint64_t bytes_min) noexcept nogil
 cdef Frozen *frozen_new(const Store *store, uint32_t database, const Entry *entry, bint idle,
                         Compression compress) noexcept nogil
-# Of a new one: its members, fields, nodes or bytes, which the label ends with.
+# Of a new one: its members, fields, nodes, bytes or module id, which the label ends with.
 cdef uint64_t frozen_length(const Frozen *frozen) noexcept nogil
 # How many bytes were copied because of that.
 cdef size_t frozen_touch(Frozen *frozen, const void *node) noexcept nogil

@@ -4,45 +4,31 @@ from libc.stdint cimport uint32_t, uint64_t
 from libc.stdlib cimport calloc, free, malloc
 from libc.string cimport memcpy, memset
 
-from persistence.rdb.encode cimport (
-    COMPRESS_NOT, Compression, encode_length, encode_list_node, encode_member, encode_stream_node,
-    encode_string,
-)
-from persistence.rdb.hash_ttls cimport WRITTEN_BASE
+from persistence.rdb.core_types cimport CoreType
+from persistence.rdb.encode cimport COMPRESS_NOT, Compression, encode_length
+from persistence.rdb.hash_ttls cimport WRITTEN_BASE, has_base
+from persistence.rdb.module_format cimport MODULE_END
 from persistence.rdb.rdb cimport RdbWriter, write_label
-from protocol.buffer cimport buffer_append, buffer_free
+from persistence.rdb.values cimport rdb_type
+from protocol.buffer cimport Buffer, buffer_append, buffer_free
 from protocol.native cimport out_of_memory, prefetch
-from shards.keyspace.entry cimport entry_blob, entry_encoding, entry_pointer, entry_type
-from shards.keyspace.field_index cimport entry_field_deadline
+from shards.keyspace.entry cimport Entry, entry_blob, entry_encoding, entry_pointer, entry_type
+from shards.keyspace.store cimport Store
 from shards.memory.allocation cimport Pool
 from shards.memory.blob cimport BLOB_PART_BYTES, Blob, blob_references, blob_release, blob_retain
-from shards.types.dict cimport DICT_HASH, Block, Dict, DictItem, dict_count, dict_place, dict_visit
-from shards.types.field_ttls cimport dict_deadline
-from shards.types.idtree cimport (
-    Id, IdCursor, idcursor_entry, idcursor_next, idtree_count, idtree_seek_first,
-)
-from shards.types.kinds cimport (
-    ENCODING_HT, ENCODING_QUICKLIST, ENCODING_SKIPLIST, TYPE_HASH, TYPE_LIST, TYPE_SET, TYPE_STREAM,
-    TYPE_STRING, TYPE_ZSET,
-)
-from shards.types.listpack cimport Listpack
-from shards.types.quicklist cimport Quicklist, QuicklistNode
-from shards.types.scoretree cimport Page, Zset, page_nodes, zset_count, zset_leaves
-from shards.types.stream cimport Stream
+from shards.types.datatype cimport DataType, Encoder
+from shards.types.idtree cimport Id
+from shards.types.kinds cimport TYPE_STRING
+from shards.types.registry cimport data_types, module_id
 
 cdef enum:
     COPIED = 1                  # the tag of a part that is a PartCopy; parts are aligned
-    BUCKETS_AHEAD = 4           # whose block is fetched while one is written
     STRING_FACTOR = 32          # a string, which is copied faster, is large from so much more on
 
-cdef struct PartCopy:           # a node of a list, encoded, or bytes of a string; they follow
+cdef struct PartCopy:           # an encoded part, whose bytes follow
     size_t length
 
-cdef struct Target:             # where dict_visit writes to
-    Buffer *out
-    bint values
-    const Dict *timed           # whose deadlines are written, or NULL
-    Compression compress
+cdef const DataType *TYPES = data_types()
 
 
 cdef void *allocate(size_t size) noexcept nogil:
@@ -52,28 +38,42 @@ cdef void *allocate(size_t size) noexcept nogil:
     return block
 
 
+cdef bint has_parts(const Entry *entry) noexcept nogil:
+    cdef const DataType *hooks = &TYPES[<int>entry_type(entry)]
+    if hooks.part_count == NULL:
+        return False
+    if hooks.is_compact != NULL and hooks.is_compact(entry_encoding(entry), entry_pointer(entry)):
+        return False
+    return hooks.core == NULL or (
+        hooks.memory.length(entry_encoding(entry), entry_pointer(entry)) > 0)
+
+
 cdef bint is_large(const Store *store, const Entry *entry, uint64_t bytes_min) noexcept nogil:
-    cdef EntryEncoding encoding = entry_encoding(entry)
+    cdef const DataType *hooks = &TYPES[<int>entry_type(entry)]
     cdef const Blob *blob
     if entry_type(entry) == TYPE_STRING:
         blob = entry_blob(entry)
         return blob != NULL and blob.length >= bytes_min * STRING_FACTOR
-    if encoding != ENCODING_HT and encoding != ENCODING_SKIPLIST and (
-            encoding != ENCODING_QUICKLIST):
+    if hooks.core != NULL and (<const CoreType *>hooks.core).encode_trailer != NULL:
         return False
-    return store.types[<int>entry_type(entry)].footprint(
-        encoding, entry_pointer(entry)) >= bytes_min
+    return has_parts(entry) and (
+        hooks.memory.footprint(entry_encoding(entry), entry_pointer(entry)) >= bytes_min)
 
 
-# Parts
+# Parts are found by number and kept in order (strings, module values), by number and written in
+# any order (the buckets of a dict), or by address (nodes).
 
-cdef inline bint is_dict(const Frozen *frozen) noexcept nogil:
-    return frozen.type == TYPE_HASH or frozen.type == TYPE_SET
+cdef inline bint is_sequence(const Frozen *frozen) noexcept nogil:
+    return frozen.type == TYPE_STRING or frozen.core == NULL
 
 
-cdef inline bint is_ordered(const Frozen *frozen) noexcept nogil:
-    """Whether copied parts have to be written in their places."""
-    return frozen.type == TYPE_LIST or frozen.type == TYPE_STREAM
+cdef inline bint has_buckets(const Frozen *frozen) noexcept nogil:
+    return frozen.done != NULL
+
+
+cdef inline Encoder encoder_of(const Frozen *frozen, Buffer *out,
+                               Compression compress) noexcept nogil:
+    return Encoder(out, compress, frozen.encoding, frozen.rdb_type)
 
 
 cdef inline uint32_t place_of(const Frozen *frozen, const void *part) noexcept nogil:
@@ -109,10 +109,7 @@ cdef void note_places(Frozen *frozen) noexcept nogil:
 
 
 cdef void note_parts(Frozen *frozen) noexcept nogil:
-    cdef QuicklistNode *node
     cdef Blob *blob
-    cdef IdCursor cursor
-    cdef uint32_t i = 0
     if frozen.type == TYPE_STRING:
         blob = <Blob *>frozen.structure
         frozen.length = blob.length
@@ -120,37 +117,20 @@ cdef void note_parts(Frozen *frozen) noexcept nogil:
         blob_retain(blob)
         blob.observers += 1
         return
-    if is_dict(frozen):
-        frozen.count = (<Dict *>frozen.structure).buckets
-        frozen.done = <uint64_t *>calloc((<size_t>frozen.count + 63) // 64, sizeof(uint64_t))
+    frozen.count = frozen.datatype.part_count(frozen.structure)
+    if is_sequence(frozen):
+        return
+    if frozen.core.list_nodes == NULL:
+        frozen.done = <uint64_t *>calloc(<size_t>frozen.count // 64 + 1, sizeof(uint64_t))
         if frozen.done == NULL:
             out_of_memory(frozen.count // 8)
         return
-    if frozen.type == TYPE_LIST:
-        frozen.count = <uint32_t>(<Quicklist *>frozen.structure).nodes
-    elif frozen.type == TYPE_STREAM:
-        frozen.count = <uint32_t>idtree_count(&(<Stream *>frozen.structure).nodes)
+    if frozen.core.has_node_ids:
         frozen.ids = <Id *>allocate((<size_t>frozen.count + 1) * sizeof(Id))
-    else:
-        frozen.count = zset_leaves(<Zset *>frozen.structure, NULL)
     frozen.parts = <void **>allocate((<size_t>frozen.count + 1) * sizeof(void *))
-    if frozen.type == TYPE_LIST:
-        node = (<Quicklist *>frozen.structure).head
-        while node != NULL:
-            frozen.parts[i] = node
-            i += 1
-            node = node.next
-    elif frozen.type == TYPE_STREAM:
-        idtree_seek_first(&(<Stream *>frozen.structure).nodes, &cursor)
-        while i < frozen.count:
-            frozen.ids[i] = idcursor_entry(&cursor).id
-            frozen.parts[i] = idcursor_entry(&cursor).value
-            idcursor_next(&cursor)
-            i += 1
-    else:
-        zset_leaves(<Zset *>frozen.structure, <Page **>frozen.parts)
+    frozen.core.list_nodes(frozen.structure, frozen.parts, frozen.ids)
     note_places(frozen)
-    if frozen.type == TYPE_STREAM and frozen.count:
+    if frozen.core.has_node_ids and frozen.count:
         copy_part(frozen, &frozen.parts[frozen.count - 1])  # the next entry may move it
 
 
@@ -160,72 +140,47 @@ cdef inline bint is_done(const Frozen *frozen, uint32_t bucket) noexcept nogil:
         frozen.done[bucket >> 6] >> (bucket & 63) & 1)
 
 
-cdef void write_item(void *context, const DictItem *item) noexcept nogil:
-    cdef Target *target = <Target *>context
-    if target.timed != NULL:
-        encode_length(target.out, <uint64_t>dict_deadline(target.timed, item.data, item.length))
-    encode_string(target.out, item.data, item.length, target.compress)
-    if target.values:
-        encode_string(target.out, item.value, item.value_length, target.compress)
-
-
-cdef void write_bucket(const Frozen *frozen, Buffer *out, uint32_t bucket,
-                       Compression compress) noexcept nogil:
-    cdef const Dict *dict = <const Dict *>frozen.structure
-    cdef const Block *block = dict_place(dict, bucket)[0]
-    cdef Target target
-    if block == NULL:
-        return
-    target.out = out
-    target.values = dict.kind == DICT_HASH
-    target.timed = dict if frozen.timed else NULL
-    target.compress = compress
-    dict_visit(dict, block, write_item, &target)
+cdef inline void write_numbered(const Frozen *frozen, Buffer *out, uint32_t number,
+                                Compression compress) noexcept nogil:
+    cdef Encoder encoder = encoder_of(frozen, out, compress)
+    frozen.datatype.encode_part(&encoder, frozen.structure, number)
 
 
 cdef void write_part(const Frozen *frozen, Buffer *out, size_t number, const void *part,
                      Compression compress) noexcept nogil:
-    cdef const Page *page
-    cdef uint32_t i
-    if frozen.type == TYPE_STREAM:
-        encode_stream_node(out, frozen.ids[number], <const Listpack *>part, compress)
-        return
-    if frozen.type == TYPE_LIST:
-        encode_list_node(out, <const QuicklistNode *>part, compress)
-        return
-    page = <const Page *>part
-    for i in range(page.count):
-        prefetch(page_nodes(page)[i])
-    i = page.count
-    while i:
-        i -= 1
-        encode_member(out, page_nodes(page)[i], compress)
+    cdef Encoder encoder = encoder_of(frozen, out, compress)
+    frozen.core.encode_node(&encoder, part, &frozen.ids[number] if frozen.ids != NULL else NULL)
+
+
+cdef void *keep_copy(Frozen *frozen, const char *data, size_t n) noexcept nogil:
+    cdef PartCopy *copy = <PartCopy *>allocate(sizeof(PartCopy) + n)
+    copy.length = n
+    if n:
+        memcpy(copy + 1, data, n)
+    frozen.copied_bytes += n
+    return <void *>(<size_t>copy | COPIED)
 
 
 cdef size_t copy_part(Frozen *frozen, void **place) noexcept nogil:
     """Keep a part as it is now; how many bytes that takes."""
     cdef size_t before = frozen.copied.used
     cdef size_t length
-    cdef PartCopy *copy
     # Not compressed, as a command waits.
     write_part(frozen, &frozen.copied, place - frozen.parts, place[0], COMPRESS_NOT)
     length = frozen.copied.used - before
-    frozen.copied_bytes += length
-    if not is_ordered(frozen):
+    if frozen.core.is_ordered:
+        place[0] = keep_copy(frozen, frozen.copied.data, length)
+        frozen.copied.used = 0
+    else:
         place[0] = NULL
-        return length
-    copy = <PartCopy *>allocate(sizeof(PartCopy) + length)
-    copy.length = length
-    memcpy(copy + 1, frozen.copied.data, length)
-    frozen.copied.used = 0
-    place[0] = <void *>(<size_t>copy | COPIED)
+        frozen.copied_bytes += length
     return length
 
 
 cdef size_t copy_bucket(Frozen *frozen, uint32_t bucket) noexcept nogil:
     cdef size_t before = frozen.copied.used
     frozen.done[bucket >> 6] |= <uint64_t>1 << (bucket & 63)
-    write_bucket(frozen, &frozen.copied, bucket, COMPRESS_NOT)
+    write_numbered(frozen, &frozen.copied, bucket, COMPRESS_NOT)
     frozen.copied_bytes += frozen.copied.used - before
     return frozen.copied.used - before
 
@@ -236,9 +191,9 @@ cdef inline size_t stretch_bytes(const Frozen *frozen, uint32_t number) noexcept
     return left if left < BLOB_PART_BYTES else <size_t>BLOB_PART_BYTES
 
 
-cdef size_t copy_stretch(Frozen *frozen, uint32_t number) noexcept nogil:
+cdef size_t copy_numbered(Frozen *frozen, uint32_t number) noexcept nogil:
+    cdef const char *data
     cdef size_t n
-    cdef PartCopy *copy
     if number < frozen.at or number >= frozen.count:
         return 0
     if frozen.parts == NULL:
@@ -247,12 +202,15 @@ cdef size_t copy_stretch(Frozen *frozen, uint32_t number) noexcept nogil:
             out_of_memory(<size_t>frozen.count * sizeof(void *))
     if frozen.parts[number] != NULL:
         return 0
-    n = stretch_bytes(frozen, number)
-    copy = <PartCopy *>allocate(sizeof(PartCopy) + n)
-    copy.length = n
-    memcpy(copy + 1, (<const Blob *>frozen.structure).data + <size_t>number * BLOB_PART_BYTES, n)
-    frozen.parts[number] = <void *>(<size_t>copy | COPIED)
-    frozen.copied_bytes += n
+    if frozen.type == TYPE_STRING:
+        data = (<const Blob *>frozen.structure).data + <size_t>number * BLOB_PART_BYTES
+        n = stretch_bytes(frozen, number)
+    else:
+        frozen.copied.used = 0
+        write_numbered(frozen, &frozen.copied, number, COMPRESS_NOT)
+        data = frozen.copied.data
+        n = frozen.copied.used
+    frozen.parts[number] = keep_copy(frozen, data, n)
     return n
 
 
@@ -261,13 +219,9 @@ cdef size_t copy_stretch(Frozen *frozen, uint32_t number) noexcept nogil:
 cdef uint64_t frozen_length(const Frozen *frozen) noexcept nogil:
     if frozen.type == TYPE_STRING:
         return (<const Blob *>frozen.structure).length
-    if frozen.type == TYPE_LIST:
-        return (<Quicklist *>frozen.structure).nodes
-    if frozen.type == TYPE_ZSET:
-        return zset_count(<Zset *>frozen.structure)
-    if frozen.type == TYPE_STREAM:
-        return idtree_count(&(<Stream *>frozen.structure).nodes)
-    return dict_count(<Dict *>frozen.structure)
+    if frozen.core == NULL:
+        return module_id(frozen.type)
+    return frozen.core.leading_count(frozen.structure)
 
 
 cdef Frozen *frozen_new(const Store *store, uint32_t database, const Entry *entry, bint idle,
@@ -280,6 +234,9 @@ cdef Frozen *frozen_new(const Store *store, uint32_t database, const Entry *entr
     frozen.structure = entry_pointer(entry)
     frozen.type = entry_type(entry)
     frozen.encoding = entry_encoding(entry)
+    frozen.rdb_type = rdb_type(entry)
+    frozen.datatype = &TYPES[<int>frozen.type]
+    frozen.core = <const CoreType *>frozen.datatype.core
     frozen.database = database
     frozen.compress = compress
     writer.text.out = frozen.label
@@ -287,8 +244,7 @@ cdef Frozen *frozen_new(const Store *store, uint32_t database, const Entry *entr
     writer.idle = idle
     writer.database = database
     write_label(&writer, store, database, entry)
-    frozen.timed = entry_field_deadline(entry) != 0
-    if frozen.timed:
+    if has_base(frozen.rdb_type):
         buffer_append(&writer.text.out, &base, 8)
     encode_length(&writer.text.out, frozen_length(frozen))
     frozen.label = writer.text.out
@@ -299,9 +255,9 @@ cdef Frozen *frozen_new(const Store *store, uint32_t database, const Entry *entr
 cdef size_t frozen_touch(Frozen *frozen, const void *node) noexcept nogil:
     cdef void **place
     cdef uint32_t bucket
-    if frozen.type == TYPE_STRING:
-        return copy_stretch(frozen, <uint32_t>(<size_t>node - 1))
-    if is_dict(frozen):
+    if is_sequence(frozen):
+        return copy_numbered(frozen, <uint32_t>(<size_t>node - 1))
+    if has_buckets(frozen):
         bucket = <uint32_t>(<size_t>node - 1)
         return 0 if is_done(frozen, bucket) else copy_bucket(frozen, bucket)
     place = find_part(frozen, node)
@@ -317,7 +273,9 @@ cdef size_t frozen_leave(Frozen *frozen) noexcept nogil:
     cdef size_t copied = 0
     cdef uint32_t i
     for i in range(frozen.at, frozen.count):
-        if is_dict(frozen):
+        if is_sequence(frozen):
+            copied += copy_numbered(frozen, i)
+        elif has_buckets(frozen):
             if not is_done(frozen, i):
                 copied += copy_bucket(frozen, i)
         elif is_left(frozen.parts[i]):
@@ -334,16 +292,13 @@ cdef void write_copied(Frozen *frozen, Buffer *out) noexcept nogil:
 
 
 cdef bint write_buckets(Frozen *frozen, Buffer *out, size_t limit) noexcept nogil:
-    cdef const Dict *dict = <const Dict *>frozen.structure
     cdef uint32_t bucket
     while frozen.at < frozen.count:
         if out.used >= limit:
             return False
         bucket = frozen.at
         if not is_done(frozen, bucket):
-            if bucket + BUCKETS_AHEAD < dict.buckets:
-                prefetch(dict_place(dict, bucket + BUCKETS_AHEAD)[0])
-            write_bucket(frozen, out, bucket, frozen.compress)
+            write_numbered(frozen, out, bucket, frozen.compress)
         frozen.at += 1
     return True
 
@@ -357,7 +312,7 @@ cdef size_t write_copy(Buffer *out, void *part) noexcept nogil:
     return length
 
 
-cdef bint write_string(Frozen *frozen, Buffer *out, size_t limit) noexcept nogil:
+cdef bint write_sequence(Frozen *frozen, Buffer *out, size_t limit) noexcept nogil:
     cdef const Blob *blob = <const Blob *>frozen.structure
     cdef uint32_t number
     while frozen.at < frozen.count:
@@ -368,19 +323,24 @@ cdef bint write_string(Frozen *frozen, Buffer *out, size_t limit) noexcept nogil
         if frozen.parts != NULL and frozen.parts[number] != NULL:
             frozen.copied_bytes -= write_copy(out, frozen.parts[number])
             frozen.parts[number] = NULL
-        else:
+        elif frozen.type == TYPE_STRING:
             buffer_append(out, blob.data + <size_t>number * BLOB_PART_BYTES,
                           stretch_bytes(frozen, number))
+        else:
+            write_numbered(frozen, out, number, COMPRESS_NOT)
+    if frozen.core == NULL and frozen.at == frozen.count:
+        frozen.at += 1          # the end mark counts as a last part
+        encode_length(out, MODULE_END)
     return True
 
 
 cdef bint frozen_write(Frozen *frozen, Buffer *out, size_t bytes) noexcept nogil:
     cdef size_t limit = out.used + bytes
     cdef void *part
-    if frozen.type == TYPE_STRING:
-        return write_string(frozen, out, limit)
+    if is_sequence(frozen):
+        return write_sequence(frozen, out, limit)
     write_copied(frozen, out)
-    if is_dict(frozen):
+    if has_buckets(frozen):
         return write_buckets(frozen, out, limit)
     while frozen.at < frozen.count:
         if out.used >= limit:

@@ -12,20 +12,19 @@ Above KEYS_MAX keys, or BYTES_MAX of memory, nothing is compared: all digests wo
 from xxhash import xxh3_64_intdigest
 
 cimport cython
-from libc.stdint cimport int64_t, uint32_t, uint64_t
-from libc.string cimport memset
-
 from cpython.buffer cimport PyBUF_READ
 from cpython.bytes cimport PyBytes_FromStringAndSize
 from cpython.memoryview cimport PyMemoryView_FromMemory
+from libc.stdint cimport int64_t, uint32_t, uint64_t
+from libc.string cimport memset
 
-from persistence.rdb.encode cimport COMPRESS_NOT, encode_value
+from persistence.rdb.core_types cimport CoreType, core_type
+from persistence.rdb.encode cimport COMPRESS_NOT
+from persistence.rdb.values cimport encode_value
 from protocol.buffer cimport Buffer, buffer_append, buffer_free
 from protocol.native cimport DEBUG, fatal
 from protocol.slots cimport SLOTS, key_slot
-from shards.keyspace.entry cimport (
-    TYPE_STREAM, TYPE_ZSET, Entry, entry_expire_ms, entry_key, entry_pointer, entry_type,
-)
+from shards.keyspace.entry cimport Entry, entry_expire_ms, entry_key, entry_type
 from shards.keyspace.keyspace cimport Keyspace
 from shards.keyspace.store cimport (
     LISTEN_BEFORE, LISTEN_CHANGED, LISTEN_COMMANDS, LISTEN_RECORDS, LISTEN_REMOVED, Key,
@@ -34,42 +33,11 @@ from shards.keyspace.store cimport (
 from shards.keyspace.table cimport EntryList
 from shards.lane.effects cimport Consumer, Effects, Record, effects_attach, effects_detach
 from shards.lane.events cimport EVENT_KEY_MISS, Event
-from shards.types.stream cimport Consumer as Reader
-from shards.types.stream cimport Group, NamePlace, Stream, names_next
-from shards.types.zset cimport (
-    SortedCursor, SortedItem, SortedSet, sorted_item, sorted_seek_rank, sorted_step,
-)
-from shards.views.zset cimport sorted_of
 
 cdef enum:
     KEYS_MAX = 256
     BYTES_MAX = 16 << 20
     SHORT_BYTES_MAX = 256       # beyond that, xxHash is faster than sanitized SipHash
-
-
-cdef void hide_times(const Stream *stream, list hidden):
-    """Put a stream's times of consumers aside, or back."""
-    cdef NamePlace place = NamePlace(0, 0)
-    cdef NamePlace inner
-    cdef Group *group
-    cdef Reader *reader
-    cdef bint back = len(hidden) > 0
-    cdef Py_ssize_t at = 0
-    while True:
-        group = <Group *>names_next(&stream.groups, &place)
-        if group == NULL:
-            return
-        inner = NamePlace(0, 0)
-        while True:
-            reader = <Reader *>names_next(&group.consumers, &inner)
-            if reader == NULL:
-                break
-            if back:
-                reader.seen_ms, reader.active_ms = hidden[at]
-                at += 1
-            else:
-                hidden.append((reader.seen_ms, reader.active_ms))
-                reader.seen_ms = reader.active_ms = 0
 
 
 @cython.final
@@ -111,30 +79,14 @@ cdef class Contract:
 
     cdef uint64_t digest(self, Buffer *out, uint32_t database, const Entry *entry) except? 0:
         """What a key holds, and when it expires. O(n)"""
-        cdef SortedSet set
-        cdef SortedCursor cursor
-        cdef SortedItem item
         cdef int64_t expire_ms = entry_expire_ms(entry)
         cdef int type = <int>entry_type(entry)
-        cdef bint more
-        cdef list hidden
+        cdef const CoreType *core = core_type(entry_type(entry))
         out.used = 0
         buffer_append(out, &expire_ms, sizeof(expire_ms))
         buffer_append(out, &type, sizeof(type))
-        if type == TYPE_ZSET:
-            sorted_of(self.keyspace.store, database, entry, &set)
-            more = sorted_seek_rank(&set, 0, &cursor)
-            while more:
-                sorted_item(&cursor, &item)
-                buffer_append(out, &item.score, sizeof(item.score))
-                buffer_append(out, item.member, item.length)
-                buffer_append(out, &item.length, sizeof(item.length))
-                more = sorted_step(&cursor, False)
-        elif type == TYPE_STREAM:
-            hidden = []
-            hide_times(<Stream *>entry_pointer(entry), hidden)
-            encode_value(out, entry, COMPRESS_NOT)
-            hide_times(<Stream *>entry_pointer(entry), hidden)
+        if core != NULL and core.fingerprint != NULL:
+            core.fingerprint(out, self.keyspace.store, database, entry)
         else:
             encode_value(out, entry, COMPRESS_NOT)
         if out.used <= SHORT_BYTES_MAX:

@@ -6,6 +6,7 @@ from protocol.slots cimport SLOTS, key_slot
 from shards.keyspace.entry cimport (
     ENCODING_INT,
     FLAG_EXPIRES,
+    TYPE_STRING,
     Entry,
     entry_blob,
     entry_bytes,
@@ -31,7 +32,6 @@ from shards.keyspace.table cimport (
     table_find_bits,
     table_size,
 )
-from shards.types.datatype cimport DataType
 from shards.types.dict cimport dict_hash
 from shards.types.registry cimport data_types
 from shards.types.scoretree cimport (
@@ -57,9 +57,6 @@ cdef int check_entry(Store *store, Entry *entry, uint64_t bucket, uint32_t slot)
         require(entry.value_length == 8, "a number or a pointer must have 8 bytes")
     if entry_blob(entry) != NULL:
         require(entry_blob(entry).references > 0, "a blob without references")
-    cdef const DataType *hooks = &data_types()[<int>entry_type(entry)]
-    if hooks.check != NULL:
-        hooks.check(entry_encoding(entry), entry_pointer(entry))
     return 0
 
 
@@ -95,6 +92,9 @@ cdef int check_table(Store *store, Database *database, Table *head, Table *table
         else:
             flagged[0] += entry.key_flags & FLAG_EXPIRES != 0
             bytes[0] += store_entry_footprint(store, entry)
+            if entry_type(entry) != TYPE_STRING:
+                data_types()[<int>entry_type(entry)].check(
+                    entry_encoding(entry), entry_pointer(entry))
             if entry_field_deadline(entry):
                 require(is_indexed(database, key, n), "field TTLs are not indexed")
     require(count == table.count, "a table's count is wrong")

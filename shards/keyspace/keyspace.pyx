@@ -23,6 +23,7 @@ from shards.types.limits cimport EncodingLimits
 from shards.types.registry cimport type_name
 
 from protocol.errors import WRONG_TYPE, CommandError
+from shards.types.registry import load_core_types
 
 DEFAULT_SEED = bytes(range(16))
 
@@ -122,6 +123,7 @@ cdef class Keyspace:
             raise ValueError("databases must be from 1 to 65536")
         if len(seed) != 16:
             raise ValueError("seed must have 16 bytes")
+        load_core_types()
         self.store = store_new(
             databases, int.from_bytes(seed[:8], "little"), int.from_bytes(seed[8:], "little"),
             random_seed)

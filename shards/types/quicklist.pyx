@@ -709,6 +709,41 @@ cdef int require(bint holds, str what) except -1:
     return 0
 
 
+def check_quicklist(size_t address) -> None:
+    """Raise AssertionError if the Quicklist at this address breaks an invariant. O(n)"""
+    cdef Quicklist *list = <Quicklist *>address
+    cdef uint64_t total = 0
+    cdef Pool pool = Pool(0, &total, NULL)
+    cdef QuicklistNode *node = list.head
+    cdef QuicklistNode *before = NULL
+    cdef uint64_t count = 0, nodes = 0, bytes = 0, elements = 0
+    cdef uint32_t depth = list.compress_depth
+    cdef void *opened
+    cdef void *data
+    while node != NULL:
+        require(node.previous == before, "the links are broken")
+        require(node.count > 0, "an empty node")
+        bytes += malloc_usable_size(node) + malloc_usable_size(node.data)
+        if node.compressed:
+            require(nodes >= depth and list.nodes - 1 - nodes >= depth,
+                    "a node near an end is compressed")
+        data = node_data(&pool, node, &opened)
+        if node.plain:
+            require(node.count == 1, "a plain node of several elements")
+        else:
+            require(listpack_validate(<uint8_t *>data, node.bytes, True, &elements),
+                    "a node is no listpack")
+            require(elements == node.count, "a node's count is wrong")
+        pool_free(&pool, opened)
+        count += node.count
+        nodes += 1
+        before = node
+        node = node.next
+    require(list.tail == before, "the tail is wrong")
+    require(count == list.count and nodes == list.nodes, "a count is wrong")
+    require(bytes == list.charged, "its memory is counted wrongly")
+
+
 cdef class QuicklistProbe:
     """A quicklist for the tests; elements are bytes."""
 
@@ -843,32 +878,5 @@ cdef class QuicklistProbe:
 
     def check(self) -> None:
         """Raise AssertionError if an invariant is broken. O(n)"""
-        cdef QuicklistNode *node = self.list.head
-        cdef QuicklistNode *before = NULL
-        cdef uint64_t count = 0, nodes = 0, bytes = 0, elements = 0
-        cdef uint32_t depth = self.list.compress_depth
-        cdef void *opened
-        cdef void *data
-        while node != NULL:
-            require(node.previous == before, "the links are broken")
-            require(node.count > 0, "an empty node")
-            bytes += malloc_usable_size(node) + malloc_usable_size(node.data)
-            if node.compressed:
-                require(nodes >= depth and self.list.nodes - 1 - nodes >= depth,
-                        "a node near an end is compressed")
-            data = node_data(&self.pool, node, &opened)
-            if node.plain:
-                require(node.count == 1, "a plain node of several elements")
-            else:
-                require(listpack_validate(<uint8_t *>data, node.bytes, True, &elements),
-                        "a node is no listpack")
-                require(elements == node.count, "a node's count is wrong")
-            pool_free(&self.pool, opened)
-            count += node.count
-            nodes += 1
-            before = node
-            node = node.next
-        require(self.list.tail == before, "the tail is wrong")
-        require(count == self.list.count and nodes == self.list.nodes, "a count is wrong")
-        require(bytes == self.list.charged, "its memory is counted wrongly")
+        check_quicklist(<size_t>self.list)
         require(self.total == quicklist_footprint(self.list), "the pool is wrong")

@@ -4,3 +4,6 @@ from protocol.datatypes import DataTypeInfo
 
 def declare(info: DataTypeInfo) -> None:
     """Reserve a type's number and module ids. ValueError: they are invalid or taken."""
+
+def load_core_types() -> None:
+    """Register Redis's own types, which any keyspace may hold."""

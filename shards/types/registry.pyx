@@ -5,14 +5,7 @@ from importlib import import_module
 from libc.stdint cimport uint64_t
 
 from shards.types.datatype cimport DataType
-from shards.types.hash cimport hash_hooks
-from shards.types.kinds cimport (
-    TYPE_HASH, TYPE_LIST, TYPE_SET, TYPE_STREAM, TYPE_ZSET, EntryType, TypeHooks,
-)
-from shards.types.list cimport list_hooks
-from shards.types.set cimport set_hooks
-from shards.types.stream cimport stream_hooks
-from shards.types.zset cimport zset_hooks
+from shards.types.kinds cimport TYPE_STRING, EntryType, TypeHooks
 
 from protocol.datatypes import DATA_TYPES
 
@@ -70,11 +63,14 @@ cdef list missing_hooks(const DataType *hooks):
         "effort": hooks.memory.effort != NULL,
         "encode": hooks.encode != NULL,
         "decode": hooks.decode != NULL,
-        "contents": hooks.contents != NULL,
         "check": hooks.check != NULL,
-        "part_count": hooks.part_count != NULL or hooks.encode_part == NULL,
-        "encode_part": hooks.encode_part != NULL or hooks.part_count == NULL,
     }
+    if hooks.core == NULL:
+        present |= {
+            "contents": hooks.contents != NULL,
+            "part_count": hooks.part_count != NULL or hooks.encode_part == NULL,
+            "encode_part": hooks.encode_part != NULL or hooks.part_count == NULL,
+        }
     return [name for name, is_present in present.items() if not is_present]
 
 
@@ -83,7 +79,7 @@ cdef EntryType register_type(str name, const DataType *hooks) except *:
         raise LookupError(f"data type {name} is not declared in protocol/datatypes.py")
     cdef int number = names.index(name.encode())
     missing = missing_hooks(hooks)
-    if missing:
+    if missing and number != TYPE_STRING:       # which the keyspace stores inside its entries
         raise TypeError(f"data type {name} lacks the hooks {', '.join(missing)}")
     table[number] = hooks[0]
     memory_table[number] = hooks.memory
@@ -99,6 +95,13 @@ cdef int load_type(EntryType type) except -1:
     if not is_registered[<int>type]:
         raise TypeError(f"{info.implementation} does not register the data type {info.name}")
     return 0
+
+
+def load_core_types() -> None:
+    """Register Redis's own types, which any keyspace may hold."""
+    for info in DATA_TYPES:
+        if not info.versions:
+            load_type(info.number)
 
 
 cdef const DataType *data_types() noexcept nogil:
@@ -135,10 +138,3 @@ cdef str module_name(uint64_t id):
 
 for _info in DATA_TYPES:
     declare(_info)
-
-memory_table[<int>TYPE_LIST] = list_hooks()
-memory_table[<int>TYPE_HASH] = hash_hooks()
-memory_table[<int>TYPE_SET] = set_hooks()
-memory_table[<int>TYPE_ZSET] = zset_hooks()
-memory_table[<int>TYPE_STREAM] = stream_hooks()
-table[<int>TYPE_STREAM].keeps_empty = True

@@ -35,6 +35,7 @@ ROOMS = (
     ("shards.modules",),
     ("lua",),
     ("shards.execution",),
+    ("shards.datatypes",),
     ("shards.migration", "shards.durability", "shards.port", "shards.fanout", "replication.stream"),
     ("shards.replica",),
     ("shards.process",),

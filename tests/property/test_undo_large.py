@@ -8,6 +8,7 @@ import pytest
 
 from persistence.snapshot.snapshot import Snapshot
 from protocol.commands import F
+from protocol.modules import module_of
 from protocol.reply import Reply
 from shards.execution.undo.undo import Undo
 from shards.inspect.unseen import unseen
@@ -126,6 +127,7 @@ def test_every_write_command_is_covered() -> None:
         command.name.split("|")[0]
         for command in TABLE.table
         if F.WRITE in command.flags and F.INTERNAL not in command.flags
+        if module_of(command.name) is None  # test_type_contract.py covers the module types
     }
     assert writes - covered - small_values - whole_values == set()
 

@@ -1,18 +1,20 @@
 """Save and restore the state of keys; see values.pxd."""
 
-from libc.stdint cimport int64_t, uint8_t
+from libc.stdint cimport int64_t, uint8_t, uint64_t
 from libc.string cimport memcpy, memset
 
-from shards.execution.undo.elements cimport record_edit, revert_record
-from shards.execution.undo.records cimport UndoRecord
+from persistence.rdb.core_types cimport CoreType
+from shards.execution.undo.hooks cimport UndoHooks
+from shards.execution.undo.records cimport UndoRecord, add_record, record_data
 from shards.keyspace.entry cimport (
-    entry_blob, entry_bytes, entry_encoding, entry_expire_ms, entry_has_pointer, entry_integer,
-    entry_lru, entry_pointer, entry_set_lru, entry_set_pointer, entry_type, entry_value,
+    Entry, entry_blob, entry_bytes, entry_encoding, entry_expire_ms, entry_has_pointer,
+    entry_integer, entry_lru, entry_pointer, entry_set_lru, entry_set_pointer, entry_type,
+    entry_value,
 )
 from shards.keyspace.field_index cimport reindex_fields
 from shards.keyspace.store cimport (
-    FORM_RAW, FORM_TEXT, FREE_LATER_BYTES, FREE_LATER_EFFORT, LISTEN_BEFORE, Database, store_find,
-    store_pool, store_set_blob, store_set_expire, store_set_integer, store_set_string,
+    FORM_RAW, FORM_TEXT, FREE_LATER_BYTES, FREE_LATER_EFFORT, LISTEN_BEFORE, Database, Key, Store,
+    store_find, store_pool, store_set_blob, store_set_expire, store_set_integer, store_set_string,
     store_set_value,
 )
 from shards.lane.effects cimport EffectsState
@@ -20,19 +22,18 @@ from shards.memory.allocation cimport pool_alloc, pool_charge, pool_discharge, p
 from shards.memory.blob cimport (
     Blob, blob_footprint, blob_is_private, blob_references, blob_release, blob_retain,
 )
-from shards.types.datatype cimport ENCODING_MODULE, DataType
-from shards.types.edits cimport EDIT_RANKS, EDIT_REMOVE, EDIT_RENAME
-from shards.types.field_ttls cimport ENCODING_LISTPACK_EX
+from shards.types.datatype cimport DataType
+from shards.types.edits cimport EDIT_RANKS, EDIT_REMOVE, EDIT_RENAME, Edit
 from shards.types.idtree cimport Id, IdEntry, idtree_find, idtree_insert, idtree_remove
 from shards.types.kinds cimport (
-    ENCODING_BLOB, ENCODING_EMBSTR, ENCODING_INT, ENCODING_INTSET, ENCODING_LISTPACK, TYPE_STREAM,
-    EntryEncoding, TypeHooks,
+    ENCODING_BLOB, ENCODING_EMBSTR, ENCODING_INT, EntryEncoding, TypeHooks,
 )
 from shards.types.registry cimport data_types
-from shards.types.stream cimport Stream
 
 cdef enum:
     RECORDS_BYTES_FREE = 8 << 10    # records may always take this much, however small the value
+
+cdef const DataType *TYPES = data_types()
 
 
 cdef inline Id address_id(const void *value) noexcept nogil:
@@ -76,15 +77,28 @@ cdef void own_copy(Store *store, Saved *saved) noexcept nogil:
     saved.charged = footprint(store, entry)
 
 
+cdef inline const UndoHooks *undo_hooks(const Entry *entry) noexcept nogil:
+    """NULL for a module type, whose records are bytes that only its `revert` understands."""
+    cdef const CoreType *core = <const CoreType *>TYPES[<int>entry_type(entry)].core
+    return <const UndoHooks *>core.undo if core != NULL else NULL
+
+
+cdef inline bint announces_edits(const Entry *entry) noexcept nogil:
+    cdef const DataType *hooks = &TYPES[<int>entry_type(entry)]
+    if hooks.is_compact != NULL and hooks.is_compact(entry_encoding(entry), entry_pointer(entry)):
+        return False
+    return hooks.core != NULL or hooks.revert != NULL
+
+
 # Saving
 
 cdef Saved *save_entry(SavedValues *values, const Entry *entry) noexcept nogil:
     cdef Store *store = values.store
-    cdef size_t header = sizeof(Stream) if entry_type(entry) == TYPE_STREAM else 0
+    cdef const UndoHooks *undo = undo_hooks(entry)
+    cdef size_t header = undo.header_bytes if undo != NULL else 0
     cdef Saved *saved = <Saved *>pool_alloc(
         &store.kept, sizeof(Saved) + header + entry_bytes(entry))
     cdef Blob *blob = entry_blob(entry)
-    cdef const DataType *hooks = &data_types()[<int>entry_type(entry)]
     memset(saved, 0, sizeof(Saved))
     saved.records.pool = &store.kept
     saved.entry = <Entry *>(<char *>(saved + 1) + header)
@@ -97,12 +111,8 @@ cdef Saved *save_entry(SavedValues *values, const Entry *entry) noexcept nogil:
         saved.tracked = blob_is_private(blob)
         blob_retain(blob)
         blob.observers += saved.tracked
-    elif entry_encoding(entry) == ENCODING_MODULE:
-        saved.tracked = hooks.revert != NULL and not (
-            hooks.is_compact != NULL and hooks.is_compact(ENCODING_MODULE, entry_pointer(entry)))
     else:
-        saved.tracked = entry_encoding(entry) not in (
-            ENCODING_LISTPACK, ENCODING_LISTPACK_EX, ENCODING_INTSET)
+        saved.tracked = announces_edits(entry)
     if saved.tracked:
         idtree_insert(&store.kept, &values.tracked, address_id(entry_pointer(entry)), saved)
     else:
@@ -126,8 +136,10 @@ cdef void save_edit(SavedValues *values, const Edit *edit) noexcept nogil:
         cost += edit.count * sizeof(UndoRecord)
     if cost > RECORDS_BYTES_FREE and cost > footprint(values.store, saved.entry):
         save_copy(values, edit.structure)
+    elif undo_hooks(saved.entry) != NULL:
+        undo_hooks(saved.entry).record(&saved.records, edit)
     else:
-        record_edit(&saved.records, entry_type(saved.entry), edit)
+        add_record(&saved.records, edit.kind, True, NULL, 0, edit.subject, edit.count)
 
 
 cdef void save_copy(SavedValues *values, const void *value) noexcept nogil:
@@ -172,18 +184,11 @@ cdef void reinsert(Store *store, const Key *key, const Saved *saved) noexcept:
                          FORM_TEXT if encoding == ENCODING_EMBSTR else FORM_RAW)
 
 
-cdef void restore_header(Stream *stream, const Stream *header) noexcept nogil:
-    stream.length = header.length
-    stream.first_id = header.first_id
-    stream.last_id = header.last_id
-    stream.max_deleted_id = header.max_deleted_id
-    stream.entries_added = header.entries_added
-
-
 cdef void restore_saved(SavedValues *values, const Key *key, Saved *saved) noexcept:
     cdef Store *store = values.store
     cdef Blob *blob = entry_blob(saved.entry)
     cdef const UndoRecord *record = saved.records.newest
+    cdef const UndoHooks *undo = undo_hooks(saved.entry)
     cdef bint tracked = saved.tracked
     cdef Entry *entry
     if tracked:
@@ -199,11 +204,17 @@ cdef void restore_saved(SavedValues *values, const Key *key, Saved *saved) noexc
         free_saved(store, saved)
         return
     while record != NULL:
-        revert_record(store, key, record)
+        entry = store_find(store, key)
+        if undo != NULL:
+            undo.revert(store, key, entry, record)
+        else:
+            TYPES[<int>entry_type(entry)].revert(
+                store_pool(store, key.database), entry_pointer(entry), record_data(record),
+                record.data_length)
         record = record.older
     entry = store_find(store, key)
-    if entry_type(entry) == TYPE_STREAM:
-        restore_header(<Stream *>entry_pointer(entry), <const Stream *>(saved + 1))
+    if undo != NULL and undo.header_bytes:
+        undo.restore_header(entry_pointer(entry), saved + 1)
     cdef Database *database = store.databases[key.database]
     reindex_fields(&database.pool, &store.zset_rules, &database.field_index, entry)
     entry_set_lru(entry, entry_lru(saved.entry))

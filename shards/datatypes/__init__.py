@@ -1,0 +1,1 @@
+"""The hooks of Redis's six core types, one file each. They are imported through the registry."""
