@@ -4,14 +4,71 @@ import mmap
 
 cimport cython
 from libc.stdint cimport int64_t
+from libc.stdlib cimport qsort
 from libc.string cimport memset
 
 from actors.ipc.page cimport SHARDS_MAX, WORKERS_MAX, atomic_load, atomic_store
+from actors.ipc.rounds cimport Rounds, may_have_round
 
 cdef enum:
     CONFIRM_NS_MAX = 1_000_000_000      # after that the worker or a shard is stuck
+    READS_MAX = 1000                    # of a row whose shard is updating it
+    REPLICATOR = WORKERS_MAX - 1
 
 ROOM_FOR_DATABASES = <int>DATABASES_MAX
+
+
+cdef int by_number(const void *one, const void *other) noexcept nogil:
+    return <int>((<const Record *>one).number - (<const Record *>other).number)
+
+
+def keyspace_lines(bytearray records not None, bint shows_subexpiry):
+    """The lines of INFO's Keyspace section, given the Records of all shards. O(N log N)"""
+    cdef Record *record = <Record *><char *>records
+    cdef Record *end = record + len(records) // sizeof(Record)
+    cdef int64_t number, keys, expiring, hashes
+    cdef double ttl_ms
+    cdef list lines = []
+    qsort(record, end - record, sizeof(Record), by_number)
+    while record < end:
+        number, keys, expiring, hashes, ttl_ms = record.number, 0, 0, 0, 0
+        while record < end and record.number == number:
+            keys += record.counts.keys
+            expiring += record.counts.expiring
+            hashes += record.counts.field_ttl_hashes
+            ttl_ms += <double>record.counts.expiring * record.counts.average_ttl_ms
+            record += 1
+        lines.append(b"db%d:keys=%d,expires=%d,avg_ttl=%d" % (
+            number, keys, expiring, <int64_t>(ttl_ms / expiring) if expiring else 0))
+        lines.append(b",subexpiry=%d\r\n" % hashes if shows_subexpiry else b"\r\n")
+    return b"".join(lines)
+
+
+cdef bint copy_row(const Row *row, bytearray records) except -1:
+    """Append the Records of a row. False: they may be torn."""
+    cdef Record found[<int>DATABASES_MAX]
+    cdef int64_t version, at, count = 0
+    cdef bint is_whole = False
+    for _ in range(<int>READS_MAX):
+        version, count = atomic_load(&row.version), 0
+        counts_fence()
+        for at in range(atomic_load(&row.used)):
+            found[count].number, found[count].counts = at, row.databases[at]
+            count += found[count].counts.keys != 0
+        counts_fence()
+        is_whole = version % 2 == 0 and version == atomic_load(&row.version)
+        if is_whole:
+            break
+    records += (<char *>found)[:count * sizeof(Record)]
+    return is_whole
+
+
+cdef bint has_later_round(Rounds rounds, int shard, int workers, int64_t position) noexcept:
+    cdef int worker
+    for worker in range(min(workers, <int>REPLICATOR)):
+        if may_have_round(rounds, shard, worker, position):
+            return True
+    return may_have_round(rounds, shard, REPLICATOR, position)
 
 
 @cython.final
@@ -46,35 +103,35 @@ cdef class LiveCounts:
             total += atomic_load(&self.row(shard).changes)
         return total
 
-    def keyspace(self, int shards, bint shows_subexpiry):
-        """The lines of INFO's Keyspace section. O(shards * databases in use)"""
-        cdef int64_t keys[<int>DATABASES_MAX]
-        cdef int64_t expiring[<int>DATABASES_MAX]
-        cdef int64_t hashes[<int>DATABASES_MAX]
-        cdef double ttl_ms[<int>DATABASES_MAX]
-        cdef int64_t at, used = 0, count
-        cdef DatabaseCounts *counts
-        cdef Row *row
+    def records(self, int shards):
+        """The Records of all shards, as they are. O(shards * databases in use)"""
+        cdef bytearray records = bytearray()
         cdef int shard
-        cdef bytes lines = b""
         for shard in range(shards):
-            row = self.row(shard)
-            for at in range(atomic_load(&row.used)):
-                if at == used:
-                    keys[at], expiring[at], hashes[at], ttl_ms[at] = 0, 0, 0, 0
-                    used += 1
-                counts = &row.databases[at]
-                count = atomic_load(&counts.expiring)
-                keys[at] += max(atomic_load(&counts.keys), count)   # they are not read at once
-                expiring[at] += count
-                hashes[at] += atomic_load(&counts.field_ttl_hashes)
-                ttl_ms[at] += <double>count * atomic_load(&counts.average_ttl_ms)
-        for at in range(used):
-            if keys[at]:
-                count = <int64_t>(ttl_ms[at] / expiring[at]) if expiring[at] else 0
-                lines += b"db%d:keys=%d,expires=%d,avg_ttl=%d" % (at, keys[at], expiring[at], count)
-                lines += b",subexpiry=%d\r\n" % hashes[at] if shows_subexpiry else b"\r\n"
-        return lines
+            copy_row(self.row(shard), records)
+        return records
+
+    def consistent_records(self, Rounds rounds not None, int shards, int workers):
+        """The same, or None if they may show half a transaction. O(that + shards * workers)"""
+        cdef bytearray records = bytearray()
+        cdef int64_t written[<int>SHARDS_MAX]
+        cdef int64_t settled, latest = 0
+        cdef int shard
+        for shard in range(shards):
+            written[shard] = atomic_load(&self.row(shard).written)
+            latest = max(latest, written[shard])
+        counts_fence()
+        for shard in range(shards):
+            settled = atomic_load(&self.row(shard).settled)
+            if settled < latest and has_later_round(rounds, shard, workers, settled):
+                return None
+            counts_fence()
+            if not copy_row(self.row(shard), records):
+                return None
+        for shard in range(shards):
+            if written[shard] != atomic_load(&self.row(shard).written):
+                return None
+        return records
 
     def set_unconfirmed(self, int worker, int64_t since_ns):
         if not 0 <= worker < WORKERS_MAX:

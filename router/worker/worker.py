@@ -37,6 +37,7 @@ from router.worker.batching.batcher import orders_events
 from router.worker.batching.sampling import KEYS_MAX
 from router.worker.commands import key_moves
 from router.worker.host import Host
+from router.worker.polls.keyspace import KeyspaceView
 from router.worker.polls.polls import Polls
 from sessions.acl import accounts, denials
 from sessions.acl.renames import use_renames
@@ -137,7 +138,8 @@ class Worker(Host):
         self.guard: Guard | None = None  # the replicator refuses nothing to its primary
         if boot.index != REPLICATOR:
             self.guard = Guard(boot.health, self.settings, self.scripts, self.reactor)
-            self.polls = Polls(self, boot, self.table, self._live_counters())
+            keyspace = KeyspaceView(boot, self.transactions)
+            self.polls = Polls(self, boot, self.table, self._live_counters(), keyspace)
             self.batcher.on_unconfirmed = partial(boot.status_board.counts.set_unconfirmed, index)
 
     def _live_counters(self) -> dict[str, Callable[[], int]]:

@@ -471,6 +471,12 @@ def offer_key(ctx: Context, args: list[bytes], reply: Reply) -> None:
     reply.bulk_or_null(key)
 
 
+@command("SHARDIS.KEYCOUNTS", arity=1, flags=PARTIAL, place=Place.FANOUT)
+@native_only
+def key_counts() -> None:
+    """Return this shard's Records (actors/ipc/live_counts) as one string. O(databases)."""
+
+
 @command(
     "DBSIZE",
     arity=1,

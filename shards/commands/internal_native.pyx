@@ -1,10 +1,13 @@
-"""The writes that a batch sends for each of its commands; see internal.py."""
+"""Internal commands that run at high rates: the writes of a batch, and key counts for INFO."""
 
-from libc.stdint cimport int64_t, uint8_t
+from libc.stdint cimport int64_t, uint8_t, uint32_t
 
+from actors.ipc.live_counts cimport Record
 from persistence.migration.parcel cimport parcel_put
-from protocol.buffer cimport Buffer, buffer_append
+from protocol.buffer cimport Buffer, buffer_append, buffer_free
 from protocol.numbers cimport parse_int64
+from protocol.reply cimport reply_bulk
+from shards.keyspace.census cimport count_database
 from shards.keyspace.keyspace cimport TYPE_LIST, Entry, entry_type, store_write
 from shards.keyspace.store cimport store_clear
 from shards.lane.effects cimport effects_changed
@@ -54,6 +57,21 @@ cdef int pop(Shard *shard, const Argv *argv, Buffer *out) noexcept:
     return NATIVE_DONE
 
 
+cdef int key_counts(Shard *shard, const Argv *argv, Buffer *out) noexcept:
+    cdef Buffer records = Buffer(NULL, 0, 0)
+    cdef Record record
+    cdef uint32_t number
+    for number in range(shard.store.database_count):
+        record.number = number
+        record.counts = count_database(shard.store, number)
+        if record.counts.keys:
+            buffer_append(&records, &record, sizeof(record))
+    reply_bulk(out, records.data if records.used else <char *>b"", records.used)
+    buffer_free(&records)
+    return NATIVE_DONE
+
+
 def register(NativeLane lane):
     lane.add("SHARDIS.PUT", put)
     lane.add("SHARDIS.POP", pop)
+    lane.add("SHARDIS.KEYCOUNTS", key_counts)

@@ -1,9 +1,6 @@
-from typing import final
-
 from actors.ipc.live_counts import LiveCounts
 from shards.keyspace.keyspace import Keyspace
 
-@final
 class Census:
     """Publishes a shard's key counts in shared memory; see census.pxd."""
 

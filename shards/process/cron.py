@@ -13,10 +13,10 @@ from sessions.stats.slowlog import Monitor
 from shards.commands.stream_claims import wake_claimers
 from shards.durability.appendonly import AppendOnly
 from shards.execution.batch.executor import Executor
-from shards.keyspace.census import Census
 from shards.lane.context import Settings
 from shards.port.port import ShardPort
 from shards.process.memory_figures import used_memory
+from shards.process.ordered_census import OrderedCensus
 from shards.process.reclaimer import Reclaimer
 from shards.process.scheduler import Scheduler
 from shards.process.surveying import Surveying
@@ -54,7 +54,7 @@ class Cron:
         self.executor = executor
         self.settings = settings
         self.appendonly = appendonly
-        self.census = Census(executor.runner.keyspace, boot.status_board.counts, boot.index)
+        self.census = OrderedCensus(executor, boot.status_board.counts, boot.index)
         self.scheduler = scheduler
         self.surveying = surveying
         self.monitor = monitor

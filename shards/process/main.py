@@ -42,7 +42,6 @@ from shards.execution.batch.executor import Executor
 from shards.execution.call.runner import Runner
 from shards.execution.scripts import scripts
 from shards.inspect import contract
-from shards.keyspace.census import Census
 from shards.keyspace.keyspace import Keyspace
 from shards.lane.context import Context, Settings
 from shards.lane.handler import NativeLane
@@ -58,6 +57,7 @@ from shards.process.links import ShardLinks
 from shards.process.live_config import LiveConfig
 from shards.process.loader import Loader
 from shards.process.memory_figures import MemoryFigures
+from shards.process.ordered_census import OrderedCensus
 from shards.process.router_client import RouterClient
 from shards.process.scheduler import Scheduler
 from shards.process.stats import StatsReporter
@@ -149,7 +149,7 @@ class ShardProcess:
         self.appendonly.on_libraries = self.saving.on_libraries
         self.appendonly.cut = self.saving.cut
         self.appendonly.on_durable = partial(setattr, self.executor.answers, "durable")
-        self.census = Census(self.keyspace, boot.status_board.counts, boot.index)
+        self.census = OrderedCensus(self.executor, boot.status_board.counts, boot.index)
         self.appendonly.census = self.census
         self.appendonly.slots_of = self._slots_of
         self.appendonly.is_saving = lambda: self.saving.snapshot is not None

@@ -174,3 +174,45 @@ def test_key_counts_are_exact_with_many_databases() -> None:
             poll(other, "keyspace")
             one.call("SET", count, 1)
             assert info(other, "keyspace")["db99"].startswith(f"keys={count},")
+
+
+@pytest.mark.parametrize(
+    ("options", "sections"),
+    [((), ("keyspace",)), ((), ("keyspace", "debug")), (("--databases", "100"), ("keyspace",))],
+)
+def test_key_counts_never_show_half_a_transaction(
+    options: tuple[str, ...], sections: tuple[str, ...]
+) -> None:
+    script = "redis.call('DEL', KEYS[1]) redis.call('SET', KEYS[2], 1)"
+    moves = [
+        *(("RENAME", "a", "b"), ("EVAL", script, 2, "b", "a")),
+        *(("MULTI",), ("DEL", "a"), ("SET", "b", 1), ("EXEC",), ("RENAME", "b", "a")),
+    ]
+    with (
+        running("--save", "", *options, shards=2) as server,
+        server.client(PATIENCE_SECONDS) as writer,
+        server.client(PATIENCE_SECONDS) as poller,
+    ):
+        writer.call("SET", "a", 1)
+        for _ in range(10):
+            writer.send(b"".join(encode(*command) for command in moves * 10))
+            for reply in poller.pipeline([("INFO", *sections)] * 30):
+                assert fields_of(reply).get("db0", "").startswith("keys=1,")
+            writer.read_replies(10 * len(moves))
+
+
+def test_key_counts_wait_for_a_participant_but_not_forever() -> None:
+    with (
+        running("--save", "", shards=2) as server,
+        server.client(PATIENCE_SECONDS) as writer,
+        server.client(PATIENCE_SECONDS) as poller,
+        server.client(PATIENCE_SECONDS) as other,
+    ):
+        with stopped(server.shard_pids()[0]):  # it has "b"
+            writer.send(encode("MSET", "a", 1, "b", 2))
+            until(lambda: other.call("EXISTS", "a") == b":1\r\n")
+            assert "db0" in info(poller, "keyspace")
+            poller.send(encode("INFO", "keyspace"))
+            other.call("EXISTS", "a")
+        assert fields_of(poller.read_reply())["db0"].startswith("keys=2,")
+        assert writer.read_reply() == OK

@@ -9,9 +9,7 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from actors.ipc.boot import Boot
-from actors.ipc.control import Message
-from actors.ipc.live_counts import ROOM_FOR_DATABASES
-from protocol.version import REPORTED
+from actors.ipc.control import ControlFailure, Message
 from replication.status import Status
 from router.common.info import (
     DETAILED,
@@ -20,15 +18,14 @@ from router.common.info import (
     WORKER_COUNTERS,
     Sections,
     SectionsRequest,
-    section_text,
 )
+from router.worker.polls.keyspace import KeyspaceView
 from router.worker.polls.role import RoleView
 from router.worker.polls.template import Live, Template
 
 LAG_NS_MAX: Final = 90_000_000
 """Of cached stats. It leaves a margin to the 100 ms that are promised."""
 CONFIRM_POLL_SECONDS: Final = 0.001
-KEYSPACE_TITLE: Final = section_text("keyspace", "")
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,6 +34,7 @@ class Sources:
 
     boot: Boot
     role: RoleView
+    keyspace: KeyspaceView
     ask_router: Callable[[Message], Awaitable[Any]]
     counters: Mapping[str, Callable[[], int]]  # this worker's stats; see Sections.workers
 
@@ -48,17 +46,18 @@ class InfoView:
         self._counts = boot.status_board.counts
         self._changed_at = boot.status_board.changed_at
         self._count_errors = sources.counters["errors"]
-        self._local: dict[str, Callable[[], bytes]] = {"replication": lambda: self._replication}
-        if boot.config["databases"] <= ROOM_FOR_DATABASES:
-            self._local["keyspace"] = self._keyspace
+        self._local: dict[str, Callable[[], bytes]] = {
+            "replication": lambda: self._replication,
+            "keyspace": lambda: self._keyspace,
+        }
         self._names = [name for name in SECTIONS if name in chosen]
         self._remote = [name for name in self._names if name not in self._local]
         self._has_stats = not WITHOUT_STATS.issuperset(self._remote)
         self._has_counts = self._has_stats or "keyspace" in chosen
-        self._needs_shards = "keyspace" in self._remote
+        self._has_keyspace = "keyspace" in chosen
         self._is_detailed = not DETAILED.isdisjoint(chosen)  # any command changes these
         self.has_status = "replication" in chosen
-        self._replication = b""
+        self._replication = self._keyspace = b""
         self._template = self._build({}, {}) if not self._remote else Template((), {})
         self._collected_at = 0
         self._complete_at = 0  # the stats cover all that this worker acknowledged until then
@@ -66,6 +65,14 @@ class InfoView:
 
     def is_ready(self, now: int, active_at: int, may_lag: bool) -> bool:
         """Whether `text` will do for a client whose last other command was before `active_at`."""
+        if not self._are_stats_ready(now, active_at, may_lag):
+            return False
+        if self._has_keyspace:
+            self._keyspace = self._sources.keyspace.section_now() or b""
+            return bool(self._keyspace)
+        return True
+
+    def _are_stats_ready(self, now: int, active_at: int, may_lag: bool) -> bool:
         if self._has_counts and not self._counts.is_confirmed(self._boot.page.workers, now):
             return False
         if not self._remote:
@@ -77,10 +84,7 @@ class InfoView:
         ):
             return False
         return not self._has_stats or (
-            may_lag
-            and active_at <= self._complete_at
-            and self._errors == self._count_errors()
-            and not self._needs_shards
+            may_lag and active_at <= self._complete_at and self._errors == self._count_errors()
         )
 
     def _only_info_has_run(self) -> bool:
@@ -99,16 +103,23 @@ class InfoView:
 
     async def refresh(self, active_at: int, may_lag: bool) -> None:
         """Make `text` fit for the polls so far. Raises ControlClosed, ControlFailure."""
+        await self._refresh_stats(active_at, may_lag)
+        if self._has_keyspace:
+            if (section := await self._sources.keyspace.section()) is None:
+                raise ControlFailure("a shard has not reported its key counts")
+            self._keyspace = section
+
+    async def _refresh_stats(self, active_at: int, may_lag: bool) -> None:
         begun = time.monotonic_ns()
         while self._has_counts and not self._counts.is_confirmed(self._boot.page.workers, begun):
             await asyncio.sleep(CONFIRM_POLL_SECONDS)
             if time.monotonic_ns() - begun > 10 * LAG_NS_MAX:
                 break
         now, health = time.monotonic_ns(), self._boot.health.state[0]
-        if self.is_ready(begun, active_at, may_lag) or not self._remote:
+        if self._are_stats_ready(begun, active_at, may_lag) or not self._remote:
             return
         is_exact = (self._has_stats and not may_lag) or health != self._health
-        is_complete = is_exact or self._needs_shards or active_at > self._complete_at
+        is_complete = is_exact or active_at > self._complete_at
         is_own = is_complete or self._is_detailed or self._errors != self._count_errors()
         request = SectionsRequest(
             op="info",
@@ -128,9 +139,6 @@ class InfoView:
 
     def _build(self, texts: Mapping[str, bytes], live: Live) -> Template:
         return Template([self._local.get(name) or texts[name] for name in self._names], live)
-
-    def _keyspace(self) -> bytes:
-        return KEYSPACE_TITLE + self._counts.keyspace(self._boot.page.shards, REPORTED.has_74)
 
     def _live(self, sections: Sections, own: Mapping[str, int]) -> Live:
         page, records = self._boot.page, self._boot.status_board.aof_records

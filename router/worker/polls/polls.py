@@ -16,7 +16,9 @@ from replication.status import Status
 from router.common.info import HIDDEN, chosen_sections
 from router.worker.polls.config import ConfigView
 from router.worker.polls.info import InfoView, Sources
+from router.worker.polls.keyspace import KeyspaceView, replace_section
 from router.worker.polls.role import RoleView
+from router.worker.transactions.merge import bulk, is_error
 from sessions.core.session import Session
 from sessions.host.barriers import Barriers
 from sessions.host.inline import answer_now, calls_of, requests_of
@@ -54,6 +56,7 @@ class Polls:
         boot: Boot,
         table: CommandTable,
         counters: Mapping[str, Callable[[], int]],
+        keyspace: KeyspaceView,
     ) -> None:
         self._host = host
         self._health = boot.health
@@ -61,7 +64,7 @@ class Polls:
         self._role = RoleView(boot)
         info_calls = partial(calls_of, host.dispatcher.counts, table["INFO"].id)
         counters = {**counters, "info_calls": info_calls}
-        self._sources = Sources(boot, self._role, self._ask_router, counters)
+        self._sources = Sources(boot, self._role, keyspace, self._ask_router, counters)
         self._info_id, self._config_id = table["INFO"].id, table["CONFIG|GET"].id
         self.ids = frozenset({self._info_id, self._config_id, table["ROLE"].id})
         self._role_topic = Topic(None)
@@ -80,7 +83,10 @@ class Polls:
         else:
             topic = self._topic(args) if command.id == self._info_id else self._role_topic
             if topic is None:
-                self._delegate(session, command, args)
+                if "keyspace" in chosen_sections(args[1:]) and self._health.culprit != ROUTER:
+                    self._host.spawn(self._delegate_with_keyspace(session, command, args))
+                else:
+                    self._delegate(session, command, args)
                 return
             active_at = 0 if topic.view is None else self._note(session, now)
             reply = self._reply_now(topic.view, session, now, active_at)
@@ -100,6 +106,21 @@ class Polls:
     def _delegate(self, session: Session, command: Command, args: list[bytes]) -> None:
         """Run it in the router, like any other admin command."""
         self._host.spawn(self._host.answer_barrier(session, command, args))
+
+    async def _delegate_with_keyspace(
+        self, session: Session, command: Command, args: list[bytes]
+    ) -> None:
+        """The same for INFO, but with our key counts: the router adds up those of several times."""
+        try:
+            reply = await self._host.ask_router(session, args, resp=2)
+            if not is_error(reply):
+                text, section = bulk(reply), await self._sources.keyspace.section()
+                reply = verbatim(replace_section(text, section) if section else text, session.resp)
+        except Exception as error:
+            self._host.fail_barrier(session, command, args, error)
+            return
+        session.complete_barrier(reply)
+        self._host.schedule_flush()
 
     def _topic(self, args: list[bytes]) -> Topic | None:
         if self._health.culprit == ROUTER:

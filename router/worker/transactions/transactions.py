@@ -20,7 +20,7 @@ from protocol.commands import Command as Declaration
 from protocol.commands import F
 from protocol.errors import LOADING
 from protocol.replies import replies as cut_up
-from protocol.run_flags import LOCKS, MULTI, NO_TOUCH, QUIET, REPLY_OFF, UNDO
+from protocol.run_flags import LOCKS, MULTI, NO_TOUCH, QUIET, RELEASE, REPLY_OFF, UNDO
 from protocol.strategies import Nondeterministic
 from router.worker.transactions import transaction as native
 from router.worker.transactions.context import TransactionContext
@@ -122,6 +122,13 @@ class Transaction:
         """Read without side effects: no stats, no LRU update, no expiry."""
         flags = QUIET | NO_TOUCH | self.flags & MULTI
         return in_order(steps, await self._request(by_shard(steps), flags))
+
+    async def look_once(self, command: Command) -> list[bytes]:
+        """Read on every participant, which holds its locks only while it executes the command."""
+        with self._asking(self.locks):
+            parts = {shard: [*lock, command] for shard, lock in self._lock_requests().items()}
+            self._send(parts, LOCKS | RELEASE | QUIET | NO_TOUCH)
+            return [some[-1] for some in checked(await self._replies(parts)).values()]
 
     async def run(self, steps: Sequence[Step], flags: int = 0) -> list[bytes]:
         """Run reads, or in undo mode any commands."""

@@ -12,7 +12,7 @@ Without tickets, no command is checked for locks. With some, its slot's counter 
 single-key command is free (`is_untouched`).
 """
 
-from libc.stdint cimport int32_t, uint32_t
+from libc.stdint cimport int32_t, int64_t, uint32_t
 
 from protocol.envelope cimport CancelHeader, RunHeader
 from protocol.native cimport likely
@@ -38,6 +38,7 @@ cdef class ParkedRuns:
     cdef list spare                     # empty deques, which are expensive to create
     cdef int32_t commit_id              # of SHARDIS.COMMIT; -1 where the table has no such command
     cdef bint has_more                  # the executor has work that no link will announce
+    cdef int64_t written                # `locks.position` at the last write of a transaction
 
     cdef int run_or_park(self, uint32_t link, const RunHeader *run) except -1
     cdef int run_rest_or_park(self, uint32_t link, const RunHeader *run, uint32_t done,

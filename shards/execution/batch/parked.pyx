@@ -72,6 +72,18 @@ cdef inline bint is_atomic(const RunHeader *run) noexcept:
     return run.flags & RUN_ATOMIC or is_one_phase(run)
 
 
+cdef inline void note_write(ParkedRuns parks) noexcept:
+    parks.written = parks.locks.position
+
+
+cdef int execute_all(ParkedRuns parks, const RunHeader *run, const char *raw) except -1:
+    cdef uint64_t changes = parks.store.changes
+    parks.answers.execute_all(run, raw)
+    if is_one_phase(run) and parks.store.changes != changes:
+        note_write(parks)
+    return 0
+
+
 cdef inline const char *bytes_of(ParkedRun parked) noexcept:
     return commands_of(run_of(parked)) if parked.bulk is None else parked.bulk.message.data
 
@@ -222,7 +234,7 @@ cdef bint execute_atomically(ParkedRuns parks, ParkedRun parked) except -1:
             return False
     parked.ticket = None
     parks.answers.running = ticket
-    parks.answers.execute_all(run_of(parked), bytes_of(parked))
+    execute_all(parks, run_of(parked), bytes_of(parked))
     parks.answers.running = None
     if ticket is not None:
         parks.locks.let_go(ticket)
@@ -308,6 +320,7 @@ cdef int execute_inside(ParkedRuns parks, Transaction transaction, const Command
         if transaction.undo is None:
             transaction.undo = Undo(parks.keyspace)
         transaction.undo.begin()
+        note_write(parks)
         mark = parks.answers.channels.mark()
     parks.runner.context.transaction = transaction
     missed = store.hooks.missed
@@ -444,6 +457,7 @@ cdef bint commit(ParkedRuns parks, ParkedRun parked, Transaction transaction) ex
 cdef int commit_undoable(ParkedRuns parks, Transaction transaction) except -1:
     """Commit what has run in undo mode."""
     transaction.committed = True
+    note_write(parks)
     if transaction.published is not None:
         parks.answers.channels.put(transaction.published)
     return transaction.undo.forget(transaction.number)
@@ -457,6 +471,7 @@ cdef int execute_part(ParkedRuns parks, Transaction transaction) except -1:
     cdef Key key
     cdef uint32_t i
     transaction.committed = True
+    note_write(parks)
     # One record, also if nothing changes: a log without it shows that the part never ran.
     effects_begin(parks.store, run.database, NULL, 0, 0, transaction.number)
     try:
@@ -540,7 +555,7 @@ cdef class ParkedRuns:
                 abort_lock_request(self, peer.runs[run.client])
         elif is_atomic(run) and likely(
                 self.locks.tickets == 0 and not run.flags & RUN_BULK and not is_stalled(peer, run)):
-            return self.answers.execute_all(run, commands_of(run))
+            return execute_all(self, run, commands_of(run))
         return self.run_rest_or_park(link, run, 0, commands_of(run))
 
     cdef int run_rest_or_park(self, uint32_t link, const RunHeader *run, uint32_t done,

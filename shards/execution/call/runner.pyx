@@ -45,6 +45,7 @@ cdef enum:
 
 cdef uint8_t PLACE_FANOUT = Place.FANOUT.value
 cdef uint32_t FLAG_READONLY = F.READONLY
+cdef uint32_t FLAG_INTERNAL = F.INTERNAL
 # The keys of PUBSUB commands are channels; of scripts (NOSCRIPT) only what they call has read anything.
 cdef uint32_t FLAGS_TRACKED = F.READONLY | F.PUBSUB | F.NOSCRIPT
 cdef uint32_t FLAG_SCRIPT = F.NO_MANDATORY_KEYS
@@ -388,9 +389,9 @@ cdef class Runner:
         cdef const Arg *key
         cdef uint32_t i
         if not call.keyed:
-            # A fan-out without locks (DBSIZE, SCAN) has read all keys.
+            # A fan-out without locks (DBSIZE, SCAN), or an internal one, has read all keys.
             if (spec.place == PLACE_FANOUT and spec.flags & FLAG_READONLY
-                    and self.context.transaction is None):
+                    and (self.context.transaction is None or spec.flags & FLAG_INTERNAL)):
                 self.last_use.start = max(self.last_use.start, position)
             return 0
         if self.context.transaction is not None:

@@ -1,0 +1,67 @@
+"""INFO's Keyspace section, which shows all of a transaction or none of it."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from typing import Final
+
+from actors.ipc.boot import Boot
+from actors.ipc.live_counts import ROOM_FOR_DATABASES, keyspace_lines
+from protocol.errors import CommandError
+from protocol.version import REPORTED
+from router.common.info import section_text
+from router.worker.transactions.context import TransactionContext
+from router.worker.transactions.merge import bulk, is_error
+from router.worker.transactions.shard_client import ShardLost
+from router.worker.transactions.transactions import SHARED, Transaction
+
+TITLE: Final = section_text("keyspace", "")
+WAIT_SECONDS_MAX: Final = 1.0
+"""INFO must answer when a shard or a transaction is stuck, as it is how that gets noticed."""
+
+
+class KeyspaceView:
+    def __init__(self, boot: Boot, context: TransactionContext) -> None:
+        self._page, self._rounds = boot.page, boot.rounds
+        self._counts = boot.status_board.counts
+        self._is_shared = boot.config["databases"] <= ROOM_FOR_DATABASES
+        self._context = context
+
+    def section_now(self) -> bytes | None:
+        """From shared memory; None if the shards have to be asked."""
+        if not self._is_shared:
+            return None
+        page = self._page
+        records = self._counts.consistent_records(self._rounds, page.shards, page.workers)
+        return None if records is None else _section(records)
+
+    async def section(self) -> bytes | None:
+        """None if only the router can tell."""
+        if (text := self.section_now()) is not None:
+            return text
+        locks: dict[int, dict[bytes, bool]] = {
+            shard: {} for shard in range(len(self._context.shard_client.epochs))
+        }
+        with (
+            contextlib.suppress(CommandError, ShardLost, TimeoutError),
+            Transaction(self._context, locks, SHARED) as transaction,
+        ):
+            async with asyncio.timeout(WAIT_SECONDS_MAX):
+                replies = await transaction.look_once([b"SHARDIS.KEYCOUNTS"])
+            if not any(map(is_error, replies)):
+                return _section(bytearray().join(map(bulk, replies)))
+        return _section(self._counts.records(self._page.shards)) if self._is_shared else None
+
+
+def replace_section(info: bytes, section: bytes) -> bytes:
+    """The text of an INFO reply, with another Keyspace section."""
+    parts = info.split(b"\r\n\r\n")
+    for at, part in enumerate(parts):
+        if part.startswith(TITLE.rstrip()):
+            parts[at] = section if at == len(parts) - 1 else section.rstrip()
+    return b"\r\n\r\n".join(parts)
+
+
+def _section(records: bytearray) -> bytes:
+    return TITLE + keyspace_lines(records, REPORTED.has_74)
