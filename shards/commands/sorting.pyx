@@ -6,6 +6,7 @@ have to be fetched first, which raises NeedKeys.
 
 import re
 
+from persistence.rdb.dump import as_restore
 from protocol.errors import SYNTAX, WRONG_TYPE, CommandError
 from protocol.slots import key_slot
 from protocol.version import REPORTED
@@ -34,6 +35,7 @@ from shards.keyspace.keyspace cimport (
 )
 from shards.lane.context cimport Context
 from shards.types.kinds cimport ENCODING_HT
+from shards.views.field_expiry cimport has_due_fields
 
 cdef extern from "<strings.h>" nogil:
     int strcasecmp(const char *, const char *)
@@ -55,6 +57,7 @@ cdef class Sort:
 
     cdef Context ctx
     cdef bint alpha, descending
+    cdef bint may_have_missed   # an expired field that is only hidden, and which a replay would see
     cdef int64_t start, limit
     cdef bytes by, store
     cdef list gets
@@ -79,6 +82,10 @@ def sort_key(Context ctx not None, list args not None, bint may_store, Reply rep
         ctx.changed(sort.store, b"sortstore", len(result))
     elif ctx.clear(sort.store):
         ctx.changed(sort.store, b"del")
+    else:
+        sort.may_have_missed = False
+    if sort.may_have_missed and ctx.logs:
+        ctx.propagate(as_restore(ctx, sort.store))
     reply.integer(len(result))
 
 
@@ -210,19 +217,22 @@ cdef list dereference(Sort sort, list patterns, list elements):
         sort.ctx.need(keys)
         for at in range(len(values)):
             if parts[at % count] is not None:
-                values[at] = look_up(sort.ctx, keyspace, values[at], parts[at % count][2])
+                values[at] = look_up(sort, keyspace, values[at], parts[at % count][2])
     return values
 
 
-cdef bytes look_up(Context ctx, Keyspace keyspace, bytes name, bytes field):
+cdef bytes look_up(Sort sort, Keyspace keyspace, bytes name, bytes field):
     """A string, or with `field` a value in a hash. Any lookup counts as a hit or a miss."""
-    cdef Key key = keyspace.key(name, ctx.database)
+    cdef Key key = keyspace.key(name, sort.ctx.database)
     cdef char scratch[24]
     cdef size_t length = 0
     cdef const char *data
     cdef Entry *entry = NULL if field is None else keyspace.live_entry(&key)
     if entry != NULL and entry_type(entry) == TYPE_HASH:
-        return HashView.open(ctx, name).get(field)
+        value = HashView.open(sort.ctx, name).get(field)
+        if value is None and has_due_fields(keyspace.store, keyspace.live_entry(&key)):
+            sort.may_have_missed = True
+        return value
     entry = store_read(keyspace.store, &key, True)
     if entry == NULL or field is not None or entry_type(entry) != TYPE_STRING:
         return None
