@@ -8,7 +8,7 @@ Contract
    all its locks then, so the records that its other parts overtake are for other keys. Nothing
    passes a transaction with a missing part.
 3. FLUSHALL, FLUSHDB, SWAPDB, FUNCTION and FT.* are in every part. Each goes out once, after what
-   precedes it in all parts. So does a cross-shard command, in place of the marks (SHARDIS.PART)
+   precedes it in all parts. So does a cross-shard command, in place of the marks (protocol/marks)
    that the shards of all its keys have logged.
 4. Other records are copied without parsing. The output never ends inside a transaction.
 """
@@ -16,13 +16,14 @@ Contract
 cimport cython
 from cpython.bytes cimport PyBytes_AS_STRING
 from libc.stdint cimport INT64_MAX, int64_t, uint32_t, uint64_t
-from libc.string cimport memmove, strncasecmp, strncmp
+from libc.string cimport memcpy, memmove, memset, strncasecmp, strncmp
 
 from persistence.aof.log cimport PARTICIPANTS_MAX
 from protocol.buffer cimport Buffer, buffer_append, buffer_free, buffer_reserve
+from protocol.marks cimport SHARE_TAG, Share
 from protocol.native cimport likely, unlikely
 from protocol.numbers cimport format_int64
-from protocol.reply cimport reply_bulk
+from protocol.reply cimport reply_bulk, reply_header
 from replication.stream.ring cimport (
     RING_BEHIND, RING_CLOSED, RING_OVERFLOWED, Frame, Ring, load_acquire,
 )
@@ -38,6 +39,10 @@ cdef enum:
     QUEUE_BYTES_MAX = 512 << 20     # held up in all queues, besides the largest record of each
     MARK_BYTES = 23                 # up to its arguments
     KEEP_BYTES = 1 << 20            # a larger buffer is freed when it is empty
+
+cdef struct Arguments:              # of one key, in RESP
+    const char *data
+    size_t length
 
 
 class StreamBroken(Exception):
@@ -133,11 +138,23 @@ cdef int64_t next_mark(Part part, const char **whole) noexcept:
     return sequence
 
 
+cdef Arguments read_arguments(const char **at, size_t count) noexcept nogil:
+    cdef const char *start = at[0]
+    cdef size_t _, n
+    for _ in range(count):
+        n = read_length(at)
+        at[0] += n + 2
+    return Arguments(start, at[0] - start)
+
+
 @cython.final
 cdef class Merger:
     cdef list queues
     cdef dict transactions      # by number, until they go out
     cdef Buffer out
+    cdef Buffer shares          # Arguments by index, of the command that is being put together
+    cdef Arguments name         # of that command
+    cdef size_t argc            # so far; 0: there is none
     cdef int64_t database       # selected in the stream; -1: unknown
     cdef size_t commands        # written of the current transaction
     cdef size_t queue_bytes_max
@@ -153,6 +170,7 @@ cdef class Merger:
 
     def __dealloc__(self):
         buffer_free(&self.out)
+        buffer_free(&self.shares)
 
     def add(self, Ring ring not None):
         cdef Queue queue = Queue.__new__(Queue)
@@ -339,17 +357,52 @@ cdef class Merger:
         """Emit the earliest command whose marks the cursors have reached; whether there is one."""
         cdef int64_t sequence = INT64_MAX
         cdef const char *whole = NULL
-        cdef Part part
+        cdef Part part, sharer = None
         cdef size_t n
         for part in parts:
             sequence = min(sequence, next_mark(part, &whole))
         for part in parts:
             while next_mark(part, &whole) == sequence != INT64_MAX:
                 n = read_length(&whole)
-                if n:
+                if n and whole[0] == SHARE_TAG:
+                    self._add_share(whole)
+                    sharer = part
+                elif n:
                     self._emit_command(part, whole, n)
                 part.at = whole + n + 2 - PyBytes_AS_STRING(part.commands)
+        if sharer is not None:
+            self._emit_shares(sharer)
         return sequence != INT64_MAX
+
+    cdef void _add_share(self, const char *payload) noexcept:
+        cdef const Share *share = <const Share *>payload
+        cdef const char *indexes = payload + sizeof(Share)
+        cdef const char *at = indexes + share.count * sizeof(uint32_t)
+        cdef size_t argc = read_length(&at) - 1, size = share.total * sizeof(Arguments)
+        cdef uint32_t i, index = 0
+        if self.argc == 0:
+            memset(buffer_reserve(&self.shares, size), 0, size)
+            self.shares.used, self.argc = size, 1
+        self.argc += argc
+        self.name = read_arguments(&at, 1)
+        for i in range(share.count):
+            memcpy(&index, indexes + i * sizeof(index), sizeof(index))
+            (<Arguments *>self.shares.data)[index] = read_arguments(&at, argc // share.count)
+
+    cdef void _emit_shares(self, Part part) noexcept:
+        """Emit one command, without the keys of the shards where it changed nothing."""
+        cdef Arguments *key
+        if <int64_t>part.database != self.database:
+            self._select(part.database)
+        reply_header(&self.out, c"*", self.argc)
+        buffer_append(&self.out, self.name.data, self.name.length)
+        for key in (<Arguments *>self.shares.data)[:self.shares.used // sizeof(Arguments)]:
+            if key.length:
+                buffer_append(&self.out, key.data, key.length)
+        self.commands += 1
+        self.argc = self.shares.used = 0
+        if self.shares.size > KEEP_BYTES:
+            buffer_free(&self.shares)
 
     cdef int _emit_until_shared(self, Part part) except -1:
         cdef const char *command

@@ -430,7 +430,7 @@ def script(ctx: Context, args: list[bytes], reply: Reply) -> None:
         reply.bulks([b"%d" % only_reads, ctx.scripts.scripts.text_of(name)])
 
 
-@command("SHARDIS.COMMIT", arity=1, flags=WRITES)
+@command("SHARDIS.COMMIT", arity=-1, flags=WRITES)
 def commit(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Stand for a command of the part that this shard holds, which the executor runs instead."""
     raise AssertionError("SHARDIS.COMMIT outside of a COMMIT run")

@@ -16,6 +16,7 @@ from shards.lane.handler cimport (
     NATIVE_DECLINED, NATIVE_DONE, Arg, Argv, NativeLane, Shard, shard_log, shard_log_arg,
     shard_logs, shard_notify,
 )
+from shards.lane.marks cimport log_mark
 from shards.types.list cimport List, list_pop
 from shards.views.list cimport list_keep_rest, list_of
 
@@ -57,6 +58,15 @@ cdef int pop(Shard *shard, const Argv *argv, Buffer *out) noexcept:
     return NATIVE_DONE
 
 
+cdef int mark(Shard *shard, const Argv *argv, Buffer *out) noexcept:
+    if argv.argc > 3:       # with a write
+        return NATIVE_DECLINED
+    if shard_logs(shard):
+        log_mark(shard.store, shard.database, argv.args[1].data, argv.args[1].length, b"", 0)
+    buffer_append(out, b"+OK\r\n", 5)
+    return NATIVE_DONE
+
+
 cdef int key_counts(Shard *shard, const Argv *argv, Buffer *out) noexcept:
     cdef Buffer records = Buffer(NULL, 0, 0)
     cdef Record record
@@ -74,4 +84,5 @@ cdef int key_counts(Shard *shard, const Argv *argv, Buffer *out) noexcept:
 def register(NativeLane lane):
     lane.add("SHARDIS.PUT", put)
     lane.add("SHARDIS.POP", pop)
+    lane.add("SHARDIS.PART", mark)
     lane.add("SHARDIS.KEYCOUNTS", key_counts)

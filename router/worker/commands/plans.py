@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Awaitable
+from itertools import groupby
 from typing import Final
 
 from protocol.commands import Command, F, Response
@@ -24,7 +25,7 @@ from protocol.strategies import (
     Validated,
 )
 from router.worker.commands.operands import run_with_copies
-from router.worker.commands.replicated import write_as
+from router.worker.commands.replicated import write_as, write_in_order
 from router.worker.transactions.merge import (
     array,
     bulk,
@@ -36,7 +37,7 @@ from router.worker.transactions.merge import (
     null,
 )
 from router.worker.transactions.scope import Shards
-from router.worker.transactions.transactions import ABSENT
+from router.worker.transactions.transactions import ABSENT, Step
 from shards.arguments.timeouts import timeout_ms
 from shards.commands.stream import BAD_ID, NEW_WITHOUT_GROUP, read_id
 
@@ -71,22 +72,28 @@ def run_plan(shards: Shards, command: Command, args: list[bytes]) -> Awaitable[b
 def split_keys(
     shards: Shards, command: Command, args: list[bytes]
 ) -> list[tuple[int, list[bytes]]]:
-    """Each shard's keys and their values; each key apart if its events must stay in order."""
+    """Each shard's keys and their values; in several runs if writes must stay in order."""
     step, positions = command.keys[0].step, shards.positions(command, args)
     if positions[-1] + step > len(args):
         raise wrong_count(command.name.encode())
-    is_ordered = shards.context.coordinator.orders_events and F.WRITE in command.flags
-    parts: dict[tuple[int, int], list[bytes]] = {}
+    coordinator = shards.context.coordinator
+    if F.WRITE in command.flags and (coordinator.orders_events or coordinator.replicated):
+        return [
+            (shard, [arg for at in run for arg in args[at : at + step]])
+            for shard, run in groupby(positions, lambda at: shards.of(args[at]))
+        ]
+    parts: dict[int, list[bytes]] = {}
     for at in positions:
-        parts.setdefault((shards.of(args[at]), at * is_ordered), []).extend(args[at : at + step])
-    return [(shard, part) for (shard, _), part in parts.items()]
+        parts.setdefault(shards.of(args[at]), []).extend(args[at : at + step])
+    return list(parts.items())
 
 
 async def per_key(shards: Shards, command: Command, args: list[bytes]) -> bytes:
     shared = args[len(args) + 1 + command.keys[0].last_index :]
     parts = split_keys(shards, command, args)
-    steps = [(shard, [args[0], *part, *shared]) for shard, part in parts]
-    replies = await shards.execute(command, steps)
+    steps: list[Step] = [(shard, [args[0], *part, *shared]) for shard, part in parts]
+    is_write = F.WRITE in command.flags
+    replies = await (write_in_order(shards, steps) if is_write else shards.transaction.run(steps))
     if command.response is not Response.DEFAULT or first_error(replies):
         return merge(command.response, replies)
     values: dict[int, list[bytes]] = {}
@@ -109,7 +116,8 @@ async def validated(
     parts: dict[bytes, list[bytes]] = {}
     for check in checks:
         parts.setdefault(check[1], [args[0]]).extend(check[1:])
-    return next((reply for reply in await shards.write(*parts.values()) if reply != OK), OK)
+    replies = await write_in_order(shards, [(shards.of(key), part) for key, part in parts.items()])
+    return next((reply for reply in replies if reply != OK), OK)
 
 
 async def all_or_none(
@@ -122,7 +130,7 @@ async def all_or_none(
         if integer(exists) != must_exist:
             shards.expire(keys[:at])
             return b":0\r\n"
-    await shards.transaction.write([(shard, strategy.write(args, part)) for shard, part in parts])
+    await write_in_order(shards, [(shard, strategy.write(args, part)) for shard, part in parts])
     return b":1\r\n"
 
 

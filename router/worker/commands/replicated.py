@@ -20,7 +20,7 @@ async def write_as(
     read.
     """
     if whole is None or not shards.context.coordinator.replicated:
-        return await shards.transaction.write(writes)
+        return await write_in_order(shards, writes)
     shards.sequence += 1
     head = [b"SHARDIS.PART", b"%d" % shards.sequence]
     (first, write), *rest = writes
@@ -31,3 +31,14 @@ async def write_as(
     steps += [(shard, [*head, b"", *command]) for shard, command in (*rest, *meets.items())]
     replies = await shards.transaction.write(steps)
     return replies[len(before) : len(before) + len(writes)]
+
+
+async def write_in_order(shards: Shards, writes: list[Step]) -> list[bytes]:
+    """Run writes that replicas must get in this order, and not grouped by shard."""
+    if not shards.context.coordinator.replicated or len(writes) == 1:
+        return await shards.transaction.write(writes)
+    steps: list[Step] = []
+    for shard, write in writes:
+        shards.sequence += 1
+        steps += (shard, [b"SHARDIS.PART", b"%d" % shards.sequence, b""]), (shard, write)
+    return (await shards.transaction.write(steps))[1::2]

@@ -21,12 +21,14 @@ from protocol.envelope cimport (
     TRANSACTION_COUNTER_BITS, CommandHeader, PartHeader, RunHeader, TransactionHeader,
 )
 from protocol.histogram cimport histogram_record
+from protocol.marks cimport SHARE_TAG, Share
 from protocol.native cimport CLOCK_MONOTONIC, CLOCK_REALTIME, clock_ns, prefetch, unlikely
 from protocol.numbers cimport parse_int64
 from protocol.replies cimport skip
 from protocol.reply cimport reply_bulk, reply_error, reply_header, reply_integer, reply_null_array
 from protocol.resp cimport Scan, Span
 from protocol.slots cimport SLOTS, key_slot
+from protocol.table cimport LOG_VERBATIM
 from router.worker.dispatch.batches cimport await_replies, describe_client
 from router.worker.dispatch.keyless cimport (
     BY_KEY, LOCAL, Item, Plan, Planner, Slice, item_count_of, items_of,
@@ -322,6 +324,33 @@ cdef class Transaction:
         queue.count = 1
         return queue
 
+    cdef CommandQueue commit_command(self, const Participant *participant):
+        """With replicas, it tells the shard the indexes of its keys: see protocol/marks."""
+        cdef Coordinator coordinator = self.coordinator
+        cdef const CommandSpec *spec = &self.batches.table.specs[self.command]
+        if not (coordinator.replicated and self.count > 1 and not has_commands(self.policy)
+                and spec.logging & LOG_VERBATIM and spec.key_last == -1):
+            return coordinator.commit
+        cdef CommandQueue queue = coordinator.scratch
+        cdef CommandHeader header = coordinator.commit.header(0)[0]
+        cdef Share share = Share(SHARE_TAG, self.item_count, participant.item_count)
+        cdef const Item *item = participant.first
+        cdef uint32_t index
+        queue.raw.used = queue.headers.used = 0
+        reply_header(&queue.raw, c"*", 2)
+        reply_bulk(&queue.raw, b"SHARDIS.COMMIT", 14)
+        reply_header(&queue.raw, c"$", sizeof(share) + share.count * sizeof(index))
+        buffer_append(&queue.raw, &share, sizeof(share))
+        while item != NULL:
+            index = <uint32_t>(item - self.items)
+            buffer_append(&queue.raw, &index, sizeof(index))
+            item = item.next
+        buffer_append(&queue.raw, b"\r\n", 2)
+        header.length = queue.raw.used
+        buffer_append(&queue.headers, &header, sizeof(header))
+        queue.count = 1
+        return queue
+
     # -- starting
 
     cdef int start(self, Session session, const char *raw, size_t length, size_t largest) except -1:
@@ -545,7 +574,7 @@ cdef class Transaction:
             self.label.number = self.coordinator._next_number(self.count)
             for participant in self.participants[:self.count]:
                 participant.output.tail.used = 0
-                self.send(participant, RUN_COMMIT, self.coordinator.commit)
+                self.send(participant, RUN_COMMIT, self.commit_command(participant))
         elif self.policy != POLICY_FAN_OUT or self.error is not None or self.merge_fan_out():
             self.finish()
         return 0

@@ -7,7 +7,7 @@ from protocol.commands import F
 cimport cython
 from libc.stdint cimport int32_t, uint8_t, uint32_t, uint64_t
 
-from protocol.buffer cimport Buffer, buffer_free
+from protocol.buffer cimport Buffer, buffer_append, buffer_free
 from protocol.envelope cimport (
     CANCEL_ENDED, CANCEL_GONE, PART_DONE, RUN_AT_ONCE, RUN_ATOMIC, RUN_BULK, RUN_COMMIT,
     RUN_INTERNAL, RUN_KEYS, RUN_LOCKS, RUN_MULTI, RUN_PREPARE, RUN_QUIET, RUN_RELEASE,
@@ -28,7 +28,11 @@ from shards.execution.state.waiting cimport (
 )
 from shards.execution.undo.undo cimport Undo, is_tentative
 from shards.keyspace.keyspace cimport Key, Store
-from shards.lane.effects cimport LISTEN_REPLICAS, effects_begin, effects_end
+from shards.lane.effects cimport (
+    AUDIENCE_REPLICAS, LISTEN_REPLICAS, EffectsState, effects_begin, effects_end,
+)
+from shards.lane.marks cimport log_mark
+from shards.lane.records cimport read_length
 
 cdef enum:
     LOCKED_KEYS_AT = 3                  # the first argument of SHARDIS.LOCK that is a key
@@ -447,7 +451,7 @@ cdef bint commit(ParkedRuns parks, ParkedRun parked, Transaction transaction) ex
     parks.runner.freeze_time(label_of(run).time_ms)
     try:
         parks.answers.open_part(run)
-        execute_part(parks, transaction)
+        execute_part(parks, transaction, share_of(parks, parked))
         parks.answers.close_part(PART_DONE, 0)
     finally:
         parks.runner.start_batch()
@@ -463,7 +467,41 @@ cdef int commit_undoable(ParkedRuns parks, Transaction transaction) except -1:
     return transaction.undo.forget(transaction.number)
 
 
-cdef int execute_part(ParkedRuns parks, Transaction transaction) except -1:
+cdef const char *share_of(ParkedRuns parks, ParkedRun commit) noexcept:
+    """The argument of SHARDIS.COMMIT in RESP, if it has one and there are replicas; else NULL."""
+    cdef const char *at = bytes_of(commit)
+    if (headers_of(run_of(commit)).id != parks.commit_id or read_length(&at) == 1
+            or not parks.store.listening & LISTEN_REPLICAS):
+        return NULL
+    cdef size_t name_length = read_length(&at)
+    return at + name_length + 2
+
+
+cdef int execute_share(ParkedRuns parks, Transaction transaction, const Key *key,
+                       const char *share) except -1:
+    """Execute a part's only command, which replicas get inside a mark (protocol/marks)."""
+    cdef ParkedRun part = transaction.part
+    cdef const CommandHeader *header = headers_of(run_of(part))
+    cdef EffectsState *state = <EffectsState *>parks.store.hooks.effects
+    cdef uint64_t changes = parks.store.changes
+    cdef uint8_t excluded = state.excluded
+    cdef size_t n = read_length(&share)
+    cdef Buffer payload = Buffer(NULL, 0, 0)
+    state.excluded |= AUDIENCE_REPLICAS
+    try:
+        execute_command(parks, part, transaction, header, key, bytes_of(part))
+    finally:
+        state.excluded = excluded
+    if parks.store.changes != changes:
+        buffer_append(&payload, share, n)
+        buffer_append(&payload, bytes_of(part), header.length)
+        log_mark(parks.store, run_of(part).database, b"0", 1, payload.data, payload.used)
+        buffer_free(&payload)
+    return 0
+
+
+cdef int execute_part(ParkedRuns parks, Transaction transaction,
+                      const char *share=NULL) except -1:
     cdef ParkedRun part = transaction.part
     cdef const RunHeader *run = run_of(part)
     cdef const CommandHeader *headers = headers_of(run)
@@ -477,7 +515,10 @@ cdef int execute_part(ParkedRuns parks, Transaction transaction) except -1:
     try:
         for i in range(run.commands):
             load_key(&key, parks.store, run.database, &headers[i], raw)
-            execute_command(parks, part, transaction, &headers[i], &key, raw)
+            if share != NULL:
+                execute_share(parks, transaction, &key, share)
+            else:
+                execute_command(parks, part, transaction, &headers[i], &key, raw)
             raw += headers[i].length
     finally:
         effects_end(parks.store)

@@ -240,10 +240,10 @@ cdef int split(Writes writes, const CommandSpec *spec, list args, dict changed,
     if spec.strategy == CROSS_MOVE:
         at = strategy.element_at
         if at:
-            add(writes, strategy.take(args), 1)
-        add(writes, [*strategy.give(args), args[at] if at else payload(reply)], 1)
+            add_in_order(writes, strategy.take(args))
+        add_in_order(writes, [*strategy.give(args), args[at] if at else payload(reply)])
         if not at:
-            add(writes, strategy.take(args), 1)
+            add_in_order(writes, strategy.take(args))
     elif spec.strategy == CROSS_FIRST_NON_EMPTY:
         at = command.keys[0].count_at
         if at:
@@ -254,7 +254,7 @@ cdef int split(Writes writes, const CommandSpec *spec, list args, dict changed,
     elif spec.strategy == CROSS_PER_KEY:
         for at in range(1, len(args), step):
             if args[at] in changed:
-                add(writes, [args[0], *args[at:at + step]], 1)
+                add_in_order(writes, [args[0], *args[at:at + step]])
     else:
         add(writes, strategy.effect(args, reply), 1)
     return 0
@@ -284,6 +284,14 @@ cdef int repeat_per_stream(Writes writes, const Call *call) except -1:
     for at in keys:
         add(writes, [*args[:keys[0]], args[at], args[at + len(keys)]], keys[0])
     return 0
+
+
+cdef int add_in_order(Writes writes, list args) except -1:
+    """Add a command on its first argument that replicas must get after the earlier ones."""
+    if writes.runner.shard.store.listening & LISTEN_REPLICAS:
+        append(writes, [b"SHARDIS.PART", b"%d" % writes.queue.count, b""],
+               key_slot(args[1], len(args[1])))
+    return add(writes, args, 1)
 
 
 cdef int add(Writes writes, list args, Py_ssize_t key_at) except -1:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Iterator
 
 import pytest
@@ -61,3 +62,45 @@ def test_behind_redis(redis: Server, replica: Server) -> None:
 def test_behind_a_primary_with_other_shards(redis: Server, replica: Server) -> None:
     with running(shards=3) as primary:
         assert events(primary, replica, WRITES) == events(redis, redis, WRITES)
+
+
+@pytest.mark.parametrize("options", [(), EVENTS], ids=["quiet", "events"])
+def test_the_keys_of_one_command_keep_their_order(
+    redis: Server, replica: Server, options: tuple[str, ...]
+) -> None:
+    """Alone, in a batch, and step by step: FLUSHDB keeps a block out of batches."""
+    commands = [
+        *("MSET a 1 b 2 c 3 d 4 a 5 e 6 f 7", "DEL none f d c b", "UNLINK e b a", "DEL a b c"),
+        *("MSETNX d 1 c 2 b 3 a 4", "DEL b c d a", "RPUSH a x y", "LMOVE a b LEFT RIGHT"),
+        *("LMOVE b a LEFT LEFT", "RPOPLPUSH a c", "BLMOVE c b LEFT LEFT 0", "DEL c b a"),
+        *("SADD a 1 2", "SMOVE a b 1", "SMOVE b a 1", "SMOVE a c 2", "DEL a c"),
+    ]
+    forms = ["{}", "MULTI;{};EXEC", "MULTI;SELECT 1;FLUSHDB;SELECT 0;{};EXEC"]
+    writes = ";".join(form.format(command) for form in forms for command in commands)
+    with running(*options, shards=3) as primary:
+        assert events(primary, replica, writes) == events(redis, redis, writes)
+
+
+@pytest.mark.parametrize("shards", [1, 2])
+def test_sort_stores_no_expired_field_on_a_replica(replica: Server, shards: int) -> None:
+    """A command deletes at most 512 expired fields of a hash, and only hides the others."""
+    fields = [f"f{number}" for number in range(1200)]
+    with running("--enable-debug-command", "yes", shards=shards) as primary:
+        follow(replica, primary)
+        with primary.client(PATIENCE_SECONDS) as client:
+            assert client.call("DEBUG", "SET-ACTIVE-EXPIRE", 0) == OK
+            targets = ["{a}near", "{b}far", "{a}block"]
+            for target in targets:
+                client.call("DEL", "{a}list", "{a}hash")
+                client.call("RPUSH", "{a}list", "hash")
+                client.call("HSET", "{a}hash", "last", 1, *(x for one in fields for x in (one, 1)))
+                client.call("HPEXPIRE", "{a}hash", 30, "FIELDS", len(fields), *fields)
+                client.call("HPEXPIRE", "{a}hash", 31, "FIELDS", 1, "last")
+                time.sleep(0.04)
+                sort = ["SORT", "{a}list", "BY", "nosort", "GET", "{a}*->last", "STORE", target]
+                client.pipeline([["MULTI"], sort, ["EXEC"]] if "block" in target else [sort])
+            assert client.call("WAIT", 1, 0) == b":1\r\n"
+            for target in targets:
+                assert client.call("LINDEX", target, 0) == b"$0\r\n\r\n"
+                assert call(replica, "LINDEX", target, 0) == b"$0\r\n\r\n", target
+    assert call(replica, "REPLICAOF", "NO", "ONE") == OK
