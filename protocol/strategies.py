@@ -148,6 +148,16 @@ class PerStream:
 
 
 @dataclass(frozen=True, slots=True)
+class FollowUp:
+    """A fan-out's second step, which leaves part of its merged result with the first shard."""
+
+    keyword: bytes
+    """The upper-case argument that calls for it. A batched MULTI uses the plain merge."""
+    merge: Callable[[Args, list[bytes]], tuple[bytes, Args | None]]
+    """Returns the reply, and a command to run before it is sent. Raises CommandError."""
+
+
+@dataclass(frozen=True, slots=True)
 class FanOut:
     """Has no keys, and runs on every shard at one position in the global order (DBSIZE).
 
@@ -165,6 +175,7 @@ class FanOut:
     """An argument that names a slot. Only its owner is asked."""
     cursor_at: int = 0
     """An argument that is a SCAN cursor. Only the shards that it reaches are asked for a page."""
+    follow_up: FollowUp | None = None
 
 
 @dataclass(frozen=True, slots=True)

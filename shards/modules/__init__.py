@@ -10,6 +10,7 @@ from shards.modules.json import commands as json
 from shards.modules.json import query_commands as json_queries
 from shards.modules.json import update_commands as json_updates
 from shards.modules.search import admin_commands as search_admin
+from shards.modules.search import aggregate_commands as search_aggregate
 from shards.modules.search import commands as search
 
 FAMILIES: tuple[ModuleType, ...] = (
@@ -19,4 +20,5 @@ FAMILIES: tuple[ModuleType, ...] = (
     json_updates,
     search,
     search_admin,
+    search_aggregate,
 )

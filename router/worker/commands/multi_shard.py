@@ -103,4 +103,10 @@ async def fan_out(shards: Shards, command: Command, args: list[bytes]) -> bytes:
     replies = await shards.execute(command, steps)
     if command.name == "FLUSHALL":
         shards.services.flushed.add(shards.session.id)
-    return merge_fan_out(strategy, args, replies)
+    if strategy.follow_up is None or any(reply.startswith(b"-") for reply in replies):
+        return merge_fan_out(strategy, args, replies)
+    reply, follow_up = strategy.follow_up.merge(args, replies)
+    if follow_up is None:
+        return reply
+    (outcome,) = await shards.execute(command, [(0, follow_up)])
+    return outcome if outcome.startswith(b"-") else reply

@@ -774,10 +774,22 @@ cdef Transaction admit(Coordinator coordinator, Session session, uint8_t policy,
     return <Transaction>coordinator.idle
 
 
+cdef bint has_keyword(const Scan *scan, const char *raw, bytes keyword) except -1:
+    cdef const Span *span
+    for span in scan.spans[1:scan.argc]:
+        if span.length == <size_t>len(keyword):
+            if raw[span.offset:span.offset + span.length].upper() == keyword:
+                return True
+    return False
+
+
 cdef int begin_fan_out(Coordinator coordinator, Session session, const CommandSpec *spec,
                        const char *raw) except -1:
     cdef const Scan *scan = &coordinator.batches.scan
     cdef size_t length = scan.spans[scan.argc - 1].offset + scan.spans[scan.argc - 1].length + 2
+    follow_up = coordinator.planner.strategies[spec.id].follow_up
+    if follow_up is not None and has_keyword(scan, raw, follow_up.keyword):
+        return HOLD
     cdef Transaction transaction = admit(coordinator, session, POLICY_FAN_OUT, False)
     if transaction is None:
         return WAIT

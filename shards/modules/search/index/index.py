@@ -49,6 +49,8 @@ class Index:
         self.failures = 0
         self.last_failure: tuple[bytes, bytes] | None = None
         """The reason and the key."""
+        self.cursors: Any = None
+        """The unread rows of its aggregations: see aggregate/cursors."""
         self._subsets: dict[Callable[[bytes], bool], BitMap] = {}
         self._columns: list[tuple[bytes, FieldIndex, BitMap, array[int]]] = []
         self._free = BitMap()

@@ -1,0 +1,215 @@
+"""Parses the arguments of FT.AGGREGATE. Needs no schema, so the merge can do it too."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass
+
+from protocol.errors import CommandError
+from shards.modules.search.aggregate.expressions import Expression
+from shards.modules.search.aggregate.reducers import parse_reducer
+from shards.modules.search.aggregate.steps import Apply, Arrange, Filter, Group, Step
+from shards.modules.search.query import limits
+from shards.modules.search.query.options import Arguments, QueryOptions
+from shards.modules.search.query.scanner import shown
+
+STEPS_MAX = 128
+PROPERTIES_MAX = 64
+"""Of one SORTBY or GROUPBY, and the reducers of one GROUPBY."""
+SORTED_ROWS_DEFAULT = 10
+CURSOR_COUNT_DEFAULT = 1000
+CURSOR_IDLE_MS_MAX = 300_000
+
+KEY, SCORE = b"__key", b"__score"
+UNSUPPORTED = (b"WITHSCHEMA", b"FORMAT", b"EXPANDER", b"PAYLOAD", b"EXPLAINSCORE", b"WITHSCORES")
+
+
+@dataclass
+class CursorOptions:
+    """The arguments of WITHCURSOR."""
+
+    count: int = CURSOR_COUNT_DEFAULT
+    idle_ms: int = CURSOR_IDLE_MS_MAX
+
+
+class Plan:
+    """A parsed command. Raises CommandError."""
+
+    def __init__(self, args: list[bytes]) -> None:
+        self.options = QueryOptions()
+        self.loads: dict[bytes, bytes] = {}
+        """From a property's name to an attribute, a hash field or a JSON path."""
+        self.loads_all = False
+        self.adds_scores = False
+        self.cursor: CursorOptions | None = None
+        self.steps: list[Step] = []
+        self._expressions: list[tuple[int, bytes, bytes | None]] = []
+        self._expression_bytes = 0
+        arguments = Arguments(args, 3)
+        while arguments:
+            word = arguments.next_option()
+            if word in UNSUPPORTED:
+                raise CommandError(b"ERR the FT.AGGREGATE option %b is not supported" % word)
+            if not (self.options.take(word, arguments) or self._take(word, arguments)):
+                raise CommandError(b"ERR Unknown argument `%b`" % shown(args[arguments.at - 1]))
+            if len(self.steps) > STEPS_MAX:
+                raise limits.exceeded("steps", STEPS_MAX)
+        for at, source, name in self._expressions:  # PARAMS may follow them
+            expression = Expression(source, self.options.params)
+            self.steps[at] = Filter(expression) if name is None else Apply(expression, name)
+        self._limit_sorts()
+
+    def resolve(
+        self, yielded: Iterable[bytes], can_load: Callable[[bytes], bool]
+    ) -> tuple[list[bytes], list[bytes]]:
+        """The properties that steps use without a LOAD, and the properties of the final rows."""
+        columns = dict.fromkeys([*yielded, *[SCORE] * self.adds_scores, *self.loads])
+        implied: list[bytes] = []
+        is_grouped = False
+        for step in self.steps:
+            for name in _inputs(step):
+                if name in columns:
+                    continue
+                if is_grouped or not (can_load(name) or self.loads_all):
+                    where = b"pipeline" if is_grouped else b"schema"
+                    raise CommandError(
+                        b"ERR Property `%b` not loaded nor in %b" % (shown(name), where)
+                    )
+                implied.append(name)
+                columns[name] = None
+            if isinstance(step, Apply):
+                columns[step.name] = None
+            elif isinstance(step, Group):
+                columns, is_grouped = dict.fromkeys([*step.keys, *step.reducers]), True
+        return implied, list(columns)
+
+    def _take(self, word: bytes, arguments: Arguments) -> bool:
+        match word:
+            case b"LOAD":
+                self._take_load(arguments)
+            case b"APPLY":
+                source = arguments.value()
+                self._add_expression(source, arguments.value() if arguments.take(b"AS") else source)
+            case b"FILTER":
+                self._add_expression(arguments.value(), None)
+            case b"GROUPBY":
+                self._take_group(arguments)
+            case b"SORTBY":
+                self._take_sort(arguments)
+            case b"LIMIT":
+                self._take_limit(arguments)
+            case b"ADDSCORES":
+                self.adds_scores = True
+            case b"WITHCURSOR":
+                self._take_cursor(arguments)
+            case b"WITHCOUNT" | b"WITHOUTCOUNT":
+                pass  # WITHOUTCOUNT only permits an inexact total, and ours is always exact
+            case _:
+                return False
+        return True
+
+    def _add_expression(self, source: bytes, name: bytes | None) -> None:
+        self._expression_bytes += len(source)
+        if self._expression_bytes > limits.QUERY_BYTES_MAX:
+            raise limits.exceeded("bytes of expressions", limits.QUERY_BYTES_MAX)
+        self._expressions.append((len(self.steps), source, name))
+        self.steps.append(Filter(Expression(b"1", {})))  # a placeholder
+
+    def _take_load(self, arguments: Arguments) -> None:
+        if any(isinstance(step, Group) for step in self.steps):
+            raise arguments.error("it cannot follow GROUPBY")
+        if arguments.take(b"*"):
+            self.loads_all = True
+            return
+        names = _listed(arguments)
+        while names:
+            source = names.value().removeprefix(b"@")
+            self.loads[names.value() if names.take(b"AS") else source] = source
+            if len(self.loads) > limits.RETURNED_FIELDS_MAX:
+                raise limits.exceeded("loaded fields", limits.RETURNED_FIELDS_MAX)
+
+    def _take_group(self, arguments: Arguments) -> None:
+        names = arguments.values()
+        if not all(name.startswith(b"@") for name in names):
+            raise arguments.error("a property must start with @")
+        if len(names) > PROPERTIES_MAX:
+            raise limits.exceeded("properties in GROUPBY", PROPERTIES_MAX)
+        group = Group([name[1:] for name in names])
+        while arguments.take(b"REDUCE"):
+            arguments.option = b"REDUCE"
+            function, values = arguments.value(), arguments.values()
+            reducer = parse_reducer(function.upper(), values)
+            generated = function + b",".join(value.lstrip(b"@") for value in values)
+            is_named = arguments.take(b"AS")
+            name = arguments.value() if is_named else b"__generated_alias" + generated.lower()
+            if name in group.reducers or name in group.keys:
+                raise CommandError(b"ERR Property `%b` specified more than once" % shown(name))
+            group.reducers[name] = reducer
+            if len(group.reducers) > PROPERTIES_MAX:
+                raise limits.exceeded("reducers in GROUPBY", PROPERTIES_MAX)
+        self.steps.append(group)
+
+    def _take_sort(self, arguments: Arguments) -> None:
+        names, keys = _listed(arguments), []
+        while names:
+            name = names.value()
+            if not name.startswith(b"@"):
+                raise arguments.error(f"expected a property, ASC or DESC: {shown(name).decode()}")
+            keys.append((name[1:], not names.take(b"ASC") and names.take(b"DESC")))
+            if len(keys) > PROPERTIES_MAX:
+                raise limits.exceeded("properties in SORTBY", PROPERTIES_MAX)
+        # As in RediSearch, a LIMIT just before a SORTBY applies to the sorted rows.
+        step = self._arrange(lambda last: not last.keys)
+        step.keys = keys
+        if arguments.take(b"MAX") and (count := arguments.count()):
+            self._cut(step, count)
+
+    def _take_limit(self, arguments: Arguments) -> None:
+        step = self._arrange(lambda last: not last.has_limit)
+        step.start, step.has_limit = arguments.count(), True
+        self._cut(step, step.start + arguments.count())
+
+    def _arrange(self, can_share: Callable[[Arrange], bool]) -> Arrange:
+        last = self.steps[-1] if self.steps else None
+        if not (isinstance(last, Arrange) and can_share(last)):
+            self.steps.append(last := Arrange())
+        return last
+
+    @staticmethod
+    def _cut(step: Arrange, end: int) -> None:
+        if end > limits.RESULTS_MAX:
+            raise CommandError(b"ERR LIMIT exceeds maximum of %d" % limits.RESULTS_MAX)
+        step.end = end if step.end is None else min(step.end, end)
+
+    def _take_cursor(self, arguments: Arguments) -> None:
+        self.cursor = CursorOptions()
+        while True:
+            if arguments.take(b"COUNT"):
+                self.cursor.count = arguments.count() or CURSOR_COUNT_DEFAULT
+            elif arguments.take(b"MAXIDLE"):
+                idle_ms = arguments.count() or CURSOR_IDLE_MS_MAX
+                self.cursor.idle_ms = min(idle_ms, CURSOR_IDLE_MS_MAX)
+            else:
+                return
+
+    def _limit_sorts(self) -> None:
+        """Apply RediSearch's default to a final SORTBY that has neither MAX nor a LIMIT."""
+        for step in reversed(self.steps):
+            if isinstance(step, Arrange) and step.end is None:
+                step.end = SORTED_ROWS_DEFAULT
+            if isinstance(step, Arrange | Group):
+                return
+
+
+def _listed(arguments: Arguments) -> Arguments:
+    names = Arguments(arguments.values(), 0)
+    names.option = arguments.option
+    return names
+
+
+def _inputs(step: Step) -> Iterable[bytes]:
+    if isinstance(step, Arrange):
+        return [name for name, _ in step.keys]
+    if isinstance(step, Group):
+        return [*step.keys, *(name for r in step.reducers.values() for name in r.properties)]
+    return step.expression.properties

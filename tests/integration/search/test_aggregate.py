@@ -1,0 +1,113 @@
+"""FT.AGGREGATE, its cursors and vector queries through a server."""
+
+from __future__ import annotations
+
+import struct
+from pathlib import Path
+
+import pytest
+
+from tests.support.resp_client import parse
+from tests.support.servers import Configuration, ServerPool
+
+KEYS = sorted(f"item:{number}" for number in range(25))
+BY_PARITY = "FT.AGGREGATE items * GROUPBY 1 @parity REDUCE SUM 1 @n AS sum"
+ALL_KEYS = "FT.AGGREGATE items * LOAD 1 __key WITHCURSOR COUNT 10"
+
+
+def plain(node):
+    if isinstance(node.value, list | tuple):
+        return [plain(child) for child in node.value]
+    return node.value.decode() if isinstance(node.value, bytes) else node.value
+
+
+def ask(client, line, *more):
+    return plain(parse(client.call(*line.split(), *more)))
+
+
+@pytest.fixture(params=[1, 3], ids=["one shard", "three shards"])
+def server(request, server_pool: ServerPool):
+    server = server_pool.get(Configuration(shards=request.param, workers=min(request.param, 2)))
+    vector = "v VECTOR HNSW 6 TYPE FLOAT32 DIM 1 DISTANCE_METRIC L2"
+    with server.client() as client:
+        assert ask(client, f"FT.CREATE items SCHEMA parity TAG n NUMERIC {vector}") == "OK"
+        for n in range(25):
+            parity = ("even", "odd")[n % 2]
+            client.call("HSET", f"item:{n}", "parity", parity, "n", n, "v", struct.pack("f", n))
+    yield server
+    with server.client() as client:
+        client.call("FT.DROPINDEX", "items")
+
+
+def test_replies_in_both_protocols_and_in_transactions(server):
+    rows = ["2", ["parity", "even", "sum", "156"], ["parity", "odd", "sum", "144"]]
+    with server.client() as client:
+        assert ask(client, BY_PARITY) == rows
+        assert ask(client, "EVAL", "return redis.call(unpack(ARGV))", 0, *BY_PARITY.split()) == rows
+        client.pipeline([["MULTI"], ["DEL", "item:1"], BY_PARITY.split()])
+        assert ask(client, "EXEC")[1][2] == ["parity", "odd", "sum", "143"]
+        assert "Could not convert" in ask(client, BY_PARITY, "APPLY", "@parity + 1", "AS", "x")
+        client.call("HELLO", 3)
+        assert client.call(*BY_PARITY.split(), "LIMIT", 0, 1) == (
+            b"%5\r\n+attributes\r\n*0\r\n+format\r\n+STRING\r\n+results\r\n*1\r\n"
+            b"%2\r\n+extra_attributes\r\n"
+            b"%2\r\n$6\r\nparity\r\n$4\r\neven\r\n$3\r\nsum\r\n$3\r\n156\r\n+values\r\n*0\r\n"
+            b"+total_results\r\n:2\r\n+warning\r\n*0\r\n"
+        )
+
+
+def test_a_cursor_is_a_snapshot_that_any_connection_can_read(server):
+    with server.client() as first, server.client() as second, server.client() as third:
+        (_, *rows), cursor = ask(first, ALL_KEYS)
+        first.call("DEL", *KEYS)
+        (_, *more), same = ask(second, f"FT.CURSOR READ items {cursor} COUNT 8")
+        (_, *last), end = ask(third, f"FT.CURSOR READ items {cursor}")
+        assert (len(rows), len(more), same, end) == (10, 8, cursor, "0")
+        assert rows + more + last == [["__key", key] for key in KEYS]
+        assert ask(first, f"FT.CURSOR READ items {cursor}") == "ERR Cursor not found"
+
+
+def test_cursors_are_limited_and_end(server):
+    with server.client() as client:
+        idle = ask(client, ALL_KEYS, "MAXIDLE", 1)[1]
+        client.is_quiet(0.01)
+        assert ask(client, f"FT.CURSOR READ items {idle}") == "ERR Cursor not found"
+        cursors = [ask(client, ALL_KEYS)[1] for _ in range(128)]
+        assert "limit of 128 open cursors" in ask(client, ALL_KEYS)
+        assert ask(client, f"FT.CURSOR DEL items {cursors[0]}") == "OK"
+        assert ask(client, f"FT.CURSOR DEL items {cursors[0]}") == "ERR Cursor not found"
+        assert ask(client, ALL_KEYS)[1] != "0"
+        assert "'GC' is not supported" in ask(client, "FT.CURSOR GC items 0")
+
+
+def test_a_user_aggregates_only_permitted_keys(server):
+    with server.client() as admin, server.client() as user:
+        admin.call(*["ACL", "SETUSER", "limited", "on", "nopass", "+@all", "~item:1*"])
+        try:
+            user.call("AUTH", "limited", "any")
+            assert ask(user, "FT.AGGREGATE items * GROUPBY 0 REDUCE COUNT 0 AS n")[1] == ["n", "11"]
+            foreign = ask(admin, ALL_KEYS)[1]
+            assert ask(user, f"FT.CURSOR READ items {foreign}") == "ERR Cursor not found"
+            own = ask(user, ALL_KEYS)[1]
+            assert ask(user, f"FT.CURSOR READ items {own}") == [["11", ["__key", "item:19"]], "0"]
+        finally:
+            admin.call("ACL", "DELUSER", "limited")
+
+
+def test_nearest_neighbours_break_ties_by_key(server):
+    query = "@parity:{odd}=>[KNN 3 @v $q AS d]", "PARAMS", 2, "q", struct.pack("f", 12)
+    with server.client() as client:
+        assert ask(client, "FT.AGGREGATE items", *query, *["LOAD", "1", "n", "DIALECT", "2"]) == [
+            "3",
+            ["d", "1", "n", "11"],
+            ["d", "1", "n", "13"],
+            ["d", "9", "n", "15"],
+        ]
+
+
+def test_workers_do_not_load_numpy(server):
+    with server.client() as client:
+        ask(client, ALL_KEYS)
+    assert server.worker_pids()
+    for pid in server.worker_pids().values():
+        assert "numpy" not in Path(f"/proc/{pid}/maps").read_text()

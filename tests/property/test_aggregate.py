@@ -1,0 +1,317 @@
+"""FT.AGGREGATE without a server: against plain Python, on one shard and on several."""
+
+import math
+import os
+import random
+import statistics
+import struct
+import zlib
+from collections import defaultdict
+
+import pytest
+
+from protocol.errors import CommandError
+from shards.modules.search.aggregate import merge, steps
+from shards.modules.search.aggregate.expressions import Expression
+from shards.modules.search.aggregate.functions import FUNCTIONS
+from shards.modules.search.aggregate.plan import Plan
+from shards.modules.search.aggregate.source import shard_part
+from shards.modules.search.aggregate.values import text
+from shards.modules.search.index.index import Index
+from shards.modules.search.query import limits
+from shards.modules.search.schema.parser import parse_create
+
+SCHEMA = b"""FT.CREATE index SCHEMA colour TAG name TAG SORTABLE n NUMERIC x NUMERIC body TEXT
+    v VECTOR FLAT 6 TYPE FLOAT32 DIM 1 DISTANCE_METRIC L2""".split()
+ROUNDS = 20 if os.environ.get("SHARDIS_EXAMPLES") == "soak" else 1
+
+
+def encode(word):
+    return word if isinstance(word, bytes) else str(word).encode()
+
+
+class Shard:
+    def __init__(self):
+        self.index = Index(parse_create(SCHEMA))
+        self.visible = self.index.live
+        self.hashes = {}
+
+    def load(self, doc_id):
+        return dict(self.hashes[self.index.keys[doc_id]])
+
+    def values(self, doc_id, name):
+        return [value for field, value in self.load(doc_id).items() if field == name]
+
+
+class Server:
+    def __init__(self, count, documents):
+        self.shards = [Shard() for _ in range(count)]
+        for key, document in documents.items():
+            shard = self.shards[zlib.crc32(key.encode()) % count]
+            fields = shard.hashes[key.encode()] = {
+                k.encode(): encode(v) for k, v in document.items()
+            }
+            shard.index.put(key.encode(), {name: [value] for name, value in fields.items()})
+
+    def __call__(self, query, pipeline, *more):
+        """`~` stands for a space inside an argument."""
+        words = [word.replace("~", " ") for word in pipeline.split()]
+        args = [encode(word) for word in ("FT.AGGREGATE", "index", query, *words, *more)]
+        parts = [merge.unpack(shard_part(s, args[2], Plan(args), 2)) for s in self.shards]
+        total, rows = merge.finish(Plan(args), parts)
+        return total, [
+            {name.decode(): value for name, value in zip(row[::2], row[1::2], strict=True)}
+            for row in rows
+        ]
+
+
+def corpus(rng, size=200):
+    documents = {}
+    for number in rng.sample(range(1000), size):
+        document = {
+            "colour": rng.choice(["red", "green", "red,blue"]),
+            "name": rng.choice(["Ada", "ada", "Bob", "cy"]),
+            "x": rng.choice([1e17, -1e17, 0.1, rng.random()]),
+            "body": " ".join(rng.choices(["cat", "dog", "fish"], k=rng.randrange(1, 5))),
+        }
+        document = {name: value for name, value in document.items() if rng.random() < 0.9}
+        vector = struct.pack("f", rng.randrange(30))
+        documents[f"doc:{number}"] = document | {"n": rng.randrange(20), "v": vector}
+    return documents
+
+
+@pytest.fixture(params=range(2 * ROUNDS))
+def rng(request, monkeypatch):
+    if request.param % 2:
+        monkeypatch.setattr(steps, "SORT_BATCH_ROWS", 3)
+        monkeypatch.setattr(steps, "CONDENSE_ITEMS", 2)
+    return random.Random(request.param)
+
+
+@pytest.mark.parametrize("count", [1, 3])
+def test_reducers_match_plain_python(rng, count):
+    documents = corpus(rng)
+    groups = defaultdict(list)
+    for key, document in sorted(documents.items()):
+        groups[document.get("colour")].append(document | {"key": key})
+    expected = []
+    for colour in sorted(groups, key=lambda colour: (colour is None, colour)):
+        group = groups[colour]
+        ns, xs = sorted(d["n"] for d in group), [d["x"] for d in group if "x" in d]
+        numbers = {
+            "count": len(group),
+            "sum": math.fsum(xs),
+            "avg": statistics.mean(xs),
+            "min": min(xs),
+            "max": max(xs),
+            "stddev": statistics.stdev(ns),
+            "median": statistics.median_low(ns),
+            "names": len({d["name"].lower() for d in group if "name" in d}),
+        }
+        expected.append(
+            {name: text(float(value)) for name, value in numbers.items()}
+            | {
+                "colour": colour and colour.encode(),
+                "list": [encode(n) for n in sorted(set(ns))],
+                "first": group[0]["key"].encode(),
+                "top": max(group, key=lambda d: d["n"])["key"].encode(),
+            }
+        )
+    total, rows = Server(count, documents)(
+        "*",
+        """GROUPBY 1 @colour REDUCE COUNT 0 AS count REDUCE SUM 1 @x AS sum REDUCE AVG 1 @x AS avg
+        REDUCE MIN 1 x AS min REDUCE MAX 1 @x AS max REDUCE STDDEV 1 @n AS stddev
+        REDUCE QUANTILE 2 @n 0.5 AS median REDUCE COUNT_DISTINCT 1 @name AS names
+        REDUCE TOLIST 1 @n AS list REDUCE FIRST_VALUE 1 @__key AS first
+        REDUCE FIRST_VALUE 4 @__key BY @n DESC AS top REDUCE RANDOM_SAMPLE 2 @__key 3 AS sample""",
+    )
+    for row in rows:
+        keys = {d["key"].encode() for d in groups[row["colour"] and row["colour"].decode()]}
+        assert len(set(row.pop("sample")) & keys) == 3
+    assert (total, rows) == (4, expected)
+
+
+@pytest.mark.parametrize("count", [1, 3])
+def test_sorting_and_paging_match_plain_python(rng, count):
+    documents = corpus(rng)
+    server = Server(count, documents)
+    keys = [key for key in sorted(documents) if documents[key]["n"] % 3]
+    keys.sort(key=lambda key: documents[key]["n"])
+    keys.sort(key=lambda key: documents[key].get("colour", ""), reverse=True)
+    for paging, page in [
+        ("", keys[:10]),
+        ("MAX 25", keys[:25]),
+        ("LIMIT 5 20", keys[5:25]),
+        ("MAX 8 LIMIT 5 20", keys[5:8]),
+        ("APPLY 1 AS one LIMIT 100 900", keys[100:]),
+        ("LIMIT 0 0", []),
+    ]:
+        total, rows = server("*", f"LOAD 1 @__key FILTER @n%3 SORTBY 3 @colour DESC @n {paging}")
+        assert (total, [row["__key"].decode() for row in rows]) == (len(keys), page)
+
+
+def test_results_do_not_depend_on_the_shard_count(rng):
+    documents = corpus(rng, 80)
+    one, several = Server(1, documents), Server(4, documents)
+    queries = ["*", "cat|dog", "dog=>[KNN 9 @v $q AS d]", "@v:[VECTOR_RANGE 50 $q]", "@n:[99 99]"]
+    pool = [
+        "APPLY @n*2 AS n",
+        "FILTER @n>4",
+        "FILTER exists(@x)",
+        "SORTBY 2 @n DESC MAX 30",
+        "SORTBY 2 @x @n",
+        "LIMIT 3 40",
+        "GROUPBY 1 @n REDUCE SUM 1 @x AS x",
+        "GROUPBY 1 @x REDUCE FIRST_VALUE 1 @n AS n",
+        "GROUPBY 0 REDUCE COUNT 0 AS n REDUCE TOLIST 1 @x AS x",
+    ]
+    for _ in range(80):
+        start = rng.choice(["", "LOAD *", "LOAD 4 @body AS b other", "ADDSCORES"])
+        pipeline = " ".join([start, *rng.choices(pool, k=rng.randrange(4))])
+        args = rng.choice(queries), pipeline, "DIALECT", 2, "PARAMS", 2, "q", struct.pack("f", 7)
+        try:
+            expected = one(*args)
+        except CommandError:  # arithmetic on a null
+            with pytest.raises(CommandError, match="Could not convert"):
+                several(*args)
+        else:
+            assert several(*args) == expected, args
+
+
+SMALL = {
+    "a": {"colour": "red,blue", "name": "Ada", "n": "1.50", "v": struct.pack("f", 3), "z": "z"},
+    "b": {"colour": "red", "n": 2, "v": struct.pack("f", 1), "body": "cat cat"},
+    "c": {"n": 3, "v": struct.pack("f", 2), "body": "cat dog"},
+}
+
+
+def test_properties_are_loaded_and_named_as_in_redisearch():
+    server = Server(2, SMALL)
+    assert server("*", "") == (3, [{}, {}, {}])
+    assert server("@n:[0 1.5]", "LOAD 5 n @z AS y name")[1] == [
+        {"n": b"1.5", "y": b"z", "name": b"Ada"}
+    ]
+    assert server("@n:[0 1.5]", "SORTBY 1 @name")[1] == [{"name": b"ada"}]
+    assert server("@n:[0 1.5]", "LOAD * APPLY upper(@z)")[1][0]["upper(@z)"] == b"Z"
+    assert server("@colour:{red}", "APPLY split(@colour) AS c GROUPBY 1 @c REDUCE SUM 1 @n")[1] == [
+        {"c": b"blue", "__generated_aliassumn": b"1.5"},
+        {"c": b"red", "__generated_aliassumn": b"3.5"},
+    ]
+    nearest = "*=>[KNN 2 @v $q AS d]", "LOAD 1 __key DIALECT 2 PARAMS 2 q", bytes(4)
+    assert server(*nearest) == (2, [{"d": b"1", "__key": b"b"}, {"d": b"4", "__key": b"c"}])
+    _, (best, other) = server("cat", "ADDSCORES LOAD 1 __key SORTBY 2 @__score DESC")
+    assert best["__key"] == b"b"
+    assert float(best["__score"]) > float(other["__score"]) > 0
+
+
+@pytest.mark.parametrize(
+    ("source", "expected"),
+    [
+        ("1 + 2 * 3 - 4 / 8", "6.5"),
+        ("10 - 3 - 2", "5"),
+        ("2 ^ 3 ^ 2 + -2 ^ 2", "508"),
+        ("-7 % 3", "-1"),
+        ("1 / 3", "0.333333333333"),
+        ("-1 / 0", "-inf"),
+        ("0 / 0", "nan"),
+        ("1e-1 * @n + $p", "7.4"),
+        ("@n == '4' && @s != 4 && @s == 'Héllo' && !(@n < 4) && NULL < 0", "1"),
+        ("exists(@gone) && @gone > 1 || 0", "0"),
+        ("case(@n >= 4, 'it\\'s', @gone)", "it's"),
+        ("upper(@s)", "HÉLLO"),
+        ("format('%s: %s%%', lower('A'), @n)", "a: 4%"),
+        ("substr('abcdef', 1, 2)", "bc"),
+        ("substr('abcdef', -3, -1)", "def"),
+        ("contains('abab', 'ab') + startswith('ab', 'a') + strlen('abc')", "6"),
+        ("split('a; b,,c', ',;')", "a,b,c"),
+        ("floor(-1.5) + ceil(1.2) + abs(-3) + sqrt(16) + log2(8) + log(exp(1))", "11"),
+        ("log(0)", "-inf"),
+        ("timefmt(1700000000)", "2023-11-14T22:13:20Z"),
+        ("parsetime('2023-11-14T22:13:20Z', '%FT%TZ')", "1700000000"),
+        ("timefmt(month(1700000000), '%F %R')", "2023-11-01 00:00"),
+        ("hour(1700000000) - day(1700000000) + minute(61)", "79260"),
+        ("format('%s %s %s', dayofweek(0), monthofyear(0), dayofmonth(0))", "4 0 1"),
+        ("floor(geodistance('13.361389,38.115556', 15.087269, 37.502669))", "166274"),
+        ("+".join(["1"] * 5000), "5000"),
+    ],
+    ids=lambda value: value[:30],
+)
+def test_expressions(source, expected):
+    expression = Expression(source.encode(), {b"p": b"7"})
+    assert text(expression.evaluate({b"n": 4.0, b"s": "Héllo".encode()})) == expected.encode()
+
+
+def test_any_expression_has_a_value_or_a_clear_error(rng):
+    atoms = ["0", "-1", "2.5", "1e308", "1e18", "inf", "(0/0)", "NULL", "@a", "split('a,b')"]
+    atoms += ["''", "'%s%'", "'%Y%Y'", "'1,2'", "'\xff\0'"]
+
+    def expression(depth):
+        if not depth or rng.random() < 0.3:
+            return rng.choice(atoms)
+        if rng.random() < 0.4:
+            operator = rng.choice(["+", "-", "*", "/", "%", "^", "<", "==", "&&", "||"])
+            return f"({expression(depth - 1)}{operator}{expression(depth - 1)})"
+        name, (_, least, most) = rng.choice(list(FUNCTIONS.items()))
+        count = rng.randint(least, min(most, 4))
+        return f"{name.decode()}({','.join(expression(depth - 1) for _ in range(count))})"
+
+    values = 0
+    for _ in range(4000):
+        source = bytearray(expression(2).encode("latin-1"))
+        if rng.random() < 0.3:
+            source[rng.randrange(len(source))] = rng.choice(b"()'\"\\@$!,.e\r\n\0")
+        try:
+            result = text(Expression(bytes(source), {}).evaluate({b"a": b"x"}))
+            values += 1
+        except CommandError as error:
+            result = error.message.isascii() and error.message.decode().isprintable()
+        assert result is not False
+    assert values > 1000
+
+
+@pytest.mark.parametrize(
+    ("pipeline", "message"),
+    [
+        ("WITHSCHEMA", "WITHSCHEMA is not supported"),
+        ("NOSUCH", "NOSUCH"),
+        ("GROUPBY 0 REDUCE COLLECT 0", "'COLLECT' is not supported"),
+        ("APPLY matched_terms() AS m", "'matched_terms' is not supported"),
+        ("GROUPBY 1 colour", "must start with @"),
+        ("GROUPBY 0 REDUCE SUM 0", "SUM"),
+        ("GROUPBY 0 REDUCE QUANTILE 2 @n 2", "QUANTILE"),
+        ("GROUPBY 0 REDUCE COUNT 0 REDUCE COUNT 0", "more than once"),
+        ("GROUPBY 1 @n LOAD 1 x", "cannot follow GROUPBY"),
+        ("GROUPBY 1 @n SORTBY 1 @x", "`x` not loaded nor in pipeline"),
+        ("SORTBY 1 @z", "`z` not loaded nor in schema"),
+        ("SORTBY 3 @n", "SORTBY"),
+        ("LIMIT 0 1000001", "LIMIT exceeds"),
+        ("FILTER @colour=='red'", "EXISTS if applicable for colour"),
+        ("APPLY 1+ AS a", "Syntax error"),
+        ("APPLY 'a'*2 AS a", "Could not convert"),
+        ("APPLY " + "(" * 100 + "1" + ")" * 100, "nesting"),
+        ("APPLY " + "!" * 100 + "1", "nesting"),
+        ("APPLY " + "1+" * 9000 + "1", "tokens"),
+        ("APPLY 'ab' AS a " + "APPLY format('%s%s',@a,@a) AS a " * 40, "formatted string"),
+        ("FILTER 1 " * 200, "steps"),
+    ],
+    ids=lambda value: value[:30],
+)
+def test_bad_pipelines_get_clear_errors(pipeline, message):
+    with pytest.raises(CommandError, match=message):
+        Server(2, SMALL)("*", pipeline)
+
+
+@pytest.mark.parametrize("pipeline", ["LOAD *", "GROUPBY 1 @__key", "SORTBY 1 @n MAX 40"])
+@pytest.mark.parametrize(("limit", "value"), [("RESULTS_MAX", 50), ("RESULT_BYTES_MAX", 500)])
+def test_results_are_limited(pipeline, limit, value, monkeypatch):
+    server = Server(3, corpus(random.Random(0)))
+    monkeypatch.setattr(limits, limit, value)
+    with pytest.raises(CommandError, match=f"limit of {value}"):
+        server("*", pipeline)
+
+
+def test_a_pipeline_stops_at_its_timeout():
+    pipeline = f"APPLY split('{'1,' * 1000}') AS a GROUPBY 4 @a @a @a @a TIMEOUT 20"
+    for query in "*", "*=>[KNN 2 @v $q]":  # in the shards, and in the merge
+        with pytest.raises(CommandError, match="Timeout"):
+            Server(2, SMALL)(query, pipeline, "DIALECT", 2, "PARAMS", 2, "q", bytes(4))
