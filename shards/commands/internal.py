@@ -59,6 +59,12 @@ def lock(ctx: Context, args: list[bytes], reply: Reply) -> None:
     reply.integer(ctx.now_ms)
 
 
+@command("SHARDIS.CLOCK", arity=1, flags=READS)
+def clock(ctx: Context, args: list[bytes], reply: Reply) -> None:
+    """This shard's clock, which may have advanced since a transaction's locks were granted."""
+    reply.integer(ctx.now_ms)
+
+
 @command("SHARDIS.LEND", arity=2, flags=READS, keys=Keys(1, flags="RO ACCESS"))
 def lend(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Give a key's parcel, which is empty without the key; or if it is large, 0, for PIECE.

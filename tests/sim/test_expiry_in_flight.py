@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -94,4 +95,42 @@ def test_replicas_do_not_sort_by_what_has_expired(world: Primary, tag: bytes, fi
     world.wait(100_000)
     world.call(("MULTI",), ("SORT", A, "GET", prefix + b"*" + field, "STORE", B), ("EXEC",))
     assert world.call(("LINDEX", B, 0)) == [b"$0\r\n\r\n"]
+    world.finish()
+
+
+@pytest.mark.parametrize(
+    ("fill", "move", "count"),
+    [
+        ("RPUSH", ("LMOVE", A, B, "LEFT", "LEFT"), "LLEN"),
+        ("RPUSH", ("BLMOVE", A, B, "LEFT", "LEFT", 0), "LLEN"),
+        ("SADD", ("SMOVE", A, B, "x"), "SCARD"),
+    ],
+    ids=["LMOVE", "BLMOVE", "SMOVE"],
+)
+def test_a_target_of_the_wrong_type_expires_between_its_lock_and_its_read(
+    world: Primary, fill: str, move: Call, count: str
+) -> None:
+    """B's shard is the last to report its clock, and is preempted right afterwards."""
+    world.call((fill, A, "x"), ("SET", B, "wrong", "PX", 50))
+    shard = world.shards[1]
+    lock = shard.executor.runner.table.table["SHARDIS.LOCK"]
+    handler = lock.handler
+
+    def slow_lock(ctx: Any, args: list[bytes], reply: Any) -> None:
+        handler(ctx, args, reply)
+        if ctx.keyspace is shard.keyspace:
+            world.clock.now_us += 80_000
+            shard.keyspace.now_ms = world.clock.now_ms()
+
+    shard.stop(world.clock.now_us + 5000)
+    object.__setattr__(lock, "handler", slow_lock)
+    try:
+        (reply,) = world.call(move)
+    finally:
+        object.__setattr__(lock, "handler", handler)
+    found = world.call((count, A), ("EXISTS", B))
+    if reply.startswith(b"-WRONGTYPE"):
+        assert found[0] == b":1\r\n"
+    else:
+        assert found == [b":0\r\n", b":1\r\n"]
     world.finish()

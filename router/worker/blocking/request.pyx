@@ -22,6 +22,7 @@ from router.worker.transactions.transaction cimport Transaction, queue_of
 from sessions.buffers.queue cimport CommandQueue, add_command
 from sessions.core.session cimport STATE_CLOSED
 
+cdef list CLOCK = [b"SHARDIS.CLOCK"]
 cdef list END = [b"SHARDIS.TURN", b"END"]
 cdef list PAUSE = [b"SHARDIS.TURN", b"PAUSE"]
 cdef list RESUME = [b"SHARDIS.TURN", b"RESUME"]
@@ -220,14 +221,20 @@ def lock_and_read(Request request, dict keys, dict reads, bint checks_order, bin
 def read_for_commit(Request request, dict reads, list expiring):
     """`lock_and_read` for all keys, when the replies decide writes to several shards.
 
-    These run at the latest of the shards' clocks. If one of the `expiring` keys is gone by then,
-    the reads are repeated at that time.
+    These run at the latest of the shards' clocks after the reads, so a key that a read has found
+    expired stays so. If one of the `expiring` keys is gone by then, the reads are repeated.
     """
     cdef dict asks = {shard: list(some) for shard, some in reads.items()}, found
     cdef bint is_stale = False
+    cdef set checked = set(expiring)
     for key in expiring:
         asks[request.shard_of(key)].append([b"PEXPIRETIME", key])
+    cdef dict others = request.by_shard([key for key in request.keys if key not in checked])
+    for shard in others:
+        asks[shard].append(CLOCK)
     found = yield from lock_and_read(request, request.by_shard(request.keys), asks, True)
+    for shard in others:
+        request.time_ms = max(request.time_ms, integer(found[shard].pop()))
     for key in expiring:
         is_stale |= 0 <= integer(found[request.shard_of(key)].pop()) < request.time_ms
     if not is_stale:

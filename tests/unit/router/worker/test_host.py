@@ -93,7 +93,7 @@ def test_a_split_command_is_refused_whole_when_one_shard_is_down(host: PlayedHos
 def test_nothing_behind_a_lost_write_is_executed(host: PlayedHost) -> None:
     """The pipeline went on before its client was disconnected."""
     client = client_of(host, ["RENAME", host.key(1), host.key(0)], ["SET", host.key(2), "v"])
-    hop(host, 0, CLOCK, b":0\r\n")
+    hop(host, 0, CLOCK, b":0\r\n" + CLOCK)
     hop(host, 1, CLOCK, b"$6\r\nparcel\r\n" + NO_EXPIRY)
     hop(host, 0, OK, OK)
     hop(host, 1, b"")
@@ -159,7 +159,10 @@ def test_a_value_is_moved_by_the_target_first_and_then_by_the_source(host: Playe
         lock(source),
         [[b"SHARDIS.LEND", source], [b"PEXPIRETIME", source]],
     ]
-    assert hop(host, 1, CLOCK, b":0\r\n") == [lock(target), [[b"EXISTS", target]]]
+    assert hop(host, 1, CLOCK, b":0\r\n" + CLOCK) == [
+        lock(target),
+        [[b"EXISTS", target], [b"SHARDIS.CLOCK"]],
+    ]
     assert hop(host, 1, OK, OK) == [
         [[b"SHARDIS.MEET", target]],
         [[b"SHARDIS.BORROW", target, b"parcel"]],
@@ -179,7 +182,7 @@ def test_nothing_is_committed_when_a_lock_shows_that_it_can_not_be(host: PlayedH
     source, target = host.key(0), host.key(1)
     client = client_of(host, ["LMOVE", source, target, "LEFT", "RIGHT"])
     hop(host, 0, CLOCK, b"+list\r\n$1\r\nx\r\n" + NO_EXPIRY)
-    hop(host, 1, CLOCK, b"+string\r\n")
+    hop(host, 1, CLOCK, b"+string\r\n" + CLOCK)
     assert client.take().startswith(b"-WRONGTYPE")
     assert hop(host, 0, OK, OK) == [[[b"SHARDIS.MEET", source]], [[b"SHARDIS.RELEASE"]]]
     assert answered(host, 1, OK) == [[b"SHARDIS.RELEASE"]]
@@ -278,7 +281,7 @@ def test_shards_are_let_go_when_another_one_does_not_turn(host: PlayedHost) -> N
 def test_a_client_gets_no_reply_when_the_deciding_shard_dies(host: PlayedHost) -> None:
     client = client_of(host, ["RENAME", host.key(0), host.key(1)], ["PING"])
     hop(host, 0, CLOCK, b"$6\r\nparcel\r\n" + NO_EXPIRY)
-    hop(host, 1, CLOCK, b":0\r\n")
+    hop(host, 1, CLOCK, b":0\r\n" + CLOCK)
     hop(host, 1, OK, OK)
     hop(host, 0, b"")
     host.topology({0: 1, 2: 1})
