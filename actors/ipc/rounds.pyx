@@ -8,6 +8,7 @@ from posix.mman cimport (
     MAP_ANONYMOUS, MAP_FAILED, MAP_NORESERVE, MAP_SHARED, PROT_READ, PROT_WRITE, mmap, munmap,
 )
 
+from actors.ipc.move_targets cimport MoveTargets
 from actors.ipc.page cimport LINE_BYTES, SHARDS_MAX, WORKERS_MAX, atomic_add, atomic_store
 
 cdef extern from * nogil:
@@ -41,7 +42,7 @@ cdef class Rounds:
         cdef size_t announcements = RECEIVERS_MAX * <size_t>SHARDS_MAX
         self.size = (header + <size_t>SHARDS_MAX * sizeof(Progress)
                      + (addressed + announcements) * sizeof(int64_t)
-                     + <size_t>WORKERS_MAX * sizeof(Outbox))
+                     + <size_t>WORKERS_MAX * sizeof(Outbox) + sizeof(MoveTargets))
         cdef void *base = mmap(NULL, self.size, PROT_READ | PROT_WRITE,
                                MAP_SHARED | MAP_ANONYMOUS | MAP_NORESERVE, -1, 0)
         if base == MAP_FAILED:

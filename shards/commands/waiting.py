@@ -39,6 +39,15 @@ def unblock(ctx: Context, args: list[bytes], reply: Reply) -> None:
     reply.integer(stays)
 
 
+@command("SHARDIS.FENCE", arity=1, flags=FLAGS)
+def fence(ctx: Context, args: list[bytes], reply: Reply) -> None:
+    """Do nothing. As a lock request, it first waits for the woken clients of all workers.
+
+    O(locked keys)
+    """
+    reply.ok()
+
+
 @command("SHARDIS.WAIT", arity=-4, flags=FLAGS)
 def wait(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Join the queues of locked keys: type, [GROUP, name,] KEYS, keys. O(keys)"""

@@ -3,6 +3,7 @@ from collections.abc import Awaitable, Callable
 from typing import final
 
 from protocol.commands import Command
+from router.worker.blocking.fences import Fences
 from router.worker.blocking.request import Request
 from sessions.core.session import Session
 from sessions.host.barriers import Barriers
@@ -46,6 +47,8 @@ class BlockedClients:
     ) -> None: ...
     @property
     def host(self) -> Barriers: ...
+    @property
+    def fences(self) -> Fences: ...
     @property
     def waits(self) -> dict[int, Wait]: ...
     @property

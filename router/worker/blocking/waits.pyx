@@ -17,6 +17,7 @@ from collections import deque
 from protocol.commands import F
 from protocol.errors import OUT_OF_MEMORY, UNBLOCKED, CommandError
 from router.worker.blocking.attempts import attempt
+from router.worker.blocking.fences import Fences
 from router.worker.transactions.merge import is_null, null
 from router.worker.transactions.shard_client import ShardAbsent, ShardLost
 from sessions.core.dispatcher import SHARD_AWAY
@@ -26,7 +27,7 @@ from shards.arguments.timeouts import timeout_index
 cimport cython
 from libc.stdint cimport int32_t, int64_t, uint32_t
 
-from protocol.cross cimport CROSS_FIRST_NON_EMPTY
+from protocol.cross cimport CROSS_FIRST_NON_EMPTY, CROSS_MOVE
 from protocol.envelope cimport RUN_NO_TOUCH
 from protocol.native cimport CLOCK_MONOTONIC, clock_ns
 from protocol.slots cimport key_slot
@@ -223,11 +224,20 @@ cdef class Wait(Request):
         cdef BlockedClients blocked = self.blocked
         if self.timeout_ms and not self.has_blocked:
             self.timer = blocked.loop.call_later(self.timeout_ms / 1000.0, self._time_out)
+        if not self.has_blocked:
+            self.count_move(1)
         self.is_blocked = self.has_blocked = True
         self.queued_ns = self.queued_ns or clock_ns(CLOCK_MONOTONIC)
         blocked.count += 1
         self.session.begin_waiting()
         return self.review()
+
+    cdef int count_move(self, int change) except -1:
+        if self.strategy == CROSS_MOVE:
+            source, target = self.keys
+            self.blocked.fences.count_move(
+                key_slot(source, len(source)), key_slot(target, len(target)), change)
+        return 0
 
     cdef int unblock(self) except -1:
         if self.is_blocked:
@@ -353,6 +363,8 @@ cdef class Wait(Request):
         cdef BlockedClients blocked = self.blocked
         cdef Session session = self.session
         del blocked.by_session[session]
+        if self.has_blocked:
+            self.count_move(-1)
         if self.timer is not None:
             self.timer.cancel()
             self.timer = None
@@ -393,6 +405,7 @@ cdef class BlockedClients:
     cdef object loop
     cdef WorkerDispatcher dispatcher
     cdef Pool pool
+    cdef readonly object fences
     cdef object hints
     cdef set barriers               # the host's
     cdef object run_stepwise
@@ -416,6 +429,7 @@ cdef class BlockedClients:
         self.loop = host.loop
         self.dispatcher = host.dispatcher
         self.pool = host.transactions.pool
+        self.fences = Fences(self.pool)
         self.hints = host.batcher.hints
         self.barriers = host.barriers
         self.run_stepwise = run_stepwise
@@ -541,6 +555,7 @@ cdef class BlockedClients:
                 absence = self.dispatcher.absence_of(wait.participants)
                 if absence is not None:
                     wait.abort_soon(ShardAbsent(absence))
+        self.call_soon(self.fences.give_up)
 
     def lose(self, int32_t shard):
         """Fail the commands that are blocked on a shard that has died."""

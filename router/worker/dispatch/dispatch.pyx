@@ -15,6 +15,7 @@ from sessions.push.subscriptions import subscribe_message
 from libc.stdint cimport int32_t, int64_t, uint8_t, uint32_t, uint64_t
 
 from actors.ipc.mailbox cimport Link
+from actors.ipc.move_targets cimport clear_row
 from actors.ipc.rounds cimport Rounds
 from protocol.envelope cimport (
     BULK_BYTES_MIN, CANCEL_ENDED, MESSAGE_TURN, RUN_LOCKS, TURN_END, TURN_PAUSE, CommandHeader,
@@ -25,6 +26,9 @@ from protocol.table cimport CommandSpec, NativeTable
 from router.worker.dispatch.batches cimport Batches, await_replies, mark_due, some_are_busy
 from router.worker.dispatch.cancellation cimport cancel_blocked, cancel_runs, unblock_client
 from router.worker.dispatch.flushing cimport limit_round, send_batches, send_control, send_round
+from router.worker.dispatch.move_guard cimport (
+    guard_command, guard_exec, guard_watch, move_targets, some_move_is_blocked,
+)
 from router.worker.dispatch.multi cimport queue_command, route_exec, route_watch
 from router.worker.dispatch.receiving cimport receive_replies
 from router.worker.dispatch.rerouting cimport (
@@ -60,6 +64,7 @@ cdef class WorkerDispatcher(WorkerState):
         """Share one order with the other workers. Call this before anything is sent."""
         self.outbox = rounds.join(worker, epoch)
         self.sequencer = rounds
+        clear_row(move_targets(self), worker)
         (<Subscriptions>self.subscriptions).order.join(rounds, worker)
 
     def set_slots(self, ranges):
@@ -82,6 +87,8 @@ cdef class WorkerDispatcher(WorkerState):
 
     cdef int submit(self, Session session, const CommandSpec *spec, const char *raw,
                     size_t length) except -1:
+        if unlikely(some_move_is_blocked(self)) and guard_command(self, session, spec, raw):
+            return WAIT
         cdef CommandHeader *header = &self.headers[self.run_count]
         cdef int32_t shard = route(self, session, spec, raw, length, header)
         if unlikely(shard == KEYLESS):
@@ -157,10 +164,14 @@ cdef class WorkerDispatcher(WorkerState):
         return queue_command(self, session, spec, raw, length)
 
     cdef int submit_exec(self, Session session, const char *raw) except -1:
+        if unlikely(some_move_is_blocked(self)) and guard_exec(self, session):
+            return WAIT
         return route_exec(self, session, raw)
 
     cdef int submit_watch(self, Session session, const CommandSpec *spec,
                           const char *raw) except -1:
+        if unlikely(some_move_is_blocked(self)) and guard_watch(self, session, spec, raw):
+            return WAIT
         return route_watch(self, session, spec, raw)
 
     cdef int unwatch(self, Session session) except -1:

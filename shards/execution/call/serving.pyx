@@ -31,7 +31,7 @@ from shards.execution.state.blocking cimport (
     blocking_owners, blocking_queue, blocking_queue_of, blocking_ready_next, blocking_remove,
     claim_owner, entry_in, key_of, next_queue, places_of, raw_of, waiter_new, waiter_on,
 )
-from shards.execution.state.locks cimport MODE_CHANGES, Locks, Ticket
+from shards.execution.state.locks cimport MODE_CHANGES, KeyLock, Locks, Ticket
 from shards.execution.state.waiting cimport Transaction
 from shards.keyspace.entry cimport (
     TYPE_LIST, TYPE_STREAM, TYPE_ZSET, Entry, entry_pointer, entry_type,
@@ -350,6 +350,21 @@ cdef class Serving:
         """Whether keys are reserved for a worker's waiter, or will be."""
         cdef Waiter *waiter = blocking_find(self.table, claim_owner(id))
         return waiter != NULL and waiter.claimed
+
+    def locked_awaited_keys(self):
+        """The locked keys that clients are blocked on, in any database. O(lock table)"""
+        cdef const KeyLock *lock
+        cdef const KeyQueue *queue
+        cdef list keys = []
+        if not (self.locks.tickets and self.table.claimants):
+            return keys
+        for lock in self.locks.keys[:self.locks.keys_size]:
+            queue = self.table.keys[lock.hash & (self.table.key_size - 1)] if lock.holders else NULL
+            while queue != NULL and queue.hash != lock.hash:
+                queue = queue.chain
+            if queue != NULL:
+                keys.append(key_of(queue)[:queue.length])
+        return keys
 
     def unregister(self, uint64_t id):
         """Remove a worker's waiter from the queues. Its transaction keeps its locks."""

@@ -50,6 +50,10 @@ cdef void add_command(Runner runner, Ticket ticket, const CommandHeader *header,
         add_key(ticket, runner.shard.store, raw + header.key_offset, header.key_length, writes)
         return
     parse_command(&runner.ticket_args, raw, header.length, &argv)
+    if argv.argc == 1 and header.id == runner.table.find(b"SHARDIS.FENCE", 13):
+        for name in runner.context.serving.locked_awaited_keys():
+            add_key(ticket, runner.shard.store, name, len(name), False)
+        return
     count = runner.find_keys(header.id, &argv)
     writes = add_mode(runner, ticket, header.id, count != 0, in_block)
     for i in range(count):

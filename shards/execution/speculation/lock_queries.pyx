@@ -12,7 +12,7 @@ from shards.execution.call.runner cimport Runner, owns_slot
 from shards.execution.call.serving cimport Serving
 from shards.execution.state.blocking cimport blocking_queue_of
 from shards.execution.state.locks cimport MODE_READS_ALL, Locks, Ticket, Want
-from shards.execution.state.waiting cimport ParkedRun, Transaction, run_of
+from shards.execution.state.waiting cimport ParkedRun, Transaction, headers_of, run_of
 from shards.keyspace.keyspace cimport Entry, Key, Store, store_find, store_hash
 
 cdef enum:
@@ -83,6 +83,8 @@ cdef class LockQueries:
         cdef Ticket ticket, held = transaction.ticket
         cdef list positions = []
         for ticket in waiting_behind(self.serving.locks, held):
+            if is_fence(self.runner, ticket):
+                continue
             if may_span_shards(ticket):
                 # Its parts have consecutive positions, and this may be the last of them.
                 floor = held.position + 1 if ticket.position > held.position else 1
@@ -111,6 +113,12 @@ cdef list waiting_behind(Locks locks, Ticket held):
             tickets.append(<Ticket>want.ticket)
             want = want.after
     return tickets
+
+
+cdef bint is_fence(Runner runner, Ticket ticket) except -1:
+    """A fence reads nothing, so its position orders nothing."""
+    return isinstance(ticket.owner, ParkedRun) and (
+        headers_of(run_of(ticket.owner)).id == runner.table.find(b"SHARDIS.FENCE", 13))
 
 
 cdef bint may_span_shards(Ticket ticket) except -1:

@@ -1,0 +1,30 @@
+"""Stops a client in front of a command that may use the target of a blocked cross-shard move.
+
+router/worker/blocking/fences resumes it. Call the other functions only if `some_move_is_blocked`.
+"""
+
+from actors.ipc.move_targets cimport MoveTargets, move_targets_in
+from actors.ipc.page cimport atomic_load
+from protocol.table cimport CommandSpec
+from router.worker.dispatch.state cimport WorkerState
+from sessions.core.session cimport Session
+
+cdef enum:
+    ALL_SLOTS = -1              # in place of a slot
+
+# Whether the session has been stopped in front of the scanned command, or of its EXEC.
+cdef bint guard_command(WorkerState worker, Session session, const CommandSpec *spec,
+                        const char *raw) except -1
+cdef bint guard_watch(WorkerState worker, Session session, const CommandSpec *spec,
+                      const char *raw) except -1
+cdef bint guard_exec(WorkerState worker, Session session) except -1
+# The target slots that the scanned command may use; None if there are none.
+cdef list targets_used(WorkerState worker, const CommandSpec *spec, const char *raw)
+
+
+cdef inline MoveTargets *move_targets(WorkerState worker) noexcept:
+    return move_targets_in(worker.sequencer.base, worker.sequencer.size)
+
+
+cdef inline bint some_move_is_blocked(WorkerState worker) noexcept:
+    return atomic_load(&move_targets(worker).used_rows) != 0

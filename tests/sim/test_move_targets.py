@@ -1,0 +1,150 @@
+"""Whatever follows a push finds the cross-shard move that it woke complete, as in Redis."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+
+from tests.sim.sharers import calm_world, each_seed, live
+from tests.sim.test_batching import CALM, A, B, C, Connection, E, direct, rest, together
+
+MOVE = "BLMOVE", A, B, "LEFT", "LEFT", 0
+PUSH = "RPUSH", A, "x"
+PUSHES = {
+    "command": [PUSH],
+    "large": [("RPUSH", A, "x" * 70_000)],
+    "exec": [("MULTI",), PUSH, ("INCR", C), ("EXEC",)],
+    "script": [("EVAL", "return redis.call('RPUSH', KEYS[1], 'x')", 1, A)],
+    "undeclared": [("EVAL", "return redis.call('RPUSH', ARGV[1], 'x')", 1, C, A)],
+    "rename": [("RPUSH", C, "x"), ("RENAME", C, A)],
+    "swap": [("SELECT", 1), PUSH, ("SELECT", 0), ("SWAPDB", 0, 1)],
+}
+READS = {
+    "command": ([("LLEN", B)], b":1\r\n"),
+    "write": ([("RPUSH", B, "y")], b":2\r\n"),
+    "second key": ([("EXISTS", E, B)], b":1\r\n"),
+    "several shards": ([("EXISTS", C, B)], b":1\r\n"),
+    "blocking": ([("BLPOP", B, E, "0.001")], b"x\r\n"),
+    "exec": ([("MULTI",), ("EXISTS", E, B), ("EXEC",)], b":1\r\n"),
+    "script": ([("EVAL", "return redis.call('LLEN', KEYS[1])", 1, B)], b":1\r\n"),
+    "fan-out": ([("KEYS", B)], B + b"\r\n"),
+    "fan-out in exec": ([("MULTI",), ("KEYS", B), ("EXEC",)], B + b"\r\n"),
+    "watch": ([("WATCH", B), ("MULTI",), ("LLEN", B), ("EXEC",)], b":1\r\n"),
+}
+
+
+def with_mover(seed, move=MOVE):
+    world = calm_world(seed, replace(CALM, workers=2))
+    return world, together(world, move)[0]
+
+
+@pytest.mark.parametrize(
+    ("push", "read"),
+    [*((push, "command") for push in PUSHES), *(("command", read) for read in list(READS)[1:])],
+)
+def test_a_command_behind_the_push_finds_the_element_in_the_target(push, read):
+    calls, expected = READS[read]
+
+    def run(seed):
+        world, _ = with_mover(seed)
+        client = Connection(world, 9, worker=seed % 2).send(*PUSHES[push], *calls)
+        live(world, [])
+        assert client.replies.endswith(expected)
+
+    each_seed(8, run)
+
+
+@pytest.mark.parametrize("push", ["command", "exec"])
+def test_another_client_finds_the_element_once_the_push_is_answered(push):
+    world, _ = with_mover(1)
+    world.workers[0].stop(world.clock.now_us + 20_000)
+    pusher = Connection(world, 9, worker=1).send(*PUSHES[push])
+    while not pusher.replies.endswith(b":1\r\n"):
+        assert world.clock.step()
+    reader = Connection(world, 8, worker=1).send(("LLEN", B))
+    live(world, [])
+    assert reader.replies == b":1\r\n"
+
+
+def test_every_push_of_a_pipeline_is_followed_by_its_move():
+    def run(seed):
+        world, _ = with_mover(seed)
+        for number, source in enumerate((A, C), 2):
+            Connection(world, number, worker=seed % 2).send(("BRPOPLPUSH", source, B, 0))
+            rest(world)
+        count = "LLEN", B
+        calls = count, PUSH, count, count, ("RPUSH", C, "y"), count, PUSH, count
+        client = Connection(world, 9).send(*calls)
+        live(world, [])
+        assert client.replies.split() == b":0 :1 :1 :1 :1 :2 :1 :3".split()
+
+    each_seed(8, run)
+
+
+def test_a_chain_of_moves_is_followed_to_its_end():
+    def run(seed):
+        world, _ = with_mover(seed)
+        Connection(world, 2, worker=1).send(("BRPOPLPUSH", B, C, 0))
+        rest(world)
+        client = Connection(world, 9).send(PUSH, ("LLEN", C))
+        live(world, [])
+        assert client.replies == b":1\r\n:1\r\n"
+
+    each_seed(8, run)
+
+
+def test_a_watch_on_the_target_sees_the_move():
+    world, _ = with_mover(1)
+    client = Connection(world, 9).send(("WATCH", B), PUSH, ("MULTI",), ("INCR", E), ("EXEC",))
+    live(world, [])
+    assert client.replies.endswith(b"*-1\r\n")
+
+
+def commands_sent(worker):
+    return sum(shard["commands"] for shard in worker.host.dispatcher.statistics())
+
+
+def cost_of_reads(world, count):
+    """The commands that a worker sends to the shards for a pipeline of reads of the target."""
+    before = commands_sent(world.workers[1])
+    Connection(world, 9, worker=1).send(*[("LLEN", B)] * count)
+    rest(world)
+    return commands_sent(world.workers[1]) - before
+
+
+@pytest.mark.parametrize("end", ["served", "disconnected", "worker killed"])
+def test_a_pipeline_needs_one_fence_and_only_while_a_move_is_blocked(end):
+    world, mover = with_mover(1)
+    assert cost_of_reads(world, 20) == 21
+    if end == "served":
+        together(world, PUSH)
+    elif end == "disconnected":
+        mover.session.closed_by_driver()
+        world.workers[0].wake()
+    else:
+        world.random.choice = lambda _: world.workers[0]
+        world.kill_worker()
+        del world.random.choice
+    rest(world)
+    assert cost_of_reads(world, 20) == 20
+
+
+def test_the_target_stays_readable_while_the_source_shard_is_stuck():
+    world, _ = with_mover(1)
+    direct(world, "RPUSH", B, "y")
+    host = world.workers[1].host
+    world.shards[0].stop(world.clock.now_us + 1_000_000)
+    reader = Connection(world, 9, worker=1).send(("LLEN", B))
+
+    def declare_stuck():
+        host.dispatcher.set_stuck({0})
+        host.transactions.give_up()
+        world.workers[1].wake()
+
+    world.clock.after(1000, declare_stuck)
+    deadline_us = world.clock.now_us + 10_000
+    while not reader.replies:
+        assert world.clock.step()
+    assert (reader.replies, world.clock.now_us < deadline_us) == (b":1\r\n", True)
+    live(world, [])
