@@ -18,6 +18,7 @@ from protocol.commands import F
 from protocol.errors import OUT_OF_MEMORY, UNBLOCKED, CommandError
 from router.worker.blocking.attempts import attempt
 from router.worker.blocking.fences import Fences
+from router.worker.blocking.timeouts import Timeouts
 from router.worker.transactions.merge import is_null, null
 from router.worker.transactions.shard_client import ShardAbsent, ShardLost
 from sessions.core.dispatcher import SHARD_AWAY
@@ -67,7 +68,6 @@ cdef class Wait(Request):
     cdef readonly bint is_returned      # it was blocked in a shard before
     cdef bytes ending           # its reply, unless the attempt in flight finds something
     cdef list unblockers        # (reply, future) of each CLIENT UNBLOCK; or None
-    cdef object timer
     cdef object pause_timer     # while it has a reservation in a pause
     cdef int64_t started_ns     # of the attempt
     cdef int64_t elapsed_ns     # of all attempts
@@ -223,7 +223,7 @@ cdef class Wait(Request):
     cdef int block(self) except -1:
         cdef BlockedClients blocked = self.blocked
         if self.timeout_ms and not self.has_blocked:
-            self.timer = blocked.loop.call_later(self.timeout_ms / 1000.0, self._time_out)
+            blocked.timeouts.add(self.id, self.timeout_ms / 1000.0)
         if not self.has_blocked:
             self.count_move(1)
         self.is_blocked = self.has_blocked = True
@@ -303,9 +303,6 @@ cdef class Wait(Request):
         self.ending = reply
         self.review()
 
-    def _time_out(self):
-        self.stop(null(self.session.resp))
-
     # Pauses and slot moves
 
     cdef bint is_postponed(self) noexcept:
@@ -365,9 +362,8 @@ cdef class Wait(Request):
         del blocked.by_session[session]
         if self.has_blocked:
             self.count_move(-1)
-        if self.timer is not None:
-            self.timer.cancel()
-            self.timer = None
+            if self.timeout_ms:
+                blocked.timeouts.cancel(self.id)
         for _, future in self.unblockers or ():
             if not future.done():
                 future.set_result(False)
@@ -406,6 +402,7 @@ cdef class BlockedClients:
     cdef WorkerDispatcher dispatcher
     cdef Pool pool
     cdef readonly object fences
+    cdef object timeouts
     cdef object hints
     cdef set barriers               # the host's
     cdef object run_stepwise
@@ -430,6 +427,7 @@ cdef class BlockedClients:
         self.dispatcher = host.dispatcher
         self.pool = host.transactions.pool
         self.fences = Fences(self.pool)
+        self.timeouts = Timeouts(self.loop, self._time_out)
         self.hints = host.batcher.hints
         self.barriers = host.barriers
         self.run_stepwise = run_stepwise
@@ -503,6 +501,10 @@ cdef class BlockedClients:
             wait.woken_by = shard if shard in wait.shards else -1
             wait.is_woken = True
             wait.review()
+
+    def _time_out(self, id):
+        cdef Wait wait = self.waits[id]
+        wait.stop(null(wait.session.resp))
 
     def stop(self, Session session, bytes reply):
         self.by_session[session].stop(reply)
