@@ -9,6 +9,7 @@ from libc.string cimport memcpy
 
 from actors.ipc.mailbox cimport Link, Message, message_move_zmq, message_release, zmq_message_close
 from protocol.buffer cimport buffer_append
+from protocol.claim_part cimport CLAIMS
 from protocol.envelope cimport (
     FORWARDS, INVALIDATIONS, MESSAGE_CLAIM, MESSAGE_FORWARD, MESSAGE_READ, MESSAGE_REPLIES,
     PART_BLOCKED, PART_BULK, PART_DONE, PART_ELSEWHERE, PART_SLOW, PART_UNBLOCKED, ClaimHeader,
@@ -150,6 +151,15 @@ cdef int take_push(WorkerState worker, int32_t shard, uint32_t kind, const char 
     return 0
 
 
+cdef int take_claim(WorkerState worker, int32_t shard, const char *data, size_t n) except -1:
+    """Keys are locked for a blocked command."""
+    if n != sizeof(ClaimHeader):
+        raise EnvelopeError(f"invalid wake-up message ({n} bytes)")
+    if (<const ClaimHeader *>data).epoch == worker.shards[shard].epoch:
+        worker.host.claimed(shard, (<const ClaimHeader *>data).id)
+    return 0
+
+
 cdef int report_read(WorkerState worker) except -1:
     """Acknowledge the bytes read from each shard, once they reach `read_bytes_min`."""
     cdef int32_t i = shard_after(&worker.unreported, -1, worker.shard_count)
@@ -175,12 +185,8 @@ cdef int demux(WorkerState worker, int32_t shard, const char *data, size_t n) ex
     cdef Output *output
     if unlikely(n < sizeof(ForwardHeader)):     # the shortest one
         raise EnvelopeError(f"invalid message ({n} bytes)")
-    if unlikely(<uint8_t>data[0] == MESSAGE_CLAIM):     # keys are locked for a blocked command
-        if n != sizeof(ClaimHeader):
-            raise EnvelopeError(f"invalid wake-up message ({n} bytes)")
-        if (<const ClaimHeader *>data).epoch == state.epoch:
-            worker.host.claimed(shard, (<const ClaimHeader *>data).id)
-        return 0
+    if unlikely(<uint8_t>data[0] == MESSAGE_CLAIM):
+        return take_claim(worker, shard, data, n)
     if unlikely(<uint8_t>data[0] == MESSAGE_FORWARD):
         if (<const ForwardHeader *>data).epoch != state.epoch:
             return 0
@@ -206,6 +212,8 @@ cdef int demux(WorkerState worker, int32_t shard, const char *data, size_t n) ex
             take_reply(worker, <Session>worker.slots[part.client], shard, &part, data)
         elif part.client == <uint32_t>INVALIDATIONS or part.client == <uint32_t>FORWARDS:
             take_push(worker, shard, part.client, data, part.bytes)
+        elif part.client == <uint32_t>CLAIMS:
+            take_claim(worker, shard, data, part.bytes)
         else:
             output = worker.coordinator.take(shard, &part, data)
             if output != NULL and append_block(worker, part.client, output, shard, part.bulk):

@@ -516,7 +516,10 @@ cdef class Answers(Answerer):
         header[0] = header_for(self, self.parts)
         header.messages = self.taken
         self.taken = 0
-        send_to(self, peer_of(self, self.out_link), self.out.data, self.out.used, False)
+        # A wake-up probably follows, and can share the message.
+        cdef bint holds = unlikely(self.serving.table.claimants) and (
+            len(self.claims) or len(self.serving.locks.granted))
+        send_to(self, peer_of(self, self.out_link), self.out.data, self.out.used, holds)
         clear(&self.out)
         if unlikely(len(self.claims) > 0):
             send_claims(self)

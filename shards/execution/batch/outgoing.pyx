@@ -6,8 +6,10 @@ from libc.string cimport memcpy, memmove, memset
 
 from actors.ipc.mailbox cimport Link
 from protocol.buffer cimport Buffer, buffer_append, buffer_free, buffer_reserve
+from protocol.claim_part cimport CLAIMS
 from protocol.envelope cimport (
-    FORWARDS, MESSAGE_FORWARD, MESSAGE_REPLIES, ForwardHeader, PartHeader, ReplyHeader,
+    FORWARDS, MESSAGE_CLAIM, MESSAGE_FORWARD, MESSAGE_REPLIES, ForwardHeader, PartHeader,
+    ReplyHeader,
 )
 from protocol.native cimport likely, unlikely
 from shards.keyspace.store cimport LISTEN_RECORDS
@@ -17,10 +19,10 @@ cdef enum:
     KEEP_BYTES = 64 << 10               # a larger buffer is freed once it has been sent
 
 
-cdef inline PartHeader forwards_part(size_t n) noexcept:
+cdef inline PartHeader part_of(uint32_t kind, size_t n) noexcept:
     cdef PartHeader part
     memset(&part, 0, sizeof(part))
-    part.client = FORWARDS
+    part.client = kind
     part.bytes = <uint32_t>n
     return part
 
@@ -29,7 +31,7 @@ cdef void wrap_as_replies(Buffer *message) noexcept:
     """Turn a forward message into a reply message with one FORWARDS part."""
     cdef size_t n = message.used - sizeof(ForwardHeader)
     cdef size_t head = sizeof(ReplyHeader) + sizeof(PartHeader)
-    cdef PartHeader part = forwards_part(n)
+    cdef PartHeader part = part_of(FORWARDS, n)
     cdef ReplyHeader header = ReplyHeader(
         kind=MESSAGE_REPLIES, reserved=0, messages=0, epoch=(<ForwardHeader *>message.data).epoch,
         parts=1, durable=0)
@@ -56,11 +58,17 @@ cdef bint merge(Buffer *message, const char *data, size_t n) noexcept:
         header.durable = added.durable
         buffer_append(message, data + sizeof(ReplyHeader), n - sizeof(ReplyHeader))
         return True
+    if first == MESSAGE_REPLIES and second == MESSAGE_CLAIM:
+        header.parts += 1
+        part = part_of(CLAIMS, n)
+        buffer_append(message, &part, sizeof(part))
+        buffer_append(message, data, n)
+        return True
     if second != MESSAGE_FORWARD or first not in (MESSAGE_REPLIES, MESSAGE_FORWARD):
         return False
     if first == MESSAGE_REPLIES:
         header.parts += 1
-        part = forwards_part(n - sizeof(ForwardHeader))
+        part = part_of(FORWARDS, n - sizeof(ForwardHeader))
         buffer_append(message, &part, sizeof(part))
     buffer_append(message, data + sizeof(ForwardHeader), n - sizeof(ForwardHeader))
     return True

@@ -248,6 +248,19 @@ class Lease:
         return [part for part in self.shard.parts() if part.client != 1000 + self.id]
 
 
+def test_a_wake_up_shares_a_message_with_the_reply_to_the_push() -> None:
+    shard = Shard()
+    waiter = Lease(shard, b"source")
+    waiter.hop(0, ["SHARDIS.WAIT", "list", "KEYS", "source"])
+    waiter.release()
+    shard.send(run([["RPUSH", "source", "element"]]))
+    shard.executor.service()
+    assert list(shard.executor.transactions) == [1]
+    (message,) = iter(shard.links[0].fetch, None)
+    assert b":1\r\n" in message
+    assert message.endswith(waiter.id.to_bytes(8, "little"))
+
+
 def test_a_turn_is_refused_keys_that_others_hold_beside_those_it_has_come_for() -> None:
     """It was granted them, so BLMOVE put its element into a list that RENAME was taking away."""
     shard = Shard()
