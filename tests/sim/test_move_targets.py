@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 
 from tests.sim.sharers import calm_world, each_seed, live
-from tests.sim.test_batching import CALM, A, B, C, Connection, E, direct, rest, together
+from tests.sim.test_batching import CALM, A, B, C, Connection, D, E, direct, rest, together
 
 MOVE = "BLMOVE", A, B, "LEFT", "LEFT", 0
 PUSH = "RPUSH", A, "x"
@@ -78,6 +78,17 @@ def test_every_push_of_a_pipeline_is_followed_by_its_move():
         client = Connection(world, 9).send(*calls)
         live(world, [])
         assert client.replies.split() == b":0 :1 :1 :1 :1 :2 :1 :3".split()
+
+    each_seed(8, run)
+
+
+def test_a_read_behind_cross_shard_commands_does_not_join_their_batch():
+    def run(seed):
+        world, _ = with_mover(seed)
+        copy = "COPY", D, C
+        client = Connection(world, 9).send(PUSH, copy, ("LLEN", B), copy)
+        live(world, [])
+        assert client.replies.split() == b":1 :0 :1 :0".split()
 
     each_seed(8, run)
 

@@ -14,6 +14,8 @@ from protocol.resp cimport Scan, Span
 from protocol.slots cimport key_slot
 from protocol.table cimport KEYS_NONE, CommandSpec, takes
 from router.worker.dispatch.batches cimport Batches
+from router.worker.dispatch.move_guard cimport some_move_is_blocked, targets_used
+from router.worker.dispatch.state cimport WorkerState
 from sessions.buffers.input cimport input_data, input_size, input_skip
 from sessions.buffers.queue cimport CommandQueue, split_command
 from sessions.core.admission cimport is_permitted
@@ -107,6 +109,9 @@ cdef Command add_pipelined(Member member, size_t at, skips):
             or (spec.flags & FLAG_DENYOOM and dispatcher.memory_full())
             or (spec.flags & FLAG_SCRIPT and skips and skips(argument(raw, found.spans[1])))):
         return None
+    if some_move_is_blocked(<WorkerState>dispatcher) and targets_used(
+            <WorkerState>dispatcher, spec, raw):
+        return None     # it needs a fence first
     return add(member, id, raw[:found.length])
 
 
