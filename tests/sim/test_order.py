@@ -117,6 +117,13 @@ def test_scripts_with_undeclared_keys_keep_the_order(name, monkeypatch):
     each_seed(20, lambda seed: require_order(seed, WORLDS[name]))
 
 
+@pytest.mark.parametrize("name", ["one worker", "killed workers"])
+def test_overlapping_batches_keep_the_order(name, monkeypatch):
+    monkeypatch.setattr("router.worker.batching.batcher.OVERLAP_COMMANDS_MIN", 1)
+    monkeypatch.setattr(Appender, "scripted", 0.3)
+    each_seed(10, lambda seed: require_order(seed, WORLDS[name]))
+
+
 @pytest.mark.parametrize(
     ("declared", "late"), [((A, C), B), ((A, C), D), ((A,), D)], ids=["remote", "home", "parked"]
 )

@@ -35,6 +35,7 @@ from sessions.push.observers cimport OBSERVES_EVENTS, is_observed
 
 COMMANDS_MAX = 512
 PIPELINED_MAX = 64              # consecutive commands of a client that join one batch
+OVERLAP_COMMANDS_MIN = 64       # on other keys, that are worth a batch beside the one in flight
 STALL_SECONDS = 0.05
 LINGER_CLIENTS_MIN = 8
 LINGER_SHARE = 0.85             # of the clients seen during the last batch, that end the wait
@@ -42,7 +43,6 @@ LINGER_SECONDS = 0.002
 
 cdef enum:
     IN_FLIGHT_MAX = 2           # batches per queue
-    OVERLAP_COMMANDS_MIN = 64   # on other keys, that are worth a batch beside the one in flight
     READY_STREAK_MIN = 32
     COPIED_BYTES_MAX = 8 << 10  # per command; with more, pipelines join in shorter stretches
     REVIEW_EVERY = 17           # batches with undeclared keys
@@ -358,6 +358,7 @@ cdef class Batcher:
 
     cdef int _launch_from(self, Queue queue) except -1:
         cdef size_t count, size, key_bytes, count_max = COMMANDS_MAX
+        cdef size_t overlap_min = OVERLAP_COMMANDS_MIN
         cdef Py_ssize_t taken
         cdef Member member
         if queue.linger is not None:
@@ -375,7 +376,7 @@ cdef class Batcher:
                     break
                 taken += 1
             if queue.in_flight and taken == len(queue.members):
-                if self.finds_keys or count < max(<size_t>OVERLAP_COMMANDS_MIN, 2 * queue.examined):
+                if self.finds_keys or count < max(overlap_min, 2 * queue.examined):
                     return 0
                 queue.examined = count
                 taken = take_disjoint(queue, self.running)
