@@ -32,16 +32,25 @@ class Ends:
 
 
 @pytest.fixture
-def run(tmp_path):
+def run(tmp_path, monkeypatch):
+    opened = []
+
+    class Recorded(redirects.ControlLink):
+        def connection_made(self, transport):
+            super().connection_made(transport)
+            opened.append(self)
+
+    monkeypatch.setattr(redirects, "ControlLink", Recorded)
+
     async def with_ends(test):
         ends = await Ends().open(tmp_path)
         try:
             await test(ends)
         finally:
-            ends.link.link.close()
-            await ends.link.link.wait_closed()
             ends.listener._server.close()
-            await asyncio.sleep(0.01)  # the other end sees it
+            for link in opened:
+                link.close()
+                await link.wait_closed()
 
     return lambda test: asyncio.run(asyncio.wait_for(with_ends(test), 20))
 
