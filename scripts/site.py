@@ -11,6 +11,7 @@ import re
 import shutil
 import sys
 from collections.abc import Iterable, Iterator
+from functools import cache
 from pathlib import Path
 
 from protocol.command_docs import Argument, Docs, docs_of
@@ -80,9 +81,10 @@ def naming(command: str) -> re.Pattern[str]:
     return re.compile(rf"(?<![\w-])(?<![A-Z]\s){re.escape(command)}(?![\w-])")
 
 
-def mentions(wanted: re.Pattern[str]) -> list[str]:
-    """Links to the sections of docs/ in which something is found."""
-    found: dict[str, None] = {}
+@cache
+def sections() -> dict[str, str]:
+    """The text of each section of docs/, by the link to it."""
+    found: dict[str, str] = {}
     for page in sorted(DOCS.glob("*.md")):
         if page.stem in ("directives", "differences", "configuration", "compatibility"):
             continue  # lists of all, or shown anyway
@@ -91,11 +93,17 @@ def mentions(wanted: re.Pattern[str]) -> list[str]:
             if match := HEADING.match(line):
                 title = title or match[1]
                 heading = match[1]
-            elif wanted.search(line):
+            else:
                 target = f"../{page.name}" + (f"#{anchor(heading)}" if heading != title else "")
                 text = title if heading == title else f"{title}: {heading}"
-                found[f"- [{text.replace('`', '')}]({target})"] = None
-    return list(found)
+                link = f"- [{text.replace('`', '')}]({target})"
+                found[link] = f"{found.get(link, '')}{line} \n"
+    return found
+
+
+def mentions(name: str, wanted: re.Pattern[str]) -> list[str]:
+    """Links to the sections of docs/ in which a pattern finds a name."""
+    return [link for link, text in sections().items() if name in text and wanted.search(text)]
 
 
 # Directives
@@ -160,11 +168,11 @@ def directive_page(directive: Directive, summary: str, explanation: str) -> Iter
             ("in Redis", "not available" if directive in OWN else ""),
         ]
     )
-    yield from _more(re.compile(rf"(`|--){re.escape(directive.name)}(?![\w-])"))
+    yield from _more(directive.name, re.compile(rf"(`|--){re.escape(directive.name)}(?![\w-])"))
 
 
-def _more(wanted: re.Pattern[str]) -> Iterator[str]:
-    found = mentions(wanted)
+def _more(name: str, wanted: re.Pattern[str]) -> Iterator[str]:
+    found = mentions(name, wanted)
     if found:
         yield from ("", "## See also", "", *found)
 
@@ -253,7 +261,7 @@ def command_page(command: Command, docs: Docs, differ: list[str]) -> Iterator[st
         yield from ("", "## Differences from Redis", "")
         for paragraph in here:
             yield from (paragraph, "")
-    yield from _more(wanted)
+    yield from _more(name, wanted)
 
 
 def page_of(command: Command) -> str:
