@@ -14,6 +14,7 @@ import re
 from collections.abc import Callable
 from dataclasses import dataclass
 
+from tests.support.modules import without_modules
 from tests.support.resp_client import MalformedReplyError, Node, parse
 from tests.support.servers import oracle_predates
 
@@ -295,13 +296,13 @@ def client_id(exchange: Exchange) -> Pair | None:
     return both(exchange, lambda raw: b"id" if is_integer(raw) and int(raw[1:]) > 0 else raw)
 
 
-@normaliser("HELLO names the version of the server and the id of the client")
+@normaliser("HELLO names the version and modules of the server, and the id of the client")
 def hello_facts(exchange: Exchange) -> Pair | None:
     if exchange.name != b"HELLO":
         return None
 
     def reduce(raw: bytes) -> bytes:
-        node = parse(raw)
+        node = parse(without_modules(raw))
         if node.kind not in "*%":
             return raw
         shown = list(node.value)

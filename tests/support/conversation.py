@@ -11,6 +11,7 @@ import re
 import time
 from collections.abc import Callable, Mapping, Sequence
 
+from tests.support.modules import without_modules
 from tests.support.resp_client import RespClient, encode
 from tests.support.servers import Server
 
@@ -94,7 +95,7 @@ def repeat(
 
 def mask(heard: bytes) -> bytes:
     """Without what differs from server to server in HELLO's reply."""
-    return HELLO.sub(b"", heard)
+    return HELLO.sub(b"", without_modules(heard))
 
 
 def read_bytes(client: RespClient, count: int) -> bytes:
