@@ -1,0 +1,72 @@
+"""Pipelined BF.ADD and BF.EXISTS in the default shape.
+
+    python -m bench.modules.bloom [--quick] [--redisbloom PATH/redisbloom.so]
+
+With RedisBloom's module, the same rows run on Redis 8 for comparison.
+"""
+
+from __future__ import annotations
+
+import argparse
+import statistics
+import sys
+from contextlib import ExitStack
+from typing import Final
+
+from bench.macro import load
+from bench.macro.cases import encode
+from bench.macro.servers import Server, start_redis, start_shardis
+
+DEPTH: Final = 16
+FILTERS: Final = 1000
+ITEM: Final = "item:__rand_int__:__rand_int__"
+KEYS: Final = {"1,000 filters": "filter:__rand_int__", "one filter": "large"}
+
+
+def reserve(server: Server) -> None:
+    calls = [[b"FLUSHALL"], [b"BF.RESERVE", b"large", b"0.01", b"10000000"]]
+    calls += [[b"BF.RESERVE", b"filter:%012d" % n, b"0.01", b"10000"] for n in range(FILTERS)]
+    load.pipeline(server, [(b"".join(map(encode, calls)), len(calls))])
+
+
+def measure(servers: dict[str, Server], requests: int, rounds: int) -> None:
+    rows = {
+        f"{command}, {name}": [command, key, ITEM]
+        for name, key in KEYS.items()
+        for command in ("BF.ADD", "BF.EXISTS")
+    }
+    samples: dict[tuple[str, str], list[load.Sample]] = {}
+    for _ in range(rounds):
+        for name, server in servers.items():
+            reserve(server)
+            for row, words in rows.items():
+                sample = load.benchmark(server, row, words, [], DEPTH, requests, FILTERS)
+                samples.setdefault((row, name), []).append(sample)
+    for row in rows:
+        rates = [statistics.median(one.rps for one in samples[row, name]) for name in servers]
+        costs = [statistics.median(one.cpu_us for one in samples[row, name]) for name in servers]
+        cells = "".join(
+            f"  {name} {rate / 1e3:>7,.0f} k/s, {cost:.2f} us CPU"
+            for name, rate, cost in zip(servers, rates, costs, strict=True)
+        )
+        ratio = f"  ratio {rates[0] / rates[1]:.2f}" if len(rates) > 1 else ""
+        sys.stdout.write(f"{row:<26}{cells}{ratio}\n")
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description="Benchmark the Bloom filter commands.")
+    parser.add_argument("--quick", action="store_true", help="few requests and one round")
+    parser.add_argument("--redisbloom", metavar="PATH", help="the module to compare with")
+    options = parser.parse_args()
+    with ExitStack() as stack:
+        servers = {"shardis": start_shardis(0, 0)}
+        stack.callback(servers["shardis"].stop)
+        if options.redisbloom:
+            module = ("--loadmodule", options.redisbloom)
+            servers["RedisBloom"] = start_redis(release="redis8", options=module)
+            stack.callback(servers["RedisBloom"].stop)
+        measure(servers, *((50_000, 1) if options.quick else (400_000, 5)))
+
+
+if __name__ == "__main__":
+    main()
