@@ -36,7 +36,7 @@ from starlette.routing import Mount, Route
 from starlette.staticfiles import StaticFiles
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
-from dashboard import cross_shard, metrics, moving, nodes, panels
+from dashboard import cross_shard, indexes, metrics, moving, nodes, panels
 from dashboard.connection import Credentials, Refusal
 from dashboard.requests import (
     basic_credentials,
@@ -124,6 +124,7 @@ class Pages:
             "slot-of": panels.slot_of,
             "keys": panels.top_keys,
             "cross-shard": cross_shard.summary,
+            "indexes": indexes.summary,
             "nodes": nodes.cluster_nodes,
             "slowlog": panels.slow_log,
             "clients": panels.clients,

@@ -29,6 +29,9 @@ MODULES: Final = (
     Module("bf", 80200, "BF.", "bloom"),
 )
 
+QUERIES: Final = ("FT.SEARCH", "FT.AGGREGATE")
+"""The commands that read documents through the index in their first argument."""
+
 
 def module_of(command: str) -> Module | None:
     """The module of a command, given its name in upper case."""

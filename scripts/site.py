@@ -43,6 +43,7 @@ CHAPTERS = {
         *("migrating", "newer-commands", "differences", "transactions"),
         *("key-groups", "scripts", "pubsub", "cluster"),
         "json",
+        "search",
         "bloom",
     ),
     "Administration": (

@@ -8,6 +8,7 @@ from itertools import islice
 from typing import Final
 
 from shardctl import migrate_probes as probes
+from shardctl import migrate_search
 from shardctl.doctor import Finding, risk, wrong
 from shardctl.figures import parse_fields
 from shardctl.migrate_functions import libraries
@@ -49,6 +50,7 @@ def check(plan: Plan, progress: Progress) -> list[Finding]:
     if not any(one.is_wrong for one in found):
         found += _functions(plan)
         found += _target_functions(plan)
+        found += migrate_search.findings(plan.sources[0])
         found += _relay(plan)
         found += _capacity(plan)
         found += islice(_types(plan, progress), KEYS_SHOWN_MAX)

@@ -11,6 +11,7 @@ from typing import Final
 from shardctl.client import Target
 from shardctl.migrate_cutover import FenceError, cut_over
 from shardctl.migrate_report import Report
+from shardctl.migrate_search import recreate_indexes
 from shardctl.migrate_servers import MigrationError, Server, SourceChanged
 from shardctl.migrate_sync import (
     LINK_SETTINGS,
@@ -110,6 +111,7 @@ class LiveMigration:
             raise SourceChanged("The source cluster failed over or was resharded.")
         with self._servers() as (sources, target), connected(topology.standbys) as standbys:
             done = cut_over(sources, standbys, target, link, busy)
+            recreate_indexes(sources[0], target, self.report)
         self.report.fields |= asdict(done)
         where = " on each node" if topology.is_cluster else ""
         self.report.reached(

@@ -19,6 +19,7 @@ from shardctl.migrate_checkpoint import KEY, Checkpoint
 from shardctl.migrate_copy import Copier
 from shardctl.migrate_functions import libraries, replacing_libraries
 from shardctl.migrate_report import Report
+from shardctl.migrate_search import recreate_indexes
 from shardctl.migrate_servers import MigrationError, Pacer, Progress, Server
 from shardctl.migrate_topology import Topology, connected
 from shardctl.render import number
@@ -47,6 +48,7 @@ class ScanMigration:
         with self._servers() as (sources, target), self.report.progress_bar() as progress:
             self._converge(sources, target, progress)
             Checkpoint.remove(target)
+            recreate_indexes(sources[0], target, self.report)
             keys = self.report.fields["keys"] = sum(target.key_counts().values())
         self.report.reached(
             "done",

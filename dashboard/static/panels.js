@@ -3,6 +3,7 @@
 import { drawCrossShard } from "./cross-shard.js";
 import { element, explainEmpty, fill, find } from "./dom.js";
 import { bytes, clock, count, duration, known, microseconds, short } from "./format.js";
+import { drawIndexes } from "./indexes.js";
 import * as moves from "./moves.js";
 import { ask, confirm, field, session } from "./session.js";
 import { open } from "./slots.js";
@@ -92,6 +93,12 @@ const VIEWS = {
     draw(found, place) {
       if (!found.commands) return nothing(place, "No command has used several shards.");
       drawCrossShard(tables(place, 2, "pair"), found, matching(found.keys, (row) => row.key));
+    },
+  },
+  indexes: {
+    path: "indexes",
+    draw(found, place) {
+      drawIndexes(tables(place, 1), found, matching(found.indexes, (row) => row.name));
     },
   },
   moves: {

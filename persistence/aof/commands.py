@@ -12,6 +12,7 @@ from mmap import mmap
 from typing import Final
 
 from persistence.aof.value_commands import value_commands
+from persistence.rdb.definitions import definitions_in, search_commands
 from persistence.rdb.dump import as_restore
 from persistence.rdb.loader import RdbLoader
 from protocol.requests import encode
@@ -42,6 +43,8 @@ def commands_of(data: bytes | mmap, databases: int) -> Iterator[bytes]:
             keyspace.flush(database)
     for code in loader.libraries:
         yield encode([b"FUNCTION", b"LOAD", code])
+    if indexes := search_commands(definitions_in(loader)):
+        yield from joined([[b"SELECT", b"0"], *indexes])
 
 
 def joined(commands: Iterable[Sequence[bytes]]) -> Iterator[bytes]:

@@ -10,14 +10,14 @@ Fields = list[tuple[str, Any]]
 SECTIONS: Final[tuple[str, ...]] = (
     *("server", "clients", "memory", "persistence", "stats", "replication", "cpu", "modules"),
     *("commandstats", "errorstats", "latencystats", "cluster", "keyspace"),
-    *("shards", "workers", "router", "slots"),
+    *("shards", "workers", "router", "slots", "search"),
     *("debug", "batching", "crosskeys", "shardlatency", "slotstats", "topkeys"),
 )
 """In the order of the reply."""
 HIDDEN: Final = frozenset(SECTIONS[SECTIONS.index("debug") :])
 """Shown only by name, as in redis-server, or because they are long."""
 DETAILED: Final = frozenset({"commandstats", "latencystats", "shards", "workers", "router"})
-NOT_DEFAULT: Final = DETAILED | {"slots"} | HIDDEN
+NOT_DEFAULT: Final = DETAILED | {"slots", "search"} | HIDDEN
 WITHOUT_STATS: Final = frozenset({"server", "replication", "modules", "cluster", "router", "slots"})
 """These need no answer from the workers and shards."""
 TITLES: Final = {"cpu": "CPU"}

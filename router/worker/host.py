@@ -26,6 +26,7 @@ from router.worker.blocking.waits import BlockedClients
 from router.worker.commands.exec import execute
 from router.worker.commands.multi_shard import run_multi_shard
 from router.worker.dispatch.dispatch import WorkerDispatcher
+from router.worker.index_builds import IndexBuilds
 from router.worker.scripts.debugging import debug, is_debugged
 from router.worker.scripts.scripts import ScriptHost
 from router.worker.transactions.context import TransactionContext
@@ -90,6 +91,7 @@ class Host(Barriers):
         self.monitors = Monitors(self.dispatcher.feed, self.dispatcher, self.schedule_flush)
         self.coordinator = self.dispatcher.coordinator
         self.coordinator.incarnation = coordinator(0, 1)  # a worker process sets its own
+        self.index_builds = IndexBuilds(loop, self.table, self._resume_query)
         self.slow_clients: dict[int, tuple[str, bytes]] = {}  # id -> address, name; oldest first
         self.shard_client = ShardClient(self, self.dispatcher)
         self.transactions = TransactionContext(self, self.shard_client, table)
@@ -117,6 +119,10 @@ class Host(Barriers):
         """One more for scripts that no shard can run alone."""
         deprecated_api = bool(self.settings.get("lua-enable-deprecated-api", True))
         return HostedScripts(self.native_table, INTERPRETER_BYTES_MAX, deprecated_api)
+
+    def _resume_query(self, session: Session) -> None:
+        self.coordinator.resume(session)
+        self.schedule_flush()
 
     def accept(self, connection: Any, peer: Any) -> tuple[int, str, str] | None:
         """A new connection: its client id and addresses, or None to refuse it."""

@@ -151,6 +151,8 @@ cdef class Context:
 
     @own_slots.setter
     def own_slots(self, bytes slots):
+        if self.search is not None:
+            self.search.follower.slots_changed(self.slots, slots)
         self.slots = slots
         self.effects.state.own_slots = NULL
         if slots is not None:
@@ -192,6 +194,8 @@ cdef class Context:
 
     def flush(self, int database, bint lazily=False):
         self.keyspace.store.changes += self.keyspace.flush(database, lazily)
+        if self.search is not None and database == 0:
+            self.search.flushed()
 
     def flushed(self, bint everything=False):
         if self.tracking is not None:

@@ -49,10 +49,12 @@ from shards.memory.heap import trim_memory, tune_allocator
 from shards.migration.moving import ALL_SLOTS, Moving
 from shards.migration.moving import OPERATIONS as MOVING
 from shards.modules import native
+from shards.modules.definitions import current_definitions, restore_definitions
 from shards.port.port import ShardPort
 from shards.process import aof_control, links, node, stats
 from shards.process.cron import Cron
 from shards.process.flush_gate import FlushGate
+from shards.process.indexing import Indexing
 from shards.process.links import ShardLinks
 from shards.process.live_config import LiveConfig
 from shards.process.loader import Loader
@@ -132,8 +134,8 @@ class ShardProcess:
             kept_slots=lambda: self.moving.kept,
             on_released=self.scheduler.serve_more,
         )
-        functions = self.scripts.functions
-        self.saving.libraries = lambda: functions.codes
+        self.indexing = Indexing(self.loop, self.runner, boot.page, boot.index)
+        self.saving.libraries = partial(current_definitions, context)
         self.flush_gate = FlushGate(
             boot,
             self.loop,
@@ -144,8 +146,8 @@ class ShardProcess:
             self.router,
         )
         self.saving.on_late = self.flush_gate.release
-        self.saving.on_libraries = partial(restore_libraries, functions.restore, b"REPLACE")
-        self.saving.restore_libraries = functions.restore
+        restore = self.saving.restore_libraries = partial(restore_definitions, context)
+        self.saving.on_libraries = partial(restore_libraries, restore, b"REPLACE")
         self.appendonly.on_libraries = self.saving.on_libraries
         self.appendonly.cut = self.saving.cut
         self.appendonly.on_durable = partial(setattr, self.executor.answers, "durable")
@@ -291,6 +293,7 @@ class ShardProcess:
         self.scripts.functions.limited = True
         self.appendonly.tell_trouble()
         self.cron.start()
+        self.indexing.start()
         self.links.await_members()
         self.router.notify({"op": "ready"})
 
@@ -341,7 +344,7 @@ class ShardProcess:
             case "survey":
                 return self.surveying.answer(slots=message["slots"])
             case "libraries":
-                return self.scripts.functions.codes
+                return current_definitions(self.runner.context)
             case "purge":
                 trim_memory()
             case operation if operation in slowlog.OPERATIONS:

@@ -81,7 +81,7 @@ class StatsReporter:
 
     def statistics(self) -> dict[str, Any]:
         """The answer to {"op": "stats"}: router.stats.ShardStats."""
-        keyspace = self.keyspace
+        keyspace, search = self.keyspace, self.runner.context.search
         self.runner.refresh_time()
         process = process_figures()
         memory = self.memory.statistics(process["rss"])
@@ -125,6 +125,8 @@ class StatsReporter:
             "tracking": self.executor.tracking.figures,
             "subscriptions": self.runner.context.channels.figures,
             **self.scripts.statistics,
+            "search_bytes": self.runner.memory_limit.search_bytes,
+            "indexes": [] if search is None else search.statistics(),
             "log": self.appendonly.figures(),
             "persistence": self.saving.figures(),
             "loading": self.loader.loading.progress() if self.loader.loading is not None else None,

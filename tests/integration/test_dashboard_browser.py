@@ -278,6 +278,17 @@ def test_the_cross_shard_tab_names_keys_as_text(page: Page, server: tuple[Shardi
     assert page.evaluate(CUT_OFF) == []
 
 
+def test_the_indexes_tab_names_indexes_as_text(page: Page, server: tuple[Shardis, int]) -> None:
+    with server[0].client() as client:
+        client.call("AUTH", PASSWORD)
+        client.call("FT.CREATE", MARKUP + ",=", "PREFIX", 1, "none:", "SCHEMA", "t", "TAG")
+        sign_in(page)
+        page.get_by_role("tab", name="Indexes").click()
+        expect(page.locator("#panel tr", has_text=MARKUP + ",=")).to_contain_text("Ready")
+        assert page.evaluate(CUT_OFF) == []
+        client.call("FT.DROPINDEX", MARKUP + ",=")
+
+
 def test_who_may_only_look_sees_no_actions(page: Page) -> None:
     sign_in(page, "viewer", "look")
     expect(page.get_by_role("heading", name="Processes")).to_be_visible()

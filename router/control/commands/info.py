@@ -34,6 +34,7 @@ from replication.report import replication_fields
 from replication.status import Status
 from router.common import listeners
 from router.common.info import WITHOUT_STATS, Fields, chosen_sections, section_text
+from router.control.commands.info_search import search_fields
 from router.control.commands.latency import command_histograms
 from router.control.stats.samples import Freshness
 from router.control.stats.stats import (
@@ -823,6 +824,7 @@ SECTIONS: Final[dict[str, Section]] = {
     "workers": workers,
     "router": router,
     "slots": slots,
+    "search": lambda figures: search_fields(figures.shards),
     "debug": debug,
     "batching": batching,
     "crosskeys": crosskeys,

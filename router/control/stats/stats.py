@@ -106,6 +106,8 @@ class ShardStats(ProcessStats, total=False):
     functions: int
     libraries: int
     library_bytes: int
+    search_bytes: int
+    indexes: list[tuple[bytes, int, int, int, float]]  # name, documents, bytes, failures, progress
     startup_memory: int  # used_memory before the first key
     allocator_allocated: int  # by malloc, to whomever
     allocator_active: int  # what malloc has from the system, and is in memory

@@ -3,6 +3,7 @@ from typing import final
 
 from persistence.commit.debts import Debts
 from sessions.core.dispatcher import Dispatcher
+from sessions.core.session import Session
 
 class EnvelopeError(Exception):
     """A message from a shard can't be right: nothing more of that link is taken."""
@@ -30,5 +31,6 @@ class Coordinator:
     def next_id(self) -> int: ...
     def next_number(self, participants: int) -> int: ...
     def give_up(self) -> None: ...  # what waits for shards that can't take part now
+    def resume(self, session: Session) -> None: ...
     def trim(self) -> int: ...  # bytes that were kept and not needed since the last call
     def check(self) -> None: ...

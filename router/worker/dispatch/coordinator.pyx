@@ -783,10 +783,23 @@ cdef bint has_keyword(const Scan *scan, const char *raw, bytes keyword) except -
     return False
 
 
+cdef int resume_waiting(Session session) except -1:
+    if not session.state & STATE_CLOSED:
+        session.state &= ~STATE_SHARD_FULL
+        session.resume()
+    return 0
+
+
 cdef int begin_fan_out(Coordinator coordinator, Session session, const CommandSpec *spec,
                        const char *raw) except -1:
-    cdef const Scan *scan = &coordinator.batches.scan
+    cdef Batches batches = coordinator.batches
+    cdef const Scan *scan = &batches.scan
     cdef size_t length = scan.spans[scan.argc - 1].offset + scan.spans[scan.argc - 1].length + 2
+    if unlikely(batches.page is not None and batches.page.index_builds()) and scan.argc > 1:
+        index = raw[scan.spans[1].offset:scan.spans[1].offset + scan.spans[1].length]
+        if batches.host.index_builds.holds(session, spec.id, index, batches.page):
+            session.state |= STATE_SHARD_FULL
+            return WAIT
     follow_up = coordinator.planner.strategies[spec.id].follow_up
     if follow_up is not None and has_keyword(scan, raw, follow_up.keyword):
         return HOLD
@@ -968,13 +981,13 @@ cdef class Coordinator:
         self.wake()
 
     cdef int wake(self) except -1:
-        cdef Session session
         while self.waiting and has_room(self, POLICY_INTERLEAVE):
-            session = self.waiting.popleft()
-            if not session.state & STATE_CLOSED:
-                session.state &= ~STATE_SHARD_FULL
-                session.resume()
+            resume_waiting(self.waiting.popleft())
         return 0
+
+    def resume(self, Session session not None):
+        """Let a client that was told to wait submit its command again."""
+        resume_waiting(session)
 
     def trim(self):
         """Free the buffers unused since the last call, and return their size. O(transactions)"""

@@ -23,6 +23,7 @@ cdef enum:
     NOTHING_IN_FLIGHT = -100
     CLIENT_STRIDE = 10125  # slots between consecutive client IDs: the golden ratio
 
+cdef uint32_t FLAG_READONLY = F.READONLY
 cdef uint8_t PLACE_FANOUT = Place.FANOUT.value
 cdef uint32_t FLAG_SCRIPT = F.NO_MANDATORY_KEYS  # EVAL, FCALL and their relatives
 
@@ -31,6 +32,11 @@ cdef inline int32_t shard_of_argument(Batches batches, const char *raw, uint32_t
     """The shard that owns a key of the scanned command."""
     cdef const Span *span = &batches.scan.spans[index]
     return batches.owner[key_slot(raw + span.offset, span.length)]
+
+
+cdef inline bint may_await_index(WorkerState worker, const CommandSpec *spec) except -1:
+    """Whether the coordinator must see a fan-out even for a single shard, to hold it back."""
+    return spec.flags & FLAG_READONLY and worker.page is not None and worker.page.index_builds()
 
 
 cdef int32_t route(WorkerState worker, Session session, const CommandSpec *spec, const char *raw,
@@ -58,7 +64,7 @@ cdef int32_t route(WorkerState worker, Session session, const CommandSpec *spec,
         first = indexes[0]
     elif session.pinned >= 0:
         return session.pinned
-    elif worker.shard_count > 1 and spec.place == PLACE_FANOUT:
+    elif spec.place == PLACE_FANOUT and (worker.shard_count > 1 or may_await_index(worker, spec)):
         return SEVERAL_SHARDS
     elif worker.shard_count > 1 and spec.route_at:
         session.publisher = ANY_PUBLISHER

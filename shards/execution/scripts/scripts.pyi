@@ -18,6 +18,7 @@ class ShardScripts:
     accounts: Accounts | None  # of the users for whom they run
     @property
     def functions(self) -> Any: ...  # lua.functions.Functions
+    def deferred(self, kind: type) -> Any: ...  # None if nothing can be rolled back
     def functions_to_change(self) -> Any: ...  # the same, saved for a rollback
     def __init__(self, runner: Runner, bytes_max: int) -> None: ...
     # The raw reply of a command for the router, by arguments, database, RESP version, client's id.

@@ -512,6 +512,12 @@ cdef class ShardScripts(Caller):
             "library_bytes": sum([len(library.code) for library in libraries]),
         }
 
+    def deferred(self, type kind):
+        """The undo log's instance of a class (see undo.pxd); None if nothing can be rolled back."""
+        if is_tentative(self.runner.shard.store):
+            return deferred_for(self.runner.shard.store, kind)
+        return None
+
     def functions_to_change(self):
         """The libraries, saved first if the running transaction may be rolled back."""
         if is_tentative(self.runner.shard.store):

@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
 from protocol.glob import match
+from protocol.modules import QUERIES
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -15,7 +16,6 @@ if TYPE_CHECKING:
 
 READ: Final = 1  # as in protocol/table.pxd
 WRITE: Final = 2
-QUERIES: Final = ("FT.SEARCH", "FT.AGGREGATE")
 PREFIX_PATTERN: Final = re.compile(rb"([^*?\[\\]*)\*")
 
 

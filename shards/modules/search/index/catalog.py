@@ -26,6 +26,8 @@ if TYPE_CHECKING:
 
 INDEXES_MAX: Final = 4096
 ALIASES_MAX: Final = 4096
+BACKLOG_MAX: Final = 1000
+"""With more vectors left to insert into graphs, an index counts as being built."""
 EXISTS: Final = b"Index already exists"
 ALIAS_EXISTS: Final = b"Alias already exists"
 
@@ -51,6 +53,7 @@ class Catalog:
 
     def create(self, definition: Definition) -> None:
         index = self._new_index(definition)
+        self._save_for_rollback()
         self.indexes[definition.name] = index
         self._follow([index])
 
@@ -62,10 +65,12 @@ class Catalog:
         return Index(definition)
 
     def alter(self, index: Index, definition: Definition) -> None:
+        self._save_for_rollback()
         index.extend(definition)
         self._follow([index])
 
     def drop(self, index: Index) -> None:
+        self._save_for_rollback()
         name = index.definition.name
         del self.indexes[name]
         self.aliases = {alias: to for alias, to in self.aliases.items() if to != name}
@@ -79,10 +84,12 @@ class Catalog:
             raise CommandError(ALIAS_EXISTS)
         if alias not in self.aliases and len(self.aliases) >= ALIASES_MAX:
             raise CommandError(b"ERR A server can have at most %d aliases" % ALIASES_MAX)
+        self._save_for_rollback()
         self.aliases[alias] = index.definition.name
         self.on_work()
 
     def delete_alias(self, alias: bytes) -> None:
+        self._save_for_rollback()
         del self.aliases[alias]
 
     def flushed(self) -> None:
@@ -91,6 +98,7 @@ class Catalog:
         A shard's own port flushes only that shard, so they stay, also when the AOF is replayed.
         """
         if not is_at_shard_port(self._ctx):
+            self._save_for_rollback()
             self.restore([])
             return
         with self._ctx.effects.only(TO_AOF):
@@ -130,6 +138,12 @@ class Catalog:
                 log_skipped(command, error)
         self._follow(created)
 
+    def _save_for_rollback(self) -> None:
+        scripts = self._ctx.scripts
+        saved = None if scripts is None else scripts.deferred(SavedCatalog)
+        if saved is not None and saved.catalog is None:
+            saved.catalog, saved.commands = self, self.commands()
+
     def _follow(self, to_build: list[Index]) -> None:
         self.follower.follow(self.indexes.values(), to_build)
         self._sizes = {index: self._sizes.get(index, 0) for index in self.indexes.values()}
@@ -156,6 +170,19 @@ class Catalog:
             self._sizes[index] = size
         self._ctx.runner.memory_limit.search_bytes = self._bytes + self.follower.memory()
 
+    def progress(self, index: Index) -> float:
+        """Of its build, from 0 to 1. Vectors that await their graph are found, but more slowly."""
+        backlog: int = sum(getattr(field, "backlog", 0) for field in index.fields.values())
+        in_graphs = 1 if backlog <= BACKLOG_MAX else max(0, 1 - backlog / max(len(index.ids), 1))
+        return min(self.follower.progress(index), in_graphs)
+
+    def statistics(self) -> list[tuple[bytes, int, int, int, float]]:
+        """For INFO: the name, documents, bytes, failures and progress of each index."""
+        return [
+            (name, len(index.ids), self._sizes[index], index.failures, self.progress(index))
+            for name, index in self.indexes.items()
+        ]
+
     def build_mask(self) -> int:
         """The `index_bit` of each name and alias of the indexes that are being built."""
         names = {index.definition.name for index in self.follower.building()}
@@ -163,6 +190,21 @@ class Catalog:
             return 0
         names.update([alias for alias, name in self.aliases.items() if name in names])
         return sum({index_bit(name) for name in names})
+
+
+class SavedCatalog:
+    """The definitions before a transaction that may be rolled back changed them."""
+
+    def __init__(self) -> None:
+        self.catalog: Catalog | None = None
+        self.commands: list[list[bytes]] = []
+
+    def commit(self) -> None:
+        """Keep the changes."""
+
+    def rollback(self) -> None:
+        assert self.catalog is not None
+        self.catalog.restore(self.commands)
 
 
 def catalog_of(ctx: Context) -> Catalog:

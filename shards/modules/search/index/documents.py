@@ -4,13 +4,19 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from shards.modules.search.index.keys import hash_items, hash_values
+from shards.modules.json.document import Document, find_document
+from shards.modules.json.path import compile_path
+from shards.modules.search.index.keys import hash_items, hash_values, next_expiry
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
     from shards.keyspace.keyspace import Keyspace
     from shards.modules.search.schema.definition import Definition
+
+
+def find_json(keyspace: Keyspace, key: bytes) -> Document | None:
+    return None if next_expiry(keyspace, key) is None else find_document(keyspace, 0, key)
 
 
 def read_values(
@@ -22,19 +28,22 @@ def read_values(
     """
     if not definition.on_json:
         return hash_values(keyspace, key, identifiers)
-    return None
+    if (document := find_json(keyspace, key)) is None:
+        return None
+    return {path: document.values(compile_path(path)) for path in identifiers}
 
 
 def read_texts(keyspace: Keyspace, key: bytes, path: bytes) -> list[bytes]:
     """The matches of a JSON path, each as JSON text. Raises CommandError."""
-    return []
+    document = find_json(keyspace, key)
+    return [] if document is None else document.texts(compile_path(path))
 
 
 def read_whole(keyspace: Keyspace, definition: Definition, key: bytes) -> dict[bytes, bytes]:
     """All fields of a hash, or the text of a JSON value under `$`."""
     if not definition.on_json:
         return hash_items(keyspace, key)
-    return {}
+    return dict(zip([b"$"], read_texts(keyspace, key, b"$"), strict=False))
 
 
 def read_indexed(

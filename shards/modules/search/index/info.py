@@ -19,13 +19,10 @@ from shards.modules.search.schema.parser import (
 
 if TYPE_CHECKING:
     from shards.lane.context import Context
-    from shards.modules.search.index.index import Index
 
 UNKNOWN_INDEX: Final = b"Unknown index name"
 BUILD_SECONDS: Final = 0.002
 """FT.INFO helps a build for so long, which completes a small one."""
-BACKLOG_MAX: Final = 1000
-"""With more vectors left to insert into graphs, an index counts as being built."""
 MEGABYTE: Final = 1 << 20
 NOT_AVAILABLE: Final = b"N/A"
 
@@ -33,8 +30,7 @@ NOT_AVAILABLE: Final = b"N/A"
 def describe(ctx: Context, name: bytes, resp: int) -> bytes:
     """This shard's part, for `merge`. Raises CommandError."""
     index = find_index(ctx, name, UNKNOWN_INDEX)
-    follower = ctx.search.follower
-    follower.catch_up(index, BUILD_SECONDS)
+    ctx.search.follower.catch_up(index, BUILD_SECONDS)
     counts = Counter(
         documents=len(index.ids),
         ids=len(index.keys),
@@ -52,17 +48,16 @@ def describe(ctx: Context, name: bytes, resp: int) -> bytes:
             "resp": resp,
             "definition": create_command(index.definition),
             "counts": dict(counts),
+            "terms": sum(
+                len(index.fields[field.name].by_number)
+                for field in index.definition.fields
+                if field.type == "TEXT"
+            ),
             "uses": index.uses,
-            "progress": min(follower.progress(index), graph_progress(index)),
+            "progress": ctx.search.progress(index),
             "failure": failure,
         }
     )
-
-
-def graph_progress(index: Index) -> float:
-    """Vectors that are not yet in their graph are found too, but more slowly."""
-    backlog: int = sum(getattr(field, "backlog", 0) for field in index.fields.values())
-    return 1 if backlog <= BACKLOG_MAX else max(0, 1 - backlog / max(len(index.ids), 1))
 
 
 def merge(descriptions: list[bytes]) -> bytes:
@@ -84,7 +79,7 @@ def merge(descriptions: list[bytes]) -> bytes:
         "attributes": [describe_field(field, reply.resp) for field in definition.fields],
         "num_docs": counts["documents"],
         "max_doc_id": counts["ids"],
-        "num_terms": counts["terms"],
+        "num_terms": max(part["terms"] for part in parts),
         "num_records": counts["records"],
         "inverted_sz_mb": inverted / MEGABYTE,
         "vector_index_sz_mb": counts["VECTOR"] / MEGABYTE,

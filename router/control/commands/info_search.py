@@ -1,0 +1,37 @@
+"""INFO search: the size and build progress of each search index."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterable
+from urllib.parse import quote
+
+from router.common.info import Fields
+from router.control.stats.stats import ShardStats
+
+
+def search_fields(shards: Iterable[ShardStats]) -> Fields:
+    """Names are percent-encoded, since they may contain INFO's separators."""
+    parts = defaultdict(list)
+    memory = 0
+    for shard in shards:
+        memory += shard.get("search_bytes", 0)
+        for name, *figures in shard.get("indexes", ()):
+            parts[name].append(figures)
+    lines: Fields = []
+    building = 0
+    for number, name in enumerate(sorted(parts)):
+        documents, size, failures, done = map(sum, zip(*parts[name], strict=True))
+        progress = done / len(parts[name])
+        building += progress < 1
+        line = (
+            f"name={quote(name, safe=':')},docs={documents},memory={size},failures={failures},"
+            f"percent_indexed={int(progress * 100)}"
+        )
+        lines.append((f"search_index_{number}", line))
+    return [
+        ("search_number_of_indexes", len(parts)),
+        ("search_indexes_building", building),
+        ("search_used_memory_indexes", memory),
+        *lines,
+    ]

@@ -1,0 +1,173 @@
+"""A shard's indexes against a brute-force reading of its keys, whatever changes them."""
+
+import json
+from random import Random
+
+import pytest
+
+from protocol.errors import CommandError
+from shards.execution.undo.undo import Undo
+from shards.modules.search.index import follower, scan
+from shards.modules.search.index.access import open_index
+from shards.modules.search.schema.parser import create_command, parse_create
+from tests.support.resp_client import parse
+from tests.support.rollbacks import OWNED, new_shard, run_script
+from tests.support.slots import slot
+
+KEYS = [b"%b%d" % (prefix, n) for prefix in (b"a:", b"a:b:", b"c:") for n in range(8)]
+DEFINITIONS = {
+    b"wide": "PREFIX 2 a: c: SCHEMA n NUMERIC SORTABLE",
+    b"narrow": "PREFIX 1 a:b: SCHEMA n NUMERIC SORTABLE",
+    b"json": "ON JSON SCHEMA $.n AS n NUMERIC SORTABLE",
+}
+PREFIXES = {b"wide": (b"a:", b"c:"), b"narrow": (b"a:b:",), b"json": (b"",)}
+
+
+def creation(name):
+    return ["FT.CREATE", name, *DEFINITIONS[name].split()]
+
+
+def random_write(rng, keys):
+    key, other = rng.choice(keys), rng.choice(keys)
+    number, ttl = rng.randrange(5), rng.randrange(1, 40)
+    return rng.choice(
+        [
+            *[["HSET", key, "n", number, "t", number]] * 4,
+            *[["JSON.SET", key, "$", json.dumps({"n": rng.choice([number, None, "bad"])})]] * 2,
+            ["JSON.NUMINCRBY", key, "$.n", 1],
+            ["HSET", key, "n", "bad"],
+            ["HINCRBY", key, "n", 1],
+            ["HDEL", key, rng.choice("nt")],
+            ["HPEXPIRE", key, ttl, "FIELDS", 1, rng.choice("nt")],
+            ["HPERSIST", key, "FIELDS", 1, "n"],
+            ["PEXPIRE", key, ttl],
+            ["PERSIST", key],
+            ["DEL", key],
+            ["DEL", key],
+            ["SET", key, 1],
+            ["RENAME", key, other],
+            ["COPY", key, other, "REPLACE"],
+            ["COPY", key, other, "DB", 1, "REPLACE"],
+            ["MOVE", key, 1],
+            ["SUNIONSTORE", key, other],
+        ]
+    )
+
+
+def expected(shard, name, keys):
+    """Each document's n, read with ordinary commands."""
+    found = {}
+    for key in keys:
+        if not key.startswith(PREFIXES[name]):
+            continue
+        kind = shard.call("TYPE", key)
+        if name == b"json" and kind == b"+ReJSON-RL\r\n":
+            found[key] = json.loads(parse(shard.call("JSON.GET", key)).value)["n"]
+        elif name != b"json" and kind == b"+hash\r\n" and shard.call("HLEN", key) != b":0\r\n":
+            found[key] = parse(shard.call("HGET", key, "n")).value
+    return {
+        key: None if value is None else float(value)
+        for key, value in found.items()
+        if value not in ("bad", b"bad")
+    }
+
+
+def indexed(shard, name):
+    shard.executor.runner.refresh_time()
+    index = open_index(shard.context, name).index
+    index.check()
+    return {key: index.fields[b"n"].sort_value(doc_id) for key, doc_id in index.ids.items()}
+
+
+def roll_back_everything(shard, rng, keys, name):
+    """Undo a transaction that has changed definitions, and whose writes were indexed."""
+    before = shard.context.search.commands()
+    undo = Undo(shard.keyspace)
+    undo.begin()
+    for _ in range(3):
+        shard.call(*random_write(rng, keys))
+    indexed(shard, name)
+    changes = [["FLUSHALL"], ["FT.DROPINDEX", name, "DD"], ["FT.ALIASADD", "x", name]]
+    shard.call(*rng.choice([*changes, ["DBSIZE"], ["SWAPDB", 0, 1]]))
+    shard.context.search.run_slice(0)
+    undo.put_back()
+    assert shard.context.search.commands() == before
+
+
+def move_slot(shard, rng, key, keys):
+    """As in a migration, a key that is away changes without effects."""
+    if key not in keys:
+        keys.append(key)
+        if rng.random() < 0.5:
+            shard.keyspace.delete(0, key)
+    elif len(keys) > 1:
+        keys.remove(key)
+    away = {slot(key) for key in KEYS if key not in keys}
+    owned = bytearray(OWNED)
+    for number in away:
+        owned[number] = 0
+    shard.executor.runner.set_slots(bytes(owned))
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_indexes_match_the_keys(seed, monkeypatch):
+    rng, shard, keys = Random(seed), new_shard(), list(KEYS)
+    clock = iter(range(1 << 60))
+    monkeypatch.setattr(follower, "monotonic", lambda: next(clock))  # a slice is a few steps
+    monkeypatch.setattr(scan, "PAGE_KEYS", 2)
+    shard.keyspace.replica = seed == 3  # expired keys stay
+    for name in DEFINITIONS:
+        assert shard.call(*creation(name)) == b"+OK\r\n"
+    for _ in range(1200):
+        chance, name = rng.random(), rng.choice([*DEFINITIONS])
+        if chance < 0.5:
+            shard.call(*random_write(rng, keys))
+        elif chance < 0.6:
+            writes = [random_write(rng, keys) for _ in range(4)]
+            local = [one for one in writes if "DB" not in one and one[0] != "MOVE"]
+            run_script(shard, local, commit=False)
+        elif chance < 0.7:
+            shard.now_ms += rng.randrange(10)
+        elif chance < 0.82:
+            shard.executor.runner.refresh_time()
+            shard.context.search.follower.run_slice(rng.randrange(6))
+        elif chance < 0.86:
+            move_slot(shard, rng, rng.choice(KEYS), keys)
+        elif chance < 0.87:
+            shard.call("SWAPDB", 0, 1)
+        elif chance < 0.88:
+            assert shard.call("FT.DROPINDEX", name) == shard.call(*creation(name)) == b"+OK\r\n"
+        elif chance < 0.90:
+            roll_back_everything(shard, rng, keys, name)
+        elif chance < 0.91:
+            shard.call("FT.ALTER", name, "SCHEMA", "ADD", "$.t" if name == b"json" else "t", "TAG")
+        else:
+            assert indexed(shard, name) == expected(shard, name, keys)
+    shard.keyspace.check()
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_the_parser_refuses_or_round_trips_any_arguments(seed):
+    rng, accepted, errors = Random(seed), 0, []
+    options = b"ON JSON|ON HASH|PREFIX 1 a|PREFIX 0|STOPWORDS 0|STOPWORDS 1 x|SCORE 0.1|"
+    options += b"NOHL|LANGUAGE german|SCORE_FIELD $.s|FILTER|7"
+    fields = b"TEXT|TEXT WEIGHT 0.3 NOSTEM|TAG|TAG SEPARATOR ; CASESENSITIVE|"
+    fields += b"NUMERIC SORTABLE UNF|GEO INDEXMISSING|"
+    fields += b"VECTOR HNSW 6 TYPE FLOAT32 DIM 2 DISTANCE_METRIC IP"
+    for _ in range(500):
+        words = b" ".join(rng.choices(options.split(b"|"), k=rng.randrange(4))).split()
+        words.append(b"SCHEMA")
+        for number in range(rng.randrange(1, 4)):
+            words += [b"$.f%d" % number, *rng.choice(fields.split(b"|")).split()]
+        for _ in range(rng.randrange(3)):
+            at = rng.randrange(len(words))
+            words[at : at + 1] = rng.choice([[], [b""], [b"\xff\r\n"], [rng.choice(words)]])
+        try:
+            definition = parse_create([b"FT.CREATE", b"index", *words])
+        except CommandError as error:
+            errors.append(error.message)
+        else:
+            accepted += 1
+            assert parse_create(create_command(definition)) == definition
+    assert accepted > 100
+    assert b"\n" not in b"".join(errors)
