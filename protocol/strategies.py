@@ -158,6 +158,21 @@ class FollowUp:
 
 
 @dataclass(frozen=True, slots=True)
+class Survey:
+    """A first round that lets the shards of a FanOut return less. It must not change the reply.
+
+    Both rounds run under one lock. A MULTI block that needs no such lock skips the survey.
+    """
+
+    when: Predicate
+    """Whether it is worth its cost."""
+    command: str
+    """An internal command that the shards run first, with the same arguments."""
+    partial: str
+    """Replaces the FanOut's own. It has one more argument: all the survey's raw replies."""
+
+
+@dataclass(frozen=True, slots=True)
 class FanOut:
     """Has no keys, and runs on every shard at one position in the global order (DBSIZE).
 
@@ -176,6 +191,7 @@ class FanOut:
     cursor_at: int = 0
     """An argument that is a SCAN cursor. Only the shards that it reaches are asked for a page."""
     follow_up: FollowUp | None = None
+    survey: Survey | None = None
 
 
 @dataclass(frozen=True, slots=True)

@@ -48,7 +48,6 @@ def client(request, server_pool):
             fields = [str(word) for pair in pairs for word in pair]
             client.call("HSET", key, *fields, "v", struct.pack("2f", 0, number * 2))
         yield client
-        client.call("FT.DROPINDEX", "shop")
 
 
 def search(client, query, options="", *more):
@@ -220,6 +219,44 @@ def test_a_search_in_a_transaction_or_a_script_sees_its_writes(client):
     assert plain(parse(client.call("EVAL", script, 1, "p:2", *query))) == [1, "p:3"]
 
 
+def test_a_long_union_ranks_alike_with_and_without_a_survey(client):
+    client.pipeline(
+        [("HSET", f"p:x{n}", "about", "red " * (n % 7) + "hat " * n) for n in range(40)]
+    )
+    query = ("FT.SEARCH", "shop", "red|hat|rain|shoe", "NOCONTENT", "WITHSCORES", "LIMIT", 1, 5)
+    surveyed = client.call(*query)
+    assert len(parse(surveyed).value) == 11
+    assert client.pipeline([("MULTI",), query, ("EXEC",)])[-1] == b"*1\r\n" + surveyed
+    assert client.call("EVAL", "return redis.call(unpack(ARGV))", 0, *query) == surveyed
+    assert client.call("FT.SEARCH", "nope", *query[2:]) == b"-No such index nope\r\n"
+
+
+def test_a_surveyed_query_skips_the_keys_that_the_user_may_not_read(client):
+    client.call("ACL", "SETUSER", "reader", "on", "nopass", "+@all", "~p:[13]")
+    client.call("AUTH", "reader", "any")
+    found = numbers(client, "red|hat|rain|shoe")
+    client.pipeline([("RESET",), ("ACL", "DELUSER", "reader")])
+    assert sorted(found) == ["1", "3"]
+
+
+def test_json_values_are_returned_by_path_and_dialect(client):
+    schema = "$.tags[*] AS tag TAG $.lines AS line TEXT $..n AS n NUMERIC $.ok AS ok TAG"
+    client.call("FT.CREATE", "docs", "ON", "JSON", "SCHEMA", *schema.split())
+    text = '{"tags":["a,b","c\\"d"],"lines":["one two","three"],"n":1,"o":{"n":9.5},"ok":true}'
+    client.call("JSON.SET", "j", "$", text)
+
+    def run(query, options=""):
+        return plain(parse(client.call("FT.SEARCH", "docs", query, *options.split())))
+
+    assert run("@tag:{a\\,b} @n:[9 10] @ok:{true} two three") == [1, "j", ["$", text]]
+    assert run('"two three"') == run("@n:[2 9]") == [0]
+    assert run("*", "RETURN 8 tag $.tags[1] AS last $.o ok $.absent absent")[2] == [
+        *("tag", "a,b", "last", 'c"d', "$.o", '{"n":9.5}', "ok", "true")
+    ]
+    assert run("*", "RETURN 1 n DIALECT 3")[2] == ["n", "[1,9.5]"]
+    assert run("*", "DIALECT 3")[2] == ["$", f"[{text}]"]
+
+
 def test_bad_input_gets_an_error_that_names_it(client):
     for query, options, expected in [
         ("(a", "", "Syntax error at offset 2 near the end: expected ')'"),
@@ -247,6 +284,8 @@ def test_bad_input_gets_an_error_that_names_it(client):
         ("(" * 65 + "x", "", "limit of 64 levels"),
         ("x " * 1025, "", "limit of 1024 full-text terms"),
         ("@tags:{" + "x|" * 32768, "", "limit of 32768 terms"),
+        ("((x)=>{$weight: 1e6} y)=>{$weight: 1e6}", "", "for the weight of a term"),
+        ("$x " * 17, "DIALECT 2 PARAMS 2 x " + "x" * 2**20, "bytes of substituted parameters"),
         ("x" * 513 + "*", "", "limit of 512 bytes in a pattern"),
         (" " * (2**20 + 1), "", "limit of 1048576 bytes"),
         ("|".join(["@price:[0 1]"] * 3000), "TIMEOUT 1", "Timeout limit was reached"),

@@ -91,6 +91,12 @@ async def fan_out(shards: Shards, command: Command, args: list[bytes]) -> bytes:
     strategy = command.cross
     assert isinstance(strategy, FanOut)
     request = [strategy.partial.encode(), *args[1:]] if strategy.partial else args
+    if (survey := strategy.survey) is not None and survey.when(args):
+        request = [survey.command.encode(), *args[1:]]
+        replies = await shards.execute(command, [(one, request) for one in range(shards.count)])
+        if error := next((reply for reply in replies if reply.startswith(b"-")), None):
+            return error
+        request = [survey.partial.encode(), *args[1:], b"".join(replies)]
     steps = [(shard, request) for shard in range(shards.count)]
     if strategy.slot_at:  # any shard can reject an invalid slot
         slot = (parse_int64(args[strategy.slot_at]) or 0) % SLOTS

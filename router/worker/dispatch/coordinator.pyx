@@ -34,7 +34,7 @@ from router.worker.dispatch.keyless cimport (
     BY_KEY, LOCAL, Item, Plan, Planner, Slice, item_count_of, items_of,
 )
 from sessions.buffers.output cimport output_bytes, output_free, output_pop_block, output_seal
-from sessions.buffers.queue cimport add_command
+from sessions.buffers.queue cimport add_command, split_command
 from sessions.buffers.ring cimport ring_at, ring_is_empty
 from sessions.core.session cimport HOLD, STATE_CLOSED, STATE_SHARD_FULL, TAKEN, WAIT
 from sessions.push.observers cimport OBSERVES_EVENTS, is_observed
@@ -800,8 +800,10 @@ cdef int begin_fan_out(Coordinator coordinator, Session session, const CommandSp
         if batches.host.index_builds.holds(session, spec.id, index, batches.page):
             session.state |= STATE_SHARD_FULL
             return WAIT
-    follow_up = coordinator.planner.strategies[spec.id].follow_up
-    if follow_up is not None and has_keyword(scan, raw, follow_up.keyword):
+    strategy = coordinator.planner.strategies[spec.id]
+    if strategy.follow_up is not None and has_keyword(scan, raw, strategy.follow_up.keyword):
+        return HOLD
+    if strategy.survey is not None and strategy.survey.when(split_command(raw)):
         return HOLD
     cdef Transaction transaction = admit(coordinator, session, POLICY_FAN_OUT, False)
     if transaction is None:

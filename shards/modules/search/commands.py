@@ -1,46 +1,82 @@
-"""FT.SEARCH."""
+"""FT.SEARCH, and the internal commands that run its parts on the shards."""
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+import msgpack
+
 from protocol.commands import F, Place, command
-from protocol.strategies import FanOut, Request
+from protocol.replies import replies as split_replies
+from protocol.strategies import FanOut, Request, Survey
 from shards.modules.search.index.access import open_index
 
 if TYPE_CHECKING:
     from protocol.reply import Reply
     from shards.lane.context import Context
+    from shards.modules.search.query.search import Search
+
+PARTIAL = F.READONLY | F.INTERNAL
 
 
 def merge_search(args: list[bytes], replies: list[bytes]) -> bytes:
     """Rank the shards' candidates, and format the requested page."""
-    from shards.modules.search.query.merge import merge_replies
+    from shards.modules.search.query.merge import merge, payloads
 
-    return merge_replies(replies)
+    return merge(payloads(replies))
 
 
-def shard_part(ctx: Context, args: list[bytes], resp: int) -> bytes:
-    """This shard's total and candidates."""
+def needs_survey(args: list[bytes]) -> bool:
+    """Whether to collect the statistics first."""
+    from shards.modules.search.query import survey
+
+    return survey.needs_survey(args)
+
+
+def start(ctx: Context, args: list[bytes], resp: int) -> Search:
+    """Find this shard's matches."""
     from shards.modules.search.query.search import Search
 
-    return Search(open_index(ctx, args[1]), args, resp).part()
+    return Search(open_index(ctx, args[1]), args, resp)
 
 
 @command(
     "FT.SEARCH",
     arity=-3,
     flags=F.READONLY,
-    cross=FanOut(merge_search, Request.DEFAULT, partial="SHARDIS.FT.SEARCH"),
+    cross=FanOut(
+        merge_search,
+        Request.DEFAULT,
+        partial="SHARDIS.FT.SEARCH",
+        survey=Survey(needs_survey, "SHARDIS.FT.SURVEY", "SHARDIS.FT.RANK"),
+    ),
 )
 def search(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Return the documents that match a query. O(M) for M matches of the most selective clause."""
     from shards.modules.search.query.merge import merge
 
-    reply.raw(merge([shard_part(ctx, args, reply.resp)]))
+    started = start(ctx, args, reply.resp)
+    reply.raw(merge([started.part([started.found.statistics()])]))  # this is the only shard
 
 
-@command("SHARDIS.FT.SEARCH", arity=-3, flags=F.READONLY | F.INTERNAL, place=Place.FANOUT)
+@command("SHARDIS.FT.SEARCH", arity=-3, flags=PARTIAL, place=Place.FANOUT)
 def search_part(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Return this shard's part of an FT.SEARCH: see query/merge."""
-    reply.bulk(shard_part(ctx, args, reply.resp))
+    reply.bulk(start(ctx, args, reply.resp).part())
+
+
+@command("SHARDIS.FT.SURVEY", arity=-3, flags=PARTIAL, place=Place.FANOUT)
+def survey_part(ctx: Context, args: list[bytes], reply: Reply) -> None:
+    """Return this shard's statistics for the terms of an FT.SEARCH."""
+    from shards.modules.search.query.search import survey
+
+    reply.bulk(msgpack.packb(survey(open_index(ctx, args[1]), args)))
+
+
+@command("SHARDIS.FT.RANK", arity=-4, flags=PARTIAL, place=Place.FANOUT)
+def ranked_part(ctx: Context, args: list[bytes], reply: Reply) -> None:
+    """Return this shard's part of an FT.SEARCH, given every shard's reply to SHARDIS.FT.SURVEY."""
+    from shards.modules.search.query.merge import payloads
+
+    known = [msgpack.unpackb(packed) for packed in payloads(split_replies(args[-1]))]
+    reply.bulk(start(ctx, args[:-1], reply.resp).part(known))

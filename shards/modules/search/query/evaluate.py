@@ -52,6 +52,10 @@ class Match:
         for child in self.children:
             yield from child.terms()
 
+    def for_scoring(self) -> Match:
+        """Without its ids if it has no terms, so that a query's filters do not pile up bitmaps."""
+        return self if any(self.terms()) else Match(self.node, BitMap())
+
     def all_words(self) -> Words:
         """What any of the terms matches."""
         merged: Words = {}
@@ -130,9 +134,7 @@ class Evaluator:
             case nodes.Intersection():
                 return self._intersection(node, among)
             case nodes.Union():
-                children = [found for one in node.children if (found := self.evaluate(one, among))]
-                ids = BitMap().union(BitMap(), *(child.ids for child in children))
-                return Match(node, ids, children) if children else None
+                return self._union(node, among)
             case nodes.Negation():
                 child = self.evaluate(node.child, among)
                 return child and Match(node, among - child.ids)
@@ -211,11 +213,19 @@ class Evaluator:
                 return total * 2
         return total
 
+    def _union(self, node: nodes.Union, among: BitMap) -> Match | None:
+        ids, children = BitMap(), []
+        for child in node.children:
+            if (found := self.evaluate(child, among)) is not None:
+                ids |= found.ids
+                children.append(found.for_scoring())
+        return Match(node, ids, children) if children else None
+
     def _intersection(self, node: nodes.Intersection, among: BitMap) -> Match | None:
         matches = {}
         for at in sorted(range(len(node.children)), key=lambda i: self._estimate(node.children[i])):
             if (found := self.evaluate(node.children[at], among)) is not None:
-                matches[at], among = found, found.ids
+                matches[at], among = found.for_scoring(), found.ids
         children = [matches[at] for at in sorted(matches)]
         slop = self.options.slop if node.slop is None else node.slop
         in_order = self.options.in_order if node.in_order is None else node.in_order

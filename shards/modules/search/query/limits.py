@@ -8,6 +8,8 @@ from time import monotonic
 from protocol.errors import CommandError
 
 QUERY_BYTES_MAX = 1 << 20
+SUBSTITUTED_BYTES_MAX = 16 << 20
+"""Of the parameters' values, counted each time that the query uses one."""
 QUERY_DEPTH_MAX = 64
 QUERY_TERMS_MAX = 32_768
 """Clauses, words and tags together."""
@@ -16,7 +18,6 @@ TEXT_TERMS_MAX = 1024
 PATTERN_BYTES_MAX = 512
 EXPANSIONS_MAX = 100_000
 """Words or tags that one pattern matches in one field of one shard."""
-WEIGHT_MAX = 1e6
 RESULTS_MAX = 1_000_000
 """Of LIMIT's offset plus count, and of KNN's count."""
 RETURNED_FIELDS_MAX = 4096

@@ -46,9 +46,9 @@ def pack(page: Page, total: int, statistics: Any, rows: list[Row]) -> bytes:
     return packed
 
 
-def merge_replies(replies: list[bytes]) -> bytes:
-    """The reply, from the shards' parts as bulk strings."""
-    return merge([memoryview(reply)[reply.index(b"\n") + 1 : -2] for reply in replies])
+def payloads(replies: list[bytes]) -> list[memoryview]:
+    """The contents of bulk strings."""
+    return [memoryview(reply)[reply.index(b"\n") + 1 : -2] for reply in replies]
 
 
 def merge(packed: list[Any]) -> bytes:

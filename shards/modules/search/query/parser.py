@@ -8,17 +8,16 @@ from __future__ import annotations
 
 import re
 
+from shards.modules.search.fields.words import WORD, unescape
 from shards.modules.search.query import limits, nodes, predicates
 from shards.modules.search.query.limits import exceeded
 from shards.modules.search.query.scanner import (
     QUOTED,
-    WORD,
     WORD_SOURCE,
     Scanner,
     escaped,
     pattern,
     shown,
-    unescape,
 )
 
 Fields = tuple[bytes, ...] | None
@@ -207,7 +206,7 @@ class Parser(Scanner):
     def phrase(self, text: bytes, fields: Fields) -> nodes.Node:
         """The text between quotes."""
         if self.dialect > 1 and text.startswith(b"$") and text[1:] in self.params:
-            return self.term(self.params[text[1:]], fields, verbatim=True)
+            return self.term(self.lookup(text[1:]), fields, verbatim=True)
         if not text:
             self.needs_dialect_2("an empty value")
             return self.term(b"", fields, verbatim=True)

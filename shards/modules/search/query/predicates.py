@@ -7,8 +7,9 @@ import re
 from collections.abc import Iterator
 
 from protocol.errors import CommandError
+from shards.modules.search.fields.words import unescape
 from shards.modules.search.query import nodes
-from shards.modules.search.query.limits import RESULTS_MAX, WEIGHT_MAX, exceeded
+from shards.modules.search.query.limits import RESULTS_MAX, exceeded
 from shards.modules.search.query.scanner import (
     QUOTED,
     WORD_SOURCE,
@@ -18,8 +19,8 @@ from shards.modules.search.query.scanner import (
     pattern,
     shown,
     to_number,
-    unescape,
 )
+from shards.modules.search.schema.parser import WEIGHT_MAX
 
 TAG_END = rb"(?=\s*+[|}])"
 QUOTED_TAG = re.compile(rb"(w|\*?)(%b)(\*?)%b" % (QUOTED.pattern, TAG_END), re.DOTALL)
@@ -86,7 +87,7 @@ def bracketed(scanner: Scanner, field: bytes) -> nodes.Node:
         return nodes.Range(field, low, low)
     scanner.take(b",")
     high_is_open, high = scanner.take(b"("), scanner.number()
-    if scanner.skip() in b"]" or low_is_open or high_is_open:
+    if scanner.skip() in (b"]", b"") or low_is_open or high_is_open:
         return nodes.Range(
             field,
             inclusive(low, math.inf) if low_is_open else low,

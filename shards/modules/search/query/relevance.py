@@ -18,8 +18,10 @@ from pyroaring import BitMap
 from shards.modules.search.fields.columns import Floats, Ids, to_array, to_bitmap
 from shards.modules.search.fields.vocabulary import documents
 from shards.modules.search.query import nodes
+from shards.modules.search.query.limits import exceeded
 from shards.modules.search.query.positions import spread
 from shards.modules.search.query.scoring import Features, Scorer, Statistics
+from shards.modules.search.schema.parser import WEIGHT_MAX
 
 if TYPE_CHECKING:
     from shards.modules.search.query.evaluate import Evaluator, Match
@@ -60,6 +62,8 @@ def scored_terms(match: Match, weight: float, ids: BitMap) -> Iterator[ScoredTer
     """The terms below a clause, with the product of the weights on the way."""
     if not (weight := weight * match.node.weight):
         return
+    if weight > WEIGHT_MAX:
+        raise exceeded("for the weight of a term", WEIGHT_MAX)
     if isinstance(match.node, nodes.Term):
         yield ScoredTerm(match, weight, ids & match.ids)
     elif match.children:
@@ -87,6 +91,7 @@ class Relevance:
         self.root = root
         self.terms = [] if self.scorer == "DOCSCORE" else list(scored_terms(root, 1.0, root.ids))
         self.needs_statistics = bool(self.terms) and self.scorer != "DISMAX"
+        self.is_uniform = not self.terms and not self.index.scores
 
     def statistics(self, leaders: list[Features]) -> Statistics:
         """This shard's share. A term's document frequency counts the fields that it searches."""
@@ -99,6 +104,8 @@ class Relevance:
 
     def features(self, among: BitMap) -> dict[int, Features]:
         """The features of each document. O(documents * terms)"""
+        if self.is_uniform:
+            return dict.fromkeys(among, (self.index.definition.score, 0.0, None))
         found: dict[int, Features] = {}
         for ids, gains, norms in self._measure_all(among):
             pairs: list[list[tuple[int, float]]] = [[] for _ in ids]
@@ -118,7 +125,7 @@ class Relevance:
         """
         if len(among) <= count:
             return among
-        if not self.terms and not self.index.scores:
+        if self.is_uniform:
             return BitMap(heapq.nsmallest(count, among, key=self.index.keys.__getitem__))
         while True:
             passes = [self._prune(some, count, scorer) for some in self._measure_all(among)]
@@ -133,7 +140,7 @@ class Relevance:
 
     def _measure(self, among: BitMap) -> Measures:
         ids = to_array(among)
-        boosts = np.full(len(ids), max(self.index.definition.score, 0.0))
+        boosts = np.full(len(ids), self.index.definition.score)
         if self.index.scores:
             boosts = np.maximum(np.fromiter(map(self.index.score, among), float, len(ids)), 0)
         if not self.needs_statistics:

@@ -6,25 +6,19 @@ import math
 import re
 
 from protocol.errors import CommandError
-from shards.modules.search.query.limits import PATTERN_BYTES_MAX, exceeded
+from shards.modules.search.fields.words import WORD, unescape
+from shards.modules.search.query.limits import PATTERN_BYTES_MAX, SUBSTITUTED_BYTES_MAX, exceeded
 from shards.modules.search.query.nodes import Pattern
 
-WORD_SOURCE = rb"(?:[0-9A-Za-z_\x80-\xff]++|\\.)++"
-WORD = re.compile(WORD_SOURCE, re.DOTALL)
+WORD_SOURCE = WORD.pattern
 SPACE = re.compile(rb"\s*+")
 QUOTED = re.compile(rb""""(?:[^"\\]++|\\.)*+"|'(?:[^'\\]++|\\.)*+'""", re.DOTALL)
 PARAMETER = re.compile(rb"\$(%b)" % WORD_SOURCE, re.DOTALL)
 NUMBER_SOURCE = rb"[+-]?(?:(?:\d++\.?\d*+|\.\d++)(?:e[+-]?\d++)?|inf(?:inity)?)"
 NUMBER = re.compile(NUMBER_SOURCE + rb"(?![\w.])", re.IGNORECASE)
 SIGNED_PARAMETER = re.compile(rb"[+-](?=\$)")
-ESCAPE = re.compile(rb"\\([^0-9A-Za-z\x80-\xff])")
 PATTERN_PIECE = re.compile(rb"\\.|[*?]|[^\\*?]+|\\", re.DOTALL)
 SHOWN_BYTES = 32
-
-
-def unescape(text: bytes) -> bytes:
-    """Remove the backslashes that precede punctuation or whitespace."""
-    return ESCAPE.sub(rb"\1", text) if b"\\" in text else text
 
 
 def shown(text: bytes) -> bytes:
@@ -74,6 +68,7 @@ class Scanner:
         self.params = params
         self.dialect = dialect
         self.at = 0
+        self.substituted = 0
 
     def error(self, reason: str) -> CommandError:
         """A syntax error at the cursor."""
@@ -123,6 +118,9 @@ class Scanner:
         self.needs_dialect_2("a parameter")
         if (value := self.params.get(unescape(name))) is None:
             raise CommandError(b"No such parameter `%b`" % shown(name))
+        self.substituted += len(value)
+        if self.substituted > SUBSTITUTED_BYTES_MAX:
+            raise exceeded("bytes of substituted parameters", SUBSTITUTED_BYTES_MAX)
         return value
 
     def parameter(self) -> bytes | None:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import logging
-import math
 from dataclasses import replace
 from typing import Any, Final, cast
 
@@ -23,6 +22,7 @@ FIELDS_MAX: Final = 1024
 PREFIXES_MAX: Final = 1024
 STOPWORDS_MAX: Final = 1024
 NAME_BYTES_MAX: Final = 1024
+WEIGHT_MAX: Final = 1_000_000_000
 """Of an index, an alias, a prefix, a field, a path or a stop word."""
 QUOTED_BYTES_MAX: Final = 128
 
@@ -215,8 +215,8 @@ def parse_field_option(words: Words, options: dict[str, Any]) -> None:
     option = words.take(b"SCHEMA").upper()
     if option == b"WEIGHT":
         weight = parse_double(words.take(option))
-        if weight is None or not 0 <= weight < math.inf:
-            raise CommandError(b"Bad arguments for WEIGHT: expected a number of at least 0")
+        if weight is None or not 0 <= weight <= WEIGHT_MAX:
+            raise CommandError(b"Bad arguments for WEIGHT: expected 0 to %d" % WEIGHT_MAX)
         options["weight"] = weight
     elif option == b"SEPARATOR":
         options["separator"] = words.take(option)
