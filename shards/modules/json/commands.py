@@ -50,13 +50,15 @@ def set_(ctx: Context, args: list[bytes], reply: Reply) -> None:
     reply.ok()
 
 
-def validate_triplets(ctx: Context, args: list[bytes]) -> list[tuple[bytes, Path, Any]]:
+def validate_triplets(
+    ctx: Context, args: list[bytes], write: bool
+) -> list[tuple[bytes, Path, Any]]:
     """Parse JSON.MSET's arguments, and check each triplet against the keys as they are now."""
     if len(args) % 3 != 1:
         raise wrong_count(args[0])
     triplets = []
     for at in range(1, len(args), 3):
-        document = open_document(ctx, args[at], write=args[0].upper() == b"JSON.MSET")
+        document = open_document(ctx, args[at], write)
         path, value = compile_path(args[at + 1]), parse(args[at + 2])
         writes.plan_set(ctx, document, path, value)
         triplets.append((args[at], path, value))
@@ -72,7 +74,7 @@ def validate_triplets(ctx: Context, args: list[bytes]) -> list[tuple[bytes, Path
 )
 def check_triplets(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Return the error that JSON.MSET would, or OK."""
-    validate_triplets(ctx, args)
+    validate_triplets(ctx, args, write=False)
     reply.ok()
 
 
@@ -84,20 +86,23 @@ def check_triplets(ctx: Context, args: list[bytes], reply: Reply) -> None:
 )
 def mset(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Set several values, or after an error none. Null if one had no place to go. O(values)"""
-    is_complete = True
-    for key, path, value in validate_triplets(ctx, args):
+    applied: list[bytes] = []
+    for number, (key, path, value) in enumerate(validate_triplets(ctx, args, write=True)):
         document = open_document(ctx, key, write=True)
         try:
             addresses = writes.plan_set(ctx, document, path, value)
         except CommandError:  # an earlier triplet has changed the same key
             addresses = []
-        writes.apply_set(ctx, key, document, addresses, value)
-        ctx.changed(key, b"json.mset", bool(addresses))
-        is_complete &= bool(addresses)
-    if is_complete:
+        if addresses:
+            writes.apply_set(ctx, key, document, addresses, value)
+            ctx.changed(key, b"json.mset")
+            applied += args[3 * number + 1 : 3 * number + 4]
+    if len(applied) == len(args) - 1:
         reply.ok()
-    else:
-        reply.null()
+        return
+    if applied:  # a replica may run each triplet by itself, and the others could then fail
+        ctx.propagate([b"JSON.MSET", *applied])
+    reply.null()
 
 
 @command("JSON.MERGE", arity=-4, **GROWS)

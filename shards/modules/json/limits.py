@@ -23,6 +23,8 @@ FILTER_DEPTH_MAX: Final = 32
 PATH_STEPS_BASE: Final = 1_000_000
 PATH_STEPS_PER_VALUE: Final = 16
 """A command's paths may take the base number of steps, and so many per 8 bytes of the document."""
+REPEATED_MATCHES_MAX: Final = 100_000
+"""A step may select so many values, and one per 8 bytes of the document."""
 REGEX_BYTES_MAX: Final = 1 << 20
 """The memory of a compiled pattern."""
 

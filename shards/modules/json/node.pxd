@@ -119,6 +119,7 @@ cdef inline void node_relink(Node *node, uint32_t slot, const Node *child) noexc
 cdef inline void node_read(const Node *node, uint32_t slot, Item *item) noexcept nogil:
     cdef uint64_t value = node_values(node)[slot]
     cdef uint32_t tag = value >> 48
+    item[0] = Item(KIND_NULL, 0, 0, NULL, 0, NULL)
     if tag < TAG_LITERAL:
         item.kind = KIND_DOUBLE
         memcpy(&item.number, &value, 8)

@@ -20,11 +20,6 @@ if TYPE_CHECKING:
     from shards.modules.json.path import Path
     from shards.modules.json.selection import Match
 
-LENGTHS: Final = {  # the type; the errors of a missing key, and of a legacy path's match
-    b"json.arrlen": (b"array", errors.NO_KEY, errors.NO_PATH, errors.NO_ARRAY),
-    b"json.strlen": (b"string", errors.NO_KEY, errors.NO_PATH, errors.EXPECTED % b"string"),
-    b"json.objlen": (b"object", errors.NO_OBJECT, b"", errors.EXPECTED % b"object"),
-}
 DEBUG_HELP: Final = [
     b"MEMORY <key> [path] - reports memory usage",
     b"HELP                - this message",
@@ -49,17 +44,33 @@ def select_typed(
     return found
 
 
-@command("JSON.ARRLEN", arity=-2, **READS)
-@command("JSON.OBJLEN", arity=-2, **READS)
-@command("JSON.STRLEN", arity=-2, **READS)
-def length(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Return the lengths of the arrays, objects or strings at a path. O(path)"""
-    wanted, no_key, no_match, wrong_type = LENGTHS[args[0].lower()]
+def lengths(ctx: Context, args: list[bytes], reply: Reply, wanted: bytes) -> None:
+    is_object = wanted == b"object"  # Redis words the errors of the three commands differently
     path, document = optional_path(args), open_document(ctx, args[1])
     if document is None and not path.is_legacy:
-        raise CommandError(no_key)
+        raise CommandError(errors.NO_OBJECT if is_object else errors.NO_KEY)
+    no_match = b"" if is_object else errors.NO_PATH
+    wrong_type = errors.NO_ARRAY if wanted == b"array" else errors.EXPECTED % wanted
     found = select_typed(document, path, wanted, no_match, wrong_type) if document else []
     replies.write_answers(reply, path, [match.length if match else None for match in found])
+
+
+@command("JSON.ARRLEN", arity=-2, **READS)
+def arrlen(ctx: Context, args: list[bytes], reply: Reply) -> None:
+    """Return the lengths of the arrays at a path. O(path)"""
+    lengths(ctx, args, reply, b"array")
+
+
+@command("JSON.OBJLEN", arity=-2, **READS)
+def objlen(ctx: Context, args: list[bytes], reply: Reply) -> None:
+    """Return the numbers of members of the objects at a path. O(path)"""
+    lengths(ctx, args, reply, b"object")
+
+
+@command("JSON.STRLEN", arity=-2, **READS)
+def strlen(ctx: Context, args: list[bytes], reply: Reply) -> None:
+    """Return the lengths in bytes of the strings at a path. O(path)"""
+    lengths(ctx, args, reply, b"string")
 
 
 @command("JSON.OBJKEYS", arity=-2, **READS)

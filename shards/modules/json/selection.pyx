@@ -21,6 +21,7 @@ cdef enum:
     BYTES_PER_STEP = 64         # of names and strings that are hashed or compared
     STEPS_PER_INSTRUCTION = 4   # to compile a pattern
 
+cdef size_t REPEATED_MATCHES_MAX = limits.REPEATED_MATCHES_MAX
 cdef tuple TYPE_NAMES = (
     b"null", b"boolean", b"boolean", b"integer", b"integer", b"number", b"string", b"array",
     b"object")
@@ -173,6 +174,12 @@ cdef Selector new_selector(const Tree *tree):
     return selector
 
 
+cdef inline int check_count(Selector selector, list matches) except -1:
+    if <size_t>len(matches) > REPEATED_MATCHES_MAX + selector.tree.size // VALUE_BYTES:
+        raise CommandError(errors.PATH_TOO_COSTLY)
+    return 0
+
+
 cdef list follow(Selector selector, Match start, tuple steps):
     cdef list matches = [start], found
     cdef Match match
@@ -180,6 +187,7 @@ cdef list follow(Selector selector, Match start, tuple steps):
         found = []
         for match in matches:
             apply(selector, match, step, found)
+            check_count(selector, found)
         matches = found
         if not matches:
             break
@@ -204,6 +212,7 @@ cdef int apply(Selector selector, Match match, step, list found) except -1:
     elif kind is Union:
         for part in step.selectors:
             apply(selector, match, part, found)
+            check_count(selector, found)
     elif kind is Slice:
         indexes = range(0 if node.is_object else node.count)[slice(*step)]
         selector.spend(len(indexes))

@@ -20,6 +20,7 @@ from shards.modules.json.values import parse
 if TYPE_CHECKING:
     from shards.lane.context import Context
 
+Operation = Callable[[Any, Any], float]
 ARRAYS: Final = (b"array",)
 
 
@@ -31,14 +32,7 @@ def power(base: float, exponent: float) -> float:
     return int(base**exponent)
 
 
-OPERATIONS: Final[dict[bytes, Callable[[Any, Any], float]]] = {
-    b"json.numincrby": operator.add,
-    b"json.nummultby": operator.mul,
-    b"json.numpowby": power,
-}
-
-
-def calculate(operation: Callable[[Any, Any], float], left: float, right: float) -> float:
+def calculate(operation: Operation, left: float, right: float) -> float:
     """In 64-bit integers if both fit them, and otherwise in doubles."""
     if type(left) is int and type(right) is int and max(left, right) <= INT64_MAX:
         result = operation(left, right)
@@ -54,30 +48,46 @@ def calculate(operation: Callable[[Any, Any], float], left: float, right: float)
     return result
 
 
-@command("JSON.NUMINCRBY", arity=4, **SHRINKS)
-@command("JSON.NUMMULTBY", arity=4, **SHRINKS)
-@command("JSON.NUMPOWBY", arity=4, **SHRINKS)
-def arithmetic(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Add to, multiply or exponentiate the numbers at a path. O(path)"""
-    name, path = args[0].lower(), compile_path(args[2])
+def arithmetic(
+    ctx: Context, args: list[bytes], reply: Reply, operation: Operation, event: bytes
+) -> None:
+    path = compile_path(args[2])
     error = errors.NO_NUMBER if reply.resp == 2 else b""
     update = Update(ctx, args[1], path, (b"integer", b"number"), error)
     operand = parse(args[3], b"ERR ") if update.matches else 0
     if type(operand) not in (int, float):
         raise CommandError(errors.BAD_NUMBER)
     results = {
-        address: calculate(OPERATIONS[name], match.value(), operand)
+        address: calculate(operation, match.value(), operand)
         for address, match in update.matches.items()
     }
     for address, result in results.items():
         update.document.put(address, result)
-    ctx.changed(args[1], name, bool(results))
+    ctx.changed(args[1], event, bool(results))
     if reply.resp == 3:
         replies.write(reply, update.per_match(results))
     elif path.is_legacy:
         reply.bulk(format_numbers([update.last(results)]))
     else:
         reply.bulk(b"[%b]" % format_numbers(update.per_match(results)))
+
+
+@command("JSON.NUMINCRBY", arity=4, **SHRINKS)
+def numincrby(ctx: Context, args: list[bytes], reply: Reply) -> None:
+    """Add to the numbers at a path. O(path)"""
+    arithmetic(ctx, args, reply, operator.add, b"json.numincrby")
+
+
+@command("JSON.NUMMULTBY", arity=4, **SHRINKS)
+def nummultby(ctx: Context, args: list[bytes], reply: Reply) -> None:
+    """Multiply the numbers at a path. O(path)"""
+    arithmetic(ctx, args, reply, operator.mul, b"json.nummultby")
+
+
+@command("JSON.NUMPOWBY", arity=4, **SHRINKS)
+def numpowby(ctx: Context, args: list[bytes], reply: Reply) -> None:
+    """Raise the numbers at a path to a power. O(path)"""
+    arithmetic(ctx, args, reply, power, b"json.numpowby")
 
 
 @command("JSON.TOGGLE", arity=3, **SHRINKS)
@@ -124,7 +134,7 @@ def insert(
         at = lengths[address] if index is None else index + lengths[address] * (index < 0)
         update.document.insert_elements(address, at, values)
         lengths[address] += len(values)
-    ctx.changed(args[1], args[0].lower(), bool(lengths))
+    ctx.changed(args[1], b"json.arrappend" if index is None else b"json.arrinsert", bool(lengths))
     update.answer(reply, lengths)
 
 

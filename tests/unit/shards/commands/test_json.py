@@ -203,6 +203,12 @@ def test_fpha_rounds_arrays_of_floats(kind: str, number: str) -> None:
     assert client.run("JSON.GET", "k") == bulk(f'[[{number},2.0],[1],[0.1,""]]'.encode())
 
 
+def test_an_mset_logs_only_the_triplets_that_it_applied() -> None:
+    client = with_document()
+    assert client.run("JSON.MSET", "k", "a", 1, "k", "a[0]", 2, "k", "x.y", 3) == NULL
+    assert client.propagated == [[b"JSON.MSET", b"k", b"a", b"1"]]
+
+
 def test_replacing_the_root_keeps_the_ttl_and_an_expired_key_is_absent() -> None:
     client = with_document()
     client.run("PEXPIRE", "k", 100)
@@ -266,7 +272,7 @@ def test_replies_are_limited(monkeypatch: pytest.MonkeyPatch) -> None:
         ("$" + "[?@" * 33 + "]" * 33, errors.FILTER_TOO_DEEP),
         ("$[?" + "(!" * 5000, errors.FILTER_TOO_DEEP),
         ("$" + "..*" * 9, errors.PATH_TOO_COSTLY),
-        ("$" + "[0,0,0,0]" * 20, errors.PATH_TOO_COSTLY),
+        ("$" + "[0,0,0,0]" * 9, errors.PATH_TOO_COSTLY),  # few steps, but too many matches
         ("$..[?($..[?($..[?($..x)])])]", errors.PATH_TOO_COSTLY),
     ],
     ids=range(6),
