@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from tests.differential.grammar import Draw
+from tests.support.json_calls import random_call
 from tests.support.workload import next_commands
 from tests.swarm.clients import Client, Workload
 
@@ -106,6 +107,10 @@ def random_commands(client: Client) -> None:
     commands = next_commands(Draw(client.random.random()))
     if not AFFECT_OTHER_CLIENTS & {word.upper() for command in commands for word in command}:
         client.send(*commands)
+    first, second = some_keys(client, "json", 2)
+    both = "JSON.MSET", first, "$", '{"a":[1,2],"b":{"c":"x"}}', second, "$", "[{},0.5]"
+    calls = [random_call(client.random, client.random.choice((first, second))) for _ in range(4)]
+    client.send(*calls, both if client.random.random() < 0.3 else ("JSON.MGET", first, second, "$"))
 
 
 @workload(pause_seconds=1.0, surges=False)
