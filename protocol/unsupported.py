@@ -20,6 +20,10 @@ VECTOR_SET_COMMANDS: Final = frozenset(
         *("vrandmember", "vrange", "vrem", "vsetattr", "vsim"),
     }
 )
+SEARCH_COMMANDS: Final = (
+    *("config", "dictadd", "dictdel", "dictdump", "explain", "explaincli", "hybrid", "profile"),
+    *("spellcheck", "sugadd", "sugdel", "sugget", "suglen", "syndump", "synupdate", "tagvals"),
+)
 COMMANDS: Final = frozenset(
     {
         *ARRAY_COMMANDS,
@@ -28,6 +32,7 @@ COMMANDS: Final = frozenset(
         *("cluster|flushslot", "cluster|migration", "cluster|syncslots"),
         "commandlog",
         *(f"commandlog|{name}" for name in ("get", "help", "len", "reset")),
+        *(f"ft.{name}" for name in SEARCH_COMMANDS),
         "hotkeys",
         *(f"hotkeys|{name}" for name in ("get", "help", "reset", "start", "stop")),
     }

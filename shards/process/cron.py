@@ -27,6 +27,8 @@ EXPIRE_SHARE = 1 / 3
 """Of the time that active expiry may take: no more than redis-server's slow and fast cycles do."""
 GARBAGE_INTERVAL_SECONDS = 5.0
 """How often Python's cycle collector runs; never inside a batch."""
+GARBAGE_SHARE = 1 / 2000
+"""Of the time that its full collections may take."""
 FIELD_TTLS_REPLICATED = (
     "Hash field TTLs are being replicated. Redis 7.2 and Valkey replicas cannot follow them; "
     "shardis and Redis 8 replicas can. To keep client libraries from using field TTLs, restart "
@@ -64,8 +66,9 @@ class Cron:
         self.expire_cycle_us = 0
         self.cron_us = 0
         self.limited_bytes = 0  # of all shards, at the last check of maxmemory
-        self.reclaimer = Reclaimer(loop, self.keyspace)
+        self.reclaimer = Reclaimer(loop, self.keyspace, self.runner.memory_limit)
         self.collected_at = time.monotonic()
+        self.collect_all_at = 0.0
         self.expire_from = 0.0  # CLIENT PAUSE: keys do not expire before
         self.paused = False  # DEBUG PAUSE-CRON
         self.has_warned_of_field_ttls = False
@@ -114,9 +117,18 @@ class Cron:
         ended = time.monotonic()
         if ended - self.collected_at > GARBAGE_INTERVAL_SECONDS:
             self.collected_at = ended
-            gc.collect()
+            self._collect_garbage()
         self.cron_us += int((time.monotonic() - started) * 1e6)
         self.loop.call_later(period, self._cron)
+
+    def _collect_garbage(self) -> None:
+        """A full collection visits every object of the search indexes, so it may have to wait."""
+        if self.collected_at < self.collect_all_at:
+            gc.collect(0)
+            return
+        started = time.thread_time()
+        gc.collect()
+        self.collect_all_at = self.collected_at + (time.thread_time() - started) / GARBAGE_SHARE
 
     def _warn_of_field_ttls(self) -> None:
         """Replicas do not announce what they support, so this applies to all of them."""

@@ -14,6 +14,7 @@ from collections.abc import Iterator
 from typing import Final
 
 from actors.system.figures import resident_bytes
+from shards.execution.state.memory_limit import MemoryLimit
 from shards.keyspace.defrag import DefragPass
 from shards.keyspace.keyspace import Keyspace
 from shards.memory.heap import HeapSweep
@@ -43,8 +44,11 @@ CHUNK_HEADER_BYTES: Final = 8
 class Reclaimer:
     """Create it before the first key is loaded."""
 
-    def __init__(self, loop: asyncio.AbstractEventLoop, keyspace: Keyspace) -> None:
+    def __init__(
+        self, loop: asyncio.AbstractEventLoop, keyspace: Keyspace, limit: MemoryLimit
+    ) -> None:
         self.loop = loop
+        self.limit = limit
         self.keyspace = keyspace
         self.initial = self._slack()
         self.retry_at = time.monotonic() + RETRY_SECONDS
@@ -113,4 +117,5 @@ class Reclaimer:
 
     def _slack(self) -> int:
         headers = self.keyspace.total_size * CHUNK_HEADER_BYTES
-        return resident_bytes(os.getpid()) - self.keyspace.used_memory - headers
+        used = self.keyspace.used_memory + self.limit.search_bytes
+        return resident_bytes(os.getpid()) - used - headers

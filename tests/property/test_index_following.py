@@ -146,6 +146,17 @@ def test_indexes_match_the_keys(seed, monkeypatch):
     shard.keyspace.check()
 
 
+def test_altering_an_index_does_not_keep_the_documents_of_a_lost_slot():
+    shard, keys = new_shard(), list(KEYS)
+    shard.call("HSET", "a:0", "n", 1)
+    shard.call(*creation(b"wide"))
+    assert indexed(shard, b"wide") == {b"a:0": 1}
+    move_slot(shard, Random(0), b"a:0", keys)
+    shard.keyspace.delete(0, b"a:0")
+    assert shard.call("FT.ALTER", "wide", "SCHEMA", "ADD", "t", "TAG") == b"+OK\r\n"
+    assert indexed(shard, b"wide") == {}
+
+
 @pytest.mark.parametrize("seed", range(3))
 def test_the_parser_refuses_or_round_trips_any_arguments(seed):
     rng, accepted, errors = Random(seed), 0, []

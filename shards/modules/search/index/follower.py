@@ -65,9 +65,10 @@ class Follower:
         followed = set(self._indexes)
         self.touched &= followed
         self.touched.update(to_build)
-        followed.difference_update(to_build)
         for scan in self._scans:
             scan.indexes &= followed
+            if scan.is_full:  # the new scan would not find the documents of lost slots
+                scan.indexes.difference_update(to_build)
         self._scans = deque(scan for scan in self._scans if scan.indexes)
         if to_build:
             self._scans.append(Scan(self._keyspace, to_build))
@@ -159,6 +160,7 @@ class Follower:
         if self._changed.is_replaced:
             self._changed.reset()
             self._forget_expiries()
+            self._scans.clear()
             for index in self._indexes:
                 index.clear()
             self.follow(self._indexes, self._indexes)

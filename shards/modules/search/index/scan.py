@@ -45,6 +45,7 @@ class Scan:
         lost: bytes | None = None,
     ) -> None:
         self.indexes = set(indexes)
+        self.is_full = gained is None
         self.page: list[bytes] = []
         """Keys that were found and not yet indexed."""
         self._passed = 0

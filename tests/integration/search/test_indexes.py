@@ -4,6 +4,7 @@ import json
 import threading
 from collections.abc import Iterator
 from contextlib import closing
+from pathlib import Path
 from random import Random
 
 import pytest
@@ -231,6 +232,10 @@ def test_users_see_only_the_keys_that_they_may_read(server, client):
 def test_definitions_survive_restarts_and_reach_new_shards():
     with running("--appendonly", "yes", shards=1) as server:
         keys = add_documents(server, range(50))
+        assert run(server, "FT._LIST") == []
+        loaded = "".join(Path(f"/proc/{pid}/maps").read_text() for pid in server.pids())
+        assert "numpy" not in loaded
+        assert "pyroaring" not in loaded
         for line in (CREATE, EVERYTHING, "FT.ALIASADD current docs", "BGREWRITEAOF"):
             run(server, line)
         until(lambda: info(server, "persistence")["aof_rewrite_in_progress"] == "0")
