@@ -20,17 +20,27 @@ class DataTypeInfo:
     """The extension module that registers the hooks. It is imported on first use."""
     versions: tuple[int, ...] = ()
     """A module type's RDB encoding versions. All are read, and the first is written."""
+    length_command: str = ""
+    """The command that returns a value's length, for shardctl."""
 
 
 DATA_TYPES: Final = (
-    DataTypeInfo(0, "string", "string", "shards.datatypes.string"),
-    DataTypeInfo(1, "list", "list", "shards.datatypes.list"),
-    DataTypeInfo(2, "set", "set", "shards.datatypes.set"),
-    DataTypeInfo(3, "zset", "sortedset", "shards.datatypes.zset"),
-    DataTypeInfo(4, "hash", "hash", "shards.datatypes.hash"),
-    DataTypeInfo(6, "stream", "stream", "shards.datatypes.stream"),
+    DataTypeInfo(0, "string", "string", "shards.datatypes.string", length_command="STRLEN"),
+    DataTypeInfo(1, "list", "list", "shards.datatypes.list", length_command="LLEN"),
+    DataTypeInfo(2, "set", "set", "shards.datatypes.set", length_command="SCARD"),
+    DataTypeInfo(3, "zset", "sortedset", "shards.datatypes.zset", length_command="ZCARD"),
+    DataTypeInfo(4, "hash", "hash", "shards.datatypes.hash", length_command="HLEN"),
+    DataTypeInfo(6, "stream", "stream", "shards.datatypes.stream", length_command="XLEN"),
     DataTypeInfo(8, "ReJSON-RL", "json", "shards.modules.json.datatype", versions=(3, 4)),
-    DataTypeInfo(9, "MBbloom--", "bloom", "shards.modules.bloom.datatype", versions=(4,)),
+    DataTypeInfo(
+        9,
+        "MBbloom--",
+        "bloom",
+        "shards.modules.bloom.datatype",
+        versions=(4,),
+        length_command="BF.CARD",
+    ),
 )
 
 BY_NAME: Final = {info.name: info for info in DATA_TYPES}
+MODULE_TYPES: Final = tuple(info for info in DATA_TYPES if info.versions)

@@ -9,6 +9,7 @@ from typing import Any, Final
 
 import click
 
+from protocol.datatypes import DATA_TYPES
 from shardctl import render
 from shardctl.client import Client, ProtocolError, ServerError, Target
 from shardctl.figures import parse_info
@@ -16,10 +17,7 @@ from shardctl.options import print_json, server_command
 
 STEP: Final = 500
 """Keys looked at by one question; other clients are served between two."""
-LENGTHS: Final = {
-    **{"string": "STRLEN", "list": "LLEN", "set": "SCARD", "hash": "HLEN"},
-    **{"zset": "ZCARD", "stream": "XLEN"},
-}
+LENGTHS: Final = {info.name: info.length_command for info in DATA_TYPES if info.length_command}
 
 Key = tuple[int, int, str, str]
 """Bytes, database, type, name."""

@@ -6,14 +6,19 @@ import re
 from dataclasses import dataclass
 from typing import Final
 
+from protocol.datatypes import MODULE_TYPES
+
 RDB_70: Final = 10
 RDB_72: Final = 11
 RDB_74: Final = 12
 RDB_VALKEY: Final = 80
+REDIS_WITH_MODULES: Final = 8
 NEWEST_FIRST: Final = {
     "redis": (((7, 4), RDB_74), ((7, 2), RDB_72), ((7, 0), RDB_70)),
     "valkey": (((9, 0), RDB_VALKEY), ((7, 0), RDB_72)),
 }
+MODULES: Final = tuple(info.category for info in MODULE_TYPES)
+"""Redis 8 includes all of these."""
 NAME: Final = re.compile(r"(redis|valkey)[-: ]?(\d{1,2})(?:\.(\d{1,3})(?:\.\d{1,3})?)?")
 
 
@@ -21,6 +26,7 @@ NAME: Final = re.compile(r"(redis|valkey)[-: ]?(\d{1,2})(?:\.(\d{1,3})(?:\.\d{1,
 class Format:
     server: str
     version: int  # the newest RDB version that it loads and that we write
+    modules: tuple[str, ...] = ()  # whose values it loads
 
     @property
     def is_valkey(self) -> bool:
@@ -42,5 +48,6 @@ def parse_format(text: str) -> Format:
         raise ValueError("expected a server and its version, such as redis-7.2 or valkey-9")
     for release, version in NEWEST_FIRST[found[1]]:
         if (int(found[2]), int(found[3] or 0)) >= release:
-            return Format(text, version)
+            has_modules = found[1] == "redis" and int(found[2]) >= REDIS_WITH_MODULES
+            return Format(text, version, MODULES if has_modules else ())
     raise ValueError("the oldest supported server is redis-7.0")

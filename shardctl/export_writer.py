@@ -29,7 +29,8 @@ from persistence.rdb.merging import (
     replacing,
 )
 from persistence.rdb.validation import DATABASES_MAX, validate
-from shardctl.export_formats import RDB_70, RDB_72, RDB_74, RDB_VALKEY, Format
+from shardctl.export_formats import MODULES, RDB_70, RDB_72, RDB_74, RDB_VALKEY, Format
+from shardctl.export_modules import module_keys
 from shards.keyspace.keyspace import Keyspace
 from shards.lane.context import Context, Settings
 from shards.views.hash import HashView
@@ -59,6 +60,7 @@ def write_export(
     files: Sequence[BinaryIO], path: Path, wanted: Format | None, *, drop_field_ttls: bool
 ) -> Export:
     """The file is replaced as a whole or not at all. Raises MergeError, OSError."""
+    modules_warning = _check_modules(files, wanted)
     written = _write(files, path, wanted, drop_field_ttls=drop_field_ttls)
     if wanted is not None and wanted.is_valkey:
         return written
@@ -70,7 +72,28 @@ def write_export(
         for code in _libraries(path)
         if VALKEY_API.search(code)
     ]
-    return replace(written, warning=" ".join(filter(None, [written.warning, *warnings])))
+    return replace(written, warning=_joined(written.warning, modules_warning, *warnings))
+
+
+def _joined(*warnings: str) -> str:
+    return " ".join(filter(None, warnings))
+
+
+def _check_modules(files: Sequence[BinaryIO], wanted: Format | None) -> str:
+    """Refuse module values that the server cannot load. Without a server, return a warning."""
+    if wanted is not None and set(MODULES) <= set(wanted.modules):
+        return ""
+    found = module_keys(files)
+    for info, (key, database) in found.items():
+        if wanted is not None and info.category not in wanted.modules:
+            raise MergeError(
+                f"{wanted.server} cannot hold {_name(key, database)}, which has the type "
+                f"{info.name}. If it has a module for that, pass --with-module {info.category}."
+            )
+    if wanted is not None or not found:
+        return ""
+    names = " and ".join(info.name for info in found)
+    return f"The file has {names} values. It needs Redis 8, or a server with modules for them."
 
 
 def _libraries(path: Path) -> list[bytes]:
@@ -103,10 +126,11 @@ def _write(
 
 
 def describe_file(path: Path) -> Export:
-    """For a file that needs no writing. Raises OSError."""
+    """For a file that needs no writing. Raises MergeError, OSError."""
     with path.open("rb") as file:
         version = _version(file)
-        return Export(os.fstat(file.fileno()).st_size, version, warning=_requirement(version))
+        warning = _joined(_requirement(version), _check_modules([file], None))
+        return Export(os.fstat(file.fileno()).st_size, version, warning=warning)
 
 
 def _version(file: BinaryIO) -> int:

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import shutil
 import time
+from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
@@ -14,7 +15,7 @@ import click
 
 from shardctl.client import Client, ServerError, Target
 from shardctl.escaping import printable
-from shardctl.export_formats import Format, parse_format
+from shardctl.export_formats import MODULES, Format, parse_format
 from shardctl.options import print_json, refuse, server_command
 from shardctl.running import require_stopped
 
@@ -111,6 +112,13 @@ def _parse_format(context: click.Context, option: click.Parameter, text: str) ->
     is_flag=True,
     help="If the --for server has no hash field TTLs, export such fields without them.",
 )
+@click.option(
+    "--with-module",
+    "modules",
+    multiple=True,
+    type=click.Choice(MODULES),
+    help="The --for server has a module that loads these values. Can be repeated.",
+)
 @server_command
 def export(
     *,
@@ -120,6 +128,7 @@ def export(
     force: bool,
     wanted: Format | None,
     drop_field_ttls: bool,
+    modules: tuple[str, ...],
     target: Target,
     as_json: bool,
 ) -> None:
@@ -136,6 +145,10 @@ def export(
 
     if drop_field_ttls and wanted is None:
         raise click.UsageError("--drop-field-ttls requires --for")
+    if wanted is not None:
+        wanted = replace(wanted, modules=wanted.modules + modules)
+    elif modules:
+        raise click.UsageError("--with-module requires --for")
     path = target_path / FILE if target_path.is_dir() else target_path
     _check_target(path, force)
     try:

@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from itertools import islice
 from typing import Final
 
+from protocol.datatypes import BY_NAME
 from shardctl import migrate_probes as probes
 from shardctl import migrate_search
 from shardctl.doctor import Finding, risk, wrong
@@ -20,7 +21,7 @@ from shardctl.render import human, number
 PAUSES_WRITES: Final = (6, 2)
 FENCES_SCRIPTS: Final = (6, 2, 7)
 NEWEST: Final = {"redis_version": (8, 8), "valkey_version": (9, 1)}
-TYPES: Final = frozenset({"none", "string", "list", "set", "zset", "hash", "stream"})
+TYPES: Final = frozenset({"none", *BY_NAME})
 KEYS_SHOWN_MAX: Final = 5
 IMPLIED_RULES: Final = frozenset({"alldbs", "resetchannels", "sanitize-payload"})
 """Defaults that only some versions list."""

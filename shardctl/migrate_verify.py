@@ -12,12 +12,14 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final
 
+from protocol.datatypes import BY_NAME
 from shardctl.migrate_servers import MigrationError, Progress, Server
 from shardctl.migrate_sync import Link
 from shardctl.render import number
 
 ELEMENTS_MAX: Final = 1000
 STRING_BYTES_MAX: Final = 64 * 1024
+DUMP_BYTES_MAX: Final = 1024 * 1024
 ATTEMPTS: Final = 3
 BUSY_KEYS_MAX: Final = 10_000
 CLOCK_SKEW_MS_MAX: Final = 5000
@@ -45,6 +47,7 @@ class Value:
     expiry: int  # Unix ms; with a Redis 6 source, only whether there is one
     length: Any = None
     content: Any = None
+    dump: object = field(default=None, compare=False)  # None: too large, or a type in READS
 
 
 class Verifier:
@@ -129,7 +132,28 @@ class Verifier:
             _set_content(values[key], reply)
             if values[key].content == {}:  # all its fields have expired
                 values[key] = Value("none", -2, -2)
+        others = BY_NAME.keys() - READS.keys()
+        _read_dumps(server, {key: value for key, value in values.items() if value.type in others})
         return values
+
+
+def _read_dumps(server: Server, values: dict[str, Value]) -> None:
+    """Fill in module values, which have no command in common for reading a part."""
+    if not values:
+        return
+    from shardctl.migrate_values import Decoder  # needs the compiled extensions
+
+    counted = {
+        key: name for key, one in values.items() if (name := BY_NAME[one.type].length_command)
+    }
+    lengths = server.pipeline([(name, key) for key, name in counted.items()])
+    for key, length in zip(counted, lengths, strict=True):
+        values[key].length = length
+    sizes = server.pipeline([("MEMORY", "USAGE", key) for key in values])
+    small = [key for key, size in zip(values, sizes, strict=True) if (size or 0) <= DUMP_BYTES_MAX]
+    decoder = Decoder()
+    for key, payload in zip(small, server.pipeline([("DUMP", key) for key in small]), strict=True):
+        values[key].dump = decoder.contents(payload, 0)
 
 
 def _set_content(value: Value, reply: Any) -> None:
@@ -150,4 +174,5 @@ def _set_content(value: Value, reply: Any) -> None:
 def _match(one: Value, other: Value) -> bool:
     """A key that is about to expire may already be hidden on the server whose clock is ahead."""
     is_expiring = 0 <= max(one.ttl_ms, other.ttl_ms) <= CLOCK_SKEW_MS_MAX
-    return one == other or (is_expiring and "none" in (one.type, other.type))
+    has_same_dump = one.dump is None or other.dump is None or one.dump == other.dump
+    return (one == other and has_same_dump) or (is_expiring and "none" in (one.type, other.type))

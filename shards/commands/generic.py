@@ -414,7 +414,9 @@ def scan_step(
         wanted = word(options[b"TYPE"]).lower()
         # Each is looked up for its type, which counts, but is no use of the key.
         hits = keys
-        keys = [key for key in keys if ctx.type(key, counted=False) == wanted]
+        keys = [
+            key for key in keys if (kind := ctx.type(key, counted=False)) and kind.lower() == wanted
+        ]
         for key in expired:
             ctx.look(key)
     else:

@@ -2,8 +2,9 @@
 
 from libc.stdint cimport int64_t, uint64_t
 from libc.stdlib cimport free, malloc
-from libc.string cimport memcpy
+from libc.string cimport memcpy, memset
 
+from persistence.rdb.core_types cimport CoreType, register_core_type
 from shards.keyspace.fenwick cimport fenwick_add, fenwick_before, fenwick_find, fenwick_next
 from shards.keyspace.keyspace cimport (
     ENCODING_LISTPACK,
@@ -53,6 +54,8 @@ from shards.types.quicklist cimport (
     quicklist_delete_range,
     quicklist_push,
 )
+from shards.types.datatype cimport DataType
+from shards.types.registry cimport register_type
 
 cdef int foreign_alive = 0
 cdef Blob *handed_over = NULL
@@ -246,3 +249,14 @@ def trim_front(Keyspace keyspace, int database, bytes key, uint64_t count, int f
     if list_has_shrunk(pool, &rules, &encoding, &value):
         entry_set_pointer(entry, encoding, value)
     return False
+
+
+def register_without_hooks(str name, bint core):
+    cdef DataType hooks
+    cdef CoreType core_hooks
+    memset(&hooks, 0, sizeof(hooks))
+    memset(&core_hooks, 0, sizeof(core_hooks))
+    if core:
+        register_core_type(name, &hooks, &core_hooks, ())
+    else:
+        register_type(name, &hooks)

@@ -339,3 +339,14 @@ def test_a_large_collection_is_freed_by_the_reaper(native: Any) -> None:
     while keyspace.lazyfree_pending:
         assert time.monotonic() < limit, "the reaper does not free"
     assert keyspace.lazyfreed == 1
+
+
+def test_a_type_with_missing_hooks_cannot_register(native: ModuleType) -> None:
+    with pytest.raises(
+        TypeError, match=r"MBbloom-- lacks the hooks free, .*decode, check, contents$"
+    ):
+        native.register_without_hooks("MBbloom--", False)
+    with pytest.raises(TypeError, match="list lacks the hooks skip, digest, undo, rdb_type"):
+        native.register_without_hooks("list", True)
+    with pytest.raises(LookupError, match="not declared"):
+        native.register_without_hooks("unknown", False)
