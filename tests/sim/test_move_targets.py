@@ -159,3 +159,21 @@ def test_the_target_stays_readable_while_the_source_shard_is_stuck():
         assert world.clock.step()
     assert (reader.replies, world.clock.now_us < deadline_us) == (b":1\r\n", True)
     live(world, [])
+
+
+def test_a_new_move_does_not_cost_a_woken_one_with_the_same_target_its_turn():
+    """A batch would lock the target while it waits for the source."""
+
+    def run(seed):
+        world = calm_world(seed, replace(CALM, workers=2))
+        Connection(world, 3, worker=1).send((*MOVE[:-1], "0.001"))  # a first move takes both locks
+        rest(world)
+        (first,) = together(world, MOVE)
+        world.workers[1].host.batcher.hints.found_data(A)
+        pusher = Connection(world, 9)
+        world.clock.after(seed % 16 * 20, lambda: pusher.send(PUSH))
+        second = Connection(world, 2, worker=1).send(MOVE)
+        live(world, [])
+        assert (first.replies, second.replies) == (b"$1\r\nx\r\n", b"")
+
+    each_seed(64, run)

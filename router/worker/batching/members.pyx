@@ -91,6 +91,11 @@ cdef Command add(Member member, int32_t id, bytes raw):
     return command
 
 
+cdef bint uses_move_target(WorkerState worker, const CommandSpec *spec, const char *raw) except -1:
+    """Whether the scanned command may use the target of a blocked move."""
+    return some_move_is_blocked(worker) and targets_used(worker, spec, raw) is not None
+
+
 cdef Command add_pipelined(Member member, size_t at, skips):
     """Add the command at this offset of the input; None unless it is complete and may join."""
     cdef Batches dispatcher = member.dispatcher
@@ -109,8 +114,7 @@ cdef Command add_pipelined(Member member, size_t at, skips):
             or (spec.flags & FLAG_DENYOOM and dispatcher.memory_full())
             or (spec.flags & FLAG_SCRIPT and skips and skips(argument(raw, found.spans[1])))):
         return None
-    if some_move_is_blocked(<WorkerState>dispatcher) and targets_used(
-            <WorkerState>dispatcher, spec, raw):
+    if uses_move_target(<WorkerState>dispatcher, spec, raw):
         return None     # it needs a fence first
     return add(member, id, raw[:found.length])
 
@@ -156,6 +160,8 @@ cdef class Member:
         if command is None:
             return False
         if spec.flags & FLAG_BLOCKING and self.dispatcher.may_block(spec, raw):
+            if uses_move_target(<WorkerState>self.dispatcher, spec, raw):
+                return False    # its lock on the target would cost a woken move its turn
             self.may_block = True
             command.role = MAY_BLOCK
         return True
