@@ -84,7 +84,8 @@ def memory(servers: dict[str, Server], count: int) -> None:
         used[name] = (server.used_memory() - before[0]) / count
         resident[name] = (process.pss_bytes(server.roots) - before[1]) / count
     report(f"used_memory per document of {count:,}", used, "B")
-    report("resident memory per document", resident, "B")
+    if count > HOT_KEYS:  # fewer documents partly fit into pages that are resident already
+        report("resident memory per document", resident, "B")
 
 
 def throughput(servers: dict[str, Server], requests: int, rounds: int) -> None:
