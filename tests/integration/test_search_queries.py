@@ -62,6 +62,7 @@ def numbers(client, query, options="", *more):
 
 BOTH_DIALECTS = {
     "*": "1234",
+    "@code:*": "123",
     "": "",
     "the": "",
     "SHOE": "12",
@@ -173,7 +174,7 @@ def test_replies_in_both_protocols(client):
         *(2, "p:1", "1", "#10", ["price", "10", "n", "Red shoes"]),
         *("p:4", "1", None, ["n", "Été hat"]),
     ]
-    assert search(client, "*", "RETURN 0 LIMIT 3 9") == [4, "p:4"]
+    assert search(client, "*", "RETURN 0 LIMIT 3 9 WITHPAYLOADS") == [4, "p:4", None]
     client.call("HDEL", "p:4", "v")
     assert search(client, "été") == [1, "p:4", ["name", "Été hat", "about", "A hat for rain"]]
     client.call("HELLO", 3)

@@ -168,6 +168,9 @@ class Evaluator:
                 if node.distance_name is not None:
                     self.yield_distances(node.distance_name, distances)
                 found = BitMap(distances)
+            case nodes.Everything(fields=tuple(names)):
+                present = (self.index.present[self.declared(name).name] for name in names)
+                return BitMap().union(*(ids & among for ids in present))
             case _:
                 return among
         return BitMap() if self.declared(node.field).no_index else found

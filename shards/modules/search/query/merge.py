@@ -34,10 +34,16 @@ class Page(NamedTuple):
     descending: bool
     with_content: bool
     with_scores: bool
+    with_payloads: bool
+    """They are all null, because FT.CREATE refuses PAYLOAD_FIELD."""
     with_sort_keys: bool
     scorer: str
     tanh_factor: int
     neighbours: int | None
+
+    def extras(self) -> int:
+        """How many optional elements a row has."""
+        return self.with_scores + self.with_payloads + self.with_sort_keys + self.with_content
 
 
 def pack(page: Page, total: int, statistics: Any, rows: list[Row]) -> bytes:
@@ -83,12 +89,14 @@ def sort_key(value: SortValue) -> bytes | None:
 
 def write_resp2(reply: Reply, page: Page, total: int, rows: list[Row], scorer: Scorer) -> None:
     """The total, followed by each row's elements."""
-    reply.array(1 + len(rows) * (1 + page.with_scores + page.with_sort_keys + page.with_content))
+    reply.array(1 + len(rows) * (1 + page.extras()))
     reply.integer(total)
     for row in rows:
         reply.bulk(row.key)
         if page.with_scores:
             reply.double(scorer(row.features))
+        if page.with_payloads:
+            reply.null()
         if page.with_sort_keys:
             reply.bulk_or_null(sort_key(row.sort_value))
         reply.raw(row.content)
@@ -99,12 +107,15 @@ def write_resp3(reply: Reply, page: Page, total: int, rows: list[Row], scorer: S
     reply.raw(b"%5\r\n+attributes\r\n*0\r\n+format\r\n+STRING\r\n+results\r\n")
     reply.array(len(rows))
     for row in rows:
-        reply.map(2 + page.with_scores + page.with_sort_keys + page.with_content)
+        reply.map(2 + page.extras())
         reply.status(b"id")
         reply.bulk(row.key)
         if page.with_scores:
             reply.status(b"score")
             reply.double(scorer(row.features))
+        if page.with_payloads:
+            reply.status(b"payload")
+            reply.null()
         if page.with_sort_keys:
             reply.status(b"sortkey")
             reply.bulk_or_null(sort_key(row.sort_value))

@@ -14,7 +14,9 @@ class Node:
 
 @dataclass(slots=True)
 class Everything(Node):
-    """`*`"""
+    """`*`, or `@field:*` for the documents that have one of some fields."""
+
+    fields: tuple[bytes, ...] | None
 
 
 @dataclass(frozen=True, slots=True)

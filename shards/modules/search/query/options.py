@@ -12,7 +12,7 @@ from shards.modules.search.query.scoring import DEFAULT_SCORER, DEFAULT_TANH_FAC
 from shards.modules.search.schema.definition import LANGUAGES
 
 DIALECTS = range(1, 5)
-UNSUPPORTED = (b"EXPANDER", b"EXPLAINSCORE", b"PAYLOAD", b"WITHPAYLOADS", b"FORMAT")
+UNSUPPORTED = (b"EXPANDER", b"EXPLAINSCORE", b"PAYLOAD", b"FORMAT")
 
 
 class Arguments:
@@ -159,6 +159,7 @@ class SearchOptions(QueryOptions):
 
     no_content: bool = False
     with_scores: bool = False
+    with_payloads: bool = False
     with_sort_keys: bool = False
     returned: dict[bytes, bytes] | None = None
     """From the name in the reply to the attribute, hash field or JSON path."""
@@ -208,6 +209,8 @@ class SearchOptions(QueryOptions):
                 self.no_content = True
             case b"WITHSCORES":
                 self.with_scores = True
+            case b"WITHPAYLOADS":
+                self.with_payloads = True
             case b"WITHSORTKEYS":
                 self.with_sort_keys = True
             case b"WITHCOUNT" | b"WITHOUTCOUNT":

@@ -192,11 +192,11 @@ class Parser(Scanner):
                 while self.skip(SEPARATORS) and (found := self.match(PLAIN_WORD)):
                     words.append(self.term(unescape(found[0]), fields))
             return intersection(words)
-        if self.skip() == b"*" and fields is None:
-            if self.depth > 1:
+        if self.skip() == b"*":
+            if self.depth > 1 and fields is None:
                 self.needs_dialect_2("a nested '*'")
             self.at += 1
-            return nodes.Everything()
+            return nodes.Everything(fields)
         if self.skip() == b'"':
             raise self.error("the quote is not closed")
         raise self.error(

@@ -77,6 +77,7 @@ class Search:
             descending=options.descending,
             with_content=not options.no_content,
             with_scores=options.with_scores,
+            with_payloads=options.with_payloads,
             with_sort_keys=options.with_sort_keys,
             scorer=options.scorer,
             tanh_factor=options.tanh_factor,
