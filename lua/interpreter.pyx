@@ -105,6 +105,7 @@ cdef struct Version:            # a copy of REPORTED for code that Lua may jump 
     char text[16]
     int number
     bint has_74
+    int waitaof_id              # scripts may call it since 7.4, despite its flags of 7.2; or -1
 
 cdef Version reported
 
@@ -363,7 +364,8 @@ cdef int run_command(Machine *m) noexcept:
     if unlikely(not takes(spec, m.argc)):
         m.refusal = b"Wrong number of args calling Redis command from script"
         return CALL_REFUSED
-    if unlikely(spec.flags & FLAG_NOSCRIPT and not interpreter.caller.calls_all):
+    if unlikely(spec.flags & FLAG_NOSCRIPT and not interpreter.caller.calls_all
+                and id != reported.waitaof_id):
         m.refusal = b"This Redis command is not allowed from script"
         return CALL_REFUSED
     if unlikely(interpreter.caller.refused_data is not None) and not spec.flags & FLAG_STALE:
@@ -1168,6 +1170,7 @@ cdef class Interpreter:
         snprintf(reported.text, sizeof(reported.text), b"%s", <const char *>version)
         reported.number = version_number(REPORTED.text)
         reported.has_74 = REPORTED.has_74
+        reported.waitaof_id = table.find(b"WAITAOF", 7) if reported.has_74 else -1
         self.table = table
         self.caller = caller
         m.owner = <void *>self

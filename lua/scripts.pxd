@@ -18,6 +18,7 @@ cdef class Script:
     cdef readonly uint32_t flags        # lua.flags.ScriptFlags
     cdef int function
     cdef uint32_t elsewhere             # so many of its next calls are not tried here
+    cdef uint64_t used_at               # Scripts.uses at its last use
 
 cdef class Scripts:
     cdef NativeTable table
@@ -27,12 +28,17 @@ cdef class Scripts:
     cdef dict by_digest
     cdef dict by_text
     cdef list recent                    # scripts by `place_of` how they were last called; or None
+    cdef set evictable                  # those that SCRIPT LOAD has not asked for
+    cdef uint64_t uses
+    cdef public uint64_t evicted
     cdef readonly size_t text_bytes
     cdef public bint cluster            # no-cluster scripts are refused
     # A script that its caller ends is run elsewhere, and so are its next calls: RUN_ENDED.
     cdef public bint may_move
     cdef public bint is_full            # memory is above maxmemory: some are refused
 
+    cdef void touch(self, Script script) noexcept
+    cdef int evict(self) except -1
     cdef Script script(self, const Arg *args, int how)
     cdef Script find(self, const Arg *args, int how)
     # A RunResult. Raises CommandError.

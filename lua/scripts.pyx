@@ -4,6 +4,7 @@ import hashlib
 
 from lua.flags import ScriptFlags, script_flags
 from protocol.errors import NOT_INTEGER, CommandError
+from protocol.version import REPORTED
 
 cimport cython
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
@@ -24,6 +25,7 @@ cdef enum:
     SCRIPT_BYTES = 420          # of a Script, its digest, and its places in two dictionaries
     CALLS_ELSEWHERE = 63        # of a script that has needed other shards, before it is tried again
     RECENT_BITS = 6
+    EVICTABLE_MAX = 500         # as in Redis 7.4
 
 cdef uint32_t COMPATIBLE = ScriptFlags.COMPATIBLE
 cdef bytes NO_SCRIPT = b"NOSCRIPT No matching script. Please use EVAL."
@@ -62,16 +64,21 @@ cdef class Scripts:
             self.interpreter.machine.chance = last.machine.chance
         self.by_digest = {}
         self.by_text = {}
+        self.evictable = set()
         self.recent = [None] * (1 << RECENT_BITS)
         self.text_bytes = 0
 
     def load(self, bytes text not None):
         """SCRIPT LOAD: the digest. Raises CommandError."""
-        return self.add(text).digest
+        cdef Script script = self.add(text, False)
+        self.evictable.discard(script)
+        return script.digest
 
-    def add(self, bytes text not None):
+    def add(self, bytes text not None, bint is_evictable=True):
+        """Cache a script, as EVAL does. Raises CommandError. O(its length + EVICTABLE_MAX)"""
         cdef Script script = self.by_text.get(text)
         if script is not None:
+            self.touch(script)
             return script
         flags, length = script_flags(text)
         script = Script.__new__(Script)
@@ -83,7 +90,29 @@ cdef class Scripts:
         script.digest = hashlib.sha1(text).hexdigest().encode()
         self.by_text[text] = self.by_digest[script.digest] = script
         self.text_bytes += len(text)
+        self.touch(script)
+        if is_evictable and REPORTED.has_74:
+            self.evictable.add(script)
+            if len(self.evictable) > EVICTABLE_MAX:
+                self.evict()
         return script
+
+    cdef void touch(self, Script script) noexcept:
+        self.uses += 1
+        script.used_at = self.uses
+
+    cdef int evict(self) except -1:
+        """Forget the least recently used of the evictable scripts."""
+        cdef Script script, oldest = None
+        for script in self.evictable:
+            if oldest is None or script.used_at < oldest.used_at:
+                oldest = script
+        self.evictable.remove(oldest)
+        del self.by_text[oldest.text], self.by_digest[oldest.digest]
+        self.recent = [None if other is oldest else other for other in self.recent]
+        self.text_bytes -= len(oldest.text)
+        self.evicted += 1
+        return self.interpreter.forget(oldest.function)
 
     def text_of(self, bytes digest not None):
         """The text of a known script, by its digest in any case; else None."""
@@ -91,9 +120,15 @@ cdef class Scripts:
         return None if script is None else script.text
 
     def flags_of(self, bytes digest not None):
-        """What a known script declares (ScriptFlags), by its digest in any case; or None."""
+        """What a known script declares (ScriptFlags), by its digest in any case; or None.
+
+        This counts as a use, since the script is about to run, maybe in another process.
+        """
         cdef Script script = self.by_digest.get(digest.lower())
-        return None if script is None else script.flags
+        if script is None:
+            return None
+        self.touch(script)
+        return script.flags
 
     @property
     def bytes(self):
@@ -147,6 +182,7 @@ cdef class Scripts:
         if keys < 0:
             raise CommandError(NEGATIVE_KEYS)
         script = self.script(args, how)
+        self.touch(script)
         if how & EVALUATE_READ_ONLY:
             flags |= SCRIPT_READ_ONLY
         if likely(script.flags & COMPATIBLE):

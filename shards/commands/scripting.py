@@ -7,7 +7,7 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
 from persistence.rdb.libraries import pack_libraries, unpack_libraries
-from protocol.commands import F, Keys, Request, Response, command
+from protocol.commands import F, Keys, Place, Request, Response, command
 from protocol.errors import CommandError, bad_subcommand, unknown_subcommand
 from protocol.glob import match
 from protocol.help import help_reply
@@ -86,6 +86,12 @@ SCRIPT: dict[str, Any] = {"acl": ("SCRIPTING",)}
 def script_load(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Compile a script and keep it; its digest. O(its length)"""
     reply.bulk(ctx.scripts.scripts.load(args[2]))
+
+
+@command("SHARDIS.CACHE", arity=2, flags=F.NOSCRIPT | F.STALE | F.INTERNAL, place=Place.FANOUT)
+def cache_script(ctx: Context, args: list[bytes], reply: Reply) -> None:
+    """Like SCRIPT LOAD, but the script can be evicted as one of EVAL. O(its length)"""
+    reply.bulk(ctx.scripts.scripts.add(args[1]).digest)
 
 
 @command(

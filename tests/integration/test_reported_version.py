@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import hashlib
+import re
 from collections.abc import Callable
 
 import pytest
 
 from tests.support.datasets import ask
 from tests.support.fake_server import eventually
-from tests.support.servers import Oracle, ServerError, Shardis
+from tests.support.resp_client import RespClient
+from tests.support.servers import Oracle, Server, ServerError, Shardis
 
 pytestmark = pytest.mark.usefixtures("ours_only")
 
@@ -43,6 +46,8 @@ def test_an_older_version_keeps_its_formats(own_server: Callable[..., Shardis]) 
     server = own_server(extra=("--redis-version", "7.2.6"))
     check_version(server, b"7.2.6", 0x070206)
     with server.client() as client:
+        assert b"not allowed" in client.call("EVAL", "return redis.call('WAITAOF', 0, 0, 0)", 0)
+        assert client.call("EVALSHA", evaluate_many(client, range(600), "a")[0], 0) == b":0\r\n"
         assert b"watch=" not in client.call("CLIENT", "INFO")
         assert b"not allowed with BLOCK" in client.call("EVAL", READ, 2, "a", "a")
 
@@ -132,3 +137,45 @@ def test_a_library_can_read_valkeys_constants(shardis: Shardis, valkey9: Oracle)
             ask(client, "FUNCTION", "LOAD", "REPLACE", library)
             assert client.call("FCALL", "f", 0) == b":5\r\n"
             ask(client, "FUNCTION", "FLUSH")
+
+
+def evaluate_many(client: RespClient, numbers: range, *keys: str) -> list[str]:
+    scripts = [f"return {number}" for number in numbers]
+    client.pipeline([("EVAL", script, len(keys), *keys) for script in scripts])
+    return [hashlib.sha1(script.encode()).hexdigest() for script in scripts]
+
+
+@pytest.mark.parametrize("keys", [("a",), ("a", "b")])
+def test_scripts_of_eval_are_evicted_as_in_redis(shardis: Shardis, keys: tuple[str, ...]) -> None:
+    def run(server: Server) -> list[object]:
+        with server.client() as client:
+            client.pipeline([("SCRIPT", "FLUSH"), ("CONFIG", "RESETSTAT")])
+            loaded = ask(client, "SCRIPT", "LOAD", "return 'loaded'")
+            digests = evaluate_many(client, range(500), *keys)
+            ask(client, "EVALSHA", digests[0], len(keys), *keys)
+            evaluate_many(client, range(1, 2), *keys)
+            ask(client, "SCRIPT", "EXISTS", digests[2])  # which is no use of it
+            evaluate_many(client, range(500, 503), *keys)
+            seen = [ask(client, "SCRIPT", "EXISTS", loaded, *digests[:7])]
+            seen.append(client.call("EVALSHA", digests[2], len(keys), *keys)[:9])
+            seen.append(re.findall(r"(?:evicted|cached)_scripts:\d+", server.info()))
+            ask(client, "CONFIG", "RESETSTAT")
+            return [*seen, "evicted_scripts:0" in server.info()]
+
+    oracle = Oracle(release="redis8").start()
+    try:
+        assert run(shardis) == run(oracle)
+    finally:
+        oracle.kill()
+
+
+@pytest.mark.parametrize("shards", [1, 2])
+def test_scripts_can_call_waitaof(own_server: Callable[..., Shardis], shards: int) -> None:
+    script = "redis.call('SET', 'a', 1) return redis.pcall('WAITAOF', ARGV[1], 1, 0)"
+    server = own_server(shards=shards, extra=("--appendonly", "yes"))
+    with server.client() as client:
+        assert ask(client, "EVAL", script, 0, 1) == [b"1", b"0"]
+        assert b"out of range" in client.call("EVAL", script, 0, 2)
+        ask(client, "CONFIG", "SET", "appendonly", "no")
+        assert ask(client, "EVAL", script, 0, 0) == [b"0", b"0"]
+        assert b"appendonly is disabled" in client.call("EVAL", script, 0, 1)

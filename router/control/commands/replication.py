@@ -265,9 +265,11 @@ async def wait_for_log(admin: Admin, caller: Caller, args: list[bytes], reply: R
     timeout_ms = duration_ms(args[3], time.time_ns() // 1_000_000)
     if admin.replication.primary is not None:
         raise CommandError(WAITAOF_ON_REPLICA)
-    if local:
-        if not admin.config["appendonly"]:
-            raise CommandError(NO_LOG)
+    if local and not admin.config["appendonly"]:
+        raise CommandError(NO_LOG)
+    if caller.get("script"):  # its shard cannot fsync now; Redis does not check either
+        local = admin.config["appendonly"] and admin.rewriter.is_whole.is_set()
+    elif local:
         shards = admin.supervisor.shards
         seconds = timeout_ms / 1000 if timeout_ms else None
         local = 0

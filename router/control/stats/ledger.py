@@ -22,7 +22,7 @@ COUNTERS: Final = PROCESSOR_TIME | {
     *("total_connections", "rejected_connections", "failed_handshakes", "evicted_clients"),
     *("input_bytes", "output_bytes", "reads", "writes", "cycles", "cycle_us"),
     *("cross_shard", "dependent", "batches", "batched", "batch_us"),
-    *("link_messages", "link_reads"),
+    *("link_messages", "link_reads", "evicted_scripts"),
     *("denied_auth", "denied_command", "denied_key", "denied_channel"),
 }
 """The figures of router.stats that only go up; all others are levels, and end with the process."""

@@ -130,7 +130,7 @@ async def text_of(shards: Shards, digest: bytes) -> bytes:
     if not (found := first_known(answers)):
         raise CommandError(NO_SCRIPT)
     unaware = [shard for shard, answer in enumerate(answers) if answer == array([])]
-    await asyncio.gather(*(shards.run(shard, [b"SCRIPT", b"LOAD", found[1]]) for shard in unaware))
+    await asyncio.gather(*(shards.run(shard, [b"SHARDIS.CACHE", found[1]]) for shard in unaware))
     return found[1]
 
 
@@ -168,7 +168,7 @@ class Attempt:
         shards, transaction = self.shards, self.shards.transaction
         transaction.begin_block()
         # One shard has to cache the text: whoever looks for a digest asks all.
-        load = (min(transaction.locks), [b"SCRIPT", b"LOAD", args[1]])
+        load = (min(transaction.locks), [b"SHARDIS.CACHE", args[1]])
         await transaction.look([load] if how & TEXT else [])
         if (gate := shards.dispatcher.gate) is not None:
             self.session.come_by(shards.session)
