@@ -122,3 +122,31 @@ cdef uint64_t crc64(uint64_t crc, const void *data, size_t n) noexcept nogil:
 def checksum(bytes data not None, uint64_t before=0) -> int:
     """The CRC-64 of RDB data; `before` is that of what comes before it. O(n)"""
     return crc64(before, <const char *>data, len(data))
+
+
+cdef uint64_t product(uint64_t one, uint64_t other) noexcept nogil:
+    cdef uint64_t result = 0
+    while one:
+        if one >> 63:
+            result ^= other
+        one <<= 1
+        other = times_x(other)
+    return result
+
+
+cdef uint64_t after_zeros(uint64_t crc, size_t n) noexcept nogil:
+    """The checksum after n more zero bytes. O(log n)"""
+    cdef uint64_t power = <uint64_t>1 << 55     # x^8
+    while n:
+        if n & 1:
+            crc = product(crc, power)
+        power = product(power, power)
+        n >>= 1
+    return crc
+
+
+def checksums(const uint8_t[::1] data not None, uint64_t one, uint64_t other):
+    """Continue two checksums over the same data, which is read only once. O(n)"""
+    cdef size_t n = data.shape[0]
+    cdef uint64_t crc = crc64(one, &data[0], n) if n else one
+    return crc, crc ^ after_zeros(one ^ other, n)

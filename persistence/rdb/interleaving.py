@@ -2,6 +2,7 @@
 
 The files take turns. Each turn copies whole records and selects their database first, so little is
 left to do when the last shard finishes. Each file's checksum is verified on the way.
+The records are read through a mapping, so each byte is copied once and checksummed once.
 """
 
 from __future__ import annotations
@@ -13,7 +14,7 @@ from collections.abc import Sequence
 from struct import pack
 from typing import BinaryIO, Final
 
-from persistence.files.crc64 import checksum
+from persistence.files.crc64 import checksum, checksums
 from persistence.files.rdb_header import has_signature
 from persistence.rdb.merging import (
     AUX,
@@ -27,8 +28,8 @@ from persistence.rdb.merging import (
 from persistence.rdb.records import scan
 
 TURN_BYTES: Final = 4 << 20
-PIECE_BYTES: Final = 120 << 10
-"""Small enough to stay in the CPU cache, and for malloc to reuse its memory."""
+PIECE_BYTES: Final = 512 << 10
+"""Small enough to stay in the CPU cache between its checksum and its write."""
 POLL_SECONDS: Final = 0.005
 POLL_SHARE: Final = 0.05
 """Of the time so far. Few large turns cost less CPU than many small ones."""
@@ -79,12 +80,15 @@ class _Output(Output):
         super().__init__(file)
         self._flushed = 0
 
-    def write(self, data: bytes) -> None:
-        super().write(data)
+    def copy(self, data: memoryview, source_checksum: int) -> int:
+        """Write a piece of a source, and return that source's checksum after it."""
+        self._checksum, source_checksum = checksums(data, self._checksum, source_checksum)
+        self._file.write(data)
         if (pending := self._file.tell() - self._flushed) >= TURN_BYTES:
             # This starts the writeback, which keeps the final fsync short.
             os.posix_fadvise(self._file.fileno(), self._flushed, pending, os.POSIX_FADV_DONTNEED)
             self._flushed += pending
+        return source_checksum
 
 
 class _Input:
@@ -102,17 +106,6 @@ class _Input:
             return None
         return mmap.mmap(self._descriptor, 0, access=mmap.ACCESS_READ)
 
-    def _read(self, end: int) -> bytes:
-        data = os.pread(self._descriptor, end - self._offset, self._offset)
-        if not data:
-            raise MergeError(f"{self.name} is truncated")
-        return self._consume(data)
-
-    def _consume(self, data: bytes) -> bytes:
-        self._offset += len(data)
-        self._checksum = checksum(data, self._checksum)
-        return data
-
     def read_head(self) -> bytes | None:
         """The signature, aux fields and libraries, or None if they are incomplete."""
         if (data := self._map()) is None:
@@ -121,37 +114,30 @@ class _Input:
             if len(data) >= SIGNATURE_BYTES and not has_signature(data):
                 raise MergeError(f"{self.name} is not an RDB file")
             try:
-                return self._read(end_of_head(data))
+                head = data[: end_of_head(data)]
             except IndexError:
                 return None
+        self._offset, self._checksum = len(head), checksum(head)
+        return head
 
     def copy_turn(self, output: _Output) -> int:
         """Copy the next whole records, and return their size."""
+        if (data := self._map()) is None:
+            return 0
         start = self._offset
-        while not self.is_done and self._offset - start < TURN_BYTES:
-            piece = os.pread(self._descriptor, PIECE_BYTES, self._offset)
-            size, database = self._scan(piece, 0, len(piece))
-            if not size and len(piece) == PIECE_BYTES and (data := self._map()) is not None:
-                with data:  # one record is larger than a piece
-                    end, database = self._scan(data, self._offset, 1)
-                size = end - self._offset
-            if not size:
-                self._check_end(piece)
-                break
-            if self._offset == start:
+        with data, memoryview(data) as view:
+            try:
+                end, database = scan(data, start, TURN_BYTES, self._database)
+            except ValueError:
+                raise MergeError(f"{self.name} is corrupt") from None
+            if end > start:
                 output.write(SELECT_32_BITS + pack(">I", self._database & 0xFFFFFFFF))
-            end = self._offset + size
-            output.write(self._consume(piece[:size]))
-            while self._offset < end:
-                output.write(self._read(min(end, self._offset + PIECE_BYTES)))
-            self._database = database
-        return self._offset - start
-
-    def _scan(self, data: bytes | mmap.mmap, start: int, enough: int) -> tuple[int, int]:
-        try:
-            return scan(data, start, enough, self._database)
-        except ValueError:
-            raise MergeError(f"{self.name} is corrupt") from None
+            for at in range(start, end, PIECE_BYTES):
+                with view[at : min(at + PIECE_BYTES, end)] as piece:
+                    self._checksum = output.copy(piece, self._checksum)
+            self._offset, self._database = end, database
+            self._check_end(data[end : end + len(END) + CHECKSUM_BYTES + 1])
+        return end - start
 
     def _check_end(self, rest: bytes) -> None:
         if rest.startswith(END) and len(rest) >= len(END) + CHECKSUM_BYTES:

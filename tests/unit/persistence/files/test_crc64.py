@@ -6,7 +6,7 @@ import random
 
 import crcmod  # type: ignore[import-untyped]
 
-from persistence.files.crc64 import checksum
+from persistence.files.crc64 import checksum, checksums
 
 jones = crcmod.mkCrcFun(0x1AD93D23594C935A9, initCrc=0, rev=True, xorOut=0)
 
@@ -27,3 +27,11 @@ def test_a_checksum_goes_on_where_another_has_ended() -> None:
     data = source.randbytes(700)
     for cut in range(701):
         assert checksum(data[cut:], checksum(data[:cut])) == jones(data)
+
+
+def test_two_checksums_are_continued_in_one_pass() -> None:
+    data = bytes(range(251)) * 300
+    for length in (0, 1, 7, 255, 256, 4097, len(data)):
+        for one, other in ((0, 0), (0, 1), (2**64 - 1, 0x123456789ABCDEF)):
+            expected = checksum(data[:length], one), checksum(data[:length], other)
+            assert checksums(memoryview(data)[:length], one, other) == expected
