@@ -8,10 +8,4 @@ def parse_double(data: bytes) -> float | None:
 def format_double(value: float) -> bytes:
     """The text of a double in replies, digit for digit as Redis prints it."""
 
-def add_long_doubles(value: bytes | None, increment: bytes) -> bytes:
-    """`value` (0 when None) plus `increment` in C long double, as INCRBYFLOAT writes it.
-
-    Raises CommandError when either is no float, and when the sum is not finite.
-    """
-
 def double_digits(value: float) -> bytes: ...

@@ -16,7 +16,6 @@ from libc.stdio cimport snprintf
 from libc.stdlib cimport free, malloc, strtod
 from libc.string cimport memcpy, memset
 
-from protocol.errors import NAN_OR_INFINITY, NOT_FLOAT, CommandError
 from protocol.native cimport likely, load64, out_of_memory, unlikely
 
 cdef extern from "<stdlib.h>" nogil:
@@ -476,27 +475,6 @@ def _format_double(value: float) -> bytes:
 def _format_int64(value: int) -> bytes:
     cdef char text[INT64_CHARS_MAX]
     cdef int n = format_int64(text, value)
-    return text[:n]
-
-
-def add_long_doubles(value: bytes | None, increment: bytes) -> bytes:
-    """`value` (0 when None) plus `increment` in C long double, as INCRBYFLOAT writes it.
-
-    Raises CommandError when either is no float, and when the sum is not finite.
-    """
-    cdef long double left = 0
-    cdef long double right = 0
-    cdef char text[LONG_DOUBLE_CHARS_MAX]
-    cdef int n
-    if value is not None and not parse_long_double(value, <size_t>len(value), &left):
-        raise CommandError(NOT_FLOAT)
-    if not parse_long_double(increment, <size_t>len(increment), &right):
-        raise CommandError(NOT_FLOAT)
-    left += right
-    if left != left or left == HUGE_VAL or left == -HUGE_VAL:
-        raise CommandError(NAN_OR_INFINITY)
-    n = format_long_double(text, left)
-    assert n > 0, "a finite long double always fits"
     return text[:n]
 
 

@@ -22,9 +22,7 @@ from shards.types.hash cimport (
     hash_next,
     hash_random,
     hash_scan,
-    hash_set,
     hash_update,
-    hash_will_grow,
 )
 from shards.types.kinds cimport ENCODING_HT
 from shards.views.field_expiry cimport (
@@ -153,37 +151,6 @@ cdef class HashView:
                              PyBytes_AS_STRING(value), PyBytes_GET_SIZE(value))
         self.save(&hash)
         return is_new
-
-    def set_many(self, list words not None, Py_ssize_t start=0) -> int:
-        """Set the fields and values in words[start:], by turns; returns how many are new. O(words)
-
-        The encoding is decided by all of them together, as HSET does. They lose their TTLs.
-        """
-        cdef Hash hash
-        cdef Py_ssize_t i, count = len(words)
-        cdef size_t n, longest = 0, total = 0
-        cdef bytes field, value
-        cdef int64_t added = 0
-        if start < 0 or count <= start or (count - start) % 2:
-            raise ValueError("no pairs of fields and values")
-        for i in range(start, count):
-            field = words[i]
-            n = len(field)
-            total += n
-            if n > longest:
-                longest = n
-        if self.has_due:
-            self.expire_among(words[start::2])
-        if not self.load(&hash):
-            hash_make(&hash)
-        hash_will_grow(&hash, (count - start) // 2, longest, total)
-        for i in range(start, count, 2):
-            field = words[i]
-            value = words[i + 1]
-            added += hash_set(&hash, PyBytes_AS_STRING(field), PyBytes_GET_SIZE(field),
-                              PyBytes_AS_STRING(value), PyBytes_GET_SIZE(value))
-        self.save(&hash)
-        return added
 
     def delete(self, list fields not None) -> int:
         """Delete fields, and the key with the last one; returns how many there were. O(fields)"""

@@ -37,7 +37,6 @@ from shards.types.set_algebra cimport (
     set_intersect,
     set_subtract,
     set_unite,
-    set_visit_common,
 )
 
 
@@ -304,20 +303,3 @@ def intersect(list views not None) -> SetResult:
     set_intersect(&result.set, sets, len(views))
     free(sets)
     return result
-
-
-def common_members(list views not None) -> list[bytes]:
-    """The same, of which no set is made."""
-    cdef list found = []
-    cdef Set *sets = load_all(views)
-    set_visit_common(sets, len(views), 0, collect, <void *>found)
-    free(sets)
-    return found
-
-
-def count_common(list views not None, uint64_t limit=0) -> int:
-    """How many members are in all of the sets; counts up to a limit unless it is 0."""
-    cdef Set *sets = load_all(views)
-    cdef uint64_t count = set_visit_common(sets, len(views), limit, NULL, NULL)
-    free(sets)
-    return count

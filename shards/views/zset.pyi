@@ -69,12 +69,6 @@ class ZsetView(View):
     def count(self, range: Range) -> int:
         """How many are in a range. O(log n)"""
 
-    def remove_between(self, range: Range) -> int:
-        """How many were there. O(log n + m)"""
-
-    def remove_slice(self, first: int, last: int) -> int:
-        """By ranks as ZRANGE has them; how many went. O(log n + m)"""
-
     def random(self, count: int) -> list[tuple[bytes, float]]:
         """`count` random members of a set that isn't empty, repeated ones included. O(count)"""
 

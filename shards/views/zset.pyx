@@ -34,7 +34,6 @@ from shards.types.zset cimport (
     sorted_length,
     sorted_random,
     sorted_remove,
-    sorted_remove_range,
     sorted_remove_ranks,
     sorted_seek_range,
     sorted_seek_rank,
@@ -280,26 +279,6 @@ cdef class ZsetView:
     def count(self, Range range not None):
         cdef SortedSet set
         return sorted_count_range(&set, &range.native) if self.entry(&set) != NULL else 0
-
-    def remove_between(self, Range range not None):
-        cdef SortedSet set
-        cdef Entry *entry = self.entry(&set)
-        cdef uint64_t removed
-        if entry == NULL:
-            return 0
-        removed = sorted_remove_range(&set, &range.native)
-        sorted_keep_rest(self.keyspace.store, &self.key, entry, &set)
-        return removed
-
-    def remove_slice(self, int64_t first, int64_t last):
-        cdef SortedSet set
-        cdef Entry *entry = self.entry(&set)
-        cdef uint64_t removed
-        if entry == NULL or not bounds(<int64_t>sorted_length(&set), &first, &last):
-            return 0
-        removed = sorted_remove_ranks(&set, <uint64_t>first, <uint64_t>last)
-        sorted_keep_rest(self.keyspace.store, &self.key, entry, &set)
-        return removed
 
     def random(self, int64_t count):
         cdef SortedSet set

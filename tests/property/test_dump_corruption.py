@@ -161,9 +161,9 @@ def samples() -> list[bytes]:
         SetView.open(ctx, b"i%d" % count, write=True).add([b"%d" % n for n in range(count)])
         scores = [number / 2 for number in range(count)]
         ZsetView.open(ctx, b"z%d" % count, write=True).add(scores, members, 0)
-        HashView.open(ctx, b"h%d" % count, write=True).set_many(
-            members * 2 if count & 1 else members
-        )
+        words = members * 2 if count & 1 else members
+        for field, value in zip(words[::2], words[1::2], strict=True):
+            HashView.open(ctx, b"h%d" % count, write=True).set(field, value)
         names += [b"%c%d" % (kind, count) for kind in b"lsizh"]
         view = StreamView.open(ctx, b"x%d" % count, write=True, create=True)
         assert view is not None

@@ -17,6 +17,7 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, pr
 
 from shards.keyspace.keyspace import Keyspace
 from shards.views.hash import HashView
+from tests.support.shard import Shard
 from tests.support.soak import scaled
 
 KEYS = [b"h", b"other"]
@@ -55,7 +56,8 @@ class Model:
 class HashMachine(RuleBasedStateMachine):
     @initialize(entries=st.integers(0, 6), longest=st.sampled_from([0, 1, 4, 20]))
     def create(self, entries: int, longest: int) -> None:
-        self.keyspace = Keyspace()
+        self.shard = Shard()
+        self.keyspace = self.shard.keyspace
         self.context: Any = SimpleNamespace(keyspace=self.keyspace, database=0)
         self.random = Random(0)
         self.models: dict[bytes, Model] = {}
@@ -80,7 +82,7 @@ class HashMachine(RuleBasedStateMachine):
         model = self.models.setdefault(key, Model())
         words = [word for pair in some for word in pair]
         added = model.put(some, self.entries, self.longest)
-        assert self.open(key).set_many([b"HSET", key, *words], 2) == added
+        assert self.shard.call("HSET", key, *words) == b":%d\r\n" % added
 
     @rule(key=keys, one=fields, value=values)
     def set_one(self, key: bytes, one: bytes, value: bytes) -> None:
@@ -179,7 +181,8 @@ def test_fields_are_drawn_evenly() -> None:
     random = Random(1)
     for fields_count in (7, 600):
         view = HashView.open(context, b"%d" % fields_count, True)
-        view.set_many([b"%d" % i for i in range(2 * fields_count)])
+        for number in range(fields_count):
+            view.set(b"%d" % number, b"value")
         draws = fields_count * 200
         seen = dict.fromkeys(view.fields(), 0)
         for one, _ in view.random_items([random.getrandbits(64) for _ in range(draws)]):

@@ -18,12 +18,12 @@ from protocol.numbers import parse_int64
 from shards.keyspace.keyspace import Keyspace
 from shards.views.set import (
     SetView,
-    common_members,
-    count_common,
     intersect,
     subtract,
     unite,
 )
+from tests.support.resp_client import parse
+from tests.support.shard import Shard
 from tests.support.soak import scaled
 
 KEYS = [b"s", b"other", b"third"]
@@ -90,7 +90,8 @@ class SetMachine(RuleBasedStateMachine):
         longest=st.sampled_from([0, 1, 2, 4, 20]),
     )
     def create(self, intset: int, entries: int, longest: int) -> None:
-        self.keyspace = Keyspace(random_seed=7)
+        self.shard = Shard()
+        self.keyspace = self.shard.keyspace
         self.context: Any = SimpleNamespace(keyspace=self.keyspace, database=0)
         self.models: dict[bytes, Model] = {}
         self.limit(intset, entries, longest)
@@ -173,9 +174,10 @@ class SetMachine(RuleBasedStateMachine):
         views = [self.view(key) for key in some]
         sets = [self.content(key) for key in some]
         common = set.intersection(*sets)
-        assert set(common_members(views)) == common
-        assert count_common(views) == len(common)
-        assert count_common(views, 2) == min(len(common), 2)
+        assert {one.value for one in parse(self.shard.call("SINTER", *some)).value} == common
+        for limit, count in ((0, len(common)), (2, min(len(common), 2))):
+            reply = self.shard.call("SINTERCARD", len(some), *some, "LIMIT", limit)
+            assert reply == b":%d\r\n" % count
         union, difference = unite(views), subtract(views)
         assert set(union.members()) == set.union(*sets)
         assert len(union) == len(union.members())

@@ -16,8 +16,8 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, ru
 
 from protocol.errors import CommandError
 from shards.arguments.ranges import Range
-from shards.keyspace.keyspace import Keyspace
 from shards.views.zset import ADD_GT, ADD_LT, ADD_NX, ADD_XX, ZsetView
+from tests.support.shard import Shard
 from tests.support.soak import scaled
 
 members = st.one_of(
@@ -45,7 +45,8 @@ def by_score(end: bytes) -> tuple[float, bool]:
 class SortedSets(RuleBasedStateMachine):
     @initialize(entries=st.integers(0, 6), value=st.integers(1, 10))
     def create(self, entries: int, value: int) -> None:
-        self.keyspace = Keyspace(random_seed=7)
+        self.shard = Shard()
+        self.keyspace = self.shard.keyspace
         self.ctx = SimpleNamespace(keyspace=self.keyspace, database=0, overlay=None)
         self.model: dict[bytes, dict[bytes, float]] = {b"z": {}, b"lex": {}}
         self.limit(entries, value)
@@ -126,7 +127,7 @@ class SortedSets(RuleBasedStateMachine):
         stop = last + length if last < 0 else last
         wanted = expected[start : stop + 1] if stop >= 0 else []
         if remove:
-            assert self.view().remove_slice(first, last) == len(wanted)
+            assert self.shard.call("ZREMRANGEBYRANK", "z", first, last) == b":%d\r\n" % len(wanted)
             for member, _ in wanted:
                 del self.model[b"z"][member]
         else:
@@ -135,18 +136,20 @@ class SortedSets(RuleBasedStateMachine):
     def check_range(
         self,
         key: bytes,
-        within: Range,
+        ends: tuple[bytes, bytes],
         inside: list[tuple[bytes, float]],
         how: tuple[bool, int, int, bool],
     ) -> None:
         backwards, offset, limit, remove = how
-        view = self.view(key)
+        view, is_lex = self.view(key), key == b"lex"
+        within = Range.members(*ends) if is_lex else Range.scores(*ends)
         assert view.count(within) == len(inside)
         wanted = (inside[::-1] if backwards else inside)[offset:] if offset >= 0 else []
         wanted = wanted[:limit] if limit >= 0 else wanted
         assert view.between(within, backwards, offset, limit) == wanted
         if remove:
-            assert view.remove_between(within) == len(inside)
+            name = "ZREMRANGEBYLEX" if is_lex else "ZREMRANGEBYSCORE"
+            assert self.shard.call(name, key, *ends) == b":%d\r\n" % len(inside)
             for member, _ in inside:
                 del self.model[key][member]
 
@@ -164,7 +167,7 @@ class SortedSets(RuleBasedStateMachine):
             if (item[1] > low if above else item[1] >= low)
             and (item[1] < high if below else item[1] <= high)
         ]
-        self.check_range(b"z", Range.scores(first, last), inside, how)
+        self.check_range(b"z", (first, last), inside, how)
 
     @rule(
         first=lex_ends,
@@ -180,7 +183,7 @@ class SortedSets(RuleBasedStateMachine):
             return above and below
 
         inside = [item for item in self.sorted(b"lex") if is_inside(item[0])]
-        self.check_range(b"lex", Range.members(first, last), inside, how)
+        self.check_range(b"lex", (first, last), inside, how)
 
     @rule(member=members)
     def look(self, member: bytes) -> None:

@@ -2,9 +2,7 @@
 
 import pytest
 
-from protocol.errors import NAN_OR_INFINITY, NOT_FLOAT, CommandError
 from protocol.numbers import (
-    add_long_doubles,
     format_double,
     format_int64,
     parse_double,
@@ -119,45 +117,3 @@ def test_doubles_are_what_strtod_reads_whole(text: bytes, value: float | None) -
 )
 def test_doubles_are_written_as_redis_7_2_writes_them(value: float, text: bytes) -> None:
     assert format_double(value) == text
-
-
-@pytest.mark.parametrize(
-    ("value", "increment", "total"),
-    [
-        (None, b"5.0e3", b"5000"),
-        (b"10.50", b"0.1", b"10.6"),
-        (b"3", b"-5", b"-2"),
-        (b"1", b"-1", b"0"),
-        (b"-0.0000000000000000001", b"0", b"0"),  # never "-0"
-        (b"0.1", b"0.2", b"0.3"),  # the sum of doubles would not be 0.3
-        (b"9223372036854775807", b"1", b"9223372036854775808"),
-        (b"1e4000", b"0", None),
-        (b"0x10", b"0", b"16"),
-    ],
-)
-def test_long_doubles_are_added_as_incrbyfloat_adds_them(
-    value: bytes | None, increment: bytes, total: bytes | None
-) -> None:
-    result = add_long_doubles(value, increment)
-    if total is None:
-        assert len(result) == 4000  # the nearest long double is a little less
-        assert result[:5] == b"99999"
-    else:
-        assert result == total
-
-
-@pytest.mark.parametrize("text", [b"", b" 1", b"1 ", b"abc", b"nan", b"1e5000", b"0" * 5120])
-def test_what_is_no_float_is_refused_on_either_side(text: bytes) -> None:
-    for value, increment in ((text, b"1"), (b"1", text)):
-        with pytest.raises(CommandError) as raised:
-            add_long_doubles(value, increment)
-        assert raised.value.message == NOT_FLOAT
-
-
-@pytest.mark.parametrize(
-    ("value", "increment"), [(b"inf", b"1"), (b"1", b"-inf"), (b"inf", b"-inf"), (b"1e4932",) * 2]
-)
-def test_a_sum_that_is_not_finite_is_refused(value: bytes, increment: bytes) -> None:
-    with pytest.raises(CommandError) as raised:
-        add_long_doubles(value, increment)
-    assert raised.value.message == NAN_OR_INFINITY
