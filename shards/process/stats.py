@@ -73,6 +73,7 @@ class StatsReporter:
                 self.runner.memory_limit.reset_statistics()
                 self.cron.expire_cycle_us = 0
                 self.cron.cron_us = 0
+                self.scripts.reset_statistics()
                 self.scheduler.commands_at_once = 0
                 reset_link_stats()
                 if self.port is not None:

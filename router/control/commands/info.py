@@ -444,7 +444,7 @@ def stats(figures: Figures) -> Fields:
         ("expire_cycle_cpu_milliseconds", total(shards, "expire_cycle_us") // 1000),
         ("evicted_keys", total(shards, "evicted")),
         ("evicted_clients", total(figures.clients, "evicted_clients")),
-        ("evicted_scripts", 0),
+        ("evicted_scripts", total(shards, "evicted_scripts")),
         *(
             (
                 f"client_{kind}_buffer_limit_disconnections",

@@ -101,6 +101,7 @@ class ShardStats(ProcessStats, total=False):
     blocking_keys_on_nokey: int  # of those, whose removal somebody waits for as well
     lua_bytes: int  # of the interpreter of scripts
     scripts: int
+    evicted_scripts: int
     script_bytes: int  # their texts, and what is known of them
     function_lua_bytes: int  # the same of functions
     functions: int

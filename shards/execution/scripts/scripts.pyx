@@ -498,6 +498,9 @@ cdef class ShardScripts(Caller):
         self.down = down
         self.reads_when_down = reads_when_down
 
+    def reset_statistics(self):
+        self.scripts.evicted = 0
+
     @property
     def statistics(self):
         """For INFO: see router.stats.ShardStats."""
@@ -505,6 +508,7 @@ cdef class ShardScripts(Caller):
         return {
             "lua_bytes": self.scripts.interpreter.used,
             "scripts": len(self.scripts),
+            "evicted_scripts": self.scripts.evicted,
             "script_bytes": self.scripts.bytes,
             "function_lua_bytes": self.functions.used,
             "functions": sum([len(library.functions) for library in libraries]),
