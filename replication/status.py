@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, field
+from operator import attrgetter
 from typing import Any, Final, Literal, NamedTuple
 
 from replication.backlog import BLOCK_BYTES
@@ -111,6 +112,11 @@ class Status:
         nested = {"link": _fields_of(self.link), "stats": _fields_of(self.stats)}
         return {**_fields_of(self), **nested, "replicas": list(map(_fields_of, self.replicas))}
 
+    def snapshot(self) -> object:
+        """A value that differs after any change, also one in place. Cheaper than `encode`."""
+        nested = _LINK(self.link), _STATS(self.stats), list(map(_REPLICA, self.replicas))
+        return _STATUS(self), nested
+
     @classmethod
     def decode(cls, fields: dict[str, Any]) -> Status:
         status = cls(**fields)
@@ -119,6 +125,11 @@ class Status:
         status.stall = status.stall and Stall(*status.stall)
         status.stats = SyncStats(**fields["stats"])
         return status
+
+
+_STATUS, _LINK, _STATS, _REPLICA = (
+    attrgetter(*record.__slots__) for record in (Status, LinkStatus, SyncStats, ReplicaStatus)
+)
 
 
 def _fields_of(record: Any) -> dict[str, Any]:

@@ -57,11 +57,10 @@ class Publisher:
             self._values = config.snapshot()
             self._board.config.publish({name: config.show(name) for name in self._values})
             self.invalidate()
-        # Encoded, because the status is also changed in place.
         described = admin.replication.describe(admin.failover.state)
-        if (role := described.encode()) != self._role:
+        if (role := (described[:-1], described.status.snapshot())) != self._role:
             self._role = role
-            self._board.role.publish(role)
+            self._board.role.publish(described.encode())
             self._board.replica_count[0] = len(described.status.replicas)
         if (state := self._info_state()) != self._state:
             self._state = state
