@@ -25,6 +25,7 @@ K = 10
 CLUSTERS = 100
 SPREAD = 0.5
 BATCH = 500
+SETTLE_SECONDS = 2.0  # FT.INFO does not report the last insertions into a graph
 
 
 def median_ms(run: Callable[[Any], object], queries: Any) -> float:
@@ -44,8 +45,11 @@ def build(client: Any, algorithm: str, dim: int, metric: str) -> float:
     while True:
         info = client.execute_command("FT.INFO", algorithm)
         if not int(info[info.index(b"indexing") + 1]):
-            return time.perf_counter() - started
+            break
         time.sleep(0.2)
+    seconds = time.perf_counter() - started
+    time.sleep(SETTLE_SECONDS)
+    return seconds
 
 
 def nearest(client: Any, index: str, query: Any, tuning: str = "") -> set[bytes]:
