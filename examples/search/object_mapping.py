@@ -7,7 +7,7 @@ from redis_om import EmbeddedJsonModel, Field, JsonModel, Migrator, get_redis_co
 DATABASE = get_redis_connection(url=os.environ.get("REDIS_URL", "redis://localhost:6379"))
 
 
-class Address(EmbeddedJsonModel):
+class Address(EmbeddedJsonModel, index=True):
     city: str = Field(index=True)
 
     class Meta:
