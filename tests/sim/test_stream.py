@@ -115,7 +115,7 @@ def test_nothing_passes_a_transaction_that_lacks_a_part(world: Primary) -> None:
     world.merge()
     assert world.stream == []
     world.finish()
-    assert [args[0] for args in world.stream] == [b"MULTI", b"MSET", b"MSET", b"EXEC", b"INCR"]
+    assert [(args[0], len(args)) for args in world.stream] == [(b"MSET", 5), (b"INCR", 2)]
 
 
 def test_a_stalled_shard_does_not_stall_the_writes_of_others(world: Primary) -> None:
