@@ -31,7 +31,7 @@ cdef struct CoreType:
     # Optional: append bytes that change exactly if a command has to report a change. The default is
     # the RDB encoding.
     int (*fingerprint)(Buffer *out, Store *store, uint32_t database, const Entry *entry) except -1
-    const void *undo            # its UndoHooks (shards/execution/undo/hooks)
+    const void *undo            # its UndoHooks (shards/execution/undo)
 
     # Values that are not compact have parts (persistence/snapshot/frozen).
     uint64_t (*leading_count)(const void *value) noexcept nogil     # which precedes the parts

@@ -5,7 +5,7 @@ from libc.stdio cimport snprintf
 
 from persistence.rdb.encode cimport RDB_VERSION, encode_length, encode_string
 from persistence.rdb.hash_ttls cimport RDB_VERSION_FIELD_TTLS
-from persistence.rdb.values cimport encode_value, rdb_type
+from persistence.rdb.values cimport encode_as, rdb_type
 from protocol.buffer cimport buffer_append, buffer_reserve
 from protocol.native cimport store64
 from shards.keyspace.entry cimport EXPIRE_NONE, Entry, entry_expire_ms, entry_key
@@ -52,8 +52,8 @@ cdef void write_sizes(RdbWriter *writer, uint64_t keys, uint64_t expiring) noexc
     encode_length(&writer.text.out, expiring)
 
 
-cdef void write_label(RdbWriter *writer, const Store *store, uint32_t database,
-                      const Entry *entry) noexcept nogil:
+cdef inline void write_label_as(RdbWriter *writer, const Store *store, uint32_t database,
+                                const Entry *entry, uint8_t type) noexcept nogil:
     cdef int64_t expire_ms = entry_expire_ms(entry)
     cdef const char *key
     cdef char *at
@@ -70,15 +70,21 @@ cdef void write_label(RdbWriter *writer, const Store *store, uint32_t database,
     elif store.lfu:
         append_byte(writer, OPCODE_FREQ)
         append_byte(writer, <uint8_t>store_frequency(store, entry))
-    append_byte(writer, rdb_type(entry))
+    append_byte(writer, type)
     key = entry_key(entry, &n)
     encode_string(&writer.text.out, key, n, writer.compress)
 
 
+cdef void write_label(RdbWriter *writer, const Store *store, uint32_t database,
+                      const Entry *entry) noexcept nogil:
+    write_label_as(writer, store, database, entry, rdb_type(entry))
+
+
 cdef void write_key(RdbWriter *writer, const Store *store, uint32_t database,
                     const Entry *entry) noexcept nogil:
-    write_label(writer, store, database, entry)
-    encode_value(&writer.text.out, entry, writer.compress)
+    cdef uint8_t type = rdb_type(entry)
+    write_label_as(writer, store, database, entry, type)
+    encode_as(&writer.text.out, entry, type, writer.compress)
 
 
 cdef void write_end(RdbWriter *writer) noexcept nogil:

@@ -23,8 +23,8 @@ cdef uint8_t rdb_type(const Entry *entry) noexcept nogil:
     return core.rdb_type(entry_encoding(entry), entry_pointer(entry))
 
 
-cdef inline void encode_as(Buffer *out, const Entry *entry, uint8_t type,
-                           Compression compress) noexcept nogil:
+cdef void encode_as(Buffer *out, const Entry *entry, uint8_t type,
+                    Compression compress) noexcept nogil:
     cdef Encoder encoder = Encoder(out, compress, entry_encoding(entry), type)
     cdef char scratch[24]
     cdef const char *data

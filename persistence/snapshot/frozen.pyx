@@ -18,7 +18,7 @@ from shards.memory.allocation cimport Pool
 from shards.memory.blob cimport BLOB_PART_BYTES, Blob, blob_references, blob_release, blob_retain
 from shards.types.datatype cimport DataType, Encoder
 from shards.types.idtree cimport Id
-from shards.types.kinds cimport TYPE_STRING
+from shards.types.kinds cimport ENCODING_LISTPACK, TYPE_STRING
 from shards.types.registry cimport data_types, module_id
 
 cdef enum:
@@ -54,6 +54,8 @@ cdef bint is_large(const Store *store, const Entry *entry, uint64_t bytes_min) n
     if entry_type(entry) == TYPE_STRING:
         blob = entry_blob(entry)
         return blob != NULL and blob.length >= bytes_min * STRING_FACTOR
+    if entry_encoding(entry) == ENCODING_LISTPACK:      # most keys; saves asking their type
+        return False
     if hooks.core != NULL and (<const CoreType *>hooks.core).encode_trailer != NULL:
         return False
     return has_parts(entry) and (

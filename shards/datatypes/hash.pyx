@@ -25,7 +25,7 @@ from shards.datatypes.common cimport (
     count_buckets, count_items, encode_bucket, encode_dict, has_repeats, is_compact, is_missing,
     is_whole, record_dict, revert_dict,
 )
-from shards.execution.undo.hooks cimport UndoHooks
+from shards.execution.undo.elements cimport UndoHooks
 from shards.keyspace.store cimport Store, store_pool
 from shards.lane.effects cimport log_argument, log_done, log_number
 from shards.memory.allocation cimport Pool

@@ -17,7 +17,7 @@ from persistence.rdb.reader cimport (
 from persistence.rdb.skip cimport skip_string
 from protocol.buffer cimport Buffer
 from shards.datatypes.common cimport is_compact, is_missing, is_whole
-from shards.execution.undo.hooks cimport UndoHooks
+from shards.execution.undo.elements cimport UndoHooks
 from shards.execution.undo.records cimport Records, UndoRecord, add_record, record_data
 from shards.keyspace.entry cimport Entry
 from shards.keyspace.store cimport Key, Store, store_pool

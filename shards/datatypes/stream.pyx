@@ -16,7 +16,7 @@ from persistence.rdb.encode cimport (
 from persistence.rdb.reader cimport Reader, read_claim, read_length, swapped64, take
 from persistence.rdb.skip cimport skip_string, skip_strings
 from protocol.buffer cimport Buffer, buffer_append, buffer_free
-from shards.execution.undo.hooks cimport UndoHooks
+from shards.execution.undo.elements cimport UndoHooks
 from shards.execution.undo.records cimport Records, UndoRecord, add_record, record_data, record_name
 from shards.keyspace.entry cimport Entry, entry_pointer
 from shards.keyspace.store cimport Key, Store, store_pool

@@ -7,7 +7,7 @@ from persistence.rdb.core_types cimport CoreType, register_core_type
 from persistence.rdb.encode cimport RDB_STRING
 from persistence.rdb.reader cimport Reader
 from persistence.rdb.skip cimport skip_string
-from shards.execution.undo.hooks cimport UndoHooks
+from shards.execution.undo.elements cimport UndoHooks
 from shards.execution.undo.records cimport Records, UndoRecord, add_record, record_data
 from shards.keyspace.entry cimport Entry, entry_blob
 from shards.keyspace.store cimport Key, Store, store_find, store_open_string

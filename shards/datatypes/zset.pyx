@@ -22,7 +22,7 @@ from protocol.buffer cimport Buffer, buffer_append
 from protocol.native cimport compare_bytes, load64, prefetch
 from protocol.numbers cimport format_double
 from shards.datatypes.common cimport has_repeats, is_compact, is_missing, is_whole
-from shards.execution.undo.hooks cimport UndoHooks
+from shards.execution.undo.elements cimport UndoHooks
 from shards.execution.undo.records cimport Records, UndoRecord, add_record, record_name
 from shards.keyspace.entry cimport Entry, entry_pointer
 from shards.keyspace.store cimport Key, Store, store_pool

@@ -4,7 +4,7 @@ from libc.stdint cimport int64_t, uint8_t, uint64_t
 from libc.string cimport memcpy, memset
 
 from persistence.rdb.core_types cimport CoreType
-from shards.execution.undo.hooks cimport UndoHooks
+from shards.execution.undo.elements cimport UndoHooks
 from shards.execution.undo.records cimport UndoRecord, add_record, record_data
 from shards.keyspace.entry cimport (
     Entry, entry_blob, entry_bytes, entry_encoding, entry_expire_ms, entry_has_pointer,
