@@ -21,7 +21,8 @@ BYTES_MAX = 30_000  # a fifth of a large value
 M = MEMBERS[0].decode()
 
 # A capital letter is a key of that type, each on its own shard: List, Set, Zset, Geo, X (stream),
-# T (string). Those marked with ! are made large, one at a time and then all together.
+# T (string), JSON.
+# Those marked with ! are made large, one at a time and then all together.
 CHEAP = [
     *(f"{name} L! L! 1" for name in ("BLPOP", "BRPOP", "BRPOPLPUSH")),
     *("RPOPLPUSH L! L!", "LMOVE L! L! LEFT RIGHT", "BLMOVE L! L! LEFT RIGHT 1"),
@@ -36,6 +37,7 @@ CHEAP = [
     *("GEORADIUS G! 0 0 1 km STORE Z!", f"GEORADIUSBYMEMBER G! {M} 1 km STOREDIST Z!"),
     *("XREAD COUNT 1 STREAMS X! X! 0 0", "XREADGROUP GROUP g c COUNT 1 STREAMS X! X! > >"),
     *(f"{name} S! L!" for name in ("DEL", "UNLINK", "EXISTS", "TOUCH", "MGET", "RENAMENX", "COPY")),
+    *("JSON.MGET J! J! $[0]", "JSON.MSET J! $[0] 1 J! $[0] 2"),
     "MSETEX 2 T! 1 S! 2 XX EX 100",
     *("MSET T! 1 S! 2", "MSETNX T! 1 S! 2", "RENAME S L!", "COPY S L! REPLACE", "BITOP OR T! T T"),
 ]
@@ -96,6 +98,8 @@ class OneShard:
     def dump_of(self, kind, large):
         if (kind, large) not in self.dumps:
             self.run("DEL", "k")
+            if kind == "J":
+                self.run("JSON.SET", "k", "$", "[]")
             for n, member in enumerate(MEMBERS if large else [MEMBERS[0], b"other"]):
                 name, *args = {
                     "L": ("RPUSH",),
@@ -104,8 +108,9 @@ class OneShard:
                     "G": ("GEOADD", n / 10, 0),
                     "X": ("XADD", n + 1, "f"),
                     "T": ("APPEND",),
+                    "J": ("JSON.ARRAPPEND", "$"),
                 }[kind]
-                self.run(name, "k", *args, member)
+                self.run(name, "k", *args, b'"%b"' % member if kind == "J" else member)
             self.run("XGROUP", "CREATE", "k", "g", 0)
             self.dumps[kind, large] = parse(self.run("DUMP", "k")).value
         return self.dumps[kind, large]
@@ -114,7 +119,7 @@ class OneShard:
 def cases(line):
     """Each variant's arguments, and the type of each key with whether it is large."""
     words = line.split()
-    places = [at for at, word in enumerate(words) if word.rstrip("!") in set("LSZGXT")]
+    places = [at for at, word in enumerate(words) if word.rstrip("!") in set("LSZGXTJ")]
     names = dict(zip(places, (A, B, C, b"{%b}2" % A), strict=False))
     marked = tuple(at for at in places if words[at].endswith("!"))
     for large in dict.fromkeys([*((at,) for at in marked), marked]):
