@@ -21,12 +21,14 @@ class Module:
     """Of its commands' names."""
     category: str
     """Its commands' ACL category."""
+    files: tuple[str, ...]
+    """The shared libraries that it stands in for, when a config file loads them."""
 
 
 MODULES: Final = (
-    Module("ReJSON", 80200, "JSON.", "json"),
-    Module("search", 80200, "FT.", "search"),
-    Module("bf", 80200, "BF.", "bloom"),
+    Module("ReJSON", 80200, "JSON.", "json", ("rejson.so", "librejson.so", "libjson.so")),
+    Module("search", 80200, "FT.", "search", ("redisearch.so",)),
+    Module("bf", 80200, "BF.", "bloom", ("redisbloom.so",)),
 )
 
 QUERIES: Final = ("FT.SEARCH", "FT.AGGREGATE")

@@ -31,7 +31,7 @@ def harmless(reason: str) -> Pending:
     return Pending(reason)
 
 
-MODULES: Final = "modules are not supported"
+MODULES: Final = "modules are not supported, other than the built-in JSON, search and Bloom filters"
 
 SO_FAR: Final = "not implemented yet"
 TLS_CACHE: Final = "not configurable in Python's ssl module"

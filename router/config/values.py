@@ -9,6 +9,7 @@ from typing import Any
 
 from protocol.cluster_mode import is_cluster_node
 from protocol.errors import LOADING
+from protocol.modules import MODULES
 from protocol.patterns import glob_match
 from router.config.directives import (
     BY_NAME,
@@ -144,6 +145,11 @@ class Config:
         if name == "sentinel":
             if arguments:
                 raise ValueRefused("sentinel directive while not in sentinel mode")
+            return
+        if name == "loadmodule" and _is_built_in(arguments[0]):
+            if arguments[1:]:
+                raise ValueRefused("this module is built in, and takes no arguments")
+            self.remarks.append(f"{arguments[0]} is not loaded; using the built-in module")
             return
         if name in NOT_ACTED_ON:
             raise ValueRefused(NOT_ACTED_ON[name].reason)
@@ -297,6 +303,10 @@ class Config:
 def set_failed(name: str, reason: str) -> SetError:
     """The refusal of a CONFIG SET, on account of one directive."""
     return SetError(f"ERR CONFIG SET failed (possibly related to argument '{name}') - {reason}")
+
+
+def _is_built_in(path: str) -> bool:
+    return any(os.path.basename(path) in module.files for module in MODULES)
 
 
 def _refusal(directive: Directive, value: Any) -> str:

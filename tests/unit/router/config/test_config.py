@@ -113,8 +113,9 @@ def test_a_file_and_arguments_are_read_in_order() -> None:
     [
         ("nosuch 1", "Bad directive or wrong number of arguments"),
         ("port", "wrong number of arguments"),
-        ("loadmodule x.so", "modules are not supported"),
-        ("my.setting 1", "modules are not supported"),
+        ("loadmodule x.so", MODULES),
+        ("loadmodule rejson.so ARG", "this module is built in, and takes no arguments"),
+        ("my.setting 1", MODULES),
         ("port 1 2", "wrong number of arguments"),
         ("port 70000", "argument must be between 0 and 65535 inclusive"),
         ('dir "a', "Unbalanced quotes in configuration line"),
@@ -454,6 +455,12 @@ def test_the_shipped_file_shows_the_defaults_and_all_options_of_ours() -> None:
     config.load(text)
     assert config.snapshot() == Config().snapshot()
     assert {directive.name for directive in OWN} <= config.given
+
+
+def test_a_built_in_module_stands_in_for_its_library() -> None:
+    config = Config()
+    config.load("loadmodule ./modules/redisbloom.so")
+    assert config.remarks == ["./modules/redisbloom.so is not loaded; using the built-in module"]
 
 
 def test_the_page_lists_what_has_no_effect() -> None:
