@@ -315,3 +315,14 @@ def test_a_pipeline_stops_at_its_timeout():
     for query in "*", "*=>[KNN 2 @v $q]":  # in the shards, and in the merge
         with pytest.raises(CommandError, match="Timeout"):
             Server(2, SMALL)(query, pipeline, "DIALECT", 2, "PARAMS", 2, "q", bytes(4))
+
+
+def test_a_single_large_row_is_limited_too(monkeypatch):
+    server = Server(1, {"a": {"large": "é" * 500_000}})
+    slow = "+".join(["strlen(upper(@large))"] * 2000)
+    with pytest.raises(CommandError, match="Timeout"):
+        server("*", f"LOAD 1 large FILTER {slow}+@large TIMEOUT 100")
+    monkeypatch.setattr(limits, "RESULT_BYTES_MAX", 2_500_000)
+    for copies in "LOAD 6 large AS a large AS b", "APPLY upper(@large) AS a APPLY @a AS b":
+        with pytest.raises(CommandError, match="bytes of rows"):
+            server("*", f"LOAD 1 large {copies} FILTER 0")

@@ -34,9 +34,7 @@ def server(request, server_pool: ServerPool):
         for n in range(25):
             parity = ("even", "odd")[n % 2]
             client.call("HSET", f"item:{n}", "parity", parity, "n", n, "v", struct.pack("f", n))
-    yield server
-    with server.client() as client:
-        client.call("FT.DROPINDEX", "items")
+    return server
 
 
 def test_replies_in_both_protocols_and_in_transactions(server):
@@ -103,6 +101,20 @@ def test_nearest_neighbours_break_ties_by_key(server):
             ["d", "1", "n", "13"],
             ["d", "9", "n", "15"],
         ]
+
+
+def test_json_numbers_sort_as_numbers_and_vectors_may_be_several(server):
+    vector = "$.v[*] AS v VECTOR FLAT 6 TYPE INT8 DIM 1 DISTANCE_METRIC L2"
+    by_price = "FT.AGGREGATE json * LOAD 4 $.price AS p t SORTBY 1 @p"
+    with server.client() as client:
+        assert ask(client, f"FT.CREATE json ON JSON SCHEMA $.t[*] AS t TAG {vector}") == "OK"
+        client.call("JSON.SET", "a", "$", '{"price":10,"t":["x","y"],"v":[[9],[1]]}')
+        client.call("JSON.SET", "b", "$", '{"price":9.5,"v":[[2]]}')
+        client.call("JSON.SET", "out of range", "$", '{"price":1,"v":[[200]]}')
+        assert ask(client, by_price) == ["2", ["p", "9.5"], ["p", "10", "t", "x"]]
+        assert ask(client, by_price, "DIALECT", 3)[2] == ["p", "[10]", "t", '["x","y"]']
+        nearest = "*=>[KNN 5 @v $q AS d]", "PARAMS", 2, "q", b"\0", "DIALECT", 2
+        assert ask(client, "FT.AGGREGATE json", *nearest) == ["2", ["d", "1"], ["d", "4"]]
 
 
 def test_workers_do_not_load_numpy(server):

@@ -97,6 +97,8 @@ class Expression:
     def __init__(self, source: bytes, params: Mapping[bytes, bytes]) -> None:
         self.properties: dict[bytes, None] = {}
         """Those that it reads, in order."""
+        self.deadline = limits.Deadline(0)
+        """Checked before each function call, whose cost grows with its strings."""
         self._params = params
         self._tokens = _tokenize(source)[::-1]
         self._depth = 0
@@ -198,7 +200,13 @@ class Expression:
             condition, then, otherwise = arguments
             return lambda row: (then if is_true(condition(row)) else otherwise)(row)
         call = FUNCTIONS[name].call
-        return lambda row: call(*[argument(row) for argument in arguments])
+
+        def evaluate(row: Row) -> Value:
+            values = [argument(row) for argument in arguments]
+            self.deadline.check()
+            return call(*values)
+
+        return evaluate
 
 
 def _tokenize(source: bytes) -> list[bytes]:

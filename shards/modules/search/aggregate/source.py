@@ -10,7 +10,7 @@ import msgpack
 from shards.modules.search.aggregate.merge import Part
 from shards.modules.search.aggregate.plan import KEY, Plan
 from shards.modules.search.aggregate.steps import Arrange, Group, collect
-from shards.modules.search.aggregate.values import FEATURES, RANK, TEXTS, Row
+from shards.modules.search.aggregate.values import FEATURES, RANK, TEXTS, Row, set_property
 from shards.modules.search.query import content, limits
 from shards.modules.search.query.run import Matches
 from shards.modules.search.query.scanner import to_number
@@ -78,6 +78,7 @@ def _load(view: View, found: Matches, plan: Plan, implied: list[bytes]) -> Itera
             if isinstance(value, float) or (value is not None and name not in row):
                 row[name] = value
         for name, source in loads.items():
+            found.deadline.check()
             if source == KEY:
                 row[name] = key
             else:
@@ -104,6 +105,7 @@ def _load_property(
         number = to_number(value)
         if number is not None and not field and isinstance(view.values(doc_id, source)[0], str):
             number = None
-    row[name] = value if number is None else number
+    set_property(row, name, value if number is None else number)
     if definition.on_json and dialect >= content.ARRAY_DIALECT:
-        row.setdefault(TEXTS, {})[name] = content.field_value(view, doc_id, source, dialect)
+        texts = row.setdefault(TEXTS, {})
+        set_property(texts, name, content.field_value(view, doc_id, source, dialect))

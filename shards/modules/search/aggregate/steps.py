@@ -9,7 +9,16 @@ from typing import Any, TypeAlias
 
 from shards.modules.search.aggregate.expressions import Expression, is_true
 from shards.modules.search.aggregate.reducers import Reducer
-from shards.modules.search.aggregate.values import RANK, TEXTS, Budget, Row, Value, order, size
+from shards.modules.search.aggregate.values import (
+    RANK,
+    TEXTS,
+    Budget,
+    Row,
+    Value,
+    order,
+    set_property,
+    size,
+)
 from shards.modules.search.query.limits import Deadline
 
 SORT_BATCH_ROWS = 1024
@@ -37,9 +46,10 @@ class Apply:
 
     def run(self, rows: Iterable[Row], deadline: Deadline) -> Iterator[Row]:
         """Set the property in each row."""
+        self.expression.deadline = deadline
         for row in rows:
             deadline.check()
-            row[self.name] = self.expression.evaluate(row)
+            set_property(row, self.name, self.expression.evaluate(row))
             if TEXTS in row:
                 row[TEXTS].pop(self.name, None)
             yield row
@@ -53,6 +63,7 @@ class Filter:
 
     def run(self, rows: Iterable[Row], deadline: Deadline) -> Iterator[Row]:
         """The rows that satisfy the expression."""
+        self.expression.deadline = deadline
         for row in rows:
             deadline.check()
             if is_true(self.expression.evaluate(row)):

@@ -22,6 +22,7 @@ TEXTS = "texts"
 """By name: the text to reply with instead of a loaded value (a JSON array, from dialect 3 on)."""
 
 VALUE_OVERHEAD_BYTES = 16
+LARGE_VALUE_BYTES = 64 << 10
 NAN_ORDER, NULL_ORDER = (3,), (4,)
 
 
@@ -91,3 +92,10 @@ class Budget:
         self.bytes += size(values)
         if self.bytes > limits.RESULT_BYTES_MAX:
             raise limits.exceeded("bytes of rows", limits.RESULT_BYTES_MAX)
+
+
+def set_property(row: Row, name: bytes, value: Value) -> None:
+    """Raises CommandError if large values make this row alone exceed the limit."""
+    row[name] = value
+    if size((value,)) > LARGE_VALUE_BYTES:
+        Budget().add(row.values())
