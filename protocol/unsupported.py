@@ -7,6 +7,8 @@ from __future__ import annotations
 
 from typing import Final
 
+from protocol.modules import module_of
+
 ARRAY_COMMANDS: Final = frozenset(
     {
         *("arcount", "ardel", "ardelrange", "arget", "argetrange", "argrep", "arinfo", "arinsert"),
@@ -42,6 +44,8 @@ CATEGORIES: Final = frozenset({"array", "cms", "cuckoo", "tdigest", "timeseries"
 
 def data_type(command: str) -> str | None:
     """The unsupported data that an unknown command works on, such as "an array"."""
+    if module_of(command.upper()) is not None:
+        return None
     command = command.lower()
     if command in ARRAY_COMMANDS:
         return "an array"

@@ -215,6 +215,13 @@ def test_the_aof_and_its_rewrite_rebuild_it(sample: Sample, size: int, rng: Rand
     assert digest(replayed(b"".join(commands_of(save(shard.keyspace), 16)))) == digest(shard)
 
 
+def test_a_logged_command_that_fails_is_not_called_unsupported(sample: Sample, rng: Random) -> None:
+    other = ["SADD" if sample is SAMPLES["list"] else "RPUSH", KEY, "x"]
+    replay = Replay(Shard().executor.runner, encode(*other) + encode(*sample.change(KEY, rng)))
+    assert replay.step(0)
+    assert replay.errors == 1
+
+
 def test_a_restored_dump_behaves_like_the_original(
     shard: Shard, sample: Sample, rng: Random
 ) -> None:
