@@ -2,28 +2,40 @@
 
 from __future__ import annotations
 
-from tests.sentinel.fleet import plain
 from tests.support.resp_client import parse
 from tests.swarm.clients import Load
+from tests.swarm.indexes import DEFINITIONS, PREFIXES, check_indexes, field_names
+from tests.swarm.ledger import Tokens
 from tests.swarm.nodes import PROGRESS_SECONDS, Node
 from tests.swarm.topologies import Group
+from tests.swarm.values import read_tokens
 
 
 def verify(group: Group, load: Load) -> None:
-    """Clients are served, replication advances, no write is lost, and the replicas agree."""
+    """Clients are served, replication advances, and all servers have the right data and indexes."""
     load.await_service()
     group.await_replication()
     load.drain()
-    group.ledger.check(lambda keys: _read_lists(group.primary, keys))
+    _check_contents(group, group.primary)
     if group.replicas:
         _compare_digests(group)
+    for replica in group.replicas:
+        _check_contents(group, replica)
 
 
-def _read_lists(node: Node, keys: list[str]) -> list[list[str]]:
+def _check_contents(group: Group, node: Node) -> None:
+    def read(sent: Tokens) -> Tokens:
+        found = read_tokens(client, sent)
+        if DEFINITIONS in sent:
+            found[DEFINITIONS] = field_names(client, *PREFIXES)
+        return found
+
+    print(f"checking {node.name}")
     with node.client(PROGRESS_SECONDS) as client:
-        replies = client.pipeline(("LRANGE", key, 0, -1) for key in keys)
-    assert all(reply.startswith(b"*") for reply in replies), min(replies, key=len)
-    return [plain(parse(reply)) for reply in replies]
+        client.call("READONLY")
+        group.ledger.check(read)
+        if group.has_indexes:
+            check_indexes(client)
 
 
 def _compare_digests(group: Group) -> None:

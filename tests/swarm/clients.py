@@ -20,6 +20,10 @@ REFUSAL = re.compile(
     rb"-(EXECABORT|LOADING|MISCONF|OOM|READONLY|MOVED|CLUSTERDOWN|TRYAGAIN|DAMAGED|STUCK|UNBLOCKED)"
 )
 REDIRECTION = re.compile(rb"-(READONLY|MOVED|DAMAGED)")
+MISSING = re.compile(
+    rb"-.*(no such index|unknown index|index not found|doesn't exist|created at the root)",
+    re.IGNORECASE,
+)
 WAIT_MS = 200
 
 
@@ -40,6 +44,11 @@ class Client:
             self._connection.close()
         self._connection = None
 
+    @property
+    def was_disrupted(self) -> bool:
+        """Whether there has been a fault or a role change since it connected."""
+        return bool(self._disruptions % 2) or self._disruptions != self.group.disruptions
+
     def send(self, *commands: Command) -> list[bytes]:
         """The raw replies, errors included. Raises RefusedError after a legitimate disconnect."""
         try:
@@ -51,8 +60,7 @@ class Client:
             raise AssertionError(f"no reply to {str(commands)[:300]}") from None
         except ConnectionError as error:
             self.close()
-            was_disrupted = self._disruptions % 2 or self._disruptions != self.group.disruptions
-            assert was_disrupted, f"disconnected for no reason: {str(commands)[:300]}"
+            assert self.was_disrupted, f"disconnected for no reason: {str(commands)[:300]}"
             raise RefusedError from error
         if any(map(REDIRECTION.match, replies)):
             self.close()
@@ -61,7 +69,7 @@ class Client:
     def call(self, *commands: Command) -> list[bytes]:
         """Like `send`, for commands that can fail only by being refused."""
         replies = self.send(*commands)
-        _raise_errors(commands, replies)
+        self._raise_errors(commands, replies)
         return replies
 
     def write(self, write: Write, *commands: Command) -> bytes:
@@ -72,16 +80,19 @@ class Client:
         is_confirmed = bool(waits) and replies.pop() == b":%d\r\n" % replicas
         if REFUSAL.match(replies[-1]):
             write.answer(Outcome.REFUSED)
-        _raise_errors(commands, replies)
+        self._raise_errors(commands, replies)
         write.answer(Outcome.CONFIRMED if is_confirmed else Outcome.ACKNOWLEDGED)
         return replies[-1]
 
-
-def _raise_errors(commands: Sequence[Command], replies: list[bytes]) -> None:
-    errors = re.findall(rb"^-.*", b"".join(replies), re.MULTILINE)
-    assert all(map(REFUSAL.match, errors)), f"{errors} in reply to {str(commands)[:300]}"
-    if errors:
-        raise RefusedError
+    def _raise_errors(self, commands: Sequence[Command], replies: list[bytes]) -> None:
+        errors = re.findall(rb"^-.*", b"".join(replies), re.MULTILINE)
+        if self.was_disrupted and any(map(MISSING.match, errors)):
+            # A crash took the document or index. The checks decide whether it was allowed to.
+            self.close()
+            raise RefusedError
+        assert all(map(REFUSAL.match, errors)), f"{errors} in reply to {str(commands)[:300]}"
+        if errors:
+            raise RefusedError
 
 
 @dataclass(frozen=True)

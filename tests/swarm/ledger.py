@@ -1,7 +1,7 @@
 """What clients were told about their writes, and whether the data agrees.
 
-Every tracked write pushes a unique token onto one or more lists. Lost, repeated and torn writes
-therefore all show in the final lists, whatever came after them.
+Every tracked write pushes a unique token into one or more lists, JSON documents, Bloom filters or
+index schemas. Lost, repeated and torn writes therefore all show at the end, whatever came after.
 """
 
 from __future__ import annotations
@@ -10,12 +10,14 @@ import enum
 import itertools
 import math
 import time
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Callable
 from dataclasses import dataclass, field
 
 Place = tuple[str, ...]
-"""The lists in which a token may be. There are several if consumers move it."""
+"""The keys in which a token may be. There are several if consumers move it."""
+Tokens = dict[str, list[str]]
+"""By key."""
 
 
 class Outcome(enum.Enum):
@@ -52,13 +54,16 @@ class Ledger:
         """An unplanned failover may lose the unconfirmed writes between then and now."""
         self._failovers.append((since, time.monotonic()))
 
-    def check(self, read: Callable[[list[str]], list[list[str]]]) -> None:
-        """Compare with the lists that `read` returns, and from now on expect what was found."""
-        keys = sorted({key for write in self.writes for place in write.places for key in place})
-        lists = dict(zip(keys, map(Counter, read(keys)), strict=True))
+    def check(self, read: Callable[[Tokens], Tokens]) -> None:
+        """`read` maps the tokens sent to those present. From now on, expect what it found."""
+        sent = defaultdict(list)
+        for write in self.writes:
+            for key in itertools.chain(*write.places):
+                sent[key].append(write.token)
+        found = {key: Counter(tokens) for key, tokens in read(sent).items()}
         problems = []
         for write in self.writes:
-            counts = [sum(lists[key][write.token] for key in place) for place in write.places]
+            counts = [sum(found[key][write.token] for key in place) for place in write.places]
             if problem := self._problem(write, counts):
                 problems.append(f"{problem}: {write.token} ({write.outcome.value}) {write.places}")
             write.outcome = Outcome.CONFIRMED if counts[0] else Outcome.REFUSED

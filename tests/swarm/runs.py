@@ -12,6 +12,7 @@ from tests.swarm.checks import verify
 from tests.swarm.clients import Load
 from tests.swarm.faults import FAULTS, DataLostError
 from tests.swarm.features import FEATURES
+from tests.swarm.indexes import create_indexes
 from tests.swarm.plans import Plan, Step
 from tests.swarm.topologies import TOPOLOGIES, Group
 from tests.swarm.workloads import WORKLOADS
@@ -30,6 +31,9 @@ def run(plan: Plan) -> None:
         try:
             group.start()
             group.await_replication()
+            group.has_indexes = "searches" in workloads
+            if group.has_indexes:
+                create_indexes(group.primary)
             with Load(group, workloads, plan.seed) as load, _unblocking(group, load):
                 for number, step in enumerate(plan.steps):
                     _take_step(plan, number, step, group, load)
@@ -106,6 +110,8 @@ def _start_afresh(group: Group, load: Load) -> None:
         group.primary.insist("SHARDIS", "ACCEPT-LOSS")
     group.primary.insist("FLUSHALL")
     group.ledger.writes.clear()
+    if group.has_indexes:
+        create_indexes(group.primary)
 
 
 def _note(text: str) -> None:

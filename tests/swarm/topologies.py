@@ -23,6 +23,7 @@ class Group(contextlib.ExitStack):
     def __init__(self, settings: dict[str, Any], random: Random) -> None:
         super().__init__()
         self.ledger = Ledger()
+        self.has_indexes = False
         self.nodes: list[Node] = []  # including those that were removed
         self.replicas: tuple[Node, ...] = ()
         self.disruptions = 0  # odd while clients may be disconnected

@@ -5,13 +5,30 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from tests.differential.grammar import Draw
+from tests.sentinel.fleet import plain
 from tests.support.json_calls import random_call
+from tests.support.resp_client import parse
 from tests.support.workload import next_commands
+from tests.swarm import indexes
 from tests.swarm.clients import Client, Workload
+from tests.swarm.values import DOCUMENT, FILTER, document_edits, filter_items, new_document
 
 Request = Callable[[Client], None]
 WORKLOADS: dict[str, Workload] = {}
 PUSH_TO_ALL = "for _, key in ipairs(KEYS) do redis.call('RPUSH', key, ARGV[1]) end "
+EDIT_ALL = """
+if redis.call('EXISTS', unpack(KEYS)) < #KEYS then return {err = "ERR a key doesn't exist"} end
+for _, key in ipairs(KEYS) do redis.call('JSON.ARRAPPEND', key, '$.log', cjson.encode(ARGV[2])) end
+"""
+ADD_TO_ALL = """
+local added = {}
+for i, key in ipairs(KEYS) do
+    added[i] = redis.call(
+        'BF.INSERT', key, 'CAPACITY', ARGV[i + 1], 'ERROR', '1e-6', 'ITEMS', unpack(ARGV, 4))
+end
+"""
+RERUNS = ("", "redis.call('EXISTS', ARGV[1]) ", "redis.call('DBSIZE') ")
+"""Script endings. An undeclared key or a keyspace command forces a rollback and a second run."""
 AFFECT_OTHER_CLIENTS = {b"FLUSHALL", b"FLUSHDB", b"SWAPDB", b"RANDOMKEY"}
 
 
@@ -111,6 +128,104 @@ def random_commands(client: Client) -> None:
     both = "JSON.MSET", first, "$", '{"a":[1,2],"b":{"c":"x"}}', second, "$", "[{},0.5]"
     calls = [random_call(client.random, client.random.choice((first, second))) for _ in range(4)]
     client.send(*calls, both if client.random.random() < 0.3 else ("JSON.MGET", first, second, "$"))
+
+
+@workload(pause_seconds=0.06)
+def json_writes(client: Client) -> None:
+    """The first of each group of related documents is large."""
+    random, ledger = client.random, client.group.ledger
+    related = client.group.related_keys(f"{DOCUMENT}{random.randrange(2)}", 4)
+    *keys, other = random.sample(related, 3)
+    for key, exists in zip(keys, client.call(*(("EXISTS", key) for key in keys)), strict=True):
+        if exists == b":0\r\n":
+            client.call(("JSON.SET", key, "$", new_document(is_large=key == related[0]), "NX"))
+    kind = random.random()
+    if kind < 0.05:
+        key = f"{DOCUMENT}new:{random.getrandbits(64)}"
+        write = ledger.begin((key,))
+        text = new_document(write.token, is_large=random.random() < 0.02)
+        client.write(write, ("JSON.SET", key, "$", text))
+    elif kind < 0.45:
+        write = ledger.begin((keys[0],))
+        client.write(write, random.choice(document_edits(keys[0], write.token)))
+    elif kind < 0.7:
+        write = ledger.begin(*zip(keys))
+        triplets = (word for key in keys for word in (key, f"$.members.{write.token}", 1))
+        client.write(write, ("JSON.MSET", *triplets))
+    else:
+        write = ledger.begin(*zip(keys))
+        script = EDIT_ALL + random.choice(RERUNS)
+        client.write(write, ("EVAL", script, 2, *keys, other, write.token))
+
+
+@workload(pause_seconds=0.08)
+def bloom_additions(client: Client) -> None:
+    """The first of each group of related filters is large. The others keep adding layers."""
+    random = client.random
+    related = client.group.related_keys(f"{FILTER}{random.randrange(2)}", 4)
+    *keys, other = random.sample(related, 3)
+    kind = random.choice(["command", "transaction", "script"])
+    keys = keys[:1] if kind == "command" else keys
+    write = client.group.ledger.begin(*zip(keys))
+    items = filter_items(write.token)
+    capacities = [30_000 if key == related[0] else 20 for key in keys]
+    inserts = [
+        ("BF.INSERT", key, "CAPACITY", capacity, "ERROR", "1e-6", "ITEMS")
+        for key, capacity in zip(keys, capacities, strict=True)
+    ]
+    if kind == "command":
+        reply = client.write(write, (*inserts[0], *items))
+    elif kind == "transaction":
+        firsts = [(*insert, items[0]) for insert in inserts]
+        others = [("BF.ADD", key, item) for key in keys for item in items[1:]]
+        reply = client.write(write, ("MULTI",), *firsts, *others, ("EXEC",))
+    else:
+        script = ADD_TO_ALL + random.choice(RERUNS) + "return added"
+        reply = client.write(write, ("EVAL", script, 2, *keys, other, *capacities, *items))
+    # Adding twice sets no new bits, so only the reply shows an incomplete rollback.
+    assert b":0\r\n" * len(items) not in reply, f"{write} was there already: {reply}"
+
+
+@workload(pause_seconds=0.08)
+def searches(client: Client) -> None:
+    """Indexed keys change, expire and disappear. A query finds the write just before it."""
+    random = client.random
+    if random.random() < 0.08:
+        _change_definition(client)
+        return
+    index, prefix = random.choice(list(indexes.PREFIXES.items()))
+    first, second, other = some_keys(client, f"{prefix}indexed", 3)
+    tag = f"s{random.getrandbits(64)}"
+    stores = [indexes.store_item(random, key, tag) for key in (first, second)]
+    commands, expected = random.choice(
+        [
+            (stores[:1], [first]),
+            ([("MULTI",), *stores, ("EXEC",)], [first, second]),
+            ([("MULTI",), stores[0], ("RENAME", first, other), ("EXEC",)], [other]),
+            ([stores[0], ("COPY", first, other, "REPLACE")], [first, other]),
+            ([*stores, ("DEL", first, other)], [second]),
+        ]
+    )
+    doomed = f"{prefix}ttl:{random.randrange(40)}"
+    expiry = "PEXPIRE", doomed, random.choice([20, random.randrange(1, 6000), 600_000])
+    client.call(indexes.store_item(random, doomed, "doomed"), expiry)
+    *_, reply = client.call(*commands, indexes.search(index, f"@log:{{{tag}}}"))
+    if sorted(plain(parse(reply))[1:]) != sorted(expected):
+        assert client.was_disrupted, f"{reply} after {commands}"
+    if client.was_disrupted:
+        client.close()  # so that the next query has no excuse
+
+
+def _change_definition(client: Client) -> None:
+    ledger = client.group.ledger
+    if client.random.random() < 0.5:
+        write = ledger.begin((indexes.DEFINITIONS,))
+        index, field = client.random.choice(list(indexes.PREFIXES)), write.token
+        client.write(write, ("FT.ALTER", index, "SCHEMA", "ADD", f"$.{field}", "AS", field, "TAG"))
+    else:
+        write = ledger.begin((indexes.VERSIONS,))
+        record = "RPUSH", indexes.VERSIONS, write.token
+        client.write(write, ("MULTI",), *indexes.replacement(write.token), record, ("EXEC",))
 
 
 @workload(pause_seconds=1.0, surges=False)
