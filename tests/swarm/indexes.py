@@ -29,6 +29,7 @@ SCHEMAS = {
     "documents": f"ON JSON PREFIX 1 {DOCUMENT} SCHEMA $.n AS n NUMERIC $.color AS color TAG "
     f"$.body AS body TEXT $.log[*] AS log TAG $.v AS v VECTOR HNSW {VECTOR}",
 }
+# An HNSW index of under 1,024 vectors is scanned, so these results are all exact.
 QUERIES: dict[str, Callable[[Item], bool]] = {
     "*": lambda item: True,
     "@n:[20 60]": lambda item: 20 <= int(item.get("n", -1)) <= 60,
@@ -77,9 +78,9 @@ def field_names(client: RespClient, *indexes: str) -> list[str]:
 
 def check_indexes(client: RespClient) -> None:
     names, last = read(client, [("FT._LIST",), ("LINDEX", VERSIONS, -1)])
-    assert sorted(names) == sorted([*PREFIXES, "replaced"])
+    assert sorted(names) == sorted([*PREFIXES, "replaced"]), f"the indexes are {names}"
     version = last or "original"
-    assert field_names(client, "replaced")[-1] == version
+    assert field_names(client, "replaced")[-1] == version, f"the index is not at {version}"
     for index, prefix in (PREFIXES | {version: HASH}).items():
         _check_results(client, index, prefix)
 

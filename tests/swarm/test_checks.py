@@ -1,0 +1,44 @@
+"""Negative controls: the swarm's checks notice damage that is done on purpose."""
+
+from __future__ import annotations
+
+from random import Random
+
+import pytest
+
+from tests.swarm.checks import verify
+from tests.swarm.clients import Client, Load
+from tests.swarm.indexes import SCHEMAS, create_indexes
+from tests.swarm.topologies import Standalone
+from tests.swarm.workloads import WORKLOADS
+
+pytestmark = [pytest.mark.distributed, pytest.mark.usefixtures("ours_only")]
+
+
+def test_lost_writes_and_wrong_indexes_are_noticed() -> None:
+    with Standalone({"shards": 2, "io-workers": 1}, Random(0)) as group, Load(group, {}, 0) as load:
+        group.start()
+        group.has_indexes = True
+        create_indexes(group.primary)
+        client = Client(group, Random(0))
+        group.callback(client.close)
+        for name in ["json_writes", "bloom_additions", "searches"] * 60:
+            WORKLOADS[name].request(client)
+        verify(group, load)
+
+        def is_noticed(problem, *commands):
+            client.call(*(command.split() for command in commands))
+            with pytest.raises(AssertionError, match=problem):
+                verify(group, load)
+
+        is_noticed("repeated", "JSON.ARRAPPEND doc:0:0 $.log " + _first_token(group))
+        is_noticed("lost|torn", "JSON.CLEAR doc:0:0 $.log", "JSON.CLEAR doc:0:1 $.log")
+        is_noticed("bloom:0:0", "DEL bloom:0:0")
+        group.ledger.writes.clear()
+        narrower = SCHEMAS["hashes"].replace("item:", "item:ttl")
+        is_noticed("missing={'", "FT.DROPINDEX hashes", f"FT.CREATE hashes {narrower}")
+        is_noticed("the indexes are", "FT.DROPINDEX documents")
+
+
+def _first_token(group):
+    return group.primary.ask("JSON.GET", "doc:0:0", ".log[0]")
