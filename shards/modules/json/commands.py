@@ -185,7 +185,8 @@ def delete(ctx: Context, args: list[bytes], reply: Reply) -> None:
     if document is not None and not path.steps:
         count = ctx.delete(args[1])
     elif document is not None:
-        count = writes.delete(document, (match.address for match in document.select(path)))
+        matches = document.select_for_write(path)
+        count = writes.delete(document, (match.address for match in matches))
         if count and (root := document.at(())) is not None and root.length == 0:
             ctx.delete(args[1])
     ctx.changed(args[1], b"json.del", bool(count))

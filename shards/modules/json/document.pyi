@@ -23,6 +23,8 @@ class Document:
         """The matches as compact JSON."""
     def select(self, path: Path) -> list[Match]:
         """All calls share one limit on steps with `format` and `spend`."""
+    def select_for_write(self, path: Path) -> list[Match]:
+        """Like `select`, but it also counts the cost of the matches' addresses."""
     def spend(self, steps: int) -> None:
         """Count other work that grows with the number of matches."""
     def format(self, paths: dict[bytes, Path], layout: Layout | None) -> bytes | None:

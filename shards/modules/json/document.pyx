@@ -54,10 +54,17 @@ cdef class Document:
     cdef Selector shared_selector(self):
         if self.selector is None:
             self.selector = new_selector(self.tree)
+            if self.keyspace is not None and self.keyspace.store.replaying:
+                self.selector.lift_limits()
         return self.selector
 
     def select(self, path):
         return self.shared_selector().select(path.steps)
+
+    def select_for_write(self, path):
+        cdef list matches = self.select(path)
+        self.selector.spend_on_addresses(matches)
+        return matches
 
     def at(self, tuple address):
         cdef list matches = new_selector(self.tree).select(address)

@@ -58,7 +58,7 @@ class Update:
         self.matches: dict[Address, Match] = {}
         """Valid until the first change."""
         self._order: list[Address | None] = []
-        for match in document.select(path):
+        for match in document.select_for_write(path):
             address = match.address if match.type in types else None
             self._order.append(address)
             if address is not None:

@@ -101,7 +101,9 @@ def arrindex(ctx: Context, args: list[bytes], reply: Reply) -> None:
     if document is None:
         raise CommandError(errors.NO_PATH)
     found = select_typed(document, path, b"array", errors.NO_PATH, errors.EXPECTED % b"array")
-    document.spend(sum(match.length for match in found if match))
+    if len(found) > 1:  # matches may repeat or overlap
+        for match in filter(None, found):
+            document.spend(match.size() // limits.VALUE_BYTES)
 
     def search(array: Match) -> int:
         first, end, _ = slice(start, stop or None).indices(array.length)

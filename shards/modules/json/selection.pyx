@@ -8,6 +8,7 @@ from shards.modules.json.patterns import compile_pattern
 
 cimport cython
 from cpython.unicode cimport PyUnicode_DecodeUTF8
+from libc.stdint cimport INT64_MAX, SIZE_MAX
 
 from protocol.buffer cimport Buffer, buffer_free
 from shards.modules.json.node cimport (
@@ -57,13 +58,7 @@ cdef class Match:
 
     @property
     def address(self):
-        cdef list parts = []
-        cdef Match match = self
-        while match.parent is not None:
-            parts.append(name_at(match.node, match.slot) if match.node.is_object else match.slot)
-            match = match.parent
-        parts.reverse()
-        return tuple(parts)
+        return address_of(self)
 
     def value(self):
         return value_of(self)
@@ -137,6 +132,15 @@ cdef str name_at(const Node *node, uint32_t slot):
     return PyUnicode_DecodeUTF8(name, length, NULL)
 
 
+cdef tuple address_of(Match match):
+    if match.parent is None:
+        return ()
+    if match.address_cache is None:
+        part = name_at(match.node, match.slot) if match.node.is_object else match.slot
+        match.address_cache = address_of(match.parent) + (part,)
+    return match.address_cache
+
+
 cdef int64_t slot_of(const Node *node, part) except -2:
     """The slot of a name or an index; -1 if there is none."""
     cdef Py_ssize_t length
@@ -165,17 +169,37 @@ cdef class Selector:
             raise CommandError(errors.PATH_TOO_COSTLY)
         return 0
 
+    cdef int spend_on_addresses(self, list matches) except -1:
+        """Each change looks its place up again from the root, and may record it for a rollback."""
+        cdef size_t size, length
+        cdef Match match
+        for match in matches:
+            size = 0
+            while match.parent is not None:
+                length = 0
+                if match.node.is_object:
+                    node_name(match.node, match.slot, &length)
+                size += VALUE_BYTES + length
+                match = match.parent
+            self.spend(size // BYTES_PER_STEP)
+        return 0
+
+    cdef void lift_limits(self) noexcept:
+        self.steps_left = INT64_MAX
+        self.matches_max = SIZE_MAX
+
 
 cdef Selector new_selector(const Tree *tree):
     cdef Selector selector = Selector.__new__(Selector)
     cdef int64_t per_value = limits.PATH_STEPS_PER_VALUE
     selector.tree = tree
     selector.steps_left = <int64_t>limits.PATH_STEPS_BASE + per_value * (tree.size // VALUE_BYTES)
+    selector.matches_max = REPEATED_MATCHES_MAX + tree.size // VALUE_BYTES
     return selector
 
 
 cdef inline int check_count(Selector selector, list matches) except -1:
-    if <size_t>len(matches) > REPEATED_MATCHES_MAX + selector.tree.size // VALUE_BYTES:
+    if <size_t>len(matches) > selector.matches_max:
         raise CommandError(errors.PATH_TOO_COSTLY)
     return 0
 

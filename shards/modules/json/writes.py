@@ -46,7 +46,7 @@ def targets(document: Document | None, path: Path, condition: bytes = b"") -> li
         if path.steps:
             raise CommandError(errors.NOT_AT_ROOT)
         return [] if condition == b"XX" else [()]
-    if matches := document.select(path):
+    if matches := document.select_for_write(path):
         return [] if condition == b"NX" else list({match.address: None for match in matches})
     if condition == b"XX":
         return []

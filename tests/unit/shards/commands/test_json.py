@@ -286,3 +286,21 @@ def test_path_complexity_is_limited(path: str, message: bytes) -> None:
 def test_a_pattern_that_backtracks_elsewhere_ends() -> None:
     document = Document.parse(json.dumps(["a" * 5000 + "b"]).encode())
     assert document.values(compile_path(b"$[?(@ =~ '^(a+)+$')]")) == []
+
+
+@pytest.mark.parametrize("line", ["SET 1", "MERGE 1", "NUMINCRBY 1", "DEL", "CLEAR"])
+def test_a_write_pays_for_the_names_that_lead_to_each_match(line: str) -> None:
+    """Otherwise a small document costs gigabytes of copies and comparisons."""
+    client = Handlers()
+    client.run("JSON.SET", "k", "$", json.dumps({"x" * 50_000: [7] * 5000}))
+    name, *operands = line.split()
+    assert client.run(f"JSON.{name}", "k", "$.*[*]", *operands) == error(errors.PATH_TOO_COSTLY)
+    assert client.run(f"JSON.{name}", "k", "$.*[:100]", *operands)[0] in b"+:$"
+
+
+def test_arrindex_pays_for_comparing_nested_values_in_repeated_matches() -> None:
+    client, wanted = Handlers(), json.dumps([0] * 2000 + [1])
+    client.run("JSON.SET", "k", "$", json.dumps([[[0] * 2001]]))
+    repeated = "$[" + ",".join("0" * 2000) + "]"
+    assert client.run("JSON.ARRINDEX", "k", repeated, wanted) == error(errors.PATH_TOO_COSTLY)
+    assert client.run("JSON.ARRINDEX", "k", "$[0,0]", wanted) == b"*2\r\n:-1\r\n:-1\r\n"
