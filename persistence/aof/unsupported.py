@@ -3,13 +3,24 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from typing import Final
 
 from persistence.rdb.unsupported import payload_refusal, refusal
+from protocol.modules import module_of
 from protocol.unsupported import data_type
 
+KEY_SHOWN_BYTES_MAX: Final = 200
 
-def command_refusal(args: Sequence[bytes]) -> str | None:
-    """Name the key and type if this unknown or failed command writes unsupported data."""
+
+def command_refusal(args: Sequence[bytes], error: bytes = b"") -> str | None:
+    """Name the key and type if this unknown or failed command writes unsupported data.
+
+    A built-in module's command that has failed with `error` gets that error and its key.
+    """
+    command = args[0].upper().decode(errors="replace")
+    if error and len(args) > 1 and module_of(command):
+        shown = args[1][:KEY_SHOWN_BYTES_MAX].decode(errors="replace")
+        return f"{error.decode(errors='replace')} ({command} {shown!r})"
     match [args[0].upper(), *args[1:]]:
         case [b"RESTORE" | b"RESTORE-ASKING", key, _, payload, *_]:
             return payload_refusal(key, payload)

@@ -296,7 +296,7 @@ cdef class Replay:
                 raise ReplayError("empty command", self.offset)
             id = self.table.lookup(raw, self.scanned.spans, self.scanned.argc)
             if unlikely(id < 0):
-                self._refuse_unsupported(self.offset)
+                self._refuse_unsupported(self.offset, b"")
                 name = PyBytes_FromStringAndSize(
                     raw + self.scanned.spans[0].offset,
                     min(self.scanned.spans[0].length, <size_t>128),
@@ -336,7 +336,7 @@ cdef class Replay:
         return (spec.place == PLACE_SHARD or spec.place == PLACE_FANOUT) \
             and not spec.flags & FLAG_PROTECTED
 
-    cdef int _refuse_unsupported(self, size_t at) except -1:
+    cdef int _refuse_unsupported(self, size_t at, bytes error) except -1:
         """Stop at an unknown or failed command if skipping it would drop a newer server's data."""
         if not self.store.replaying:
             return 0
@@ -345,7 +345,7 @@ cdef class Replay:
             PyBytes_FromStringAndSize(
                 self.data + at + self.scanned.spans[i].offset, self.scanned.spans[i].length)
             for i in range(self.scanned.argc)
-        ])
+        ], error)
         if reason is not None:
             raise UnsupportedData(reason, at)
         return 0
@@ -476,7 +476,7 @@ cdef class Replay:
             name = call.argv.args[3].data[:call.argv.args[3].length].upper()
         try:
             if not self.table.specs[call.id].flags & FLAG_INTERNAL:
-                self._refuse_unsupported(call.argv.raw - self.data)
+                self._refuse_unsupported(call.argv.raw - self.data, error)
         except UnsupportedData as reason:
             if not self.replicated:
                 raise

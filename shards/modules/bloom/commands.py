@@ -9,7 +9,7 @@ from protocol.errors import CommandError
 from protocol.numbers import parse_int64
 from shards.lane.effects import NO_EVENT
 from shards.lane.native_only import native_only
-from shards.modules.bloom.filter import Filter
+from shards.modules.bloom.filter import FULL, Filter
 from shards.modules.bloom.layout import unpack
 from shards.modules.bloom.options import Options, defaults, parse_insert, parse_reserve, wrong_arity
 
@@ -82,7 +82,10 @@ def bf_reserve(ctx: Context, args: list[bytes], reply: Reply) -> None:
 @command("BF.ADD", arity=3, **WRITES)
 def bf_add(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Add an item, and return whether it was new. O(layers x hashes)"""
-    write_results(reply, insert(ctx, args[1], defaults(ctx.settings), args[2:]))
+    results = insert(ctx, args[1], defaults(ctx.settings), args[2:])
+    if results == [FULL] and ctx.replaying:  # RedisBloom propagates the command even then
+        results = [False]
+    write_results(reply, results)
 
 
 @command("BF.MADD", arity=-3, **WRITES)

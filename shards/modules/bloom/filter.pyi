@@ -7,6 +7,9 @@ from shards.lane.handler import NativeLane
 from shards.modules.bloom.layout import Shape
 from shards.views.view import View
 
+FULL: bytes
+"""The error for a new item in a full filter that does not scale."""
+
 @final
 class Filter(View):
     """The Bloom filter of a key. Only `exists` and the `create` methods work without one."""

@@ -54,3 +54,26 @@ def test_a_string_may_be_longer_than_what_clients_may_write_now() -> None:
     assert found.errors == 0
     assert (shard.call("STRLEN", "a"), shard.call("STRLEN", "b")) == (b":202\r\n", b":376\r\n")
     assert shard.call("APPEND", "a", "z").startswith(b"-ERR string exceeds maximum")
+
+
+def test_an_item_that_a_full_bloom_filter_refused_is_no_error() -> None:
+    """RedisBloom logs and replicates such a BF.ADD."""
+    shard = Shard()
+    lines = ["BF.RESERVE k 0.01 1 NONSCALING", "BF.ADD k a", "BF.ADD k b", "BF.MADD k c d"]
+    assert replay(shard, *lines).errors == 0
+    assert shard.call("BF.CARD", "k") == b":1\r\n"
+    assert shard.call("BF.ADD", "k", "b") == b"-ERR non scaling filter is full\r\n"
+
+
+def test_a_failed_command_of_a_built_in_module_is_refused_with_its_own_error() -> None:
+    reason = r"^ERR new objects must be created at the root \(JSON.SET 'k'\)$"
+    with pytest.raises(ReplayError, match=reason):
+        replay(Shard(), "json.set k $.a 1")
+
+
+@pytest.mark.parametrize("path", ["$" + "[0,0,0,0]" * 9, "$..[?($..[?($..[?($..x)])])]"])
+def test_a_logged_json_write_is_not_limited_by_the_cost_of_its_path(path: str) -> None:
+    shard = Shard()
+    shard.call("JSON.SET", "k", "$", "[" * 40 + "]" * 40)
+    assert b"evaluation limit" in shard.call("JSON.CLEAR", "k", path)
+    assert replay(shard, f"JSON.CLEAR k {path}").errors == 0
