@@ -22,6 +22,7 @@ PAUSES_WRITES: Final = (6, 2)
 FENCES_SCRIPTS: Final = (6, 2, 7)
 NEWEST: Final = {"redis_version": (8, 8), "valkey_version": (9, 1)}
 TYPES: Final = frozenset({"none", *BY_NAME})
+REDIS_8_JSON: Final = 80000
 KEYS_SHOWN_MAX: Final = 5
 IMPLIED_RULES: Final = frozenset({"alldbs", "resetchannels", "sanitize-payload"})
 """Defaults that only some versions list."""
@@ -52,6 +53,7 @@ def check(plan: Plan, progress: Progress) -> list[Finding]:
         found += _functions(plan)
         found += _target_functions(plan)
         found += migrate_search.findings(plan.sources[0])
+        found += _json_dialect(plan)
         found += _relay(plan)
         found += _capacity(plan)
         found += islice(_types(plan, progress), KEYS_SHOWN_MAX)
@@ -166,6 +168,23 @@ def _target_functions(plan: Plan) -> Iterator[Finding]:
             f"The sync would delete or replace the target's function libraries: {', '.join(lost)}.",
             "Use --force to replace them.",
         )
+
+
+def _json_dialect(plan: Plan) -> Iterator[Finding]:
+    """A replica repeats the source's JSON commands, but with the semantics of Redis 8."""
+    if plan.is_scan:
+        return
+    for source in plan.sources:
+        for entry in source.optional("MODULE", "LIST") or ():
+            module = migrate_search.pairs(entry)
+            name = module.get("name")
+            if name == "json" or (name == "ReJSON" and int(module["ver"]) < REDIS_8_JSON):
+                yield risk(
+                    f"Some JSON writes act differently in the source's {name} module than in "
+                    "Redis 8, such as a JSON.DEL that empties a document. They can stop the sync "
+                    "or make a copy differ.",
+                    "If clients write JSON during the migration, use --mode scan.",
+                )
 
 
 def _relay(plan: Plan) -> Iterator[Finding]:
