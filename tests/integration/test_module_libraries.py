@@ -1,0 +1,30 @@
+"""A server pays for the libraries of JSON and search only once it uses them."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from tests.support.datasets import ask
+from tests.support.replicas import await_sync, follow, restart, running
+
+# Each has a native extension, so importing it maps a file with its name.
+LIBRARIES = ("orjson", "cbor2", "re2", "numpy", "pyroaring", "Stemmer", "usearch", "numkong")
+
+
+def loaded(server):
+    maps = "".join(Path(f"/proc/{pid}/maps").read_text() for pid in server.pids())
+    return {name for name in LIBRARIES if f"-packages/{name}" in maps}
+
+
+def test_a_server_without_module_keys_imports_none_of_their_libraries():
+    with running("--appendonly", "yes") as primary, running(shards=1) as replica:
+        with primary.client() as client:
+            for line in ("HSET h f v", "COPY h other", "MODULE LIST", "COMMAND DOCS", "INFO all"):
+                ask(client, *line.split())
+        restart(primary, "SAVE")
+        follow(replica, primary)
+        await_sync(primary, replica)
+        assert loaded(primary) == loaded(replica) == set()
+        with primary.client() as client:
+            ask(client, "JSON.SET", "k", "$", "1")
+        assert loaded(primary) == {"orjson"}
