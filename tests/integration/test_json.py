@@ -125,3 +125,16 @@ def test_writes_reach_the_aof_and_a_replica_with_other_shards():
         digest = call(primary, "DEBUG", "DIGEST")
         restart(primary, "NOSAVE")
         assert call(primary, "DEBUG", "DIGEST") == digest
+
+
+def test_every_command_that_evaluates_a_path_needs_read_access_to_its_keys(connect):
+    """A filter reveals values even through the size that JSON.DEBUG MEMORY returns."""
+    admin, client = connect(), connect()
+    admin.call("JSON.SET", "secret", "$", "[1]")
+    admin.call("ACL", "SETUSER", "writer", "on", "nopass", "+@all", "~own", "%W~secret")
+    try:
+        assert client.call("AUTH", "writer", "any") == OK
+        for line in ("MGET own secret $", "MSET own $ 1 secret $ 1", "DEBUG MEMORY secret $[?@>0]"):
+            assert client.call(*f"JSON.{line}".split()).startswith(b"-NOPERM"), line
+    finally:
+        admin.call("ACL", "DELUSER", "writer")

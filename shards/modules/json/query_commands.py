@@ -152,7 +152,9 @@ def debug_help(ctx: Context, args: list[bytes], reply: Reply) -> None:
     reply.bulks(DEBUG_HELP)
 
 
-@command("JSON.DEBUG|MEMORY", arity=-3, cross=InPlace(), **{**READS, "keys": Keys(2, flags="RO")})
+@command(
+    "JSON.DEBUG|MEMORY", arity=-3, cross=InPlace(), **{**READS, "keys": Keys(2, flags="RO access")}
+)
 def debug_memory(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Return the bytes that the values at a path occupy. O(path + values)"""
     path, document = optional_path(args, 3), open_document(ctx, args[2])
