@@ -29,6 +29,7 @@ from router.config import (
 )
 from router.config.directives import BY_NAME, LINES_ONLY, OWN
 from router.config.kinds import memory_bytes, memory_text
+from router.config.pending import MODULES
 from router.config.rewriter import MARK, rewritten
 from router.config.words import quote_word, split_words
 from shards.lane.context import Settings
