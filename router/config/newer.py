@@ -51,6 +51,9 @@ TUNING: Final = """
 CLIENT_ADDRESS: Final = (
     "a separate address for clients is not supported; use cluster-announce-hostname"
 )
+SEARCH_SETTINGS: Final = (
+    "search-* directives are not supported; set DIALECT and TIMEOUT in each query instead"
+)
 
 WITHOUT_EFFECT: Final[dict[str, Pending]] = {
     **dict.fromkeys(TUNING.split(), harmless(NOT_NEEDED)),

@@ -23,7 +23,7 @@ from router.config.directives import (
 )
 from router.config.key_groups import IN_CLUSTER_MODE, configured_groups
 from router.config.kinds import Directory, Rewritten, ValueRefused
-from router.config.newer import SUBSTITUTES, WITHOUT_EFFECT
+from router.config.newer import SEARCH_SETTINGS, SUBSTITUTES, WITHOUT_EFFECT
 from router.config.pending import NOT_ACTED_ON
 from router.config.reader import read_lines
 from router.config.rewriter import rewrite_file
@@ -134,6 +134,8 @@ class Config:
             "loadmodule": len(arguments) >= 1,
             "sentinel": True,
         }
+        if name.startswith("search-"):
+            raise ValueRefused(SEARCH_SETTINGS)
         if not fits.get(name, False):
             if "." in name and name not in LINES_ONLY:
                 raise ValueRefused(
