@@ -80,7 +80,7 @@ def bigkeys(target: Target, as_json: bool, count: int, pattern: str, pause_ms: i
         print_json({"keys": found, "types": summary})
         return
     rows = [
-        [render.human(one["bytes"]), one["type"], f"{one['length']:,}", one["database"], one["key"]]
+        [render.human(one["bytes"]), one["type"], _length_cell(one), one["database"], one["key"]]
         for one in found
     ]
     render.show(render.table(("memory >", "type", "length >", "db >", "key"), rows), "")
@@ -89,9 +89,13 @@ def bigkeys(target: Target, as_json: bool, count: int, pattern: str, pause_ms: i
     render.show(render.table(("type", "keys >", "memory >"), rows))
 
 
+def _length_cell(key: dict[str, Any]) -> str:
+    return "-" if key["length"] is None else f"{key['length']:,}"
+
+
 def _described(client: Client, key: Key) -> dict[str, Any]:
     size, database, kind, name = key
-    length = 0
+    length = None
     if kind in LENGTHS:
         client.call("SELECT", str(database))
         (answer,) = client.call_all([(LENGTHS[kind], name)])

@@ -424,7 +424,9 @@ def test_shardctl_bigkeys(server: Shardis, client: RespClient) -> None:
         name, size = KEYS[found["key"]]
         assert found["type"] == name
         assert (found["bytes"] > PARTS_BYTES_MIN) == (size == LARGE)
-        assert (found["length"] > 0) == bool(BY_NAME[name].length_command)
+        assert found["length"] > 0 if BY_NAME[name].length_command else found["length"] is None
+    table = migrations.shardctl(server, "bigkeys", "-n", "99").output
+    assert ["ReJSON-RL", "-"] in [line.split()[1:3] for line in table.splitlines()]
 
 
 def test_shardctl_export_and_import(server: Shardis, client: RespClient, tmp_path: Path) -> None:
