@@ -14,7 +14,7 @@ import click
 from shardctl import render, worker_skew
 from shardctl.client import Client, ProtocolError, ServerError, Target
 from shardctl.cross_shard import SECTIONS, CrossShard
-from shardctl.figures import Status, parse_info, process_name, status_from
+from shardctl.figures import Status, parse_indexes, parse_info, process_name, status_from
 from shardctl.group_advice import advise
 from shardctl.key_slots import SLOTS
 from shardctl.nodes import ClusterStatus, visible_cluster
@@ -326,6 +326,22 @@ def memory(facts: Facts) -> Iterator[Finding]:
         )
 
 
+def search_indexes(facts: Facts) -> Iterator[Finding]:
+    for index in parse_indexes(facts.info):
+        name = index["name"]
+        if index["percent_indexed"] < 100:
+            yield risk(
+                f"The search index '{name}' is being built ({index['percent_indexed']}%).",
+                "Its queries wait or run slowly until the build finishes.",
+            )
+        if failures := index["failures"]:
+            yield risk(
+                f"The search index '{name}' rejected documents (failures: {number(failures)}).",
+                "Queries miss a document while one of its values does not fit the schema. "
+                "FT.INFO shows the last such key and the reason under 'Index Errors'.",
+            )
+
+
 def clients(facts: Facts) -> Iterator[Finding]:
     limit = facts.count("maxclients")
     if limit and facts.status.clients > limit * NEARLY_FULL:
@@ -430,6 +446,7 @@ CHECKS: Final[tuple[Callable[[Facts], Iterator[Finding]], ...]] = (
     replicas,
     cluster_nodes,
     memory,
+    search_indexes,
     clients,
     connection_spread,
     access,

@@ -6,8 +6,10 @@ import time
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any
+from urllib.parse import unquote
 
 from shardctl.client import Client, ProtocolError
+from shardctl.escaping import printable
 from shardctl.replication import Replication, replication_from
 
 Process = dict[str, Any]
@@ -70,6 +72,16 @@ def parse_fields(value: str) -> dict[str, Any]:
     return {
         name: _number(text) for name, _, text in (item.partition("=") for item in value.split(","))
     }
+
+
+def parse_indexes(info: dict[str, str]) -> list[dict[str, Any]]:
+    """The search indexes in INFO, with printable names."""
+    indexes = []
+    for key, line in info.items():
+        if key.startswith("search_index_"):
+            name, _, figures = line.removeprefix("name=").partition(",")
+            indexes.append({"name": printable(unquote(name)), **parse_fields(figures)})
+    return indexes
 
 
 def parse_clients(text: str) -> list[dict[str, str]]:
