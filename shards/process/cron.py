@@ -123,6 +123,10 @@ class Cron:
 
     def _collect_garbage(self) -> None:
         """A full collection visits every object of the search indexes, so it may have to wait."""
+        search = self.runner.context.search
+        if search is None or not search.indexes:
+            gc.collect()
+            return
         if self.collected_at < self.collect_all_at:
             gc.collect(0)
             return
