@@ -156,3 +156,15 @@ def test_damaged_queries_get_a_result_or_a_one_line_error(rng):
             messages.add(error.message.decode("ascii"))
     assert min(results, len(messages)) > 100
     assert all(map(str.isprintable, messages))
+
+
+def test_forbidden_documents_do_not_affect_scores(rng):
+    documents = corpus(rng)
+    permitted = dict(list(documents.items())[::2])
+    alone, restricted = Shards(1, permitted), Shards(3, documents)
+    for part in restricted.parts:
+        part.visible = part.index.subset(permitted.__contains__)
+    for scorer in SCORERS * 3:
+        args = (random_query(rng).text, "NOCONTENT", "WITHSCORES", "SCORER", scorer, "DIALECT", 2)
+        assert restricted.search(*args) == alone.search(*args), args
+        assert restricted.search(*args, surveyed=True) == alone.search(*args), args

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import heapq
 from collections.abc import Iterator
+from itertools import chain
 from typing import TYPE_CHECKING, NamedTuple
 
 import numpy as np
@@ -83,7 +84,8 @@ def gather(column: Ids, ids: Ids) -> Floats:
 class Relevance:
     """The scoring inputs of one evaluated query."""
 
-    def __init__(self, evaluator: Evaluator, root: Match) -> None:
+    def __init__(self, evaluator: Evaluator, root: Match, visible: BitMap) -> None:
+        self.visible = visible
         self.index = evaluator.index
         self.fields = evaluator.text_fields
         self.deadline = evaluator.deadline
@@ -94,13 +96,23 @@ class Relevance:
         self.is_uniform = not self.terms and not self.index.scores
 
     def statistics(self, leaders: list[Features]) -> Statistics:
-        """This shard's share. A term's document frequency counts the fields that it searches."""
+        """This shard's share. A term's document frequency counts the fields that it searches.
+
+        Only visible documents count, or scores would reveal the words of the others.
+        """
+        is_restricted = self.needs_statistics and len(self.visible) < len(self.index.live)
+        among = self.visible if is_restricted else None
         terms = [
-            (weight, len(documents(word for words in match.words.values() for word in words)))
+            (weight, len(documents(chain.from_iterable(match.words.values()), among)))
             for match, weight, _ in (self.terms if self.needs_statistics else ())
         ]
         lengths = [(field.field.weight, field.total_length) for field in self.fields]
-        return Statistics(len(self.index.live), lengths, terms, leaders)
+        if is_restricted:
+            ids = to_array(self.visible)
+            lengths = [
+                (one.field.weight, int(gather(one.lengths, ids).sum())) for one in self.fields
+            ]
+        return Statistics(len(self.visible), lengths, terms, leaders)
 
     def features(self, among: BitMap) -> dict[int, Features]:
         """The features of each document. O(documents * terms)"""

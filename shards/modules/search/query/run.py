@@ -35,7 +35,7 @@ class Matches:
         self.evaluator = evaluator = Evaluator(view.index, options, self.deadline)
         self.distances = evaluator.distances
         tree = parse(query, options.params, options.dialect)
-        among = view.visible
+        among = self._visible = view.visible
         if options.in_keys is not None:
             ids = view.index.ids
             among = among & BitMap(ids[key] for key in options.in_keys if key in ids)
@@ -66,7 +66,7 @@ class Matches:
     @cached_property
     def relevance(self) -> Relevance:
         """The inputs of the scorer."""
-        return Relevance(self.evaluator, self.root)
+        return Relevance(self.evaluator, self.root, self._visible)
 
     def statistics(self) -> Statistics:
         """This shard's argument to `Scorer`."""
