@@ -33,6 +33,7 @@ MODULES: Final = (
 
 QUERIES: Final = ("FT.SEARCH", "FT.AGGREGATE")
 """The commands that read documents through the index in their first argument."""
+INDEX_NOT_READY: Final = b"ERR Timeout limit was reached while the index was being built"
 
 
 def module_of(command: str) -> Module | None:
@@ -41,9 +42,10 @@ def module_of(command: str) -> Module | None:
     return next((module for module in MODULES if name.startswith(module.prefix)), None)
 
 
-def index_bit(name: bytes) -> int:
-    """The bit that stands for a search index or alias in the shared page. Names may share one."""
-    return 1 << crc32(name) % 63
+def index_bits(name: bytes) -> int:
+    """The bits of a search index or alias in the shared page's Bloom filter of builds."""
+    code = crc32(name)
+    return sum({1 << code // 63**digit % 63 for digit in range(4)})
 
 
 def write_modules(reply: Reply) -> None:

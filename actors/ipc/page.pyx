@@ -165,7 +165,7 @@ cdef class SharedPage:
         return page_sum(self, <ProcessField>at)
 
     def set_index_builds(self, int index, int64_t mask):
-        """Publish which search indexes a shard is building, by protocol.modules.index_bit. O(1)."""
+        """Publish which search indexes a shard is building (protocol.modules.index_bits). O(1)."""
         self.line(True, index)      # checks the index
         atomic_store(index_builds(self) + index, mask)
 

@@ -299,6 +299,7 @@ class Host(Barriers):
         return reply
 
     async def _ask_shards(self, session: Session, command: Command, args: list[bytes]) -> bytes:
+        self.index_builds.fail_if_overdue(session)
         await self.clients.admit()
         shards = Shards(self.services, session)
         if command.name == "EXEC":

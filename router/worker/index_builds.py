@@ -1,6 +1,6 @@
 """Holds a search query back while a shard is building its index.
 
-A shard that gets such a query completes the build first, and serves nobody meanwhile. A query that
+A shard that gets such a query continues the build first, and serves nobody meanwhile. A query that
 is held has not been admitted, so pauses, saves and slot moves do not wait for it.
 """
 
@@ -10,7 +10,9 @@ import asyncio
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
-from protocol.modules import QUERIES, index_bit
+from protocol.errors import CommandError
+from protocol.modules import INDEX_NOT_READY, QUERIES, index_bits
+from shards.modules.search.timeouts import timeout_seconds
 
 if TYPE_CHECKING:
     from actors.ipc.page import SharedPage
@@ -32,23 +34,46 @@ class IndexBuilds:
         self._loop = loop
         self._queries = {table[name].id for name in QUERIES if name in table}
         self._release = release
-        self._held: list[tuple[Session, int]] = []
+        self._held: dict[Session, tuple[int, float]] = {}
+        """The bits of each query's index, and its deadline."""
+        self._overdue: dict[Session, int] = {}
+        self._is_polling = False
 
-    def holds(self, session: Session, command_id: int, index: bytes, page: SharedPage) -> bool:
-        """Whether the session must wait, given its command's first argument. O(shards)"""
-        bit = index_bit(index)
-        if command_id not in self._queries or not page.index_builds() & bit:
+    def holds(self, session: Session, command_id: int, args: list[bytes], page: SharedPage) -> bool:
+        """Whether the session must wait with this command. O(shards + arguments)"""
+        bits = index_bits(args[1])
+        if command_id not in self._queries or page.index_builds() & bits != bits:
             return False
-        if not self._held:
+        try:
+            self._held[session] = bits, self._loop.time() + timeout_seconds(args)
+        except CommandError:  # the shards report it without building
+            return False
+        if not self._is_polling:
+            self._is_polling = True
             self._loop.call_later(POLL_SECONDS, self._poll, page)
-        self._held.append((session, bit))
         return True
 
+    def is_overdue(self, session: Session) -> bool:
+        """Whether its query must become a barrier, so that `fail_if_overdue` can answer it."""
+        return session in self._overdue
+
+    def fail_if_overdue(self, session: Session) -> None:
+        """Raise CommandError if the session's query has waited for its whole TIMEOUT."""
+        if self._overdue.pop(session, 0):
+            raise CommandError(INDEX_NOT_READY)
+
     def _poll(self, page: SharedPage) -> None:
-        building = page.index_builds()
-        ready = [session for session, bit in self._held if not building & bit]
-        self._held = [held for held in self._held if building & held[1] and not held[0].closed]
-        if self._held:
-            self._loop.call_later(POLL_SECONDS, self._poll, page)
-        for session in ready:
+        building, now = page.index_builds(), self._loop.time()
+        for session, bits in list(self._overdue.items()):
+            if session.closed or building & bits != bits:
+                del self._overdue[session]
+        for session, (bits, deadline) in list(self._held.items()):
+            if building & bits == bits and not session.closed:
+                if now < deadline:
+                    continue
+                self._overdue[session] = bits
+            del self._held[session]
             self._release(session)
+        self._is_polling = bool(self._held or self._overdue)
+        if self._is_polling:
+            self._loop.call_later(POLL_SECONDS, self._poll, page)

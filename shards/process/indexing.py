@@ -57,15 +57,12 @@ class Indexing:
         assert catalog is not None
         self._is_due = True
         self._runner.refresh_time()
-        has_more = True  # after a bug, which the loop logs, go on with the next key
-        try:
-            has_more = catalog.run_slice(SLICE_SECONDS)
-        finally:
-            self._page.set_index_builds(self._shard, catalog.build_mask())
-            self._runner.memory_limit.publish()
-            self._is_due = has_more
-            if has_more:
-                self._timer = self._loop.call_soon(self._run)
-            elif (expiry_ms := catalog.follower.next_expiry_ms) is not None:
-                delay = min((expiry_ms + 1) / 1000 - time.time(), EXPIRY_WAIT_SECONDS_MAX)
-                self._timer = self._loop.call_later(max(delay, GATHER_SECONDS), self._run)
+        has_more = catalog.run_slice(SLICE_SECONDS)
+        self._page.set_index_builds(self._shard, catalog.build_mask())
+        self._runner.memory_limit.publish()
+        self._is_due = has_more
+        if has_more:
+            self._timer = self._loop.call_soon(self._run)
+        elif (expiry_ms := catalog.next_work_ms) is not None:
+            delay = min((expiry_ms + 1) / 1000 - time.time(), EXPIRY_WAIT_SECONDS_MAX)
+            self._timer = self._loop.call_later(max(delay, GATHER_SECONDS), self._run)

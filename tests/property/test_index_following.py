@@ -1,13 +1,15 @@
 """A shard's indexes against a brute-force reading of its keys, whatever changes them."""
 
 import json
+import sys
+from itertools import count, pairwise
 from random import Random
 
 import pytest
 
 from protocol.errors import CommandError
 from shards.execution.undo.undo import Undo
-from shards.modules.search.index import follower, scan
+from shards.modules.search.index import catalog, follower, scan
 from shards.modules.search.index.access import open_index
 from shards.modules.search.schema.parser import create_command, parse_create
 from tests.support.resp_client import parse
@@ -182,3 +184,30 @@ def test_the_parser_refuses_or_round_trips_any_arguments(seed):
             assert parse_create(create_command(definition)) == definition
     assert accepted > 100
     assert b"\n" not in b"".join(errors)
+
+
+@pytest.mark.parametrize("command", ["FT.DROPINDEX words", "FLUSHALL", "SWAPDB 0 1"])
+def test_a_discarded_index_is_freed_in_steps(command, monkeypatch):
+    shard = new_shard()
+    monkeypatch.setattr(catalog, "monotonic", count().__next__)  # a slice is a step or two
+    for number in range(5000):
+        shard.call("HSET", f"a:{number}", "t", f"w{number}")
+    shard.call("FT.CREATE", "words", "SCHEMA", "t", "TEXT", "t", "AS", "g", "TAG")
+    open_index(shard.context, b"words")
+    blocks = [sys.getallocatedblocks()]
+    shard.call(*command.split())
+    blocks.append(sys.getallocatedblocks())
+    while shard.context.search.run_slice(3):
+        blocks.append(sys.getallocatedblocks())
+    assert blocks[0] - sys.getallocatedblocks() > 25_000
+    assert max(before - after for before, after in pairwise(blocks)) < 8000
+
+
+@pytest.mark.parametrize("kind", ["TEXT", "TAG"])
+def test_a_value_beyond_the_limit_is_an_indexing_failure(kind):
+    shard = new_shard()
+    shard.call("FT.CREATE", "large", "SCHEMA", "t", kind)
+    for key, size in (("a:0", 16 << 20), ("a:1", (16 << 20) + 1)):
+        shard.call("HSET", key, "t", b"x" * size)
+    index = open_index(shard.context, b"large").index
+    assert ([*index.ids], index.failures) == ([b"a:0"], 1)

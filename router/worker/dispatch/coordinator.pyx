@@ -796,8 +796,10 @@ cdef int begin_fan_out(Coordinator coordinator, Session session, const CommandSp
     cdef const Scan *scan = &batches.scan
     cdef size_t length = scan.spans[scan.argc - 1].offset + scan.spans[scan.argc - 1].length + 2
     if unlikely(batches.page is not None and batches.page.index_builds()) and scan.argc > 1:
-        index = raw[scan.spans[1].offset:scan.spans[1].offset + scan.spans[1].length]
-        if batches.host.index_builds.holds(session, spec.id, index, batches.page):
+        builds = batches.host.index_builds
+        if builds.is_overdue(session):
+            return HOLD
+        if builds.holds(session, spec.id, split_command(raw), batches.page):
             session.state |= STATE_SHARD_FULL
             return WAIT
     strategy = coordinator.planner.strategies[spec.id]

@@ -8,6 +8,7 @@ from protocol.commands import F, Place, command
 from protocol.errors import CommandError
 from protocol.reply import Reply
 from protocol.strategies import FanOut, FollowUp, Request
+from shards.modules.search.timeouts import timeout_seconds
 
 if TYPE_CHECKING:
     from shards.lane.context import Context
@@ -22,7 +23,7 @@ def shard_part(ctx: Context, args: list[bytes], resp: int) -> bytes:
     """This shard's rows, leading rows or partial groups."""
     from shards.modules.search.index.access import open_index
 
-    view = open_index(ctx, args[1])
+    view = open_index(ctx, args[1], lambda: timeout_seconds(args))
 
     from shards.modules.search.aggregate import plan, source
 
@@ -97,6 +98,7 @@ def cursors_of(ctx: Context, name: bytes) -> tuple[Cursors, object]:
     index = find_index(ctx, name)
     if index.cursors is None:
         index.cursors = Cursors()
+    ctx.search.watch_cursors(index)
     return index.cursors, readable_keys(ctx, name)
 
 

@@ -10,6 +10,7 @@ from protocol.commands import F, Place, command
 from protocol.replies import replies as split_replies
 from protocol.strategies import FanOut, Request, Survey
 from shards.modules.search.index.access import open_index
+from shards.modules.search.timeouts import timeout_seconds
 
 if TYPE_CHECKING:
     from protocol.reply import Reply
@@ -37,7 +38,7 @@ def start(ctx: Context, args: list[bytes], resp: int) -> Search:
     """Find this shard's matches."""
     from shards.modules.search.query.search import Search
 
-    return Search(open_index(ctx, args[1]), args, resp)
+    return Search(open_index(ctx, args[1], lambda: timeout_seconds(args)), args, resp)
 
 
 @command(
@@ -70,7 +71,8 @@ def survey_part(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Return this shard's statistics for the terms of an FT.SEARCH."""
     from shards.modules.search.query.search import survey
 
-    reply.bulk(msgpack.packb(survey(open_index(ctx, args[1]), args)))
+    view = open_index(ctx, args[1], lambda: timeout_seconds(args))
+    reply.bulk(msgpack.packb(survey(view, args)))
 
 
 @command("SHARDIS.FT.RANK", arity=-4, flags=PARTIAL, place=Place.FANOUT)

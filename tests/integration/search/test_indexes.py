@@ -63,6 +63,14 @@ def test_info_has_the_layout_that_clients_read(server, client):
     assert (described["num_docs"], described["hash_indexing_failures"]) == (b"30", b"1")
     assert (described["indexing"], described["percent_indexed"]) == (b"0", b"1")
     assert b"doc:bad" in described["Index Errors"]
+    assert [*described][-5:] == [
+        *("gc_stats", "cursor_stats", "dialect_stats", "Index Errors", "field statistics")
+    ]
+    assert (len(described["gc_stats"]), len(described["dialect_stats"])) == (14, 8)
+    assert [(field[3], *field[5][1::4]) for field in described["field statistics"]] == [
+        (b"n", b"1", b"doc:bad"),
+        (b"color", b"0", b"N/A"),
+    ]
     client.call("HELLO", 3)
     reply = parse(client.call("FT.INFO", "docs"))
     attribute = reply.value[7].value[0]
@@ -96,6 +104,21 @@ def test_bad_commands_are_refused_and_change_nothing(server, client, command, er
     assert error in reply.decode()
     assert ask(client, "FT._LIST") == [b"docs"]
     assert len(index_info(server)["attributes"]) == 2
+
+
+@pytest.mark.parametrize(
+    ("option", "queries"),
+    [
+        ("NOFIELDS", [["@t:red"], ["red", "INFIELDS", 1, "t"]]),
+        ("NOOFFSETS", [['"red hat"'], ["red hat", "SLOP", 0], ["red hat", "INORDER"]]),
+    ],
+)
+def test_storage_options_disable_the_queries_that_need_the_data(server, client, option, queries):
+    run(server, f"FT.CREATE lean {option} SCHEMA t TEXT n NUMERIC")
+    client.call("HSET", "a", "t", "red hat", "n", 1)
+    assert found(client, '"red" hat @n:[1 1]', "lean") == {b"a"}
+    for query in queries:
+        assert option.encode() in client.call("FT.SEARCH", "lean", *query)
 
 
 def test_alter_aliases_and_drops(server, client):
@@ -136,7 +159,8 @@ def test_a_query_waits_for_a_build_and_other_clients_do_not(server, client):
     add_documents(server, range(3000))
     fields = [word for number in range(30) for word in ("color", "AS", f"c{number}", "TEXT")]
     assert client.call("FT.CREATE", "slow", "SCHEMA", *fields) == OK
-    client.send(encode("FT.SEARCH", "slow", "*", "LIMIT", 0, 0) + encode("DEL", "doc:1"))
+    query = ("FT.SEARCH", "slow", "*", "LIMIT", 0, 0, "TIMEOUT", 0)
+    client.send(encode(*query) + encode("DEL", "doc:1"))
     assert search(server, "@n:[1 1]") == {b"doc:1"}
     assert index_info(server, "slow")["indexing"] == b"1"
     assert client.read_replies(2) == [b"*1\r\n:3000\r\n", b":1\r\n"]
@@ -222,6 +246,7 @@ def test_users_see_only_the_keys_that_they_may_read(server, client):
             assert client.pipeline([("MULTI",), other, query, ("EXEC",)])[-1].endswith(count)
         assert client.call("EVAL", "return redis.call(unpack(ARGV))", 0, *query) == count
         assert b"secret" not in client.call("FT.INFO", "docs")
+        assert b"+num_docs\r\n:%d\r\n" % len(teens) in client.call("FT.INFO", "docs")
         assert client.call("FT.DROPINDEX", "docs", "DD").startswith(b"-NOPERM")
         run(server, "ACL SETUSER teens %R~doc:?9")
         assert b"doc:29" in found(client)

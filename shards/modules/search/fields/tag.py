@@ -9,7 +9,7 @@ from pyroaring import BitMap
 
 from shards.modules.search.fields.columns import POINTER_BYTES, SortKeys, put, scalars
 from shards.modules.search.fields.vocabulary import Term, Vocabulary
-from shards.modules.search.fields.words import fold
+from shards.modules.search.fields.words import fold, within_limit
 from shards.modules.search.schema.definition import Definition, Field
 
 Prepared = tuple[list[bytes], bytes | None]
@@ -45,7 +45,7 @@ class TagIndex:
     def prepare(self, values: list[Any]) -> Prepared:
         """Split values into tags. Raises ValueError for a JSON number or object."""
         field = self.field
-        texts = [as_text(value) for value in scalars(values)]
+        texts = within_limit([as_text(value) for value in scalars(values)])
         tags = dict.fromkeys(
             self.normalize(tag.strip())
             for text in texts

@@ -25,7 +25,7 @@ from shards.modules.search.fields.columns import (
     to_array,
 )
 from shards.modules.search.fields.vocabulary import BITMAP_BYTES, Term, Vocabulary
-from shards.modules.search.fields.words import fold, stem, tokenize
+from shards.modules.search.fields.words import fold, stem, tokenize, within_limit
 from shards.modules.search.schema.definition import Definition, Field
 
 Prepared = tuple[list[list[bytes]], bytes | None]
@@ -82,7 +82,7 @@ class TextIndex:
     def prepare(self, values: list[Any]) -> Prepared:
         """Tokenize values. Raises ValueError for JSON values other than strings."""
         field, stop_words = self.field, self.stop_words
-        texts = [as_text(value) for value in scalars(values)]
+        texts = within_limit([as_text(value) for value in scalars(values)])
         sort_key = None
         if field.sortable and texts:
             sort_key = texts[0] if field.unf else fold(texts[0])

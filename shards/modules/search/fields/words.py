@@ -11,6 +11,15 @@ ESCAPE = re.compile(rb"\\([^0-9A-Za-z\x80-\xff])")
 BLANKS = bytes(byte if WORD.match(bytes([byte])) else ord(" ") for byte in range(256))
 STEMMED_LENGTHS = range(4, 128)
 """In bytes. RediSearch does not stem shorter words either."""
+INDEXED_BYTES_MAX = 16 << 20
+"""Of a document's TEXT or TAG field. Indexing it is one step, and takes many times its size."""
+
+
+def within_limit(texts: list[bytes]) -> list[bytes]:
+    """The values of one field. Raises ValueError if they are too large to index."""
+    if sum(map(len, texts)) > INDEXED_BYTES_MAX:
+        raise ValueError(f"A TEXT or TAG field is limited to {INDEXED_BYTES_MAX} bytes")
+    return texts
 
 
 def fold(text: bytes) -> bytes:

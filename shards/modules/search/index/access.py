@@ -2,14 +2,18 @@
 
 from __future__ import annotations
 
+import math
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final
 
 from protocol.errors import CommandError
+from protocol.modules import INDEX_NOT_READY
 from shards.modules.search.index.acl import readable_keys
 from shards.modules.search.schema.parser import quoted
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from pyroaring import BitMap
 
     from shards.lane.context import Context
@@ -67,13 +71,15 @@ def find_index(ctx: Context, name: bytes, error: bytes = b"") -> Index:
     return index
 
 
-def open_index(ctx: Context, name: bytes) -> View:
+def open_index(ctx: Context, name: bytes, timeout: Callable[[], float] = lambda: math.inf) -> View:
     """An index that reflects every write so far. Raises CommandError.
 
-    This completes a build that is in progress. Workers avoid that by holding queries back.
+    It continues a build for up to `timeout()` seconds. Workers avoid that by holding queries back.
     """
     index = find_index(ctx, name)
-    ctx.search.follower.catch_up(index)
+    follower = ctx.search.follower
+    if not (follower.catch_up(index, 0) or follower.catch_up(index, timeout())):
+        raise CommandError(INDEX_NOT_READY)
     index.uses += 1
     readable = readable_keys(ctx, name)
     is_unrestricted = readable.covers(index.definition.prefixes)

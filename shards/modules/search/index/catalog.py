@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+from functools import reduce
+from operator import or_
 from time import monotonic
 from typing import TYPE_CHECKING, Final
 
 from protocol.errors import CommandError
-from protocol.modules import index_bit
+from protocol.modules import index_bits
 from shards.lane.effects import TO_AOF
 from shards.modules.search.index.access import is_at_shard_port
 from shards.modules.search.index.follower import Follower
@@ -28,6 +30,7 @@ INDEXES_MAX: Final = 4096
 ALIASES_MAX: Final = 4096
 BACKLOG_MAX: Final = 1000
 """With more vectors left to insert into graphs, an index counts as being built."""
+CURSOR_SWEEP_MS: Final = 1000
 EXISTS: Final = b"Index already exists"
 ALIAS_EXISTS: Final = b"Alias already exists"
 
@@ -44,6 +47,7 @@ class Catalog:
         self.follower = Follower(ctx, lambda: self.on_work())
         self._sizes: dict[Index, int] = {}
         self._bytes = 0
+        self._sweep_at_ms: int | None = None
 
     def find(self, name: bytes) -> Index | None:
         """The index with this name or alias."""
@@ -156,12 +160,38 @@ class Catalog:
         """Work for about so long, outside any command. Returns whether more remains."""
         has_more = self.follower.run_slice(seconds)
         touched, until = self.follower.touched, monotonic() + seconds
+        self._sweep_cursors()
         self._count_memory()
+        disposal = self.follower.disposal
+        while disposal and monotonic() < until:
+            disposal.step()
         for index in list(touched):
             while index in touched and monotonic() < until:
                 if not index.work():
                     touched.remove(index)
-        return has_more or bool(touched)
+        return has_more or bool(touched or disposal)
+
+    @property
+    def next_work_ms(self) -> int | None:
+        """After this time, `run_slice` has work to do."""
+        return min(filter(None, (self.follower.next_expiry_ms, self._sweep_at_ms)), default=None)
+
+    def watch_cursors(self, index: Index) -> None:
+        """Count the memory of an index's cursors, and delete those that clients abandon."""
+        self.follower.touched.add(index)
+        self._sweep_at_ms = self._sweep_at_ms or self._ctx.now_ms + CURSOR_SWEEP_MS
+        self.on_work()
+
+    def _sweep_cursors(self) -> None:
+        now_ms = self._ctx.keyspace.now_ms
+        if self._sweep_at_ms is None or now_ms < self._sweep_at_ms:
+            return
+        self._sweep_at_ms = None
+        for index in self.indexes.values():
+            if index.cursors is not None and index.cursors.memory():
+                index.cursors.expire(now_ms)
+                self.follower.touched.add(index)
+                self._sweep_at_ms = now_ms + CURSOR_SWEEP_MS
 
     def _count_memory(self) -> None:
         for index in self.follower.touched:
@@ -184,12 +214,12 @@ class Catalog:
         ]
 
     def build_mask(self) -> int:
-        """The `index_bit` of each name and alias of the indexes that are being built."""
+        """The `index_bits` of each name and alias of the indexes that are being built."""
         names = {index.definition.name for index in self.follower.building()}
         if not names:
             return 0
         names.update([alias for alias, name in self.aliases.items() if name in names])
-        return sum({index_bit(name) for name in names})
+        return reduce(or_, map(index_bits, names))
 
 
 class SavedCatalog:

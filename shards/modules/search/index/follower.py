@@ -15,6 +15,7 @@ from sortedcontainers import SortedList
 
 from protocol.errors import CommandError
 from protocol.slots import SLOTS, key_slot
+from shards.modules.search.index.disposal import Disposal
 from shards.modules.search.index.documents import read_indexed
 from shards.modules.search.index.keys import ChangedKeys, next_expiry
 from shards.modules.search.index.scan import Scan, matching_keys
@@ -52,10 +53,12 @@ class Follower:
         self._expiries = SortedList()  # of (expiry, key)
         self.touched: set[Index] = set()
         """Indexes that have changed since the owner last took them out."""
+        self.disposal = Disposal()
+        """The contents of dropped and cleared indexes, which the owner frees."""
 
     def follow(self, indexes: Iterable[Index], to_build: list[Index]) -> None:
         """Follow these indexes from now on, and scan all keys for some of them."""
-        self._indexes = list(indexes)
+        before, self._indexes = self._indexes, list(indexes)
         self._by_prefix = {}
         for index in self._indexes:
             for prefix in index.definition.prefixes:
@@ -63,6 +66,8 @@ class Follower:
         self._prefix_lengths = sorted(set(map(len, self._by_prefix)))
         self._changed.watch(self._by_prefix)
         followed = set(self._indexes)
+        for index in set(before) - followed:
+            self._clear(index)
         self.touched &= followed
         self.touched.update(to_build)
         for scan in self._scans:
@@ -113,15 +118,19 @@ class Follower:
 
     # Work
 
-    def catch_up(self, index: Index, build_seconds: float = float("inf")) -> None:
-        """Apply every change so far, and go on with the index's build for at most so long."""
+    def catch_up(self, index: Index, seconds: float = float("inf")) -> bool:
+        """Apply every write so far, and then expiries and the index's build for at most so long.
+
+        Returns whether the index is current.
+        """
         self._restart_if_replaced()
+        until = monotonic() + seconds
         while self._refresh_next():
-            pass
-        if self._scans:
-            until = monotonic() + build_seconds
-            for scan in [scan for scan in self._scans if index in scan.indexes]:
-                self._run_scan(scan, until)
+            if not self._changed.keys and self._is_expiry_due() and monotonic() >= until:
+                return False
+        for scan in [scan for scan in self._scans if index in scan.indexes]:
+            self._run_scan(scan, until)
+        return not any(index in scan.indexes for scan in self._scans)
 
     def run_slice(self, seconds: float) -> bool:
         """Work for about so long. Returns whether more remains."""
@@ -143,8 +152,7 @@ class Follower:
 
     def documents(self, index: Index) -> list[bytes]:
         """The keys that the index has, or will have when it is built. O(keys) during a build."""
-        self.catch_up(index, 0)
-        if self.progress(index) == 1:
+        if self.catch_up(index, 0):
             return list(index.ids)
         pages = matching_keys(self._keyspace, index.definition.prefixes, self._ctx.own_slots)
         return [key for _, keys in pages for key in keys if self._is_accepted(index, key)]
@@ -162,8 +170,12 @@ class Follower:
             self._forget_expiries()
             self._scans.clear()
             for index in self._indexes:
-                index.clear()
+                self._clear(index)
             self.follow(self._indexes, self._indexes)
+
+    def _clear(self, index: Index) -> None:
+        self.disposal.add(vars(index).values())
+        index.clear()
 
     def _run_scan(self, scan: Scan, until: float) -> None:
         while monotonic() < until:
@@ -173,13 +185,16 @@ class Follower:
                 self._scans.remove(scan)
                 return
 
+    def _is_expiry_due(self) -> bool:
+        return bool(self._expiry_of) and self._expiries[0][0] < self._keyspace.now_ms
+
     def _refresh_next(self) -> bool:
         """Refresh one key that has changed or expired; False if there is none."""
         if changed := self._changed.keys:
             self._refresh(changed.pop())
             if not changed:
                 changed.clear()  # shrinks the table, which `pop` would have to search
-        elif self._expiry_of and self._expiries[0][0] < self._keyspace.now_ms:
+        elif self._is_expiry_due():
             self._refresh(self._expiries[0][1])
         else:
             return False
@@ -230,5 +245,5 @@ class Follower:
                 self._expiry_of[key] = expiry
 
     def _forget_expiries(self) -> None:
-        self._expiry_of.clear()
-        self._expiries.clear()
+        self.disposal.add((self._expiry_of, self._expiries))
+        self._expiry_of, self._expiries = {}, SortedList()

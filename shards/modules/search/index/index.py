@@ -47,8 +47,8 @@ class Index:
         self.present: dict[bytes, BitMap] = {}
         """The documents that have a value for each attribute."""
         self.failures = 0
-        self.last_failure: tuple[bytes, bytes] | None = None
-        """The reason and the key."""
+        self.failed: dict[bytes | None, tuple[int, bytes, bytes]] = {}
+        """The count, last reason and last key, by attribute. None stands for the whole index."""
         self.cursors: Any = None
         """The unread rows of its aggregations: see aggregate/cursors."""
         self._subsets: dict[Callable[[bytes], bool], BitMap] = {}
@@ -82,7 +82,8 @@ class Index:
                     prepared = field.prepare(values) if values else None
                     changes.append((field, present, fingerprints, new, prepared))
         except (ValueError, CommandError) as error:
-            self.reject(key, error)
+            attribute = next(name for name, one in self.fields.items() if one is field)
+            self.reject(key, error, attribute)
             return None
         if doc_id is None:
             doc_id = self._allocate(key)
@@ -107,11 +108,12 @@ class Index:
             return False
         return True
 
-    def reject(self, key: bytes, error: Exception) -> None:
+    def reject(self, key: bytes, error: Exception, attribute: bytes | None = None) -> None:
         """Count an indexing failure, and leave the key out."""
         reason = error.message if isinstance(error, CommandError) else str(error).encode()
         self.failures += 1
-        self.last_failure = reason, key
+        for name in {None, attribute}:
+            self.failed[name] = self.failed.get(name, (0,))[0] + 1, reason, key
         self.delete(key)
 
     def delete(self, key: bytes) -> int | None:
@@ -191,7 +193,8 @@ class Index:
 
     def memory(self) -> int:
         """An estimate in bytes. O(fields)"""
-        return self.table_memory() + sum(column[1].memory() for column in self._columns)
+        cursors: int = 0 if self.cursors is None else self.cursors.memory()
+        return self.table_memory() + cursors + sum(column[1].memory() for column in self._columns)
 
     def check(self) -> None:
         """Raise AssertionError on a broken invariant. O(size)"""

@@ -25,24 +25,30 @@ BUILD_SECONDS: Final = 0.002
 """FT.INFO helps a build for so long, which completes a small one."""
 MEGABYTE: Final = 1 << 20
 NOT_AVAILABLE: Final = b"N/A"
+GC_STATS: Final = (
+    *("bytes_collected", "total_ms_run", "total_cycles", "average_cycle_time_ms"),
+    *("last_run_time_ms", "gc_numeric_trees_missed", "gc_blocks_denied"),
+)
 
 
 def describe(ctx: Context, name: bytes, resp: int) -> bytes:
     """This shard's part, for `merge`. Raises CommandError."""
     index = find_index(ctx, name, UNKNOWN_INDEX)
     ctx.search.follower.catch_up(index, BUILD_SECONDS)
+    readable = readable_keys(ctx, name)
+    visible = index.live if readable.covers(index.definition.prefixes) else index.subset(readable)
     counts = Counter(
-        documents=len(index.ids),
+        documents=len(visible),
         ids=len(index.keys),
-        records=sum(map(len, index.present.values())),
-        failures=index.failures,
+        records=sum(map(visible.intersection_cardinality, index.present.values())),
         table=index.table_memory(),
     )
     for field in index.definition.fields:
         counts[field.type] += index.fields[field.name].memory()
-    failure = index.last_failure
-    if failure is not None and not readable_keys(ctx, name)(failure[1]):
-        failure = None
+    failed = {
+        attribute: (count, (reason, key) if readable(key) else None)
+        for attribute, (count, reason, key) in index.failed.items()
+    }
     return marshal.dumps(
         {
             "resp": resp,
@@ -55,7 +61,7 @@ def describe(ctx: Context, name: bytes, resp: int) -> bytes:
             ),
             "uses": index.uses,
             "progress": ctx.search.progress(index),
-            "failure": failure,
+            "failed": failed,
         }
     )
 
@@ -70,8 +76,7 @@ def merge(descriptions: list[bytes]) -> bytes:
         counts.update(part["counts"])
     inverted = sum(counts[kind] for kind in ("TAG", "NUMERIC", "GEO", "TEXT"))
     progress = sum(part["progress"] for part in parts) / len(parts)
-    failures = [part["failure"] for part in parts if part["failure"]]
-    reason, key = failures[0] if failures else (NOT_AVAILABLE, NOT_AVAILABLE)
+    errors = describe_errors(parts, None)
     info = {
         "index_name": definition.name,
         "index_options": [flag for flag, name in INDEX_FLAGS.items() if getattr(definition, name)],
@@ -96,26 +101,41 @@ def merge(descriptions: list[bytes]) -> bytes:
         "bytes_per_record_avg": inverted / max(counts["records"], 1),
         "offsets_per_term_avg": 0.0,
         "offset_bits_per_record_avg": 0.0,
-        "hash_indexing_failures": counts["failures"],
+        "hash_indexing_failures": errors["indexing failures"],
         "total_indexing_time": 0.0,
         "indexing": int(progress < 1),
         "percent_indexed": progress,
         "number_of_uses": max(part["uses"] for part in parts),
         "cleaning": 0,
-        "gc_stats": dict.fromkeys(("bytes_collected", "total_ms_run", "total_cycles"), 0.0),
+        "gc_stats": dict.fromkeys(GC_STATS, 0.0),
         "cursor_stats": dict.fromkeys(
             ("global_idle", "global_total", "index_capacity", "index_total"), 0
         ),
         **({} if definition.stopwords is None else {"stopwords_list": [*definition.stopwords]}),
-        "Index Errors": {
-            "indexing failures": counts["failures"],
-            "last indexing error": reason,
-            "last indexing error key": key,
-            "background indexing status": "OK",
-        },
+        "dialect_stats": {f"dialect_{dialect}": 0 for dialect in range(1, 5)},
+        "Index Errors": {**errors, "background indexing status": "OK"},
+        "field statistics": [
+            {
+                "identifier": field.identifier,
+                "attribute": field.name,
+                "Index Errors": describe_errors(parts, field.name),
+            }
+            for field in definition.fields
+        ],
     }
     write(reply, info)
     return reply.take()
+
+
+def describe_errors(parts: list[dict[str, Any]], attribute: bytes | None) -> dict[str, Any]:
+    """The failures of an attribute, or of the whole index."""
+    failed = [part["failed"][attribute] for part in parts if attribute in part["failed"]]
+    reason, key = next((last for _, last in failed if last), (NOT_AVAILABLE, NOT_AVAILABLE))
+    return {
+        "indexing failures": sum(count for count, _ in failed),
+        "last indexing error": reason,
+        "last indexing error key": key,
+    }
 
 
 def describe_definition(definition: Definition) -> dict[str, Any]:

@@ -232,6 +232,8 @@ class Evaluator:
         children = [matches[at] for at in sorted(matches)]
         slop = self.options.slop if node.slop is None else node.slop
         in_order = self.options.in_order if node.in_order is None else node.in_order
+        if (slop >= 0 or in_order) and self.index.definition.no_offsets and len(children) > 1:
+            raise CommandError(b"ERR Phrases, SLOP and INORDER need an index without NOOFFSETS")
         if among and (slop >= 0 or in_order):
             parts = [child.all_words() for child in children if child.has_positions()]
             if len(parts) > 1:
@@ -248,6 +250,8 @@ class Evaluator:
 
     def _term(self, node: nodes.Term, among: BitMap) -> Match | None:
         fields = self.text_fields
+        if self.index.definition.no_fields and (node.fields or self.options.in_fields):
+            raise CommandError(b"ERR Searching some TEXT fields needs an index without NOFIELDS")
         if node.fields is not None:
             fields = [self.field_index(name, "TEXT") for name in node.fields]
         if (in_fields := self.options.in_fields) is not None:

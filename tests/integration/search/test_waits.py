@@ -1,0 +1,50 @@
+"""What bounds the time that a query waits, and the time that its cursor is kept."""
+
+from collections.abc import Iterator
+
+import pytest
+
+from tests.support.migrations import PATIENCE_SECONDS, run
+from tests.support.replicas import info, running, until
+from tests.support.search import CREATE, add_documents, found, index_info
+from tests.support.servers import Shardis
+
+pytestmark = pytest.mark.usefixtures("ours_only")
+SLOW = ("FT.CREATE", "slow", "SCHEMA", *(w for n in range(300) for w in ("n", "AS", n, "TEXT")))
+
+
+@pytest.fixture(scope="module", params=[1, 2])
+def server(request: pytest.FixtureRequest) -> Iterator[Shardis]:
+    with running(shards=request.param) as server:
+        add_documents(server, range(3000))
+        run(server, CREATE)
+        yield server
+
+
+def test_the_timeout_covers_the_wait_for_a_build(server):
+    with server.client(PATIENCE_SECONDS) as client:
+        assert len(found(client)) == 3000
+        client.call(*SLOW)
+        for name in ("FT.SEARCH", "FT.AGGREGATE"):
+            query = (name, "slow", "@1:none", "TIMEOUT", 20)
+            alone, after = client.pipeline([query, ("PING",)])
+            assert after == b"+PONG\r\n"
+            in_block = client.pipeline([("MULTI",), query, ("EXEC",)])[-1]
+            in_script = client.call("EVAL", "return redis.pcall(unpack(ARGV))", 0, *query)
+            for reply in (alone, in_block, in_script):
+                assert b"Timeout limit was reached" in reply
+            assert b"Unknown argument" in client.call(*query, "NONSENSE")
+        assert index_info(server, "slow")["indexing"] == b"1"
+        assert len(found(client)) == 3000
+        assert client.call("FT.DROPINDEX", "slow") == b"+OK\r\n"
+
+
+def test_an_abandoned_cursor_counts_as_memory_until_it_expires(server):
+    def size():
+        return int(info(server, "search")["search_used_memory_indexes"])
+
+    until(lambda: ",docs=3000," in info(server, "search")["search_index_0"])
+    before, padding = size(), "x" * 1000
+    run(server, f"FT.AGGREGATE docs * APPLY '{padding}' AS p WITHCURSOR COUNT 1 MAXIDLE 1000")
+    until(lambda: size() > before + 2_000_000)
+    until(lambda: size() < before + 100_000)
