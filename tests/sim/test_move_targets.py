@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 
 from tests.sim.sharers import calm_world, each_seed, live
-from tests.sim.test_batching import CALM, A, B, C, Connection, D, E, direct, rest, together
+from tests.sim.test_batching import CALM, A, B, C, Connection, D, E, direct, rest, stats, together
 
 MOVE = "BLMOVE", A, B, "LEFT", "LEFT", 0
 PUSH = "RPUSH", A, "x"
@@ -177,3 +177,44 @@ def test_a_new_move_does_not_cost_a_woken_one_with_the_same_target_its_turn():
         assert (first.replies, second.replies) == (b"$1\r\nx\r\n", b"")
 
     each_seed(64, run)
+
+
+def test_moves_from_another_source_stay_batched_beside_a_blocked_one():
+    world, _ = with_mover(1)
+    direct(world, "RPUSH", C, *"xyz")
+    world.workers[1].host.batcher.hints.found_data(C)
+    move = "BLMOVE", C, B, "LEFT", "LEFT", 0
+    movers = [Connection(world, number, worker=1).send(move) for number in (2, 3, 4)]
+    rest(world)
+    assert sorted(mover.replies.split()[1] for mover in movers) == [b"x", b"y", b"z"]
+    assert stats(world)["batched"] == 3
+
+
+def test_a_new_move_does_not_overtake_the_later_ones_of_a_line():
+    """It waits behind their reservations, while the first of them writes the shared target."""
+
+    def run(seed):
+        world = calm_world(seed, replace(CALM, workers=2))
+        for worker in (0, 1):  # a first move takes both locks
+            Connection(world, 8, worker=worker).send((*MOVE[:-1], "0.001"))
+            rest(world)
+        line = []
+        for number in (1, 2, 3):
+            line.append(Connection(world, number).send(MOVE))
+            rest(world)
+        pusher, late = Connection(world, 9), Connection(world, 4, worker=1)
+        world.clock.after(seed % 16 * 200, lambda: pusher.send(("RPUSH", A, *"xyz")))
+        late.send(MOVE)
+        live(world, [])
+        assert [one.replies[4:5] for one in (*line, late)] == [b"x", b"y", b"z", b""]
+
+    each_seed(48, run)
+
+
+def test_a_client_may_leave_while_its_fence_waits():
+    world, _ = with_mover(1)
+    world.shards[0].stop(world.clock.now_us + 100_000)
+    reader = Connection(world, 9, worker=1).send(("RPUSH", B, "y"))
+    world.clock.after(50_000, reader.session.closed_by_driver)
+    live(world, [])
+    assert (reader.replies, direct(world, "LLEN", B)) == (b"", b"0")

@@ -96,6 +96,10 @@ cdef bint uses_move_target(WorkerState worker, const CommandSpec *spec, const ch
     return some_move_is_blocked(worker) and targets_used(worker, spec, raw) is not None
 
 
+cdef bint rivals_blocked_move(WorkerState worker, list keys) except -1:
+    return some_move_is_blocked(worker) and worker.host.blocked.fences.has_move_between(keys)
+
+
 cdef Command add_pipelined(Member member, size_t at, skips):
     """Add the command at this offset of the input; None unless it is complete and may join."""
     cdef Batches dispatcher = member.dispatcher
@@ -160,7 +164,7 @@ cdef class Member:
         if command is None:
             return False
         if spec.flags & FLAG_BLOCKING and self.dispatcher.may_block(spec, raw):
-            if uses_move_target(<WorkerState>self.dispatcher, spec, raw):
+            if rivals_blocked_move(<WorkerState>self.dispatcher, self.keys):
                 return False    # its lock on the target would cost a woken move its turn
             self.may_block = True
             command.role = MAY_BLOCK

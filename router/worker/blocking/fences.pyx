@@ -15,6 +15,7 @@ from actors.ipc.move_targets cimport (
     NO_SOURCE, SEVERAL_SOURCES, MoveTargets, is_target, set_source,
 )
 from protocol.envelope cimport RUN_KEYS, RUN_LOCKS, RUN_NO_TOUCH, RUN_RELEASE, RUN_WAIT
+from protocol.slots cimport key_slot
 from router.worker.dispatch.batches cimport await_replies
 from router.worker.dispatch.dispatch cimport WorkerDispatcher
 from router.worker.dispatch.move_guard cimport ALL_SLOTS, move_targets
@@ -130,6 +131,12 @@ cdef class Fences:
                 if entry != NO_SOURCE:
                     sources.add(ALL_SLOTS if entry == SEVERAL_SOURCES else entry - 1)
         return sources
+
+    def has_move_between(self, list keys not None):
+        """Whether a blocked move may lead from one of these keys to another."""
+        cdef set slots = {key_slot(key, len(key)) for key in keys}
+        cdef set sources = self.sources_of(slots)
+        return ALL_SLOTS in sources or not sources.isdisjoint(slots)
 
     cdef list steps_for(self, set slots):
         """The shards of the sources, then those of the moves that feed them, and so on."""

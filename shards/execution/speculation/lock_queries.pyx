@@ -4,7 +4,7 @@ from persistence.migration.parcel import pack_small
 from protocol.probes import AWAITED, LARGE
 
 cimport cython
-from libc.stdint cimport int64_t, uint8_t, uint32_t
+from libc.stdint cimport int32_t, int64_t, uint8_t, uint32_t
 
 from persistence.migration.parcel cimport parcel_is_large
 from protocol.envelope cimport RUN_INTERNAL
@@ -83,7 +83,7 @@ cdef class LockQueries:
         cdef Ticket ticket, held = transaction.ticket
         cdef list positions = []
         for ticket in waiting_behind(self.serving.locks, held):
-            if is_fence(self.runner, ticket):
+            if is_probe(self.runner, ticket):
                 continue
             if may_span_shards(ticket):
                 # Its parts have consecutive positions, and this may be the last of them.
@@ -115,10 +115,13 @@ cdef list waiting_behind(Locks locks, Ticket held):
     return tickets
 
 
-cdef bint is_fence(Runner runner, Ticket ticket) except -1:
-    """A fence reads nothing, so its position orders nothing."""
-    return isinstance(ticket.owner, ParkedRun) and (
-        headers_of(run_of(ticket.owner)).id == runner.table.find(b"SHARDIS.FENCE", 13))
+cdef bint is_probe(Runner runner, Ticket ticket) except -1:
+    """A fence or an attempt to block returns no data, so its position orders nothing."""
+    if not isinstance(ticket.owner, ParkedRun):
+        return False
+    cdef int32_t id = headers_of(run_of(ticket.owner)).id
+    return id == runner.table.find(b"SHARDIS.FENCE", 13) or id == runner.table.find(
+        b"SHARDIS.BLOCK", 13)
 
 
 cdef bint may_span_shards(Ticket ticket) except -1:
