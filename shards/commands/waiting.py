@@ -19,14 +19,18 @@ WANTED: Final = {b"list": 1, b"zset": 2, b"stream": 3}  # shards.lane.handler.Wa
 
 @command("SHARDIS.BLOCK", arity=-3, flags=FLAGS, keys=Keys(2, -1, flags="RO ACCESS"))
 def block(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Join the queues unless one of the keys exists, and say whether: type, keys. O(keys)"""
+    """Join the queues unless one of the keys exists, and say whether: type, keys. O(keys)
+
+    The reply is 2 if clients are still blocked on the only key, although it exists.
+    """
     transaction, serving, keys = ctx.transaction, ctx.serving, args[2:]
     exists = serving.has_any(ctx.database, keys)
     if not exists:
         serving.register(
             transaction.id, transaction.link, ctx.database, WANTED[args[1]], None, keys
         )
-    reply.integer(exists)
+    has_line = exists and len(keys) == 1 and serving.is_awaited(ctx.database, keys[0])
+    reply.integer(2 if has_line else exists)
 
 
 @command("SHARDIS.UNBLOCK", arity=-2, flags=FLAGS, keys=Keys(1, -1, flags="RO ACCESS"))

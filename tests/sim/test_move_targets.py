@@ -190,7 +190,8 @@ def test_moves_from_another_source_stay_batched_beside_a_blocked_one():
     assert stats(world)["batched"] == 3
 
 
-def test_a_new_move_does_not_overtake_the_later_ones_of_a_line():
+@pytest.mark.parametrize("more", [[], [("LLEN", A)]], ids=["push", "push and read"])
+def test_a_new_move_does_not_overtake_the_later_ones_of_a_line(more):
     """It waits behind their reservations, while the first of them writes the shared target."""
 
     def run(seed):
@@ -203,7 +204,7 @@ def test_a_new_move_does_not_overtake_the_later_ones_of_a_line():
             line.append(Connection(world, number).send(MOVE))
             rest(world)
         pusher, late = Connection(world, 9), Connection(world, 4, worker=1)
-        world.clock.after(seed % 16 * 200, lambda: pusher.send(("RPUSH", A, *"xyz")))
+        world.clock.after(seed % 16 * 200, lambda: pusher.send(("RPUSH", A, *"xyz"), *more))
         late.send(MOVE)
         live(world, [])
         assert [one.replies[4:5] for one in (*line, late)] == [b"x", b"y", b"z", b""]

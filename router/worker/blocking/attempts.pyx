@@ -24,6 +24,10 @@ from sessions.buffers.queue cimport add_command
 cdef uint16_t ONE_SHOT = RUN_LOCKS | RUN_KEYS | RUN_RELEASE     # locks its keys only while it runs
 cdef bytes NO_TYPE = b"+none\r\n"
 cdef bytes NO_KEY = b"\r\n:0\r\n"       # ends a one-shot reply, after the shard's clock
+cdef bytes HAS_LINE = b"\r\n:2\r\n"     # likewise: the key exists, but earlier clients wait for it
+
+cdef enum:
+    YIELDS_MAX = 8      # to those clients, whose worker may be stopped
 
 
 def attempt(Request request not None, bint is_replicated, dict recording not None):
@@ -35,14 +39,17 @@ def attempt(Request request not None, bint is_replicated, dict recording not Non
     return read_group(request) if request.takes else read_streams(request)
 
 
-cdef list end_one_shots(Request request):
-    """The shards that have found none of their keys."""
+cdef dict end_one_shots(Request request):
+    """The replies, by shard."""
     request.require_all()
-    cdef list empty = [
-        shard for shard in request.participants if request.replies_of(shard).endswith(NO_KEY)]
+    cdef dict found = {shard: request.replies_of(shard) for shard in request.participants}
     request.is_released = True
     request.release()
-    return empty
+    return found
+
+
+cdef list ending_with(dict found, bytes end):
+    return [shard for shard, reply in found.items() if reply.endswith(end)]
 
 
 cdef int start_again(Request request) except -1:
@@ -60,8 +67,11 @@ cdef int expire(Request request, list keys) except -1:
     return 0
 
 
-def block_if_empty(Request request):
-    """Join the wait queues in one round trip, holding no locks. False if a key exists."""
+def block_if_empty(Request request, int yields=0):
+    """Join the wait queues in one round trip, holding no locks. False if a key exists.
+
+    yields: how often to try again, while earlier clients have yet to take from that key.
+    """
     cdef dict keys = request.by_shard(request.awaited)
     request.require(request.by_shard(request.keys))
     request.shards = list(keys)
@@ -72,11 +82,14 @@ def block_if_empty(Request request):
             None, request.dispatcher.table, [b"SHARDIS.BLOCK", *request.wanted, *some], 2))
     yield
     request.is_registering = False
-    request.shards = end_one_shots(request)
+    found = end_one_shots(request)
+    request.shards = ending_with(found, NO_KEY)
     if len(request.shards) == len(keys) and request.is_undisturbed:
         request.queued_ns = queued_ns
         return True
     request.leave()
+    if yields and ending_with(found, HAS_LINE):
+        return (yield from block_if_empty(request, yields - 1))
     return False
 
 
@@ -119,7 +132,7 @@ def pop_reserved(Request request):
             request.send(shard, ONE_SHOT, add_command(
                 None, request.dispatcher.table, [b"SHARDIS.UNBLOCK", *some], 1))
         yield
-        empty = end_one_shots(request)
+        empty = ending_with(end_one_shots(request), NO_KEY)
         for shard in empty:
             request.shards.remove(shard)
             request.is_partial = True
@@ -184,7 +197,8 @@ def move(Request request, bint is_replicated, dict recording):
     cdef bint is_recorded = (recording.get(source_shard) is links[source_shard]
                              and recording.get(target_shard) is links[target_shard])
     if is_recorded and not request.queued_ns:
-        if (yield from block_if_empty(request)):
+        # Its lock on the target would cost the woken moves their reservations.
+        if (yield from block_if_empty(request, YIELDS_MAX)):
             return None
     cdef dict reads = {source_shard: [strategy.peek(args)]}
     reads.setdefault(target_shard, []).append([b"TYPE", target])
