@@ -211,3 +211,20 @@ def test_a_value_beyond_the_limit_is_an_indexing_failure(kind):
         shard.call("HSET", key, "t", b"x" * size)
     index = open_index(shard.context, b"large").index
     assert ([*index.ids], index.failures) == ([b"a:0"], 1)
+
+
+def test_a_build_goes_before_linking_vectors(monkeypatch):
+    """Queries wait for the build, but can scan vectors that are not in the graph yet."""
+    shard, clock = new_shard(), iter(range(1 << 60))
+    for module in (follower, catalog):
+        monkeypatch.setattr(module, "monotonic", lambda: next(clock))
+    for number in range(100):
+        shard.call("HSET", number, "v", bytes([number]))
+    schema = "v VECTOR HNSW 6 TYPE UINT8 DIM 1 DISTANCE_METRIC L2"
+    assert shard.call("FT.CREATE", "i", "SCHEMA", *schema.split()) == b"+OK\r\n"
+    search = shard.context.search
+    index = search.find(b"i")
+    while search.run_slice(10):
+        if search.follower.building():
+            assert index.fields[b"v"].backlog == len(index.ids)
+    assert (len(index.ids), index.fields[b"v"].backlog) == (100, 0)

@@ -165,7 +165,8 @@ class Catalog:
         disposal = self.follower.disposal
         while disposal and monotonic() < until:
             disposal.step()
-        for index in list(touched):
+        # Queries wait for a build but not for deferred work, so the build goes first.
+        for index in touched - self.follower.building():
             while index in touched and monotonic() < until:
                 if not index.work():
                     touched.remove(index)
