@@ -27,7 +27,7 @@ from shardctl.main import main
 from shardctl.migrate_servers import Server
 from shardctl.migrate_sync import Link
 from shardctl.migrate_verify import Verifier
-from shards.execution.batch.replay import Replay, ReplayError
+from shards.execution.batch.replay import Replay
 from shards.execution.undo.undo import Undo
 from shards.inspect.digest import of_value
 from shards.inspect.unseen import unseen
@@ -217,14 +217,9 @@ def test_the_aof_and_its_rewrite_rebuild_it(sample: Sample, size: int, rng: Rand
 
 def test_a_logged_command_that_fails_is_not_called_unsupported(sample: Sample, rng: Random) -> None:
     other = ["SADD" if sample is SAMPLES["list"] else "RPUSH", KEY, "x"]
-    change = sample.change(KEY, rng)
-    replay = Replay(Shard().executor.runner, encode(*other) + encode(*change))
-    if module_of(change[0]):  # it may have succeeded in Redis, so skipping it could lose data
-        with pytest.raises(ReplayError, match=rf"(?i)wrong.* \({change[0]} '{KEY}'\)$"):
-            replay.step(0)
-    else:
-        assert replay.step(0)
-        assert replay.errors == 1
+    replay = Replay(Shard().executor.runner, encode(*other) + encode(*sample.change(KEY, rng)))
+    assert replay.step(0)
+    assert replay.errors == 1
 
 
 def test_a_restored_dump_behaves_like_the_original(

@@ -8,6 +8,7 @@ several shards (persistence/aof/log) is run as a whole or not at all.
 
 from persistence.aof.unsupported import command_refusal
 from protocol.commands import F, Place
+from protocol.modules import module_of
 from protocol.requests import encode
 
 cimport cython
@@ -478,7 +479,7 @@ cdef class Replay:
             if not self.table.specs[call.id].flags & FLAG_INTERNAL:
                 self._refuse_unsupported(call.argv.raw - self.data, error)
         except UnsupportedData as reason:
-            if not self.replicated:
+            if not self.replicated and not module_of(name.decode(errors="replace")):
                 raise
             error = str(reason).encode()
         if self.replicated and len(self.failures) < FAILURES_MAX:

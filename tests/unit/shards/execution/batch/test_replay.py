@@ -65,10 +65,10 @@ def test_an_item_that_a_full_bloom_filter_refused_is_no_error() -> None:
     assert shard.call("BF.ADD", "k", "b") == b"-ERR non scaling filter is full\r\n"
 
 
-def test_a_failed_command_of_a_built_in_module_is_refused_with_its_own_error() -> None:
-    reason = r"^ERR new objects must be created at the root \(JSON.SET 'k'\)$"
-    with pytest.raises(ReplayError, match=reason):
-        replay(Shard(), "json.set k $.a 1")
+def test_a_failed_command_of_a_built_in_module_is_reported_with_its_own_error() -> None:
+    found = replay(Shard(), "json.set k $.a 1")
+    assert found.errors == 1
+    assert found.first_error == b"ERR new objects must be created at the root (JSON.SET 'k')"
 
 
 @pytest.mark.parametrize("path", ["$" + "[0,0,0,0]" * 9, "$..[?($..[?($..[?($..x)])])]"])
