@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from protocol.commands import Command, DeclarationError, F, Keys, Request, Response
-from protocol.modules import MODULES, module_of
+from protocol.modules import MODULE_CATEGORIES, module_of
 from protocol.reply import Reply
 
 # The flags that COMMAND shows; the others are for the server itself.
@@ -57,7 +57,7 @@ CATEGORIES = (
     "connection",
     "transaction",
     "scripting",
-    *(module.category for module in MODULES),
+    *MODULE_CATEGORIES,
 )
 # The category of a family, for commands that declare none; the keys are module names, or Redis's
 # group names where those differ.

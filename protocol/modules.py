@@ -34,6 +34,7 @@ MODULES: Final = (
 QUERIES: Final = ("FT.SEARCH", "FT.AGGREGATE")
 """The commands that read documents through the index in their first argument."""
 INDEX_NOT_READY: Final = b"ERR Timeout limit was reached while the index was being built"
+MODULE_CATEGORIES: Final = tuple(module.category for module in MODULES)
 
 
 def module_of(command: str) -> Module | None:

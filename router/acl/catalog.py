@@ -8,6 +8,7 @@ from typing import Final
 from protocol import unsupported
 from protocol.command_info import CATEGORIES, categories_of
 from protocol.commands import CommandTable, F
+from protocol.modules import MODULE_CATEGORIES
 
 ADMIN: Final = "admin slow dangerous"
 ABSENT: Final = {
@@ -107,6 +108,7 @@ class Catalog:
         self.categories: dict[str, list[Entry]] = {
             category: [one for one in self.entries.values() if category in one.categories]
             for category in CATEGORIES
+            if "SENTINEL" not in table or category not in MODULE_CATEGORIES
         }
 
     def find(self, name: str) -> Entry | None:

@@ -12,7 +12,7 @@ from random import Random
 import pytest
 
 from protocol.commands import Command, F
-from protocol.modules import MODULES
+from protocol.modules import MODULE_CATEGORIES
 from router.acl.catalog import Catalog
 from router.table import full_table
 from tests.differential.conftest import is_72
@@ -29,7 +29,7 @@ WORDS = (
     *KEYS, *KEYS, "0", "1", "2", "1", "2", "3", "STORE", "STREAMS", "GET", "SET", "BY", "COUNT",
     "LIMIT", "KEYS", "OVERFLOW", "STOREDIST", "u8", "left", "GROUP", "-1", "2x",
 )  # fmt: skip
-CATEGORIES = [name for name in CATALOG.categories if name not in {m.category for m in MODULES}]
+CATEGORIES = [name for name in CATALOG.categories if name not in MODULE_CATEGORIES]
 NOT_RUN = F.BLOCKING | F.ADMIN | F.NOSCRIPT
 
 
