@@ -104,6 +104,19 @@ FAILURES = {
         "The test finds the files that an earlier test left behind when it failed. It passes alone."
     ),
     "^unit/shutdown:": FILE_LAYOUT,
+    "command-line hinting - latest server": "`COMMAND DOCS` includes the options of Redis 8.",
+    "CONFIG sanity.*cluster-databases": (
+        "The test sets every directive that is mutable in Redis 7.2 or unknown to it. Valkey's "
+        "`cluster-databases` is immutable."
+    ),
+    "PFCOUNT (updates cache|doesn't use expired key) on readonly replica": (
+        "A replica does not cache `PFCOUNT`'s result, so that its data equals its primary's. The "
+        "second test finds the key that the first one left behind."
+    ),
+    "before loading transferred RDB when full sync": (
+        "The test interrupts a full sync with `SHUTDOWN`, which waits for that replica here. Redis "
+        "does not wait while its replication offset is 0."
+    ),
     "Process title set": "The test expects the program to be named `redis-server`.",
     "EVAL does not leak": "`used_memory_lua` is the sum over the interpreters of all processes.",
     "SRANDMEMBER with a dict containing long chain": (
