@@ -1,7 +1,7 @@
 """A shard's indexes against a brute-force reading of its keys, whatever changes them."""
 
 import json
-import sys
+import tracemalloc
 from itertools import count, pairwise
 from random import Random
 
@@ -186,20 +186,28 @@ def test_the_parser_refuses_or_round_trips_any_arguments(seed):
     assert b"\n" not in b"".join(errors)
 
 
+@pytest.fixture
+def traced_blocks():
+    """Unlike sys.getallocatedblocks, this also counts with PYTHONMALLOC=malloc, as under ASAN."""
+    yield lambda: len(tracemalloc.take_snapshot().traces)
+    tracemalloc.stop()
+
+
 @pytest.mark.parametrize("command", ["FT.DROPINDEX words", "FLUSHALL", "SWAPDB 0 1"])
-def test_a_discarded_index_is_freed_in_steps(command, monkeypatch):
+def test_a_discarded_index_is_freed_in_steps(command, monkeypatch, traced_blocks):
     shard = new_shard()
     monkeypatch.setattr(catalog, "monotonic", count().__next__)  # a slice is a step or two
     for number in range(5000):
         shard.call("HSET", f"a:{number}", "t", f"w{number}")
+    tracemalloc.start()
     shard.call("FT.CREATE", "words", "SCHEMA", "t", "TEXT", "t", "AS", "g", "TAG")
     open_index(shard.context, b"words")
-    blocks = [sys.getallocatedblocks()]
+    blocks = [traced_blocks()]
     shard.call(*command.split())
-    blocks.append(sys.getallocatedblocks())
+    blocks.append(traced_blocks())
     while shard.context.search.run_slice(3):
-        blocks.append(sys.getallocatedblocks())
-    assert blocks[0] - sys.getallocatedblocks() > 25_000
+        blocks.append(traced_blocks())
+    assert blocks[0] - traced_blocks() > 25_000
     assert max(before - after for before, after in pairwise(blocks)) < 8000
 
 
