@@ -113,6 +113,25 @@ def test_scan_asks_few_shards_while_it_can_and_more_when_it_must(ports):
     assert (cursor, len(set(keys))) == (0, 600)
 
 
+def test_a_scan_is_not_repeated_on_a_shard_that_died_after_answering():
+    world = world_without_tasks()
+    host = world.workers[0].host
+    for number in range(600):
+        direct(world, "SET", b"n%d" % number, 1)
+    together(world, ("SCAN", 0, "COUNT", 130))  # the next one asks two of the three shards
+    for number in range(600):
+        direct(world, "DEL", b"n%d" % number)
+    executor = world.shards[1].executor
+    ticket = executor.lock_keys({B: True}, None)
+    client = Connection(world, 1).send(("SCAN", 0, "COUNT", 130), ("PING",))
+    rest(world)
+    host.leave(0)
+    executor.unlock(ticket)
+    live(world, [])
+    assert [reply[:8] for reply in replies(client.replies)] == [b"-LOADING", b"+PONG\r\n"]
+    host.coordinator.check()
+
+
 def test_blocks_with_keyless_commands_need_no_task():
     world = world_without_tasks()
     blocks = [

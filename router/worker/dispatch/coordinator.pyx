@@ -593,6 +593,11 @@ cdef class Transaction:
         self.run.flags &= ~RUN_AT_ONCE
         self.adopt_plan()
         self.split(0, None)
+        for participant in self.participants[:self.count]:
+            participant.locked = False
+            self.error = self.error or self.batches.absence(participant.shard)
+        if unlikely(self.error is not None):
+            return True
         self.launch(self.needs_locks())
         return False
 
