@@ -5,13 +5,13 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any, Final
 
 from protocol.commands import F, Keys, command
-from protocol.errors import CommandError
+from protocol.errors import CommandError, wrong_count
 from protocol.numbers import parse_int64
 from shards.lane.effects import NO_EVENT
 from shards.lane.native_only import native_only
 from shards.modules.bloom.filter import FULL, Filter
 from shards.modules.bloom.layout import unpack
-from shards.modules.bloom.options import Options, defaults, parse_insert, parse_reserve, wrong_arity
+from shards.modules.bloom.options import Options, defaults, parse_insert, parse_reserve
 
 if TYPE_CHECKING:
     from protocol.reply import Reply
@@ -122,7 +122,7 @@ def bf_card(ctx: Context, args: list[bytes], reply: Reply) -> None:
 def bf_info(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Describe a Bloom filter. O(layers)"""
     if len(args) > 3:
-        raise wrong_arity(b"bf.info")
+        raise wrong_count(b"bf.info")
     shape = existing(ctx, args[1]).shape
     size = CHAIN_OVERHEAD + sum(LAYER_OVERHEAD + layer.size for layer in shape.layers)
     fields = {

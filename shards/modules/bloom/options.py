@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
-from protocol.errors import CommandError
+from protocol.errors import CommandError, wrong_count
 from protocol.numbers import parse_double, parse_int64
 
 if TYPE_CHECKING:
@@ -40,10 +40,6 @@ def defaults(settings: Settings) -> Options:
     return Options(settings.bf_initial_size, settings.bf_error_rate, settings.bf_expansion_factor)
 
 
-def wrong_arity(name: bytes) -> CommandError:
-    return CommandError(b"ERR wrong number of arguments for '%s' command" % name)
-
-
 def _integer(text: bytes, low: int, high: int, invalid: bytes, name: bytes = b"") -> int:
     """With a `name`, a number out of range has an error of its own."""
     value = parse_int64(text)
@@ -66,7 +62,7 @@ def _error_rate(text: bytes, invalid: bytes, out_of_range: bytes) -> float:
 def parse_reserve(settings: Settings, args: list[bytes]) -> Options:
     """RedisBloom skips words that it does not know, and may replicate them."""
     if len(args) > 7:
-        raise wrong_arity(b"bf.reserve")
+        raise wrong_count(b"bf.reserve")
     out_of_range = b"ERR error rate must be in the range (0.000000, 1.000000)"
     options = defaults(settings)
     options.error = _error_rate(args[2], b"ERR bad error rate", out_of_range)
@@ -91,7 +87,7 @@ def parse_insert(settings: Settings, args: list[bytes]) -> tuple[Options, list[b
     def value() -> bytes:
         found = next(rest, None)
         if found is None:
-            raise wrong_arity(b"bf.insert")
+            raise wrong_count(b"bf.insert")
         return found
 
     while not (word := value().upper()).startswith(b"I"):
