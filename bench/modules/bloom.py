@@ -10,12 +10,12 @@ from __future__ import annotations
 import argparse
 import statistics
 import sys
-from contextlib import ExitStack
 from typing import Final
 
 from bench.macro import load
 from bench.macro.cases import encode
-from bench.macro.servers import Server, start_redis, start_shardis
+from bench.macro.servers import Server
+from bench.modules.servers import with_reference
 
 DEPTH: Final = 16
 FILTERS: Final = 1000
@@ -58,13 +58,7 @@ def main() -> None:
     parser.add_argument("--quick", action="store_true", help="few requests and one round")
     parser.add_argument("--redisbloom", metavar="PATH", help="the module to compare with")
     options = parser.parse_args()
-    with ExitStack() as stack:
-        servers = {"shardis": start_shardis(0, 0)}
-        stack.callback(servers["shardis"].stop)
-        if options.redisbloom:
-            module = ("--loadmodule", options.redisbloom)
-            servers["RedisBloom"] = start_redis(release="redis8", options=module)
-            stack.callback(servers["RedisBloom"].stop)
+    with with_reference("RedisBloom", "redis8", options.redisbloom) as servers:
         measure(servers, *((50_000, 1) if options.quick else (400_000, 5)))
 
 

@@ -12,12 +12,12 @@ import json
 import statistics
 import sys
 from collections.abc import Sequence
-from contextlib import ExitStack
 from typing import Any, Final
 
 from bench.macro import load, process
 from bench.macro.cases import encode
-from bench.macro.servers import Server, start_redis, start_shardis
+from bench.macro.servers import Server
+from bench.modules.servers import with_reference
 
 KEY: Final = "doc:__rand_int__"
 HOT_KEYS: Final = 10_000
@@ -122,13 +122,7 @@ def main() -> None:
     parser.add_argument("--valkey-json", metavar="PATH", help="the module to compare with")
     options = parser.parse_args()
     requests = 20_000 if options.quick else 100_000
-    with ExitStack() as stack:
-        servers = {"shardis": start_shardis(0, 0)}
-        stack.callback(servers["shardis"].stop)
-        if options.valkey_json:
-            module = ("--loadmodule", options.valkey_json)
-            servers["valkey-json"] = start_redis(release="valkey9", options=module)
-            stack.callback(servers["valkey-json"].stop)
+    with with_reference("valkey-json", "valkey9", options.valkey_json) as servers:
         memory(servers, HOT_KEYS if options.quick else 100_000)
         throughput(servers, requests, 1 if options.quick else 5)
         one_path(servers["shardis"], 2 * requests)
