@@ -368,7 +368,7 @@ cdef class Reactor(Poller):
             session.feed(NULL, 0)
         else:
             session.feed(data, n)
-        if unlikely(session.state):
+        if unlikely(session.state) and not session.reads_on():
             self._arm(session)
         return 0
 
@@ -558,6 +558,7 @@ cdef class Reactor(Poller):
             or session.input_ended
             or session.output.first != NULL
             or session.output.sent
+            or session.interest & EPOLLOUT      # it would wake the reactor until it is written to
             or session.output.tail.used > LINGER_BYTES_MAX
         ):
             return False

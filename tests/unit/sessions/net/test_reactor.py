@@ -457,6 +457,20 @@ def test_replies_also_wait_while_their_pipeline_stops_for_a_round_trip(
     assert received(connection) == b"*-1\r\n" * 3
 
 
+def test_lingering_replies_do_not_wake_the_reactor(rig: Rig, connection: socket.socket) -> None:
+    rig.reactor.on_linger = lambda: None
+    connection.sendall(encode("PING") + encode("BLPOP", rig.key(0), 0))
+    rig.tick()
+    assert not select.select([rig.reactor.fileno()], [], [], 0)[0]
+    connection.sendall(encode("PING"))
+    rig.tick()
+    assert not select.select([rig.reactor.fileno()], [], [], 0)[0]
+    assert received(connection) is None
+    rig.shards[0].answer(reply_to(rig.shards[0].runs()[0], b"*-1\r\n"))
+    rig.tick()
+    assert received(connection) == b"+PONG\r\n*-1\r\n+PONG\r\n"
+
+
 def test_each_pipeline_lingers_for_its_own_four_periods(
     rig: Rig, connection: socket.socket
 ) -> None:
