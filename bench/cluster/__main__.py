@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import argparse
+from pathlib import Path
 
-from bench.cluster import failover, scale, stability, throughput
+from bench.cluster import failover, scale, setslot, stability, throughput
 
 
 def main() -> None:
@@ -27,6 +28,10 @@ def main() -> None:
     loaded.add_argument("--node-timeout", type=int, default=5000, help="milliseconds")
     loaded.add_argument("--seconds", type=float, default=600)
     loaded.add_argument("--port", type=int, default=22770, help="the first of six ports")
+    moves = benchmarks.add_parser("setslot", help=setslot.__doc__)
+    moves.add_argument("--rounds", type=int, default=9)
+    moves.add_argument("--slots", type=int, default=100, help="per cluster and round")
+    moves.add_argument("--tree", type=Path, action="append", default=[], help="another built tree")
     options = parser.parse_args()
     if options.benchmark == "scale":
         rows = scale.table(options.nodes, options.node_timeout, options.seed)
@@ -34,6 +39,8 @@ def main() -> None:
         rows = failover.table(options.port, options.node_timeout, options.runs)
     elif options.benchmark == "throughput":
         rows = throughput.table(options.workers, options.shards, options.rounds, options.seconds)
+    elif options.benchmark == "setslot":
+        rows = setslot.table(options.rounds, options.slots, options.tree)
     else:
         rows = stability.table(options.port, options.node_timeout, options.seconds)
     for row in rows:
