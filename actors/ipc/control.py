@@ -23,6 +23,7 @@ import struct
 import time
 from collections import deque
 from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import Any, Final, cast
 
 import msgpack
@@ -176,7 +177,7 @@ class ControlLink(asyncio.Protocol):
         self._transport: asyncio.Transport | None = None
         self._waiting: dict[int, asyncio.Future[Any]] = {}
         self._number = 0
-        self._tasks: set[asyncio.Task[None]] = set()
+        self._tasks: set[asyncio.Future[Any]] = set()
         self._closed = False
         self._ended = asyncio.Event()
 
@@ -221,6 +222,8 @@ class ControlLink(asyncio.Protocol):
 
     async def request(self, message: Message, timeout: float | None = None) -> Any:  # noqa: ASYNC109
         """The answer to a request. Raises ControlClosed, ControlFailure, TimeoutError."""
+        if timeout is None:
+            return await self.start_request(message)
         async with asyncio.timeout(timeout):
             return await self.start_request(message)
 
@@ -322,7 +325,10 @@ class ControlLink(asyncio.Protocol):
         except Exception as error:
             self._fail(kind, number, body, error)
             return
-        if inspect.isawaitable(result):
+        if isinstance(result, asyncio.Future):
+            self._tasks.add(result)
+            result.add_done_callback(partial(self._finished, kind, number, body))
+        elif inspect.isawaitable(result):
             task = asyncio.ensure_future(self._finish(kind, number, body, result))
             self._tasks.add(task)
             task.add_done_callback(self._tasks.discard)
@@ -336,6 +342,20 @@ class ControlLink(asyncio.Protocol):
             if kind == REQUEST:
                 self._write_failure(number, "cancelled")
             raise
+        except Exception as error:
+            self._fail(kind, number, body, error)
+        else:
+            if kind == REQUEST:
+                self._write(Frames.encode_answer(number, answer))
+
+    def _finished(self, kind: int, number: int, body: Any, result: asyncio.Future[Any]) -> None:
+        """Like `_finish`, without the cost of a task."""
+        self._tasks.discard(result)
+        try:
+            answer = result.result()
+        except asyncio.CancelledError:
+            if kind == REQUEST:
+                self._write_failure(number, "cancelled")
         except Exception as error:
             self._fail(kind, number, body, error)
         else:
