@@ -20,6 +20,7 @@ class NodesFileError(Exception):
 class LockedFile:
     def __init__(self, path: Path) -> None:
         self.path = path
+        self._directory = path.parent
         self._lock = -1
 
     def open(self) -> str:
@@ -35,29 +36,29 @@ class LockedFile:
 
     def replace(self, text: str) -> None:
         """Write and fsync a new file, which takes over the name and the lock. Raises OSError."""
-        beside = self.path.with_name(f"{self.path.name}.tmp-{os.getpid()}")
+        beside = f"{self.path}.tmp-{os.getpid()}"
         descriptor = -1
         try:
             # Locked before it has the name, so that no other server can come between.
-            descriptor = _locked(beside)
-            os.ftruncate(descriptor, 0)
-            with open(descriptor, "wb", closefd=False) as file:
-                file.write(text.encode())
+            descriptor = _locked(beside, os.O_TRUNC)
+            data = text.encode()
+            while data:
+                data = data[os.write(descriptor, data) :]
             os.fsync(descriptor)
             os.rename(beside, self.path)
         except BaseException:
             if descriptor >= 0:
                 os.close(descriptor)
             with contextlib.suppress(OSError):
-                beside.unlink()
+                os.unlink(beside)
             raise
         old, self._lock = self._lock, descriptor
         os.close(old)
-        sync_directory(self.path.parent)
+        sync_directory(self._directory)
 
 
-def _locked(path: Path) -> int:
-    descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o644)
+def _locked(path: Path | str, flags: int = 0) -> int:
+    descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC | flags, 0o644)
     try:
         fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
     except BlockingIOError:

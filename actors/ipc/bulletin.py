@@ -18,23 +18,24 @@ from actors.ipc.vitals import shared_words
 
 VALUE_BYTES_MAX: Final = 1 << 20
 _HEAD: Final = struct.Struct("<QII")  # version, length and checksum
-_SLOT_BYTES: Final = _HEAD.size + VALUE_BYTES_MAX
 
 
 class Bulletin:
     """Created before the first fork. `version[0]` changes with each value."""
 
-    def __init__(self) -> None:
+    def __init__(self, bytes_max: int = VALUE_BYTES_MAX) -> None:
         self.version = shared_words(1)
-        self._memory = mmap.mmap(-1, 2 * _SLOT_BYTES)
+        self._bytes_max = bytes_max
+        self._slot_bytes = _HEAD.size + bytes_max
+        self._memory = mmap.mmap(-1, 2 * self._slot_bytes)
 
     def publish(self, value: Any) -> None:
         """A value that is too large is published as None. O(its size)"""
         data = msgpack.packb(value, unicode_errors="surrogateescape")
-        if len(data) > VALUE_BYTES_MAX:
+        if len(data) > self._bytes_max:
             data = msgpack.packb(None)
         version = self.version[0] + 1
-        at = version % 2 * _SLOT_BYTES
+        at = version % 2 * self._slot_bytes
         slot = _HEAD.pack(version, len(data), zlib.crc32(data)) + data
         self._memory[at : at + len(slot)] = slot
         self.version[0] = version
@@ -42,10 +43,10 @@ class Bulletin:
     def read(self) -> tuple[int, Any]:
         """The version and the value, which is None before the first. O(its size)"""
         while version := self.version[0]:
-            at = version % 2 * _SLOT_BYTES
+            at = version % 2 * self._slot_bytes
             written, length, checksum = _HEAD.unpack_from(self._memory, at)
             start = at + _HEAD.size
-            data = self._memory[start : start + min(length, VALUE_BYTES_MAX)]
+            data = self._memory[start : start + min(length, self._bytes_max)]
             if written == version and zlib.crc32(data) == checksum:
                 return version, msgpack.unpackb(data, unicode_errors="surrogateescape")
         return 0, None

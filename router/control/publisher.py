@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import inspect
 import time
 from collections.abc import Awaitable, Callable
@@ -40,7 +41,11 @@ class Publisher:
             return self._answer(child, message)
         self.invalidate()
         answer = self._answer(child, message)
-        self.refresh()
+        if op != "admin":  # whose task has not started yet
+            self.refresh()
+        if isinstance(answer, asyncio.Future):
+            answer.add_done_callback(lambda _: self.invalidate())
+            return answer
         return self._invalidate_after(answer) if inspect.isawaitable(answer) else answer
 
     async def _invalidate_after(self, answer: Awaitable[Any]) -> Any:
@@ -79,6 +84,6 @@ class Publisher:
             (rewriter.is_on, rewriter.in_background, rewriter.scheduled, rewriter.started),
             (rewriter.failed, rewriter.rewrites, rewriter.place.unloaded),
             (resync.is_active, admin.replication.damaged, admin.shutdown.continuity.deadline),
-            bus is not None and bus.view.ok,
+            bus is not None and bus.is_up,
             [(shard.epoch, shard.state) for shard in admin.supervisor.shards],
         )

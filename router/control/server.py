@@ -126,7 +126,7 @@ async def serve(config: Config, program: Program, acl: Acl, startup: Startup) ->
                 "open-slots": admin.open_slots.state,
                 "closing-slot": admin.open_slots.closing,
                 "dropped-slots": admin.claims.state,
-                BOOT_VIEW: None if node_data is None else node_data.view.encode(),
+                BOOT_VIEW: None if node_data is None else node_data.shared_view,
             },
             on_request=lambda child, message: publisher.answer(child, message),
             on_doubt=recovery.begin_anew,

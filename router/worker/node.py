@@ -15,7 +15,8 @@ from router.worker.transactions.shard_client import ShardLost
 from router.worker.transactions.transactions import EXCLUSIVE, Transaction
 from sessions.cluster.cluster import Cluster
 from sessions.cluster.gate import Gate
-from sessions.cluster.messages import DeleteSlots, SetView
+from sessions.cluster.messages import DeleteSlots, ViewChanged
+from sessions.cluster.shared_view import SharedView
 from sessions.cluster.view import ClusterView
 from sessions.net.tls_context import migration_context
 
@@ -24,24 +25,22 @@ DELETE_BATCH_KEYS: Final = 256
 
 
 class WorkerNode:
-    def __init__(self, host: Host, page: SharedPage, view: list[Any]) -> None:
+    def __init__(self, host: Host, page: SharedPage, view: SharedView) -> None:
         self._host = host
-        self._gate = Gate(host.native_table, page, host.settings)
-        self._gate.install(ClusterView.decode(view))
+        self._gate = Gate(host.native_table, page, view, host.settings)
         host.dispatcher.gate = self._gate
         host.dispatcher.cluster = Cluster.of_server(host.settings)
         host.targets.tls = partial(migration_context, host.settings)
         host.batcher.is_enabled = False  # a batch cannot redirect one of its members
 
-    def answer(self, message: SetView | DeleteSlots) -> Awaitable[bool] | None:
+    def answer(self, message: ViewChanged | DeleteSlots) -> Awaitable[bool] | None:
         if message["op"] == "cluster-delete":
             return self._delete(message["slots"])
-        before = self._gate.routes
-        self._gate.install(ClusterView.decode(message["view"]))
         subscriptions = self._host.dispatcher.subscriptions
         assert subscriptions is not None
         if any(subscriptions.by_kind):
-            subscriptions.leave_slots(self._gate.routes.reassigned_since(before))
+            before = ClusterView.decode(message["before"])
+            subscriptions.leave_slots(self._gate.refresh().reassigned_since(before))
         self._host.handover.redirect(self._host.blocked.waits.values())
         self._host.schedule_flush()
         return None
@@ -76,7 +75,7 @@ class WorkerNode:
         shard = host.dispatcher.shard_of(slot)
         query = [b"CLUSTER", b"GETKEYSINSLOT", b"%d" % slot, b"%d" % DELETE_BATCH_KEYS]
         keys = [bulk(key) for key in elements(await self._call(shard, query)) or ()]
-        routes = self._gate.routes
+        routes = self._gate.refresh()
         is_back = routes.view.owner(slot) == routes.view.myself or slot in routes.importing
         if not keys or is_back or routes.view.primary >= 0:
             return False

@@ -8,11 +8,13 @@ The fast path is one table lookup. Whatever it cannot admit goes to the full rul
    CLUSTER_CLIENT, and by router/worker/transactions/routing for requests that a worker coordinates.
 3. Without a valid lease from the bus process, the cluster counts as down. Callers pass their
    current millisecond, and the lease is read again whenever that changes.
+4. The gate installs the newest shared view before each command, EXEC or script, and never in the
+   middle of one.
 """
 
 from libc.stdint cimport int32_t, int64_t, uint8_t, uint32_t
 
-from actors.ipc.page cimport SharedPage
+from actors.ipc.page cimport SharedPage, atomic_load
 from protocol.envelope cimport CLUSTER_READONLY
 from protocol.native cimport likely, unlikely
 from protocol.resp cimport Scan, Span
@@ -29,11 +31,14 @@ cdef enum:                              # routes.SlotState
     SLOT_REPLICATED = 2
 
 cdef class Gate:
-    cdef readonly object routes         # routes.Routes
+    cdef readonly object routes         # routes.Routes, as of the last `refresh`
     cdef public object exists           # in a shard: callable(key) -> bool
     cdef public object declares_writes  # in a shard: callable(arguments of a script) -> bool
     cdef NativeTable table
     cdef SharedPage page
+    cdef object shared                  # shared_view.SharedView
+    cdef const int64_t *shared_version
+    cdef int64_t version                # of `routes` and `states`
     cdef bint leased
     cdef int64_t checked_ms
     cdef uint32_t may_write             # command flags
@@ -41,6 +46,7 @@ cdef class Gate:
     cdef uint32_t indexes_size
     cdef uint8_t states[SLOTS]
 
+    cpdef object refresh(self)
     cpdef bint check_lease(self) noexcept
     cdef int32_t slot_of(self, const CommandSpec *spec, const char *raw, const Span *spans,
                          uint32_t argc) noexcept
@@ -51,6 +57,12 @@ cdef class Gate:
     cdef bytes check_block(self, const char *headers, const char *raw, uint32_t count,
                            uint8_t client, int64_t now_ms)
     cdef bytes refusal(self, uint32_t id, const char *raw, uint8_t client)
+
+
+cdef inline int gate_refresh(Gate gate) except -1:
+    if unlikely(atomic_load(gate.shared_version) != gate.version):
+        gate.refresh()
+    return 0
 
 
 cdef inline bint gate_serves(Gate gate, uint32_t slot, uint32_t flags, uint8_t client,

@@ -4,7 +4,7 @@ from typing import Any, final
 from actors.ipc.page import SharedPage
 from protocol.table import NativeTable
 from sessions.cluster.routes import Request, Routes
-from sessions.cluster.view import ClusterView
+from sessions.cluster.shared_view import SharedView
 
 @final
 class Gate:
@@ -13,11 +13,11 @@ class Gate:
     exists: Callable[[bytes], bool] | None
     declares_writes: Callable[[list[bytes]], bool] | None
     def __init__(
-        self, table: NativeTable, page: SharedPage, settings: Mapping[str, Any]
+        self, table: NativeTable, page: SharedPage, shared: SharedView, settings: Mapping[str, Any]
     ) -> None: ...
     @property
     def routes(self) -> Routes: ...
-    def install(self, view: ClusterView) -> None: ...
+    def refresh(self) -> Routes: ...
     def check_lease(self) -> bool: ...
     def request(
         self, commands: Iterable[tuple[int, list[bytes]]], client: int, is_exec: bool = False

@@ -5,6 +5,7 @@ from protocol.errors import CROSS_SLOT
 from sessions.cluster.routes import NO_CLUSTER, Request, Routes
 
 cimport cython
+from cpython.memoryview cimport PyMemoryView_GET_BUFFER
 from libc.stdint cimport int32_t, int64_t, uint8_t, uint32_t
 from libc.stdlib cimport free, realloc
 from libc.string cimport memcpy
@@ -35,7 +36,9 @@ cdef uint32_t shard_channels(NativeTable table, const CommandSpec *spec, uint32_
 
 @cython.final
 cdef class Gate:
-    def __cinit__(self, NativeTable table not None, SharedPage page not None, settings):
+    def __cinit__(self, NativeTable table not None, SharedPage page not None, shared, settings):
+        self.shared = shared
+        self.shared_version = <const int64_t *>PyMemoryView_GET_BUFFER(shared.version).buf
         self.table = table
         self.page = page
         self.may_write = FLAG_WRITE | FLAG_SCRIPT
@@ -44,12 +47,16 @@ cdef class Gate:
     def __dealloc__(self):
         free(self.indexes)
 
-    def install(self, view):
-        """Route by a new ClusterView. O(slots)"""
-        self.routes = Routes(view, self.routes.settings)
-        cdef bytes states = self.routes.states()
-        memcpy(self.states, <const char *>states, SLOTS)
-        self.check_lease()
+    cpdef object refresh(self):
+        """Install the newest view, and return its Routes. O(slots) if it has changed."""
+        cdef bytes states
+        if atomic_load(self.shared_version) != self.version:
+            self.version, view = self.shared.read()
+            self.routes = Routes(view, self.routes.settings)
+            states = self.routes.states()
+            memcpy(self.states, <const char *>states, SLOTS)
+            self.check_lease()
+        return self.routes
 
     cpdef bint check_lease(self) noexcept:
         """Whether the lease is valid right now."""
@@ -86,6 +93,8 @@ cdef class Gate:
 
     cdef bytes refusal(self, uint32_t id, const char *raw, uint8_t client):
         request = self.request([(id, split_command(raw))], client)
+        if client & CLUSTER_ASKING and request.is_channel:
+            self.shared.asked_for_channel[0] = 1
         return self.routes.refusal(request, self.leased, self.exists)
 
     cdef int32_t slot_of(self, const CommandSpec *spec, const char *raw, const Span *spans,
@@ -122,6 +131,7 @@ cdef class Gate:
         cdef bytes error = None
         if slot == NO_SLOT:
             return None
+        gate_refresh(self)
         if unlikely(slot < 0 or not gate_serves(self, slot, spec.flags, client, now_ms)):
             error = self.refusal(spec.id, raw, client)
         if queue is not None and error is None and not queue.failed:
@@ -136,6 +146,7 @@ cdef class Gate:
             return CROSS_SLOT
         if queue.slot < 0:
             return None
+        gate_refresh(self)
         served = gate_serves(self, queue.slot, queue.flags, client, now_ms)
         if watched:
             # One shard cannot decide alone about watched keys that are elsewhere.
@@ -151,6 +162,7 @@ cdef class Gate:
         """Check an EXEC in the shard, given the commands of its run."""
         cdef const CommandHeader *header = <const CommandHeader *>headers
         cdef uint32_t i
+        gate_refresh(self)
         for i in range(count):
             if header[i].key_offset and not gate_serves(
                     self, header[i].slot, self.table.specs[header[i].id].flags, client, now_ms):

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any, Final, Literal, TypedDict
 
 BOOT_VIEW: Final = "cluster-view"
-"""The key of the encoded ClusterView in a starting process's configuration."""
+"""The key of the SharedView in a starting process's configuration."""
 BATCH_BYTES_MAX: Final = 48 << 20
 """Limit on the pub/sub messages in one control message. A larger message is dropped."""
 MESSAGE_OVERHEAD_BYTES: Final = 32
@@ -14,11 +14,15 @@ Published = tuple[bytes, bytes, bool]
 """Channel, payload, and whether it is a shard channel."""
 
 
-class SetView(TypedDict):
-    """To workers and shards."""
+class ViewChanged(TypedDict):
+    """To workers and shards: the shared view may have displaced subscribers or blocked clients.
+
+    A shard answers whether it has keys in the lost slots.
+    """
 
     op: Literal["cluster-view"]
-    view: list[Any]
+    before: list[Any]  # the previous ClusterView
+    lost_slots: list[int]
 
 
 class DeleteSlots(TypedDict):

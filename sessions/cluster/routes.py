@@ -80,12 +80,12 @@ class Routes:
             mask[slot] = 0
         return bytes(mask)
 
-    def reassigned_since(self, before: Routes) -> bytes:
+    def reassigned_since(self, before: ClusterView) -> bytes:
         """A byte for each slot: 1 if the node that owned it before no longer does."""
         indexes = {node.id: index for index, node in enumerate(self.view.nodes)}
         gone = len(self.view.nodes)
-        codes = [NOBODY, *(owner_code(indexes.get(node.id, gone)) for node in before.view.nodes)]
-        old, new = before.view.owners.translate(codes), self.view.owners
+        codes = [NOBODY, *(owner_code(indexes.get(node.id, gone)) for node in before.nodes)]
+        old, new = before.owners.translate(codes), self.view.owners
         mask = bytearray(SLOTS)
         for first in range(0, SLOTS, COMPARED_SLOTS):
             block = slice(first, first + COMPARED_SLOTS)

@@ -17,9 +17,9 @@ from sessions.cluster.messages import (
     MESSAGE_OVERHEAD_BYTES,
     Deliver,
     Relay,
-    SetView,
+    ViewChanged,
 )
-from sessions.cluster.view import ClusterView
+from sessions.cluster.shared_view import SharedView
 from sessions.push.subscriptions import read_message
 from shards.durability.appendonly import AppendOnly
 from shards.execution.scripts.scripts import ShardScripts
@@ -47,7 +47,7 @@ class ShardNode:
         appendonly: AppendOnly,
         router: RouterClient,
         settings: dict[str, Any],
-        view: list[Any],
+        view: SharedView,
     ) -> None:
         self._scheduler = scheduler
         self._executor = executor = scheduler.executor
@@ -55,10 +55,9 @@ class ShardNode:
         self._router = router
         runner = executor.runner
         self._channels = runner.context.channels
-        self._gate = Gate(runner.table, router.boot.page, settings)
+        self._gate = Gate(runner.table, router.boot.page, view, settings)
         self._gate.exists = runner.has_key
         self._gate.declares_writes = self._declares_writes
-        self._gate.install(ClusterView.decode(view))
         runner.set_gate(self._gate)
         scripts.join_cluster(Cluster.of_server(settings))
         self._link = MemoryLink("bus", self._relay)
@@ -67,20 +66,22 @@ class ShardNode:
         appendonly.links[self._number] = logged
         self._channels.set_bus(self._number)
 
-    def answer(self, message: SetView | Deliver) -> bool:
-        if message["op"] == "cluster-view":
-            view = ClusterView.decode(message["view"])
-            self._gate.install(view)
-            # Workers resubmit these blocked commands, which are then redirected.
-            if not self._executor.serving.blocking.waited_keys:
-                return True
-            lost = self._gate.routes.foreign() if view.ok else ALL_SLOTS
-            self._executor.serving.leave_slots(lost)
-        else:
+    def answer(self, message: ViewChanged | Deliver) -> bool:
+        if message["op"] == "cluster-deliver":
             self._channels.send_locally(message["messages"])
+            self._serve()
+            return True
+        if self._executor.serving.blocking.waited_keys:
+            # Workers resubmit these blocked commands, which are then redirected.
+            routes = self._gate.refresh()
+            self._executor.serving.leave_slots(routes.foreign() if routes.view.ok else ALL_SLOTS)
+            self._serve()
+        keyspace = self._executor.runner.keyspace
+        return any(keyspace.slot_size(0, slot) for slot in message["lost_slots"])
+
+    def _serve(self) -> None:
         self._executor.serve_waiters()
         self._scheduler.serve_more()
-        return True
 
     def _declares_writes(self, args: list[bytes]) -> bool:
         """Whether a script has a shebang, or is a function, and lacks the no-writes flag."""

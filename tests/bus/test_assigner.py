@@ -1,4 +1,4 @@
-"""Which unapplied changes keep the bus from renewing the server's lease."""
+"""How changes reach the server, and which unapplied ones keep the bus from renewing its lease."""
 
 from __future__ import annotations
 
@@ -6,9 +6,11 @@ import asyncio
 
 import pytest
 
-from cluster.bus.core import ownership
-from cluster.bus.core.assignment import Assignment
+from cluster.bus.core import machine, ownership
+from cluster.bus.core.assignment import Assignment, take
 from cluster.bus.runtime.assigner import Assigner
+from sessions.cluster.shared_view import SharedView
+from sessions.cluster.view import ClusterView
 from tests.bus.checked import CheckedWorld
 
 OWN, FOREIGN = 0, 16383
@@ -44,7 +46,7 @@ def test_only_a_lost_slot_stops_the_lease_of_a_slow_server(
             responsive.clear()
             assert assigner.current_at == state.now
 
-        assigner = Assigner(state, apply)
+        assigner = Assigner(state, apply, SharedView())
         running = asyncio.create_task(assigner.run())
         await catch_up()
         for slot, owner in moves:
@@ -57,5 +59,116 @@ def test_only_a_lost_slot_stops_the_lease_of_a_slow_server(
         assert (assigner.current_at == state.now) == renews
         await catch_up()
         running.cancel()
+
+    asyncio.run(scenario())
+
+
+class Server(SharedView):
+    """Records which way each view has come, and can hold up the router's."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.world = CheckedWorld(3, 1)
+        self.member = self.world.members[0]
+        self.ways: list[str] = []
+        self.responsive = asyncio.Event()
+        self.responsive.set()
+        self.assigner = Assigner(self.member.state, self._apply, self)
+        self.running = asyncio.create_task(self.assigner.run())
+
+    async def _apply(self, assignment: Assignment) -> None:
+        await self.responsive.wait()
+        self.ways.append("router")
+        super().publish(assignment.view)
+
+    def publish(self, view: ClusterView) -> None:
+        self.ways.append("bus")
+        super().publish(view)
+
+    def execute(self, line: str) -> None:
+        """`{0}` stands for this node's ID, and `{1}` and `{2}` for the other primaries'."""
+        self.member.command(*line.format(*(member.id for member in self.world.members)).split())
+        self.assigner.committed()
+
+    async def settle(self) -> list[str]:
+        self.assigner.committed()
+        await self.assigner.settled(60)
+        assert self.read()[1] == take(self.member.state).view
+        ways, self.ways = self.ways, []
+        return ways
+
+
+def test_only_changes_that_may_displace_clients_go_through_the_router() -> None:
+    async def scenario() -> None:
+        server = Server()
+        assert await server.settle() == ["router"]  # a new bus knows nothing of the server
+        for line, ways in [
+            (f"SETSLOT {OWN} MIGRATING {{1}}", ["bus"]),
+            (f"SETSLOT {OWN} STABLE", ["bus"]),
+            (f"SETSLOT {OWN} NODE {{1}}", ["router"]),
+            (f"SETSLOT {OWN} NODE {{2}}", ["bus"]),
+            (f"SETSLOT {OWN} IMPORTING {{2}}", ["bus"]),
+            (f"SETSLOT {OWN} STABLE", ["router"]),
+            (f"SETSLOT {OWN} IMPORTING {{2}}", ["bus"]),
+            (f"SETSLOT {OWN} NODE {{1}}", ["router"]),
+            (f"SETSLOT {OWN} NODE {{0}}", ["bus"]),
+            (f"SETSLOT {FOREIGN} NODE {{0}}", ["bus"]),
+            ("DELSLOTS 8000", ["router"]),  # the cluster is down
+        ]:
+            server.execute(line)
+            assert await server.settle() == ways, line
+        server.running.cancel()
+
+    asyncio.run(scenario())
+
+
+def test_the_bus_publishes_nothing_while_the_router_may_be_publishing() -> None:
+    async def scenario() -> None:
+        server = Server()
+        await server.settle()
+        server.responsive.clear()
+        server.execute(f"SETSLOT {OWN} NODE {{1}}")
+        await asyncio.sleep(0)
+        server.execute(f"SETSLOT {OWN} NODE {{0}}")  # no different from the last applied view
+        server.execute("SETSLOT 1 MIGRATING {1}")
+        assert not server.assigner.is_settled
+        server.responsive.set()
+        assert await server.settle() == ["router", "router"]
+        server.running.cancel()
+
+    asyncio.run(scenario())
+
+
+def test_a_view_is_published_only_after_it_is_saved() -> None:
+    async def scenario() -> None:
+        server = Server()
+        await server.settle()
+        server.member.disk_is_full = True
+        server.execute(f"SETSLOT {OWN} MIGRATING {{1}}")
+        waiting = asyncio.create_task(server.assigner.settled(60))
+        await asyncio.sleep(0)
+        assert server.ways == []
+        server.member.disk_is_full = False
+        server.member.handle(machine.save)
+        assert await server.settle() == ["bus"]
+        await asyncio.sleep(0)
+        assert waiting.done()
+        server.running.cancel()
+
+    asyncio.run(scenario())
+
+
+def test_a_setslot_that_changes_nothing_writes_nothing() -> None:
+    async def scenario() -> None:
+        server = Server()
+        server.execute("SETSLOT 1 MIGRATING {1}")
+        await server.settle()
+        server.member.file = ""
+        for action in ("1 MIGRATING {1}", "2 STABLE", "2 NODE {0}", f"{FOREIGN} NODE {{2}}"):
+            server.execute(f"SETSLOT {action}")
+            assert (await server.settle(), server.member.file) == ([], ""), action
+        server.execute("SETSLOT 1 MIGRATING {2}")
+        assert f"[1->-{server.world.members[2].id}]" in server.member.file
+        server.running.cancel()
 
     asyncio.run(scenario())

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from itertools import pairwise
 from random import Random
 
 import msgpack
@@ -35,8 +36,18 @@ def test_fragmented_slots_reach_the_server_unchanged(peers: int) -> None:
     assert [before.view.owner(slot) for slot in range(SLOTS)] == owners
     assert before.states() == bytes(owner == 0 for owner in owners)
     assert before.foreign() == bytes(owner != 0 for owner in owners)
-    assert not any(before.reassigned_since(before))
+    assert not any(before.reassigned_since(before.view))
 
     ownership.assign(state, bitmap.ALL & ~state.table.assigned | nodes[2].slots, state.myself)
     membership.remove(state, nodes[1])  # renumbers the later nodes
-    assert routes_of(state).reassigned_since(before) == bytes(owner in (1, 2) for owner in owners)
+    reassigned = routes_of(state).reassigned_since(before.view)
+    assert reassigned == bytes(owner in (1, 2) for owner in owners)
+
+
+@pytest.mark.parametrize("density", [0, 0.001, 0.5, 0.999, 1])
+def test_the_ranges_of_a_set_are_its_longest_runs(density: float) -> None:
+    rng = Random(0)
+    members = [slot for slot in range(SLOTS) if rng.random() < density]
+    slots = bitmap.of(members)
+    assert list(bitmap.members(slots)) == members
+    assert all(last + 1 < first for (_, last), (first, _) in pairwise(bitmap.ranges(slots)))

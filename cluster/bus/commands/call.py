@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from cluster.bus.core.model import Node
 from cluster.bus.core.packets import HANDSHAKE
@@ -12,12 +12,15 @@ from protocol.errors import NOT_INTEGER, CommandError, quoted
 from protocol.numbers import parse_int64
 from protocol.reply import Reply
 
+COUNT_KEYS: Final = b"COUNT-KEYS"
+"""SETSLOT's answer if it depends on `has_keys`, and that is None. The router counts and retries."""
+
 
 class Call(NamedTuple):
     args: list[bytes]
     resp: int = 2
     tls: bool = False  # of the client's connection
-    has_keys: bool = False  # in the named slot for SETSLOT, otherwise in the server
+    has_keys: bool | None = False  # in the named slot for SETSLOT, otherwise in the server
 
     @property
     def name(self) -> bytes:

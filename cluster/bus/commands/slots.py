@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from cluster.bus.commands.call import Call, Handlers, node_of
+from cluster.bus.commands.call import COUNT_KEYS, Call, Handlers, node_of
 from cluster.bus.core import bitmap, ownership
 from cluster.bus.core.model import Node
 from cluster.bus.core.state import State
@@ -62,6 +62,7 @@ def setslot(state: State, call: Call, reply: Reply) -> None:
         raise CommandError(b"ERR Please use SETSLOT only with masters.")
     table, slot = state.table, slot_of(call.args[2])
     is_mine = state.myself.slots >> slot & 1
+    before = table.migrating.get(slot), table.importing.get(slot)
     match [call.args[3].upper(), *call.args[4:]]:
         case [b"MIGRATING", name]:
             if not is_mine:
@@ -78,7 +79,8 @@ def setslot(state: State, call: Call, reply: Reply) -> None:
             _set_owner(state, call, slot, _primary_of(state, name, b"Unknown node"))
         case _:
             raise CommandError(BAD_ACTION)
-    state.changed()
+    if (table.migrating.get(slot), table.importing.get(slot)) != before:
+        state.changed()
     reply.ok()
 
 
@@ -92,6 +94,9 @@ def _primary_of(state: State, name: bytes, unknown: bytes) -> Node:
 def _set_owner(state: State, call: Call, slot: int, owner: Node) -> None:
     myself = state.myself
     gives_away = myself.slots >> slot & 1 and owner is not myself
+    takes_back = owner is myself and slot in state.table.migrating
+    if call.has_keys is None and (gives_away or takes_back):
+        raise CommandError(COUNT_KEYS)
     if gives_away and call.has_keys:
         raise CommandError(
             b"ERR Can't assign hashslot %d to a different node while I still hold keys for this "

@@ -38,6 +38,27 @@ def take(state: State) -> Assignment:
     return assignment
 
 
+def needs_router(applied: Assignment, wanted: Assignment, *, asked_for_channel: bool) -> bool:
+    """Whether there is more to do than to publish the view, provided that no slot is lost.
+
+    Subscribers and blocked clients may have to leave a slot whose import has ended.
+    """
+    old, new = applied.view, wanted.view
+    importing = dict(new.importing)
+
+    def keeps_clients(slot: int) -> bool:
+        if new.owner(slot) == new.myself:
+            return not asked_for_channel
+        return slot in importing and new.owner(slot) == old.owner(slot)
+
+    return (
+        applied[1:] != wanted[1:]
+        or (old.ok, old.myself, old.primary) != (new.ok, new.myself, new.primary)
+        or old.nodes != new.nodes
+        or not all(keeps_clients(slot) for slot, _ in old.importing)
+    )
+
+
 def give_back(state: State, failed: Assignment) -> None:
     """Have the next assignment repeat the deletions of one that could not be applied."""
     if state.myself.is_primary:

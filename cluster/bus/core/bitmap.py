@@ -11,7 +11,9 @@ from protocol.slots import SLOTS
 
 ALL: Final = (1 << SLOTS) - 1
 BYTES: Final = SLOTS // 8
-_RUN: Final = re.compile("1+")
+_NONZERO: Final = re.compile(b"\1")
+_TO_FLAG: Final = bytes(map(bool, range(256)))
+_BITS: Final = [[bit for bit in range(8) if byte >> bit & 1] for byte in range(256)]
 
 
 def span(first: int, last: int) -> int:
@@ -32,9 +34,10 @@ def lowest(slots: int) -> int:
 @lru_cache(maxsize=32)
 def ranges(slots: int) -> tuple[tuple[int, int], ...]:
     """The (first, last) pairs of a set, ascending."""
-    base = max(lowest(slots), 0)
-    runs = _RUN.finditer(f"{slots >> base:b}"[::-1])
-    return tuple((base + run.start(), base + run.end() - 1) for run in runs)
+    data = (slots ^ slots << 1).to_bytes(BYTES + 1, "little")  # a bit at each start and end
+    places = map(re.Match.start, _NONZERO.finditer(data.translate(_TO_FLAG)))
+    edges = iter([8 * at + bit for at in places for bit in _BITS[data[at]]])
+    return tuple([(first, next(edges) - 1) for first in edges])
 
 
 def members(slots: int) -> Iterator[int]:

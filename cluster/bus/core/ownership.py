@@ -12,11 +12,11 @@ from cluster.bus.core.state import State
 
 def assign(state: State, slots: int, owner: Node | None) -> None:
     """Take slots from their owners, and give them to this one. O(nodes)"""
-    if not slots:
+    state.disowned &= ~slots
+    if not slots or (owner and slots & owner.slots == slots):
         return
     for node in state.table.owners(slots):
         node.slots &= ~slots
-    state.disowned &= ~slots
     if owner:
         if not owner.slots and any(node.replicas for node in state.nodes.values()):
             owner.flags |= WANTS_REPLICA

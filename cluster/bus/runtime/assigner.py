@@ -1,4 +1,8 @@
-"""Keeps the server in step with the bus, with one assignment in flight at a time."""
+"""Keeps the server in step with the bus, with one assignment in flight at a time.
+
+A change that concerns only the routing of future commands needs no assignment: the bus publishes
+the view itself. It does so only while none is in flight, so the view never has two writers.
+"""
 
 from __future__ import annotations
 
@@ -11,30 +15,53 @@ from actors.ipc.control import ControlClosed, ControlFailure
 from cluster.bus.core import assignment, bitmap
 from cluster.bus.core.assignment import Assignment
 from cluster.bus.core.state import State
+from sessions.cluster.shared_view import SharedView
 
 RETRY_SECONDS: Final = 0.5
 
 
 class Assigner:
-    def __init__(self, state: State, apply: Callable[[Assignment], Awaitable[None]]) -> None:
+    def __init__(
+        self, state: State, apply: Callable[[Assignment], Awaitable[None]], view: SharedView
+    ) -> None:
         self.current_at = 0  # the server serves no slot that the bus knew to be lost by then
         self._state = state
         self._apply = apply
+        self._view = view
+        self._applied: Assignment | None = None  # None unless the server's state is known
         self._applied_version = 0
         self._writable = self._readable = bitmap.ALL  # the slots that the server may be serving
         self._due = asyncio.Event()
-        self._progress = asyncio.Condition()
+        self._progress = asyncio.Event()
+
+    @property
+    def is_settled(self) -> bool:
+        return self._applied_version == self._state.version
 
     def committed(self) -> None:
-        if self._applied_version != self._state.version:
-            self._due.set()
+        if not self.is_settled:
             myself = self._state.myself
             if self._writable & ~myself.slots or self._readable & ~myself.leader.slots:
+                self._due.set()
                 return
+            if not self._publish_directly():
+                self._due.set()
         self.current_at = self._state.now
 
+    def _publish_directly(self) -> bool:
+        state = self._state
+        if self._applied is None or state.dirty or state.lost_slots or state.must_flush:
+            return False
+        wanted, asked = assignment.take(state), bool(self._view.asked_for_channel[0])
+        if assignment.needs_router(self._applied, wanted, asked_for_channel=asked):
+            return False
+        if wanted != self._applied:
+            self._view.publish(wanted.view)
+        self._note_applied(wanted, state.version, state.myself.slots, state.myself.leader.slots)
+        return True
+
     async def run(self) -> None:
-        state, applied = self._state, None
+        state = self._state
         while await self._due.wait():
             self._due.clear()
             if state.dirty:  # the server acts only on what a restart would find in the file
@@ -43,23 +70,27 @@ class Assigner:
             writable, readable = state.myself.slots, state.myself.leader.slots
             self._writable |= writable
             self._readable |= readable
+            applied, self._applied = self._applied, None
             try:
                 if wanted != applied:
                     await self._apply(wanted)
             except (ControlClosed, ControlFailure):
-                applied = None
                 assignment.give_back(state, wanted)
                 await asyncio.sleep(RETRY_SECONDS)
                 continue
-            applied = wanted._replace(lost_slots=[], flush=False)
-            self._applied_version, self.current_at = version, max(self.current_at, taken_at)
-            self._writable, self._readable = writable, readable
-            async with self._progress:
-                self._progress.notify_all()
+            self.current_at = max(self.current_at, taken_at)
+            self._note_applied(wanted, version, writable, readable)
+
+    def _note_applied(self, done: Assignment, version: int, writable: int, readable: int) -> None:
+        self._applied = done._replace(lost_slots=[], flush=False)
+        self._applied_version, self._writable, self._readable = version, writable, readable
+        self._progress.set()
 
     async def settled(self, seconds: float) -> None:
         """Wait until the server has applied the current state, or the time is up."""
         version = self._state.version
         with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(seconds), self._progress:
-                await self._progress.wait_for(lambda: self._applied_version >= version)
+            async with asyncio.timeout(seconds):
+                while self._applied_version < version:
+                    self._progress.clear()
+                    await self._progress.wait()

@@ -9,7 +9,7 @@ import os
 import socket
 import sys
 import time
-from collections.abc import Sequence
+from collections.abc import Awaitable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from random import Random
@@ -37,10 +37,14 @@ from cluster.bus.runtime.relay import Relay
 from cluster.locked_file import LockedFile, NodesFileError
 from protocol.errors import CommandError
 from sessions.cluster.messages import Deliver, Published
+from sessions.cluster.shared_view import SharedView
 from sessions.net.tls_context import TlsError
 
 CLOCK_STEP_MS_MIN: Final = 100
 """Smaller changes of the wall clock are ignored, so that displayed times do not jitter."""
+
+Answer = tuple[bytes, bytes]
+"""To an Execute message."""
 
 logger = logging.getLogger("shardis")
 
@@ -51,6 +55,7 @@ class BusBoot:
     listeners: Sequence[socket.socket]
     page: SharedPage
     health: Health
+    view: SharedView
     values: dict[str, Any]
     tls: TlsContexts
     node_id: str  # empty for the server's first bus process
@@ -89,7 +94,7 @@ class Service:
         self._served_at = boot.served_at
         self._state = state = self._load()
         self._initial_slots = state.myself.slots
-        self._assigner = Assigner(state, self._assign)
+        self._assigner = Assigner(state, self._assign, boot.view)
         self._assigner.current_at = boot.served_at
         self._configure(state, boot.values)
         self.save()
@@ -137,6 +142,8 @@ class Service:
         return self._state
 
     def _commit(self) -> None:
+        if not self._commit_due:  # a command has committed early
+            return
         state, self._commit_due = self._state, False
         machine.commit(state)
         self._assigner.committed()
@@ -187,7 +194,7 @@ class Service:
         self._network.source_ip = values["bind-source-addr"] or ""
         machine.configure(state, Settings.from_directives(values))
 
-    async def _execute(self, call: Call, wait_seconds: float) -> tuple[bytes, bytes]:
+    def _execute(self, call: Call, wait_seconds: float) -> Answer | Awaitable[Answer]:
         state = self._enter()
         try:
             reply = commands.execute(state, call)
@@ -196,6 +203,9 @@ class Service:
                 require_saved(state)
         except CommandError as error:
             return b"", error.message
+        return (reply, b"") if self._assigner.is_settled else self._reply_later(reply, wait_seconds)
+
+    async def _reply_later(self, reply: bytes, wait_seconds: float) -> Answer:
         await self._assigner.settled(wait_seconds)
         return reply, b""
 

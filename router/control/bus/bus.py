@@ -13,7 +13,7 @@ from typing import Any, Final, cast
 from actors.ipc.control import ControlClosed, ControlFailure, Message
 from actors.ipc.listening import Listener
 from cluster.bus.commands import queries
-from cluster.bus.commands.call import Call
+from cluster.bus.commands.call import COUNT_KEYS, Call
 from cluster.bus.core import manual
 from cluster.bus.core.assignment import Assignment
 from cluster.bus.core.settings import listening_port
@@ -80,6 +80,11 @@ class Bus:
         """The view that workers and shards route by."""
         return self._role.data.view
 
+    @property
+    def is_up(self) -> bool:
+        """Whether the cluster is up in that view."""
+        return self._role.data.is_up
+
     async def start(self, served_until: float) -> None:
         """Return once the node's view and role are known. Raises StartError.
 
@@ -139,6 +144,7 @@ class Bus:
             self._listeners,
             plan.page,
             plan.health,
+            self._role.data.shared_view,
             values,
             self._tls,
             self._node_id,
@@ -192,15 +198,13 @@ class Bus:
             if not is_query:
                 raise CommandError(NOT_FROM_SCRIPT)
             wait = 0
-        call = call._replace(has_keys=await self._has_keys(call))
-        try:
-            async with asyncio.timeout(RESTART_SECONDS_MAX):
-                await self.process.ready.wait()
-            status = list(self._server_status())
-            request = Execute(op="execute", call=list(call), wait_seconds=wait, status=status)
-            reply, error = await self._request(request)
-        except (ControlClosed, TimeoutError):
-            raise CommandError(UNAVAILABLE) from None
+        has_keys = None
+        if call.name in (b"FLUSHSLOTS", b"REPLICATE", b"RESET"):
+            has_keys = any(await self._role.data.key_counts())
+        reply, error = await self._execute(call._replace(has_keys=has_keys), wait)
+        if error == COUNT_KEYS:
+            has_keys = any(await self._role.data.key_counts([slot_of(args[2])]))
+            reply, error = await self._execute(call._replace(has_keys=has_keys), wait)
         if error:
             raise CommandError(error)
         if call.name == b"FAILOVER":
@@ -209,16 +213,16 @@ class Bus:
             self._role.restart_stopped_link()
         return bytes(reply)
 
-    async def _has_keys(self, call: Call) -> bool:
-        if call.name == b"SETSLOT" and call.args[3].upper() == b"NODE":
-            slot, view = slot_of(call.args[2]), self.view
-            stays = call.args[4:5] == [view.nodes[view.myself].id.encode()]
-            may_leave = view.owner(slot) == view.myself or slot in dict(view.importing)
-            matters = slot in dict(view.migrating) or (may_leave and not stays)
-            return matters and any(await self._role.data.key_counts([slot]))
-        if call.name in (b"FLUSHSLOTS", b"REPLICATE", b"RESET"):
-            return any(await self._role.data.key_counts())
-        return False
+    async def _execute(self, call: Call, wait: float) -> Any:
+        try:
+            if not self.process.ready.is_set():
+                async with asyncio.timeout(RESTART_SECONDS_MAX):
+                    await self.process.ready.wait()
+            status = list(self._server_status())
+            request = Execute(op="execute", call=list(call), wait_seconds=wait, status=status)
+            return await self._request(request)
+        except (ControlClosed, TimeoutError):
+            raise CommandError(UNAVAILABLE) from None
 
     def _server_status(self) -> ServerStatus:
         return self._role.status(is_awake=time.monotonic() >= self._wakes_at)

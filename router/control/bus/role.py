@@ -112,11 +112,11 @@ class NodeRole:
         if self._is_replica:
             self._replication.promote()
             await self._role_in_force()
-        await self.data.publish_view(assignment.view)
+        are_empty = await self.data.publish_view(assignment.view, assignment.lost_slots)
         self._is_replica, self._contact_at = False, None
         if assignment.flush:
             await self.data.flush()
-        elif assignment.lost_slots:
+        elif assignment.lost_slots and not are_empty:
             await self.data.delete_slots(assignment.lost_slots)
 
     async def _role_in_force(self) -> None:

@@ -15,8 +15,8 @@ from protocol.errors import LOADING, CommandError
 from protocol.slots import SLOTS
 from router.control.supervisor.supervisor import Supervisor
 from router.control.topology.moves import Moves
-from sessions.cluster.messages import DeleteSlots, Deliver, Published, SetView
-from sessions.cluster.routes import NO_CLUSTER
+from sessions.cluster.messages import DeleteSlots, Deliver, Published, ViewChanged
+from sessions.cluster.shared_view import SharedView
 from sessions.cluster.view import ClusterView
 
 RETRY_SECONDS: Final = 0.1
@@ -26,10 +26,11 @@ FLUSH_WAIT_SECONDS: Final = 2.0
 
 
 class NodeData:
-    """Set `view` before the first process starts, and `to_bus` before clients are served."""
+    """Set `to_bus` before clients are served."""
 
     def __init__(self, supervisor: Supervisor, moves: Moves) -> None:
-        self.view = NO_CLUSTER
+        self.shared_view = SharedView()
+        self.is_up = False  # `view.ok`, without decoding a view that the bus has published
         self.to_bus: Callable[[list[Published]], None] = lambda messages: None
         self._supervisor = supervisor
         self._outgoing: list[tuple[int, Published]] = []
@@ -37,15 +38,26 @@ class NodeData:
         self._deletions: set[asyncio.Task[None]] = set()
         moves.ownership.is_open = self._is_open
 
+    @property
+    def view(self) -> ClusterView:
+        return self.shared_view.read()[1]
+
     def _is_open(self, slot: int) -> bool:
         return any(slot == one for one, _ in (*self.view.migrating, *self.view.importing))
 
-    async def publish_view(self, view: ClusterView) -> None:
-        """Return once every responsive process routes by this view. Takes no locks."""
-        self.view = view
+    async def publish_view(self, view: ClusterView, lost_slots: Sequence[int] = ()) -> bool:
+        """Return once every responsive process has redirected its clients. Takes no locks.
+
+        The result is True if the lost slots are known to be empty.
+        """
+        before, self.is_up = self.view, view.ok
+        self.shared_view.publish(view)
         supervisor = self._supervisor
-        message = SetView(op="cluster-view", view=view.encode())
-        await supervisor.ask([*supervisor.shards, *supervisor.workers], {**message}, patient=False)
+        shards = list(supervisor.shards)
+        are_ready = all(shard.ready for shard in shards)
+        message = ViewChanged(op="cluster-view", before=before.encode(), lost_slots=[*lost_slots])
+        answers = await supervisor.ask([*shards, *supervisor.workers], {**message}, patient=False)
+        return are_ready and all(has_keys is False for has_keys in answers[: len(shards)])
 
     async def key_counts(self, slots: list[int] | None = None) -> Sequence[int]:
         """Keys in each of these slots, or of all. Raises CommandError unless all shards answer."""

@@ -59,7 +59,7 @@ class Handover:
         gate = self._context.dispatcher.gate
         if gate is None:
             return
-        view = gate.routes.view
+        view = gate.refresh().view
         for wait in waits:
             is_ours = view.ok and view.owner(key_slot(wait.keys[0])) == view.myself
             if wait.is_returned and not is_ours:

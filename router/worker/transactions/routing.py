@@ -1,7 +1,7 @@
 """Cluster redirections for requests that a worker coordinates.
 
 Shards do not check a transaction's runs, so the worker decides once it holds the locks. Its view
-is recent enough: keys leave only after SETSLOT MIGRATING has reached every process.
+is recent enough: keys leave only after SETSLOT MIGRATING has been published.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ class LockedRoute:
 
     def __init__(self, gate: Gate, shards: Shards) -> None:
         self._gate = gate
-        self._routes = gate.routes
+        self._routes = gate.refresh()
         self._leased = gate.check_lease()
         self._client = shards.session.cluster_flags
         self._shards = shards

@@ -24,7 +24,7 @@ from protocol.reply cimport Reply, reply_error
 from protocol.resp cimport Span
 from protocol.slots cimport SLOTS, key_slot
 from protocol.table cimport KEYS_DECLARED, KEYS_RANGE, CommandSpec, NativeTable, has_one_key
-from sessions.cluster.gate cimport Gate, gate_serves
+from sessions.cluster.gate cimport Gate, gate_refresh, gate_serves
 from sessions.core.session cimport Session
 from shards.execution.state.last_use cimport LastUse
 from shards.execution.state.memory_limit cimport MemoryLimit
@@ -57,7 +57,10 @@ logger = logging.getLogger("shardis")
 cdef inline bint redirects(Runner runner, const Call *call, Buffer *out) except -1:
     """Answer a command that this cluster node does not serve. EXEC and scripts check their own."""
     cdef bytes error
-    if not call.keyed or runner.depth or call.flags & RUN_ATOMIC or likely(gate_serves(
+    if runner.depth or call.flags & RUN_ATOMIC:
+        return False
+    gate_refresh(<Gate>runner.gate)     # also for a script that declares no keys
+    if not call.keyed or likely(gate_serves(
             <Gate>runner.gate, call.argv.key.slot, runner.table.specs[call.id].flags, call.cluster,
             runner.shard.store.now_ms)):
         return False

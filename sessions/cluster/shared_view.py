@@ -1,0 +1,45 @@
+"""The current ClusterView of a node, in shared memory, so that a change need not wake anyone.
+
+Contract
+1. Every publication is a whole view. A reader may skip any number of them, and a process that is
+   restarted needs nothing else.
+2. There is one writer at a time: the router while it applies an assignment, otherwise the bus.
+   A writer that dies halfway leaves the previous view in force.
+3. A completed import ends the subscriptions to its slot. Only a client that has sent ASKING can
+   have one, so the workers are not woken for that until `asked_for_channel[0]` is set. If the two
+   coincide, the subscription counts as made after the import.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from actors.ipc.bulletin import Bulletin
+from actors.ipc.vitals import shared_words
+from sessions.cluster.routes import NO_CLUSTER
+from sessions.cluster.view import ClusterView
+
+VIEW_BYTES_MAX: Final = 16 << 20
+"""Twice the size of 16,384 nodes with the longest hostnames. Unused pages take no memory."""
+
+
+class SharedView:
+    """Created before the first fork. `version[0]` changes with each view."""
+
+    def __init__(self) -> None:
+        self._bulletin = Bulletin(VIEW_BYTES_MAX)
+        self._cached = 0, NO_CLUSTER
+        self.version = self._bulletin.version
+        self.asked_for_channel = shared_words(1)
+
+    def publish(self, view: ClusterView) -> None:
+        """O(slots + nodes)"""
+        self._bulletin.publish(view.encode())
+        self._cached = self.version[0], view
+
+    def read(self) -> tuple[int, ClusterView]:
+        """The version and the view. O(1) unless it has changed since the last call."""
+        if self._cached[0] != self.version[0]:
+            version, fields = self._bulletin.read()
+            self._cached = version, ClusterView.decode(fields)
+        return self._cached
