@@ -66,8 +66,9 @@ several commits. Redis itself disables cluster files 20 and 21, which are not co
 - `Link memory increases with publishes`: it expects `mem_cluster_links` to grow inside `MULTI`. Our
   bus is a separate process, which gets the messages after `EXEC`.
 
-Sentinel files 02, 07 and 12 passed with one shard, after failing with two on an overloaded machine.
-File 07 makes `BGSAVE` fail by pointing `dbfilename` at a directory.
+Sentinel files 02 and 12 passed with one shard, after failing with two on an overloaded machine.
+File 07 passes only with one shard. It points `dbfilename` at a directory, and expects `BGSAVE` to
+cause `MISCONF` errors. With several shards only the merged copy fails, which never blocks writes.
 
 The runner edits these suites to use its own ports and directory, to allow a minute for a server to
 start, and to complete TLS handshakes at once. It changes no assertion.
