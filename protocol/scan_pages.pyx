@@ -2,8 +2,9 @@
 
 SCAN goes in slot order, so that a slot that changes its shard is passed once. Each shard scans its
 own keys from the cursor on, and returns a page: its next cursor, COUNT, the slots of the keys that
-it visited (`slots_of`), and the keys that passed the filters. The merged reply ends where a single
-server would have stopped: after COUNT visited keys, or at the lowest cursor of any page.
+it visited (two little-endian bytes each), and the keys that passed the filters. The merged reply
+ends where a single server would have stopped: after COUNT visited keys, or at the lowest cursor of
+any page.
 
 With TYPE, each key whose type is looked up is a keyspace hit. A shard cannot tell which of its keys
 will be cut off and scanned again, so it lists their slots before the keys, and the merge counts.
@@ -12,7 +13,6 @@ will be cut off and scanned again, so it lists their slots before the keys, and 
 from protocol.replies import ReplyError
 
 cimport cython
-from cpython.bytes cimport PyBytes_FromStringAndSize
 from libc.stdint cimport int64_t, uint8_t, uint32_t
 
 from protocol.merges cimport read_header
@@ -39,18 +39,6 @@ def discard_last_merge():
     global hits, last_hits
     hits -= last_hits
     last_hits = 0
-
-
-def slots_of(list keys not None):
-    """The slot of each key, as two little-endian bytes. O(bytes)"""
-    cdef bytes key, packed = PyBytes_FromStringAndSize(NULL, 2 * len(keys))
-    cdef uint8_t *out = <uint8_t *><char *>packed
-    cdef uint32_t slot
-    for key in keys:
-        slot = key_slot(key, len(key))
-        out[0], out[1] = slot & 0xFF, slot >> 8
-        out += 2
-    return packed
 
 
 @cython.final

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import random
-import re
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
@@ -13,23 +12,15 @@ from protocol.errors import (
     SAME_OBJECT,
     SYNTAX,
     CommandError,
-    quoted,
     unknown_subcommand,
 )
 from protocol.glob import matching
 from protocol.help import help_reply
 from protocol.numbers import parse_int64
 from protocol.replies import elements
-from protocol.scan_pages import merge_pages, slots_of
+from protocol.scan_pages import merge_pages
 from protocol.strategies import Compute, FanOut, PerKey, Rename, Stepwise
-from shards.arguments.options import (
-    Option,
-    Options,
-    as_is,
-    int32,
-    int64,
-    word,
-)
+from shards.arguments.options import Option, Options, int32, word
 from shards.commands.propagation import propagate_flush
 from shards.inspect.unseen import unseen
 from shards.lane.native_only import native_only
@@ -39,15 +30,11 @@ if TYPE_CHECKING:
     from shards.lane.context import Context
 
 EXPIRE_NONE = -1
-SCAN_COUNT = 10
 # Small numbers are shared objects in Redis, unless each value needs its own access time.
 SHARED_INTEGERS = 10000
 SHARED_REFERENCES = (1 << 31) - 1
-CURSOR_MAX = (1 << 64) - 1
-CURSOR_DIGITS = 20  # the least that may be above it
 
 DATABASE_OUT_OF_RANGE = b"ERR DB index is out of range"
-INVALID_CURSOR = b"ERR invalid cursor"
 POLICY_ADVICE = (
     b" Please note that when switching between policies at runtime LRU and LFU data will take"
     b" some time to adjust."
@@ -332,35 +319,6 @@ def persist() -> None:
 PARTIAL = F.READONLY | F.INTERNAL | F.TOUCHES_ARBITRARY_KEYS
 
 
-def count_of_keys(argument: bytes) -> int:
-    """The value of SCAN's COUNT."""
-    count = int64(argument)
-    if count < 1:
-        raise CommandError(SYNTAX)
-    return count
-
-
-SCAN_OPTIONS = Options(
-    Option(b"COUNT", count_of_keys), Option(b"MATCH", as_is), Option(b"TYPE", as_is)
-)
-
-
-LOOSE_CURSOR = re.compile(rb"([+-]?)([0-9]+)|")
-
-
-def scan_cursor(argument: bytes) -> int:
-    """A cursor as C's strtoul reads it: nothing is 0, and a minus wraps round."""
-    if argument.isdigit() and len(argument) < CURSOR_DIGITS:
-        return int(argument)
-    text = LOOSE_CURSOR.fullmatch(quoted(argument))
-    if text is None:
-        raise CommandError(INVALID_CURSOR)
-    cursor = int(text[2] or b"0")
-    if cursor > CURSOR_MAX:
-        raise CommandError(INVALID_CURSOR)
-    return -cursor & CURSOR_MAX if text[1] == b"-" else cursor
-
-
 @command(
     "SCAN",
     arity=-2,
@@ -368,61 +326,18 @@ def scan_cursor(argument: bytes) -> int:
     cross=FanOut(merge_pages, Request.SPECIAL, partial="SHARDIS.SCAN", cursor_at=1),
     tips=("nondeterministic_output",),
 )
-def scan(ctx: Context, args: list[bytes], reply: Reply) -> None:
+@native_only
+def scan() -> None:
     """Iterate over the keys in small steps. O(1) for each call.
 
-    The cursor's low bits are a slot, by which the worker finds the shard. A type that does not
-    exist is no mistake in Redis 7.2: no key has it.
+    The cursor's low bits are a slot, by which the worker finds the shard.
     """
-    cursor, _, _, hits, keys = scan_step(ctx, args)
-    for key in hits:
-        ctx.look(key)
-    reply.array(2)
-    reply.bulk(b"%d" % cursor)
-    reply.bulks(keys)
 
 
 @command("SHARDIS.SCAN", arity=-2, flags=PARTIAL, place=Place.FANOUT)
-def scan_page(ctx: Context, args: list[bytes], reply: Reply) -> None:
+@native_only
+def scan_page() -> None:
     """Return this shard's page of a SCAN: see protocol/scan_pages. O(COUNT)."""
-    cursor, count, visited, hits, keys = scan_step(ctx, args)
-    reply.array(5 if hits else 4)
-    reply.integer(cursor)
-    reply.integer(count)
-    reply.bulk(slots_of(visited))
-    if hits:
-        reply.bulk(slots_of(hits))
-    reply.bulks(keys)
-
-
-def scan_step(
-    ctx: Context, args: list[bytes]
-) -> tuple[int, int, list[bytes], list[bytes], list[bytes]]:
-    """The next cursor, COUNT, and the keys visited, to count as hits, and to return."""
-    cursor = scan_cursor(args[1])
-    options = SCAN_OPTIONS.parse(args, 2)
-
-    count = options.get(b"COUNT", SCAN_COUNT)
-    expired: list[bytes] = []
-    cursor, visited = ctx.keyspace.scan(ctx.database, cursor, count, expired=expired)
-    keys = visited
-    hits: list[bytes] = []
-    if b"MATCH" in options:
-        keys = matching(options[b"MATCH"], keys)
-        expired = matching(options[b"MATCH"], expired)
-    if b"TYPE" in options:
-        wanted = word(options[b"TYPE"]).lower()
-        # Each is looked up for its type, which counts, but is no use of the key.
-        hits = keys
-        keys = [
-            key for key in keys if (kind := ctx.type(key, counted=False)) and kind.lower() == wanted
-        ]
-        for key in expired:
-            ctx.look(key)
-    else:
-        for key in expired:
-            ctx.meet(key)
-    return cursor, count, visited, hits, keys
 
 
 @command(

@@ -1,27 +1,35 @@
-"""Native handlers of HSCAN, SSCAN and ZSCAN.
+"""Native handlers of SCAN, HSCAN, SSCAN and ZSCAN.
 
 As in Redis, a small collection is returned whole, and a missing key hides mistakes in the options.
 """
 
 from libc.math cimport fabs
-from libc.stdint cimport UINT64_MAX, int64_t, uint32_t, uint64_t
+from libc.stdint cimport UINT64_MAX, int64_t, uint8_t, uint32_t, uint64_t
 from libc.stdio cimport snprintf
-from libc.string cimport memcpy, memmove, memset
+from libc.string cimport memchr, memcpy, memmove, memset
+from posix.strings cimport strncasecmp
 
-from protocol.buffer cimport Buffer, buffer_append
+from protocol.buffer cimport Buffer, buffer_append, buffer_free
 from protocol.glob cimport glob_match
 from protocol.numbers cimport format_double, format_int64
-from protocol.reply cimport reply_bulk, reply_header
+from protocol.reply cimport reply_bulk, reply_header, reply_integer
+from protocol.slots cimport SLOTS, key_slot
 from shards.commands.arguments_native cimport fail, fail_syntax, read_integer
 from shards.commands.common_native cimport is_word, reply_wrong_type
 from shards.commands.hash_access cimport OPENED, WRONG, Opened, open_to_read
-from shards.keyspace.entry cimport TYPE_SET, Entry, entry_type
-from shards.keyspace.store cimport store_read
-from shards.lane.handler cimport NATIVE_DONE, Arg, Argv, NativeLane, Shard
+from shards.keyspace.entry cimport TYPE_SET, Entry, entry_key, entry_type
+from shards.keyspace.hidden cimport is_hidden
+from shards.keyspace.store cimport (
+    REMOVED_EXPIRED, Key, Store, store_find, store_is_expired, store_look, store_read, store_remove,
+    store_walk,
+)
+from shards.keyspace.table cimport EntryList, entries_free
+from shards.lane.handler cimport NATIVE_DONE, Arg, Argv, NativeLane, Shard, key_at
 from shards.types.dict cimport DictItem, dict_scan
 from shards.types.hash cimport Hash, HashItem, hash_length, hash_scan
 from shards.types.kinds cimport ENCODING_LISTPACK
 from shards.types.listpack cimport Element, element_text
+from shards.types.registry cimport type_name
 from shards.types.scoretree cimport Node, Zset, node_member
 from shards.types.set cimport Set, set_scan
 from shards.types.zset cimport (
@@ -41,9 +49,16 @@ cdef struct Scan:
     uint64_t cursor
     int64_t count
     const Arg *pattern          # NULL: everything matches
+    const Arg *type             # NULL: any
     bint without_values
     int64_t visited             # items, whether or not they match
     int64_t written             # elements of the reply
+
+cdef struct Page:               # what a SCAN has found
+    EntryList keys              # to return
+    Buffer slots                # of the keys visited
+    Buffer hit_slots            # of those whose type was looked up
+    Buffer names                # to look up afterwards, each behind its length
 
 # Visit the items at the cursor, and return the next cursor.
 ctypedef uint64_t (*Step)(const void *collection, Scan *scan) noexcept nogil
@@ -66,18 +81,18 @@ cdef bint parse_cursor(const Arg *arg, uint64_t *cursor) noexcept nogil:
     return start == 0 or i > start
 
 
-cdef bint begin(const Argv *argv, Scan *scan, Buffer *out) noexcept nogil:
+cdef bint begin(const Arg *cursor, Scan *scan, Buffer *out) noexcept nogil:
     memset(scan, 0, sizeof(Scan))
     scan.out = out
     scan.count = DEFAULT_COUNT
-    if parse_cursor(&argv.args[2], &scan.cursor):
+    if parse_cursor(cursor, &scan.cursor):
         return True
     fail(out, b"ERR invalid cursor")
     return False
 
 
-cdef bint read_options(const Argv *argv, Scan *scan, bint is_hash) noexcept nogil:
-    cdef uint32_t at = 3
+cdef bint read_options(const Argv *argv, Scan *scan, bint has_key, bint is_hash) noexcept nogil:
+    cdef uint32_t at = 3 if has_key else 2
     cdef const Arg *word
     while at < argv.argc:
         word = &argv.args[at]
@@ -89,6 +104,8 @@ cdef bint read_options(const Argv *argv, Scan *scan, bint is_hash) noexcept nogi
             scan.pattern = word + 1
             if scan.pattern.length == 1 and scan.pattern.data[0] == c"*":
                 scan.pattern = NULL
+        elif at < argv.argc and not has_key and is_word(word, b"type", 4):
+            scan.type = word + 1
         elif at == argv.argc or not is_word(word, b"count", 5):
             fail_syntax(scan.out)
             return False
@@ -106,14 +123,24 @@ cdef inline void write(Scan *scan, const char *data, size_t n) noexcept nogil:
     scan.written += 1
 
 
+cdef inline bint matches(const Scan *scan, const char *name, size_t n) noexcept nogil:
+    return scan.pattern == NULL or glob_match(
+        scan.pattern.data, scan.pattern.length, name, n, False)
+
+
 cdef inline bint visit(Scan *scan, const char *name, size_t n) noexcept nogil:
     """Write a field or member if it matches."""
     scan.visited += 1
-    if scan.pattern != NULL and not glob_match(
-            scan.pattern.data, scan.pattern.length, name, n, False):
+    if not matches(scan, name, n):
         return False
     write(scan, name, n)
     return True
+
+
+cdef void reply_cursor(const Scan *scan) noexcept nogil:
+    cdef char text[24]
+    cdef int n = snprintf(text, sizeof(text), b"%llu", <unsigned long long>scan.cursor)
+    reply_bulk(scan.out, text, n)
 
 
 cdef int run(const Argv *argv, Scan *scan, const void *collection, Step step) noexcept nogil:
@@ -125,7 +152,7 @@ cdef int run(const Argv *argv, Scan *scan, const void *collection, Step step) no
     if collection == NULL:
         buffer_append(out, b"*2\r\n$1\r\n0\r\n*0\r\n", 15)
         return NATIVE_DONE
-    if not read_options(argv, scan, step == step_hash):
+    if not read_options(argv, scan, True, step == step_hash):
         return NATIVE_DONE
     while True:
         scan.cursor = step(collection, scan)
@@ -134,8 +161,7 @@ cdef int run(const Argv *argv, Scan *scan, const void *collection, Step step) no
             break
     end = out.used
     reply_header(out, c"*", 2)
-    n = <size_t>snprintf(text, sizeof(text), b"%llu", <unsigned long long>scan.cursor)
-    reply_bulk(out, text, n)
+    reply_cursor(scan)
     reply_header(out, c"*", scan.written)
     n = out.used - end
     memcpy(text, out.data + end, n)
@@ -157,7 +183,7 @@ cdef uint64_t step_hash(const void *hash, Scan *scan) noexcept nogil:
 cdef int hscan(Shard *shard, const Argv *argv, Buffer *out) noexcept:
     cdef Scan scan
     cdef Hash hash
-    if not begin(argv, &scan, out):
+    if not begin(&argv.args[2], &scan, out):
         return NATIVE_DONE
     cdef Opened opened = open_to_read(shard, argv, out, &hash)
     if opened == WRONG:
@@ -179,7 +205,7 @@ cdef uint64_t step_set(const void *set, Scan *scan) noexcept nogil:
 cdef int sscan(Shard *shard, const Argv *argv, Buffer *out) noexcept:
     cdef Scan scan
     cdef Set set
-    if not begin(argv, &scan, out):
+    if not begin(&argv.args[2], &scan, out):
         return NATIVE_DONE
     cdef Entry *entry = store_read(shard.store, &argv.key, True)
     if entry != NULL and entry_type(entry) != TYPE_SET:
@@ -223,7 +249,7 @@ cdef int zscan(Shard *shard, const Argv *argv, Buffer *out) noexcept:
     cdef Scan scan
     cdef SortedSet set
     cdef bint right
-    if not begin(argv, &scan, out):
+    if not begin(&argv.args[2], &scan, out):
         return NATIVE_DONE
     cdef Entry *entry = sorted_open(shard.store, &argv.key, False, &set, &right)
     if not right:
@@ -231,8 +257,117 @@ cdef int zscan(Shard *shard, const Argv *argv, Buffer *out) noexcept:
     return run(argv, &scan, &set if entry != NULL else NULL, step_zset)
 
 
+cdef bint has_type(const Entry *entry, const Arg *wanted) noexcept:
+    """A NUL ends the argument. As in Redis 7.2, an unknown type matches nothing."""
+    cdef bytes name = type_name(entry_type(entry))
+    cdef const char *end = <const char *>memchr(wanted.data, 0, wanted.length)
+    cdef size_t n = wanted.length if end == NULL else <size_t>(end - wanted.data)
+    return n == <size_t>len(name) and strncasecmp(name, wanted.data, n) == 0
+
+
+cdef void append_slot(Buffer *slots, const char *name, size_t n) noexcept nogil:
+    cdef uint32_t slot = key_slot(name, n)
+    cdef uint8_t packed[2]
+    packed[0], packed[1] = slot & 0xFF, slot >> 8
+    buffer_append(slots, packed, sizeof(packed))
+
+
+cdef void fill_page(Shard *shard, Scan *scan, Page *page, bint is_partial) noexcept:
+    """Advance the cursor, and filter the keys that it passes. Nothing is changed. O(COUNT)"""
+    cdef Store *store = shard.store
+    cdef uint32_t database = store.physical[shard.database]
+    cdef const char *name
+    cdef size_t n, kept = 0
+    cdef bint is_expired
+    cdef Entry *entry
+    if store.databases[database] != NULL and is_hidden(
+            store.databases[database].keys_tree, scan.cursor % SLOTS):
+        scan.cursor %= SLOTS        # it points into another shard's slot
+    scan.cursor = store_walk(
+        store, database, False, scan.cursor, scan.count, 0, SLOTS - 1, &page.keys)
+    for entry in page.keys.entries[:page.keys.count]:
+        name = entry_key(entry, &n)
+        is_expired = store_is_expired(store, entry)
+        if is_partial and not is_expired:
+            append_slot(&page.slots, name, n)
+        if not matches(scan, name, n):
+            continue
+        if is_expired or (scan.type != NULL and not is_partial):
+            buffer_append(&page.names, &n, sizeof(n))
+            buffer_append(&page.names, name, n)
+        elif scan.type != NULL:
+            append_slot(&page.hit_slots, name, n)
+        if not is_expired and (scan.type == NULL or has_type(entry, scan.type)):
+            page.keys.entries[kept] = entry
+            kept += 1
+    page.keys.count = kept
+
+
+cdef void look_up(Shard *shard, const Buffer *names, bint counts) noexcept:
+    """Remove the expired ones among these keys. With `counts`, each is a hit or a miss."""
+    cdef size_t at = 0
+    cdef Entry *entry
+    cdef Arg name
+    cdef Key key
+    while at < names.used:
+        memcpy(&name.length, names.data + at, sizeof(size_t))
+        name.data = names.data + at + sizeof(size_t)
+        at += sizeof(size_t) + name.length
+        key_at(shard, &name, &key)
+        if counts:
+            store_look(shard.store, &key)
+            continue
+        entry = store_find(shard.store, &key)
+        if entry != NULL:
+            store_remove(shard.store, &key, entry, REMOVED_EXPIRED)
+
+
+cdef int scan_keys(Shard *shard, const Argv *argv, Buffer *out, bint is_partial) noexcept:
+    """Reply to SCAN, or with this shard's part of it: see protocol/scan_pages."""
+    cdef Scan scan
+    cdef Page page
+    cdef Entry *entry
+    cdef const char *name
+    cdef size_t n
+    if not (begin(&argv.args[1], &scan, out) and read_options(argv, &scan, False, False)):
+        return NATIVE_DONE
+    memset(&page, 0, sizeof(page))
+    page.keys.pool = shard.store.scratch.pool
+    fill_page(shard, &scan, &page, is_partial)
+    if is_partial:
+        reply_header(out, c"*", 5 if page.hit_slots.used else 4)
+        reply_integer(out, scan.cursor)
+        reply_integer(out, scan.count)
+        reply_bulk(out, page.slots.data if page.slots.used else <char *>b"", page.slots.used)
+        if page.hit_slots.used:
+            reply_bulk(out, page.hit_slots.data, page.hit_slots.used)
+    else:
+        reply_header(out, c"*", 2)
+        reply_cursor(&scan)
+    reply_header(out, c"*", page.keys.count)
+    for entry in page.keys.entries[:page.keys.count]:
+        name = entry_key(entry, &n)
+        reply_bulk(out, name, n)
+    entries_free(&page.keys)
+    look_up(shard, &page.names, scan.type != NULL)
+    buffer_free(&page.slots)
+    buffer_free(&page.hit_slots)
+    buffer_free(&page.names)
+    return NATIVE_DONE
+
+
+cdef int scan_all(Shard *shard, const Argv *argv, Buffer *out) noexcept:
+    return scan_keys(shard, argv, out, False)
+
+
+cdef int scan_partial(Shard *shard, const Argv *argv, Buffer *out) noexcept:
+    return scan_keys(shard, argv, out, True)
+
+
 def register(NativeLane lane):
     """Add these native handlers to a shard's lane."""
+    lane.add("SCAN", scan_all)
+    lane.add("SHARDIS.SCAN", scan_partial)
     lane.add("HSCAN", hscan)
     lane.add("SSCAN", sscan)
     lane.add("ZSCAN", zscan)

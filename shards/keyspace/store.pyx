@@ -117,6 +117,7 @@ cdef enum:
     SPARE_BYTES_MAX = 1048576       # growing strings double up to here, then get this much more
     LFU_COUNTER_START = 5
     SLOT_BITS = 14
+    NEAR_SLOTS = 64                 # checking so many in turn is faster than searching the tree
 
 
 # Stores and databases
@@ -1182,6 +1183,16 @@ cdef Entry *store_random_entry(Store *store, uint32_t number, bint expiring) noe
                         store_random(store))
 
 
+cdef inline uint32_t next_slot(const Database *database, Table **tables, const uint32_t *tree,
+                               uint32_t slot) noexcept nogil:
+    """The first slot from this one on that has keys and is not hidden, or SLOTS."""
+    cdef uint32_t near
+    for near in range(slot, min(slot + NEAR_SLOTS, <uint32_t>SLOTS)):
+        if table_size(tables[near]) and not is_hidden(database.keys_tree, near):
+            return near
+    return fenwick_next(tree, slot)
+
+
 cdef uint64_t store_walk(Store *store, uint32_t number, bint expiring, uint64_t cursor,
                          uint64_t count, uint32_t first, uint32_t last,
                          EntryList *found) noexcept nogil:
@@ -1206,8 +1217,7 @@ cdef uint64_t store_walk(Store *store, uint32_t number, bint expiring, uint64_t 
         if slot > last:
             return 0
         if home == 0:
-            # Not every table there is counts: a slot may be hidden (keyspace.pyx).
-            slot = fenwick_next(tree, slot)
+            slot = next_slot(database, tables, tree, slot)
             if slot > last:
                 return 0
         elif tables[slot] == NULL:

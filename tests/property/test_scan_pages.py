@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from protocol.replies import ReplyError
-from protocol.scan_pages import merge_pages, slots_of
+from protocol.scan_pages import merge_pages
 from protocol.slots import key_slot
 from tests.support.resp_client import encode, parse
 
@@ -17,7 +17,7 @@ def page(keys, cursor, count):
     later = [key for key in keys if key_slot(key) >= cursor]
     visited = [key for key in later if key_slot(key) <= key_slot(later[:count][-1])]
     following = key_slot(later[len(visited)]) if len(visited) < len(later) else 0
-    slots = slots_of(visited)
+    slots = b"".join(key_slot(key).to_bytes(2, "little") for key in visited)
     shown = encode(*(key for key in visited if not key.endswith(b"0")))
     return b"*4\r\n:%d\r\n:%d\r\n$%d\r\n%b\r\n%b" % (following, count, len(slots), slots, shown)
 
