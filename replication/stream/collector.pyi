@@ -6,6 +6,11 @@ from typing import final
 from actors.ipc.rounds import Rounds
 from replication.stream.merger import Merger
 
+POLL_SECONDS: float
+IDLE_POLL_SECONDS: float
+BUSY_POLL_PERIODS: int
+BUSY_POLLS_MIN: int
+
 @final
 class Collector:
     merger: Merger

@@ -26,6 +26,14 @@ cdef extern from "<poll.h>" nogil:
     const short POLLIN
 
 POLL_SECONDS = 0.001
+BUSY_POLL_PERIODS = 4
+"""A busy stream is polled every so many POLL_SECONDS. Each poll wakes every process of a replica,
+which costs more than applying a hundred writes. WAIT does not depend on the timer."""
+BUSY_POLLS_MIN = 8
+BUSY_BYTES_MIN = 128
+BUSY_BYTES_MAX = 128 << 10
+"""A stream is busy after so many polls in a row that found so much per POLL_SECONDS. With more,
+the rings could fill up."""
 IDLE_POLL_SECONDS = 0.25
 BLOCKED_POLLS_MAX = 60_000
 """After so many POLL_SECONDS, a transaction's missing part counts as lost."""
@@ -50,6 +58,9 @@ cdef class Collector:
     cdef bint _was_busy         # since the timer was set
     cdef uint64_t _blocked_on
     cdef int64_t _admitted, _blocked_polls, _late_polls
+    cdef int64_t _periods       # of POLL_SECONDS, for which the timer was set
+    cdef int64_t _emitted_bytes  # since then
+    cdef int64_t _busy_polls    # in a row
 
     def __init__(self, path, rounds, shards, loop, emit, broken):
         self.merger = Merger()
@@ -64,6 +75,7 @@ cdef class Collector:
         self._accepted = []
         self._rings = {}
         self._drains = deque()
+        self._periods = 1
         loop.add_reader(self._listener.fileno(), self._poll)
 
     def close(self):
@@ -105,6 +117,7 @@ cdef class Collector:
             self._broken(str(error))
             return
         if data:
+            self._emitted_bytes += len(data)
             self._emit(data)
         if not self.merger.idle or self._accepted or readable is not None:
             self._request_spills()
@@ -139,12 +152,19 @@ cdef class Collector:
             self._timer.cancel()
         if self._timer is None or self._asleep:
             self._asleep = self._was_busy = False
-            self._timer = self._loop.call_later(POLL_SECONDS, self._on_timer)
+            self._set_pace()
+            self._timer = self._loop.call_later(self._periods * POLL_SECONDS, self._on_timer)
+
+    cdef _set_pace(self):
+        is_busy = BUSY_BYTES_MIN <= self._emitted_bytes // self._periods <= BUSY_BYTES_MAX
+        self._busy_polls = self._busy_polls + 1 if is_busy else 0
+        self._periods = BUSY_POLL_PERIODS if self._busy_polls >= BUSY_POLLS_MIN else 1
+        self._emitted_bytes = 0
 
     def _on_timer(self):
         self._timer = None
-        self._blocked_polls += 1
-        self._late_polls += 1
+        self._blocked_polls += self._periods
+        self._late_polls += self._periods
         if self._was_busy:      # drains keep the rings empty
             self._stay_awake()
         self._poll()
@@ -153,6 +173,7 @@ cdef class Collector:
         # A shard may miss the request while it writes a record, so poll once more before sleeping.
         self._asleep, self._wakeups_requested = self._wakeups_requested, True
         self.request_wakeups()
+        self._set_pace()
         delay = IDLE_POLL_SECONDS if self._asleep else POLL_SECONDS
         self._timer = self._loop.call_later(delay, self._on_timer)
 

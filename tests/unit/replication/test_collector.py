@@ -1,0 +1,92 @@
+"""The collector polls a busy stream less often, but never makes WAIT or a full ring wait."""
+
+from __future__ import annotations
+
+import tempfile
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from unittest.mock import Mock
+
+import pytest
+
+from actors.ipc.rounds import Rounds
+from replication.stream import collector
+from replication.stream.collector import Collector
+from replication.stream.producer import Producer
+from replication.stream.ring import HEADER_BYTES, Ring
+from tests.support.resp_client import encode
+
+QUICK, SLOW = collector.POLL_SECONDS, collector.POLL_SECONDS * collector.BUSY_POLL_PERIODS
+
+
+class Rig:
+    """One ring, and an event loop whose timer the test fires."""
+
+    def __init__(self, directory: str) -> None:
+        self.emitted = bytearray()
+        self.loop = Mock()
+        path = Path(directory, "stream")
+        self.collector = Collector(path, Rounds(), 1, self.loop, self.emitted.extend, pytest.fail)
+        ring = Ring(bytearray(HEADER_BYTES + (2 << 20)))
+        self.collector.merger.add(ring)
+        self.producer = Producer(ring)
+        self.write(1)
+        self.collector.after_drain(int)
+
+    def write(self, size: int) -> bytes:
+        command = encode("SET", "key", b"x" * size)
+        self.producer.add(0, 0, 0, 0, command)
+        return command
+
+    def poll_after(self, size: int, times: int = 1) -> float:
+        """Fire the timer after each write. Returns the last delay."""
+        for _ in range(times):
+            command = self.write(size)
+            self.fire()
+            assert self.emitted.endswith(command)
+            self.emitted.clear()
+        return self.delay
+
+    def fire(self) -> None:
+        callback: Callable[[], None] = self.loop.call_later.call_args.args[1]
+        callback()
+
+    @property
+    def delay(self) -> float:
+        return float(self.loop.call_later.call_args.args[0])
+
+
+@pytest.fixture
+def rig() -> Iterator[Rig]:
+    with tempfile.TemporaryDirectory() as directory:  # tmp_path is too long for a socket
+        rig = Rig(directory)
+        yield rig
+        rig.collector.close()
+
+
+def test_only_a_steady_stream_is_polled_less_often(rig: Rig) -> None:
+    assert rig.poll_after(10, times=50) == QUICK
+    assert rig.poll_after(2000, times=collector.BUSY_POLLS_MIN - 1) == QUICK
+    assert rig.poll_after(2000) == SLOW
+    assert rig.poll_after(10) == QUICK
+
+
+def test_a_stream_that_could_fill_a_ring_is_polled_often(rig: Rig) -> None:
+    assert rig.poll_after(2000, times=20) == SLOW
+    assert rig.poll_after(1 << 20) == QUICK
+
+
+def test_a_busy_stream_falls_asleep_when_it_ends(rig: Rig) -> None:
+    assert rig.poll_after(2000, times=20) == SLOW
+    rig.fire()
+    assert rig.delay == QUICK
+    rig.fire()
+    assert rig.delay == collector.IDLE_POLL_SECONDS
+
+
+def test_a_drain_does_not_wait_for_the_timer(rig: Rig) -> None:
+    assert rig.poll_after(2000, times=20) == SLOW
+    command, drained = rig.write(10), Mock()
+    rig.collector.after_drain(drained)
+    assert rig.emitted == command
+    drained.assert_called_once()
