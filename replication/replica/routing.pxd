@@ -3,7 +3,7 @@
 It implements the cross-shard strategies (protocol/strategies.py). The primary only propagates
 commands that succeeded, so their conditions need no second check.
 
-    PerKey, AllOrNone   one command per key
+    PerKey, AllOrNone   the command for each shard's keys, or a write per key
     Move, Rename        an export from the source, and an import into the target
     Compute             the command itself on one shard, *home*, with copies of the other sources;
                         if the destination is elsewhere, it imports the result

@@ -42,6 +42,8 @@ cdef enum Kind:
 cdef enum:
     NONE = 0xFFFFFFFF           # key or shard
 
+cdef uint32_t SHARED_KEYS_MAX = 32  # so many consecutive keys are searched for those of one part
+
 cdef dict FRAMING_KINDS = {"ignored": IGNORED, "database": DATABASE, "options": OPTIONS}
 
 
@@ -357,17 +359,33 @@ cdef int add_split(Routing self, const CommandSpec *spec) except -1:
 
 
 cdef int add_per_key(Routing self, uint32_t step) except -1:
-    cdef uint32_t i, at
+    """Keys that go to the same part share a command, unless their events have to be ordered."""
+    cdef uint32_t i, at, count, first, end
     cdef Part part
     if self.indexes[self.key_count - 1] + step > self.scanned.argc:
         raise refusal(self, "wrong number of arguments for")
-    for i in range(self.key_count):
-        part = part_of(self, i)
-        begin(part, 1 + step)
+    for first in range(self.key_count):
+        if self.indexes[first] == NONE:
+            continue
+        end = first + 1 if self.round.is_ordered else min(first + SHARED_KEYS_MAX, self.key_count)
+        count = 0
+        for i in range(first, end):
+            count += shares_part(self, i, first)
+        part = part_of(self, first)
+        begin(part, 1 + count * step)
         put(self, part, 0)
-        for at in range(self.indexes[i], self.indexes[i] + step):
-            put(self, part, at)
+        for i in range(first, end):
+            if shares_part(self, i, first):
+                for at in range(self.indexes[i], self.indexes[i] + step):
+                    put(self, part, at)
+                self.indexes[i] = NONE
     return 0
+
+
+cdef inline bint shares_part(Routing self, uint32_t key, uint32_t other) noexcept:
+    """Whether a key has yet to be added, and belongs into the same part as another."""
+    return (self.indexes[key] != NONE and owner_of(self, key) == owner_of(self, other)
+            and wave_of(self.round, self.slots[key]) == wave_of(self.round, self.slots[other]))
 
 
 cdef int add_all(Routing self, command) except -1:

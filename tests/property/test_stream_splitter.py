@@ -127,6 +127,19 @@ def accepted(pieces: Iterable[bytes]) -> tuple[bytes, str]:
     return raw, ""
 
 
+@pytest.mark.parametrize("seed", range(6))
+def test_the_last_of_repeated_keys_wins_in_any_wave(seed: int) -> None:
+    chance = Random(seed)
+    keys = [b"k%d" % number for number in range(24)]
+    calls: list[list[bytes]] = []
+    for _ in range(30):
+        written = chance.choices(keys, k=chance.randint(2, 80))
+        calls.append([b"MSET", *(word for key in written for word in (key, chance.randbytes(2)))])
+        calls.append([b"RENAME", *chance.sample(keys, 2)])
+        calls.append([b"DEL", *chance.choices(keys, k=4)])
+    replicate(Primary(calls), seed)
+
+
 @pytest.mark.parametrize("family", machine.FAMILIES, ids=lambda family: family.name)
 def test_shards_end_up_with_the_data_of_the_primary(family: machine.Family) -> None:
     for seed in range(scaled(1, 20)):
