@@ -10,13 +10,13 @@ from functools import partial
 from replication.replica.cluster_commands import NOTICES
 from replication.replica.errors import BadData, LinkError, PartlyApplied, printable
 from replication.replica.loading import ask_router
+from replication.replica.parts import APPLIED
 from replication.replica.rounds import (
     LargeOperands, NotStarted, RoundRunner, failures_in, is_dependent,
 )
 from replication.replica.routing import Routing
 from replication.replica.splitter import Splitter
 from replication.replica.tasks import uninterrupted
-from router.worker.transactions.scope import Shards
 from router.worker.transactions.shard_client import ShardLost
 
 cimport cython
@@ -34,8 +34,6 @@ LARGE_SECONDS = 1.0
 LARGE_KEYS_MAX = 4096
 """Keys that were too large to copy are remembered for so long, and up to so many."""
 APPLY_HEAD = b"*2\r\n$13\r\nSHARDIS.APPLY\r\n$%d\r\n"
-APPLIED = b"*3\r\n$0\r\n\r\n*0\r\n*0\r\n"
-"""Its reply without exports or failures."""
 OUT_OF_STEP = "The dataset no longer matches the stream, a full sync is needed"
 SHARD_FAILED = "A shard failed while applying the master's stream"
 DIVERGED = (
@@ -177,10 +175,10 @@ cdef class Applier:
                 raise NotStarted
             self._session.pinned, part = round.parts(0).popitem()
             self._session.push(b"".join((APPLY_HEAD % len(part), part, b"\r\n")))
-        else:  # pauses and slot moves wait for the host's barriers
-            task = self._host.spawn(self._run_transaction(round))
-            self._host.barriers.add(task)
-            task.add_done_callback(self._host.barriers.discard)
+        else:
+            runner = RoundRunner(self._host, self._session, round, self._check,
+                                 partial(self._consume, round), may_fail=self._splitter.may_fail)
+            runner.start(partial(self._transaction_ended, runner))
         self._running = round
 
     def flush_session(self, session):
@@ -203,18 +201,14 @@ cdef class Applier:
         else:
             self._finish(None)
 
-    async def _run_transaction(self, round):
-        runner = RoundRunner(
-            Shards(self._host.services, self._session), round, self._check,
-            partial(self._consume, round), may_fail=self._splitter.may_fail)
-        try:
-            self._check_committed(await runner.run())
-        except Exception as error:
-            self._finish(error)
-        else:
-            self._status.dependent_rounds += is_dependent(round)
-            self._finish(None)
-        self._host.schedule_flush()
+    def _transaction_ended(self, runner, error):
+        if error is None:
+            try:
+                self._check_committed(runner.failures)
+                self._status.dependent_rounds += is_dependent(self._running)
+            except Exception as failure:
+                error = failure
+        self._finish(error)
 
     cdef _finish(self, error):
         round, self._running = self._running, None

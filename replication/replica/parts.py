@@ -11,6 +11,8 @@ from router.worker.transactions.shard_client import ShardLost
 APPLY: Final = b"SHARDIS.APPLY"
 ORDERED: Final = b"ORDERED"
 """Its option to return keyspace events and messages instead of publishing them."""
+APPLIED: Final = b"*3\r\n$0\r\n\r\n*0\r\n*0\r\n"
+"""Its reply without exports, announcements or failures."""
 
 Failures = list[tuple[bytes, bytes]]
 """The name and error of each command that failed."""

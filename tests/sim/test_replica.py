@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from itertools import count
 from pathlib import Path
 
 import pytest
@@ -56,6 +57,44 @@ def read_beside(world: World, renames: bool) -> None:
 @dependent
 def test_a_reader_never_sees_a_flag_without_its_data(renames: bool) -> None:
     each_seed(20, lambda seed: read_beside(World(seed, CALM), renames))
+
+
+@pytest.mark.parametrize("logged", [False, True], ids=["one-phase", "locked"])
+def test_a_script_with_undeclared_keys_never_sees_half_a_round(logged: bool) -> None:
+    script = "return {redis.call('GET', KEYS[1]), redis.call('GET', ARGV[1])}"
+    seen = set()
+
+    def heard(call: Call, reply: bytes) -> None:
+        data, copy = (node.value for node in parse(reply).value)
+        assert data == copy
+        seen.add(data)
+
+    def run(seed: int) -> None:
+        world = World(seed, replace(CALM, logged=logged, may_order_events=False))
+        texts = (f"{script} -- {number}" for number in count())  # a new one gets no hints
+
+        def read() -> Call:
+            return "EVAL_RO", next(texts), 1, DATA, COPY
+
+        for number in range(1, 3):
+            reader = Sharer(world, world.workers[0], number, read, heard)
+            reader.pipeline_max, reader.quota = 1, 150
+        assert Follower(world, stream_of(False), 60).finish().error is None
+
+    each_seed(10, run)
+    assert len(seen) > 2
+
+
+@pytest.mark.parametrize("logged", [False, True], ids=["one-phase", "locked"])
+def test_a_round_locks_shards_only_for_the_aof(logged: bool) -> None:
+    world = World(1, replace(CALM, logged=logged, may_order_events=False))
+    Follower(world, stream_of(False))
+    locked = False
+    while world.clock.step():
+        if min(versions_in(world)) > VERSIONS // 2:  # a command's first use always locks
+            locked |= any(shard.executor.transactions for shard in world.shards)
+    assert versions_in(world) == [VERSIONS] * 3
+    assert locked == logged
 
 
 @dependent

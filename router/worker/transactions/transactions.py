@@ -69,18 +69,22 @@ class Transaction:
         locks: Mapping[int, Mapping[bytes, bool]],
         mode: bytes = KEYS_ONLY,
         caller: Caller = WORKER,
+        *,
+        granted: native.Transaction | None = None,
     ) -> None:
+        """`granted` is a transaction to continue, which already holds these locks."""
         self.context = context
         self.locks = locks
         self.mode = mode
         self.caller = caller
         self.flags = caller.flags
-        self.is_granted = self._is_block = False
+        self.is_granted, self._is_block = granted is not None, False
         self._borrowers: set[int] = set()
         self._answered: asyncio.Future[None] | None = None
-        self._native = native.Transaction(context.pool)
+        self._native = granted or native.Transaction(context.pool)
         self._native.keeps_locks = True
-        self._native.begin()
+        if granted is None:
+            self._native.begin()
 
     def __enter__(self) -> Self:
         return self

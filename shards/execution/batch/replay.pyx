@@ -129,6 +129,8 @@ def run_replicated(Runner runner not None, raw, bint is_ordered):
         part.events = events.captured = []
     if isinstance(raw, Assembly):
         part.adoptable.holder, part.adoptable.size = <PyObject *>raw, part.size
+    if runner.last_use is not None:     # a round without locks counts as a use of every key
+        runner.last_use.start = max(runner.last_use.start, outer.store.position)
     runner.depth += 1
     try:
         part.step(0)
