@@ -74,6 +74,22 @@ cdef void set_guard(Runner runner, uint32_t guard, bint on) noexcept:
     runner.guards = runner.guards & ~guard | (guard if on else 0)
 
 
+cdef double measured_ticks_per_ms = 0
+
+
+cdef double tick_rate() noexcept:
+    """Ticks per millisecond. The first call in a process spins for 2 ms to measure them."""
+    global measured_ticks_per_ms
+    if measured_ticks_per_ms:
+        return measured_ticks_per_ms
+    cdef int64_t started = clock_ns(CLOCK_MONOTONIC)
+    cdef uint64_t first = ticks()
+    while clock_ns(CLOCK_MONOTONIC) - started < 2_000_000:
+        pass
+    measured_ticks_per_ms = (ticks() - first) * 1e6 / (clock_ns(CLOCK_MONOTONIC) - started)
+    return measured_ticks_per_ms
+
+
 @cython.final
 cdef class Runner:
     """Runs the commands of one shard incarnation, one at a time, and keeps their figures.
@@ -116,7 +132,8 @@ cdef class Runner:
                 self.natives[2 * command.id] = handler
         context.runner = self
         self.set_slots(None)
-        self._calibrate()
+        self.ticks_per_ms = tick_rate()
+        self.ns_per_tick = 1e6 / self.ticks_per_ms
 
     def __dealloc__(self):
         free(self.natives)
@@ -221,15 +238,6 @@ cdef class Runner:
         return False
 
     # -- time
-
-    def _calibrate(self):
-        """How fast the tick counter runs: measured over 2 ms."""
-        cdef int64_t started = clock_ns(CLOCK_MONOTONIC)
-        cdef uint64_t first = ticks()
-        while clock_ns(CLOCK_MONOTONIC) - started < 2_000_000:
-            pass
-        self.ticks_per_ms = (ticks() - first) * 1e6 / (clock_ns(CLOCK_MONOTONIC) - started)
-        self.ns_per_tick = 1e6 / self.ticks_per_ms
 
     cdef int start_batch(self) except -1:
         """Read the clock, and what others use of maxmemory, for the commands that follow."""
