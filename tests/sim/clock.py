@@ -25,7 +25,8 @@ class Clock:
 
     def at(self, time_us: int, event: Callable[[], object]) -> None:
         self.added += 1
-        heapq.heappush(self.events, (max(time_us, self.now_us), self.added, event))
+        due_us = time_us if time_us > self.now_us else self.now_us
+        heapq.heappush(self.events, (due_us, self.added, event))
 
     def after(self, delay_us: int, event: Callable[[], object]) -> None:
         self.at(self.now_us + delay_us, event)
@@ -109,6 +110,8 @@ class VirtualLoop(asyncio.AbstractEventLoop):
 
     def run_ready(self) -> None:
         """Run until nothing is ready."""
+        if not self.ready:
+            return
         asyncio._set_running_loop(self)
         try:
             while self.ready:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from random import Random
 
 from actors.ipc.mailbox import MemoryLink
@@ -37,12 +38,15 @@ class Network:
         return self.random.randrange(1500, 20_000)
 
     def arrival_us(self, link: MemoryLink, data: bytes) -> int:
-        return max(self.last_us.get(link.name, 0) + 1, self.clock.now_us + self.delay_us())
+        arrival = self.clock.now_us + self.delay_us()
+        last = self.last_us.get(link.name, 0)
+        return arrival if arrival > last else last + 1
 
     def carry(self, link: MemoryLink, data: bytes) -> None:
         arrival = self.arrival_us(link, data)
-        self.last_us[link.name] = max(arrival, self.last_us.get(link.name, 0))
-        self.clock.at(arrival, lambda: self.arrive(link, data))
+        if arrival > self.last_us.get(link.name, 0):
+            self.last_us[link.name] = arrival
+        self.clock.at(arrival, partial(self.arrive, link, data))
 
     def arrive(self, link: MemoryLink, data: bytes) -> None:
         peer = link.peer

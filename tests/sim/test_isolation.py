@@ -405,8 +405,10 @@ def test_nor_of_one_that_runs_step_by_step(options: Options) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", [Row, Whole, Swapped, Queues, Steps, Counted])
-def test_a_thousand_seeds(kind: type[Row]) -> None:
-    for seed in range(1000):
+@pytest.mark.parametrize("first", range(0, 1000, 50))
+def test_a_thousand_seeds(kind: type[Row], first: int) -> None:
+    """In blocks of seeds, so that parallel processes share the work evenly."""
+    for seed in range(first, first + 50):
         for options in (DEADLY, NARROW, STOPPING, MORTAL, replace(MORTAL, workers=1)):
             try:
                 run(seed, options, kind)

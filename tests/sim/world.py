@@ -5,11 +5,11 @@ from __future__ import annotations
 import asyncio
 import itertools
 import os
+import zlib
 from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
-from random import Random
 from typing import Any, NoReturn
 
 from actors.ipc.boot import Topology, coordinator
@@ -26,6 +26,7 @@ from shards.keyspace.keyspace import Keyspace
 from shards.memory.allocation import live_blocks
 from tests.sim.client import Client
 from tests.sim.clock import START_MS, Clock, VirtualLoop
+from tests.sim.draws import Draws
 from tests.sim.model import Request
 from tests.sim.network import Network
 from tests.sim.requests import DATABASES
@@ -68,7 +69,19 @@ class Options:
     span_us: int = 60_000  # in which deaths happen
 
 
+def ranges_of(owners: list[int]) -> list[tuple[int, int, int]]:
+    """The first slot, last slot and owner of each run of slots."""
+    ranges = []
+    first = 0
+    for owner, run in itertools.groupby(owners):
+        end = first + len(list(run))
+        ranges.append((first, end - 1, owner))
+        first = end
+    return ranges
+
+
 FIRST_OWNERS = [number * SHARDS // SLOTS for number in range(SLOTS)]
+FIRST_RANGES = ranges_of(FIRST_OWNERS)
 
 
 def only(index: int) -> bytes:
@@ -293,7 +306,7 @@ class World:
     def __init__(self, seed: int, options: Options | None = None) -> None:
         self.seed = seed
         self.options = options or Options()
-        self.random = Random(seed)
+        self.random = Draws(seed)
         self.clock = Clock()
         self.trace: deque[str] = deque(maxlen=TRACE_LINES_MAX)
         self.lines = 0
@@ -307,7 +320,7 @@ class World:
         self.settled = 0  # transactions that a dead worker had left
         self.completed = 0  # and how many of them were committed
         self.owners = list(FIRST_OWNERS)
-        self.deaths: dict[int, list[int]] = {}  # slot -> when its contents were lost
+        self.deaths: list[tuple[int, int, list[int]]] = []  # time, shard, slot owners
         self.outages: dict[tuple[int, int], list[list[int | None]]] = {}
         self.shards = [SimShard(self, index, 1) for index in range(SHARDS)]
         self.workers = [SimWorker(self, index) for index in range(self.options.workers)]
@@ -337,7 +350,7 @@ class World:
         line = f"{self.clock.now_us:>9} {line}"
         self.trace.append(line)
         self.lines += 1
-        self.digest = hash_line(self.digest, line)
+        self.digest = zlib.crc32(line.encode(), self.digest)
 
     def fail(self, message: str) -> NoReturn:
         trace = "\n".join(self.trace)
@@ -346,17 +359,11 @@ class World:
     # Shards
 
     def topology(self) -> Topology:
-        slots = []
-        first = 0
-        for owner, run in itertools.groupby(self.owners):
-            end = first + len(list(run))
-            slots.append((first, end - 1, owner))
-            first = end
         return Topology(
             self.version,
             [(shard.index, shard.epoch, shard.alive) for shard in self.shards],
             [(worker.index, worker.epoch) for worker in self.workers],
-            slots,
+            list(FIRST_RANGES) if self.owners == FIRST_OWNERS else ranges_of(self.owners),
         )
 
     def announce(self) -> None:
@@ -385,9 +392,7 @@ class World:
             return
         self.note(f"shard{shard.index} dies")
         shard.kill()
-        for number, owner in enumerate(self.owners):
-            if owner == shard.index:
-                self.deaths.setdefault(number, []).append(self.clock.now_us)
+        self.deaths.append((self.clock.now_us, shard.index, self.owners.copy()))
         for worker in self.workers:
             self.outages[worker.index, shard.index].append([self.clock.now_us, None])
         if self.random.random() < 0.7:
@@ -496,7 +501,9 @@ class World:
         process.stop(self.clock.now_us + self.random.randrange(STOP_US_MAX))
 
     def deaths_of(self, name: bytes) -> list[int]:
-        return self.deaths.get(slot(name), [])
+        """The times at which the contents of this key's slot were lost."""
+        number = slot(name)
+        return [time_us for time_us, index, owners in self.deaths if owners[number] == index]
 
     def shard_was_down(self, client: Client, request: Request) -> bool:
         """Whether a shard that the request needs was down for its worker while it was under way."""
@@ -597,12 +604,6 @@ class World:
         for shard in self.shards:
             if shard.executor.unfinished:
                 self.fail(f"shard{shard.index} has parked runs, or messages that it holds")
-
-
-def hash_line(digest: int, line: str) -> int:
-    for byte in line.encode():
-        digest = (digest * 1_000_003 ^ byte) & 0xFFFFFFFFFFFFFFFF
-    return digest
 
 
 def seeds(count: int) -> range:
