@@ -15,6 +15,7 @@ import pytest
 from scripts import oracles
 from shards.memory.allocation import live_blocks
 from tests.support.certificates import HAS_OPENSSL
+from tests.support.launcher import LAUNCHER
 from tests.support.notes import LEAKS, ORACLE_ENDS, SANITIZER_REPORTS
 from tests.support.resp_client import RespClient
 from tests.support.servers import (
@@ -27,6 +28,8 @@ from tests.support.servers import (
 )
 from tests.support.skips import Skips
 from tests.support.tracebacks import Tracebacks
+
+GC_ALLOCATIONS = 50_000  # between collections; the default of 700 mostly rescans live objects
 
 # How long an example takes says more about what else runs than about the code. The examples are the
 # same each time, so that a failure is the change's and not the draw's; `make soak` draws new ones.
@@ -95,12 +98,14 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 
 def pytest_configure(config: pytest.Config) -> None:
+    gc.set_threshold(GC_ALLOCATIONS)
     if (cli := oracles.tool("redis-cli")) and str(cli) != shutil.which("redis-cli"):
         os.environ["PATH"] = os.pathsep.join([str(cli.parent), *os.get_exec_path()])
     config.pluginmanager.register(Skips(fail=config.getoption("--fail-on-skip")), "skips")
     config.pluginmanager.register(NativeBlocks(), "native-blocks")
     config.pluginmanager.register(Notes(), "notes")
     config.pluginmanager.register(Tracebacks(), "tracebacks")
+    config.pluginmanager.register(LAUNCHER, "launcher")
     # A shell's background job is deaf to interrupts, and so would be the processes under test.
     signal.signal(signal.SIGINT, signal.default_int_handler)
 

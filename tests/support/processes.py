@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 CLOCK_TICKS = os.sysconf("SC_CLK_TCK")
+STAT_BYTES_MAX = 4096
 
 
 @dataclass(frozen=True, slots=True)
@@ -28,7 +29,8 @@ class Process:
 def process(pid: int) -> Process | None:
     """The process as /proc shows it, or None when it is gone."""
     try:
-        text = Path(f"/proc/{pid}/stat").read_text()
+        with open(f"/proc/{pid}/stat", "rb", buffering=0) as file:
+            text = file.read(STAT_BYTES_MAX).decode(errors="replace")
     except (FileNotFoundError, ProcessLookupError):
         return None
     # The name may hold spaces and brackets; the fields begin after its last bracket.
@@ -84,7 +86,7 @@ def wait_gone(pids: list[int], seconds: float) -> list[int]:
         left = [pid for pid in pids if is_alive(pid)]
         if not left or time.monotonic() > deadline:
             return left
-        time.sleep(0.01)
+        time.sleep(0.003)
 
 
 def command_line(pid: int) -> str:

@@ -16,7 +16,6 @@ from __future__ import annotations
 
 import contextlib
 import copy
-import ctypes
 import functools
 import os
 import random
@@ -37,17 +36,17 @@ import pytest
 
 from scripts import oracles
 from tests.support import certificates, processes, tracebacks
+from tests.support.launcher import LAUNCHER, Forked, Process
 from tests.support.notes import SANITIZER_REPORTS
 from tests.support.resp_client import RespClient
 
 ROOT = Path(__file__).resolve().parents[2]
-LIBC = ctypes.CDLL(None)
-PR_SET_PDEATHSIG = 1
 START_SECONDS = 40.0
 LOADED_SECONDS = 60.0
 STOP_SECONDS = 30.0
 # A start that takes longer than this tells of a machine that is busy with other things.
 USUAL_START_SECONDS = 0.4
+USUAL_FORK_SECONDS = 0.06
 SLOWNESS_MAX = 8.0
 # Servers kept running by a pool at a time: more would only compete for the processors.
 POOL_SERVERS_MAX = 3
@@ -68,14 +67,6 @@ INFO_ROLE = re.compile(r"^(shard|worker)_?(\d+)[:_].*?pid[=:](\d+)", re.MULTILIN
 
 class ServerError(Exception):
     """A server did not start, or did not end as it should; the text holds the end of its log."""
-
-
-def _end_with_parent() -> None:
-    """Let the kernel kill a server whose tests were killed: nothing else would end it.
-
-    Holds for the thread that starts it, so servers are started by the main thread only.
-    """
-    LIBC.prctl(PR_SET_PDEATHSIG, signal.SIGKILL, 0, 0, 0)
 
 
 def _hold(port: int) -> None:
@@ -177,7 +168,7 @@ class Server:
         self._temporary = Path(tempfile.mkdtemp(prefix=f"{name}-test-"))
         self.directory = self._temporary
         self.log_path = self.directory / "server.log"
-        self.process: subprocess.Popen[bytes] | None = None
+        self.process: Process | None = None
         self.seconds_to_pong = 0.0
 
     def command(self) -> list[str]:
@@ -186,18 +177,9 @@ class Server:
     def start(self, *, wait: bool = True) -> Server:
         """Start it and, unless told otherwise, wait for the first PONG. Raises ServerError."""
         started = time.monotonic()
-        with self.log_path.open("ab") as log:
-            tracebacks.watch(self.log_path)
-            self.process = subprocess.Popen(
-                self.command(),
-                cwd=self.directory,
-                stdin=subprocess.DEVNULL,
-                stdout=log,
-                stderr=subprocess.STDOUT,
-                start_new_session=True,
-                env={**os.environ, "PYTHONPATH": str(ROOT)},
-                preexec_fn=_end_with_parent,
-            )
+        self.log_path.open("ab").close()
+        tracebacks.watch(self.log_path)
+        self.process = LAUNCHER.start(self.command(), self.directory, self.log_path)
         while wait and time.monotonic() < started + START_SECONDS:
             if self.process.poll() is not None:
                 code = self.process.returncode
@@ -222,7 +204,8 @@ class Server:
         Not beyond SLOWNESS_MAX: a limit that grows with whatever is slow would never be reached.
         """
         load = os.getloadavg()[0] / (os.cpu_count() or 1)
-        return min(max(1.0, self.seconds_to_pong / USUAL_START_SECONDS, load), SLOWNESS_MAX)
+        usual = USUAL_FORK_SECONDS if isinstance(self.process, Forked) else USUAL_START_SECONDS
+        return min(max(1.0, self.seconds_to_pong / usual, load), SLOWNESS_MAX)
 
     def stop(self) -> None:
         """End it with SIGTERM. Raises ServerError unless all of it is gone and the code is 0."""
@@ -262,7 +245,7 @@ class Server:
                 SANITIZER_REPORTS.append(f"{os.environ.get('PYTEST_CURRENT_TEST')}: {report[0]}")
         shutil.rmtree(self._temporary, ignore_errors=True)
 
-    def _running(self) -> subprocess.Popen[bytes]:
+    def _running(self) -> Process:
         assert self.process is not None, f"{self.name} was not started"
         return self.process
 
