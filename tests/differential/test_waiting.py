@@ -8,15 +8,16 @@ from __future__ import annotations
 
 import random
 import re
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
 import pytest
 
 from tests.differential.conftest import is_72
 from tests.support.servers import Configuration, Oracle, ServerPool
 from tests.support.soak import scaled
-from tests.support.waiting import Story, tell
+from tests.support.waiting import Replies, Story, tell
 
+Teller = Callable[[Story, int], Replies]
 CLIENTS = 5
 STEPS = 14
 STORIES = scaled(12, 60)
@@ -214,10 +215,18 @@ def without_ids(replies: list[list[tuple[int, bytes]]]) -> list[list[tuple[int, 
 
 
 @pytest.fixture(scope="module")
-def theirs(oracle_server: Oracle) -> Oracle:
+def theirs(oracle_server: Oracle) -> Teller:
+    """The oracle's replies to a story. It hears each one once, for all configurations."""
     if not is_72(oracle_server):
         pytest.skip("woken clients are served otherwise by a redis-server before 7.2")
-    return oracle_server
+    told: dict[str, Replies] = {}
+
+    def replies(story: Story, resp: int) -> Replies:
+        if (key := repr((story, resp))) not in told:
+            told[key] = without_ids(tell(oracle_server, CLIENTS, story, resp))
+        return told[key]
+
+    return replies
 
 
 CONFIGURATIONS = [
@@ -230,12 +239,12 @@ CONFIGURATIONS = [
 @pytest.mark.parametrize("configuration", CONFIGURATIONS, ids=str)
 @pytest.mark.parametrize("name", STORIES_OF_OLD)
 def test_stories(
-    server_pool: ServerPool, theirs: Oracle, configuration: Configuration, name: str
+    server_pool: ServerPool, theirs: Teller, configuration: Configuration, name: str
 ) -> None:
     story = STORIES_OF_OLD[name]
     ours = server_pool.get(configuration)
     for resp in (2, 3):
-        expected = without_ids(tell(theirs, CLIENTS, story, resp))
+        expected = theirs(story, resp)
         found = without_ids(tell(ours, CLIENTS, story, resp, expected=expected))
         for at, step in enumerate(story):
             assert found[at] == expected[at], (resp, at, step)
@@ -244,13 +253,13 @@ def test_stories(
 @pytest.mark.parametrize("names", KEYS.values(), ids=KEYS)
 @pytest.mark.parametrize("configuration", CONFIGURATIONS, ids=str)
 def test_random_stories(
-    server_pool: ServerPool, theirs: Oracle, configuration: Configuration, names: Sequence[str]
+    server_pool: ServerPool, theirs: Teller, configuration: Configuration, names: Sequence[str]
 ) -> None:
     ours = server_pool.get(configuration)
     for seed in range(STORIES):
         story = random_story(seed, names)
         resp = 2 + seed % 2
-        expected = without_ids(tell(theirs, CLIENTS, story, resp))
+        expected = theirs(story, resp)
         found = without_ids(tell(ours, CLIENTS, story, resp, expected=expected))
         for at, step in enumerate(story):
             assert found[at] == expected[at], (seed, at, step, story)

@@ -5,6 +5,7 @@ Another client's latency is measured from a process of its own. bench/limits.py 
 
 from __future__ import annotations
 
+import functools
 import hashlib
 from collections.abc import Callable
 
@@ -19,10 +20,15 @@ pytestmark = pytest.mark.usefixtures("transport")
 MIB = 1 << 20
 
 
+@functools.cache
+def block() -> bytes:
+    return b"".join(hashlib.sha256(b"%d" % number).digest() for number in range(1 << 15))
+
+
 def pattern(size: int) -> bytes:
     """Bytes in which a missing or repeated piece shows."""
-    block = b"".join(hashlib.sha256(b"%d" % number).digest() for number in range(1 << 15))
-    return (block * (size // len(block) + 1))[:size]
+    count, rest = divmod(size, len(block()))
+    return b"".join([*[block()] * count, block()[:rest]])
 
 
 def send_bulk_command(client: RespClient, name: str, key: str, value: bytes) -> bytes:
@@ -33,7 +39,7 @@ def send_bulk_command(client: RespClient, name: str, key: str, value: bytes) -> 
     return client.read_reply()
 
 
-def fetch(client: RespClient, key: str) -> bytes:
+def fetch(client: RespClient, key: str) -> bytearray:
     """GET into a buffer of the announced size."""
     client.send(encode("GET", key))
     received = bytearray()
@@ -49,7 +55,9 @@ def fetch(client: RespClient, key: str) -> bytes:
         assert count, "closed by the server"
         at += count
     assert whole.endswith(b"\r\n")
-    return bytes(memoryview(whole)[:-2])
+    view.release()
+    del whole[-2:]
+    return whole
 
 
 def holds_up_nobody(server: Shardis, name: str, move: Callable[[], None]) -> None:
