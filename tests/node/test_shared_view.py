@@ -113,6 +113,16 @@ def test_a_completed_import_ends_its_subscriptions_but_no_wait(pair: Pair) -> No
         assert blocked.read_reply() == encode("a", "x")
 
 
+def test_taking_a_slot_back_ends_its_migration_only_if_it_is_empty(pair: Pair) -> None:
+    assert pair.node.ask("SET b 1") == "OK"
+    pair.set_slot(B, "MIGRATING", pair.peer)
+    pair.set_slot(B, "NODE", pair.node)
+    assert pair.node.ask("GET {b}2").startswith("ASK")
+    assert pair.node.ask("DEL b") == "1"
+    pair.set_slot(B, "NODE", pair.node)
+    assert pair.node.ask("GET {b}2") is None
+
+
 def test_a_stopped_shard_misses_no_change(pair: Pair) -> None:
     peer = id_of(pair.peer)
     with pair.node.client(PATIENCE_SECONDS) as client:

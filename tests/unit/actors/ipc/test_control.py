@@ -189,6 +189,29 @@ def test_requests_end_when_the_peer_is_gone(run: Runner) -> None:
     run(scenario())
 
 
+def test_a_handler_may_return_a_future(run: Runner) -> None:
+    async def scenario() -> None:
+        left, right = socket.socketpair()
+        futures = [asyncio.get_running_loop().create_future() for _ in range(4)]
+        asker = await ControlLink.connect(left)
+        answerer = await ControlLink.connect(right, lambda message: futures[message["at"]])
+        unfinished, failed, cancelled, done = (asker.start_request({"at": at}) for at in range(4))
+        futures[3].set_result("done")
+        assert await done == "done"
+        futures[1].set_exception(ControlClosed("a third process has exited"))
+        futures[2].cancel()
+        with pytest.raises(ControlFailure, match="third process"):
+            await failed
+        with pytest.raises(ControlFailure, match="cancelled"):
+            await cancelled
+        await close(asker, answerer)
+        assert futures[0].cancelled()
+        with pytest.raises(ControlClosed):
+            await unfinished
+
+    run(scenario())
+
+
 def test_a_late_answer_is_dropped(run: Runner) -> None:
     async def scenario() -> None:
         left, right = socket.socketpair()
