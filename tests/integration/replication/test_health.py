@@ -7,6 +7,7 @@ import os
 import signal
 import time
 from collections.abc import Iterator
+from pathlib import Path
 
 import pytest
 
@@ -161,17 +162,23 @@ def test_a_pause_of_all_processes_is_no_fault(primary: Shardis) -> None:
         assert_pongs_for(primary, 0.5)
 
 
+def overwrite_start(path: Path, data: bytes) -> None:
+    """Without truncating the file, which a restarting shard may be loading."""
+    with path.open("r+b") as file:
+        file.write(data)
+
+
 def test_a_shard_that_cannot_load_is_down_until_it_can(primary: Shardis) -> None:
     assert call(primary, "SET", "a", "kept") == OK
     (path,) = primary.directory.glob("shard-1/appendonlydir/*.incr.aof")
     pid = pid_of(primary, "shard1")
     with stopped(pid):
-        intact = path.read_bytes()
-        path.write_bytes(b"garbage" + intact)
+        intact = path.read_bytes()[:1]
+        overwrite_start(path, b"?")
         os.kill(pid, signal.SIGKILL)
     error = await_fault(primary, "Shard 1 is down")
     assert call(primary, "SET", "b", 1) == error
-    path.write_bytes(intact)
+    overwrite_start(path, intact)
     until(lambda: call(primary, "PING") == PONG)
     assert call(primary, "GET", "a") == b"$4\r\nkept\r\n"
 
