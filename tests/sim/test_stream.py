@@ -82,6 +82,23 @@ def test_a_replica_sees_neither_an_effect_without_its_cause_nor_half_a_transacti
     each_seed(16, run)
 
 
+def test_with_keyspace_events_a_block_goes_out_in_order(tmp_path: Path) -> None:
+    def run(seed: int) -> None:
+        world = Primary(seed, tmp_path)
+        for worker in world.workers:
+            worker.host.coordinator.orders_events = True
+        for shard in world.shards:
+            shard.executor.runner.context.keyspace_events.set_classes("EA")
+        keys = world.random.choices([A, B, C, A2, B2, C2], k=60)
+        blocks = [[("SET", key, "block") for key in keys[at : at + 6]] for at in range(0, 60, 6)]
+        Script(world, [[("MULTI",), *block, ("EXEC",)] for block in blocks])
+        add_random_clients(world, seed)
+        world.finish()
+        assert [args[1] for args in world.stream if args[::2] == [b"SET", b"block"]] == keys
+
+    each_seed(6, run)
+
+
 def test_a_replica_sees_a_pipeline_in_order(tmp_path: Path) -> None:
     def run(seed: int) -> None:
         world = Primary(seed, tmp_path)

@@ -291,8 +291,8 @@ cdef class Batcher:
         # A pause or a slot migration needs the batches in flight to end.
         cdef bint is_off = (dispatcher.open_slots is not None
                             or self.clients.released is not None or self.clients.settling)
-        cdef bint orders_events = (
-            dispatcher.coordinator.orders_events and is_observed(dispatcher, OBSERVES_EVENTS))
+        cdef bint orders_events = dispatcher.coordinator.orders_events and (
+            dispatcher.coordinator.replicated or is_observed(dispatcher, OBSERVES_EVENTS))
         skips = self.hints.skips if self.hints.backoff else None
         self.arrived = []
         for member in arrived:

@@ -13,12 +13,14 @@ from itertools import groupby
 from protocol.commands import Command, F, Place
 from protocol.errors import CommandError
 from router.worker.commands.multi_shard import home_of, run_nested
+from router.worker.commands.replicated import write_in_order
 from router.worker.dispatch.multi import ALSO
 from router.worker.transactions.merge import array, integer, null
 from router.worker.transactions.needs import Needs, is_script, names_all_keys
 from router.worker.transactions.routing import LockedRoute
 from router.worker.transactions.scope import Shards
 from router.worker.transactions.shard_client import ShardAbsent
+from router.worker.transactions.transactions import Step
 from router.worker.transactions.watches import COPY
 from sessions.host.admin_blocks import ABORTED
 
@@ -118,13 +120,16 @@ class Block:
 
     async def _run_row(self, row: list[Placed]) -> list[bytes]:
         shards, transaction = self._shards, self._shards.transaction
-        steps = [(home, args) for home, _, args in row if home is not None]
+        steps: list[Step] = [(home, args) for home, _, args in row if home is not None]
         if not steps:
             return [await self._run_command(command, args) for _, command, args in row]
         shards.tracks = shards.session.tracks and any(not may_write(one) for _, one, _ in row)
         writes = any(may_write(command) for _, command, _ in row)
         started = time.perf_counter_ns()
-        replies = await (transaction.write if writes else transaction.run)(steps)
+        if writes and shards.context.coordinator.orders_events:  # replicas raise them too
+            replies = await write_in_order(shards, steps)
+        else:
+            replies = await (transaction.write if writes else transaction.run)(steps)
         share = (time.perf_counter_ns() - started) // len(row)
         for (_, command, args), reply in zip(row, replies, strict=True):
             shards.calls.append((command.id, share, args, reply))

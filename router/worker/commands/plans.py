@@ -194,7 +194,7 @@ async def pop_first(shards: Shards, command: Command, args: list[bytes]) -> byte
     at = next((at for at, kind in enumerate(kinds) if kind != NO_TYPE), len(keys) - 1)
     shards.expire(keys[:at])
     head = [*args[:count_at], b"1"] if count_at else args[: positions[0]]
-    return (await shards.transaction.write([(shards.of(keys[at]), [*head, keys[at], *options])]))[0]
+    return (await write_in_order(shards, [(shards.of(keys[at]), [*head, keys[at], *options])]))[0]
 
 
 def per_stream(shards: Shards, command: Command, args: list[bytes]) -> list[list[bytes]]:

@@ -35,7 +35,8 @@ async def write_as(
 
 async def write_in_order(shards: Shards, writes: list[Step]) -> list[bytes]:
     """Run writes that replicas must get in this order, and not grouped by shard."""
-    if not shards.context.coordinator.replicated or len(writes) == 1:
+    coordinator = shards.context.coordinator
+    if not coordinator.replicated or (len(writes) == 1 and not coordinator.orders_events):
         return await shards.transaction.write(writes)
     steps: list[Step] = []
     for shard, write in writes:

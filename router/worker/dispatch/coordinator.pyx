@@ -940,7 +940,7 @@ cdef class Coordinator:
         cdef size_t largest = transaction.split(
             max(publisher, 0), set(session.watched.values()) if session.watched else None)
         if (unlikely(self.orders_events) and queue.flags & FLAG_WRITE and transaction.count > 1
-                and is_observed(self.batches, OBSERVES_EVENTS)):
+                and (self.replicated or is_observed(self.batches, OBSERVES_EVENTS))):
             return HOLD
         return transaction.start(session, queue.raw.data, queue.raw.used, largest)
 

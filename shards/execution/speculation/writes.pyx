@@ -271,6 +271,8 @@ cdef int repeat(Writes writes, const Call *call) except -1:
     cdef CommandHeader header = CommandHeader(
         call.argv.raw_length, key.data - call.argv.raw, key.length, call.id,
         key.slot if call.keyed else writes.home_slot)
+    if unlikely(orders_all(writes)):
+        mark(writes, header.slot)
     if unlikely(writes.announced) and call.keyed:
         return append(writes, [b"SHARDIS.SILENT", *split_command(call.argv.raw)], key.slot)
     writes.queue.add(&header, call.argv.raw, 0, 0)
@@ -288,14 +290,27 @@ cdef int repeat_per_stream(Writes writes, const Call *call) except -1:
 
 cdef int add_in_order(Writes writes, list args) except -1:
     """Add a command on its first argument that replicas must get after the earlier ones."""
-    if writes.runner.shard.store.listening & LISTEN_REPLICAS:
-        append(writes, [b"SHARDIS.PART", b"%d" % writes.queue.count, b""],
-               key_slot(args[1], len(args[1])))
+    if writes.runner.shard.store.listening & LISTEN_REPLICAS and not orders_all(writes):
+        mark(writes, key_slot(args[1], len(args[1])))
     return add(writes, args, 1)
+
+
+cdef inline bint orders_all(Writes writes) except -1:
+    """Whether replicas get all writes in order, because they probably raise keyspace events too."""
+    return writes.runner.shard.store.listening & LISTEN_REPLICAS and bool(
+        (<KeyspaceEvents>writes.runner.context.keyspace_events).hook.classes
+        & ~<uint32_t>(CLASS_EXPIRED | CLASS_EVICTED))
+
+
+cdef int mark(Writes writes, uint16_t slot) except -1:
+    """Keep the next write of a slot's shard in its place in the replication stream."""
+    return append(writes, [b"SHARDIS.PART", b"%d" % writes.queue.count, b""], slot)
 
 
 cdef int add(Writes writes, list args, Py_ssize_t key_at) except -1:
     """Add a command whose only key is the argument `key_at`."""
+    if unlikely(orders_all(writes)):
+        mark(writes, key_slot(args[key_at], len(args[key_at])))
     if unlikely(writes.announced):
         return append(writes, [b"SHARDIS.SILENT", *args], key_slot(args[key_at], len(args[key_at])))
     add_command(writes.queue, writes.runner.table, args, key_at)

@@ -81,6 +81,16 @@ def test_the_keys_of_one_command_keep_their_order(
         assert events(primary, replica, writes) == events(redis, redis, writes)
 
 
+def test_the_commands_of_a_transaction_keep_their_order(redis: Server, replica: Server) -> None:
+    """If the primary has keyspace events on, even without subscribers."""
+    plain = "SET a 1;SET b 2;INCR c;PUBLISH channel m;SADD d 1;INCR a;DEL none;RPUSH e x y;INCR b"
+    mixed = "SET b 1;SET a 2;RENAME a c;INCR b;MSET a 1 b 2;INCR c;LMPOP 2 none e LEFT;INCR a;DEL d"
+    forms = ["MULTI;{};EXEC", "MULTI;SELECT 1;FLUSHDB;SELECT 0;{};EXEC"]
+    writes = ";".join(form.format(block) for form in forms for block in (plain, mixed))
+    with running(*EVENTS, shards=3) as primary:
+        assert events(primary, replica, writes) == events(redis, redis, writes)
+
+
 @pytest.mark.parametrize("shards", [1, 2])
 def test_sort_stores_no_expired_field_on_a_replica(replica: Server, shards: int) -> None:
     """A command deletes at most 512 expired fields of a hash, and only hides the others."""
