@@ -9,7 +9,6 @@ from replication.stream.merger import Merger
 POLL_SECONDS: float
 IDLE_POLL_SECONDS: float
 BUSY_POLL_PERIODS: int
-BUSY_POLLS_MIN: int
 
 @final
 class Collector:

@@ -29,11 +29,12 @@ POLL_SECONDS = 0.001
 BUSY_POLL_PERIODS = 4
 """A busy stream is polled every so many POLL_SECONDS. Each poll wakes every process of a replica,
 which costs more than applying a hundred writes. WAIT does not depend on the timer."""
-BUSY_POLLS_MIN = 8
 BUSY_BYTES_MIN = 128
 BUSY_BYTES_MAX = 128 << 10
-"""A stream is busy after so many polls in a row that found so much per POLL_SECONDS. With more,
-the rings could fill up."""
+"""A stream is busy between these rates, per POLL_SECONDS. With more, the rings could fill up."""
+BUSY_LEVEL = 8 << 10
+BURST_BYTES_MAX = 2 << 10
+"""Batches write in bursts, so a leaky bucket tells the rate. A poll adds no more than a burst."""
 IDLE_POLL_SECONDS = 0.25
 BLOCKED_POLLS_MAX = 60_000
 """After so many POLL_SECONDS, a transaction's missing part counts as lost."""
@@ -60,7 +61,7 @@ cdef class Collector:
     cdef int64_t _admitted, _blocked_polls, _late_polls
     cdef int64_t _periods       # of POLL_SECONDS, for which the timer was set
     cdef int64_t _emitted_bytes  # since then
-    cdef int64_t _busy_polls    # in a row
+    cdef double _paced_at, _level   # of the leaky bucket
 
     def __init__(self, path, rounds, shards, loop, emit, broken):
         self.merger = Merger()
@@ -156,9 +157,12 @@ cdef class Collector:
             self._timer = self._loop.call_later(self._periods * POLL_SECONDS, self._on_timer)
 
     cdef _set_pace(self):
-        is_busy = BUSY_BYTES_MIN <= self._emitted_bytes // self._periods <= BUSY_BYTES_MAX
-        self._busy_polls = self._busy_polls + 1 if is_busy else 0
-        self._periods = BUSY_POLL_PERIODS if self._busy_polls >= BUSY_POLLS_MIN else 1
+        cdef double now = self._loop.time()
+        cdef double periods = max((now - self._paced_at) / <double>POLL_SECONDS, 1.0)
+        left = max(self._level - periods * BUSY_BYTES_MIN, 0.0)
+        self._level = min(left + min(self._emitted_bytes, BURST_BYTES_MAX), 2 * BUSY_LEVEL)
+        is_busy = self._level >= BUSY_LEVEL and self._emitted_bytes <= periods * BUSY_BYTES_MAX
+        self._paced_at, self._periods = now, BUSY_POLL_PERIODS if is_busy else 1
         self._emitted_bytes = 0
 
     def _on_timer(self):
@@ -173,7 +177,6 @@ cdef class Collector:
         # A shard may miss the request while it writes a record, so poll once more before sleeping.
         self._asleep, self._wakeups_requested = self._wakeups_requested, True
         self.request_wakeups()
-        self._set_pace()
         delay = IDLE_POLL_SECONDS if self._asleep else POLL_SECONDS
         self._timer = self._loop.call_later(delay, self._on_timer)
 

@@ -25,6 +25,7 @@ class Rig:
     def __init__(self, directory: str) -> None:
         self.emitted = bytearray()
         self.loop = Mock()
+        self.loop.time.return_value = 0.0
         path = Path(directory, "stream")
         self.collector = Collector(path, Rounds(), 1, self.loop, self.emitted.extend, pytest.fail)
         ring = Ring(bytearray(HEADER_BYTES + (2 << 20)))
@@ -49,6 +50,7 @@ class Rig:
 
     def fire(self) -> None:
         callback: Callable[[], None] = self.loop.call_later.call_args.args[1]
+        self.loop.time.return_value += self.delay
         callback()
 
     @property
@@ -66,9 +68,16 @@ def rig() -> Iterator[Rig]:
 
 def test_only_a_steady_stream_is_polled_less_often(rig: Rig) -> None:
     assert rig.poll_after(10, times=50) == QUICK
-    assert rig.poll_after(2000, times=collector.BUSY_POLLS_MIN - 1) == QUICK
-    assert rig.poll_after(2000) == SLOW
-    assert rig.poll_after(10) == QUICK
+    assert rig.poll_after(100_000) == QUICK
+    assert rig.poll_after(2000, times=8) == SLOW
+    assert rig.poll_after(10, times=20) == QUICK
+
+
+def test_gaps_between_bursts_do_not_end_a_busy_stream(rig: Rig) -> None:
+    for _ in range(10):
+        rig.fire()
+        delay = rig.poll_after(2000)
+    assert delay == SLOW
 
 
 def test_a_stream_that_could_fill_a_ring_is_polled_often(rig: Rig) -> None:
@@ -82,6 +91,7 @@ def test_a_busy_stream_falls_asleep_when_it_ends(rig: Rig) -> None:
     assert rig.delay == QUICK
     rig.fire()
     assert rig.delay == collector.IDLE_POLL_SECONDS
+    assert rig.poll_after(2000) == QUICK
 
 
 def test_a_drain_does_not_wait_for_the_timer(rig: Rig) -> None:
