@@ -29,8 +29,6 @@ from tests.support.servers import (
 from tests.support.skips import Skips
 from tests.support.tracebacks import Tracebacks
 
-GC_ALLOCATIONS = 50_000  # between collections; the default of 700 mostly rescans live objects
-
 # How long an example takes says more about what else runs than about the code. The examples are the
 # same each time, so that a failure is the change's and not the draw's; `make soak` draws new ones.
 hypothesis.settings.register_profile(
@@ -98,7 +96,6 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    gc.set_threshold(GC_ALLOCATIONS)
     if (cli := oracles.tool("redis-cli")) and str(cli) != shutil.which("redis-cli"):
         os.environ["PATH"] = os.pathsep.join([str(cli.parent), *os.get_exec_path()])
     config.pluginmanager.register(Skips(fail=config.getoption("--fail-on-skip")), "skips")
