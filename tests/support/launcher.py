@@ -16,10 +16,13 @@ import subprocess
 import sys
 import threading
 import time
+import warnings
 from pathlib import Path
 from typing import Any
 
 import pytest
+
+from tests.support import processes
 
 ROOT = Path(__file__).resolve().parents[2]
 LIBC = ctypes.CDLL(None)
@@ -30,6 +33,7 @@ LATE_VARIABLES = ("PYTEST_CURRENT_TEST", "SHARDIS_DISK_TRACE")
 REPLY_SECONDS = 60.0
 REPLY_BYTES_MAX = 256
 POLL_SECONDS = 0.003
+ORPHAN_SECONDS = 10.0
 
 
 def _end_with_parent() -> None:
@@ -54,6 +58,7 @@ class ForkServer:
         self._channel.settimeout(REPLY_SECONDS)
         self._ids = itertools.count()
         self.lock = threading.RLock()
+        self.killed: list[int] = []  # routers whose children may still be dying
         with theirs:
             self.process = subprocess.Popen(
                 [sys.executable, "-m", "tests.support.fork_server", str(theirs.fileno())],
@@ -76,6 +81,11 @@ class ForkServer:
                     return result
         raise ConnectionError(f"the fork server exited with code {self.process.wait()}")
 
+    def wait_for_orphans(self) -> None:
+        """A fork is so quick that it could find a killed server's port or directory still held."""
+        while self.killed:
+            processes.wait_gone(processes.tree(self.killed.pop()), ORPHAN_SECONDS)
+
     def close(self) -> None:
         self._channel.close()
         self.process.wait()
@@ -89,10 +99,16 @@ class Forked:
         self.pid = pid
         self.returncode: int | None = None
 
+    def __del__(self) -> None:
+        if self.returncode is None:
+            warnings.warn(f"server {self.pid} is still running", ResourceWarning, stacklevel=1)
+
     def poll(self) -> int | None:
         with self._parent.lock:
             if self.returncode is None:
                 self.returncode = self._parent.ask(poll=self.pid)
+                if self.returncode is not None and self.returncode < 0:
+                    self._parent.killed.append(self.pid)
         return self.returncode
 
     def wait(self, timeout: float | None = None) -> int:
@@ -130,6 +146,7 @@ class Launcher:
         early, late = _environment()
         if self._may_fork and command[:3] == ROUTER and early == self._usual:
             parent = self._fork_server = self._fork_server or ForkServer(early)
+            parent.wait_for_orphans()
             pid = parent.ask(
                 command=list(map(os.fsdecode, command)),
                 directory=str(directory),

@@ -24,6 +24,12 @@ class Process:
     parent: int
     session: int
     cpu_seconds: float
+    threads: int
+
+    @property
+    def is_alive(self) -> bool:
+        """A zombie holds its sockets and file locks until its other threads have exited."""
+        return self.state not in "ZX" or self.threads > 1
 
 
 def process(pid: int) -> Process | None:
@@ -43,6 +49,7 @@ def process(pid: int) -> Process | None:
         parent=int(fields[1]),
         session=int(fields[3]),
         cpu_seconds=(int(fields[11]) + int(fields[12])) / CLOCK_TICKS,
+        threads=int(fields[17]),
     )
 
 
@@ -60,7 +67,7 @@ def tree(pid: int) -> list[int]:
     members: set[int] = set()
     alive: set[int] = set()
     for one in all_processes():
-        if one.state in "ZX":
+        if not one.is_alive:
             continue
         alive.add(one.pid)
         children.setdefault(one.parent, []).append(one.pid)
@@ -76,7 +83,7 @@ def tree(pid: int) -> list[int]:
 
 def is_alive(pid: int) -> bool:
     one = process(pid)
-    return one is not None and one.state not in "ZX"
+    return one is not None and one.is_alive
 
 
 def wait_gone(pids: list[int], seconds: float) -> list[int]:
