@@ -8,6 +8,8 @@ Contract
 3. A completed import ends the subscriptions to its slot. Only a client that has sent ASKING can
    have one, so the workers are not woken for that until `asked_for_channel[0]` is set. If the two
    coincide, the subscription counts as made after the import.
+4. While `deletions[0]` is not zero, every view goes through the router, which waits for the
+   workers. One of them may be about to send an UNLINK that an older view allowed.
 """
 
 from __future__ import annotations
@@ -31,6 +33,7 @@ class SharedView:
         self._cached = 0, NO_CLUSTER
         self.version = self._bulletin.version
         self.asked_for_channel = shared_words(1)
+        self.deletions = shared_words(1)  # of lost slots' keys; begun only during an assignment
 
     def publish(self, view: ClusterView) -> None:
         """O(slots + nodes)"""

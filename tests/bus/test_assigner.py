@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import asyncio
+from types import SimpleNamespace
+from typing import Any
 
 import pytest
 
 from cluster.bus.core import machine, ownership
 from cluster.bus.core.assignment import Assignment, take
 from cluster.bus.runtime.assigner import Assigner
+from router.control.topology.node_data import NodeData
 from sessions.cluster.shared_view import SharedView
 from sessions.cluster.view import ClusterView
 from tests.bus.checked import CheckedWorld
@@ -134,6 +137,35 @@ def test_the_bus_publishes_nothing_while_the_router_may_be_publishing() -> None:
         assert not server.assigner.is_settled
         server.responsive.set()
         assert await server.settle() == ["router", "router"]
+        server.running.cancel()
+
+    asyncio.run(scenario())
+
+
+@pytest.mark.parametrize("action", ["IMPORTING {1}", "NODE {0}"])
+def test_a_slot_comes_back_through_the_router_while_its_keys_are_deleted(action: str) -> None:
+    """A stalled worker may have decided on an UNLINK, which would delete a later write."""
+
+    async def scenario() -> None:
+        deleted = asyncio.Event()
+
+        async def ask(children: list[Any], message: dict[str, Any]) -> list[Any]:
+            if message["op"] == "slots-count":
+                return [(1).to_bytes(4, "little")]
+            return [await deleted.wait()]
+
+        stub: Any = SimpleNamespace(shards=[], workers=[], ask=ask, ownership=SimpleNamespace())
+        server, data = Server(), NodeData(stub, stub)
+        data.shared_view = server
+        server.execute(f"SETSLOT {OWN} NODE {{1}}")
+        await server.settle()
+        await data.delete_slots([OWN])
+        server.execute(f"SETSLOT {OWN} {action}")
+        assert await server.settle() == ["router"]
+        deleted.set()
+        await asyncio.wait(asyncio.all_tasks() - {asyncio.current_task(), server.running})
+        server.execute("SETSLOT 1 MIGRATING {1}")
+        assert await server.settle() == ["bus"]
         server.running.cancel()
 
     asyncio.run(scenario())

@@ -52,6 +52,8 @@ class Assigner:
         state = self._state
         if self._applied is None or state.dirty or state.lost_slots or state.must_flush:
             return False
+        if self._view.deletions[0]:
+            return False
         wanted, asked = assignment.take(state), bool(self._view.asked_for_channel[0])
         if assignment.needs_router(self._applied, wanted, asked_for_channel=asked):
             return False

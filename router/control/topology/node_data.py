@@ -83,8 +83,13 @@ class NodeData:
     def _start_deletion(self, slots: list[int] | None) -> asyncio.Task[None]:
         task = asyncio.create_task(self._delete(slots))
         self._deletions.add(task)
-        task.add_done_callback(self._deletions.discard)
+        self.shared_view.deletions[0] = len(self._deletions)
+        task.add_done_callback(self._end_deletion)
         return task
+
+    def _end_deletion(self, task: asyncio.Task[None]) -> None:
+        self._deletions.discard(task)
+        self.shared_view.deletions[0] = len(self._deletions)
 
     async def _delete(self, slots: list[int] | None) -> None:
         if slots is not None:
