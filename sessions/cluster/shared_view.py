@@ -5,9 +5,9 @@ Contract
    restarted needs nothing else.
 2. There is one writer at a time: the router while it applies an assignment, otherwise the bus.
    A writer that dies halfway leaves the previous view in force.
-3. A completed import ends the subscriptions to its slot. Only a client that has sent ASKING can
-   have one, so the workers are not woken for that until `asked_for_channel[0]` is set. If the two
-   coincide, the subscription counts as made after the import.
+3. A change of owner ends the subscriptions to a slot. Only a client that has sent ASKING can get
+   one to a foreign slot, so the workers are not woken for that until `asked_for_channel[0]` is set.
+   If the two coincide, the subscription counts as made after the change.
 4. While `deletions[0]` is not zero, every view goes through the router, which waits for the
    workers. One of them may be about to send an UNLINK that an older view allowed.
 """

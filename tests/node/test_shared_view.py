@@ -113,6 +113,20 @@ def test_a_completed_import_ends_its_subscriptions_but_no_wait(pair: Pair) -> No
         assert blocked.read_reply() == encode("a", "x")
 
 
+def test_a_subscription_from_an_abandoned_import_ends_with_a_later_handover(pair: Pair) -> None:
+    pair.set_slot(A, "IMPORTING", pair.peer)
+    with pair.node.client(PATIENCE_SECONDS) as subscriber:
+        assert b"ssubscribe" in subscriber.pipeline([("ASKING",), ("SSUBSCRIBE", "a")])[1]
+        pair.set_slot(A, "STABLE")
+        assert pair.node.ask("PUBSUB SHARDCHANNELS") == ["a"]
+        pair.set_slot(A, "NODE", pair.node)
+        try:
+            assert pair.node.ask("PUBSUB SHARDCHANNELS") == []
+            assert b"sunsubscribe" in subscriber.read_reply()
+        finally:
+            pair.give_back(A)
+
+
 def test_taking_a_slot_back_ends_its_migration_only_if_it_is_empty(pair: Pair) -> None:
     assert pair.node.ask("SET b 1") == "OK"
     pair.set_slot(B, "MIGRATING", pair.peer)

@@ -41,20 +41,22 @@ def take(state: State) -> Assignment:
 def needs_router(applied: Assignment, wanted: Assignment, *, asked_for_channel: bool) -> bool:
     """Whether there is more to do than to publish the view, provided that no slot is lost.
 
-    Subscribers and blocked clients may have to leave a slot whose import has ended.
+    Blocked clients may have to leave a slot whose import has ended. After ASKING, a client may be
+    subscribed to any slot, and that ends when the slot changes its owner.
     """
     old, new = applied.view, wanted.view
     importing = dict(new.importing)
 
     def keeps_clients(slot: int) -> bool:
         if new.owner(slot) == new.myself:
-            return not asked_for_channel
+            return True
         return slot in importing and new.owner(slot) == old.owner(slot)
 
     return (
         applied[1:] != wanted[1:]
         or (old.ok, old.myself, old.primary) != (new.ok, new.myself, new.primary)
         or old.nodes != new.nodes
+        or (asked_for_channel and old.owners != new.owners)
         or not all(keeps_clients(slot) for slot, _ in old.importing)
     )
 
