@@ -106,8 +106,7 @@ class Keyspace:
         *,
         first_slot: int = 0,
         last_slot: int = 16383,
-        expired: list[bytes] | None = None,
-    ) -> tuple[int, list[bytes]]: ...  # expired keys are left out, and added to `expired`
+    ) -> tuple[int, list[bytes]]: ...  # expired keys are left out
     def keys(self, database: int) -> Iterator[bytes]: ...
     def watch_expiry(self, threshold_ms: int) -> None: ...  # 0: nobody wants to know
     def slowest_expiry(self) -> int: ...  # ms, since the last call; 0: none was slow

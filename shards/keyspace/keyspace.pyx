@@ -639,11 +639,11 @@ cdef class Keyspace:
             store_remove(self.store, &native, entry, REMOVED_EXPIRED)
 
     def scan(self, int database, uint64_t cursor, uint64_t count, *, int first_slot=0,
-             int last_slot=SLOTS - 1, list expired=None) -> tuple[int, list[bytes]]:
-        """One step of SCAN over a range of slots: the next cursor (0: done), about `count` keys.
+             int last_slot=SLOTS - 1) -> tuple[int, list[bytes]]:
+        """One step of a scan over a range of slots: the next cursor (0: done), about `count` keys.
 
         A key that is there from the first call to the last is returned at least once, whatever
-        happens to the others. Expired keys are left out, and are added to `expired`. O(count)
+        happens to the others. Expired keys are left out. O(count)
         """
         cdef uint32_t number = self.number(database)
         cdef EntryList *found = &self.store.scratch
@@ -659,8 +659,6 @@ cdef class Keyspace:
         for i in range(found.count):
             if not store_is_expired(self.store, found.entries[i]):
                 keys.append(entry_key_bytes(found.entries[i]))
-            elif expired is not None:
-                expired.append(entry_key_bytes(found.entries[i]))
         let_scratch_go(found)
         return cursor, keys
 

@@ -234,16 +234,14 @@ class KeyspaceMachine(RuleBasedStateMachine):
 
     @rule(database=databases, count=st.integers(1, 30))
     def scan(self, database: int, count: int) -> None:
-        expired: list[bytes] = []
-        cursor, found = self.keyspace.scan(database, 0, count, expired=expired)
+        cursor, found = self.keyspace.scan(database, 0, count)
         while cursor:
             assert cursor < 2**53
-            cursor, more = self.keyspace.scan(database, cursor, count, expired=expired)
+            cursor, more = self.keyspace.scan(database, cursor, count)
             found += more
         everything = self.model[database]
         live = [key for key, value in everything.items() if self.is_live(value)]
         assert sorted(found) == sorted(live)
-        assert sorted(expired) == sorted(everything.keys() - live)
 
     @rule(database=databases)
     def random_key(self, database: int) -> None:
