@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass
 from enum import Enum, auto
+from typing import Any
 
 Args = list[bytes]
 Predicate = Callable[[Args], bool]
@@ -243,3 +244,11 @@ Strategy = (
     | InPlace
     | Stepwise
 )
+
+
+def with_keys(command: Any, args: Args, first: int, count: int, keys: Args) -> Args:
+    """A `FirstNonEmpty` command with other keys, in place of the `count` from argument `first`."""
+    head = args[:first]
+    if command.keys[0].count_at:
+        head[command.keys[0].count_at] = b"%d" % len(keys)
+    return head + keys + args[first + count :]

@@ -8,6 +8,7 @@ from posix.mman cimport (
     MAP_ANONYMOUS, MAP_FAILED, MAP_NORESERVE, MAP_SHARED, PROT_READ, PROT_WRITE, mmap, munmap,
 )
 
+from actors.ipc.delegations cimport Delegations, delegations_in, reset_worker
 from actors.ipc.move_targets cimport MoveTargets
 from actors.ipc.page cimport LINE_BYTES, SHARDS_MAX, WORKERS_MAX, atomic_add, atomic_store
 
@@ -42,7 +43,8 @@ cdef class Rounds:
         cdef size_t announcements = RECEIVERS_MAX * <size_t>SHARDS_MAX
         self.size = (header + <size_t>SHARDS_MAX * sizeof(Progress)
                      + (addressed + announcements) * sizeof(int64_t)
-                     + <size_t>WORKERS_MAX * sizeof(Outbox) + sizeof(MoveTargets))
+                     + <size_t>WORKERS_MAX * sizeof(Outbox)
+                     + sizeof(Delegations) + sizeof(MoveTargets))
         cdef void *base = mmap(NULL, self.size, PROT_READ | PROT_WRITE,
                                MAP_SHARED | MAP_ANONYMOUS | MAP_NORESERVE, -1, 0)
         if base == MAP_FAILED:
@@ -121,6 +123,7 @@ cdef class Rounds:
         if self.joined[worker]:
             for shard in range(<int>SHARDS_MAX):
                 self.forget(outbox, shard)
+            reset_worker(delegations_in(self.base, self.size), worker, self.latest())
         self.joined[worker] = True
         atomic_add(self.joins, 1)
         return outbox

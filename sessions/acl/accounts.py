@@ -153,6 +153,13 @@ class Accounts:
         account = self.by_number.get(number)
         return account is None or account.permissions.limited
 
+    def permits(self, number: int, args: list[bytes]) -> bool:
+        """Whether the user with this number may run a command. A denial is not logged."""
+        account = self.by_number.get(number)
+        return account is not None and (
+            not account.permissions.limited or account.permissions.verdict(args)[0] == PERMITTED
+        )
+
     def refuse_waiting(
         self, number: int, args: list[bytes], client_id: int, session: ClientInfo | None
     ) -> bytes | None:

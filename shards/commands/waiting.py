@@ -17,20 +17,33 @@ FLAGS: Final = F.READONLY | F.INTERNAL | F.NOSCRIPT  # NOSCRIPT: these are not t
 WANTED: Final = {b"list": 1, b"zset": 2, b"stream": 3}  # shards.lane.handler.Wanted
 
 
-@command("SHARDIS.BLOCK", arity=-3, flags=FLAGS, keys=Keys(2, -1, flags="RO ACCESS"))
+@command("SHARDIS.BLOCK", arity=-4, flags=FLAGS, keys=Keys(3, -1, flags="RO ACCESS"))
 def block(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Join the queues unless one of the keys exists, and say whether: type, keys. O(keys)
+    """Join the queues unless one of the keys exists, and say whether: type, terms, keys. O(keys)
 
+    The terms are those of its delegation (actors/ipc/delegations), or empty.
     The reply is 2 if clients are still blocked on the only key, although it exists.
     """
-    transaction, serving, keys = ctx.transaction, ctx.serving, args[2:]
+    transaction, serving, keys = ctx.transaction, ctx.serving, args[3:]
     exists = serving.has_any(ctx.database, keys)
     if not exists:
         serving.register(
             transaction.id, transaction.link, ctx.database, WANTED[args[1]], None, keys
         )
+    serving.delegates.add_waiter(transaction.id, ctx.database, args[2], not exists)
     has_line = exists and len(keys) == 1 and serving.is_awaited(ctx.database, keys[0])
     reply.integer(2 if has_line else exists)
+
+
+@command("SHARDIS.EXPECT", arity=4, flags=FLAGS)
+def expect(ctx: Context, args: list[bytes], reply: Reply) -> None:
+    """Accept a delivery for a delegated move, while its target is a list or absent. O(1)
+
+    Arguments: the move's ID, its terms, and the target, which is not locked.
+    """
+    _, id, terms, key = args
+    ctx.serving.delegates.add_target(int(id), ctx.database, terms, key)
+    reply.ok()
 
 
 @command("SHARDIS.UNBLOCK", arity=-2, flags=FLAGS, keys=Keys(1, -1, flags="RO ACCESS"))

@@ -93,6 +93,8 @@ class Cron:
         if self.expire_from and started >= self.expire_from:
             self.set_client_pause("", 0.0)
         self.executor.serving.blocking.rest()
+        self.executor.serving.delegates.rest()
+        self.executor.receive_deliveries()  # in case their worker has stopped
         if self.executor.serving.claim_waits and not self.expire_from:
             wake_claimers(self.runner.context, time.time_ns() // 1_000_000)
             self.executor.expire_waiters()  # sends the replies

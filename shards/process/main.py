@@ -265,7 +265,7 @@ class ShardProcess:
             self.port.clients.hold(self.held)
             self.port.connections.listen(self.boot.listeners)
         control = self.router.control = await ControlLink.connect(
-            self.boot.control, self._on_control, lambda: os._exit(1)
+            self.boot.control, self._answer_outside, lambda: os._exit(1)
         )
         control.before_send = self.census.publish
         self.loop.add_reader(self.appendonly.disk.fileno(), self.appendonly.disk.collect)
@@ -300,6 +300,11 @@ class ShardProcess:
     def _before_port_output(self) -> None:
         self.appendonly.log.settle_output()
         self.census.before_reply()
+
+    def _answer_outside(self, message: dict[str, Any]) -> Any:
+        """Answer the router, which must find every move that a client has seen complete."""
+        self.executor.receive_deliveries()
+        return self._on_control(message)
 
     def _answer_inside(self, message: dict[str, Any]) -> Any:
         """Answer the router in the middle of a script, if that disturbs nothing."""

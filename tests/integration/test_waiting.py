@@ -14,6 +14,7 @@ from collections.abc import Callable
 import pytest
 
 from tests.integration.test_held_keys import keys_of
+from tests.support.replicas import until
 from tests.support.resp_client import RespClient, encode, parse
 from tests.support.servers import Configuration, ServerPool, Shardis
 from tests.support.slots import slot
@@ -174,3 +175,17 @@ def test_a_turn_that_comes_at_the_end_of_a_transaction_that_has_none_of_its_keys
         [(0, pair), (1, b"$1\r\nx\r\n"), (2, b"*2\r\n:1\r\n+OK\r\n")],
         [(2, b":0\r\n")],
     ]
+
+
+def test_info_counts_the_target_as_soon_as_a_woken_move_is_answered(
+    server_pool: ServerPool,
+) -> None:
+    server = server_pool.get(Configuration(shards=3, extra=("--auto-unite", "no")))
+    with server.client() as mover, server.client() as pusher:
+        pusher.call("FLUSHALL")
+        for count in range(1, 21):
+            mover.send(encode("BLMOVE", "b", f"{{a}}{count}", "LEFT", "LEFT", 0))
+            until(lambda: blocked(pusher) == 1)
+            pusher.call("RPUSH", "b", "job")
+            assert mover.read_reply() == b"$3\r\njob\r\n"
+            assert b"db0:keys=%d," % count in mover.call("INFO", "keyspace")

@@ -65,6 +65,7 @@ class Queues:
         for shard in self.world.shards:
             shard.keyspace.check()
             shard.executor.serving.blocking.check()
+            shard.executor.serving.delegates.check()
             assert shard.executor.serving.blocking.waiters == 0, "somebody waits for ever"
             shard.executor.runner.context.database = 0
             for key in shard.keyspace.keys(0):

@@ -56,9 +56,11 @@ def assert_nobody_waits(world):
     assert not any(shard.executor.serving.blocking.waiters for shard in world.shards)
 
 
+@pytest.mark.parametrize("cells", [0, 2, 3])
 @pytest.mark.parametrize("wait", TAKERS, ids=name)
-def test_clients_are_served_in_order_without_tasks(wait):
+def test_clients_are_served_in_order_without_tasks(wait, cells):
     world = calm_world(1, ONE_WORKER)
+    world.workers[0].host.blocked.cells.count_max = cells
     clients = blocked(world, wait, 3)
     world.workers[0].host.spawn = None
     Connection(world, 9).send(*(push(wait, f"job{n}") for n in range(3)))
@@ -122,8 +124,9 @@ def test_the_first_key_wins_when_a_pipeline_fills_it_first():
 
 def test_a_client_keeps_its_places_when_its_reserved_key_expires():
     world = calm_world(1, ONE_WORKER)
-    first, second = blocked(world, ("BLPOP", B, A, 0), 2)
     worker = world.workers[0]
+    worker.host.blocked.cells.count_max = 0
+    first, second = blocked(world, ("BLPOP", B, A, 0), 2)
     claimed = worker.host.claimed
 
     def claimed_too_late(shard, id):

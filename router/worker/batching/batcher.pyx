@@ -21,6 +21,7 @@ cimport cython
 from cpython.dict cimport PyDict_Values
 from libc.stdint cimport uint32_t, uint64_t
 
+from protocol.cross cimport CROSS_PER_STREAM
 from protocol.envelope cimport RUN_NO_TOUCH, RUN_REPLY_OFF
 from protocol.native cimport CLOCK_MONOTONIC, clock_ns
 from router.worker.batching.batch cimport Batch
@@ -54,6 +55,7 @@ cdef enum Handling:             # of a command that needs more than one shard
     BATCHED = 3
 
 cdef uint32_t FLAG_SCRIPT = F.NO_MANDATORY_KEYS
+cdef uint32_t FLAG_BLOCKING = F.BLOCKING
 cdef uint32_t FLAG_PUBSUB = F.PUBSUB
 cdef uint32_t FLAG_WRITE = F.WRITE
 
@@ -219,6 +221,8 @@ cdef class Batcher:
                 self.sampler.note(session.waiting if is_exec else [args])
         if self.handling[id] < BATCHED_FOR_EVENTS or not self.is_enabled:
             return False
+        if dispatcher.table.specs[id].flags & FLAG_BLOCKING and self._will_block(id, args):
+            return False
         member = Member.__new__(Member)
         member.dispatcher = dispatcher
         member.session = session
@@ -239,6 +243,14 @@ cdef class Batcher:
             dispatcher.on_flush = self._advance
             self.clients.has_batches = True
         return True
+
+    cdef bint _will_block(self, int id, list args) except -1:
+        """Whether a pop or a move probably blocks, which spares it the detour through `_admit`."""
+        if (self.dispatcher.table.specs[id].strategy == CROSS_PER_STREAM
+                or self.hints.streak > READY_STREAK_MIN):
+            return False
+        positions = self.dispatcher.table.keys(id, args)
+        return bool(positions) and hash(args[positions[0]]) not in self.hints.ready
 
     cdef bint _count(self, uint32_t commands) except -1:
         """Count a dependent request; whether to sample it."""

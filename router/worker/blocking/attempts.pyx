@@ -7,6 +7,7 @@ happened, and Unanswerable if the client must be disconnected.
 
 from protocol.errors import WRONG_TYPE
 from protocol.requests import encode
+from protocol.strategies import with_keys
 from router.worker.blocking.request import commit, lock_and_read, read_for_commit
 from router.worker.commands.plans import LOOKED_AT, merge_streams
 from router.worker.transactions.merge import bulk, first_error, is_error, is_null
@@ -77,15 +78,17 @@ def block_if_empty(Request request, int yields=0):
     request.shards = list(keys)
     request.is_registering = request.is_undisturbed = True
     queued_ns = clock_ns(CLOCK_MONOTONIC)
+    terms = request.delegate(keys)
     for shard, some in keys.items():
         request.send(shard, ONE_SHOT | RUN_WAIT, add_command(
-            None, request.dispatcher.table, [b"SHARDIS.BLOCK", *request.wanted, *some], 2))
+            None, request.dispatcher.table, [b"SHARDIS.BLOCK", *request.wanted, terms, *some], 3))
     yield
     request.is_registering = False
     found = end_one_shots(request)
     request.shards = ending_with(found, NO_KEY)
     if len(request.shards) == len(keys) and request.is_undisturbed:
         request.queued_ns = queued_ns
+        request.open_delegation()
         return True
     request.leave()
     if yields and ending_with(found, HAS_LINE):
@@ -105,10 +108,7 @@ def block(Request request):
 
 cdef list pop_command(Request request, list keys):
     """The command with only these keys."""
-    cdef list args = request.args, head = args[:request.keys_at]
-    if request.command.keys[0].count_at:
-        head[request.command.keys[0].count_at] = b"%d" % len(keys)
-    return head + keys + args[request.keys_at + len(request.keys):]
+    return with_keys(request.command, request.args, request.keys_at, len(request.keys), keys)
 
 
 cdef list keys_up_to(Request request, int32_t shard):

@@ -8,10 +8,13 @@ Contract
 2. Control messages (`leave`, `decline`) overtake runs, so they go only to shards that have
    answered every run that locks, registers or commits.
 3. A wake-up message may be stale, unless `is_undisturbed`.
+4. While its delegation is open, a shard may serve it at any time. So `revoke` comes before anything
+   else that could end the wait.
 """
 
 from libc.stdint cimport int32_t, int64_t, uint8_t, uint16_t
 
+from router.worker.blocking.cells cimport Cells
 from router.worker.transactions.transaction cimport Transaction
 from sessions.core.session cimport Session
 
@@ -36,6 +39,10 @@ cdef class Request(Transaction):
     cdef bint is_lost           # a shard with one of its places has died
     cdef int32_t woken_by       # the shard of the last wake-up message; or -1
     cdef bytes reply            # set as soon as the client may have it
+    cdef Cells cells
+    cdef int cell               # of its delegation; or -1
+    cdef int64_t tag            # in that cell
+    cdef int32_t target_shard   # that expects the element of a delegated move; or -1
 
     # Raises CommandError if the arguments are invalid.
     cdef int parse(self) except -1
@@ -47,6 +54,14 @@ cdef class Request(Transaction):
     cdef int require(self, shards) except -1
     # The replies of each participant, one by one. Raises ShardAbsent.
     cdef dict take_replies(self)
+    # Begin a delegation, and return its terms for these shards; empty if there can be none.
+    cdef bytes delegate(self, shards)
+    # Let the shards serve it, now that it is in all their queues.
+    cdef void open_delegation(self) noexcept
+    # Close the delegation. Returns -1, or the shard that has served it and whose reply will come.
+    cdef int32_t revoke(self) noexcept
+    # `stale`: the shards that have yet to learn that another one has served it.
+    cdef int end_delegation(self, list stale) except -1
     # Take its places, while it holds the locks of the awaited keys.
     cdef int join(self) except -1
     # Give up its places in these shards, in order with the transaction's runs.

@@ -7,21 +7,29 @@ from router.worker.transactions.shard_client import ShardAbsent, ShardLost
 from router.worker.transactions.transactions import REFUSED, ClientGone
 from shards.arguments.timeouts import duration_ms, timeout_index, timeout_ms
 
-from libc.stdint cimport int32_t, int64_t
+from libc.stdint cimport int32_t, int64_t, uint16_t
 from libc.stdlib cimport strtoll
 from libc.string cimport strchr
 
+from actors.ipc.delegations cimport CELL_TAKEN, CELLS_MAX, Terms, cell_close, cell_confirm
+from protocol.buffer cimport Buffer, buffer_append
 from protocol.cross cimport CROSS_MOVE, CROSS_PER_STREAM
 from protocol.envelope cimport (
     RUN_LOCKS, RUN_MULTI, RUN_NO_TOUCH, RUN_QUIET, RUN_RELEASE, RUN_REPLY_OFF,
 )
 from protocol.native cimport CLOCK_MONOTONIC, clock_ns
+from protocol.reply cimport reply_bulk, reply_header
 from protocol.slots cimport key_slot
 from router.worker.dispatch.flushing cimport send_round
 from router.worker.transactions.transaction cimport Transaction, queue_of
 from sessions.buffers.queue cimport CommandQueue, add_command
 from sessions.core.session cimport STATE_CLOSED
 
+cdef enum:
+    DELEGATED_KEYS_MAX = 256
+    DELEGATED_BYTES_MAX = 16 << 10      # of a command's arguments
+
+cdef Buffer scratch = Buffer(NULL, 0, 0)        # for terms
 cdef list CLOCK = [b"SHARDIS.CLOCK"]
 cdef list END = [b"SHARDIS.TURN", b"END"]
 cdef list PAUSE = [b"SHARDIS.TURN", b"PAUSE"]
@@ -31,7 +39,7 @@ cdef list RESUME = [b"SHARDIS.TURN", b"RESUME"]
 cdef class Request(Transaction):
     def __cinit__(self):
         self.shards = []
-        self.woken_by = -1
+        self.woken_by = self.cell = self.target_shard = -1
 
     cdef int parse(self) except -1:
         cdef Py_ssize_t at = 1
@@ -77,6 +85,45 @@ cdef class Request(Transaction):
     cdef dict take_replies(self):
         self.require_all()
         return {shard: replies(self.replies_of(shard)) for shard in self.participants}
+
+    # Delegation
+
+    cdef bytes delegate(self, shards):
+        cdef bint moves = self.strategy == CROSS_MOVE
+        if not may_delegate(self):
+            return b""
+        if self.cell < 0:
+            self.cell = self.cells.allocate()
+            if self.cell < 0:
+                return b""
+        if moves:
+            self.target_shard = self.shard_of(self.keys[1])
+            shards = [*shards, self.target_shard]
+        self.tag = self.cells.arm(self.cell, 2 if moves else 1, shards)
+        cdef bytes terms = terms_of(self)
+        if moves:
+            announce_move(self, terms)
+        return terms
+
+    cdef void open_delegation(self) noexcept:
+        if self.cell >= 0:
+            cell_confirm(&self.cells.row().cells[self.cell], self.tag)
+
+    cdef int32_t revoke(self) noexcept:
+        cdef int state = 0
+        if self.cell >= 0:
+            state = cell_close(&self.cells.row().cells[self.cell], self.tag)
+        return state - CELL_TAKEN if state >= CELL_TAKEN else -1
+
+    cdef int end_delegation(self, list stale) except -1:
+        if self.target_shard >= 0 and self.cells.has_listeners(self.target_shard):
+            self.dispatcher.send_turn(self.target_shard, self.id, True)
+        elif self.target_shard >= 0:
+            stale = [*stale, self.target_shard]
+        if self.cell >= 0:
+            self.cells.release(self.cell, self.id, stale)
+        self.cell = self.target_shard = -1
+        return 0
 
     # Places in the wait queues
 
@@ -134,6 +181,52 @@ cdef class Request(Transaction):
             for shard in self.shards:
                 self.tell(shard, RESUME, 0)
         return 0
+
+
+cdef bint may_delegate(Request request) except -1:
+    cdef size_t size = 0
+    if not request.dispatcher.coordinator.orders_all or len(request.keys) > DELEGATED_KEYS_MAX:
+        return False
+    for arg in request.args:
+        size += len(<bytes>arg)
+    return size <= DELEGATED_BYTES_MAX and (request.strategy != CROSS_MOVE or (
+        request.dispatcher.coordinator.is_volatile()
+        and request.shard_of(request.keys[0]) != request.shard_of(request.keys[1])))
+
+
+cdef bytes terms_of(Request request):
+    cdef uint16_t shard
+    cdef bytes arg
+    cdef Terms terms = Terms(
+        tag=request.tag, client_id=request.caller.client,
+        cell=request.dispatcher.outbox.worker * CELLS_MAX + request.cell, user=request.caller.user,
+        target_epoch=0, command_id=request.command.id, flags=request.caller.flags,
+        keys_at=request.keys_at, key_count=len(request.keys), resp=request.caller.resp)
+    if request.target_shard >= 0:
+        terms.target_epoch = request.dispatcher.shards[request.target_shard].epoch
+    scratch.used = 0
+    buffer_append(&scratch, &terms, sizeof(terms))
+    for key in request.keys:
+        shard = request.shard_of(key)
+        buffer_append(&scratch, &shard, sizeof(shard))
+    reply_header(&scratch, c"*", len(request.args))
+    for arg in request.args:
+        reply_bulk(&scratch, arg, len(arg))
+    return scratch.data[:scratch.used]
+
+
+cdef int announce_move(Request request, bytes terms) except -1:
+    """Ask the target's shard to confirm the delegation. Nobody waits for its answer."""
+    cdef Transaction notice = Transaction.__new__(Transaction)
+    notice.pool, notice.dispatcher = request.pool, request.dispatcher
+    cdef Session session = notice.participant(request.target_shard).session
+    session.database, session.transaction, session.tracks = request.caller.database, None, False
+    command = [b"SHARDIS.EXPECT", b"%d" % request.id, terms, request.keys[1]]
+    request.dispatcher._append_queue(
+        session, request.target_shard, add_command(None, request.dispatcher.table, command, 0),
+        RUN_REPLY_OFF, 1)
+    notice.is_released = True       # it has only lent its session, and holds no lock
+    return notice.release()
 
 
 # Steps of an attempt. These generators yield until the shards have answered.

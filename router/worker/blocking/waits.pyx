@@ -33,6 +33,7 @@ from protocol.envelope cimport RUN_NO_TOUCH
 from protocol.native cimport CLOCK_MONOTONIC, clock_ns
 from protocol.slots cimport key_slot
 from protocol.table cimport CommandSpec
+from router.worker.blocking.cells cimport Cells
 from router.worker.blocking.request cimport Request
 from router.worker.dispatch.dispatch cimport WorkerDispatcher
 from router.worker.transactions.transaction cimport Caller, Pool
@@ -252,7 +253,10 @@ cdef class Wait(Request):
         """React to whatever has happened while it is blocked."""
         if not self.is_blocked:
             return 0
-        if self.is_lost or self.ending is not None or self.unblockers:
+        cdef bint ends = self.is_lost or self.ending is not None or self.unblockers
+        if (ends or self.is_woken or self.is_postponed()) and self.is_being_served():
+            return 0
+        if ends:
             self.blocked.call_soon(self._end_blocked)
             return 0
         self.hold()
@@ -268,6 +272,13 @@ cdef class Wait(Request):
             self.pause_timer = self.blocked.loop.call_later(
                 PAUSED_RESERVATION_SECONDS, self._step_back)
         return 0
+
+    cdef bint is_being_served(self) except -1:
+        """Revoke its delegation; True if that is too late."""
+        if self.revoke() < 0:
+            return False
+        self.blocked.loop.call_later(POLL_SECONDS, self._review)    # a move may yet fall through
+        return True
 
     def _review(self):
         self.review()
@@ -325,7 +336,8 @@ cdef class Wait(Request):
     cdef int hold(self) except -1:
         """Displace it if one of its slots is held. It keeps its places in shards that stay."""
         held = self.blocked.held
-        if held is not None and self.is_held and self not in self.blocked.displaced:
+        if (held is not None and self.is_held and self not in self.blocked.displaced
+                and not self.is_being_served()):
             self.blocked.displaced[self] = self.is_undisturbed = False
             if SHARD_AWAY in [held[slot] for slot in self.slots]:
                 self.leave()
@@ -390,7 +402,8 @@ cdef class Wait(Request):
             self.decline()      # if it left now, a shard would serve the next client in line
             blocked.leaving[self.id] = self
             return 0
-        return self.leave()
+        self.leave()
+        return self.end_delegation([])
 
 
 @cython.final
@@ -402,6 +415,7 @@ cdef class BlockedClients:
     cdef WorkerDispatcher dispatcher
     cdef Pool pool
     cdef readonly object fences
+    cdef readonly Cells cells
     cdef object timeouts
     cdef object hints
     cdef set barriers               # the host's
@@ -427,6 +441,7 @@ cdef class BlockedClients:
         self.dispatcher = host.dispatcher
         self.pool = host.transactions.pool
         self.fences = Fences(self.pool)
+        self.cells = Cells(self.dispatcher, self.loop)
         self.timeouts = Timeouts(self.loop, self._time_out)
         self.hints = host.batcher.hints
         self.barriers = host.barriers
@@ -445,7 +460,7 @@ cdef class BlockedClients:
         cdef const CommandSpec *spec = &self.dispatcher.table.specs[command.id]
         cdef Wait wait = Wait.__new__(Wait)
         wait.blocked, wait.dispatcher, wait.pool = self, self.dispatcher, self.pool
-        wait.session, wait.command = session, command
+        wait.session, wait.command, wait.cells = session, command, self.cells
         wait.args = wait.original_args = args
         wait.keys, wait.keys_at = [args[at] for at in positions], positions[0]
         wait.strategy, wait.takes = spec.strategy, spec.flags & FLAG_WRITE != 0
@@ -502,6 +517,14 @@ cdef class BlockedClients:
             wait.is_woken = True
             wait.review()
 
+    def served(self, int32_t shard, id, bytes reply not None):
+        """A shard has completed a delegated command."""
+        cdef Wait wait = self.waits[id]
+        wait.shards.remove(shard)
+        wait.end_delegation(wait.shards)
+        wait.shards = []
+        wait.finish(reply, None)
+
     def _time_out(self, id):
         cdef Wait wait = self.waits[id]
         wait.stop(null(wait.session.resp))
@@ -528,10 +551,15 @@ cdef class BlockedClients:
 
     def set_paused(self, bint is_paused):
         cdef bint has_ended = self.is_paused and not is_paused
+        if is_paused and not self.is_paused:    # a transaction may push, and pause in the same step
+            for wait in self.waits.values():
+                (<Wait>wait).revoke()
         self.is_paused = is_paused
         if has_ended:
             while self.leaving:
-                self.leaving.popitem()[1].leave()
+                wait = self.leaving.popitem()[1]
+                wait.leave()
+                (<Wait>wait).end_delegation([])
             for wait in self.waits.values():
                 if (<Wait>wait).is_woken:
                     self.call_soon((<Wait>wait)._review)
@@ -565,6 +593,8 @@ cdef class BlockedClients:
         for wait in self.waits.values():
             if shard in wait.shards:
                 wait.is_lost = True
+                if wait.revoke() == shard:      # its reply will never come
+                    wait.end_delegation([])
                 wait.review()
         for wait in self.leaving.values():
             if shard in wait.shards:        # which may be gone when the pause ends

@@ -12,6 +12,7 @@ from protocol.native cimport CLOCK_MONOTONIC, clock_ns, unlikely
 from router.worker.dispatch.batches cimport ShardState, mark_due
 from router.worker.dispatch.group_commit cimport group_answered, group_waits
 from router.worker.dispatch.shard_set cimport shard_after, shard_remove
+from router.worker.dispatch.slot_marks cimport begin_marks, end_marks
 from router.worker.dispatch.state cimport WorkerState
 from sessions.core.session cimport STATE_BLOCKED, STATE_CLOSED, Session
 
@@ -99,10 +100,12 @@ cdef int64_t number_round(WorkerState worker, bint group_leaves) noexcept:
         i = next_filled(worker, i)
     if worker.journal is not None:
         worker.journal.seal()
+    begin_marks(worker)
     worker.sequencer.seal(worker.outbox, span)
     cdef int64_t position = worker.sequencer.number(worker.outbox)
     if worker.journal is not None:
         worker.journal.stamp(position)
+    end_marks(worker, position, span)
     return position
 
 

@@ -152,11 +152,16 @@ cdef int take_push(WorkerState worker, int32_t shard, uint32_t kind, const char 
 
 
 cdef int take_claim(WorkerState worker, int32_t shard, const char *data, size_t n) except -1:
-    """Keys are locked for a blocked command."""
-    if n != sizeof(ClaimHeader):
+    """Keys are locked for a blocked command, or its reply follows the header."""
+    if n < sizeof(ClaimHeader):
         raise EnvelopeError(f"invalid wake-up message ({n} bytes)")
-    if (<const ClaimHeader *>data).epoch == worker.shards[shard].epoch:
-        worker.host.claimed(shard, (<const ClaimHeader *>data).id)
+    cdef const ClaimHeader *header = <const ClaimHeader *>data
+    if header.epoch != worker.shards[shard].epoch:
+        return 0
+    if n == sizeof(ClaimHeader):
+        worker.host.claimed(shard, header.id)
+    else:
+        worker.host.blocked.served(shard, header.id, data[sizeof(ClaimHeader):n])
     return 0
 
 

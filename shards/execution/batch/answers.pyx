@@ -124,12 +124,14 @@ cdef int send_alone(Answers answers, Peer peer, const void *header, size_t n,
 cdef int send_claims(Answers answers) except -1:
     cdef ClaimHeader header
     cdef Peer peer
+    cdef bytes reply, message
     memset(&header, 0, sizeof(header))
     header.kind = MESSAGE_CLAIM
     header.epoch = answers.epoch
     claims, answers.claims = answers.claims, []
-    for peer, header.id in claims:
-        send_to(answers, peer, &header, sizeof(header), False)
+    for peer, header.id, reply in claims:
+        message = (<const char *>&header)[:sizeof(header)] + reply
+        send_to(answers, peer, <const char *>message, len(message), False)
     return 0
 
 
@@ -411,10 +413,10 @@ cdef class Answers(Answerer):
         self.tracking.add_link(i)
         return i
 
-    cdef int claim(self, uint32_t link, uint64_t id) except -1:
+    cdef int claim(self, uint32_t link, uint64_t id, bytes reply) except -1:
         if peer_of(self, link).link is None:
             return 0
-        self.claims.append((peer_of(self, link), id))
+        self.claims.append((peer_of(self, link), id, reply))
         if not self.part_open:
             self.send()
             send_claims(self)
@@ -517,8 +519,8 @@ cdef class Answers(Answerer):
         header.messages = self.taken
         self.taken = 0
         # A wake-up probably follows, and can share the message.
-        cdef bint holds = unlikely(self.serving.table.claimants) and (
-            len(self.claims) or len(self.serving.locks.granted))
+        cdef bint holds = len(self.claims) or (
+            unlikely(self.serving.table.claimants) and len(self.serving.locks.granted))
         send_to(self, peer_of(self, self.out_link), self.out.data, self.out.used, holds)
         clear(&self.out)
         if unlikely(len(self.claims) > 0):

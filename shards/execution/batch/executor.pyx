@@ -37,6 +37,7 @@ from shards.execution.state.locks cimport (
     MODE_ALONE, MODE_CHANGES, MODE_READS_ALL, MODE_SHARES, Locks, Ticket,
 )
 from shards.execution.batch.parked cimport ParkedRuns, has_parked, is_untouched
+from shards.execution.call.delegates cimport Delegates, has_offers
 from shards.execution.call.runner cimport Runner, load_key
 from shards.execution.call.serving cimport has_notes
 from shards.execution.state.waiting cimport commands_of, headers_of
@@ -61,9 +62,38 @@ cdef struct Step:
     uint32_t left                       # commands of its run after it
 
 
-cdef Ticket request(Locks locks, dict keys, uint8_t mode, owner):
-    cdef Ticket ticket = locks.ticket(keys, mode, owner)
-    locks.request(ticket)
+cdef inline Delegates delegates_of(Executor executor):
+    return <Delegates>executor.serving.delegates
+
+
+cdef int receive(Executor executor) except -1:
+    cdef Delegates delegates = delegates_of(executor)
+    for arrival in delegates.arrivals():
+        delegates.receive(arrival)
+        executor.serving.serve(None)
+    delegates.received = delegates.offers
+    return 0
+
+
+cdef int stop_deliveries(Executor executor) except -1:
+    """Add the elements that other shards have delivered, and accept none until `settle`."""
+    delegates_of(executor).suspend()
+    executor.receive_deliveries()
+    return 0
+
+
+cdef int settle(Executor executor) except -1:
+    """Tell the other shards whether everything that was admitted is complete. O(links)"""
+    cdef bint is_settled = not (executor.locks.tickets or has_notes(executor.serving))
+    for peer in executor.answers.peers:
+        is_settled = is_settled and not (<Peer>peer).runs
+    return delegates_of(executor).publish(is_settled, executor.marker == 0)
+
+
+cdef Ticket request(Executor executor, dict keys, uint8_t mode, owner):
+    stop_deliveries(executor)
+    cdef Ticket ticket = executor.locks.ticket(keys, mode, owner)
+    executor.locks.request(ticket)
     return ticket
 
 
@@ -93,6 +123,7 @@ cdef class Executor:
     def join(self, Rounds rounds not None, int shard):
         """Admit requests in the order of `rounds`. Call this before `add_links`."""
         self.inbox.join(rounds, shard, self.epoch)
+        delegates_of(self).join(rounds, shard, self.epoch)
         self.take_position()
 
     def add_links(self, Link link, Link bulk_link, worker=None, uint32_t epoch=0, port=None):
@@ -116,8 +147,12 @@ cdef class Executor:
         cdef Peer peer = peer_of(self.answers, link)
         links = peer.link, peer.bulk_link
         peer.link = peer.bulk_link = peer.outlet.link = None
+        cdef Source source = self.inbox.by_link[link]
+        if source.outbox != NULL:
+            delegates_of(self).forget_worker(source.worker)
         self.inbox.remove(link)
         self.parked.remove_links(link)
+        self.receive_deliveries()
         self.watches.forget_link(link)
         self.tracking.forget_link(link)
         self.answers.channels.forget(link)
@@ -206,16 +241,16 @@ cdef class Executor:
 
     def lock_alone(self, owner):
         """Request the whole shard. If the ticket has to wait, `owner` is called with it later."""
-        return request(self.locks, {}, MODE_ALONE, owner)
+        return request(self, {}, MODE_ALONE, owner)
 
     def lock_reads(self, owner):
         """The same, but others may read beside it."""
-        return request(self.locks, {}, MODE_READS_ALL, owner)
+        return request(self, {}, MODE_READS_ALL, owner)
 
     def lock_keys(self, dict keys not None, owner):
         """Ask for keys, each alone (True) or shared, as `lock_alone` does for the whole shard."""
         cdef uint8_t mode = MODE_CHANGES if True in keys.values() else MODE_SHARES
-        return request(self.locks, keys, mode, owner)
+        return request(self, keys, mode, owner)
 
     def unlock(self, Ticket ticket not None):
         """Give a ticket back, granted or not, and let those go on who waited for it."""
@@ -253,6 +288,14 @@ cdef class Executor:
             self.answers.serve_waiters()
             self.parked.run_granted()
         self.answers.send()
+
+    def receive_deliveries(self):
+        """Complete the moves that other shards have served. Call this before any other work."""
+        if has_offers(delegates_of(self)):
+            self.runner.start_batch()
+            receive(self)
+            self.parked.run_granted()
+            self.answers.send()
 
     # -- batches
 
@@ -296,6 +339,8 @@ cdef class Executor:
             if unlikely(len(self.locks.granted) > 0):
                 self.parked.run_granted()
                 self.answers.send()
+            if unlikely(len(delegates_of(self).by_id) > 0):
+                settle(self)
         finally:
             self.answers.outgoing.end()
         return total
@@ -322,6 +367,8 @@ cdef class Executor:
 
         The callback may request locks, but not execute commands. Position 0 removes the marker.
         """
+        if position:
+            stop_deliveries(self)
         self.marker = position
         self.on_marker = callback
 
@@ -364,9 +411,13 @@ cdef class Executor:
                 self.answers.out_link = link = source.number
                 began_ms = began_ms or self.store.now_ms
             try:
+                if unlikely(has_offers(delegates_of(self))):
+                    receive(self)
                 answered += self._take(link, source.message.data, source.message.size, source.position)
             finally:
                 source.release()
+            if unlikely(len(delegates_of(self).by_id) > 0):
+                settle(self)
             taken += 1
             total += 1
             yields = total == SERVICE_MESSAGES_MAX or self.store.now_ms - began_ms > ms_max

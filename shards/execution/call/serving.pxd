@@ -18,6 +18,8 @@ is told. Nobody after it in a queue has his turn before it has let them go; nor 
 it waits for all its keys in order, and takes what is there first. XREAD takes nothing, so it is
 only told; and XREADGROUP has a turn only when there is something that its group has not read.
 
+If its worker has delegated it (delegates.pxd), such a waiter is usually run here after all.
+
 What a transaction notes is kept (`mark`, `take_notes`) until it lets its locks go.
 """
 
@@ -35,8 +37,8 @@ from shards.execution.state.waiting cimport Transaction
 cdef class Answerer:            # sends to workers: shards/execution/batch/answers
     # The reply of a worker's waiter, which may be empty; `ran`: bits of runner.Ran.
     cdef int answer(self, uint32_t link, const RunHeader *run, const Buffer *reply, int ran) except -1
-    # Tell a worker that the turn of its waiter `id` has come.
-    cdef int claim(self, uint32_t link, uint64_t id) except -1
+    # Tell a worker that the turn of its waiter `id` has come; with a reply, that it has been served.
+    cdef int claim(self, uint32_t link, uint64_t id, bytes reply) except -1
 
 cdef class Serving:
     cdef readonly Blocking blocking
@@ -55,6 +57,7 @@ cdef class Serving:
     cdef public object on_answered      # called when a client at the port was answered; or None
     cdef int64_t announced_ms           # the deadline that on_deadline was called for; 0: none
     cdef list answered                  # sessions at the port that were, and go on
+    cdef readonly object delegates      # shards/execution/call/delegates
     cdef readonly dict claim_waits      # see shards/commands/stream_claims.py
 
     # The command of `call` waits; `link` and `run` are a worker's, or LINK_PORT and the session's.

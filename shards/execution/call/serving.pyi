@@ -4,6 +4,7 @@ from typing import final
 from protocol.commands import Command
 from sessions.acl.accounts import Accounts
 from sessions.core.session import Session
+from shards.execution.call.delegates import Delegates
 from shards.execution.state.blocking import Blocking
 
 def with_time_left(command: Command, args: list[bytes], left_ms: int) -> list[bytes]:
@@ -20,6 +21,8 @@ class Serving:
     on_answered: Callable[[], None] | None
     @property
     def blocking(self) -> Blocking: ...
+    @property
+    def delegates(self) -> Delegates: ...
     def expire(self) -> int:
         """Answer those whose time is up; the next deadline in monotonic ms, or 0."""
     def leave_slots(

@@ -21,6 +21,7 @@ from protocol.slots cimport key_slot
 from protocol.table cimport CommandSpec
 from sessions.buffers.queue cimport split_command
 from sessions.core.session cimport Session
+from shards.execution.call.delegates cimport Delegates
 from shards.execution.call.runner cimport (
     RAN_BLOCKED, RAN_ELSEWHERE, RAN_UNBLOCKED, Call, Runner, load_client, load_key, parse_command,
 )
@@ -87,11 +88,23 @@ cdef bint has_ready_key(Serving serving, Waiter *waiter) noexcept:
     return False
 
 
+cdef inline Delegates delegates_of(Serving serving):
+    return <Delegates>serving.delegates
+
+
+cdef int close_delegations(Serving serving, const Place *place) except -1:
+    """These waiters stay in line although their key exists, so no later key may serve them."""
+    while place != NULL:
+        delegates_of(serving).close(place.waiter)
+        place = place.next
+    return 0
+
+
 cdef class Answerer:
     cdef int answer(self, uint32_t link, const RunHeader *run, const Buffer *reply, int ran) except -1:
         raise NotImplementedError
 
-    cdef int claim(self, uint32_t link, uint64_t id) except -1:
+    cdef int claim(self, uint32_t link, uint64_t id, bytes reply) except -1:
         raise NotImplementedError
 
 
@@ -107,6 +120,7 @@ cdef class Serving:
         self.tickets = {}
         self.answered = []
         self.claim_waits = {}
+        self.delegates = Delegates(runner, self.locks, self.blocking, self.unregister)
 
     def __dealloc__(self):
         buffer_free(&self.reply)
@@ -184,7 +198,11 @@ cdef class Serving:
                 break
             left -= 1
             following = place.next
-            if place.waiter != skipped and self._may_run(queue, place.waiter) and not self._try(place.waiter):
+            if place.waiter == skipped or not self._may_run(queue, place.waiter):
+                delegates_of(self).close(place.waiter)
+            elif not self._try(place.waiter):
+                if place.waiter.paused:
+                    close_delegations(self, following)
                 break           # it has its turn, and the others have theirs after it
             place = following
         return 0
@@ -273,10 +291,17 @@ cdef class Serving:
         if takes_nothing(waiter):
             if not waiter.claimed:
                 waiter.claimed = True
-                self.answerer.claim(waiter.link, waiter.transaction)
+                self.answerer.claim(waiter.link, waiter.transaction, b"")
             return True
         if waiter.paused or waiter.claimed or waiter.transaction in self.transactions:
             return False
+        reply = delegates_of(self).serve(waiter, self.ending, self.accounts)
+        if reply is not None:
+            if reply:
+                self.answerer.claim(waiter.link, waiter.transaction, reply)
+            self._withdraw(waiter)
+            free(waiter)
+            return True
         waiter.claimed = True
         claim = Transaction.__new__(Transaction)
         claim.id = waiter.transaction
@@ -308,7 +333,7 @@ cdef class Serving:
             self.end_transaction(claim)
         else:
             self.transactions[claim.id] = claim
-            self.answerer.claim(claim.link, claim.id)
+            self.answerer.claim(claim.link, claim.id, b"")
 
     # -- workers that wait for keys on several shards; see shards/commands/internal.py
 
@@ -392,6 +417,8 @@ cdef class Serving:
                 free(waiter)
             else:
                 waiter.paused = True
+        elif ends:
+            delegates_of(self).forget(id)
         if claim is not None and claim.claimed is not None and not claim.committed:
             self.end_transaction(self.transactions.pop(id))
         return self.serve(None)
@@ -606,6 +633,8 @@ cdef class Serving:
             blocking_note_all(self.table, waiter)   # for those after it
         if ticket is not None:
             self.locks.let_go(ticket)
+        if waiter.transaction:
+            delegates_of(self).forget(waiter.transaction)
         blocking_remove(self.table, waiter)
         return 0
 

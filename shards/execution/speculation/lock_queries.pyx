@@ -8,6 +8,7 @@ from libc.stdint cimport int32_t, int64_t, uint8_t, uint32_t
 
 from persistence.migration.parcel cimport parcel_is_large
 from protocol.envelope cimport RUN_INTERNAL
+from shards.execution.call.delegates cimport Delegates
 from shards.execution.call.runner cimport Runner, owns_slot
 from shards.execution.call.serving cimport Serving
 from shards.execution.state.blocking cimport blocking_queue_of
@@ -75,6 +76,8 @@ cdef class LockQueries:
     def backdate(self, int64_t position, list keys not None):
         """See SHARDIS.BACKDATE."""
         (<Transaction>self.runner.context.transaction).ticket.position = position
+        for key in keys if self.serving.table.claimants else ():
+            (<Delegates>self.serving.delegates).close_all(self.runner.shard.database, key)
         return last_use_of(self.runner, keys) <= position
 
     def order(self, int shards, list keys not None):

@@ -440,7 +440,8 @@ def test_a_client_begins_to_wait_with_one_request_to_each_shard(host: PlayedHost
     client = client_of(host, ["BLPOP", *keys, 0])
     for shard, key in enumerate(keys):
         assert not client.session.waits_for_keys
-        assert answered(host, shard, CLOCK + b":0\r\n") == [[b"SHARDIS.BLOCK", b"list", key]]
+        ((name, kind, _terms, *awaited),) = answered(host, shard, CLOCK + b":0\r\n")
+        assert (name, kind, awaited) == (b"SHARDIS.BLOCK", b"list", [key])
     assert client.session.waits_for_keys
     assert host.runs(0) == host.runs(1) == []
 

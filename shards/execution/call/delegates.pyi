@@ -1,0 +1,19 @@
+from collections.abc import Callable
+from typing import final
+
+from shards.execution.call.runner import Runner
+from shards.execution.state.blocking import Blocking
+from shards.execution.state.locks import Locks
+
+@final
+class Delegates:
+    """The delegations that one shard incarnation knows."""
+
+    def __new__(
+        cls, runner: Runner, locks: Locks, blocking: Blocking, unregister: Callable[[int], None]
+    ) -> Delegates: ...
+    def __len__(self) -> int: ...
+    def add_waiter(self, id: int, database: int, terms: bytes, is_queued: bool) -> None: ...
+    def add_target(self, id: int, database: int, terms: bytes, name: bytes) -> None: ...
+    def rest(self) -> None: ...
+    def check(self) -> None: ...

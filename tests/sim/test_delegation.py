@@ -1,0 +1,298 @@
+"""The shard that has the element serves a client that is blocked on keys of several shards."""
+
+from __future__ import annotations
+
+from collections import Counter
+from dataclasses import replace
+from functools import partial
+
+import pytest
+
+from protocol.slots import key_slot, mask_of
+from tests.sim.sharers import Sharer, calm_world, each_seed, live, trouble
+from tests.sim.test_batching import CALM, A, B, C, Connection, D, direct, rest, together
+from tests.support.resp_client import parse
+
+POP = "BLPOP", B, A, 0
+MOVE = "BLMOVE", A, B, "LEFT", "LEFT", 0
+PUSH = "RPUSH", A, "job"
+LONG_US = 500_000
+
+
+def volatile_world(seed, options=CALM):
+    """Its moves are delegated: it has no AOF, and each worker has made its first one."""
+    world = calm_world(seed, replace(options, logged=False, may_order_events=False))
+    for worker in range(len(world.workers)):
+        for target in (B, C):
+            Connection(world, 99, worker).send(("BRPOPLPUSH", A, target, "0.001"))
+            rest(world)
+    return world
+
+
+def count_reservations(world):
+    """A list that grows whenever a worker has to complete a command under locks."""
+    reservations = []
+    for worker in world.workers:
+
+        def claimed(shard, id, original=worker.host.claimed):
+            reservations.append(id)
+            original(shard, id)
+
+        worker.host.claimed = claimed
+    return reservations
+
+
+def shard_of(world, key):
+    return world.shards[world.owners[key_slot(key)]]
+
+
+def run_for(world, duration_us):
+    done = []
+    world.clock.after(duration_us, lambda: done.append(True))
+    while not done:
+        world.clock.step()
+
+
+def stop(world, process):
+    process.stop(world.clock.now_us + LONG_US)
+
+
+def assert_forgotten(world):
+    live(world, [])
+    for shard in world.shards:
+        shard.executor.serving.delegates.check()
+        assert len(shard.executor.serving.delegates) == shard.executor.serving.blocking.waiters == 0
+
+
+@pytest.mark.parametrize("wait", [POP, ("BLMPOP", 0, 3, C, A, B, "LEFT"), MOVE], ids=str)
+def test_a_line_is_served_in_order_without_the_other_shard(wait):
+    world = volatile_world(1)
+    line = []
+    for number in range(3):
+        line.append(Connection(world, number + 1, number % 2).send(wait))
+        rest(world)
+    reservations = count_reservations(world)
+    stop(world, shard_of(world, B))
+    Connection(world, 9).send(("RPUSH", A, "job0", "job1"), ("RPUSH", A, "job2"))
+    run_for(world, LONG_US // 2)
+    assert [client.replies[-6:-2] for client in line] == [b"job0", b"job1", b"job2"]
+    assert not reservations
+    assert_forgotten(world)
+    moved = [item.value for item in direct(world, "LRANGE", B, 0, -1)]
+    assert moved == ([b"job2", b"job1", b"job0"] if wait is MOVE else [])
+
+
+def test_writes_to_other_keys_of_that_shard_do_not_matter():
+    world = volatile_world(1)
+    (client,) = together(world, POP)
+    other = next(key for key in map(b"k%d".__mod__, range(99)) if is_beside(world, key, B))
+    stop(world, shard_of(world, B))
+    Connection(world, 9).send(("DEL", other), PUSH)
+    run_for(world, LONG_US // 2)
+    assert b"job" in client.replies
+    assert_forgotten(world)
+
+
+def is_beside(world, key, other):
+    return shard_of(world, key) is shard_of(world, other) and key_slot(key) != key_slot(other)
+
+
+@pytest.mark.parametrize(
+    "urgent",
+    [
+        [("RPUSH", B, "urgent")],
+        [("MULTI",), ("RPUSH", B, "urgent"), ("INCR", C), ("EXEC",)],
+        [("MSET", C, 1, B, "string")],
+    ],
+    ids=["push", "exec", "wrong type"],
+)
+def test_an_earlier_key_wins_although_its_shard_lags(urgent):
+    world = volatile_world(1)
+    (client,) = together(world, POP)
+    stop(world, shard_of(world, B))
+    Connection(world, 9).send(*urgent, PUSH)
+    assert_forgotten(world)
+    assert client.replies.startswith(b"-WRONGTYPE") or b"urgent" in client.replies
+    assert direct(world, "LLEN", A) == b"1"
+
+
+def test_an_earlier_key_wins_for_the_client_behind_a_paused_one():
+    world = volatile_world(1)
+    (first,) = together(world, ("BLPOP", B, C, 0))
+    (second,) = together(world, POP)
+    world.workers[0].host.blocked.hold(mask_of([key_slot(C)]))
+    together(world, ("RPUSH", B, "urgent0", "urgent1"))
+    together(world, PUSH)
+    world.workers[0].host.blocked.hold(None)
+    world.workers[0].wake()
+    assert_forgotten(world)
+    assert b"urgent" in first.replies
+    assert b"urgent" in second.replies
+
+
+@pytest.mark.parametrize("wait", [POP, MOVE], ids=str)
+def test_a_timeout_that_comes_too_late_loses_no_element(wait):
+    world = volatile_world(1)
+    client = Connection(world, 1).send((*wait[:-1], "0.1"))
+    run_for(world, 50_000)
+    blocked = world.workers[0].host.blocked
+    stop(world, world.workers[0])
+    Connection(world, 9, worker=1).send(PUSH)
+    run_for(world, 10_000)
+    assert direct(world, "LLEN", A) == b"0"
+    blocked.stop(client.session, b"*-1\r\n")
+    unblocked = blocked.unblock(client.session, error=False)
+    assert_forgotten(world)
+    assert client.replies.endswith(b"job\r\n")
+    assert unblocked.result() is False
+
+
+@pytest.mark.parametrize("wait", [POP, MOVE], ids=str)
+def test_nothing_is_taken_for_a_client_that_has_timed_out(wait):
+    world = volatile_world(1)
+    (client,) = together(world, wait)
+    Connection(world, 9, worker=1).send(PUSH)
+    world.workers[0].host.blocked.stop(client.session, b"*-1\r\n")
+    stop(world, world.workers[0])  # so the shards have not been told
+    assert_forgotten(world)
+    assert (client.replies, direct(world, "LLEN", A)) == (b"*-1\r\n", b"1")
+
+
+def test_a_move_is_complete_although_its_worker_dies():
+    world = volatile_world(1)
+    together(world, MOVE)
+    stop(world, world.workers[0])
+    Connection(world, 9, worker=1).send(PUSH)
+    run_for(world, 10_000)
+    assert (direct(world, "LLEN", A), direct(world, "LLEN", B)) == (b"0", b"0")
+    world.random.choice = lambda _: world.workers[0]
+    world.kill_worker()
+    del world.random.choice
+    assert_forgotten(world)
+    assert (direct(world, "LLEN", A), direct(world, "LLEN", B)) == (b"0", b"1")
+
+
+def test_a_snapshot_has_a_moved_element_once():
+    world = volatile_world(1)
+    for _ in range(2):
+        together(world, MOVE)
+    stop(world, world.workers[0])
+    Connection(world, 9, worker=1).send(PUSH)
+    run_for(world, 10_000)
+    target = shard_of(world, B).executor
+    ticket = target.lock_reads(None)
+    assert (ticket.granted, direct(world, "LLEN", B)) == (True, b"1")
+    Connection(world, 8, worker=1).send(PUSH)
+    run_for(world, 10_000)
+    assert (direct(world, "LLEN", A), direct(world, "LLEN", B)) == (b"1", b"1")
+    target.unlock(ticket)
+    assert_forgotten(world)
+    assert direct(world, "LLEN", B) == b"2"
+
+
+@pytest.mark.parametrize("before", [[], [("RPUSH", B, "old")]], ids=["absent", "list"])
+@pytest.mark.parametrize(
+    "change",
+    [
+        [("SET", B, 1)],
+        [("SET", C, 1), ("RENAME", C, B)],
+        [("SELECT", 1), ("SET", B, 1), ("SWAPDB", 0, 1)],
+    ],
+    ids=["set", "rename", "swap"],
+)
+def test_a_target_that_changes_its_type_leaves_the_element_in_the_source(before, change):
+    world = volatile_world(1)
+    together(world, *before)
+    (client,) = together(world, MOVE)
+    Connection(world, 8).send(*change)
+    rest(world)
+    together(world, PUSH)
+    assert_forgotten(world)
+    assert client.replies.startswith(b"-WRONGTYPE")
+    assert direct(world, "LLEN", A) == b"1"
+
+
+@pytest.mark.parametrize(
+    "why", ["large element", "full outbox", "no cell", "logged", "restarted target"]
+)
+def test_a_move_that_cannot_be_delivered_takes_locks(why):
+    world = volatile_world(1, replace(CALM, workers=1))
+    host = world.workers[0].host
+    host.coordinator.logged = why == "logged"
+    count = 40 if why == "full outbox" else 1
+    if why == "no cell":
+        host.blocked.cells.count_max = 1
+        Connection(world, 77).send(("BLPOP", C, D, "0.2"))
+        run_for(world, 10_000)
+    clients = [Connection(world, number + 1).send(MOVE) for number in range(count)]
+    rest(world)
+    if why == "restarted target":
+        world.random.choice = lambda _: shard_of(world, B)
+        world.kill_shard()
+        del world.random.choice
+        rest(world)
+    reservations = count_reservations(world)
+    element = b"x" * (5000 if why == "large element" else 1)
+    together(world, ("RPUSH", A, *[element] * count))
+    assert_forgotten(world)
+    assert reservations
+    assert all(parse(client.replies).value == element for client in clients)
+    assert direct(world, "LLEN", B) == b"%d" % count
+
+
+def test_a_delivery_wakes_a_client_that_is_blocked_on_the_target_at_once():
+    world = volatile_world(1)
+    together(world, MOVE)
+    (last,) = together(world, ("BLPOP", B, 0))
+    Connection(world, 9).send(PUSH)
+    run_for(world, 4000)
+    assert b"job" in last.replies
+
+
+def test_an_undeclared_key_of_a_later_script_has_the_element():
+    world = volatile_world(1)
+    together(world, MOVE)
+    stop(world, world.workers[0])
+    Connection(world, 9, worker=1).send(PUSH)
+    run_for(world, 10_000)
+    script = "EVAL", "return redis.call('LLEN', ARGV[1])", 1, b"{%b}other" % B, B
+    reader = Connection(world, 8, worker=1).send(script)
+    assert_forgotten(world)
+    assert reader.replies == b":1\r\n"
+
+
+@pytest.mark.parametrize(
+    "options",
+    [CALM, replace(CALM, stops=12), replace(CALM, stops=6, hang_ups=10, worker_deaths=4)],
+    ids=["calm", "stopping", "deadly"],
+)
+def test_a_job_that_moves_in_a_ring_is_never_lost_or_seen_twice(options):
+    ring = [A, B, C, D]
+    paths = Counter()
+
+    def run(seed):
+        world = volatile_world(seed, options)
+        reservations = count_reservations(world)
+        direct(world, "RPUSH", A, "job")
+
+        def move(at):
+            return "BRPOPLPUSH", ring[at - 1], ring[at], world.random.choice(["0.002", "0.02"])
+
+        def heard(call, reply):
+            paths["moves"] += reply == b"$3\r\njob\r\n"
+            assert call[0] != "EXISTS" or reply == b":1\r\n"
+
+        movers = [
+            Sharer(world, world.workers[n % 2], n + 1, partial(move, n), heard) for n in range(4)
+        ]
+        reader = Sharer(world, world.workers[0], 9, lambda: ("EXISTS", *ring), heard)
+        reader.pipeline_max, reader.quota = 1, 100
+        trouble(world, options, movers)
+        live(world, [*movers, reader])
+        assert_forgotten(world)
+        assert sum(int(direct(world, "LLEN", key)) for key in ring) == 1
+        paths["reservations"] += len(reservations)
+
+    each_seed(24, run)
+    run(39)  # after a worker's death, a reader waits behind a transaction with a later position
+    assert 0 < paths["reservations"] < paths["moves"]
