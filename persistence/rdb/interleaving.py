@@ -15,6 +15,7 @@ from struct import pack
 from typing import BinaryIO, Final
 
 from persistence.files.crc64 import checksum, checksums
+from persistence.files.direct_writer import DirectWriter
 from persistence.files.rdb_header import has_signature
 from persistence.rdb.merging import (
     AUX,
@@ -29,7 +30,7 @@ from persistence.rdb.records import scan
 
 TURN_BYTES: Final = 4 << 20
 PIECE_BYTES: Final = 512 << 10
-"""Small enough to stay in the CPU cache between its checksum and its write."""
+"""Small enough to stay in the CPU cache between its checksum and its copy."""
 POLL_SECONDS: Final = 0.005
 POLL_SHARE: Final = 0.05
 """Of the time so far. Few large turns cost less CPU than many small ones."""
@@ -52,7 +53,8 @@ def interleave(sources: Sequence[BinaryIO], output: BinaryIO, *, growing: bool) 
         while (head := one.read_head()) is None:
             _wait(one, growing, 0)
         heads.append(head)
-    merged = _Output(output)
+    writer = DirectWriter(output.fileno())
+    merged = _Output(writer)
     merged.write(max(head[:SIGNATURE_BYTES] for head in heads))  # field TTLs raise the version
     merged.write(heads[0][SIGNATURE_BYTES:])  # every shard has all function libraries
     unique = os.urandom(16).hex().encode()
@@ -65,6 +67,7 @@ def interleave(sources: Sequence[BinaryIO], output: BinaryIO, *, growing: bool) 
         if inputs and copied < TURN_BYTES:
             rest = 0 if copied else (time.process_time() - began) * RESCAN_REST
             poll = min((time.monotonic() - started) * POLL_SHARE, POLL_SECONDS_MAX)
+            writer.catch_up()
             _wait(inputs[0], growing, max(rest, poll))
     merged.finish()
 
@@ -76,18 +79,10 @@ def _wait(incomplete: _Input, growing: bool, seconds: float) -> None:
 
 
 class _Output(Output):
-    def __init__(self, file: BinaryIO) -> None:
-        super().__init__(file)
-        self._flushed = 0
-
     def copy(self, data: memoryview, source_checksum: int) -> int:
         """Write a piece of a source, and return that source's checksum after it."""
         self._checksum, source_checksum = checksums(data, self._checksum, source_checksum)
         self._file.write(data)
-        if (pending := self._file.tell() - self._flushed) >= TURN_BYTES:
-            # This starts the writeback, which keeps the final fsync short.
-            os.posix_fadvise(self._file.fileno(), self._flushed, pending, os.POSIX_FADV_DONTNEED)
-            self._flushed += pending
         return source_checksum
 
 

@@ -15,6 +15,7 @@ from struct import pack
 from typing import BinaryIO, Final
 
 from persistence.files.crc64 import checksum
+from persistence.files.direct_writer import DirectWriter
 from persistence.files.durable import sync_directory
 from persistence.files.rdb_header import HEAD_BYTES, has_signature
 
@@ -90,7 +91,7 @@ def has_keys(path: Path) -> bool:
 class Output:
     """An RDB file that is being written, and its checksum."""
 
-    def __init__(self, file: BinaryIO) -> None:
+    def __init__(self, file: BinaryIO | DirectWriter) -> None:
         self._file = file
         self._checksum = 0
 

@@ -11,6 +11,29 @@ from persistence.rdb.skip cimport skip_value
 
 cdef enum:
     STRING = 0      # the value type; a key has the same encoding
+    LENGTH_14_BITS = 0x40       # the first byte of a length, from here on
+    LENGTH_LONGER = 0x80
+
+
+cdef inline bint skip_short_string(Reader *reader) noexcept nogil:
+    """Skip a complete, uncompressed string of less than 16 KiB, or return False and stay."""
+    cdef const uint8_t *p = reader.p
+    cdef size_t size, left = reader.end - p
+    if left < 2 or p[0] >= LENGTH_LONGER:
+        return False
+    if p[0] < LENGTH_14_BITS:
+        size = 1 + p[0]
+    else:
+        size = 2 + ((p[0] - LENGTH_14_BITS) << 8 | p[1])
+    if size > left:
+        return False
+    reader.p = p + size
+    return True
+
+
+cdef inline bint skip(uint8_t type, Reader *reader) noexcept nogil:
+    """For small keys, calls into the general code would take most of a merge's CPU time."""
+    return (type == STRING and skip_short_string(reader)) or skip_value(type, reader)
 
 
 def scan(const uint8_t[::1] data not None, size_t start, size_t enough, int64_t database):
@@ -47,7 +70,7 @@ def scan(const uint8_t[::1] data not None, size_t start, size_t enough, int64_t 
         elif opcode[0] == OPCODE_RESIZEDB:
             read_length(&reader)
             read_length(&reader)
-        elif not (skip_value(STRING, &reader) and skip_value(opcode[0], &reader)):
+        elif not (skip(STRING, &reader) and skip(opcode[0], &reader)):
             reader.failed = True
         if reader.failed:
             break

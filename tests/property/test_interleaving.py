@@ -8,8 +8,10 @@ from random import Random
 
 import pytest
 
+from persistence.files import direct_writer
 from persistence.rdb import interleaving
 from persistence.rdb.merging import MergeError
+from persistence.rdb.records import scan
 from tests.property.test_snapshots import Draw, fill, without_minus_zero
 from tests.support.shard import Shard
 from tests.support.snapshots import digest, load, save
@@ -63,7 +65,28 @@ def test_growing_files_merge_into_the_whole_dataset(
     ]
     monkeypatch.setattr(interleaving, "TURN_BYTES", (1, 500)[seed % 2])
     monkeypatch.setattr(interleaving, "PIECE_BYTES", (16, 200, 1 << 16)[seed // 4])
+    monkeypatch.setattr(direct_writer, "BLOCK_BYTES", 4096)
     assert digest(load(merged(tmp_path, files, Random(seed), monkeypatch))) == digest(shard)
+
+
+@pytest.mark.parametrize(
+    "string",
+    [
+        b"\0",
+        b"\x3f" + bytes(63),
+        b"\x40\x40" + bytes(64),
+        b"\x7f\xff" + bytes(16383),
+        b"\x80\0\0\x40\0" + bytes(16384),
+        b"\xc1\1\2",
+        b"\xc3\2\1\0a",
+    ],
+    ids=len,
+)
+def test_a_record_ends_only_with_its_last_byte(string: bytes) -> None:
+    record = b"\0" + string + string
+    data = memoryview(record * 2)
+    for size in range(len(data) + 1):
+        assert scan(data[:size], 0, len(data), 0) == (size - size % len(record), 0)
 
 
 def test_a_damaged_file_is_never_merged(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
