@@ -124,6 +124,18 @@ def test_bgsave_and_cp_make_a_backup_that_starts_redis(tmp_path: Path) -> None:
     assert not list(tmp_path.rglob("temp-*"))
 
 
+def test_no_merger_and_no_temporary_file_outlasts_a_save(tmp_path: Path) -> None:
+    with started(sharded(tmp_path, "--rdbcompression", "no")) as server:
+        pids = set(server.pids())
+        assert call(server, "DEBUG", "POPULATE", 5000, "key", 2000) == OK
+        for value in ("first", "second", "third"):
+            write(server, value)
+            assert call(server, "SAVE") == OK
+        assert holds(tmp_path / "dump.rdb") == "third"
+        eventually(lambda: set(server.pids()) == pids, SECONDS_MAX)
+        assert not list(tmp_path.rglob("temp-*"))
+
+
 def test_a_backup_copied_to_dump_rdb_is_loaded_and_the_old_data_is_kept(tmp_path: Path) -> None:
     dump, backup = tmp_path / "dump.rdb", tmp_path / "backup"
     with started(sharded(tmp_path, *SAVING)) as server:
@@ -232,8 +244,9 @@ def test_the_copy_can_be_turned_off_and_follows_the_configuration(tmp_path: Path
     assert holds(dump) == "two shards"
 
 
+@pytest.mark.parametrize("keys", [0, 10_000], ids=["merged by the router", "merged by a child"])
 def test_kill_9_before_each_rename_of_a_save(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, keys: int
 ) -> None:
     """tests/unit/persistence/files/test_merged_copy.py has more steps and starting points."""
     data, killer, arming = tmp_path / "data", tmp_path / "killer.py", tmp_path / "arming"
@@ -241,9 +254,10 @@ def test_kill_9_before_each_rename_of_a_save(
     killer.write_text(KILLER)
     monkeypatch.setenv("SHARDIS_TEST_WRAPPER", f"{sys.executable} {killer} {arming}")
     for step in count(1):
-        with started(sharded(data, shards=2)) as server:
+        with started(sharded(data, "--rdbcompression", "no", shards=2)) as server:
             if step > 1:  # the first rename, that of the manifest, is the commit point
                 assert value_of(server) == (f"step {step - 1}" if step > 2 else "before")
+            assert call(server, "DEBUG", "POPULATE", keys, "key", 2000) == OK
             write(server, "before")
             assert call(server, "SAVE") == OK
             write(server, f"step {step}")

@@ -37,7 +37,10 @@ RETRY_SECONDS_MAX: Final = 300
 SPARE_BYTES_MAX: Final = 64 << 20
 """Disk space that a merge leaves to the AOF and the logs."""
 OVERLAP_SPACE: Final = 3
-"""A merge runs beside the save only if this many times the dataset's memory is free on disk."""
+"""A merge runs beside the save only if this many times the dataset's memory is free on disk.
+
+That is room for the shards' files, the copy, and a next snapshot before the old files are freed.
+"""
 INTERRUPTED: Final = "interrupted"
 
 
@@ -78,20 +81,21 @@ class CopyKeeper:
             self._job.discard()
         self._task = self._job = None
 
-    def follow(self, directory: Path, paths: Sequence[Path]) -> None:
+    def follow(self, directory: Path, name: str, paths: Sequence[Path]) -> None:
         """Start merging files that the shards are writing. `publish` or `cancel` must follow."""
         self.cancel()
         if len(paths) > 1 and self._config[DIRECTIVE]:
-            self._task = asyncio.create_task(self._start_early(directory, paths))
+            self._task = asyncio.create_task(self._start_early(directory, name, paths))
 
-    async def _start_early(self, directory: Path, paths: Sequence[Path]) -> None:
+    async def _start_early(self, directory: Path, name: str, paths: Sequence[Path]) -> None:
         job = MergeJob(directory)
         try:
             while total_bytes(paths) <= INLINE_BYTES_MAX:  # noqa: ASYNC110
                 await asyncio.sleep(POLL_SECONDS * 2)
             memory = self._supervisor.plan.page.total("used_memory")
             if shutil.disk_usage(directory).free >= OVERLAP_SPACE * memory + SPARE_BYTES_MAX:
-                job.start(self._supervisor.plan, paths, growing=True)
+                replaced = [directory / name, *(path.with_name(name) for path in paths)]
+                job.start(self._supervisor.plan, paths, growing=True, replaced=replaced)
                 self._job = job
         except OSError:  # `publish` tries again, and reports it
             job.discard()

@@ -1,10 +1,16 @@
-"""One merge of the shards' RDB files into a temporary file; large ones use a child process."""
+"""One merge of the shards' RDB files into a temporary file; large ones use a child process.
+
+The child reports on a pipe, and after a success waits to be killed. Until then it keeps the files
+that the save replaces open. The router's renames therefore return at once, and the child's exit
+frees the blocks, which can take half as long as writing them.
+"""
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
 import os
+import signal
 import time
 from collections.abc import Sequence
 from functools import partial
@@ -22,6 +28,8 @@ INLINE_BYTES_MAX: Final = 1 << 20
 STALL_SECONDS_MAX: Final = 20.0
 POLL_SECONDS: Final = 0.005
 MESSAGE_BYTES_MAX: Final = 2048
+DONE: Final = b"\0"
+"""The child's message once the file is fsynced. Any other message is an error."""
 TEMPORARY: Final = "temp-merged-{}.rdb"
 
 
@@ -31,10 +39,12 @@ class MergeJob:
     def __init__(self, directory: Path) -> None:
         self.path = directory / TEMPORARY.format(os.getpid())
         self._process: ForkProcess | None = None
-        self._messages = -1  # the pipe on which the child reports its error
+        self._messages = -1  # the pipe on which the child reports the outcome
 
-    def start(self, plan: Plan, paths: Sequence[Path], *, growing: bool) -> None:
-        """Raises MergeError, OSError."""
+    def start(
+        self, plan: Plan, paths: Sequence[Path], *, growing: bool, replaced: Sequence[Path] = ()
+    ) -> None:
+        """`replaced` files keep their disk space until `discard`. Raises MergeError, OSError."""
         with contextlib.ExitStack() as stack:
             sources = [stack.enter_context(path.open("rb")) for path in paths]
             output = stack.enter_context(self.path.open("wb"))
@@ -44,21 +54,33 @@ class MergeJob:
             self._messages, writer = os.pipe2(os.O_CLOEXEC | os.O_NONBLOCK)
             stack.callback(os.close, writer)
             kept = [writer, *(file.fileno() for file in (*sources, output))]
+            for path in replaced:
+                with contextlib.suppress(OSError):
+                    kept.append(os.open(path, os.O_PATH | os.O_NOFOLLOW))
+                    stack.callback(os.close, kept[-1])
             main = partial(_merge, sources, output, growing, writer)
             self._process = fork_process(plan, "merger", 0, main, kept)
 
     async def wait(self) -> None:
         """Call once the sources are complete. Raises MergeError, OSError."""
+        if (process := self._process) is None:
+            return
         size, deadline = -1, 0.0
-        while self._process is not None and self._process.exitcode is None:
+        while True:
+            code = process.exitcode  # first, because a message precedes the exit
+            message = b""
+            with contextlib.suppress(BlockingIOError):
+                message = os.read(self._messages, MESSAGE_BYTES_MAX)
+            if message == DONE:
+                return
+            if message or code is not None:
+                died = f"the merge process died (exit code {code})"
+                raise MergeError(message.decode(errors="replace") or died)
             if size != (size := self.path.stat().st_size):
                 deadline = time.monotonic() + STALL_SECONDS_MAX
             elif time.monotonic() > deadline:
                 raise MergeError(f"no progress for {STALL_SECONDS_MAX:.0f} seconds")
             await asyncio.sleep(POLL_SECONDS)
-        if self._process is not None and (code := self._process.exitcode):
-            message = os.read(self._messages, MESSAGE_BYTES_MAX).decode(errors="replace")
-            raise MergeError(message or f"the merge process died (exit code {code})")
 
     def discard(self) -> None:
         """Stop the child without waiting for the disk, and delete what was not installed."""
@@ -93,4 +115,6 @@ def _merge(sources: Sequence[BinaryIO], output: BinaryIO, growing: bool, message
     except (MergeError, OSError) as error:
         os.write(messages, describe(error).encode(errors="replace")[:MESSAGE_BYTES_MAX])
         os._exit(1)
-    os._exit(0)
+    os.write(messages, DONE)
+    while True:
+        signal.pause()

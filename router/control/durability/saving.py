@@ -389,7 +389,7 @@ class Saver:
 
     async def _finish(self, number: int) -> str:
         """Commit the snapshot and merge its copy; the result is as for `save`. Raises SaveError."""
-        self.copy.follow(self._target[0], self._unfinished)
+        self.copy.follow(*self._target, self._unfinished)
         try:
             await self._finish_files(number)
             not_merged = ""
