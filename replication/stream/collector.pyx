@@ -28,7 +28,7 @@ cdef extern from "<poll.h>" nogil:
 POLL_SECONDS = 0.001
 BUSY_POLL_PERIODS = 4
 """A busy stream is polled every so many POLL_SECONDS. Each poll wakes every process of a replica,
-which costs more than applying a hundred writes. WAIT does not depend on the timer."""
+which costs more than applying a hundred writes. A drain, as for WAIT, suspends this."""
 BUSY_BYTES_MIN = 128
 BUSY_BYTES_MAX = 128 << 10
 """A stream is busy between these rates, per POLL_SECONDS. With more, the rings could fill up."""
@@ -95,6 +95,10 @@ cdef class Collector:
         """Call back when every write so far has been emitted, or the collector has closed."""
         self._drains.append((self._rounds.latest(), callback))
         self._poll()
+        if self._drains and self._periods > 1 and self._timer is not None and not self.closed:
+            self._timer.cancel()    # a shard is behind, and will not announce that it has caught up
+            self._timer = None
+            self._stay_awake()
 
     def request_wakeups(self):
         """Have the shards announce their next records, instead of finding them by polling."""
@@ -162,7 +166,8 @@ cdef class Collector:
         left = max(self._level - periods * BUSY_BYTES_MIN, 0.0)
         self._level = min(left + min(self._emitted_bytes, BURST_BYTES_MAX), 2 * BUSY_LEVEL)
         is_busy = self._level >= BUSY_LEVEL and self._emitted_bytes <= periods * BUSY_BYTES_MAX
-        self._paced_at, self._periods = now, BUSY_POLL_PERIODS if is_busy else 1
+        self._paced_at = now
+        self._periods = BUSY_POLL_PERIODS if is_busy and not self._drains else 1
         self._emitted_bytes = 0
 
     def _on_timer(self):

@@ -27,16 +27,19 @@ class Rig:
         self.loop = Mock()
         self.loop.time.return_value = 0.0
         path = Path(directory, "stream")
-        self.collector = Collector(path, Rounds(), 1, self.loop, self.emitted.extend, pytest.fail)
+        self.rounds = Mock(wraps=Rounds())
+        self.collector = Collector(
+            path, self.rounds, 1, self.loop, self.emitted.extend, pytest.fail
+        )
         ring = Ring(bytearray(HEADER_BYTES + (2 << 20)))
         self.collector.merger.add(ring)
         self.producer = Producer(ring)
         self.write(1)
         self.collector.after_drain(int)
 
-    def write(self, size: int) -> bytes:
+    def write(self, size: int, stamp: int = 0) -> bytes:
         command = encode("SET", "key", b"x" * size)
-        self.producer.add(0, 0, 0, 0, command)
+        self.producer.add(stamp, 0, 0, 0, command)
         return command
 
     def poll_after(self, size: int, times: int = 1) -> float:
@@ -100,3 +103,22 @@ def test_a_drain_does_not_wait_for_the_timer(rig: Rig) -> None:
     rig.collector.after_drain(drained)
     assert rig.emitted == command
     drained.assert_called_once()
+
+
+def test_a_drain_that_waits_for_a_shard_is_polled_often(rig: Rig) -> None:
+    assert rig.poll_after(2000, times=20) == SLOW
+    slow_timer, drained = rig.loop.call_later.return_value, Mock()
+    slow_timer.reset_mock()
+    rig.rounds.latest.return_value, rig.rounds.admitted.return_value = 2, 0
+    command = rig.write(10, stamp=2)
+    rig.collector.after_drain(drained)
+    assert rig.delay == QUICK
+    slow_timer.cancel.assert_called_once()
+    rig.fire()
+    assert rig.delay == QUICK
+    drained.assert_not_called()
+    rig.rounds.admitted.return_value = 2
+    rig.fire()
+    assert rig.emitted == command
+    drained.assert_called_once()
+    assert rig.poll_after(2000) == SLOW
