@@ -35,7 +35,7 @@ cdef extern from * nogil:
 cdef enum:
     CELLS_MAX = 8192            # per worker; further commands are not delegated
     DELIVERIES_MAX = 32         # in flight from one shard
-    DELIVERY_BYTES_MAX = 4064   # of the command that adds the element
+    DELIVERY_BYTES_MAX = 4056   # of the command that adds the element
 
 cdef enum:                      # a cell is tag << 16 | one of these, or the missing confirmations
     CELL_OPEN = 0
@@ -69,6 +69,7 @@ cdef struct WorkerRow:
 
 cdef struct Delivery:
     int64_t position
+    int64_t time_ms             # of the move, which decides whether its target has expired
     uint64_t client_id
     uint32_t target_epoch
     uint32_t length
@@ -83,7 +84,8 @@ cdef struct ShardRow:
     int64_t accepting           # its epoch, while it takes deliveries; else 0
     int64_t has_listeners       # blocked or tracking clients, which a delivery may concern at once
     int64_t counted             # its published key counts cover so many offers (live_counts)
-    char padding[32]
+    int64_t settled_offers      # it has completed so many, and served the clients that they woke
+    char padding[24]
     int64_t offers              # counts those that it has been made
     int64_t last_serial         # of its own deliveries; survives restarts
     char more_padding[48]

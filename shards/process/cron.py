@@ -94,7 +94,6 @@ class Cron:
             self.set_client_pause("", 0.0)
         self.executor.serving.blocking.rest()
         self.executor.serving.delegates.rest()
-        self.executor.receive_deliveries()  # in case their worker has stopped
         if self.executor.serving.claim_waits and not self.expire_from:
             wake_claimers(self.runner.context, time.time_ns() // 1_000_000)
             self.executor.expire_waiters()  # sends the replies
@@ -166,6 +165,8 @@ class Cron:
     def _expire(self) -> None:
         """Remove expired keys, a step in each cron period, and more while many of them have."""
         pause = 1 / max(1, self.settings.hz)
+        self.executor.receive_deliveries()  # their worker may have stopped, and their keys expire
+        self.scheduler.serve_more()
         # For who has the whole shard, time stands still.
         frozen = self.paused or self.expire_from or self.executor.locks.has_whole
         if self.settings.active_expire and not frozen:

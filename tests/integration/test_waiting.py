@@ -177,6 +177,24 @@ def test_a_turn_that_comes_at_the_end_of_a_transaction_that_has_none_of_its_keys
     ]
 
 
+def test_a_target_that_is_loaded_as_a_string_leaves_the_element_in_the_source(
+    server_pool: ServerPool,
+) -> None:
+    server = server_pool.get(Configuration(shards=3, extra=("--auto-unite", "no")))
+    with server.client() as mover, server.client() as pusher:
+        pusher.call("FLUSHALL")
+        mover.call("BLMOVE", "b", "a", "LEFT", "LEFT", "0.001")  # the first is never delegated
+        for command in ("SET", "a", 1), ("SAVE",), ("DEL", "a"):
+            pusher.call(*command)
+        mover.send(encode("BLMOVE", "b", "a", "LEFT", "LEFT", 0))
+        until(lambda: blocked(pusher) == 1)
+        assert pusher.call("DEBUG", "RELOAD", "NOSAVE") == b"+OK\r\n"
+        assert pusher.call("TYPE", "a") == b"+string\r\n"
+        pusher.call("RPUSH", "b", "job")
+        assert mover.read_reply().startswith(b"-WRONGTYPE")
+        assert pusher.call("LLEN", "b") == b":1\r\n"
+
+
 def test_info_counts_the_target_as_soon_as_a_woken_move_is_answered(
     server_pool: ServerPool,
 ) -> None:

@@ -130,6 +130,46 @@ def test_an_earlier_key_wins_for_the_client_behind_a_paused_one():
     assert b"urgent" in second.replies
 
 
+def test_an_earlier_key_wins_although_its_element_is_still_being_delivered():
+    world = volatile_world(1)
+    (mover,) = together(world, MOVE)
+    (client,) = together(world, ("BLPOP", B, C, 0))
+    stop(world, shard_of(world, B))
+    Connection(world, 9).send(("RPUSH", A, "urgent"))
+    run_for(world, 10_000)
+    assert b"urgent" in mover.replies
+    Connection(world, 8).send(("RPUSH", C, "later"))
+    assert_forgotten(world)
+    assert b"urgent" in client.replies
+    assert direct(world, "LLEN", C) == b"1"
+
+
+def test_nothing_is_delivered_to_a_shard_that_is_known_to_be_dead():
+    world = volatile_world(1)
+    (mover,) = together(world, MOVE)
+    target = shard_of(world, B)
+    target.kill()
+    world.announce()
+    run_for(world, 50_000)
+    Connection(world, 9).send(PUSH)
+    run_for(world, 50_000)
+    assert (mover.replies, direct(world, "LLEN", A)) == (b"", b"1")
+    world.revive(target.index)
+    assert_forgotten(world)
+    assert (mover.replies, direct(world, "LLEN", B)) == (b"$3\r\njob\r\n", b"1")
+
+
+def test_a_late_delivery_expires_with_its_target():
+    world = volatile_world(1)
+    together(world, ("RPUSH", B, "old"))
+    (mover,) = together(world, MOVE)
+    direct(world, "PEXPIRE", B, 100)
+    stop(world, shard_of(world, B))
+    Connection(world, 9).send(PUSH)
+    assert_forgotten(world)
+    assert direct(world, "EXISTS", B) == b"0"
+
+
 @pytest.mark.parametrize("wait", [POP, MOVE], ids=str)
 def test_a_timeout_that_comes_too_late_loses_no_element(wait):
     world = volatile_world(1)

@@ -596,6 +596,8 @@ cdef class BlockedClients:
                 if wait.revoke() == shard:      # its reply will never come
                     wait.end_delegation([])
                 wait.review()
+            elif shard == wait.target_shard:
+                wait.revoke()       # the element must stay in its source until the shard is back
         for wait in self.leaving.values():
             if shard in wait.shards:        # which may be gone when the pause ends
                 wait.leave()

@@ -22,7 +22,7 @@ from sessions.buffers.queue cimport split_command
 from shards.execution.call.runner cimport GUARD_MEMORY, GUARD_TRACKING, Call, Runner
 from shards.execution.state.blocking cimport (
     Blocking, KeyQueue, Place, Waiter, blocking_done, blocking_find, blocking_is_due, blocking_note,
-    blocking_queue_of, blocking_ready_next, claim_owner, entry_in,
+    blocking_note_all, blocking_queue_of, blocking_ready_next, claim_owner, entry_in,
 )
 from shards.execution.state.locks cimport MODE_CHANGES, KeyLock, Locks, Ticket, add_key, new_ticket
 from shards.keyspace.entry cimport TYPE_LIST, Entry, entry_type
@@ -83,6 +83,14 @@ cdef int64_t last_mark(Delegates self, int shard, int slot) except -1:
         mark = max(mark, shared_load(&row.any_slot[shard]))     # first: it covers new marks
         mark = max(mark, shared_load(&row.slots[slot]))
     return mark
+
+
+cdef bint is_quiet(Delegates self, int shard, int slot) except -1:
+    """Whether a shard has settled every round and delivery that may have used this slot."""
+    cdef const ShardRow *row = &self.shared.shards[shard]
+    cdef int64_t settled = shared_load(&row.settled), offers = shared_load(&row.settled_offers)
+    return last_mark(self, shard, slot) <= settled and (
+        not shared_load(&self.shared.delivered[slot]) or shared_load(&row.offers) == offers)
 
 
 cdef bint are_locked(Delegates self, list keys, Ticket ending) except -1:
@@ -151,7 +159,6 @@ cdef bytes pop(Delegates self, Delegation delegation, command, list args, Ticket
     """Pop from the first local key that exists, if the earlier keys elsewhere cannot."""
     cdef const Terms *terms = delegation.terms
     cdef list local = []
-    cdef int64_t settled
     cdef Py_ssize_t i
     cdef bytes key
     cdef int shard
@@ -159,8 +166,7 @@ cdef bytes pop(Delegates self, Delegation delegation, command, list args, Ticket
         key, shard = args[terms.keys_at + i], shard_of_key(terms, i)
         if shard != self.shard:
             # Before it settled a push, that shard would have closed or taken the cell.
-            settled = shared_load(&self.shared.shards[shard].settled)
-            if last_mark(self, shard, key_slot(key, len(key))) > settled:
+            if not is_quiet(self, shard, key_slot(key, len(key))):
                 return None
             continue
         local.append(key)
@@ -195,7 +201,7 @@ cdef int offer(Delegates self, Delegation delegation, uint16_t command_id, int64
     delivery.position, delivery.database = position, delegation.database
     delivery.client_id, delivery.flags = delegation.terms.client_id, delegation.terms.flags
     delivery.target_epoch, delivery.length = delegation.terms.target_epoch, self.command.used
-    delivery.command_id = command_id
+    delivery.command_id, delivery.time_ms = command_id, self.runner.shard.store.now_ms
     memcpy(delivery.command, self.command.data, self.command.used)
     self.row.last_serial += 1
     state[0] = self.row.last_serial << 16 | target << 2
@@ -283,6 +289,17 @@ cdef Delegation add(Delegates self, uint64_t id, uint32_t database, bytes data):
 cdef int keep(Delegates self, Delegation delegation) except -1:
     self.forget(delegation.id)
     self.by_id[delegation.id] = self.by_cell[delegation.terms.cell] = delegation
+    return 0
+
+
+cdef int note_targets(Delegates self) except -1:
+    """Have all targets checked. Loading a snapshot creates keys without any event."""
+    cdef Waiter *waiter
+    cdef Delegation delegation
+    for delegation in self.by_id.values():
+        if delegation.is_target:
+            waiter = blocking_find(&self.targets.table, delegation.id)
+            blocking_note_all(&self.targets.table, waiter)
     return 0
 
 
@@ -398,10 +415,14 @@ cdef class Delegates:
                      self.blocking.table.owners.count or self.runner.guards & GUARD_TRACKING)
         if not is_settled:
             return 0
-        check_targets(self)
         accepts = accepts and not self.runner.shard.store.listening & LISTEN_RECORDS
+        if accepts and not self.row.accepting:
+            note_targets(self)
+        check_targets(self)
         if self.row.accepting != (self.epoch if accepts else 0):
             shared_store(&self.row.accepting, self.epoch if accepts else 0)
+        if self.row.settled_offers != self.received:
+            shared_store(&self.row.settled_offers, self.received)
         shared_store(&self.row.settled, self.rounds.progress[self.shard].admitted)
         return 0
 
@@ -440,13 +461,19 @@ cdef class Delegates:
         cdef Store *store = self.runner.shard.store
         cdef int source = arrival[2], index = arrival[3]
         cdef const Delivery *delivery = &self.shared.shards[source].deliveries[index]
+        cdef int64_t now_ms = store.now_ms
+        cdef uint64_t next_ms_ticks = self.runner.next_ms_ticks
         cdef Call call
         if delivery.target_epoch == self.epoch:
             store.position = max(store.position, delivery.position)
             memset(&call, 0, sizeof(call))
             call.database, call.client_id = delivery.database, delivery.client_id
             call.flags, call.id, call.resp = delivery.flags, delivery.command_id, 2
-            execute(self, &call, delivery.command, delivery.length)
+            store.now_ms, self.runner.next_ms_ticks = delivery.time_ms, <uint64_t>-1
+            try:
+                execute(self, &call, delivery.command, delivery.length)
+            finally:
+                store.now_ms, self.runner.next_ms_ticks = now_ms, next_ms_ticks
         shared_store(&self.shared.shards[source].states[index], 0)
         return 0
 
