@@ -313,9 +313,10 @@ def test_the_hot_and_the_big_keys_are_known(client: Values) -> None:
             client.call("GET", "large")
         hot = client.call("OBJECT", "HOTKEYS", "COUNT", 1)[3]
     assert hot[0][:4] == [b"key", b"large", b"db", 0]
-    longest: list[Any] = []
-    while len(longest) < 2:  # a round that began before the writes may have missed either key
-        longest = client.call("MEMORY", "BIGKEYS", "BY", "LENGTH")[3]
+    names: set[bytes] = set()
+    while names != {b"large", b"long"}:  # earlier rounds miss these, or show another test's keys
+        names = {key[1] for key in client.call("MEMORY", "BIGKEYS")[3]}
+    longest = client.call("MEMORY", "BIGKEYS", "BY", "LENGTH")[3]
     assert (longest[0][1], longest[0][7], longest[0][-1]) == (b"long", b"list", 300)
     name, checked, _, keys = client.call("MEMORY", "BIGKEYS", "COUNT", 1)
     assert (name, checked) == (b"checked.percentage", b"100")
