@@ -167,7 +167,7 @@ def test_a_late_delivery_expires_with_its_target():
     stop(world, shard_of(world, B))
     Connection(world, 9).send(PUSH)
     assert_forgotten(world)
-    assert direct(world, "EXISTS", B) == b"0"
+    assert (mover.replies, direct(world, "EXISTS", B)) == (b"$3\r\njob\r\n", b"0")
 
 
 @pytest.mark.parametrize("wait", [POP, MOVE], ids=str)
