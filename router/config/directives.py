@@ -122,7 +122,7 @@ NEWER: Final = (
     Directive("bf-error-rate", Probability(cap=0.25), "0.01"),
     Directive("bf-expansion-factor", Integer(0, 32768), "2"),
     Directive("bf-initial-size", Integer(1, 1 << 30), "100"),
-    Directive("cluster-databases", Integer(1), "1", IMMUTABLE),
+    Directive("cluster-databases", Integer(1), "1"),
     Directive("hide-user-data-from-log", Bool(), "no"),
     Directive("max-new-connections-per-cycle", Integer(1, 1000), "10"),
     Directive("max-new-tls-connections-per-cycle", Integer(1, 1000), "1"),

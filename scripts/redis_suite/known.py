@@ -105,10 +105,6 @@ FAILURES = {
     ),
     "^unit/shutdown:": FILE_LAYOUT,
     "command-line hinting - latest server": "`COMMAND DOCS` includes the options of Redis 8.",
-    "CONFIG sanity.*cluster-databases": (
-        "The test sets every directive that is mutable in Redis 7.2 or unknown to it. Valkey's "
-        "`cluster-databases` is immutable."
-    ),
     "PFCOUNT (updates cache|doesn't use expired key) on readonly replica": (
         "A replica does not cache `PFCOUNT`'s result, so that its data equals its primary's. The "
         "second test finds the key that the first one left behind."

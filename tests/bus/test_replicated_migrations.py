@@ -114,3 +114,6 @@ def test_a_promoted_replica_continues_valkeys_setslot(fleet: Fleet) -> None:
         assert client.call("GET", "{c}missing") == b"$-1\r\n"
         assert client.pipeline([["ASKING"], ["GET", "a"]])[1] == b"$-1\r\n"
     assert ours.ask("CONFIG GET cluster-databases") == ["cluster-databases", "1"]
+    assert ours.ask("CONFIG SET cluster-databases 1") == "OK"
+    with ours.client(60) as client:
+        assert b"only one database" in client.call("CONFIG", "SET", "cluster-databases", 2)
