@@ -126,7 +126,7 @@ STORIES_OF_OLD: dict[str, list[tuple[int, list[object]]]] = {
         "0 XREADGROUP GROUP g a BLOCK 0 STREAMS s >",
         "3 FLUSHALL", "3 XGROUP CREATE s g $ MKSTREAM",
         "0 XREADGROUP GROUP g a BLOCK 0 STREAMS s >",
-        "3 PEXPIRE s 20", "3 NAP 400",
+        "3 PEXPIRE s 200", "3 NAP 600",
     ),
     "groups of two streams": story_of(
         "3 XGROUP CREATE s g $ MKSTREAM", "3 XGROUP CREATE t g $ MKSTREAM",
