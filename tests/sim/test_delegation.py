@@ -9,9 +9,9 @@ from functools import partial
 import pytest
 
 from protocol.slots import key_slot, mask_of
-from tests.sim.sharers import Sharer, calm_world, each_seed, live, trouble
-from tests.sim.test_batching import CALM, A, B, C, Connection, D, direct, rest, together
-from tests.support.resp_client import parse
+from tests.sim.sharers import Sharer, calm_world, each_seed, keys_of_all_shards, live, trouble
+from tests.sim.test_batching import CALM, A, B, C, Connection, D, E, direct, rest, together
+from tests.support.resp_client import encode, parse
 
 POP = "BLPOP", B, A, 0
 MOVE = "BLMOVE", A, B, "LEFT", "LEFT", 0
@@ -57,10 +57,18 @@ def stop(world, process):
     process.stop(world.clock.now_us + LONG_US)
 
 
-def assert_forgotten(world):
-    live(world, [])
+def check(world):
+    for worker in world.workers:
+        worker.host.blocked.cells.check()
     for shard in world.shards:
         shard.executor.serving.delegates.check()
+
+
+def assert_forgotten(world):
+    live(world, [])
+    check(world)
+    assert not any(len(worker.host.blocked.cells) for worker in world.workers)
+    for shard in world.shards:
         assert len(shard.executor.serving.delegates) == shard.executor.serving.blocking.waiters == 0
 
 
@@ -85,7 +93,7 @@ def test_a_line_is_served_in_order_without_the_other_shard(wait):
 def test_writes_to_other_keys_of_that_shard_do_not_matter():
     world = volatile_world(1)
     (client,) = together(world, POP)
-    other = next(key for key in map(b"k%d".__mod__, range(99)) if is_beside(world, key, B))
+    other = beside(world, B)
     stop(world, shard_of(world, B))
     Connection(world, 9).send(("DEL", other), PUSH)
     run_for(world, LONG_US // 2)
@@ -93,8 +101,13 @@ def test_writes_to_other_keys_of_that_shard_do_not_matter():
     assert_forgotten(world)
 
 
-def is_beside(world, key, other):
-    return shard_of(world, key) is shard_of(world, other) and key_slot(key) != key_slot(other)
+def beside(world, other):
+    """A key in another slot of the same shard."""
+    return next(
+        key
+        for key in map(b"k%d".__mod__, range(99))
+        if shard_of(world, key) is shard_of(world, other) and key_slot(key) != key_slot(other)
+    )
 
 
 @pytest.mark.parametrize(
@@ -142,6 +155,24 @@ def test_an_earlier_key_wins_although_its_element_is_still_being_delivered():
     assert_forgotten(world)
     assert b"urgent" in client.replies
     assert direct(world, "LLEN", C) == b"1"
+
+
+def test_an_earlier_key_wins_although_a_move_within_its_shard_has_filled_it():
+    world = volatile_world(1)
+    source = beside(world, B)
+    for _ in range(2):
+        together(world, ("BLMOVE", source, B, "LEFT", "LEFT", 0))
+    first = Connection(world, 7, worker=1).send(("BLPOP", B, C, b"x" * 20_000, 0))
+    rest(world)
+    (second,) = together(world, POP)
+    stop(world, world.workers[1])  # so it keeps the reservation of its undelegated pop
+    pusher = Connection(world, 9).send(("RPUSH", source, "urgent0", "urgent1"))
+    run_for(world, 10_000)
+    assert (pusher.replies, direct(world, "LLEN", B)) == (b":2\r\n", b"2")
+    pusher.send(PUSH)
+    assert_forgotten(world)
+    assert b"urgent" in first.replies
+    assert b"urgent" in second.replies
 
 
 def test_nothing_is_delivered_to_a_shard_that_is_known_to_be_dead():
@@ -336,3 +367,105 @@ def test_a_job_that_moves_in_a_ring_is_never_lost_or_seen_twice(options):
     each_seed(24, run)
     run(39)  # after a worker's death, a reader waits behind a transaction with a later position
     assert 0 < paths["reservations"] < paths["moves"]
+
+
+class Model:
+    """Lists and their blocked clients, as one thread would serve them."""
+
+    def __init__(self, keys):
+        self.lists = {key: [] for key in keys}
+        self.line = {}  # client -> the keys that it waits for, and its move's target or None
+        self.replies = {}
+
+    def wait(self, client, keys, target):
+        self.line[client], self.replies[client] = (keys, target), b""
+        self.serve()
+
+    def serve(self):
+        for client, (keys, target) in self.line.items():
+            if key := next((key for key in keys if self.lists[key]), None):
+                element = self.lists[key].pop(0)
+                self.replies[client] = encode(element)[4:] if target else encode(key, element)
+                if target:
+                    self.lists[target].append(element)
+                del self.line[client]
+                return self.serve()
+        return None
+
+
+@pytest.mark.parametrize("cells", [2, 100])
+def test_cells_and_deliveries_follow_the_model(cells):
+    keys = [A, B, C, D, E]
+    paths = Counter()
+
+    def run(seed):
+        world = volatile_world(seed)
+        chance, model, reservations = world.random, Model(keys), count_reservations(world)
+        for worker in world.workers:
+            worker.host.blocked.cells.count_max = cells
+        for number in range(1, 80):
+            client, kind = Connection(world, number, chance.randrange(2)), chance.randrange(8)
+            some = chance.sample(keys, chance.randint(2, 3))
+            if kind < 2:
+                model.wait(client.send(("BLPOP", *some, 0)), some, None)
+            elif kind < 5:
+                client.send(("BLMOVE", *some[:2], "LEFT", "RIGHT", 0))
+                model.wait(client, some[:1], some[1])
+            elif kind < 7:
+                client.send(("RPUSH", some[0], number))
+                model.lists[some[0]].append(b"%d" % number)
+                paths["woken"] += len(model.line)
+                model.serve()
+                paths["woken"] -= len(model.line)
+            elif model.line:
+                leave(model, chance.choice(list(model.line)))
+            if chance.random() < 0.3:
+                world.stop_one()
+            while world.clock.step():
+                check(world)
+            assert {client: client.replies for client in model.replies} == model.replies
+            for key, elements in model.lists.items():
+                assert [item.value for item in direct(world, "LRANGE", key, 0, -1)] == elements
+        for client in list(model.line):
+            leave(model, client)
+        assert_forgotten(world)
+        paths["reservations"] += len(reservations)
+
+    def leave(model, client):
+        del model.line[client]
+        client.session.closed_by_driver()
+        client.worker.wake()
+
+    each_seed(16, run)
+    assert 0 < paths["reservations"] < paths["woken"]
+
+
+def test_a_slot_is_quiet_unless_a_pending_command_may_use_it():
+    def run(seed):
+        world = volatile_world(seed)
+        keys = keys_of_all_shards(30)[1::3]
+        shard = shard_of(world, B)
+        together(world, POP)  # slots are marked while a command is delegated
+        keys.remove(B)
+        for number in range(2, 40):
+            x, y, z = world.random.sample(keys, 3)
+            call, used = world.random.choice(
+                [
+                    (("GET", x), {x}),
+                    (("DEL", x, y, z), {x, y, z}),
+                    (("MSET", x, z, y, z), {x, y}),
+                    (("RENAME", x, y), {x, y}),
+                    (("SUNIONSTORE", x, C, y), {x, y}),
+                    (("EVAL", "return 1", 1, x), set(keys)),
+                ]
+            )
+            stop(world, shard)
+            Connection(world, number, number % 2).send(call)
+            run_for(world, 10_000)
+            check(world)
+            is_quiet = shard.executor.serving.delegates.may_seem_quiet
+            assert {key for key in keys if not is_quiet(key)} == used, call
+            rest(world)
+            assert all(map(is_quiet, keys))
+
+    each_seed(8, run)

@@ -3,7 +3,9 @@
 cimport cython
 from libc.stdint cimport int64_t
 
-from actors.ipc.delegations cimport CELLS_MAX, Delegations, WorkerRow, delegations_in, shared_store
+from actors.ipc.delegations cimport (
+    CELL_CLOSED, CELL_TAKEN, CELLS_MAX, Delegations, WorkerRow, delegations_in, shared_store,
+)
 from actors.ipc.page cimport atomic_add, atomic_load
 from router.worker.dispatch.dispatch cimport WorkerDispatcher
 
@@ -70,3 +72,31 @@ cdef class Cells:
         for (_, shard), id in stale.items():
             self.dispatcher.send_turn(shard, id, True)
         set_counted(self.dispatcher, len(self.free) < self.count)
+
+    def __len__(self):
+        """The cells in use."""
+        return self.count - len(self.free)
+
+    def check(self):
+        """Raise AssertionError if a cell or a slot mark of this worker is invalid. O(slots)"""
+        cdef WorkerRow *row = self.row()
+        cdef int64_t mark, state, tag, latest = self.dispatcher.sequencer.latest()
+        cdef set free = set(self.free), tags = set()
+        cdef int index
+        assert len(free) == len(self.free) and free <= set(range(self.count))
+        for index in range(self.count):
+            tag, state = row.cells[index] >> 16, row.cells[index] & 0xFFFF
+            if index in free:
+                assert tag == state == 0
+            else:
+                assert 0 < tag <= row.last_tag and tag not in tags
+                assert state <= 2 or state == <int>CELL_CLOSED or state >= <int>CELL_TAKEN
+                tags.add(tag)
+        assert all([0 <= key[0] < self.count for key in self.stale])
+        assert self.has_timer or not self.stale
+        assert self.has_timer or row.is_counted == (len(tags) > 0)
+        assert len(tags) == 0 or 0 < row.is_counted <= shared_of(self.dispatcher).active
+        for mark in row.any_slot:       # MARKING is set only while a round is being sent
+            assert 0 <= mark <= latest
+        for mark in row.slots:
+            assert 0 <= mark <= latest

@@ -8,9 +8,9 @@ from libc.string cimport memcpy, memset
 
 from actors.ipc.delegations cimport (
     CELL_CLOSED, CELL_OPEN, CELL_TAKEN, CELLS_MAX, DELIVERIES_MAX, DELIVERY_BYTES_MAX,
-    DELIVERY_COMMITTED, DELIVERY_OFFERED, Delivery, ShardRow, Terms, WorkerRow, cell_change,
-    cell_close, cell_confirm, cell_state, delegations_in, raise_to, shared_load, shared_store,
-    swap_if,
+    DELIVERY_COMMITTED, DELIVERY_OFFERED, MARKING, Delivery, ShardRow, Terms, WorkerRow,
+    cell_change, cell_close, cell_confirm, cell_state, delegations_in, raise_to, shared_load,
+    shared_store, swap_if,
 )
 from actors.ipc.page cimport atomic_add, atomic_store
 from actors.ipc.rounds cimport Rounds
@@ -70,8 +70,11 @@ cdef Entry *live_entry(Runner runner, uint32_t database, bytes name) except? NUL
     return NULL if entry == NULL or store_is_expired(runner.shard.store, entry) else entry
 
 
-cdef int64_t last_mark(Delegates self, int shard, int slot) except -1:
-    """The latest position at which any worker may have used a slot. O(workers)"""
+cdef int64_t last_mark(Delegates self, int shard, int slot, int64_t ignored=0) except -1:
+    """The latest position at which any worker may have used a slot. O(workers)
+
+    `ignored`: MARKING, to leave out the rounds that are still being marked.
+    """
     cdef int64_t mark = 0
     cdef WorkerRow *row
     cdef int worker
@@ -80,16 +83,16 @@ cdef int64_t last_mark(Delegates self, int shard, int slot) except -1:
         self.workers = self.rounds.workers()
     for worker in self.workers:
         row = &self.shared.workers[worker]
-        mark = max(mark, shared_load(&row.any_slot[shard]))     # first: it covers new marks
+        mark = max(mark, shared_load(&row.any_slot[shard]) & ~ignored)  # first: it covers new marks
         mark = max(mark, shared_load(&row.slots[slot]))
     return mark
 
 
-cdef bint is_quiet(Delegates self, int shard, int slot) except -1:
+cdef bint is_quiet(Delegates self, int shard, int slot, int64_t ignored=0) except -1:
     """Whether a shard has settled every round and delivery that may have used this slot."""
     cdef const ShardRow *row = &self.shared.shards[shard]
     cdef int64_t settled = shared_load(&row.settled), offers = shared_load(&row.settled_offers)
-    return last_mark(self, shard, slot) <= settled and (
+    return last_mark(self, shard, slot, ignored) <= settled and (
         not shared_load(&self.shared.delivered[slot]) or shared_load(&row.offers) == offers)
 
 
@@ -320,6 +323,28 @@ cdef int check_targets(Delegates self) except -1:
     return 0
 
 
+cdef int check_row(Delegates self) except -1:
+    """The shard's shared row and its deliveries. No other process may be running."""
+    cdef const ShardRow *row = self.row
+    cdef const Delivery *delivery
+    cdef int64_t state
+    cdef set serials = set()
+    cdef int index
+    assert row.accepting in (0, self.epoch)
+    assert row.settled <= self.rounds.progress[self.shard].admitted
+    assert max(row.settled_offers, row.counted, self.received, self.offers) <= row.offers
+    for index in range(DELIVERIES_MAX):
+        state = row.states[index]
+        delivery = &row.deliveries[index]
+        if state:
+            assert state & 3 == DELIVERY_COMMITTED and (state & 0xFFFF) >> 2 != self.shard
+            assert 0 < state >> 16 <= row.last_serial and state >> 16 not in serials
+            assert self.shard < self.shared.sources and delivery.position <= self.rounds.latest()
+            assert delivery.target_epoch and 0 < delivery.length <= DELIVERY_BYTES_MAX
+            serials.add(state >> 16)
+    return 0
+
+
 @cython.final
 cdef class Delegates:
     """The delegations that one shard incarnation knows."""
@@ -368,6 +393,10 @@ cdef class Delegates:
         self.targets.add(id, database, [name], WANTS_LIST, 0, True)
         blocking_note(&self.targets.table, database, &key, False)   # a rollback may restore it
         cell_confirm(delegation.cell, delegation.terms.tag)
+
+    def may_seem_quiet(self, bytes name not None):
+        """Whether other shards may find a local key quiet before this shard settles again."""
+        return self.row != NULL and is_quiet(self, self.shard, key_slot(name, len(name)), MARKING)
 
     cdef bytes serve(self, const Waiter *waiter, Ticket ending, accounts):
         cdef Delegation delegation = self.by_id.get(waiter.transaction)
@@ -493,3 +522,5 @@ cdef class Delegates:
             assert delegation.is_target or blocking_find(&self.blocking.table, claim_owner(id))
         assert self.targets.waiters == sum([
             (<Delegation>one).is_target for one in self.by_id.values()])
+        if self.row != NULL:
+            check_row(self)

@@ -201,7 +201,10 @@ cdef class Serving:
             if place.waiter == skipped or not self._may_run(queue, place.waiter):
                 delegates_of(self).close(place.waiter)
             elif not self._try(place.waiter):
-                if place.waiter.paused:
+                # A woken move within this shard fills its target without marking that slot.
+                if following != NULL and len(delegates_of(self).by_id) and (
+                        place.waiter.paused
+                        or self.delegates.may_seem_quiet(key_of(queue)[:queue.length])):
                     close_delegations(self, following)
                 break           # it has its turn, and the others have theirs after it
             place = following
