@@ -120,7 +120,8 @@ build-asan build-debug: build-%: copy-% .stamps/run
 SANITIZED = env PYTHONPATH=$(CURDIR)/build/asan PYTHONMALLOC=malloc \
     LD_PRELOAD=$(shell cc -print-file-name=libasan.so):$(shell cc -print-file-name=libubsan.so) \
     ASAN_OPTIONS=detect_leaks=0 UBSAN_OPTIONS=halt_on_error=1:print_stacktrace=1
-ASAN_UNIT ?= tests/property $(addprefix tests/unit/,protocol sessions lua persistence router/worker \
+ASAN_UNIT ?= tests/property tests/sim/test_delegation.py \
+    $(addprefix tests/unit/,protocol sessions lua persistence router/worker \
     actors/ipc/test_mailbox.py actors/ipc/test_zmtp.py \
     $(addprefix shards/,types execution inspect keyspace process migration durability port test_*.py))
 # Longest first, so that no core idles at the end.
