@@ -87,6 +87,23 @@ def test_manual_failovers_lose_no_write(fleet: Fleet, other: str) -> None:
 
 
 @pytest.mark.distributed
+def test_blocked_clients_learn_of_a_failover_and_of_an_unassigned_slot(fleet: Fleet) -> None:
+    primary, replica = fleet.launch(Member(OURS), Member(OURS))
+    fleet.join(primary)
+    replicate(fleet, (primary, replica))
+    for node, command, error in (
+        (primary, "CLUSTER FAILOVER", b"-MOVED 3432 127.0.0.1:%d\r\n" % replica.port),
+        (replica, "CLUSTER DELSLOTS 3432", b"-CLUSTERDOWN Hash slot not served\r\n"),
+    ):
+        fleet.until(lambda node=node: node.ask("EXISTS n") == "0")
+        with node.client(60) as blocked:
+            blocked.send(b"BLPOP n 0\r\n")
+            fleet.until(lambda node=node: "blocked_clients:1" in node.ask("INFO clients"))
+            assert replica.ask(command) == "OK"
+            assert blocked.read_reply() == error
+
+
+@pytest.mark.distributed
 @pytest.mark.parametrize(("other", "name"), [(OURS, "shardis-s0"), ("redis72", "shardis-s1")])
 def test_a_manual_failover_after_a_crash_waits_for_the_full_sync(
     fleet: Fleet, other: str, name: str
