@@ -596,6 +596,7 @@ class AppendOnly:
             return
         elif self._values["appendfsync"] == "everysec" and now - self._synced_at >= SYNC_SECONDS:
             self._synced_at = now
+            self._next_durable = self.log.logged, now
             self.log.start_sync()
 
     def tell_trouble(self) -> None:

@@ -9,6 +9,7 @@ import os
 import select
 from collections.abc import Coroutine, Iterator
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -364,3 +365,20 @@ def test_committing_a_manifest_that_is_gone(logged: Logged, is_installed: bool) 
         pending.unlink()
         with pytest.raises(FileNotFoundError):
             logged.do(logged.log.commit_base())
+
+
+def test_the_fsync_lag_counts_from_the_start_of_the_last_sync(
+    logged: Logged, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """It counted from the sync before that, so steady writes showed a lag of one to two seconds."""
+    now = 100.0
+    monkeypatch.setattr("shards.durability.appendonly.time", SimpleNamespace(monotonic=lambda: now))
+    lags = []
+    for _ in range(12):
+        logged.log.cron()
+        logged.end_syncs()
+        assert logged.answered("INCR", "n")
+        lags.append(logged.log.figures()["unsynced_ms"])
+        now += 0.25
+    # The cron run after a sync is the first to notice that it has ended.
+    assert lags[5:] == [250, 500, 750, 1000, 250, 500, 750]
