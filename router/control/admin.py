@@ -131,6 +131,7 @@ class Admin:
     resync: Resync
     failover: Failover
     bus: Bus | None = None  # with cluster-member server
+    supervised_by: str = "no"  # or the init system that answered at startup
 
     def __init__(
         self,

@@ -220,6 +220,7 @@ async def serve(config: Config, program: Program, acl: Acl, startup: Startup) ->
         replication.data_replaced,
     )
     admin.replication, admin.failover = replication, Failover(replication)
+    admin.supervised_by = supervision.mode
     supervisor.plan.before_send = publisher.refresh
     if members.file is not None:
         admin.claims.keep_in(members.file)

@@ -100,6 +100,8 @@ def test_systemd_learns_which_process_is_the_server(
         systemd.bind(path)
         systemd.settimeout(PATIENCE_SECONDS)
         server = start("--supervised", "systemd")
+        with server.client() as client:
+            assert b"process_supervised:systemd\r\n" in client.call("INFO", "server")
         with subprocess.Popen(command(server, "upgrade"), cwd=ROOT) as asks:
             told: list[tuple[int, str]] = []
             while not told or "READY" not in told[-1][1] or told[-1][0] == server.pid:

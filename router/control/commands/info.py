@@ -162,7 +162,7 @@ def server(figures: Figures) -> Fields:
         ),
         ("python_version", ".".join(map(str, sys.version_info[:3]))),
         ("process_id", figures.process_id),
-        ("process_supervised", "no"),
+        ("process_supervised", admin.supervised_by),
         ("run_id", admin.supervisor.plan.run_id),
         ("tcp_port", own["port"] or own["tls-port"]),
         ("server_time_usec", int(now * 1e6)),
