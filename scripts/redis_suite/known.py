@@ -78,6 +78,10 @@ FAILURES = {
         "The test sends commands on two connections without waiting in between. With several "
         "workers, either can run first."
     ),
+    "MIGRATE timeout actually works": (
+        "The test does not wait for `DEBUG SLEEP` to begin. It reaches the shards through the "
+        "router, so a command on another connection can overtake it."
+    ),
     r'(appendonly|dump\.rdb)\S*": no such file': FILE_LAYOUT,
     "^unit/(querybuf|replybufsize)|evict clients in right order": BUFFERS,
     "eviction due to .* client eviction: false|eviction feedback loop": (
