@@ -79,8 +79,8 @@ FAILURES = {
         "workers, either can run first."
     ),
     "MIGRATE timeout actually works": (
-        "The test does not wait for `DEBUG SLEEP` to begin. It reaches the shards through the "
-        "router, so a command on another connection can overtake it."
+        "The test does not wait for `DEBUG SLEEP` to begin. With several workers, a command on "
+        "another connection can run first."
     ),
     r'(appendonly|dump\.rdb)\S*": no such file': FILE_LAYOUT,
     "^unit/(querybuf|replybufsize)|evict clients in right order": BUFFERS,
