@@ -1,5 +1,7 @@
 """See counts.pxd."""
 
+from protocol.error_stats import add_error, error_code
+
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
 from libc.stdint cimport int32_t, uint64_t
 from libc.stdlib cimport calloc, free
@@ -41,11 +43,7 @@ cdef class CommandCounts:
 
     cdef void count_error(self, const char *message, size_t n):
         """Count an error reply by its code, the first word. Redis: errorstats."""
-        cdef size_t end = 0
-        while end < n and message[end] != c" ":
-            end += 1
-        code = PyBytes_FromStringAndSize(message, end)
-        self.errors[code] = self.errors.get(code, 0) + 1
+        add_error(self.errors, error_code(PyBytes_FromStringAndSize(message, n)))
 
     cdef void count_failure(self, int32_t id, bytes message):
         """Count an execution's error."""

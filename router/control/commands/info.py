@@ -29,6 +29,7 @@ from protocol.cluster_mode import is_cluster_node
 from protocol.commands import F, Place, Request, Response, command
 from protocol.modules import MODULES
 from protocol.slots import active_groups
+from protocol.error_stats import OVERFLOW
 from protocol.version import REPORTED, SHARDIS_VERSION
 from replication.report import replication_fields
 from replication.status import Status
@@ -550,10 +551,10 @@ def commandstats(figures: Figures) -> Fields:
 
 
 def errorstats(figures: Figures) -> Fields:
-    return [
-        (f"errorstat_{safe(code)}", f"count={count}")
-        for code, count in merged_errors(figures.processes).items()
-    ]
+    counts = merged_errors(figures.processes)
+    if OVERFLOW.decode() in counts:
+        counts = {"ERRORSTATS_DISABLED": 1}
+    return [(f"errorstat_{safe(code)}", f"count={count}") for code, count in counts.items()]
 
 
 def latencystats(figures: Figures) -> Fields:

@@ -18,6 +18,8 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Any, NamedTuple, TypedDict
 
+from protocol.error_stats import CODES_MAX, OVERFLOW
+
 CommandFigures = list[int]
 """[calls, microseconds, rejected, failed calls], by full name in lower case ("config|get")."""
 
@@ -199,11 +201,13 @@ def merged_commands(answers: Iterable[Any]) -> dict[str, CommandFigures]:
 
 
 def merged_errors(answers: Iterable[Any]) -> dict[str, int]:
-    """Error counts added up over processes, in the order of the codes."""
+    """Error counts added up over processes, in the order of the codes; OVERFLOW if too many."""
     merged: dict[str, int] = {}
     for answer in answers:
         for code, count in (answer or {}).get("errors", {}).items():
             merged[code] = merged.get(code, 0) + count
+    if len(merged) > CODES_MAX or OVERFLOW.decode() in merged:
+        return {OVERFLOW.decode(): sum(merged.values())}
     return dict(sorted(merged.items()))
 
 

@@ -3,6 +3,7 @@
 import logging
 
 from protocol.commands import DeclarationError, F, Place
+from protocol.error_stats import add_error, error_code
 from protocol.errors import INTERNAL_ERROR, OUT_OF_MEMORY, CommandError
 from shards.lane.native_only import is_native_only
 from protocol.requests import encode
@@ -559,7 +560,7 @@ cdef class Runner:
     # -- figures
 
     cdef int count_error(self, uint16_t id, const char *message, size_t n) except -1:
-        """Count an error reply by its code, which ends at a space or the line's end."""
+        """Count an error reply by its code."""
         self.failed[id] += 1
         if unlikely(self.shard.counted):
             self.shard.counted = False
@@ -567,11 +568,7 @@ cdef class Runner:
         return self._count_code(message, n)
 
     cdef int _count_code(self, const char *message, size_t n) except -1:
-        cdef size_t end = 0
-        while end < n and message[end] != c" " and message[end] != c"\r":
-            end += 1
-        code = PyBytes_FromStringAndSize(message, end)
-        self.errors[code] = self.errors.get(code, 0) + 1
+        add_error(self.errors, error_code(PyBytes_FromStringAndSize(message, n)))
         return 0
 
     cdef int note_rejected(self, uint16_t id, const Buffer *reply, size_t start) except -1:

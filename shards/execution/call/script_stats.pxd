@@ -18,5 +18,4 @@ cdef class ScriptStats:
     cdef int subtract_error(self, bytes code) except -1
 
 
-cdef inline bytes error_code(bytes reply):
-    return reply[1:].partition(b"\r")[0].partition(b" ")[0]
+cdef bytes error_code(bytes reply)

@@ -1,11 +1,17 @@
 """See script_stats.pxd."""
 
+from protocol import error_stats
+
 cimport cython
 from libc.stdint cimport int32_t, uint32_t
 from libc.stdlib cimport calloc, free
 from libc.string cimport memset
 
 from shards.execution.call.runner cimport Runner
+
+
+cdef bytes error_code(bytes reply):
+    return error_stats.error_code(reply[1:])
 
 
 @cython.final
@@ -22,7 +28,7 @@ cdef class ScriptStats:
 
     cdef int reject(self, int32_t id, bytes error, bint may_roll_back) except -1:
         code = error_code(error) if error.startswith(b"-") else b"ERR"
-        self.runner.errors[code] = self.runner.errors.get(code, 0) + 1
+        error_stats.add_error(self.runner.errors, code)
         if id >= 0:
             self.runner.rejected[id] += 1
         if may_roll_back:
@@ -54,7 +60,5 @@ cdef class ScriptStats:
         return self.commit()
 
     cdef int subtract_error(self, bytes code) except -1:
-        self.runner.errors[code] -= 1
-        if not self.runner.errors[code]:
-            del self.runner.errors[code]
+        error_stats.remove_error(self.runner.errors, code)
         return 0
