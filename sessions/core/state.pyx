@@ -6,6 +6,7 @@ cimport cython
 from cpython.bytes cimport PyBytes_FromStringAndSize
 from libc.stdint cimport int32_t, uint32_t, uint8_t
 
+from protocol.counters cimport COUNTER_START
 from protocol.envelope cimport RUN_NO_TOUCH, RUN_REPLY_OFF
 from sessions.acl.permissions cimport Permissions
 from sessions.buffers.input cimport input_free, input_size
@@ -35,6 +36,7 @@ cdef class ClientState:
         self.pinned = -1
         self.publisher = NO_PUBLISHER
         self.last_command = -1
+        self.ring.head = self.ring.tail = COUNTER_START
 
     def __dealloc__(self):
         input_free(&self.input)

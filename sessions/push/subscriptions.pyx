@@ -11,6 +11,7 @@ from libc.stdlib cimport free, malloc
 from libc.string cimport memcmp, memcpy, memset
 
 from protocol.buffer cimport Buffer, buffer_append, buffer_free
+from protocol.counters cimport COUNTER_START
 from protocol.envelope cimport (
     MESSAGE_FORWARD, MESSAGE_READ, MESSAGE_SUBSCRIBE, FORWARD_KNOWN, FORWARD_LOST, FORWARD_MESSAGE,
     FORWARD_MISSED, FORWARD_SHARD_MESSAGE, TO_CHANNEL, TO_PATTERN, TO_SHARD_CHANNEL, ForwardEntry,
@@ -122,6 +123,7 @@ cdef class Subscriptions:
         self.changes = {}
         self.event_names = set()
         self.order = MessageOrder()
+        self.number = COUNTER_START
         self.speaking = set()
 
     def __dealloc__(self):

@@ -28,6 +28,7 @@ BULK_BYTES_MIN = 65536
 FORWARDS = 0xFFFFFFFF
 INVALIDATIONS = 0xFFFFFFFE
 INVALID_ALL = 2
+COUNTER_START = 2**32 - 3
 
 REQUEST_HEADER = struct.Struct("=B3xII12x")  # kind, epoch, runs
 RUN = struct.Struct("=IIIIIQIHHBB2x5x")
@@ -40,6 +41,15 @@ PART = struct.Struct("=IIIIIBB2x")
 INVALIDATION = struct.Struct("=QQIIB7x")  # changed by, transaction, length, clients, kind
 FORWARD_HEADER = struct.Struct("=B3xI")  # kind, epoch
 FORWARD = struct.Struct("=qIIIB3x")  # time, length of the channel, of the message, number, kind
+
+
+def bulk_number(ordinal):
+    """The wire's number for a link's nth bulk message. Run and Part hold n, or 0 for none."""
+    return (COUNTER_START + ordinal) % 2**32 if ordinal else 0
+
+
+def bulk_ordinal(number, has_bulk):
+    return (number - COUNTER_START) % 2**32 if has_bulk else 0
 
 
 @dataclass(slots=True)
@@ -60,7 +70,7 @@ class Run:
 
     def packed(self) -> bytes:
         head = RUN.pack(
-            self.client, self.sequence, len(self.raw), self.bulk, 0, self.client_id,
+            self.client, self.sequence, len(self.raw), bulk_number(self.bulk), 0, self.client_id,
             len(self.commands), self.database, self.flags, self.resp, self.watches,
         )  # fmt: skip
         if self.transaction is not None:
@@ -83,7 +93,8 @@ class Part:
 
     def packed(self) -> bytes:
         head = PART.pack(
-            self.client, self.sequence, len(self.data), self.bulk, self.commands, self.status,
+            self.client, self.sequence, len(self.data), bulk_number(self.bulk), self.commands,
+            self.status,
             (PART_BULK if self.bulk else 0) | (PART_UNBLOCKED if self.unblocked else 0)
             | (PART_ELSEWHERE if self.elsewhere else 0),
         )  # fmt: skip
@@ -96,6 +107,7 @@ def read_run(data: bytes, at: int) -> tuple[Run, int]:
         RUN.unpack_from(data, at)
     )
     at += RUN.size
+    bulk = bulk_ordinal(bulk, flags & RUN_BULK)
     transaction = None
     if flags & RUN_TRANSACTION:
         transaction = TRANSACTION.unpack_from(data, at)
@@ -148,6 +160,7 @@ def read_replies(data: bytes) -> tuple[int, list[Part]]:
     for _ in range(count):
         client, sequence, size, bulk, commands, status, flags = PART.unpack_from(data, at)
         at += PART.size
+        bulk = bulk_ordinal(bulk, flags & PART_BULK)
         unblocked, elsewhere = flags & PART_UNBLOCKED != 0, flags & PART_ELSEWHERE != 0
         part = Part(
             client, sequence, data[at : at + size], commands, status, bulk, unblocked, elsewhere

@@ -10,6 +10,7 @@ from actors.ipc.page cimport (
     PROCESS_SCRIPT, SCRIPT_RUNS, SHARDS_MAX, atomic_load, page_shard, page_worker, page_workers,
 )
 from protocol.buffer cimport Buffer, buffer_free, buffer_reserve
+from protocol.counters cimport COUNTER_START
 from protocol.envelope cimport (
     RUN_INTERNAL, RUN_TRANSACTION, CommandHeader, RequestHeader, RunHeader, TransactionHeader, run_head, run_size,
 )
@@ -48,6 +49,7 @@ cdef class Batches(Dispatcher):
         self.shard_bytes_max = SHARD_BYTES_IN_FLIGHT_MAX
         self.shards[0].has_slots = True     # all of them, until `set_slots`
         self.full = []
+        self.order = COUNTER_START
 
     def __dealloc__(self):
         cdef int32_t i

@@ -14,6 +14,7 @@ from libc.string cimport memchr, memcmp, memset
 from actors.ipc.page cimport SHARDS_MAX
 from persistence.aof.log cimport PARTICIPANT_BITS, PARTICIPANTS_MAX
 from protocol.buffer cimport Buffer, buffer_append, buffer_free, buffer_reserve
+from protocol.counters cimport COUNTER_START
 from protocol.cross cimport CROSS_FAN_OUT
 from protocol.envelope cimport (
     BULK_BYTES_MIN, PART_BULK, PART_DONE, RUN_AT_ONCE, RUN_COMMIT, RUN_INTERNAL, RUN_KEYS,
@@ -772,6 +773,7 @@ cdef Transaction admit(Coordinator coordinator, Session session, uint8_t policy,
         coordinator.idle = transaction = Transaction()
         transaction.coordinator = coordinator
         transaction.batches = coordinator.batches
+        transaction.serial = COUNTER_START
         transaction.phase = PHASE_IDLE
         transaction.slot = coordinator.batches.take_slot()
         coordinator.transactions += [None] * (transaction.slot + 1 - len(coordinator.transactions))

@@ -7,6 +7,7 @@ from libc.stdint cimport int32_t, uint32_t, uintptr_t
 
 from actors.ipc.mailbox cimport Link
 from actors.ipc.page cimport SHARDS_MAX
+from protocol.counters cimport COUNTER_START
 from protocol.reply cimport reply_error
 from router.worker.dispatch.batches cimport ShardState, mark_due
 from router.worker.dispatch.receiving cimport resume_throttled
@@ -49,7 +50,8 @@ cdef int attach_shard(WorkerState worker, int32_t shard, uint32_t epoch, Link li
     worker.bulk_links[shard] = bulk_link
     cdef ShardState *state = &worker.shards[shard]
     state.epoch = epoch
-    state.bulk_sent = state.bulk_received = state.bytes_read = 0
+    state.bulk_sent = state.bulk_received = COUNTER_START
+    state.bytes_read = 0
     state.messages_in_flight = state.group.runs_awaited = 0
     state.syncs = False
     state.up = True

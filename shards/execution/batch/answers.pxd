@@ -91,7 +91,7 @@ cdef class Answers(Answerer):
     cdef int execute(self, const CommandHeader *header, const Key *key, const char *raw) except -1
     cdef int execute_all(self, const RunHeader *run, const char *raw) except -1
     cdef void open_part(self, const RunHeader *run) noexcept
-    cdef void close_part(self, uint8_t status, uint32_t bulk) noexcept
+    cdef void close_part(self, uint8_t status, bint has_bulk) noexcept
     cdef int finish_part(self, bytes replies, uint32_t commands) except -1
     cdef void park_part(self) noexcept
     cdef bint cut_part(self) except -1

@@ -9,6 +9,7 @@ from libc.string cimport memcpy, memset
 
 from actors.ipc.mailbox cimport Link, release_function, release_memory
 from protocol.buffer cimport Buffer, buffer_append, buffer_free, buffer_reserve
+from protocol.counters cimport COUNTER_START
 from protocol.envelope cimport (
     FORWARDS, INVALIDATIONS, MESSAGE_CLAIM, MESSAGE_FORWARD, MESSAGE_REPLIES,
     PART_BLOCKED, PART_BULK, PART_DONE, PART_ELSEWHERE, PART_PARKED, PART_SLOW, PART_UNBLOCKED,
@@ -53,6 +54,7 @@ cdef class Peer:
         self.link = link
         self.outlet = Outlet(link, number)
         self.bulk_link = bulk_link
+        self.bulk_sent = self.bulk_received = COUNTER_START
         self.returned = {}
         self.runs = {}
         self.arrived = {}
@@ -211,7 +213,7 @@ cdef int send_bulk_copy(Answers answers, Peer peer, const char *data, size_t n) 
 
 cdef void continue_after_bulk(Answers answers, Peer peer, size_t n) noexcept:
     """End the open part with the n bytes just sent on the bulk link, and open the next one."""
-    answers.close_part(PART_PARKED, peer.bulk_sent)
+    answers.close_part(PART_PARKED, True)
     answers.bulk_bytes += n
     if answers.bulk_bytes > answers.out_bytes_max:
         answers.cut_at = 0      # the worker cannot use these bytes until it has their part
@@ -436,7 +438,7 @@ cdef class Answers(Answerer):
         self.part_open = True
         self.watches.link = self.out_link
 
-    cdef void close_part(self, uint8_t status, uint32_t bulk) noexcept:
+    cdef void close_part(self, uint8_t status, bint has_bulk) noexcept:
         cdef PartHeader part
         if unlikely(self.run.flags & RUN_REPLY_OFF):
             self.out.used = self.part_at + sizeof(PartHeader)
@@ -446,10 +448,10 @@ cdef class Answers(Answerer):
         part.client = self.run.client
         part.sequence = self.run.sequence
         part.bytes = <uint32_t>(self.out.used - self.part_at - sizeof(PartHeader))
-        part.bulk = bulk
+        part.bulk = peer_of(self, self.out_link).bulk_sent if unlikely(has_bulk) else 0
         part.commands = self.part_commands
         part.status = status
-        part.flags = (PART_BULK if bulk else 0) | (PART_SLOW if self.part_slow else 0)
+        part.flags = (PART_BULK if has_bulk else 0) | (PART_SLOW if self.part_slow else 0)
         if unlikely(self.part_elsewhere):
             self.part_elsewhere = False
             part.flags |= PART_ELSEWHERE

@@ -637,7 +637,7 @@ def test_an_answer_for_another_hop_breaks_the_link(rig: Rig, client: int, sequen
     rig.send(rig.client(), ["MGET", rig.key(0), rig.key(1)])
     run = take(rig, 0, LOCK)
     run.client += client
-    run.sequence += sequence
+    run.sequence = (run.sequence + sequence) % 2**32
     rig.shards[0].answer(reply_to(run, CLOCK + b"*1\r\n$1\r\na\r\n"))
     rig.tick()
     assert rig.broken == [0]

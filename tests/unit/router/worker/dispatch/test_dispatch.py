@@ -12,6 +12,7 @@ from protocol.reply import Reply
 from sessions.core.push_state import Tracker
 from tests.support.envelopes import (
     PART,
+    COUNTER_START,
     PART_PARKED,
     REPLY_HEADER,
     RUN_BULK,
@@ -107,7 +108,7 @@ def test_long_pipelines_are_cut_into_runs(rig: Rig) -> None:
     rig.send(client, *[["GET", rig.key(0)]] * 2500)
     runs = rig.shards[0].runs()
     assert [len(run.commands) for run in runs] == [1024, 1024, 452]
-    assert [run.sequence for run in runs] == [0, 1, 2]
+    assert [run.sequence - COUNTER_START for run in runs] == [0, 1, 2]
 
 
 # Deaths
@@ -236,7 +237,7 @@ def test_an_answer_that_nobody_waits_for_ends_that_link_and_no_other(
     rig.send(reader, ["GET", rig.key(0)])
     rig.send(writer, ["SET", rig.key(0), "x"])
     rig.send(other, ["GET", rig.key(1)])
-    rig.shards[0].answer(Part(client, sequence, b"$-1\r\n", 1))
+    rig.shards[0].answer(Part(client, (COUNTER_START + sequence) % 2**32, b"$-1\r\n", 1))
     rig.tick()
     assert rig.broken == [0]
     assert reader.take() == LOADING
