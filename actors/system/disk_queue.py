@@ -1,0 +1,120 @@
+"""Runs blocking file operations off the event loop.
+
+    manifest = await DATA_DISK.run(read_manifest, directory)
+    DATA_DISK.post(path.unlink, missing_ok=True)
+
+Contract
+1. A queue runs its jobs one at a time, in the order of the calls, so a job is atomic with respect
+   to the others. A queued job runs even if its caller is cancelled.
+2. The queue's thread exists only while it has jobs.
+3. The process may fork at any time, even while a job hangs. A job must therefore take no lock that
+   a child could need: it may use files and log, but not import modules or resolve names.
+   See docs/decisions/fork-from-a-thread-free-router.md.
+4. A job must not touch the event loop, or state that the loop changes meanwhile. Pass it values.
+"""
+
+from __future__ import annotations
+
+import _thread
+import asyncio
+import contextlib
+import errno
+import logging
+import os
+import signal
+from collections import deque
+from collections.abc import Callable
+from functools import partial
+from typing import Any, Final, ParamSpec, TypeVar
+
+JOBS_MAX: Final = 4096
+"""Further jobs fail with EBUSY."""
+
+P = ParamSpec("P")
+T = TypeVar("T")
+
+_log = logging.getLogger("shardis")
+
+
+class DiskQueue:
+    def __init__(self) -> None:
+        self._reset()
+        os.register_at_fork(after_in_child=self._reset)
+
+    def _reset(self) -> None:
+        self._lock = _thread.allocate_lock()
+        # The first job is in flight.
+        self._jobs: deque[tuple[Callable[[], Any], asyncio.Future[Any]]] = deque()
+
+    def run(self, job: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> asyncio.Future[T]:
+        """Queue a job now. The future gets its result or exception."""
+        future: asyncio.Future[T] = asyncio.get_running_loop().create_future()
+        with self._lock:
+            if len(self._jobs) >= JOBS_MAX:
+                future.set_exception(OSError(errno.EBUSY, "too many pending disk operations"))
+                return future
+            self._jobs.append((partial(job, *args, **kwargs), future))
+            is_first = len(self._jobs) == 1
+        if is_first:
+            self._start()
+        return future
+
+    def post(self, job: Callable[P, object], /, *args: P.args, **kwargs: P.kwargs) -> None:
+        """Queue a job that nobody waits for. A failure is logged."""
+        self.run(job, *args, **kwargs).add_done_callback(_log_failure)
+
+    async def drain(self, timeout_seconds: float | None = None) -> bool:
+        """Wait for the jobs queued so far. Return False after the timeout."""
+        done: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        with self._lock:
+            if not self._jobs:
+                return True
+            self._jobs.append((lambda: None, done))
+        await asyncio.wait([done], timeout=timeout_seconds)
+        return done.done()
+
+    def _start(self) -> None:
+        # The thread inherits this mask, which leaves those signals to the event loop.
+        mask = signal.pthread_sigmask(signal.SIG_BLOCK, (signal.SIGTERM, signal.SIGINT))
+        try:
+            _thread.start_new_thread(self._work, ())  # Thread.start would wait for the scheduler
+        except RuntimeError:  # at the limit of processes, blocking is better than failing to save
+            self._work()
+        finally:
+            signal.pthread_sigmask(signal.SIG_SETMASK, mask)
+
+    def _work(self) -> None:
+        has_more = True
+        while has_more:
+            job, future = self._jobs[0]
+            result, error = None, None
+            try:
+                result = job()
+            except BaseException as raised:
+                error = raised
+            with self._lock:  # held while reporting, so that results arrive in order too
+                self._jobs.popleft()
+                has_more = bool(self._jobs)
+                with contextlib.suppress(RuntimeError):  # the loop has been closed
+                    future.get_loop().call_soon_threadsafe(_resolve, future, result, error)
+
+
+def _resolve(future: asyncio.Future[Any], result: object, error: BaseException | None) -> None:
+    if future.cancelled():
+        return
+    if error is None:
+        future.set_result(result)
+    else:
+        future.set_exception(error)
+
+
+def _log_failure(future: asyncio.Future[Any]) -> None:
+    if (error := future.exception()) is not None:
+        traceback = None if isinstance(error, OSError) else error
+        _log.warning("A background file operation failed: %s", error, exc_info=traceback)
+
+
+DATA_DISK: Final = DiskQueue()
+"""For everything in the data directory."""
+CONFIG_DISK: Final = DiskQueue()
+"""For the configuration and ACL files, so that a failover does not wait behind a save."""
