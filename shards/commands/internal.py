@@ -442,7 +442,7 @@ def commit(ctx: Context, args: list[bytes], reply: Reply) -> None:
     raise AssertionError("SHARDIS.COMMIT outside of a COMMIT run")
 
 
-@command("SHARDIS.RELEASE", arity=1, flags=READS)
+@command("SHARDIS.RELEASE", arity=-1, flags=READS)
 def release(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Stand for the end of a transaction, whose locks the executor releases."""
     raise AssertionError("SHARDIS.RELEASE outside of a RELEASE run")

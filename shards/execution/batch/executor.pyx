@@ -191,6 +191,10 @@ cdef class Executor:
                 self.awaited.remove(link)
         return 0
 
+    def report_debts_to(self, callback):
+        """Call this with each SHARDIS.RELEASE that carries debts, before its locks are released."""
+        self.parked.on_debts = callback
+
     def open_transactions(self, uint64_t coordinator):
         """{id: its number if it is committed, else 0} of those that a coordinator's incarnation has
         left here. O(transactions)

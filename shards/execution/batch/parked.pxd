@@ -35,6 +35,7 @@ cdef class ParkedRuns:
     cdef Serving serving                # the answers'
     cdef Locks locks                    # these two are shared with `serving`
     cdef dict transactions
+    cdef object on_debts                # called with a RELEASE that has arguments; or None
     cdef list spare                     # empty deques, which are expensive to create
     cdef int32_t commit_id              # of SHARDIS.COMMIT; -1 where the table has no such command
     cdef bint has_more                  # the executor has work that no link will announce

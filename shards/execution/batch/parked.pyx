@@ -382,12 +382,21 @@ cdef bint execute_step(ParkedRuns parks, ParkedRun parked) except -1:
             parks.serving.end_transaction(parks.transactions.pop(id))
         return True
     if run.flags & RUN_RELEASE:
+        report_debts(parks, parked)
         answer(parks, run, b"+OK\r\n", 1)
         parks.serving.end_transaction(parks.transactions.pop(id))
         return True
     if run.flags & RUN_MULTI and label_of(run).time_ms:
         parks.runner.freeze_time(label_of(run).time_ms)
     return execute_commands(parks, parked, transaction, opened)
+
+
+cdef inline int report_debts(ParkedRuns parks, ParkedRun release) except -1:
+    """The arguments of SHARDIS.RELEASE are parts that dead shards owe. The AOF must have them."""
+    cdef const char *at = bytes_of(release)
+    if parks.on_debts is not None and unlikely(read_length(&at) > 1):
+        parks.on_debts(split_command(bytes_of(release)))
+    return 0
 
 
 cdef Transaction acquire_locks(ParkedRuns parks, ParkedRun parked, Transaction transaction):
