@@ -263,7 +263,7 @@ async def serve(config: Config, program: Program, acl: Acl, startup: Startup) ->
             )
         return code
     finally:
-        supervisor.kill()  # children ignore SIGTERM: none may be left to be waited for at exit
+        await supervisor.close()
         if admin.bus is not None:
             await admin.bus.stop()
 

@@ -7,7 +7,6 @@ import socket
 import time
 from collections.abc import Callable
 from functools import partial
-from multiprocessing.context import ForkProcess
 from typing import Final
 
 from actors.ipc.control import ControlLink, OnRequest
@@ -15,6 +14,7 @@ from cluster.bus.runtime.service import BusBoot, bus_main
 from router.common.log import logger
 from router.control.supervisor.forking import fork_process
 from router.control.supervisor.plan import Plan
+from router.control.supervisor.process import ChildProcess
 from router.control.supervisor.supervisor import (
     BACKOFF_FIRST_SECONDS,
     BACKOFF_SECONDS_MAX,
@@ -35,7 +35,7 @@ class BusProcess:
         self._plan = plan
         self._boot = boot
         self._on_request = on_request
-        self._process: ForkProcess | None = None
+        self._process: ChildProcess | None = None
 
     @property
     def pid(self) -> int:
@@ -52,7 +52,7 @@ class BusProcess:
                 logger.error("Cannot start the cluster bus: %s", error)
             finally:
                 has_started |= self.ready.is_set()
-                pid, code = self.pid, self._reap()
+                pid, code = self.pid, await self._reap()
             if not has_started:
                 return
             logger.warning("The cluster bus exited unexpectedly (pid %d, exit code %s)", pid, code)
@@ -73,7 +73,7 @@ class BusProcess:
         if self._process is not None:
             self._process.kill()
 
-    def _reap(self) -> int | None:
+    async def _reap(self) -> int | None:
         """End the process, and wait until it has released the port and the nodes file."""
         self.ready.clear()
         self.kill()
@@ -82,5 +82,4 @@ class BusProcess:
             link.close()
         if process is None:
             return None
-        process.join(EXIT_SECONDS_MAX)
-        return process.exitcode
+        return await process.wait(EXIT_SECONDS_MAX)

@@ -14,7 +14,6 @@ import signal
 import time
 from collections.abc import Sequence
 from functools import partial
-from multiprocessing.context import ForkProcess
 from pathlib import Path
 from typing import BinaryIO, Final
 
@@ -22,6 +21,7 @@ from persistence.rdb.interleaving import interleave
 from persistence.rdb.merging import MergeError
 from router.control.supervisor.forking import fork_process
 from router.control.supervisor.plan import Plan
+from router.control.supervisor.process import ChildProcess
 
 INLINE_BYTES_MAX: Final = 1 << 20
 """Merging this much takes the router less time than a fork."""
@@ -38,7 +38,7 @@ class MergeJob:
 
     def __init__(self, directory: Path) -> None:
         self.path = directory / TEMPORARY.format(os.getpid())
-        self._process: ForkProcess | None = None
+        self._process: ChildProcess | None = None
         self._messages = -1  # the pipe on which the child reports the outcome
 
     def start(
@@ -84,9 +84,8 @@ class MergeJob:
 
     def discard(self) -> None:
         """Stop the child without waiting for the disk, and delete what was not installed."""
-        if self._process is not None and self._process.exitcode is None:
+        if self._process is not None:
             self._process.kill()
-            _reap(self._process)
         self._process = None
         if self._messages >= 0:
             os.close(self._messages)
@@ -102,11 +101,6 @@ def total_bytes(paths: Sequence[Path]) -> int:
 
 def describe(error: MergeError | OSError) -> str:
     return (error.strerror if isinstance(error, OSError) else None) or str(error)
-
-
-def _reap(process: ForkProcess) -> None:
-    if process.exitcode is None:
-        asyncio.get_running_loop().call_later(POLL_SECONDS * 10, _reap, process)
 
 
 def _merge(sources: Sequence[BinaryIO], output: BinaryIO, growing: bool, messages: int) -> None:

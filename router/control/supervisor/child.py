@@ -6,10 +6,10 @@ import asyncio
 import socket
 from dataclasses import dataclass, field
 from enum import Enum
-from multiprocessing.context import ForkProcess
 
 from actors.ipc.control import ControlLink
 from actors.ipc.vitals import FIRST_SHARD
+from router.control.supervisor.process import ChildProcess
 
 
 class Role(Enum):
@@ -40,7 +40,7 @@ class Child:
     failures: int = 0  # deaths in a row before STABLE_SECONDS
     exits_since_ready: int = 0
     started: float = 0.0
-    process: ForkProcess | None = None
+    process: ChildProcess | None = None
     link: ControlLink | None = None
     descriptors: socket.socket | None = None  # our end of what brings it listeners
     changed: asyncio.Event = field(default_factory=asyncio.Event)  # ready, or dead

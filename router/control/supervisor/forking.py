@@ -9,20 +9,22 @@ import logging
 import os
 import signal
 import socket
-import sys
 from collections.abc import Callable, Sequence
 from functools import partial
-from multiprocessing.context import ForkProcess
+from typing import Final
 
 from actors.ipc.boot import Boot
 from actors.system.process import die_with_parent, set_name, set_title
 from router.control.supervisor.child import Role
 from router.control.supervisor.plan import Plan
+from router.control.supervisor.process import ChildProcess
+
+STOP_SIGNALS: Final = frozenset({signal.SIGTERM, signal.SIGINT})
 
 _log = logging.getLogger("shardis")
 
 
-def fork_child(plan: Plan, role: Role, boot: Boot, ends: Sequence[socket.socket]) -> ForkProcess:
+def fork_child(plan: Plan, role: Role, boot: Boot, ends: Sequence[socket.socket]) -> ChildProcess:
     """Start a process. `ends` are its sockets to the router. Raises OSError."""
     kept = [end.fileno() for end in (*ends, *boot.listeners)]
     if boot.debts is not None:
@@ -38,35 +40,34 @@ def fork_child(plan: Plan, role: Role, boot: Boot, ends: Sequence[socket.socket]
 
 def fork_process(
     plan: Plan, role: str, index: int, main: Callable[[], None], descriptors: Sequence[int]
-) -> ForkProcess:
+) -> ChildProcess:
     """Run `main` in a child that inherits only these descriptors. Raises OSError."""
-    kept = {0, 1, 2, *descriptors, *plan.keep_descriptors}
-    # What multiprocessing opens from here on (its sentinel's other end) is not in the list.
-    unwanted = [fd for fd in map(int, os.listdir("/proc/self/fd")) if fd not in kept]
-    title = plan.title(role, index)
-    process = ForkProcess(
-        target=_child_main,
-        args=(main, role, index, title, os.getpid(), unwanted),
-        daemon=True,
-    )
-    blocked = {signal.SIGTERM, signal.SIGINT}
-    signal.pthread_sigmask(signal.SIG_BLOCK, blocked)
+    title, parent = plan.title(role, index), os.getpid()
+    sentinel, held = os.pipe()
+    kept = {0, 1, 2, held, *descriptors, *plan.keep_descriptors}
+    signal.pthread_sigmask(signal.SIG_BLOCK, STOP_SIGNALS)
     try:
-        process.start()
+        if (pid := os.fork()) == 0:
+            code = 1
+            try:
+                _detach(sentinel, kept)
+                die_with_parent(signal.SIGKILL, parent)
+                code = _child_main(main, role, index, title)
+            finally:
+                os._exit(code)
+    except OSError:
+        os.close(sentinel)
+        raise
     finally:
-        signal.pthread_sigmask(signal.SIG_UNBLOCK, blocked)
-    return process
+        os.close(held)
+        signal.pthread_sigmask(signal.SIG_UNBLOCK, STOP_SIGNALS)
+    return ChildProcess(pid, sentinel)
 
 
-def _child_main(
-    main: Callable[[], None],
-    role: str,
-    index: int,
-    title: bytes,
-    parent: int,
-    unwanted: list[int],
-) -> None:
-    """The first thing a forked process does: to become independent of the router's state."""
+def _detach(sentinel: int, kept: set[int]) -> None:
+    """Make a new child independent of the router's state."""
+    # An inherited object must never be finalized: its descriptor's number will be reused.
+    gc.freeze()
     # The router's loop stays referenced by the frames below this one, so nothing of it is ever
     # finalized here; its epoll set is shared with the router and must not be touched.
     signal.set_wakeup_fd(-1)
@@ -74,24 +75,24 @@ def _child_main(
     asyncio.set_event_loop(None)
     for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):
         signal.signal(number, signal.SIG_IGN)  # the router decides; Ctrl-C reaches the group
-    signal.pthread_sigmask(signal.SIG_UNBLOCK, {signal.SIGTERM, signal.SIGINT})
-    for descriptor in unwanted:
+    signal.pthread_sigmask(signal.SIG_UNBLOCK, STOP_SIGNALS)
+    os.close(sentinel)  # first, because the listing needs a free descriptor
+    for descriptor in set(map(int, os.listdir("/proc/self/fd"))) - kept:
         with contextlib.suppress(OSError):
             os.close(descriptor)
-    try:
-        die_with_parent(signal.SIGKILL, parent)
-    except ProcessLookupError:
-        os._exit(1)
+
+
+def _child_main(main: Callable[[], None], role: str, index: int, title: bytes) -> int:
+    """Return the exit code."""
     name = f"{role[0]}{index}" if role in ("worker", "shard") else role[:4]
     set_name(f"shardis-{name}".encode())
     if title:
         set_title(title)
-    gc.freeze()
     try:
         main()
-    except SystemExit:
-        raise
+    except SystemExit as stop:
+        return stop.code if isinstance(stop.code, int) else int(stop.code is not None)
     except BaseException:
         _log.critical("%s %d crashed with an unhandled exception", role, index, exc_info=True)
-        logging.shutdown()
-        sys.exit(1)
+        return 1
+    return 0

@@ -54,6 +54,8 @@ SHORT_LOAD_SECONDS: Final = 0.5
 """Before there are workers, so that nobody hears of it."""
 END_SECONDS_MAX: Final = 10.0
 """For a shard that nobody uses any more to end."""
+KILLED_SECONDS_MAX: Final = 10.0
+"""How long an exiting router waits for killed children, which may hang in the kernel."""
 LINK_GRACE_SECONDS: Final = 1.0
 """How long a process may live on after its control link broke, before it is killed."""
 
@@ -214,6 +216,12 @@ class Supervisor:
         """Kill whatever still runs, without waiting: for the way out after an error."""
         self.stopping = True
         self._kill(self.everyone)
+
+    async def close(self) -> None:
+        """Kill whatever still runs, and wait until it has released its ports and files."""
+        self.kill()
+        alive = [child.process for child in self.everyone if child.process is not None]
+        await asyncio.gather(*(process.wait(KILLED_SECONDS_MAX) for process in alive))
 
     def kill_child(self, child: Child) -> None:
         """Kill one process, stopped or not; it is started again."""
@@ -568,14 +576,18 @@ class Supervisor:
             shards_at_start=plan.shards,
             joins=not child.joined,
         )
-        process = fork_child(plan, child.role, boot, (child_end, theirs))
-        child_end.close()
-        theirs.close()
+        with child_end, theirs:
+            try:
+                process = fork_child(plan, child.role, boot, (child_end, theirs))
+            except OSError:
+                link.close()
+                ours.close()
+                raise
         child.process, child.link, child.descriptors = process, link, ours
-        child.pid = process.pid or 0
+        child.pid = process.pid
         child.started = time.monotonic()
         plan.health.vitals.started(child.number, child.pid)
-        asyncio.get_running_loop().add_reader(process.sentinel, self._died, child)
+        process.on_exit = lambda: self._died(child)
 
     async def _first_ready(self, child: Child) -> None:
         try:
@@ -620,10 +632,7 @@ class Supervisor:
     def _died(self, child: Child) -> None:
         process = child.process
         assert process is not None
-        asyncio.get_running_loop().remove_reader(process.sentinel)
-        process.join()
         code, pid, lived = process.exitcode, child.pid, time.monotonic() - child.started
-        process.close()
         link, child.link, child.process = child.link, None, None
         child.pid, child.ready, child.health = 0, False, "up"
         child.unloadable = child.loading and code is not None and code >= 0
@@ -743,8 +752,7 @@ class Supervisor:
     def _kill(self, children: Iterable[Child]) -> None:
         for child in children:
             if child.process is not None:
-                with contextlib.suppress(ProcessLookupError):
-                    child.process.kill()
+                child.process.kill()
 
     def _spawn_task(self, coroutine: Coroutine[Any, Any, Any]) -> asyncio.Task[Any]:
         task = asyncio.get_running_loop().create_task(coroutine)

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import os
 import resource
-from collections.abc import Iterator
+from collections.abc import AsyncIterator
 from pathlib import Path
 from unittest.mock import Mock
 
@@ -14,52 +15,61 @@ import pytest
 from persistence.rdb.merging import MergeError, verify
 from router.control.durability import merge_job
 from router.control.durability.merge_job import MergeJob
-from tests.support.fake_server import eventually
 from tests.support.rdb_writer import sealed
 
 PLAN = Mock(keep_descriptors=(), title=lambda role, index: b"")
 SOURCE = sealed(b"REDIS0011\xfe\0" + b"\0\1k\5value" * 20_000 + b"\xff")
 
 
-@pytest.fixture
-def job(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[MergeJob]:
-    async def discard() -> None:
+@contextlib.asynccontextmanager
+async def merging(directory: Path, source: bytes, **options) -> AsyncIterator[MergeJob]:
+    (directory / "source").write_bytes(source)
+    job = MergeJob(directory)
+    job.start(PLAN, [directory / "source"], **options)
+    child = job._process
+    try:
+        yield job
+    finally:
         job.discard()
-
-    monkeypatch.setattr(merge_job, "INLINE_BYTES_MAX", 0)
-    (tmp_path / "source").write_bytes(SOURCE)
-    yield (job := MergeJob(tmp_path))
-    if (child := job._process) is not None:
-        asyncio.run(discard())
-        eventually(lambda: child.exitcode is not None, 60)
+    assert await child.wait(60) is not None
     assert not job.path.exists()
 
 
-def test_only_the_child_keeps_a_replaced_file_open(tmp_path: Path, job: MergeJob) -> None:
+def test_only_the_child_keeps_a_replaced_file_open(tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.setattr(merge_job, "INLINE_BYTES_MAX", 0)
     dump = tmp_path / "dump.rdb"
     dump.write_bytes(b"the previous copy")
-    job.start(PLAN, [tmp_path / "source"], growing=False, replaced=[tmp_path / "absent", dump])
-    asyncio.run(job.wait())
-    verify(job.path.rename(dump))
-    for pid, is_open in ((job._process.pid, True), (os.getpid(), False)):
-        files = map(os.path.realpath, Path(f"/proc/{pid}/fd").iterdir())
-        assert (f"{dump} (deleted)" in files) == is_open
+
+    def holds_dump(pid: int) -> bool:
+        return f"{dump} (deleted)" in map(os.path.realpath, Path(f"/proc/{pid}/fd").iterdir())
+
+    async def scenario() -> None:
+        replaced = [tmp_path / "absent", dump]
+        async with merging(tmp_path, SOURCE, growing=False, replaced=replaced) as job:
+            await job.wait()
+            verify(job.path.rename(dump))
+            assert holds_dump(job._process.pid)
+            assert not holds_dump(os.getpid())
+
+    asyncio.run(scenario())
 
 
-def test_a_write_that_fails_in_the_middle_of_a_block_is_reported(
-    tmp_path: Path, job: MergeJob
-) -> None:
-    (tmp_path / "source").write_bytes(b"")
-    job.start(PLAN, [tmp_path / "source"], growing=True)
-    resource.prlimit(job._process.pid, resource.RLIMIT_FSIZE, (70_001, 70_001))
-    (tmp_path / "source").write_bytes(SOURCE)
-    with pytest.raises(MergeError, match="File too large"):
-        asyncio.run(job.wait())
+def test_a_write_that_fails_in_the_middle_of_a_block_is_reported(tmp_path: Path) -> None:
+    async def scenario() -> None:
+        async with merging(tmp_path, b"", growing=True) as job:
+            resource.prlimit(job._process.pid, resource.RLIMIT_FSIZE, (70_001, 70_001))
+            (tmp_path / "source").write_bytes(SOURCE)
+            with pytest.raises(MergeError, match="File too large"):
+                await job.wait()
+
+    asyncio.run(scenario())
 
 
-def test_a_child_that_dies_without_a_report_has_failed(tmp_path: Path, job: MergeJob) -> None:
-    (tmp_path / "source").write_bytes(SOURCE[:-100])
-    job.start(PLAN, [tmp_path / "source"], growing=True)
-    job._process.kill()
-    with pytest.raises(MergeError, match=r"died \(exit code -9\)"):
-        asyncio.run(job.wait())
+def test_a_child_that_dies_without_a_report_has_failed(tmp_path: Path) -> None:
+    async def scenario() -> None:
+        async with merging(tmp_path, SOURCE[:-100], growing=True) as job:
+            job._process.kill()
+            with pytest.raises(MergeError, match=r"died \(exit code -9\)"):
+                await job.wait()
+
+    asyncio.run(scenario())

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import os
 from unittest.mock import AsyncMock, Mock
 
 import pytest
@@ -82,7 +81,6 @@ def test_a_start_ends_when_all_shards_have_their_data(monkeypatch: pytest.Monkey
 
 def test_shards_come_and_go_while_workers_start(monkeypatch: pytest.MonkeyPatch) -> None:
     """The first worker's clients got LOADING when one was added; one that died was the end."""
-    sentinel, other = os.pipe()
 
     async def scenario() -> None:
         start = Start(monkeypatch, workers=1)
@@ -97,7 +95,7 @@ def test_shards_come_and_go_while_workers_start(monkeypatch: pytest.MonkeyPatch)
         await pass_on()
         supervisor.shards.append(Child(Role.SHARD, 2, joined=False))
         assert not supervisor.is_loading
-        shards[0].process = Mock(sentinel=sentinel, exitcode=-9)
+        shards[0].process = Mock(exitcode=-9)
         supervisor._died(shards[0])
         await pass_on()
         supervisor._restart.assert_awaited_once_with(shards[0])  # type: ignore[attr-defined]
@@ -105,11 +103,7 @@ def test_shards_come_and_go_while_workers_start(monkeypatch: pytest.MonkeyPatch)
         worker_ready.set()
         await asyncio.wait_for(starting, 10)
 
-    try:
-        asyncio.run(scenario())
-    finally:
-        os.close(sentinel)
-        os.close(other)
+    asyncio.run(scenario())
 
 
 def test_workers_agree_on_loading_if_it_ends_between_their_forks(

@@ -1,0 +1,64 @@
+"""A child process that is reaped from the event loop.
+
+This replaces `multiprocessing`, whose `join` blocks and whose finalizers run in later children,
+where they close descriptors that have been reused.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import signal
+import time
+from collections.abc import Callable
+from typing import Final
+
+EXIT_SPIN_SECONDS: Final = 0.01
+"""The exit status normally follows the sentinel within microseconds. Polling for it this long
+reports a death before its side effects, such as broken links."""
+SPIN_STEP_SECONDS: Final = 0.0001
+POLL_SECONDS: Final = 0.01
+
+
+class ChildProcess:
+    """Owns `sentinel`, the read end of a pipe whose write end only the child holds.
+
+    The child is reaped and the sentinel closed even if the owner drops this object.
+    """
+
+    def __init__(self, pid: int, sentinel: int) -> None:
+        self.pid = pid
+        self.exitcode: int | None = None  # negative: killed by that signal
+        self.on_exit: Callable[[], None] | None = None
+        self._exited = asyncio.Event()
+        self._loop = asyncio.get_running_loop()
+        self._loop.add_reader(sentinel, self._exiting, sentinel)
+
+    def kill(self) -> None:
+        if self.exitcode is None:  # the pid cannot be reused before it is reaped
+            os.kill(self.pid, signal.SIGKILL)
+
+    async def wait(self, timeout_seconds: float) -> int | None:
+        """Return the exit code, or None after the timeout."""
+        try:
+            async with asyncio.timeout(timeout_seconds):
+                await self._exited.wait()
+        except TimeoutError:
+            return None
+        return self.exitcode
+
+    def _exiting(self, sentinel: int) -> None:
+        self._loop.remove_reader(sentinel)
+        os.close(sentinel)
+        self._reap(spin_until=time.monotonic() + EXIT_SPIN_SECONDS)
+
+    def _reap(self, spin_until: float = 0.0) -> None:
+        while not (reaped := os.waitpid(self.pid, os.WNOHANG))[0]:
+            if time.monotonic() >= spin_until:
+                self._loop.call_later(POLL_SECONDS, self._reap)
+                return
+            time.sleep(SPIN_STEP_SECONDS)
+        self.exitcode = os.waitstatus_to_exitcode(reaped[1])
+        self._exited.set()
+        if self.on_exit is not None:
+            self.on_exit()
