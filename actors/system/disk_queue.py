@@ -45,6 +45,12 @@ class DiskQueue:
         self._lock = _thread.allocate_lock()
         # The first job is in flight.
         self._jobs: deque[tuple[Callable[[], Any], asyncio.Future[Any]]] = deque()
+        self._last: asyncio.Future[Any] | None = None
+        self.completed = 0
+
+    @property
+    def is_busy(self) -> bool:
+        return bool(self._jobs)
 
     def run(self, job: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> asyncio.Future[T]:
         """Queue a job now. The future gets its result or exception."""
@@ -54,22 +60,34 @@ class DiskQueue:
                 future.set_exception(OSError(errno.EBUSY, "too many pending disk operations"))
                 return future
             self._jobs.append((partial(job, *args, **kwargs), future))
+            self._last = future
             is_first = len(self._jobs) == 1
-        if is_first:
+        if getattr(future.get_loop(), "is_simulated", False):  # it must stay deterministic
+            self._work()
+        elif is_first:
             self._start()
         return future
 
     def post(self, job: Callable[P, object], /, *args: P.args, **kwargs: P.kwargs) -> None:
-        """Queue a job that nobody waits for. A failure is logged."""
-        self.run(job, *args, **kwargs).add_done_callback(_log_failure)
+        """Queue a job that nobody waits for. A failure is logged.
+
+        Before there is an event loop, the job runs at once.
+        """
+        if asyncio._get_running_loop() is None:
+            job(*args, **kwargs)
+        else:
+            self.run(job, *args, **kwargs).add_done_callback(_log_failure)
 
     async def drain(self, timeout_seconds: float | None = None) -> bool:
-        """Wait for the jobs queued so far. Return False after the timeout."""
+        """Wait for the results of the jobs queued so far. Return False after the timeout."""
         done: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         with self._lock:
-            if not self._jobs:
+            if self._jobs:
+                self._jobs.append((lambda: None, done))
+            elif self._last is None or self._last.done():
                 return True
-            self._jobs.append((lambda: None, done))
+            else:  # the last result is on its way
+                done.get_loop().call_soon(done.set_result, None)
         await asyncio.wait([done], timeout=timeout_seconds)
         return done.done()
 
@@ -94,6 +112,7 @@ class DiskQueue:
                 error = raised
             with self._lock:  # held while reporting, so that results arrive in order too
                 self._jobs.popleft()
+                self.completed += 1
                 has_more = bool(self._jobs)
                 with contextlib.suppress(RuntimeError):  # the loop has been closed
                     future.get_loop().call_soon_threadsafe(_resolve, future, result, error)

@@ -8,6 +8,7 @@ from functools import cached_property
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
+from actors.system.disk_queue import CONFIG_DISK
 from protocol.commands import CommandTable
 from protocol.table import NativeTable
 from router.acl.catalog import Catalog
@@ -205,16 +206,20 @@ class Acl:
         if path:
             self.load_file()
 
-    def load_file(self) -> dict[str, Any]:
-        """Replace all users by those of the ACL file. Raises UsersError, having changed nothing."""
+    def read_file(self) -> bytes:
+        """Raises UsersError."""
         path: str = self.config["aclfile"]
         try:
-            content = normalized(Path(path).read_bytes())
+            return normalized(Path(path).read_bytes())
         except OSError as error:
             raise UsersError(
                 f"Error loading ACLs, opening file '{path}': {error.strerror}"
             ) from None
-        users, errors = self._parse(content, bytes_of(path))
+
+    def load_file(self, content: bytes | None = None) -> dict[str, Any]:
+        """Replace all users by those of the ACL file. Raises UsersError, having changed nothing."""
+        content = self.read_file() if content is None else content
+        users, errors = self._parse(content, bytes_of(self.config["aclfile"]))
         if errors:
             raise UsersError((b"".join(errors) + UNCHANGED).decode(errors="surrogateescape"))
         removed = [number for name, number in self.numbers.items() if name != DEFAULT_USER]
@@ -273,11 +278,12 @@ class Acl:
                     errors.append(b"%b: %b. " % (place, error.reason))
         return errors
 
-    def save_file(self) -> None:
+    async def save_file(self) -> None:
         """Write all users into the ACL file, atomically. Raises OSError."""
-        path = os.path.abspath(self.config["aclfile"])
-        replace_file(path, b"".join(line + b"\n" for line in self.lines()))
-        self.mark_saved()
+        path = os.path.join(os.getcwd(), self.config["aclfile"])
+        saved = self.definitions()
+        await CONFIG_DISK.run(replace_file, path, b"".join(line + b"\n" for line in self.lines()))
+        self.loaded = saved
 
 
 def lost_channels(old: User, new: User) -> list[bytes] | None:

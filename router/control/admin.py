@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from actors.ipc.boot import REPLICATOR
 from actors.ipc.control import Message
+from actors.system.disk_queue import DATA_DISK
 from protocol.admin_aliases import FORMER_COMMANDS, resolve_alias
 from protocol.commands import Command, CommandTable, F
 from protocol.errors import CommandError, unknown_command, unknown_subcommand, wrong_count
@@ -284,6 +285,10 @@ class Admin:
         return changes
 
     async def _change(self, changes: dict[str, Any], in_exec: bool) -> None:
+        moves_files = not changes.keys().isdisjoint(("appendonly", "dir"))
+        if moves_files:
+            async with self.rewriter.committing:  # nothing is awaited from here to the commit
+                pass
         shards = self.config["shards"]
         staged = self.endpoint.stage(changes)
         try:
@@ -309,6 +314,8 @@ class Admin:
         await self.endpoint.hand_over(staged)
         await self.replication.reconfigure()
         await self.saver.reconfigure()
+        if moves_files:
+            await DATA_DISK.drain()
         if "io-workers" in changes:
             await self.workers.resize(changes["io-workers"])
         if changes.get("shards", shards) != shards:

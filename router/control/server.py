@@ -13,6 +13,7 @@ from typing import Any, Final
 from actors.ipc.listening import Listener
 from actors.ipc.notes import Notes
 from actors.ipc.page import ROOM_FOR_SHARDS, ROOM_FOR_WORKERS, SharedPage
+from actors.system.disk_queue import CONFIG_DISK, DATA_DISK
 from cluster.slot_map import Slots, write_anew
 from persistence.files.layout import LayoutError
 from persistence.files.unloaded import RDB
@@ -62,6 +63,8 @@ from router.control.topology.uniting import Uniting
 from sessions.acl.renames import RenameError, renames_of
 from sessions.cluster.messages import BOOT_VIEW
 
+DRAIN_SECONDS_MAX: Final = 10.0
+"""How long an exiting router waits for its pending file operations."""
 LONG_START_SECONDS: Final = 2.0
 """After so long the dashboard starts, too, and shows how far the data are."""
 
@@ -266,6 +269,7 @@ async def serve(config: Config, program: Program, acl: Acl, startup: Startup) ->
         await supervisor.close()
         if admin.bus is not None:
             await admin.bus.stop()
+        await asyncio.gather(*(disk.drain(DRAIN_SECONDS_MAX) for disk in (DATA_DISK, CONFIG_DISK)))
 
 
 async def _run_until(
@@ -308,7 +312,6 @@ async def _run_until(
         except StartError as error:
             logger.critical("The server cannot start: %s", error)
             return 1
-        admin.saver.loaded(skipped=admin.rewriter.place.unloaded == RDB)
         admin.rewriter.begin_serving()
         supervisor.plan.directory.set_loading(None)
         # Clients are already being served, so a script may keep a shard from answering this.
@@ -357,6 +360,7 @@ async def _run_until(
 
 
 async def _begin_serving(admin: Admin) -> None:
+    await admin.saver.loaded(skipped=admin.rewriter.place.unloaded == RDB)
     await admin.replication.begin_serving()
     if admin.bus is not None:
         await admin.bus.loaded()

@@ -43,6 +43,8 @@ class Clock:
 class VirtualLoop(asyncio.AbstractEventLoop):
     """An event loop that runs what is ready when it is told to, in order, and never waits."""
 
+    is_simulated = True  # disk jobs run without a thread
+
     def __init__(self, clock: Clock | None = None, wake: Callable[[], object] = int) -> None:
         self.clock = clock
         self.wake = wake  # somebody owes a `run_ready`
@@ -65,6 +67,9 @@ class VirtualLoop(asyncio.AbstractEventLoop):
         handle = asyncio.Handle(callback, args, self, context)
         self.ready.append(handle)
         return handle
+
+    def call_soon_threadsafe(self, callback: Any, *args: Any, context: Any = None) -> Any:
+        return self.call_soon(callback, *args, context=context)
 
     def call_later(  # type: ignore[override]
         self, delay: float, callback: Callable[..., object], *args: Any

@@ -6,6 +6,7 @@ import secrets
 import time
 from typing import TYPE_CHECKING, Any, Final
 
+from actors.system.disk_queue import CONFIG_DISK
 from protocol.commands import F, Place, Request, Response, command
 from protocol.errors import (
     NOT_INTEGER,
@@ -178,7 +179,7 @@ async def acl_load(admin: Admin, caller: Caller, args: list[bytes], reply: Reply
     if not admin.config["aclfile"]:
         raise CommandError(NO_FILE)
     try:
-        message = admin.acl.load_file()
+        message = admin.acl.load_file(await CONFIG_DISK.run(admin.acl.read_file))
     except UsersError as error:
         raise CommandError(b"ERR " + str(error).encode(errors="surrogateescape")) from None
     await admin.tell_users({**message, "caller": caller["id"]})
@@ -191,7 +192,7 @@ async def acl_save(admin: Admin, caller: Caller, args: list[bytes], reply: Reply
     if not admin.config["aclfile"]:
         raise CommandError(NO_FILE)
     try:
-        admin.acl.save_file()
+        await admin.acl.save_file()
     except OSError as error:
         logger.warning("Saving the ACL file failed: %s", error.strerror)
         raise CommandError(NOT_SAVED) from None

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import copy
 import logging
 from typing import TYPE_CHECKING, Any
 
+from actors.system.disk_queue import CONFIG_DISK
 from protocol.commands import F, Place, Request, Response, command
 from protocol.errors import SYNTAX, CommandError, unknown_subcommand
 from router.config import SetError
@@ -100,20 +102,23 @@ async def config_resetstat(admin: Admin, caller: Caller, args: list[bytes], repl
 )
 async def config_rewrite(admin: Admin, caller: Caller, args: list[bytes], reply: Reply) -> None:
     """Write the values in force to the configuration file."""
-    rewrite_config(admin)
+    await rewrite_config(admin)
     reply.ok()
 
 
-def rewrite_config(admin: Admin, all_values: bool = False) -> None:
+async def rewrite_config(admin: Admin, all_values: bool = False) -> None:
     """Write the values to the file, if there is one. Raises CommandError."""
     if not admin.config.file:
         raise CommandError(NO_FILE)
     try:
         # With an ACL file, the users are there and nowhere else.
         users = [] if admin.config["aclfile"] else map(text_of, admin.acl.lines())
-        admin.config.rewrite(all_values, list(users))
+        # Other clients may change both while the file is written.
+        config, definitions = copy.deepcopy(admin.config), admin.acl.definitions()
+        await CONFIG_DISK.run(config.rewrite, all_values, list(users))
+        admin.config.loaded = config.loaded
         if not admin.config["aclfile"]:
-            admin.acl.mark_saved()
+            admin.acl.loaded = definitions
         admin.rewriter.place.keep_start()
     except OSError as error:
         _log.warning("CONFIG REWRITE failed: %s", error.strerror)

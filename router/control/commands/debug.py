@@ -56,7 +56,7 @@ async def debug(admin: Admin, caller: Caller, args: list[bytes], reply: Reply) -
     if subcommand == b"LOG":
         logger.warning("DEBUG LOG: %s", quoted(args[2]).decode("utf-8", "backslashreplace"))
     elif subcommand == b"CONFIG-REWRITE-FORCE-ALL":
-        rewrite_config(admin, all_values=True)
+        await rewrite_config(admin, all_values=True)
     elif subcommand == b"CHANGE-REPL-ID":
         logger.info("Changing replication IDs after receiving DEBUG change-repl-id")
         admin.replication.replicator.status.replid = new_id()

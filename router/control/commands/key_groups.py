@@ -9,6 +9,7 @@ import sys
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
+from actors.system.disk_queue import CONFIG_DISK, DATA_DISK
 from persistence.files import group_file
 from persistence.files.layout import LayoutError
 from protocol.commands import command
@@ -48,10 +49,10 @@ async def shardis_key_groups(admin: Admin, caller: Caller, args: list[bytes], re
     try:
         status = {
             "active": active_groups().encode(),
-            "next": _next_groups(config).encode(),
+            "next": (await DATA_DISK.run(_next_groups, config)).encode(),
             "directory": str(directory),
             "bytes_needed": needed,
-            "bytes_free": shutil.disk_usage(directory).free,
+            "bytes_free": (await DATA_DISK.run(shutil.disk_usage, directory)).free,
             "can_restart": not _is_container_command() and "-" not in sys.argv,
         }
     except (OSError, LayoutError) as error:
@@ -75,9 +76,9 @@ async def shardis_set_key_groups(
         if config.requested(DIRECTIVE):
             if not admin.acl.permits(caller["user"], (b"CONFIG", b"REWRITE")):
                 raise _error("changing the config file needs permission for CONFIG REWRITE")
-            _rewrite_directive(config, groups)
+            await _rewrite_directive(config, groups)
         else:
-            group_file.write_groups(Path(config["dir"]), groups)
+            await DATA_DISK.run(group_file.write_groups, Path(config["dir"]), groups)
     except (OSError, ConfigError, ValueRefused) as error:
         raise _error(f"can't store the key groups: {error}") from None
     reply.ok()
@@ -90,15 +91,17 @@ def _next_groups(config: Config) -> KeyGroups:
     return active_groups() if groups is None else groups
 
 
-def _rewrite_directive(config: Config, groups: KeyGroups) -> None:
+async def _rewrite_directive(config: Config, groups: KeyGroups) -> None:
     """Replace the `key-group` lines of the config file, if that is where the rules come from."""
-    in_file = value_in(read_text(config.file)) if config.file else ""
+    in_file = value_in(await CONFIG_DISK.run(read_text, config.file)) if config.file else ""
     if DIRECTIVE in config.options or in_file != config.requested(DIRECTIVE):
         raise _error(
             "key-group is set on the command line or outside the main config file, or that file "
             f"was edited. Set it to '{groups}' there and restart the server"
         )
-    rewrite_file(config.file, [(DIRECTIVE, GroupRules().rewrite(DIRECTIVE, str(groups), ""))])
+    await CONFIG_DISK.run(
+        rewrite_file, config.file, [(DIRECTIVE, GroupRules().rewrite(DIRECTIVE, str(groups), ""))]
+    )
     config.derived[DIRECTIVE] = str(groups)  # so that CONFIG REWRITE keeps the change
 
 

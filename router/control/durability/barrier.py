@@ -12,11 +12,11 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import time
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Any, Final
 
 from actors.ipc.control import ControlClosed, ControlFailure, Message
+from actors.system.stall_timer import StallTimer
 from router.control.clients.client_pause import ClientPause
 from router.control.durability.errors import NotNow, SaveError, ShardDown
 from router.control.supervisor.child import Child
@@ -128,13 +128,11 @@ class Barrier:
     async def _while_progressing(self, answers: Awaitable[object]) -> None:
         """Wait for as long as the shards work off what is ahead of the hold. Raises SaveError."""
         future = asyncio.ensure_future(answers)
-        before, deadline = None, 0.0
+        progress, stall = None, StallTimer(HOLD_SECONDS_MAX)
         try:
             while not (await asyncio.wait([future], timeout=POLL_SECONDS))[0]:
-                progress = await self._progress(before)
-                if progress != before:
-                    before, deadline = progress, time.monotonic() + HOLD_SECONDS_MAX
-                elif time.monotonic() > deadline and not future.done():
+                progress = await self._progress(progress)
+                if stall.has_expired(progress) and not future.done():
                     raise _not_now(NotNow("timed out waiting for a running command"))
             future.result()
         finally:

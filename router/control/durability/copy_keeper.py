@@ -15,6 +15,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
+from actors.system.disk_queue import DATA_DISK
 from persistence.files import merged_copy, superseded
 from persistence.files.durable import sync_directory
 from persistence.files.layout import LayoutError, Manifest, read_manifest
@@ -65,7 +66,6 @@ class CopyKeeper:
         self.forget()
         self._place = directory, name
         self._is_on = None
-        self.tick(may_merge=False)
 
     def forget(self) -> None:
         """The snapshot is a single file now, and needs no copy."""
@@ -90,15 +90,19 @@ class CopyKeeper:
     async def _start_early(self, directory: Path, name: str, paths: Sequence[Path]) -> None:
         job = MergeJob(directory)
         try:
-            while total_bytes(paths) <= INLINE_BYTES_MAX:  # noqa: ASYNC110
+            while await DATA_DISK.run(total_bytes, paths) <= INLINE_BYTES_MAX:  # noqa: ASYNC110
                 await asyncio.sleep(POLL_SECONDS * 2)
             memory = self._supervisor.plan.page.total("used_memory")
-            if shutil.disk_usage(directory).free >= OVERLAP_SPACE * memory + SPARE_BYTES_MAX:
+            usage = await DATA_DISK.run(shutil.disk_usage, directory)
+            if usage.free >= OVERLAP_SPACE * memory + SPARE_BYTES_MAX:
                 replaced = [directory / name, *(path.with_name(name) for path in paths)]
-                job.start(self._supervisor.plan, paths, growing=True, replaced=replaced)
+                await job.start(self._supervisor.plan, paths, growing=True, replaced=replaced)
                 self._job = job
         except OSError:  # `publish` tries again, and reports it
-            job.discard()
+            pass
+        finally:
+            if self._job is not job:
+                job.discard()
 
     async def publish(self, directory: Path, name: str, last_save: float) -> str:
         """Bring the copy in line with the snapshot just committed. Return the error, if any."""
@@ -107,34 +111,33 @@ class CopyKeeper:
         self._place = directory, name
         self._is_on = self._config[DIRECTIVE]
         if not self._is_on:
-            self._remove(directory, name)
+            await self._remove(directory, name)
             return ""
         self._is_due, self.held_at = True, last_save
         self._task = asyncio.create_task(self._merge(directory, name, is_retry=False))
         await asyncio.wait([self._task])
         return (self.error or INTERRUPTED) if self._is_due else ""
 
-    def tick(self, *, may_merge: bool) -> None:
+    async def tick(self, *, may_merge: bool) -> None:
         """Apply a change of the directive, and retry a copy that is due."""
         if self._place is None:
             return
         if self._is_on != self._config[DIRECTIVE]:
             self._is_on = self._config[DIRECTIVE]
             if self._is_on:
-                self._check(*self._place)
+                await self._check(*self._place)
             else:
-                self._remove(*self._place)
+                await self._remove(*self._place)
+            return  # a save may have begun meanwhile
         is_idle = self._task is None or self._task.done()
         if may_merge and self._is_due and is_idle and time.monotonic() >= self._next_try:
             self._task = asyncio.create_task(self._merge(*self._place, is_retry=True))
 
-    def _check(self, directory: Path, name: str) -> None:
+    async def _check(self, directory: Path, name: str) -> None:
         with contextlib.suppress(OSError, LayoutError):  # loading and saving report these
-            if manifest := _snapshot_to_copy(directory, name):
-                standing = merged_copy.standing(directory, name, manifest)
-                self._is_due = standing is not Standing.CURRENT
-                if standing is Standing.OLDER:
-                    self.held_at = (directory / name).stat().st_mtime
+            is_due, copied_at = await DATA_DISK.run(_inspect_copy, directory, name)
+            if self._is_on and self._place == (directory, name):
+                self._is_due, self.held_at = is_due, copied_at or self.held_at
 
     def _settled(self) -> None:
         self._is_due, self.error, self.held_at = False, "", None
@@ -143,18 +146,22 @@ class CopyKeeper:
     async def _merge(self, directory: Path, name: str, *, is_retry: bool) -> None:
         """Only a save may overwrite a file that an operator has put there, as in Redis."""
         find = _snapshot_to_copy if is_retry else lambda directory, _: read_manifest(directory)
+
+        def install(manifest: Manifest, merged: Path) -> None:
+            if find(directory, name) == manifest:
+                merged_copy.install(directory, name, manifest, merged)
+                logger.info("Merged the shards' snapshots into %s", directory / name)
+
         try:
-            if manifest := find(directory, name):
+            if manifest := await DATA_DISK.run(find, directory, name):
                 if self._job is None:
                     count = len(manifest.shards)
                     paths = [directory / f"shard-{index}" / name for index in range(count)]
-                    _require_space(directory / name, total_bytes(paths))
+                    await DATA_DISK.run(_require_space, directory / name, paths)
                     self._job = MergeJob(directory)
-                    self._job.start(self._supervisor.plan, paths, growing=False)
+                    await self._job.start(self._supervisor.plan, paths, growing=False)
                 await self._job.wait()
-                if find(directory, name) == manifest:
-                    merged_copy.install(directory, name, manifest, self._job.path)
-                    logger.info("Merged the shards' snapshots into %s", directory / name)
+                await DATA_DISK.run(install, manifest, self._job.path)
         except (MergeError, OSError) as error:
             self._failed(directory / name, describe(error))
         except LayoutError as error:
@@ -164,6 +171,7 @@ class CopyKeeper:
         if self._job is not None:
             self._job.discard()
             self._job = None
+            await DATA_DISK.drain()
 
     def _failed(self, path: Path, reason: str) -> None:
         logger.warning(
@@ -175,26 +183,40 @@ class CopyKeeper:
         self._next_try = time.monotonic() + self._delay
         self._delay = min(2 * self._delay, RETRY_SECONDS_MAX)
 
-    def _remove(self, directory: Path, name: str) -> None:
-        """Delete our copy. An obsolete file that we did not merge is moved aside instead."""
+    async def _remove(self, directory: Path, name: str) -> None:
         self.cancel()
         self._settled()
         path = directory / name
         try:
-            if (manifest := _snapshot_to_copy(directory, name)) is None:
-                return
-            standing = merged_copy.standing(directory, name, manifest)
-            if standing in (Standing.CURRENT, Standing.OLDER):
-                path.unlink()
-                sync_directory(directory)
-                logger.info("Removed %s because %s is off", path, DIRECTIVE)
-            elif standing is not Standing.ABSENT:
-                kept = superseded.set_aside_plain(directory, name)
-                logger.warning("Moved %s to %s because the snapshot is newer", path, kept)
-            merged_copy.record_present(directory, name, manifest)
+            await DATA_DISK.run(_remove_copy, directory, name)
         except (OSError, LayoutError) as error:
             logger.warning("Cannot remove the obsolete %s: %s", path, error)
             self.error = str(error)
+
+
+def _inspect_copy(directory: Path, name: str) -> tuple[bool, float | None]:
+    """Return whether a merge is due, and the time of an older copy. Raises LayoutError, OSError."""
+    if (manifest := _snapshot_to_copy(directory, name)) is None:
+        return False, None
+    standing = merged_copy.standing(directory, name, manifest)
+    copied_at = (directory / name).stat().st_mtime if standing is Standing.OLDER else None
+    return standing is not Standing.CURRENT, copied_at
+
+
+def _remove_copy(directory: Path, name: str) -> None:
+    """Delete our copy. An obsolete file that we did not merge is moved aside instead."""
+    path = directory / name
+    if (manifest := _snapshot_to_copy(directory, name)) is None:
+        return
+    standing = merged_copy.standing(directory, name, manifest)
+    if standing in (Standing.CURRENT, Standing.OLDER):
+        path.unlink()
+        sync_directory(directory)
+        logger.info("Removed %s because %s is off", path, DIRECTIVE)
+    elif standing is not Standing.ABSENT:
+        kept = superseded.set_aside_plain(directory, name)
+        logger.warning("Moved %s to %s because the snapshot is newer", path, kept)
+    merged_copy.record_present(directory, name, manifest)
 
 
 def _snapshot_to_copy(directory: Path, name: str) -> Manifest | None:
@@ -206,8 +228,9 @@ def _snapshot_to_copy(directory: Path, name: str) -> Manifest | None:
     return None if is_restored else manifest
 
 
-def _require_space(target: Path, size: int) -> None:
+def _require_space(target: Path, sources: Sequence[Path]) -> None:
     """The copy must not take the space of the AOF or of the next snapshot. Raises OSError."""
+    size = total_bytes(sources)
     freed = target.stat().st_size if target.is_file() else 0
     needed = size + max(0, size - freed) + min(size, SPARE_BYTES_MAX)
     if (free := shutil.disk_usage(target.parent).free) < needed:

@@ -21,6 +21,7 @@ import os
 from pathlib import Path
 from typing import Final
 
+from actors.system.disk_queue import DATA_DISK
 from persistence.aof import log_layout
 from persistence.files import layout, replacement, slot_files, snapshot_set
 from persistence.files.unloaded import AOF, MARKER, RDB, DataFiles
@@ -185,32 +186,25 @@ class LogPlace:
         if Path(self._config["dir"]) != directory:
             self._forget_note()
         self._elsewhere = place if place != directory else None
-        if self._elsewhere is None:
-            return
-        try:
-            log_layout.note_place(directory, place)
-        except OSError as error:
-            _log.warning(
-                "The AOF files stay in %s until the next rewrite. Until then, a restart with dir "
-                "%s will not find them, because that directory is not writable: %s",
-                *(place, directory, error.strerror),
-            )
+        if self._elsewhere is not None:
+            DATA_DISK.post(_note_place, directory, place)
 
     def _forget_note(self) -> None:
         """Nobody starts in the present `dir` to find the logs of this server."""
+
+        def forget() -> None:
+            if not self._has_logs(directory):
+                with contextlib.suppress(OSError):  # else whoever starts there later had these logs
+                    log_layout.forget_place(directory)
+
         directory = Path(self._config["dir"])
-        if directory not in (self.path, *self._starts) and not self._has_logs(directory):
-            with contextlib.suppress(OSError):  # else whoever starts there later had these logs
-                log_layout.forget_place(directory)
+        if directory not in (self.path, *self._starts):
+            DATA_DISK.post(forget)
 
     def leave(self, *, is_whole: bool) -> None:
         """Nothing is logged from now on. is_whole: all was, until now."""
         self._forget_note()
-        with contextlib.suppress(OSError):  # then the next start begins them anew
-            log_layout.finish_beginning(self.path)
-            log_layout.forget_beginning(self.path)
-            if is_whole:
-                slot_files.keep_logged_map(self.path)
+        DATA_DISK.post(_close_logs, self.path, is_whole=is_whole)
         self._elsewhere = None
         self.let_go()
 
@@ -224,3 +218,22 @@ class LogPlace:
         for start in {before, *self._starts} - {directory}:
             with contextlib.suppress(OSError):  # whoever starts there finds the old ones
                 log_layout.note_place(start, directory)
+
+
+def _close_logs(place: Path, *, is_whole: bool) -> None:
+    with contextlib.suppress(OSError):  # then the next start begins them anew
+        log_layout.finish_beginning(place)
+        log_layout.forget_beginning(place)
+        if is_whole:
+            slot_files.keep_logged_map(place)
+
+
+def _note_place(directory: Path, place: Path) -> None:
+    try:
+        log_layout.note_place(directory, place)
+    except OSError as error:
+        _log.warning(
+            "The AOF files stay in %s until the next rewrite. Until then, a restart with dir "
+            "%s will not find them, because that directory is not writable: %s",
+            *(place, directory, error.strerror),
+        )

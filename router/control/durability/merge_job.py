@@ -9,14 +9,16 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import itertools
 import os
 import signal
-import time
 from collections.abc import Sequence
 from functools import partial
 from pathlib import Path
 from typing import BinaryIO, Final
 
+from actors.system.disk_queue import DATA_DISK
+from actors.system.stall_timer import StallTimer
 from persistence.rdb.interleaving import interleave
 from persistence.rdb.merging import MergeError
 from router.control.supervisor.forking import fork_process
@@ -27,6 +29,7 @@ INLINE_BYTES_MAX: Final = 1 << 20
 """Merging this much takes the router less time than a fork."""
 STALL_SECONDS_MAX: Final = 20.0
 POLL_SECONDS: Final = 0.005
+POLLS_PER_STAT: Final = 20
 MESSAGE_BYTES_MAX: Final = 2048
 DONE: Final = b"\0"
 """The child's message once the file is fsynced. Any other message is an error."""
@@ -40,33 +43,48 @@ class MergeJob:
         self.path = directory / TEMPORARY.format(os.getpid())
         self._process: ChildProcess | None = None
         self._messages = -1  # the pipe on which the child reports the outcome
+        self._files = contextlib.ExitStack()  # used by disk jobs only
 
-    def start(
+    async def start(
         self, plan: Plan, paths: Sequence[Path], *, growing: bool, replaced: Sequence[Path] = ()
     ) -> None:
         """`replaced` files keep their disk space until `discard`. Raises MergeError, OSError."""
-        with contextlib.ExitStack() as stack:
-            sources = [stack.enter_context(path.open("rb")) for path in paths]
-            output = stack.enter_context(self.path.open("wb"))
-            if not growing and total_bytes(paths) <= INLINE_BYTES_MAX:
-                interleave(sources, output, growing=False)
+        try:
+            opened = await DATA_DISK.run(self._open, paths, growing, replaced)
+            if opened is None:
                 return
+            sources, output, kept = opened
             self._messages, writer = os.pipe2(os.O_CLOEXEC | os.O_NONBLOCK)
-            stack.callback(os.close, writer)
-            kept = [writer, *(file.fileno() for file in (*sources, output))]
-            for path in replaced:
-                with contextlib.suppress(OSError):
-                    kept.append(os.open(path, os.O_PATH | os.O_NOFOLLOW))
-                    stack.callback(os.close, kept[-1])
-            main = partial(_merge, sources, output, growing, writer)
-            self._process = fork_process(plan, "merger", 0, main, kept)
+            try:
+                main = partial(_merge, sources, output, growing, writer)
+                self._process = fork_process(plan, "merger", 0, main, [writer, *kept])
+            finally:
+                os.close(writer)
+        finally:
+            DATA_DISK.post(self._files.close)
+
+    def _open(
+        self, paths: Sequence[Path], growing: bool, replaced: Sequence[Path]
+    ) -> tuple[Sequence[BinaryIO], BinaryIO, list[int]] | None:
+        """Return the child's sources, output and descriptors, or merge small files at once."""
+        sources = [self._files.enter_context(path.open("rb")) for path in paths]
+        output = self._files.enter_context(self.path.open("wb"))
+        if not growing and total_bytes(paths) <= INLINE_BYTES_MAX:
+            interleave(sources, output, growing=False)
+            return None
+        kept = [file.fileno() for file in (*sources, output)]
+        for path in replaced:
+            with contextlib.suppress(OSError):
+                kept.append(os.open(path, os.O_PATH | os.O_NOFOLLOW))
+                self._files.callback(os.close, kept[-1])
+        return sources, output, kept
 
     async def wait(self) -> None:
         """Call once the sources are complete. Raises MergeError, OSError."""
         if (process := self._process) is None:
             return
-        size, deadline = -1, 0.0
-        while True:
+        stall = StallTimer(STALL_SECONDS_MAX)
+        for poll in itertools.count():
             code = process.exitcode  # first, because a message precedes the exit
             message = b""
             with contextlib.suppress(BlockingIOError):
@@ -76,10 +94,10 @@ class MergeJob:
             if message or code is not None:
                 died = f"the merge process died (exit code {code})"
                 raise MergeError(message.decode(errors="replace") or died)
-            if size != (size := self.path.stat().st_size):
-                deadline = time.monotonic() + STALL_SECONDS_MAX
-            elif time.monotonic() > deadline:
-                raise MergeError(f"no progress for {STALL_SECONDS_MAX:.0f} seconds")
+            if poll % POLLS_PER_STAT == 0:
+                size = await DATA_DISK.run(total_bytes, [self.path])
+                if stall.has_expired(size):
+                    raise MergeError(f"no progress for {STALL_SECONDS_MAX:.0f} seconds")
             await asyncio.sleep(POLL_SECONDS)
 
     def discard(self) -> None:
@@ -90,8 +108,13 @@ class MergeJob:
         if self._messages >= 0:
             os.close(self._messages)
             self._messages = -1
+        DATA_DISK.post(delete_files, [self.path])
+
+
+def delete_files(paths: Sequence[Path]) -> None:
+    for path in paths:
         with contextlib.suppress(OSError):
-            self.path.unlink()
+            path.unlink()
 
 
 def total_bytes(paths: Sequence[Path]) -> int:

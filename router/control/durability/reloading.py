@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from functools import partial
 
+from actors.system.disk_queue import DATA_DISK
 from persistence.files import layout, snapshot_set
 from router.control.durability.errors import SaveError
 from router.control.durability.restoring import begin_restore, finish_restore
@@ -30,7 +32,9 @@ async def reload(
             shards = supervisor.shards
             directory, name = saver.saved_in if save else saver.place()
             slots = layout.ranges_of(supervisor.plan.slots, len(shards))
-            restored = begin_restore(directory, name)
+            restored = await DATA_DISK.run(begin_restore, directory, name)
+            find = partial(snapshot_set.sources, directory, name, slots, restored=restored)
+            sources = [await DATA_DISK.run(find, shard.index) for shard in shards]
             outcomes = await asyncio.gather(
                 *(
                     saver.barrier.ask(
@@ -40,10 +44,7 @@ async def reload(
                             "flush": flush,
                             "replace": replace,
                             "sources": [
-                                [str(source.path), source.whole]
-                                for source in snapshot_set.sources(
-                                    directory, name, slots, shard.index, restored=restored
-                                )
+                                [str(source.path), source.whole] for source in sources[shard.index]
                             ],
                         },
                     )
@@ -52,7 +53,7 @@ async def reload(
             )
             if restored and not any(outcome["error"] for outcome in outcomes):
                 saver.copy.forget()
-                finish_restore(directory, name)
+                await DATA_DISK.run(finish_restore, directory, name)
                 saver.saved_in = directory, name
         except (OSError, layout.LayoutError) as error:
             raise file_failure(str(error)) from None

@@ -31,11 +31,12 @@ import os
 import shutil
 import signal
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from pathlib import Path
-from typing import Final
+from typing import Final, ParamSpec
 
 from actors.ipc.control import ControlFailure, Message
+from actors.system.disk_queue import DATA_DISK
 from persistence.aof import log_layout
 from persistence.aof import manifest as manifests
 from persistence.files.durable import replace_file
@@ -66,6 +67,7 @@ BACKUPS: Final = "backups"
 """Below `dir`. What is there, by names that begin with"""
 UNFINISHED: Final = "temp-"
 """is copied elsewhere, and deleted then."""
+P = ParamSpec("P")
 _log = logging.getLogger("shardis")
 
 
@@ -100,6 +102,7 @@ class Rewriter:
         self.is_whole.set()
         self._switched = 0  # how often appendonly was switched
         self.map_stays = asyncio.Lock()  # to be held while slots must not change their shard
+        self.committing = asyncio.Lock()  # `appendonly` and `dir` must not change meanwhile
         self._wait_until = 0.0
 
     def settle(self) -> bool:
@@ -143,9 +146,11 @@ class Rewriter:
         directory = Path(self._config["dir"]) if self.has_base else self._directory
         try:
             if not self.has_base or directory != self._directory:
-                self._note_beginning(directory)
+                await self._note_beginning(directory)
             elif not self.is_on:
-                self._finish_last_commit()
+                # A shard may have died during the last commit, which must not cover this rewrite.
+                await _on_disk(log_layout.finish_beginning, directory)
+            self._require_unswitched(switched)
             epochs = await self._cut(directory, base=True)
         except BaseException:
             self._barrier.let_go(abandon=True)
@@ -174,8 +179,7 @@ class Rewriter:
         await self._barrier.ask_all({"op": "sync-log"})  # so that little is left for the cut
 
         def cut() -> Message:
-            if switched != self._switched:
-                raise SaveError("appendonly was changed during the rewrite")
+            self._require_unswitched(switched)
             # A cut that fails before must not count: a shard that starts later would be alone in
             # the new era, and its parts of transactions without the others'.
             self._recovery.era += 1
@@ -192,6 +196,10 @@ class Rewriter:
         await self._barrier.at_one_moment({"op": "settle-log"}, cut, alone=alone, epochs=epochs)
         return epochs
 
+    def _require_unswitched(self, switched: int) -> None:
+        if switched != self._switched:
+            raise SaveError("appendonly was changed during the rewrite")
+
     async def begin_era(self) -> None:
         """Settle all that the logs have, if any. The caller is `busy`. Raises SaveError."""
         if self._config["appendonly"]:
@@ -207,7 +215,8 @@ class Rewriter:
             try:
                 await self._link_logs(directory)
             except BaseException:
-                shutil.rmtree(directory, ignore_errors=True)  # its links keep old logs on the disk
+                # Its links keep old logs on the disk.
+                await DATA_DISK.run(shutil.rmtree, directory, ignore_errors=True)
                 raise
         _log.info("Created an AOF backup in %s", directory)
         return directory
@@ -218,10 +227,14 @@ class Rewriter:
         message = {"op": "link-log", "target": str(directory), "shards": shards}
         await self._barrier.ask_all(message, to_the_end=True)
         slots = ranges_of(self._supervisor.plan.slots, shards)
-        replace_file(directory / SLOT_MAP, slot_map(slots))
-        remember_groups(directory)
-        with contextlib.suppress(FileNotFoundError):
-            shutil.copy(self._directory / MOVED_SLOTS, directory)
+
+        def write() -> None:
+            replace_file(directory / SLOT_MAP, slot_map(slots))
+            remember_groups(directory)
+            with contextlib.suppress(FileNotFoundError):
+                shutil.copy(self._directory / MOVED_SLOTS, directory)
+
+        await DATA_DISK.run(write)
 
     async def _finish(
         self, switched: int, second: int, directory: Path, epochs: Sequence[int]
@@ -238,11 +251,11 @@ class Rewriter:
             await self._barrier.ask_all({"op": "rewrite-finish"})
             counts = True
             if not self.has_base:
-                self._let_begin(switched)
+                await self._let_begin(switched)
             elif directory != self._directory:
                 await self._move(directory, switched, epochs)
             elif not self.is_on:
-                self._commit_detached()
+                await self._commit_detached()
             await self._barrier.ask_all({"op": "rewrite-commit"})
         except SaveError as error:
             if not counts:
@@ -255,7 +268,7 @@ class Rewriter:
             self._end(None)
             return
         try:
-            forget_moved(self._directory, second)
+            await DATA_DISK.run(forget_moved, self._directory, second)
         except OSError:
             pass  # the next one can do it, too
         except LayoutError as error:
@@ -267,28 +280,22 @@ class Rewriter:
             self.has_base = True
             self.is_whole.set()
             with contextlib.suppress(OSError):  # the next start does it
-                log_layout.finish_beginning(self._directory)
+                await DATA_DISK.run(log_layout.finish_beginning, self._directory)
         self._end(time.monotonic() - began)
 
-    def _commit_detached(self) -> None:
+    async def _commit_detached(self) -> None:
         """Commit all bases and their slot map at once, with `appendonly no`. Raises SaveError."""
         plan, shards = self._supervisor.plan, len(self._supervisor.shards)
         directory = self._directory
-        try:
-            if shards == plan.shards:
-                slots = stored_map(directory)
-            else:
-                slots = slot_map(ranges_of(plan.slots, shards), began=plan.shards)
-            log_layout.commit_detached(directory, self._manifests(directory), slots)
-        except OSError as error:
-            raise SaveError(str(error)) from None
-
-    def _finish_last_commit(self) -> None:
-        """A shard may have died during it, and it must not cover this rewrite. Raises SaveError."""
-        try:
-            log_layout.finish_beginning(self._directory)
-        except OSError as error:
-            raise SaveError(str(error)) from None
+        paths, resized = self._manifests(directory), None
+        if shards != plan.shards:
+            resized = slot_map(ranges_of(plan.slots, shards), began=plan.shards)
+        async with self.committing:
+            await _on_disk(
+                lambda: log_layout.commit_detached(
+                    directory, paths, resized or stored_map(directory)
+                )
+            )
 
     async def _give_up(self) -> None:
         """Return when no shard has anything left of its new base: the disk may be full."""
@@ -296,32 +303,29 @@ class Rewriter:
         with contextlib.suppress(SaveError):
             await self._barrier.ask_all({"op": "rewrite-forget"}, to_the_end=True)
 
-    def _let_begin(self, switched: int) -> None:
+    async def _let_begin(self, switched: int) -> None:
         """What was logged before in any shard counts no more. Raises SaveError."""
-        if switched != self._switched:
-            raise SaveError("appendonly was changed during the rewrite")
-        try:
-            log_layout.let_begin(self._directory)
-        except OSError as error:
-            raise SaveError(str(error)) from None
+        async with self.committing:
+            self._require_unswitched(switched)
+            await _on_disk(log_layout.let_begin, self._directory)
 
     async def _move(self, directory: Path, switched: int, epochs: Sequence[int]) -> None:
         """The new bases and increments are the logs, and those before them are left behind.
 
         A shard that has started since the cut writes to the old ones. Raises SaveError.
         """
-        async with self.map_stays:
-            if switched != self._switched:
-                raise SaveError("appendonly was changed during the rewrite")
+
+        def move() -> None:
+            log_layout.let_begin(directory)
+            log_layout.finish_beginning(directory)
+            copy_slot_map(self._directory, directory)
+            self.place.move(directory)
+
+        async with self.map_stays, self.committing:
+            self._require_unswitched(switched)
             if epochs != self._barrier.epochs:
                 raise SaveError("a shard restarted during the operation")
-            try:
-                log_layout.let_begin(directory)
-                log_layout.finish_beginning(directory)
-                copy_slot_map(self._directory, directory)
-                self.place.move(directory)
-            except OSError as error:
-                raise SaveError(str(error)) from None
+            await _on_disk(move)
 
     def _end(self, seconds: float | None) -> None:
         self.started = None
@@ -404,15 +408,20 @@ class Rewriter:
             self.is_whole.clear()
             self.scheduled = True
 
-    def _note_beginning(self, directory: Path) -> None:
+    async def _note_beginning(self, directory: Path) -> None:
         """Have the next start know that the logs there don't count yet. Raises SaveError."""
-        try:
+
+        def note(paths: list[Path]) -> None:
             log_layout.finish_beginning(directory)  # a shard died before it had done so
             remember_groups(directory)
-            log_layout.note_beginning(directory, self._manifests(directory))
+            log_layout.note_beginning(directory, paths)
             if directory == self._directory:
                 log_layout.forget_place(directory)
                 self.place.hold()
+
+        try:
+            async with self.committing:
+                await DATA_DISK.run(note, self._manifests(directory))
         except OSError as error:
             _log.warning("Cannot initialize the AOF: %s", error.strerror)
             raise SaveError(str(error)) from None
@@ -442,7 +451,7 @@ class Rewriter:
         An EXEC would wait for itself, as the cut waits for all locks. Raises SaveError.
         """
         if in_exec or self._saver.is_busy:
-            self._note_beginning(self._directory)
+            await self._note_beginning(self._directory)
             self.scheduled = True
             _log.info(
                 "AOF was enabled %s. An AOF background was scheduled to start when possible.",
@@ -496,6 +505,14 @@ class Rewriter:
             return False
         _log.info("Starting automatic rewriting of AOF on %d%% growth", growth)
         return True
+
+
+async def _on_disk(job: Callable[P, object], *args: P.args, **kwargs: P.kwargs) -> None:
+    """Run a disk job. Raises SaveError."""
+    try:
+        await DATA_DISK.run(job, *args, **kwargs)
+    except OSError as error:
+        raise SaveError(str(error)) from None
 
 
 def _new_backup(directory: Path) -> Path:

@@ -18,6 +18,7 @@ from collections.abc import Awaitable, Callable
 from pathlib import Path
 from typing import Final
 
+from actors.system.disk_queue import DATA_DISK
 from persistence.files import layout, merged_copy, snapshot_set
 from persistence.files.rdb_header import Position
 from protocol.slots import active_groups
@@ -27,6 +28,7 @@ from router.control.durability import restoring, startup
 from router.control.durability.barrier import HOLD_SECONDS_MAX, Barrier
 from router.control.durability.copy_keeper import CopyKeeper
 from router.control.durability.errors import NotNow, SaveError
+from router.control.durability.merge_job import delete_files
 from router.control.durability.requesters import Requesters
 from router.control.durability.unsaved import UnsavedChanges
 from router.control.supervisor.child import Child
@@ -57,6 +59,7 @@ class Saver:
         self._supervisor = supervisor
         self._refusals = refusals
         self._busy = asyncio.Lock()
+        self._finishing_restore = asyncio.Lock()
         self._cuts: dict[int, tuple[int, int]] = {}  # shard -> epoch, its changes at the last cut
         self._slots: tuple[layout.Ranges, ...] = ()  # that the last cut has keys of, by shard
         self._tasks: set[asyncio.Task[None]] = set()
@@ -101,21 +104,23 @@ class Saver:
             self.is_restoring = restoring.begin_restore(*self.saved_in)
             self.loaded_position = startup.saved_position(*self.saved_in)
 
-    def loaded(self, *, skipped: bool = False) -> None:
+    async def loaded(self, *, skipped: bool = False) -> None:
         """The shards have loaded. skipped: a snapshot waits to be loaded, so leave it as it is."""
-        with contextlib.suppress(SaveError):  # the next save tries again
-            self._finish_restore()
         if not skipped:
             self.copy.found(*self.saved_in)
+        with contextlib.suppress(SaveError):  # the next save tries again
+            await self._finish_restore()
+        await self.copy.tick(may_merge=False)
 
-    def _finish_restore(self) -> None:
-        if self.is_restoring:
-            try:
-                restoring.finish_restore(*self.saved_in)
-            except OSError as error:
-                _log.warning("Cannot move the previous snapshot aside: %s", error)
-                raise SaveError(str(error)) from None
-            self.is_restoring = False
+    async def _finish_restore(self) -> None:
+        async with self._finishing_restore:
+            if self.is_restoring:
+                try:
+                    await DATA_DISK.run(restoring.finish_restore, *self.saved_in)
+                except OSError as error:
+                    _log.warning("Cannot move the previous snapshot aside: %s", error)
+                    raise SaveError(str(error)) from None
+                self.is_restoring = False
 
     @property
     def last_save(self) -> float:
@@ -207,9 +212,7 @@ class Saver:
     def forget_unfinished(self) -> None:
         """The server ends at once, whatever it writes."""
         self.copy.cancel()
-        for path in self._unfinished:
-            with contextlib.suppress(OSError):
-                path.unlink()
+        DATA_DISK.post(delete_files, self._unfinished)  # after a commit in flight
 
     async def save_in_background(self) -> None:
         """Return when the cut is made. Raises SaveError if it can't be."""
@@ -292,7 +295,7 @@ class Saver:
 
     async def reconfigure(self) -> None:
         """Apply a CONFIG SET."""
-        self.copy.tick(may_merge=False)
+        await self.copy.tick(may_merge=False)
         await self.apply()
 
     def flushed(self, shard: Child, changes: int) -> None:
@@ -343,11 +346,11 @@ class Saver:
         shard, instead of that. Raises SaveError.
         """
         shards = self._supervisor.shards
-        self._finish_restore()
+        await self._finish_restore()
         self._flushes_cut = self._flushes
         self._target = directory, _ = self.place()
         try:
-            manifest = layout.read_manifest(directory)
+            manifest = await DATA_DISK.run(layout.read_manifest, directory)
         except (OSError, layout.LayoutError) as error:
             raise file_failure(str(error)) from None
         number = manifest.saving + 1 if manifest is not None else 1
@@ -383,9 +386,9 @@ class Saver:
         return layout.shard_directory(Path(self._config["dir"]), shard.index, shards)
 
     def _path(self, shard: Child, number: int, pid: int) -> Path:
-        is_plain = len(self._supervisor.shards) == 1
-        name = f"temp-{pid or shard.pid}.rdb" if is_plain else layout.unfinished(number)
-        return self.folder_of(shard) / name
+        shards = len(self._supervisor.shards)
+        name = f"temp-{pid or shard.pid}.rdb" if shards == 1 else layout.unfinished(number)
+        return layout.shard_directory(self._target[0], shard.index, shards) / name
 
     async def _finish(self, number: int) -> str:
         """Commit the snapshot and merge its copy; the result is as for `save`. Raises SaveError."""
@@ -416,12 +419,10 @@ class Saver:
             if isinstance(outcome, BaseException) or outcome["error"]
         ]
         if errors:
-            for path in paths:
-                with contextlib.suppress(OSError):
-                    path.unlink()
+            await DATA_DISK.run(delete_files, paths)
             raise min(errors, key=lambda error: isinstance(error, NotNow))
         try:
-            self._commit(paths[0], number)
+            await DATA_DISK.run(self._commit, paths[0], number)
         except OSError as error:
             raise file_failure(error.strerror or str(error)) from None
         _log.info("DB saved on disk")
@@ -432,18 +433,19 @@ class Saver:
         self._saved_at = time.monotonic()
         self.copied_bytes = sum(outcome["copied"] for outcome in outcomes)  # type: ignore[index]
 
-    def adopt(self, path: Path) -> None:
+    async def adopt(self, path: Path) -> None:
         """Make an fsynced RDB file of the whole dataset the snapshot. The caller holds `busy`."""
         directory, name = path.parent, self._config["dbfilename"]
         self.copy.forget()
         try:
-            snapshot_set.replace_with_plain(path, directory / name)
+            await DATA_DISK.run(snapshot_set.replace_with_plain, path, directory / name)
         except OSError as error:
             _log.warning("Cannot keep the RDB file of the full sync: %s", error)
         else:
             self.saved_in = directory, name
 
     def _commit(self, path: Path, number: int) -> None:
+        """A disk job. `busy` keeps the state that it reads from changing."""
         directory, name = self._target
         shards = len(self._supervisor.shards)
         if shards == 1:
@@ -461,7 +463,7 @@ class Saver:
         while True:
             await asyncio.sleep(SAVE_POINT_SECONDS)
             await self.barrier.client_pause.after_block()  # which may schedule a save
-            self.copy.tick(may_merge=not self.is_busy and not self.is_ending)
+            await self.copy.tick(may_merge=not self.is_busy and not self.is_ending)
             if not self._why_now():
                 continue
             await self._busy.acquire()  # in turn: slots that move take it again and again

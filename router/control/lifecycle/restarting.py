@@ -21,6 +21,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from actors.ipc.control import ControlClosed, ControlFailure
+from actors.system.disk_queue import DATA_DISK
 from router.config import Config
 from router.control.durability.errors import SaveError
 from router.control.durability.handover import save_for_successor
@@ -203,7 +204,7 @@ class Restarts:
             if snapshot is not None:
                 self._saver.unsaved.take_over(shard, unsaved)
                 with contextlib.suppress(OSError):
-                    snapshot.unlink()
+                    await DATA_DISK.run(snapshot.unlink)
             return held_seconds
 
     async def _sync(self, shard: Child) -> None:

@@ -19,6 +19,7 @@ from collections import Counter
 from collections.abc import Collection
 from typing import Final
 
+from actors.system.disk_queue import DATA_DISK
 from router.common.log import logger
 from router.config import Config
 from router.control.durability.errors import SaveError, ShardDown
@@ -74,7 +75,10 @@ class Shutdown:
         if insists and number is signal.SIGINT:
             logger.warning("You insist... exiting now.")
             self._saver.forget_unfinished()
-            os._exit(1)  # the kernel kills the children with this process
+            # The kernel kills the children with this process.
+            self._exiting = asyncio.ensure_future(DATA_DISK.drain(NOW_SECONDS))
+            self._exiting.add_done_callback(lambda _: os._exit(1))
+            return
         logger.warning("Received %s scheduling shutdown...", number.name)
         if self.begun.is_set():
             return

@@ -24,6 +24,7 @@ from collections.abc import Callable, Sequence
 from typing import Any, Final
 
 from actors.ipc.listening import LISTENERS_MAX, Listener
+from actors.system.disk_queue import DATA_DISK
 from actors.system.memory_file import memory_file
 from protocol.version import SHARDIS_VERSION
 from router.acl.users import Acl
@@ -302,6 +303,7 @@ class Upgrade:
         successor, self._successor = self._successor, None
         assert successor is not None
         await self._shutdown.continuity.stop_processes(self._shutdown.timeout_seconds)
+        await DATA_DISK.drain()  # the files are about to be the successor's
         self._shutdown.rest()
         if self._members.file is not None:
             self._members.file.close()

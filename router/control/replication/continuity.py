@@ -11,6 +11,7 @@ import contextlib
 import time
 from typing import Final
 
+from actors.system.disk_queue import DATA_DISK
 from replication import orders
 from replication.history import Position
 from replication.status import ReplicaStatus, Status
@@ -112,7 +113,7 @@ class Continuity:
         position = self._replication.position_of(final)
         if position and is_synced and is_clean and position == self._replication.position_of(last):
             try:
-                write_position(rewriter.place.path, self._config, position)
+                await DATA_DISK.run(write_position, rewriter.place.path, self._config, position)
             except OSError as error:
                 logger.warning("Cannot save the replication offset: %s", error)
 

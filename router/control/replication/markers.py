@@ -9,6 +9,7 @@ import time
 from pathlib import Path
 from typing import Final
 
+from actors.system.disk_queue import DATA_DISK
 from persistence.aof.backup import files_of_logs
 from persistence.files import durable
 from replication.history import Position
@@ -36,23 +37,16 @@ class Damage:
                 self.reason = " ".join(path.read_text(errors="replace").split()) or "data was lost"
 
     def set(self, reason: str) -> None:
-        """Durable on return, unless the disk fails."""
+        """Durable before a shard restarts, unless the disk fails."""
         self.reason = reason
         self._paths.add(Path(self._config["dir"]) / DAMAGE_FILE)
         for path in self._paths:
-            try:
-                durable.replace_file(path, reason + "\n")
-            except OSError as error:
-                logger.warning("Cannot write %s: %s", path, error)
-                _create_empty(path)
+            DATA_DISK.post(_write_damage, path, reason)
 
     def clear(self) -> None:
         self.reason = ""
         for path in self._paths:
-            try:
-                _remove(path)
-            except OSError as error:
-                logger.warning("Cannot remove %s: %s", path, error)
+            DATA_DISK.post(_remove, path)
 
 
 class Replicated:
@@ -69,13 +63,16 @@ class Replicated:
         if (is_set, path) == (self.is_set, self._path) and time.monotonic() < self._retry_at:
             return
         self.is_set, self._path, self._retry_at = is_set, path, math.inf
+        DATA_DISK.post(self._write, path, is_set)
+
+    def _write(self, path: Path, is_set: bool) -> None:
         try:
             if is_set:
-                durable.replace_file(self._path, "")
+                _create_empty(path)
             else:
-                _remove(self._path)
+                _remove(path)
         except OSError as error:
-            logger.warning("Cannot update %s: %s", self._path, error)
+            logger.warning("Cannot update %s: %s", path, error)
             self._retry_at = time.monotonic() + RETRY_SECONDS
 
 
@@ -111,13 +108,20 @@ def _fingerprint(directory: Path, config: Config) -> dict[str, list[int]]:
     }
 
 
-def _create_empty(path: Path) -> None:
-    """A full disk usually has room for that."""
+def _write_damage(path: Path, reason: str) -> None:
     try:
-        path.touch()
-        durable.sync_directory(path.parent)
+        _create_empty(path)  # first: it is quick, and a full disk usually has room for it
     except OSError as error:
         logger.warning("Cannot create %s: %s. A restart will hide the loss", path, error)
+    try:
+        durable.replace_file(path, reason + "\n")
+    except OSError as error:
+        logger.warning("Cannot write %s: %s", path, error)
+
+
+def _create_empty(path: Path) -> None:
+    path.touch()
+    durable.sync_directory(path.parent)
 
 
 def _remove(path: Path) -> None:

@@ -124,7 +124,7 @@ class Resync:
                 )
                 self._dropped_keys = False
                 if request["path"]:
-                    self._saver.adopt(Path(request["path"]))
+                    await self._saver.adopt(Path(request["path"]))
                 if self._barrier.epochs == self._epochs:
                     self._on_replaced()
                 await self._end()

@@ -10,6 +10,7 @@ import shutil
 from pathlib import Path
 from typing import Final
 
+from actors.system.disk_queue import DATA_DISK
 from persistence.aof.log_layout import log_directory
 from persistence.files.layout import MANIFEST
 from persistence.files.snapshot_set import shard_files
@@ -51,6 +52,10 @@ def _set_aside_snapshot(child: Child, directory: Path, name: str, replication: R
     if not paths:
         return
     replication.data_lost(f"{child.name} cannot load its snapshot")
+    DATA_DISK.post(_rename_snapshot, directory, paths)
+
+
+def _rename_snapshot(directory: Path, paths: list[Path]) -> None:
     try:
         for path in paths:
             path.rename(path.with_name(path.name + SUFFIX))
@@ -71,6 +76,10 @@ def _set_aside_aof(
     if not directory.exists():
         return
     replication.data_lost(f"{child.name} cannot load its AOF")
+    DATA_DISK.post(_rename_aof, child, directory, kept)
+
+
+def _rename_aof(child: Child, directory: Path, kept: Path) -> None:
     try:
         shutil.rmtree(kept, ignore_errors=True)
         directory.rename(kept)

@@ -35,6 +35,7 @@ from typing import Any, Final
 from actors.ipc.boot import REPLICATOR, Boot, Topology
 from actors.ipc.control import ControlLink, Message
 from actors.ipc.listening import Listener, send_listeners
+from actors.system.disk_queue import DATA_DISK
 from router.control.supervisor import requests
 from router.control.supervisor.child import Child, Role
 from router.control.supervisor.forking import fork_child
@@ -703,6 +704,8 @@ class Supervisor:
         if child.failures > 1:
             delay = min(BACKOFF_FIRST_SECONDS * 2 ** (child.failures - 2), BACKOFF_SECONDS_MAX)
             await asyncio.sleep(delay)
+        if child.role is Role.SHARD:
+            await DATA_DISK.drain()  # it must not load the files of a half-finished commit
         while not self.stopping and child.has_successor and child.process is None:
             try:
                 await self._fork(child)

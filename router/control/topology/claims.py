@@ -116,8 +116,10 @@ class Claims:
         dropped = {slot: owners[slot] for slot in slots}
         before = self._unknown(node)
         self._dropped[node] = before | dropped
-        if not self._open_slots.save():
-            self._dropped[node] = before
+        if not await self._open_slots.save():
+            for slot in dropped.keys() - before.keys():
+                self._dropped[node].pop(slot, None)
+            await self._tell(node)
             raise CommandError(NOT_SAVED)
         await self._tell(node)
         others = [slot for slot, owner in dropped.items() if owner != node]
@@ -151,14 +153,14 @@ class Claims:
         """Let a node know again whose these slots are."""
         dropped = self._dropped.get(node, {})
         if any([dropped.pop(slot, None) is not None for slot in slots]):
-            self._open_slots.save()
+            await self._open_slots.save()
             await self._tell(node)
 
     async def heed_owners(self) -> None:
         """Slots have other owners: who had dropped them knows them, also if they come back."""
         heard = [node for node, known in self._dropped.items() if self._unknown(node) != known]
         if heard:
-            self._open_slots.save()
+            await self._open_slots.save()
         for node in heard:
             await self._tell(node)
 

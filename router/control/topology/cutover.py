@@ -62,9 +62,9 @@ class Cutover:
             await ask(shard, {"op": "heartbeat"})  # nobody has to wait yet if it is busy
         async with self._ownership.lock:
             change = self._ownership.change_of(slots, taker.index)
-            change.prepare()
+            await change.prepare()
             await self._hold_and_apply(job, giver, taker, slots, change, left, logged=logged)
-            change.finish()
+            await change.finish()
 
     async def _hold_and_apply(
         self,

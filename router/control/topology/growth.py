@@ -27,6 +27,7 @@ import shutil
 from functools import partial
 from typing import Any, Final
 
+from actors.system.disk_queue import DATA_DISK
 from cluster.balance import make_plan, mixed_loads
 from persistence.aof.log_layout import log_directory
 from protocol.cluster_mode import has_shard_ports, is_cluster_node
@@ -179,11 +180,11 @@ class Growth:
         supervisor = self._supervisor
         async with self._saver.busy:
             number = len(supervisor.shards)
-            self._members.add(self._config, supervisor.plan)
+            await self._members.add(self._config, supervisor.plan)
             try:
                 shard = await supervisor.begin_shard()
             except BaseException:
-                self._members.remove(supervisor.plan)
+                await self._members.remove(supervisor.plan)
                 raise
             try:
                 join = partial(supervisor.join, shard)
@@ -193,7 +194,7 @@ class Growth:
                     self._recovery.shards = number + 1
                 else:
                     await supervisor.end_shard()
-                    self._members.remove(supervisor.plan)
+                    await self._members.remove(supervisor.plan)
         _log.info("Started %s (pid %d)", shard.name, shard.pid)
 
     async def _prepare(self, shard: Child) -> None:
@@ -264,21 +265,21 @@ class Growth:
         async with self._saver.busy:
             shard = supervisor.shards[-1]
             number = shard.index
-            self._members.let_go(supervisor.plan, self._chosen[0] if self._chosen else number)
+            await self._members.let_go(supervisor.plan, self._chosen[0] if self._chosen else number)
             try:
                 await self._moves.ownership.resize(
                     number, self._begin_era, partial(supervisor.join, shard, joined=False)
                 )
             except BaseException:
-                self._members.let_go(supervisor.plan, None)
+                await self._members.let_go(supervisor.plan, None)
                 raise
             self._recovery.shards = number
             self._saver.unsaved.forget(shard)
             await supervisor.end_shard()
-            self._members.remove(supervisor.plan)
+            await self._members.remove(supervisor.plan)
             del self._chosen[:1]
             supervisor.broadcast_topology()
             folder = str(self._config["appenddirname"])
             log = log_directory(self._rewriter.place.path, folder, number, number + 1)
-            shutil.rmtree(log, ignore_errors=True)
+            await DATA_DISK.run(shutil.rmtree, log, ignore_errors=True)
         _log.info("Removed %s; its slots were moved to the other shards", shard.name)

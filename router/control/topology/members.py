@@ -12,6 +12,7 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
 from actors.ipc.listening import Listener
+from actors.system.disk_queue import DATA_DISK
 from cluster.locked_file import NodesFileError
 from cluster.nodes import Identity, NodesFile, require_closed
 from cluster.slot_map import Slots
@@ -62,7 +63,7 @@ class Members:
         self.file = file
         self._name(identities)
 
-    def add(self, config: Config, plan: Plan) -> None:
+    async def add(self, config: Config, plan: Plan) -> None:
         """One more shard is about to start. Raises ListenError, having logged, or OSError."""
         if self.file is None:
             return
@@ -73,20 +74,20 @@ class Members:
         self.listeners.append(listening)
         plan.shard_listeners[index] = listening.sockets
         try:
-            self._keep(list(zip(*ports, strict=True)), plan)
+            await self._keep(list(zip(*ports, strict=True)), plan)
         except OSError:
-            self.remove(plan)
+            await self.remove(plan)
             raise
 
-    def let_go(self, plan: Plan, place: int | None) -> None:
+    async def let_go(self, plan: Plan, place: int | None) -> None:
         """The last shard is about to go, and this node with it; None: they stay after all.
 
         Raises OSError.
         """
         if self.file is not None:
-            self.file.let_go(place, plan.slots)
+            await DATA_DISK.run(self.file.let_go, place, plan.slots)
 
-    def remove(self, plan: Plan) -> None:
+    async def remove(self, plan: Plan) -> None:
         """The last shard has gone, or has not come.
 
         Should the file still have it, the next start lets it go (`let_go`).
@@ -97,7 +98,7 @@ class Members:
         self.listeners.pop().close({"unixsocket": ""})
         del plan.shard_listeners[index]
         try:
-            self._keep(self.file.ports[:index], plan)
+            await self._keep(self.file.ports[:index], plan)
         except OSError as error:
             logger.warning(
                 "Can't write the cluster config file %s: %s",
@@ -105,10 +106,10 @@ class Members:
                 error.strerror,
             )
 
-    def _keep(self, ports: Sequence[tuple[int, int]], plan: Plan) -> None:
+    async def _keep(self, ports: Sequence[tuple[int, int]], plan: Plan) -> None:
         assert self.file is not None
         try:
-            self.file.resize(ports, plan.slots)
+            await DATA_DISK.run(self.file.resize, ports, plan.slots)
         finally:  # it is so, whatever the file has
             self._name(self.file.identities)
 

@@ -36,8 +36,10 @@ from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
+from actors.system.disk_queue import DATA_DISK
 from cluster.locked_file import NodesFileError
 from cluster.nodes import NodesFile
+from cluster.slot_map import Slots
 from protocol.errors import CommandError
 from router.control.topology.holds import HELD_SECONDS_MAX
 from router.control.topology.moves import Moves
@@ -87,7 +89,7 @@ class OpenSlots:
             for node, slot, peer, gives in file.open_slots
             if (owners[slot] == node) == bool(gives)
         }
-        self.save()
+        _write(file, self._supervisor.plan.slots, self.state, self.dropped())  # not serving yet
 
     @property
     def state(self) -> list[list[int]]:
@@ -150,14 +152,16 @@ class OpenSlots:
             await self._tell_shards()
         before = dict(self._states)
         self._states[node, slot] = peer, gives
-        if not self.save():
+        if not await self.save():
             self._states = before
+            await self._tell_shards()  # a process may have started with the new state
+            await self._tell_workers()
             raise CommandError(NOT_SAVED)
         await self._tell_workers()
         await self._tell_shards()
         if waits:
             self._states[peer, slot] = node, True
-            self.save()
+            await self.save()
             await self._tell_workers()
             await self._tell_shards()
 
@@ -281,19 +285,16 @@ class OpenSlots:
 
     async def _forget(self, ended: list[tuple[int, int]]) -> None:
         if any([self._states.pop(one, None) is not None for one in ended]):
-            self.save()
+            await self.save()
             await self._tell_shards()
             await self._tell_workers()
 
-    def save(self) -> bool:
+    async def save(self) -> bool:
         """Whether a restart finds all as it is: keys on their way would be lost without."""
-        try:
-            if self._file is not None:
-                self._file.save(self._supervisor.plan.slots, self.state, self.dropped())
-        except (OSError, NodesFileError) as error:
-            _log.error("The cluster configuration file can't be written: %s", error)
-            return False
-        return True
+        if self._file is None:
+            return True
+        slots = self._supervisor.plan.slots
+        return await DATA_DISK.run(_write, self._file, slots, self.state, self.dropped())
 
     def _message(self) -> dict[str, Any]:
         return {"op": OPERATION, "slots": self.state, "closing": self.closing}
@@ -303,3 +304,12 @@ class OpenSlots:
 
     async def _tell_shards(self) -> None:
         await self._supervisor.ask(self._supervisor.shards, self._message())
+
+
+def _write(file: NodesFile, slots: Slots, state: list[list[int]], dropped: dict[int, int]) -> bool:
+    try:
+        file.save(slots, state, dropped)
+    except (OSError, NodesFileError) as error:
+        _log.error("The cluster configuration file can't be written: %s", error)
+        return False
+    return True

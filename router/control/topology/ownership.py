@@ -15,6 +15,7 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
+from actors.system.disk_queue import DATA_DISK
 from cluster.slot_map import Slots, owners_of, ranges_of
 from persistence.files import durable, layout, slot_files
 from protocol.slots import SLOTS
@@ -65,8 +66,8 @@ class Ownership:
         """
         async with self.lock:
             change = self.change_of((), 0)
-            change.prepare()
-            change.commit()
+            await change.prepare()
+            await change.commit()
             self.map_is_kept = bool(self._config["appendonly"])
 
     async def assign(
@@ -142,7 +143,7 @@ class Ownership:
 
     async def apply(self, change: Change) -> None:
         """Make it so. Each process hears of it before it is told to go on."""
-        change.commit()
+        await change.commit()
         self._supervisor.broadcast_topology()
         await asyncio.sleep(0)  # it is sent at the end of this turn of the loop
         if self.on_owners is not None:
@@ -162,7 +163,7 @@ class Ownership:
     ) -> None:
         await self.sync_logs()  # so that little is left for later
         change = self.change_of(slots, shard)
-        change.prepare()
+        await change.prepare()
         try:
             await self._holds.hold(slots)
             async with in_time(HELD_SECONDS_MAX):
@@ -173,7 +174,7 @@ class Ownership:
             await self._holds.requeue(self._supervisor.shards)
         finally:
             await self._holds.release()
-        change.finish()
+        await change.finish()
 
     async def _try_to_resize(
         self,
@@ -187,15 +188,15 @@ class Ownership:
         if count < len(self._supervisor.shards) and any(map(self.is_open, range(SLOTS))):
             raise Again("a slot is being migrated manually")
         change = self.change_of((), 0, count)
-        change.prepare()
+        await change.prepare()
         try:
             await self._holds.hold(())
             await prepare()
-            change.commit()
+            await change.commit()
             await tell()
         finally:
             await self._holds.release()
-        change.finish()
+        await change.finish()
 
 
 class Change:
@@ -232,35 +233,39 @@ class Change:
         began = self._plan.shards if self._logged and self._plan.shards != self._shards else 0
         return slot_files.slot_map(layout.ranges_of(slots, self._shards), began)
 
-    def prepare(self) -> None:
+    async def prepare(self) -> None:
         """Raises MoveError."""
         if self._logged:
             try:
-                self._beside = durable.write_beside(self._path, self._text(self.slots))
+                text = self._text(self.slots)
+                self._beside = await DATA_DISK.run(durable.write_beside, self._path, text)
             except OSError as error:
                 raise self._failure(error) from None
 
-    def commit(self) -> None:
+    async def commit(self) -> None:
         """From here on it is so. Raises MoveError: it is not."""
         if self._beside is not None:
-            try:
-                # First, and it does no harm if the change fails: the slots were theirs until now.
-                if self._moved:
-                    slot_files.note_moved(self._path.parent, int(time.time()), self._moved)
-                durable.put_in_place(self._beside, self._path)
-            except OSError as error:
-                with contextlib.suppress(OSError):  # it may have its name already
-                    durable.replace_file(self._path, self._text(self._plan.slots))
-                raise self._failure(error) from None
+            await DATA_DISK.run(self._install, self._beside, self._plan.slots)
         self._plan.slots = self.slots
 
-    def finish(self) -> None:
+    def _install(self, beside: Path, before: Slots) -> None:
+        try:
+            # First, and it does no harm if the change fails: the slots were theirs until now.
+            if self._moved:
+                slot_files.note_moved(self._path.parent, int(time.time()), self._moved)
+            durable.put_in_place(beside, self._path)
+        except OSError as error:
+            with contextlib.suppress(OSError):  # it may have its name already
+                durable.replace_file(self._path, self._text(before))
+            raise self._failure(error) from None
+
+    async def finish(self) -> None:
         """Write what need not be there earlier."""
         try:
             if self._beside is None:
-                durable.replace_file(self._path, self._text(self.slots))
+                await DATA_DISK.run(durable.replace_file, self._path, self._text(self.slots))
             elif self._moved:
-                slot_files.sync_moved(self._path.parent)
+                await DATA_DISK.run(slot_files.sync_moved, self._path.parent)
         except OSError as error:
             _log.warning("%s", self._failure(error))
 

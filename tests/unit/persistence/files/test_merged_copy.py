@@ -79,7 +79,7 @@ def start(directory: Path, name: str = NAME, *, copy: bool = True) -> str:
     restored = saver.is_restoring = restoring.begin_restore(directory, name)
     sources = snapshot_set.sources(directory, name, [((0, 16383),)], 0, restored=restored)
     value = value_in(*(source.path for source in sources))
-    saver.loaded()
+    asyncio.run(saver.loaded())
     return value
 
 
@@ -258,10 +258,11 @@ def test_a_failed_merge_keeps_the_previous_copy_and_is_retried(
     keeper = saver_of(tmp_path).copy
 
     async def retry() -> None:
-        keeper.tick(may_merge=True)
+        await keeper.tick(may_merge=True)
         await keeper._task
 
     keeper.found(tmp_path, NAME)
+    asyncio.run(keeper.tick(may_merge=False))
     assert keeper.held_at is not None
     asyncio.run(retry())
     assert (value_in(tmp_path / NAME), keeper.held_at) == ("new", None)
@@ -271,6 +272,7 @@ def test_a_retry_leaves_a_file_that_an_operator_has_put_there(tmp_path: Path) ->
     save(tmp_path, "old", copy=False)
     keeper = saver_of(tmp_path).copy
     keeper.found(tmp_path, NAME)
+    asyncio.run(keeper.tick(may_merge=False))
     with (tmp_path / "shard-0" / NAME).open("rb") as source, (tmp_path / NAME).open("wb") as file:
         interleave([source], file, growing=False)
     backup = (tmp_path / NAME).read_bytes()

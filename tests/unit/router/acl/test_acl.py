@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from pathlib import Path
 
 import pytest
@@ -71,7 +72,7 @@ def test_an_acl_file_counts_as_a_whole_or_not_at_all(tmp_path: Path) -> None:
     users = acl(f"aclfile {path}")
     assert sorted(users.users) == [b"alice", b"bob", b"default"]
     before = users.lines()
-    users.save_file()
+    asyncio.run(users.save_file())
     assert path.read_bytes() == b"".join(line + b"\n" for line in before)
     path.write_text(
         "user alice +nosuch +none\nnot a user\nuser bob word +x\nuser bob\nuser c (~x\n"

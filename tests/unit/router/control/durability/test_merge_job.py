@@ -12,6 +12,7 @@ from unittest.mock import Mock
 
 import pytest
 
+from actors.system.disk_queue import DATA_DISK
 from persistence.rdb.merging import MergeError, verify
 from router.control.durability import merge_job
 from router.control.durability.merge_job import MergeJob
@@ -25,13 +26,14 @@ SOURCE = sealed(b"REDIS0011\xfe\0" + b"\0\1k\5value" * 20_000 + b"\xff")
 async def merging(directory: Path, source: bytes, **options) -> AsyncIterator[MergeJob]:
     (directory / "source").write_bytes(source)
     job = MergeJob(directory)
-    job.start(PLAN, [directory / "source"], **options)
+    await job.start(PLAN, [directory / "source"], **options)
     child = job._process
     try:
         yield job
     finally:
         job.discard()
     assert await child.wait(60) is not None
+    await DATA_DISK.drain()
     assert not job.path.exists()
 
 
@@ -47,6 +49,7 @@ def test_only_the_child_keeps_a_replaced_file_open(tmp_path: Path, monkeypatch) 
         replaced = [tmp_path / "absent", dump]
         async with merging(tmp_path, SOURCE, growing=False, replaced=replaced) as job:
             await job.wait()
+            await DATA_DISK.drain()
             verify(job.path.rename(dump))
             assert holds_dump(job._process.pid)
             assert not holds_dump(os.getpid())

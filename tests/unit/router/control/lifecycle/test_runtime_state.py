@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from pathlib import Path
 
 import pytest
@@ -94,6 +95,6 @@ def test_acl_save_is_not_an_edit() -> None:
     Path("users.acl").touch()
     old = start("aclfile users.acl")
     old.set_user(b"u", [b"on", b">x", b"+@all"])
-    old.save_file()
+    asyncio.run(old.save_file())
     old.delete([b"u"])
     assert b"u" not in upgrade(old).users

@@ -40,7 +40,7 @@ def test_a_shard_that_dies_before_it_has_joined_does_not_join() -> None:
         join=AsyncMock(side_effect=AssertionError("it joins")),
         end_shard=AsyncMock(side_effect=lambda: told.append("end")),
     )
-    members = Mock(remove=lambda _: told.append("remove"))
+    members = AsyncMock(remove=AsyncMock(side_effect=lambda _: told.append("remove")))
     growth = Growth(
         Mock(),
         supervisor,

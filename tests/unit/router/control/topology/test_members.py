@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import errno
 import socket
 from pathlib import Path
@@ -49,12 +50,12 @@ def test_a_node_that_the_file_cannot_name_has_no_port(
         with monkeypatch.context() as full:
             full.setattr(LockedFile, "replace", fail)
             with pytest.raises(OSError, match="No space"):
-                members.add(config, plan)
+                asyncio.run(members.add(config, plan))
         assert members.nodes == before
         assert not plan.shard_listeners
         with pytest.raises(ConnectionRefusedError):
             socket.create_connection(("127.0.0.1", port + 1 + SHARDS))
-        members.add(config, plan)
+        asyncio.run(members.add(config, plan))
         assert [one.getsockname()[1] for one in plan.shard_listeners[SHARDS]] == [port + 1 + SHARDS]
         assert len(members.nodes) == SHARDS + 1
     finally:
@@ -71,10 +72,10 @@ def test_a_node_that_has_gone_is_no_member_though_the_disk_is_full(
     try:
         members.open(config, plan.slots)
         _, (last, *_) = members.nodes
-        members.let_go(plan, 0)
+        asyncio.run(members.let_go(plan, 0))
         plan.slots = [(0, 16383, 0)]
         monkeypatch.setattr(LockedFile, "replace", fail)
-        members.remove(plan)
+        asyncio.run(members.remove(plan))
         assert [id for id, *_ in members.nodes] == [last]
         assert not plan.shard_listeners
         members.close()

@@ -1,0 +1,26 @@
+"""A timeout for polling loops that ignores pauses of the whole server."""
+
+from __future__ import annotations
+
+import time
+from typing import Final
+
+GAP_SECONDS_MAX: Final = 1.0
+"""A longer gap between two polls counts as this long: the poller itself was not running."""
+
+
+class StallTimer:
+    def __init__(self, limit_seconds: float) -> None:
+        self._limit_seconds = limit_seconds
+        self._progress: object = object()
+        self._stalled_seconds = 0.0
+        self._polled_at = time.monotonic()
+
+    def has_expired(self, progress: object) -> bool:
+        """Whether `progress` has stayed the same for longer than the limit."""
+        before, self._polled_at = self._polled_at, time.monotonic()
+        if progress != self._progress:
+            self._progress, self._stalled_seconds = progress, 0.0
+        else:
+            self._stalled_seconds += min(self._polled_at - before, GAP_SECONDS_MAX)
+        return self._stalled_seconds > self._limit_seconds
