@@ -42,8 +42,8 @@ from shards.keyspace.store cimport (
     store_prefetch_all, store_remove, store_set_blob, store_set_string, store_set_value,
 )
 from shards.lane.effects cimport Consumer, effects_attach, effects_detach
-from shards.memory.allocation cimport pool_discharge
-from shards.memory.blob cimport Blob, blob_new, blob_release
+from shards.memory.allocation cimport pool_charge, pool_discharge
+from shards.memory.blob cimport Blob, blob_footprint, blob_new, blob_release
 from shards.types.datatype cimport Encoder
 from shards.types.kinds cimport ENCODING_LISTPACK, EntryType, TypeHooks
 from shards.types.quicklist cimport PLAIN_BYTES_MIN, ListRules, Quicklist
@@ -216,6 +216,7 @@ cdef class Parcel:
         cdef Store *store
         if self.blob != NULL:
             store = self.keyspace.store
+            pool_discharge(&store.kept, blob_footprint(self.blob))
             if store.hooks.free_blob != NULL and self.blob.length > FREE_LATER_BYTES:
                 store.hooks.free_blob(store.hooks.reaper, self.blob)
             else:
@@ -312,6 +313,7 @@ cdef class Parcel:
                 return
             memcpy(&self.label, data, sizeof(Label))
             self.blob = blob_new(length, 0, False)
+            pool_charge(&self.keyspace.store.kept, blob_footprint(self.blob))   # in transit
             n = reader.end - reader.p
             data = reader.p
         assert n <= self.blob.length - self.filled, "another shard sent more than it said"
@@ -348,6 +350,7 @@ cdef class Parcel:
         assert self.filled == blob.length, "another shard sent less than it said"
         native = keyspace.key(key, ctx.database)
         self.blob = NULL
+        pool_discharge(&keyspace.store.kept, blob_footprint(blob))
         entry_set_lru(
             store_set_blob(keyspace.store, &native, blob, self.label.expire_ms), self.label.lru
         )

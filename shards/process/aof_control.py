@@ -7,6 +7,7 @@ from typing import Any, Final
 
 from shards.durability.appendonly import AppendOnly
 from shards.durability.saving import Saving
+from shards.execution.state.memory_limit import MemoryLimit
 
 OPERATIONS: Final = frozenset(
     {
@@ -40,7 +41,7 @@ def answer(appendonly: AppendOnly, saving: Saving, message: dict[str, Any]) -> A
         case "log-pause":
             appendonly.log.pause_us = message["microseconds"]
         case "reload-log":
-            return appendonly.reload()
+            return _reload(appendonly, saving.executor.runner.memory_limit)
         case "rewrite-prepare":
             return appendonly.prepare(message["log"], Path(message["directory"]))
         case "rewrite-cut":
@@ -56,3 +57,11 @@ def answer(appendonly: AppendOnly, saving: Saving, message: dict[str, Any]) -> A
         case "rewrite-forget":
             return appendonly.forget_base()
     return None
+
+
+async def _reload(appendonly: AppendOnly, limit: MemoryLimit) -> None:
+    limit.begin_replay()
+    try:
+        await appendonly.reload()
+    finally:
+        limit.loaded()

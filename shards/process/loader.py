@@ -126,6 +126,7 @@ class Loader:
     async def _load_log(self) -> None:
         started = time.monotonic()
         self.loading = self.appendonly
+        self.runner.memory_limit.begin_replay()
         self.router.notify({"op": "loading"})
         if await self.appendonly.load():
             seconds = time.monotonic() - started

@@ -126,6 +126,8 @@ class StatsReporter:
             "tracking": self.executor.tracking.figures,
             "subscriptions": self.runner.context.channels.figures,
             **self.scripts.statistics,
+            "transit_bytes": self.runner.memory_limit.transit_bytes,
+            "uncounted_bytes": self.runner.memory_limit.uncounted_bytes,
             "search_bytes": self.runner.memory_limit.search_bytes,
             "indexes": [] if search is None else search.statistics(),
             "log": self.appendonly.figures(),

@@ -13,6 +13,7 @@ from persistence.rdb.loader import RdbError, RdbLoader
 from protocol.errors import LOADING, CommandError
 from shards.execution.batch.replay import run_replicated
 from shards.execution.call.runner import Runner
+from shards.execution.state.memory_limit import TransitAccount
 from shards.keyspace.staging import Staging
 from shards.memory.assembly import Assembly
 from shards.modules.definitions import restore_definitions
@@ -38,6 +39,7 @@ class ShardReplica:
         self._runner = runner
         self._keyspace = runner.keyspace
         self._staging: Staging | None = None
+        self._staged = TransitAccount(runner.memory_limit)
         self._pieces = bytearray()
         self._large_part = Assembly()
         self._lazy_flush = False
@@ -80,7 +82,7 @@ class ShardReplica:
         if not is_last:
             return
         data, self._pieces = self._pieces, bytearray()
-        with self._staging:
+        with self._staging, self._staged:
             loader = RdbLoader(self._keyspace, data, preamble=True, checked=False)
             try:
                 while not loader.step(LOAD_STEP_US):
@@ -102,6 +104,7 @@ class ShardReplica:
                 assert self._staging is not None, "the router checks the shard's epoch"
                 self._flush(message["libraries"], lazily=True)
                 self._staging.commit()
+                self._staged.close()
                 self._staging = None
             case "abort":
                 self._abort()
@@ -124,4 +127,5 @@ class ShardReplica:
         self._pieces, self._large_part = bytearray(), Assembly()
         if self._staging is not None:
             self._staging.discard()
+            self._staged.close()
             self._staging = None

@@ -27,9 +27,10 @@ from actors.system.container import memory_bytes
 from actors.system.figures import process_figures, resident_bytes
 from protocol.cluster_mode import is_cluster_node
 from protocol.commands import F, Place, Request, Response, command
+from protocol.error_stats import OVERFLOW
 from protocol.modules import MODULES
 from protocol.slots import active_groups
-from protocol.error_stats import OVERFLOW
+from protocol.transit import transit_budget
 from protocol.version import REPORTED, SHARDIS_VERSION
 from replication.report import replication_fields
 from replication.status import Status
@@ -264,8 +265,7 @@ def memory(figures: Figures) -> Fields:
         # Of the allocators that hold the data: interpreters would drown it on small servers.
         ("mem_fragmentation_ratio", f"{active / max(allocated, 1):.2f}"),
         ("mem_fragmentation_bytes", active - allocated),
-        # What an empty shard takes counts once only (shards/execution/state/memory_limit).
-        ("mem_not_counted_for_evict", total(figures.shards[1:], "startup_memory")),
+        ("mem_not_counted_for_evict", total(figures.shards, "uncounted_bytes")),
         ("mem_replication_backlog", backlog),
         ("mem_total_replication_buffers", backlog + of_replicas),
         ("mem_clients_slaves", of_replicas),
@@ -276,6 +276,8 @@ def memory(figures: Figures) -> Fields:
         ("active_defrag_running", 0),
         ("lazyfree_pending_objects", total(figures.shards, "lazyfree_pending")),
         ("lazyfreed_objects", total(figures.shards, "lazyfreed")),
+        ("mem_in_transit", total(figures.shards, "transit_bytes")),
+        ("mem_transit_budget", transit_budget(admin.config.values)),
     ]
 
 

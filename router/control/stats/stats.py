@@ -111,6 +111,8 @@ class ShardStats(ProcessStats, total=False):
     library_bytes: int
     search_bytes: int
     indexes: list[tuple[bytes, int, int, int, float]]  # name, documents, bytes, failures, progress
+    transit_bytes: int  # of used_memory: copies and uncommitted changes
+    uncounted_bytes: int  # of used_memory: exempt from maxmemory
     startup_memory: int  # used_memory before the first key
     allocator_allocated: int  # by malloc, to whomever
     allocator_active: int  # what malloc has from the system, and is in memory

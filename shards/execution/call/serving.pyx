@@ -661,6 +661,9 @@ cdef class Serving:
         cdef Key key
         if transaction.undo is not None:
             transaction.undo.put_back()
+        if transaction.transit:
+            transaction.from_others = None
+            self.runner.memory_limit.set_transit(&transaction.transit, 0)
         if transaction.notes:
             for database, name in transaction.notes:
                 key = self.runner.keyspace.key(name, database)

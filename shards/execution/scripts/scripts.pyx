@@ -35,7 +35,7 @@ from lua.scripts cimport (
     EVALUATE_DIGEST, EVALUATE_FUNCTION, EVALUATE_READ_ONLY, Scripts,
 )
 from protocol.buffer cimport Buffer, buffer_append, buffer_free
-from protocol.envelope cimport RUN_NO_TOUCH, CommandHeader
+from protocol.envelope cimport RUN_ATOMIC, RUN_MULTI, RUN_NO_TOUCH, CommandHeader
 from protocol.native cimport likely, unlikely
 from protocol.reply cimport Reply, reply_error
 from protocol.slots cimport key_slot
@@ -234,7 +234,11 @@ cdef class ShardScripts(Caller):
         holds = self.limited and self.may_move and self.attempt is None
         if unlikely(holds):
             self.accounts.denials.hold()
-        self.is_full = runner.guards & GUARD_MEMORY and not runner.memory_limit.make_room()
+        # As in Redis, an EXEC checks the limit once, before its first command.
+        if runner.guards & GUARD_MEMORY and not (
+                outer.flags & RUN_ATOMIC or outer.flags & CALL_PORT and outer.flags & RUN_MULTI):
+            runner.memory_limit.make_room()
+        self.is_full = runner.guards & GUARD_MEMORY and runner.memory_limit.is_full
         self.scripts.is_full = self.functions.is_full = self.is_full
         self.scripts.cluster = self.functions.cluster = outer.flags & CALL_PORT or outer.cluster
         # What cannot run speculatively may well run here.

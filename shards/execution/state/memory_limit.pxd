@@ -17,6 +17,12 @@ and the page says so for the workers, which check cross-shard commands and MULTI
 
 The memory of an empty shard counts once only, or many shards would fill a small limit. A dead
 shard's usage stays in the page until its successor has loaded, so that others do not take it.
+
+Memory *in transit* does not count, because Redis would not need it: undo records, and the positive
+balances of all transit accounts. An account is charged whatever the keyspace grows by between
+`begin_transit` and `end_transit`. Each transaction has one; slot moves and full syncs use
+`TransitAccount`. When data changes shards, the source must publish its loss before the target
+closes its account, so that the data is never counted twice.
 """
 
 from libc.stdint cimport int64_t, uint64_t
@@ -45,10 +51,15 @@ cdef class MemoryLimit:
     cdef int64_t version                # of the board when `peers` was read; -1: read it again
     cdef Peers peers
     cdef bint is_loading                # so it cannot evict yet
+    cdef bint is_replaying              # an AOF, whose peaks are history: only `reserved` counts
     cdef int64_t reserved               # bytes that its predecessor used; 0 once loaded
     cdef readonly uint64_t maximum      # bytes, for all shards; 0: no limit
     cdef uint64_t empty_bytes           # what this shard uses without keys
-    cdef uint64_t uncounted             # the part of that which does not count
+    cdef uint64_t uncounted             # fixed overhead that the first shard already counts
+    cdef int64_t transit                # the positive balances of all transit accounts
+    cdef int64_t transit_base           # the keyspace's size at `begin_transit`
+    cdef int transit_depth              # of nested `begin_transit` calls
+    cdef bint is_full                   # the last `make_room` failed
     cdef double turnover                # see Offer
     cdef uint64_t sampled_keys          # evictable keys when it last sampled them for its offer
     cdef uint64_t missed_bar            # a score that a fresh sample did not reach; 0: none
@@ -64,3 +75,6 @@ cdef class MemoryLimit:
     cdef void refresh(self) noexcept
     cpdef void publish(self) noexcept
     cdef bint make_room(self) except -1
+    cdef void begin_transit(self) noexcept
+    cdef void end_transit(self, int64_t *balance) noexcept
+    cdef void set_transit(self, int64_t *balance, int64_t bytes) noexcept

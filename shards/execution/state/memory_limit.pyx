@@ -13,10 +13,12 @@ from actors.ipc.page cimport (
     MemoryState, SharedPage, atomic_load, atomic_store, page_shard, page_shards,
 )
 from protocol.native cimport CLOCK_MONOTONIC, clock_ns, likely, unlikely
+from protocol.slots cimport SLOTS
 from shards.keyspace.eviction cimport (
     EVICTED_KEY, EVICTED_LOCKED, EVICTED_NONE, EVICTED_OUTRANKED, Evicted, Evictor,
 )
 from shards.keyspace.keyspace cimport Keyspace
+from shards.keyspace.store cimport Database
 
 cdef enum:
     SLACK = 200                 # an excess below maximum / SLACK is left to lagging shards
@@ -29,18 +31,36 @@ cdef enum:
 cdef double LEAD_MIN = 1.0 / 16
 cdef double LEAD_MAX = 1.0 / 4
 
+cdef uint64_t SLOT_INDEX_BYTES = SLOTS * (sizeof(void *) + sizeof(uint32_t))
 cdef uint64_t nothing_tracked = 0
 
 
-cdef inline uint64_t counted(MemoryLimit limit) noexcept:
-    """What the limit is about: data, search indexes and the tracking table. O(1)
+cdef inline int64_t keyspace_bytes(MemoryLimit limit) noexcept:
+    """Without the undo records."""
+    return <int64_t>(limit.store.used_memory - limit.store.kept.bytes)
 
-    But not what a transaction may have to put back (execution/undo): a key that is evicted meanwhile
-    is kept there, so no eviction would ever make room.
-    """
-    cdef uint64_t aside = limit.store.kept.bytes + limit.uncounted
-    cdef uint64_t data = limit.store.used_memory - aside if limit.store.used_memory > aside else 0
-    return data + limit.tracked[0] + limit.search_bytes
+
+cdef inline uint64_t counted(MemoryLimit limit) noexcept:
+    """What counts towards the limit: data, search indexes and the tracking table. O(1)"""
+    if unlikely(limit.is_replaying):
+        return limit.reserved
+    cdef int64_t data = keyspace_bytes(limit)
+    if unlikely(limit.transit_depth):
+        data = min(data, limit.transit_base)
+    data -= limit.transit + <int64_t>limit.uncounted
+    return <uint64_t>max(data, 0) + limit.tracked[0] + limit.search_bytes
+
+
+cdef uint64_t duplicate_overhead(MemoryLimit limit) noexcept:
+    """What every shard needs regardless of its keys: mainly slot indexes. O(databases)"""
+    cdef uint64_t bytes = limit.empty_bytes
+    cdef const Database *database
+    if limit.index == 0:
+        return 0
+    for database in limit.store.databases[1:limit.store.database_count]:
+        if database != NULL:
+            bytes += SLOT_INDEX_BYTES * (1 + (database.expiring != NULL))
+    return bytes
 
 
 cdef inline int64_t excess(MemoryLimit limit) noexcept:
@@ -92,7 +112,7 @@ cdef bint is_offer_stale(MemoryLimit limit, uint64_t keys) noexcept:
 
 cdef void renew_offer(MemoryLimit limit, uint64_t keys) noexcept:
     cdef Offer *offer = board_offer(limit.board, limit.index)
-    cdef int64_t data = <int64_t>(limit.store.used_memory - limit.empty_bytes)
+    cdef int64_t data = keyspace_bytes(limit) - limit.transit - <int64_t>limit.empty_bytes
     limit.sampled_keys = keys
     limit.missed_bar = 0
     limit.evictor.sample()
@@ -105,6 +125,7 @@ cdef void renew_offer(MemoryLimit limit, uint64_t keys) noexcept:
 cdef void publish_usage(MemoryLimit limit, bint exact) noexcept:
     """Every write to the page costs each reader a cache miss, so small changes wait for `exact`."""
     cdef int64_t *line = page_shard(limit.page, limit.index)
+    limit.uncounted = duplicate_overhead(limit)
     cdef int64_t used = max(<int64_t>counted(limit), limit.reserved)
     cdef int64_t change = llabs(used - atomic_load(line + <int>PROCESS_LIMITED_MEMORY))
     cdef uint64_t keys = 0
@@ -119,7 +140,7 @@ cdef void publish_usage(MemoryLimit limit, bint exact) noexcept:
             renew_offer(limit, keys)
     else:
         limit.sampled_keys = 0
-        if not limit.peers.can_evict and excess(limit) > 0:
+        if limit.maximum and not limit.peers.can_evict and excess(limit) > 0:
             state = MEMORY_FULL
         # Close to the limit, a few bytes decide whether a write is refused.
         exact |= excess(limit) > -<int64_t>(limit.maximum // SLACK)
@@ -178,7 +199,7 @@ cdef Evicted evict_excess(MemoryLimit limit) except *:
     """Evict until the server fits or time runs out; the result of the last attempt."""
     cdef int64_t slow_ns = limit.store.slow_ns if limit.monitor is not None else 0
     cdef int64_t started = clock_ns(CLOCK_MONOTONIC) if unlikely(slow_ns) else 0
-    cdef int64_t now
+    cdef int64_t now, before
     cdef uint64_t bar, keys = limit.evictor.evictable_keys()
     cdef uint32_t evicted = 0
     cdef Evicted result = EVICTED_KEY
@@ -190,10 +211,12 @@ cdef Evicted evict_excess(MemoryLimit limit) except *:
         if limit.missed_bar and bar >= limit.missed_bar:
             result = EVICTED_OUTRANKED
             break
+        before = keyspace_bytes(limit)
         if unlikely(slow_ns):
             result = evict_watched(limit, bar, slow_ns)
         else:
             result = limit.evictor.evict_one(bar)
+        limit.transit_base -= before - keyspace_bytes(limit)    # no account is credited with it
         if result != EVICTED_KEY:
             if result == EVICTED_OUTRANKED:
                 limit.missed_bar = bar
@@ -247,13 +270,18 @@ cdef class MemoryLimit:
         self.version = -1
         self.is_loading = True
         self.empty_bytes = self.store.used_memory
-        self.uncounted = self.empty_bytes if index else 0
+        self.uncounted = duplicate_overhead(self)
         self.reserved = atomic_load(page_shard(page, index) + <int>PROCESS_LIMITED_MEMORY)
+
+    def begin_replay(self):
+        """Count the present usage, or the predecessor's, until `loaded`."""
+        self.reserved = max(self.reserved, <int64_t>counted(self))
+        self.is_loading = self.is_replaying = True
 
     def loaded(self):
         """All data are there: nothing has to be kept free for them any more."""
         self.reserved = 0
-        self.is_loading = False
+        self.is_loading = self.is_replaying = False
         self._synchronize()
 
     def configure(self, uint64_t maximum, bytes policy, uint32_t samples, int tenacity):
@@ -294,11 +322,12 @@ cdef class MemoryLimit:
 
         To be called before a command, not inside. O(keys evicted)
         """
-        self.nothing = False
-        self.unfinished = False
+        self.nothing = self.unfinished = self.is_full = False
         if likely(excess(self) <= 0):
             note_fitting(self)
             return True
+        if excess(self) > <int64_t>(self.maximum // SLACK):
+            self.refresh()      # an older reading may count data that has changed shards twice
         cdef Evicted result = evict_excess(self)
         if excess(self) <= 0:
             self.unfinished = False
@@ -308,11 +337,42 @@ cdef class MemoryLimit:
             self.above_since = clock_ns(CLOCK_MONOTONIC)
         self.unfinished |= result == EVICTED_LOCKED
         self.nothing = result == EVICTED_NONE
-        return not self.nothing or may_defer(self)
+        self.is_full = self.nothing and not may_defer(self)
+        return not self.is_full
+
+    cdef void begin_transit(self) noexcept:
+        if self.transit_depth == 0:
+            self.transit_base = keyspace_bytes(self)
+        self.transit_depth += 1
+
+    cdef void end_transit(self, int64_t *balance) noexcept:
+        """Charge the keyspace's growth to an account; if calls are nested, to the outermost."""
+        self.transit_depth -= 1
+        if self.transit_depth == 0:
+            self.set_transit(balance, balance[0] + keyspace_bytes(self) - self.transit_base)
+
+    cdef void set_transit(self, int64_t *balance, int64_t bytes) noexcept:
+        """Set an account's balance. 0 closes it: what remains of its memory counts from now on."""
+        self.transit += max(bytes, 0) - max(balance[0], 0)
+        balance[0] = bytes
+
+    @property
+    def transit_bytes(self):
+        """The part of this shard's used_memory that is in transit."""
+        cdef int64_t data = max(keyspace_bytes(self) - <int64_t>self.empty_bytes, 0)
+        if self.is_replaying:
+            return max(data - self.reserved, 0)
+        return min(self.transit, data) + <int64_t>self.store.kept.bytes
+
+    @property
+    def uncounted_bytes(self):
+        """The part of this shard's used_memory that does not count towards the limit."""
+        return self.transit_bytes + duplicate_overhead(self)
 
     def keep(self):
         """Evict what is above the limit, outside of commands; whether there is more to do."""
-        if self.maximum == 0:
+        if self.maximum == 0 or self.is_replaying:
+            self.publish()      # a limit that is set later must not meet stale stats
             return False
         self._synchronize()
         cdef uint64_t evicted = self.evictor.evicted
@@ -328,3 +388,29 @@ cdef class MemoryLimit:
     def reset_statistics(self):
         self.above_ns = 0
         self.evictor.reset_statistics()
+
+
+@cython.final
+cdef class TransitAccount:
+    """Growth of the keyspace inside `with account:` is exempt from maxmemory until `close`."""
+
+    cdef MemoryLimit limit
+    cdef readonly int64_t balance
+
+    def __cinit__(self, MemoryLimit limit not None):
+        self.limit = limit
+
+    def __enter__(self):
+        self.limit.begin_transit()
+
+    def __exit__(self, *exception):
+        self.limit.end_transit(&self.balance)
+
+    def add(self, int64_t bytes):
+        """Exempt memory that is already allocated."""
+        self.limit.set_transit(&self.balance, self.balance + bytes)
+        self.limit._synchronize()
+
+    def close(self):
+        """Reset the balance. The account can be used again."""
+        self.add(-self.balance)

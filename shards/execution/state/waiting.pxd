@@ -10,7 +10,7 @@ owes it when it dies is settled by the router (router/control/supervisor/fence):
 """
 
 from cpython.bytes cimport PyBytes_AS_STRING
-from libc.stdint cimport uint32_t, uint64_t
+from libc.stdint cimport int64_t, uint32_t, uint64_t
 
 from actors.ipc.mailbox cimport Message
 from protocol.envelope cimport CommandHeader, RunHeader, TransactionHeader, run_head
@@ -42,6 +42,8 @@ cdef class Transaction:
     cdef Undo undo                      # of what its commands have changed so far (RUN_UNDO); or None
     cdef dict from_others               # `borrowed`: key -> persistence.parcel.Parcel; None: nothing yet
     cdef dict for_others                # `lent`: key -> its parcel, of which pieces are still to go
+    cdef int64_t transit                # the balance of its transit account (memory_limit.pxd)
+    cdef public bint takes_over         # it stores a value that another shard has yet to delete
     cdef list claimed                   # keys that are locked for a worker that waits for them; or None
     cdef uint32_t database              # of these
     cdef list published                 # by commands that may be undone (`undo`): not sent before COMMIT; or None

@@ -7,6 +7,7 @@ from shards.lane.context import Context
 class Transaction:
     """What a shard knows of a transaction whose locks it has granted."""
 
+    takes_over: bool
     @property
     def id(self) -> int: ...
     @property

@@ -1,0 +1,18 @@
+"""The budget for memory in transit: copies between shards, which maxmemory does not count."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any, Final
+
+DEFAULT_PERCENT: Final = 10
+DEFAULT_BYTES_MIN: Final = 64 << 20
+
+
+def transit_budget(values: Mapping[str, Any]) -> int:
+    """The effective transit-memory-budget in bytes; 0 means no limit."""
+    budget: int = values.get("transit-memory-budget", 0)
+    maximum: int = values.get("maxmemory", 0)
+    if budget or not maximum:
+        return budget
+    return max(maximum * DEFAULT_PERCENT // 100, DEFAULT_BYTES_MIN)
