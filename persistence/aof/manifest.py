@@ -16,6 +16,8 @@ from pathlib import Path
 from typing import Final
 
 from persistence.files.disk import replace_file
+from persistence.files.identity import dataset_in, identity_lines
+from persistence.files.layout import LayoutError
 from protocol.words import quote_word, split_words
 
 LINE_BYTES_MAX: Final = 1024
@@ -54,6 +56,7 @@ class Manifest:
     base_sequence: int = 0
     increment_sequence: int = 0
     owner: str = ""  # "shard 1 of 3"; "": the only one, as for redis-server
+    dataset: str = field(default="", compare=False)  # as read; a server writes its own
 
     @property
     def parts(self) -> list[Part]:
@@ -63,7 +66,8 @@ class Manifest:
     def text(self) -> str:
         """The file's content."""
         parts = [*([self.base] if self.base else []), *self.history, *self.increments]
-        comment = f"# {self.owner}\n" if self.owner else ""
+        comments = (self.owner, *identity_lines(self.dataset)) if self.owner else ()
+        comment = "".join(f"# {line}\n" for line in comments)
         return comment + "".join(part.line() for part in parts)
 
     def copy(self) -> Manifest:
@@ -122,6 +126,10 @@ def parse(name: str, text: str) -> Manifest:
         if line.startswith("#"):
             if line.startswith("# shard "):
                 manifest.owner = line[2:].strip()
+            try:
+                manifest.dataset = dataset_in([line[1:]], "The AOF manifest") or manifest.dataset
+            except LayoutError as error:
+                raise ManifestError(str(error)) from None
             continue
         if len(line) > LINE_BYTES_MAX or not line.endswith("\n"):
             raise ManifestError("The AOF manifest file contains too long line")

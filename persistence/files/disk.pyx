@@ -2,6 +2,8 @@
 
 import os
 
+from persistence.files.copying import unlink_if_shared, unshare
+
 cimport cython
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_GET_SIZE
 from libc.errno cimport EBADF, EINTR, EINVAL, EIO, ENAMETOOLONG, errno
@@ -388,6 +390,7 @@ def replace_file(path, bytes data not None):
 
 def open_for_append(path):
     """The descriptor of a file, made if it isn't there, to write at its end."""
+    unshare(path)
     fd = calls.open(os.fsencode(path), os.O_WRONLY | os.O_CREAT | os.O_APPEND)
     _check(errno if fd < 0 else 0, path)
     return fd
@@ -398,6 +401,7 @@ def create_file(path):
 
     Also when it is truncated later: a write that has failed half-way must not leave a hole.
     """
+    unlink_if_shared(path)
     fd = calls.open(os.fsencode(path), os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_APPEND)
     _check(errno if fd < 0 else 0, path)
     return fd
@@ -424,6 +428,7 @@ def sync_now(int fd):
 
 def truncate_to(path, int64_t length):
     """Cut a file's end off, durably."""
+    unshare(path)
     cdef int fd = calls.open(os.fsencode(path), os.O_WRONLY)
     cdef int problem = errno if fd < 0 else 0
     if fd >= 0:
@@ -435,6 +440,7 @@ def truncate_to(path, int64_t length):
 
 def overwrite(path, int64_t offset, bytes data not None):
     """Put other bytes in the place of some in the middle of a file, durably."""
+    unshare(path)
     cdef int fd = calls.open(os.fsencode(path), os.O_WRONLY)
     cdef int problem = errno if fd < 0 else 0
     cdef size_t written

@@ -23,7 +23,9 @@ from collections.abc import Iterable, Sequence
 from pathlib import Path
 from typing import Final
 
+from persistence.files.copying import unshare
 from persistence.files.durable import put_in_place, replace_file, sync_directory, sync_file
+from persistence.files.identity import identity_lines
 from persistence.files.layout import (
     LayoutError,
     Manifest,
@@ -52,8 +54,9 @@ def read_slot_map(directory: Path) -> tuple[Ranges, ...] | None:
 def slot_map(slots: Sequence[Ranges], began: int = 0) -> str:
     """The text of the file that says so. `began`: with so many shards, if not with these."""
     if not began:
-        return Manifest(tuple(slots)).text()
-    return Manifest(tuple(slots), others=(f"{BEGAN} {began}",), groups=active_groups()).text()
+        return Manifest(tuple(slots), others=identity_lines()).text()
+    others = (f"{BEGAN} {began}", *identity_lines())
+    return Manifest(tuple(slots), others=others, groups=active_groups()).text()
 
 
 def read_resized_groups(directory: Path) -> KeyGroups:
@@ -85,6 +88,7 @@ def read_began(directory: Path) -> int:
 def note_moved(directory: Path, second: int, slots: Iterable[Sequence[int]]) -> None:
     """Slots are about to leave their shards: (first, last, shard). Raises OSError."""
     lines = [b"%d %d %d-%d\n" % (second, shard, first, last) for first, last, shard in slots]
+    unshare(directory / MOVED_SLOTS)
     with (directory / MOVED_SLOTS).open("a+b") as file:
         end = file.seek(0, os.SEEK_END)
         file.seek(max(end - 1, 0))

@@ -1,0 +1,52 @@
+"""The dataset ID, which ties together the files of one data directory.
+
+Manifests and slot maps carry it in a line that earlier releases ignore:
+
+    format 4 dataset 5f0c...
+
+The router chooses the ID before it forks. A file gets the line only when it is written anyway, so
+a start converts nothing, and a file without the line is compatible with any dataset.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterable
+from typing import Final
+
+from persistence.files.layout import LayoutError, is_number
+
+FORMAT: Final = 4
+KEYWORD: Final = "format"
+
+_dataset = ""
+
+
+def use_dataset(stored: str) -> None:
+    """Set the ID for this process and its children; a new one if `stored` is empty."""
+    global _dataset  # noqa: PLW0603
+    _dataset = stored or os.urandom(16).hex()
+
+
+def active_dataset() -> str:
+    """Empty outside a server."""
+    return _dataset
+
+
+def identity_lines(fallback: str = "") -> tuple[str, ...]:
+    """The line for a file that is written now, if the dataset is known."""
+    dataset = _dataset or fallback
+    return (f"{KEYWORD} {FORMAT} dataset {dataset}",) if dataset else ()
+
+
+def dataset_in(lines: Iterable[str], name: object) -> str:
+    """The ID in the lines of the named file, or "". Raises LayoutError for a newer format."""
+    for line in lines:
+        match line.split():
+            case ["format", version, *_] if is_number(version) and int(version) > FORMAT:
+                raise LayoutError(
+                    f"{name} has format version {version}, but this release reads up to {FORMAT}"
+                )
+            case ["format", _, "dataset", dataset, *_] if dataset.isalnum():
+                return dataset
+    return ""
