@@ -22,6 +22,7 @@ from libc.string cimport memcmp, memmove, memset
 from persistence.files.disk cimport Disk, file_calls, write_all
 from protocol.buffer cimport Buffer, buffer_append, buffer_consume, buffer_free, buffer_reserve
 from protocol.native cimport CLOCK_MONOTONIC, CLOCK_REALTIME, clock_ns, likely, unlikely
+from protocol.native_knobs cimport Knob, at_least, knob
 from shards.keyspace.keyspace cimport Keyspace
 from shards.keyspace.store cimport LISTEN_RECORDS
 from shards.lane.effects cimport Record, effects_attach, effects_detach
@@ -30,13 +31,15 @@ assert PARTICIPANTS_MASK == PARTICIPANTS_MAX
 
 cdef enum:
     KEEP_BYTES = 1 << 20                # a larger buffer is given back once it is written
-    DIRECT_BYTES_MIN = 4 << 20          # a larger record is written at once instead of copied
     LINE_BYTES_MAX = 96
     AHEAD_BYTES = 8 << 20               # reserved on the disk at a time
     AHEAD_BYTES_MIN = 4 << 20           # with less left, more is reserved
     MULTI_BYTES = 15
     SHORT_SYNC_NS = 2_000_000           # what a sync may usually take to be waited for
     SYNCS_WEIGHED = 8                   # of which `sync_ns` is the weighted mean
+
+# A larger record is written at once instead of copied.
+cdef Knob DIRECT_BYTES_MIN = knob("aof-direct-bytes", 4 << 20, lowest=64)
 
 cdef extern from "<unistd.h>" nogil:
     int usleep(unsigned int)
@@ -82,7 +85,7 @@ cdef void on_record(void *owner, const Record *record) noexcept nogil:
         # Without the part, who comes after it must find the database that it names itself.
         log.selected = -1 if is_part else <int64_t>record.last_database
     log.logged += target.used - before + record.length - head
-    if unlikely(record.length >= DIRECT_BYTES_MIN):
+    if unlikely(at_least(record.length, DIRECT_BYTES_MIN)):
         write_directly(<Log>owner, record.data + head, record.length - head)
     else:
         buffer_append(target, record.data + head, record.length - head)

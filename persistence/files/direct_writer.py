@@ -13,11 +13,13 @@ import mmap
 import os
 from typing import Final
 
+from protocol.knobs import knob
+
 BUFFER_BYTES: Final = 4 << 20
 """The largest write: enough to hide the disk's latency."""
 BLOCK_BYTES: Final = 64 << 10
 """Direct writes are multiples of this, and so of the disk's block size."""
-SYNC_BYTES: Final = 4 << 20
+SYNC_BYTES: Final = knob("merge-sync-bytes", 4 << 20, lowest=1)
 """The least that is worth an early sync, as with Redis's incremental fsync."""
 
 

@@ -27,8 +27,9 @@ from persistence.rdb.merging import (
     end_of_head,
 )
 from persistence.rdb.records import scan
+from protocol.knobs import knob
 
-TURN_BYTES: Final = 4 << 20
+TURN_BYTES: Final = knob("merge-turn-bytes", 4 << 20, lowest=256)
 PIECE_BYTES: Final = 512 << 10
 """Small enough to stay in the CPU cache between its checksum and its copy."""
 POLL_SECONDS: Final = 0.005

@@ -20,11 +20,12 @@ from persistence.files.snapshot_set import Source
 from persistence.rdb.definitions import definitions_in
 from persistence.rdb.loader import RdbError, RdbLoader
 from protocol.errors import CommandError
+from protocol.knobs import knob
 from shards.keyspace.keyspace import Keyspace
 
 logger = logging.getLogger("shardis")
 
-GIVEN_BACK_BYTES: Final = 16 << 20
+GIVEN_BACK_BYTES: Final = knob("rdb-unmap-bytes", 16 << 20, lowest=4096)
 """So much of a file has been read before its pages are given back."""
 EMPTY_KEYS_LOGGED: Final = 10
 DIGITS_MAX: Final = 18

@@ -18,6 +18,7 @@ from persistence.files.crc64 import checksum
 from persistence.files.direct_writer import DirectWriter
 from persistence.files.durable import sync_directory
 from persistence.files.rdb_header import HEAD_BYTES, has_signature
+from protocol.knobs import knob
 
 SIGNATURE_BYTES: Final = 9
 END: Final = b"\xff"
@@ -29,7 +30,7 @@ MODULE_FLOAT_BYTES: Final = {3: 4, 4: 8}  # by the tag of a module's field
 MODULE_STRING: Final = 5
 HEAD_BYTES_MAX: Final = 64 << 20
 """Of aux fields and libraries; more is no head of a file that a shard has written."""
-PIECE_BYTES: Final = 1 << 20
+PIECE_BYTES: Final = knob("merge-piece-bytes", 1 << 20, lowest=512)
 
 
 class MergeError(Exception):

@@ -45,6 +45,7 @@ from persistence.snapshot.snapshot_file cimport (
 )
 from protocol.buffer cimport Buffer, buffer_append, buffer_free
 from protocol.native cimport CLOCK_MONOTONIC, clock_ns, out_of_memory, prefetch, unlikely
+from protocol.native_knobs cimport Knob, at_least, exceeds, knob, observed
 from protocol.slots cimport SLOTS
 from shards.keyspace.entry cimport Entry, entry_key
 from shards.keyspace.fenwick cimport fenwick_next
@@ -59,13 +60,16 @@ from shards.lane.effects cimport Consumer, EffectsState, effects_attach, effects
 cdef enum:
     GROUP_KEYS = 32             # looked up together, so that memory is waited for once
     GROUP_BYTES_MAX = 256 << 10     # written of them before the clock is looked at
-    CHUNK_BYTES = 64 << 10      # handed over at a time
-    PENDING_BYTES_MAX = 32 << 20
-    FROZEN_BYTES_MIN = 128 << 10    # a smaller collection is written at once
-    FROZEN_PIECE_BYTES = 32 << 10   # of a frozen one, between two looks at the clock
     FROZEN_PLACES = 256
     PIECES_AT_ONCE = 16         # of frozen values, written for a change that has copied one
     HELD_BYTES_MAX = 512 << 20  # of long strings that have gone; beyond, changes wait
+
+cdef Knob CHUNK_BYTES = knob("snapshot-chunk-bytes", 64 << 10, lowest=256)
+cdef Knob PENDING_BYTES_MAX = knob("snapshot-pending-bytes", 32 << 20, lowest=1024)
+# A smaller collection is written at once.
+cdef Knob FROZEN_BYTES_MIN = knob("snapshot-cow-bytes", 128 << 10, lowest=256)
+# How much of a larger one is written between two clock checks.
+cdef Knob FROZEN_PIECE_BYTES = knob("snapshot-piece-bytes", 32 << 10, lowest=256)
 
 
 cdef struct Touched:            # hashes of keys of one slot, by open addressing; they follow
@@ -264,7 +268,8 @@ cdef void write_frozen(Walk *walk) noexcept nogil:
         write_select(writer, frozen.database)
         buffer_append(&writer.text.out, frozen.label.data, frozen.label.used)
     copied = frozen.copied_bytes
-    ended = frozen_write(frozen, &writer.text.out, FROZEN_PIECE_BYTES)
+    ended = frozen_write(frozen, &writer.text.out, FROZEN_PIECE_BYTES.value)
+    observed(not ended, FROZEN_PIECE_BYTES)
     walk.copies -= copied - frozen.copied_bytes
     if not ended:
         return
@@ -290,7 +295,8 @@ cdef inline uint64_t pending_of(const Walk *walk) noexcept nogil:
 
 cdef void count_copied(Walk *walk, size_t bytes) noexcept nogil:
     walk.copied += bytes
-    if unlikely(walk.writer.text.out.used > walk.piece_max or pending_of(walk) > walk.pending_max):
+    if unlikely(walk.writer.text.out.used > walk.piece_max
+                or observed(pending_of(walk) > walk.pending_max, PENDING_BYTES_MAX)):
         relieve(walk)
 
 
@@ -433,7 +439,7 @@ cdef bint write_group(Walk *walk, Part *part, Touched *touched, uint64_t start) 
                 continue        # a smaller table shows it again
             if touched != NULL and touched_has(touched, hash):
                 continue
-        if unlikely(is_large(walk.store, entry, walk.frozen_min)):
+        if unlikely(observed(is_large(walk.store, entry, walk.frozen_min), FROZEN_BYTES_MIN)):
             freeze(walk, part, entry)
         else:
             write_key(&walk.writer, walk.store, part.logical, entry)
@@ -502,7 +508,7 @@ cdef bint walk_database(Walk *walk, int64_t deadline) noexcept nogil:
         walk.slot += 1
         walk.cursor = 0
         walk.resumed = False
-        if walk.frozen != NULL or walk.writer.text.out.used >= CHUNK_BYTES:
+        if walk.frozen != NULL or at_least(walk.writer.text.out.used, CHUNK_BYTES):
             return False
 
 
@@ -548,8 +554,8 @@ cdef class Snapshot:
 
     def __cinit__(self, Keyspace keyspace not None, write, *, aux=(), libraries=(),
                   bint compress=True, bint checked=True, bytes policy=b"noeviction",
-                  bytes own_slots=None, uint64_t pending_bytes_max=PENDING_BYTES_MAX,
-                  uint64_t frozen_bytes_min=FROZEN_BYTES_MIN):
+                  bytes own_slots=None, uint64_t pending_bytes_max=PENDING_BYTES_MAX.value,
+                  uint64_t frozen_bytes_min=FROZEN_BYTES_MIN.value):
         cdef Walk *walk = &self.walk
         cdef Store *store = keyspace.store
         cdef Database *database
@@ -563,7 +569,7 @@ cdef class Snapshot:
         walk.store = store
         walk.snapshot = <void *>self
         walk.pending_max = pending_bytes_max
-        walk.piece_max = CHUNK_BYTES if self.file is not None else pending_bytes_max
+        walk.piece_max = CHUNK_BYTES.value if self.file is not None else pending_bytes_max
         walk.found.pool = &store.pool
         if own_slots is not None:
             walk.own_slots = <const uint8_t *>PyBytes_AS_STRING(own_slots)
@@ -682,7 +688,7 @@ cdef class Snapshot:
                 let_databases_go(walk, self.keyspace.reaper, walk.rank)
                 if walk.rank <= walk.parts_count:
                     begin_database(walk)
-            if walk.writer.text.out.used >= CHUNK_BYTES:
+            if at_least(walk.writer.text.out.used, CHUNK_BYTES):
                 self.hand_over(False)
             if deadline and clock_ns(CLOCK_MONOTONIC) >= deadline:
                 return False
@@ -736,7 +742,7 @@ cdef class Snapshot:
                 # All of a large value would take a second. The next change goes on with it.
                 pieces += 1
                 write_frozen(walk)
-                if walk.writer.text.out.used > CHUNK_BYTES:
+                if exceeds(walk.writer.text.out.used, CHUNK_BYTES):
                     self.hand_over(False)
                     self.wait_for_file()
             self.wait_for_file()

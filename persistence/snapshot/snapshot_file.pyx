@@ -17,6 +17,7 @@ from persistence.files.disk cimport file_calls, write_all
 from persistence.rdb.encode cimport MarkedBuffer, compress_marked
 from protocol.buffer cimport buffer_append, buffer_free
 from protocol.native cimport CLOCK_MONOTONIC, clock_ns, out_of_memory
+from protocol.native_knobs cimport Knob, at_least, knob
 
 from persistence.files.disk import create_file
 
@@ -48,16 +49,19 @@ cdef extern from "<unistd.h>" nogil:
     int usleep(unsigned int)
 
 cdef enum:
-    FLUSH_BYTES = 4 << 20       # `flushed`: the disk is given so much at a time
     HURRY_BYTES = 12 << 20      # if more waits, clients may have to: the disk is not waited for
     SPARE_BYTES_MAX = 1 << 20   # a larger buffer is not used again
-    GIVEN_BYTES_MAX = 1 << 20   # from there on a text waits for the thread, not the next one
     LOOK_US = 100
     SHARE = 4                   # a gentle thread works for a quarter of the time,
     REST_BYTES_MAX = 6 << 20    # unless more waits, which takes memory
     REST_US_MAX = 10_000
     CREDIT_NS = 5_000_000       # if it was woken late, it works on without a rest for that
     NICENESS = 10               # clients come first where there are too few processors
+
+# The interval between incremental writebacks.
+cdef Knob FLUSH_BYTES = knob("snapshot-flush-bytes", 4 << 20, lowest=16 << 10)
+# A buffer of this size goes to the writer thread at once.
+cdef Knob GIVEN_BYTES_MAX = knob("snapshot-handoff-bytes", 1 << 20, lowest=256)
 
 ENDS_INSIDE_VALUE = INSIDE_VALUE
 ENDS_SNAPSHOT = AT_END
@@ -155,7 +159,7 @@ cdef void run(void *owner, Work *work) noexcept nogil:
         if problem == 0 and last:
             syncs = True
             problem = errno if file_calls().sync(writing.fd) < 0 else 0
-        elif writing.flushes and writing.written - writing.begun >= FLUSH_BYTES:
+        elif writing.flushes and at_least(writing.written - writing.begun, FLUSH_BYTES):
             problem = flush_part(writing)
             syncs = problem != 0
         writing.worked_ns = clock_ns(CLOCK_THREAD_CPUTIME_ID)
@@ -222,7 +226,7 @@ cdef class SnapshotFile:
         cdef Piece *piece
         cdef MarkedBuffer given = text[0]
         while not work_thread_try_lock(writing.thread):
-            if ending < AFTER_HEAD and given.out.used < GIVEN_BYTES_MAX:
+            if ending < AFTER_HEAD and not at_least(given.out.used, GIVEN_BYTES_MAX):
                 return
             with nogil:
                 usleep(LOOK_US)

@@ -14,11 +14,14 @@ from replication.status import ReplicaStatus
 cimport cython
 from libc.string cimport strlen, strncasecmp
 
+from protocol.native_knobs cimport Knob, exceeds, knob
 from protocol.numbers cimport parse_int64
 
 cdef enum:
-    CHUNK_BYTES = 256 << 10         # copied out of the backlog ahead of what the socket takes
     COMMAND_BYTES_MAX = 64 << 10    # replicas send only acknowledgements
+
+# Copied out of the backlog ahead of what the socket takes.
+cdef Knob CHUNK_BYTES = knob("replica-send-bytes", 256 << 10, lowest=512)
 
 _log = logging.getLogger("shardis")
 
@@ -102,7 +105,8 @@ cdef class Replica:
         """`data` has just been appended to the history. Returns whether nothing is pending."""
         offset = self._history.offset
         if self.streams and self.full_since is None:
-            if <int64_t>offset - <int64_t>self.cursor == len(data) <= CHUNK_BYTES:
+            if <int64_t>offset - <int64_t>self.cursor == len(data) and not exceeds(
+                    len(data), CHUNK_BYTES):
                 self.cursor = offset
                 self.send(data)
                 return True
@@ -120,7 +124,7 @@ cdef class Replica:
         while self.streams and self.full_since is None and self.pending_bytes:
             assert backlog is not None
             assert self.cursor is not None
-            data = backlog.read(self.cursor, CHUNK_BYTES)
+            data = backlog.read(self.cursor, CHUNK_BYTES.value)
             self.cursor += len(data)
             self.send(data)
 
@@ -151,7 +155,7 @@ cdef class Replica:
 
     def connection_made(self, transport):
         self._transport = transport
-        self._transport.set_write_buffer_limits(CHUNK_BYTES)
+        self._transport.set_write_buffer_limits(CHUNK_BYTES.value)
         if self._worker is not None:
             asyncio.get_running_loop().add_reader(self._worker.fileno(), self.drop)
             if self.request.nagle:  # the event loop has just turned it off

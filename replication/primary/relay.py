@@ -16,6 +16,7 @@ import select
 import socket
 from typing import Final, cast
 
+from protocol.knobs import knob
 from protocol.words import text_of
 from replication.primary.request import SyncRequest, enable_nagle
 from replication.stream.endpoint import read_wakeups
@@ -23,7 +24,7 @@ from sessions.commands.replication import Handshake
 from sessions.core.session import Session
 from sessions.host.barriers import Barriers
 
-WINDOW_BYTES: Final = 512 * 1024
+WINDOW_BYTES: Final = knob("relay-window-bytes", 512 * 1024, lowest=64)
 INPUT_BYTES_MAX: Final = 1024 * 1024
 """Acknowledgements that the replicator has not read yet."""
 TEXT_LENGTH_MAX: Final = 1024

@@ -12,6 +12,7 @@ from protocol.requests import encode
 cimport cython
 from libc.stdint cimport int64_t
 
+from protocol.native_knobs cimport Knob, exceeds, knob
 from replication.primary.connection cimport Replica
 from sessions.host.wait_link cimport ENDED, WaitLink, WaitMessage
 
@@ -19,7 +20,9 @@ GETACK = encode([b"REPLCONF", b"GETACK", b"*"])
 
 cdef enum:
     STREAK_MIN = 16             # WAITs without an idle tick before the next one is expected
-    JOINED_BYTES_MAX = 256 << 10    # of writes that are copied to share a packet with GETACK
+
+# Of writes that are copied to share a packet with GETACK.
+cdef Knob JOINED_BYTES_MAX = knob("getack-joined-bytes", 256 << 10, lowest=32)
 
 
 @cython.final
@@ -140,7 +143,7 @@ cdef class Waits:
         return not (self.is_frozen or self.replicas.is_chained or self.history.backlog is None)
 
     cdef _ask(self, bytes writes):
-        if len(writes) > JOINED_BYTES_MAX:
+        if exceeds(len(writes), JOINED_BYTES_MAX):
             self.history.append(writes)
             writes = b""
         self.history.append(writes + GETACK)

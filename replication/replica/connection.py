@@ -10,11 +10,12 @@ from collections import deque
 from collections.abc import Callable, Mapping
 from typing import Any, Final, cast
 
+from protocol.knobs import knob
 from replication.replica.errors import LinkError
 from replication.status import LinkStatus
 from sessions.net.tls_context import TlsError, client_context
 
-UNREAD_BYTES_MAX: Final = 4 << 20
+UNREAD_BYTES_MAX: Final = knob("replica-unread-bytes", 4 << 20, lowest=16 << 10)
 UNSENT_BYTES_MAX: Final = 1 << 20
 """Beyond this the primary is not reading, and further acknowledgements are dropped."""
 LINE_BYTES_MAX: Final = 4096

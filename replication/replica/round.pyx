@@ -9,12 +9,12 @@ from libc.stdlib cimport calloc, free
 
 from protocol.buffer cimport buffer_append, buffer_free, buffer_reserve
 from protocol.native cimport unlikely
+from protocol.native_knobs cimport Knob, exceeds, knob
 from protocol.numbers cimport format_int64
 from protocol.slots cimport SLOTS
 from shards.memory.moves cimport take_piece
 
-cdef enum:
-    PIECE_BYTES = 1 << 20
+cdef Knob PIECE_BYTES = knob("replica-piece-bytes", 1 << 20, lowest=256)
 
 
 @cython.final
@@ -78,9 +78,9 @@ cdef class Round:
         cdef size_t taken = 0
         for shard in range(self.shard_count):
             part = self.table[wave * self.shard_count + shard]
-            if part is not None and not part.imports and part.text.used > PIECE_BYTES:
+            if part is not None and not part.imports and exceeds(part.text.used, PIECE_BYTES):
                 while part.text.used:
-                    yield shard, take_piece(&part.text, &taken, PIECE_BYTES)
+                    yield shard, take_piece(&part.text, &taken, PIECE_BYTES.value)
 
     def answered(self, uint32_t wave, uint32_t shard, list replies not None):
         """Record the raw replies of a part's exports. Returns the keys that were too large."""

@@ -23,6 +23,7 @@ from libc.string cimport memset
 
 from protocol.buffer cimport Buffer, buffer_append, buffer_free
 from protocol.native cimport likely, unlikely
+from protocol.native_knobs cimport Knob, knob, observed
 from protocol.numbers cimport parse_int64
 from protocol.resp cimport (
     SCAN_ERROR, SCAN_MORE, Limits, Progress, Scan, Span, scan, scan_free, scan_init,
@@ -35,11 +36,13 @@ from sessions.stats.feed cimport Feed
 from shards.memory.moves cimport MOVE_BYTES_MIN, buffer_discard, moved_to_bytes
 
 cdef enum:
-    ROUND_BYTES = 256 << 10     # readers wait for one round at most
     ROUND_WAVES = 16            # each takes a round trip to the shards
     UNIT_BYTES_MAX = 1 << 30
     LINE_BYTES_MAX = 64 << 10
     SHAPES = 32                 # per command
+
+# Readers wait for one round at most.
+cdef Knob ROUND_BYTES = knob("replica-round-bytes", 256 << 10, lowest=256)
 
 
 @cython.final
@@ -63,7 +66,8 @@ cdef class Splitter:
     cdef size_t resume_at
     cdef Progress resume
 
-    def __cinit__(self, Routing routing not None, int database, size_t round_bytes=ROUND_BYTES):
+    def __cinit__(self, Routing routing not None, int database,
+                  size_t round_bytes=ROUND_BYTES.value):
         self.routing = routing
         self.table = routing.table
         self.database = database
@@ -114,6 +118,7 @@ cdef class Splitter:
             if self.pending > UNIT_BYTES_MAX:
                 raise BadData(f"a command or transaction exceeds {UNIT_BYTES_MAX} bytes")
             return None
+        observed(length >= self.round_bytes, ROUND_BYTES)
         round.length, round.is_large = length, length >= MOVE_BYTES_MIN
         if not round.is_large:
             round.raw = self.input.data[self.consumed:self.consumed + length]

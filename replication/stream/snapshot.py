@@ -20,11 +20,12 @@ from typing import IO, Final
 from persistence.files.crc64 import checksum
 from persistence.rdb.merging import CHECKSUM_BYTES, END, SIGNATURE_BYTES
 from persistence.snapshot.snapshot_file import ENDS_INSIDE_VALUE, ENDS_SNAPSHOT
+from protocol.knobs import knob
 from replication.stream.endpoint import SnapshotReply
 
-CHUNK_BYTES: Final = 256 << 10
+CHUNK_BYTES: Final = knob("sync-chunk-bytes", 256 << 10, lowest=512)
 QUEUED_CHUNKS_MAX: Final = 8
-SPOOL_BYTES: Final = 1 << 20
+SPOOL_BYTES: Final = knob("sync-spool-bytes", 1 << 20, lowest=1024)
 """Written to the temporary file, or read from it, at a time."""
 FRAME: Final = Struct("=QQ")
 SELECTDB: Final = b"\xfe"

@@ -25,6 +25,7 @@ from libc.stdlib cimport free, malloc
 from actors.ipc.page cimport atomic_load
 from protocol.buffer cimport buffer_reserve
 from protocol.native cimport CLOCK_MONOTONIC, clock_ns, likely, unlikely
+from protocol.native_knobs cimport Knob, exceeds, knob
 from sessions.buffers.arrival cimport keep_arrivals_apart, receive_stamped, stamp_arrivals
 from sessions.core.dispatcher cimport Dispatcher
 from sessions.buffers.output cimport Output, output_clear_tail, output_pop_block
@@ -64,9 +65,11 @@ cdef enum:
     SHORT_SAID_MS = 10000               # the log says so often that descriptors are short
     SEND_BYTES_MAX = 1 << 20            # to a client per turn: one that reads as fast is never full
     BUSY_EVENTS_MIN = 4                 # fewer: the next ones are not worth another look yet
-    LINGER_BYTES_MAX = 16384            # more output than this does not wait for further replies
     LINGER_PERIODS_MAX = 4              # for a pipeline that takes several round trips
     HEARERS_MAX = 256                   # subscribers that are written to before others have a turn
+
+# More output than this does not wait for further replies.
+cdef Knob LINGER_BYTES_MAX = knob("linger-bytes", 16384, lowest=16)
 
 cdef uint8_t PLACE_SHARD = Place.SHARD.value
 
@@ -559,7 +562,7 @@ cdef class Reactor(Poller):
             or session.output.first != NULL
             or session.output.sent
             or session.interest & EPOLLOUT      # it would wake the reactor until it is written to
-            or session.output.tail.used > LINGER_BYTES_MAX
+            or exceeds(session.output.tail.used, LINGER_BYTES_MAX)
         ):
             return False
         if not self.linger_due:

@@ -19,6 +19,7 @@ from protocol.envelope cimport (
 )
 from protocol.glob cimport glob_match
 from protocol.native cimport CLOCK_MONOTONIC, clock_ns, likely, out_of_memory, unlikely
+from protocol.native_knobs cimport Knob, at_least, knob
 from protocol.reply cimport Reply, reply_bulk
 from protocol.slots cimport key_slot
 from sessions.buffers.arrival cimport monotonic_time
@@ -32,11 +33,13 @@ from sessions.push.ordering cimport FORWARD_SERIAL, MessageOrder
 
 cdef enum:
     MESSAGE_KEEP_BYTES = 65536
-    SHARED_BYTES_MIN = 16384    # of a message: several clients share one copy
     GATHERED_MIN = 4            # clients: for fewer, messages are not gathered
     GATHERED_BYTES_MAX = 65536
     GATHERED_SHARED_MIN = 1024  # of what was gathered: a copy for each of many takes longer
     LEFT_MAX = 1000             # names that a client has unsubscribed from are remembered
+
+# Subscribers share one copy of a message of this size.
+cdef Knob SHARED_BYTES_MIN = knob("shared-message-bytes", 16384, lowest=32)
 
 ORDER_CHECK_SECONDS = 0.25
 """Messages stop waiting for another shard's after two such periods without progress."""
@@ -488,7 +491,7 @@ cdef class Subscriptions:
         """Keep the message for all of these, unless something else is to be sent to one. O(1)"""
         cdef size_t start = self.gathered[1].used
         cdef int i
-        if len(self.audience) > 1 or self.forms[0].used >= SHARED_BYTES_MIN:
+        if len(self.audience) > 1 or at_least(self.forms[0].used, SHARED_BYTES_MIN):
             return False
         if not self._all_listen():
             return False
@@ -564,7 +567,8 @@ cdef class Subscriptions:
         cdef Session session
         cdef Output *output
         cdef Buffer *form
-        cdef size_t shared_min = GATHERED_SHARED_MIN if forms == self.gathered else SHARED_BYTES_MIN
+        cdef size_t shared_min = (
+            <size_t>GATHERED_SHARED_MIN if forms == self.gathered else SHARED_BYTES_MIN.value)
         cdef bint large = forms[0].used >= shared_min and len(receivers) > 1
         cdef Shared *shared[2]
         cdef int i
@@ -588,7 +592,8 @@ cdef class Subscriptions:
                 continue
             output = session.push_output(shard)
             # One that is slow gets a copy of what is small: it may come to have many.
-            if unlikely(large) and (forms[0].used >= SHARED_BYTES_MIN or output.first == NULL):
+            if unlikely(large) and (
+                    at_least(forms[0].used, SHARED_BYTES_MIN) or output.first == NULL):
                 if shared[i] == NULL:
                     shared[i] = share(form)
                 append_shared(output, shared[i], form.used)

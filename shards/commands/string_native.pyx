@@ -13,6 +13,7 @@ from libc.string cimport memcmp, memset, strlen
 from actors.ipc.mailbox cimport Message, message_move_zmq, zmq_message_close
 from protocol.buffer cimport Buffer, buffer_append
 from protocol.native cimport likely, out_of_memory, prefetch, unlikely
+from protocol.native_knobs cimport Knob, exceeds, knob
 from protocol.numbers cimport format_long_double, parse_int64, parse_long_double
 from protocol.reply cimport reply_bulk, reply_header, reply_integer, reply_null
 from shards.commands.arguments_native cimport (
@@ -46,10 +47,12 @@ cdef extern from *:
     uint64_t __sync_fetch_and_add(uint64_t *, uint64_t) noexcept nogil
 
 cdef enum:
-    BLOB_REPLY_BYTES_MIN = 65536    # a stored value from here on is sent without a copy
     WINDOW = 16                     # keys that MGET and MSET prefetch together
     DIGEST_LENGTH = 16
     LONG_DOUBLE_BYTES_MAX = 5 * 1024
+
+# A stored value from here on is sent without a copy.
+cdef Knob BLOB_REPLY_BYTES_MIN = knob("zero-copy-reply-bytes", 65536, lowest=64)
 
 cdef enum Option:
     OPTION_NX = 1
@@ -85,7 +88,7 @@ cdef int reply_string(Shard *shard, const Entry *entry, Buffer *out) noexcept no
     cdef size_t n
     cdef const char *data
     cdef Blob *blob = entry_blob(entry)
-    if unlikely(blob != NULL and blob.length > BLOB_REPLY_BYTES_MIN):
+    if unlikely(blob != NULL and exceeds(blob.length, BLOB_REPLY_BYTES_MIN)):
         __sync_fetch_and_add(&blob.references, 1)
         shard.blob = blob
         reply_header(out, c"$", <int64_t>blob.length)

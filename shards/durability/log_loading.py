@@ -23,12 +23,13 @@ from persistence.files.rdb_header import has_signature
 from persistence.rdb.definitions import definitions_in
 from persistence.rdb.loader import RdbError, RdbLoader
 from persistence.rdb.loading import LoadError
+from protocol.knobs import knob
 from shards.execution.batch.replay import Replay, ReplayError, UnsupportedData
 from shards.execution.call.runner import Runner
 
 LOAD_STEP_US: Final = 20_000
 """How long a loading shard works before it looks at its control link."""
-GIVEN_BACK_BYTES: Final = 16 << 20
+GIVEN_BACK_BYTES: Final = knob("aof-unmap-bytes", 16 << 20, lowest=4096)
 """So much of a file has been read before its pages are given back."""
 
 logger = logging.getLogger("shardis")

@@ -41,6 +41,7 @@ from persistence.rdb.definitions import libraries_in, search_fields
 from persistence.rdb.loading import LoadError, Loading, restore_libraries
 from persistence.snapshot.snapshot import Snapshot
 from persistence.snapshot.snapshot_file import SnapshotFile
+from protocol.knobs import knob
 from protocol.slots import SLOTS
 from protocol.version import REDIS_VERSION
 from shards.durability.pace import Pace
@@ -49,7 +50,7 @@ from shards.keyspace.keyspace import Keyspace
 
 UNSERVED_STEP_US: Final = 4_000
 """While nobody is served."""
-WAITING_BYTES_MAX: Final = 4 << 20
+WAITING_BYTES_MAX: Final = knob("save-waiting-bytes", 4 << 20, lowest=1024)
 """Of what the thread that writes the file has not written yet: then it is given no more."""
 LOOK_SECONDS: Final = 0.004
 DELAY_SLICE_US: Final = 100_000

@@ -20,6 +20,7 @@ from protocol.native cimport (
     store64,
     unlikely,
 )
+from protocol.native_knobs cimport Knob, exceeds, knob, observed
 from protocol.numbers cimport format_int64, parse_int64
 from protocol.slots cimport SLOTS, key_slot
 from shards.keyspace.field_index cimport free_field_index, reindex_fields, unindex_fields
@@ -119,6 +120,10 @@ cdef enum:
     SLOT_BITS = 14
     NEAR_SLOTS = 64                 # checking so many in turn is faster than searching the tree
 
+cdef Knob INLINE_BYTES = knob("large-value-bytes", INLINE_BYTES_MAX, lowest=64)
+cdef Knob LAZY_FREE_BYTES = knob("lazy-free-bytes", FREE_LATER_BYTES, lowest=64)
+cdef Knob LAZY_FREE_EFFORT = knob("lazy-free-effort", FREE_LATER_EFFORT, lowest=1)
+
 
 # Stores and databases
 
@@ -154,7 +159,7 @@ cdef Store *store_new(uint32_t databases, uint64_t seed0, uint64_t seed1,
     store.random_state[1] = split_mix(&random_seed) | 1
     store.lfu_log_factor = 10
     store.lfu_decay_minutes = 1
-    store.inline_bytes_max = INLINE_BYTES_MAX
+    store.inline_bytes_max = INLINE_BYTES.value
     store.rules.seed = store.seed
     store.rules.buckets_min = 4
     store.rules.incremental_min = 4096
@@ -448,7 +453,7 @@ cdef void drop_blob(Store *store, Pool *pool, Blob *blob) noexcept nogil:
             and store != NULL and store.hooks.keep_value != NULL):
         # It is theirs from now on; they have references of their own.
         store.hooks.keep_value(store.hooks.effects, NULL, ENCODING_BLOB, blob)
-    if (store != NULL and store.hooks.free_blob != NULL and blob.length > FREE_LATER_BYTES
+    if (store != NULL and store.hooks.free_blob != NULL and exceeds(blob.length, LAZY_FREE_BYTES)
             and blob_references(blob) == 1):
         store.hooks.free_blob(store.hooks.reaper, blob)
     else:
@@ -461,7 +466,7 @@ cdef void drop_value(Store *store, Database *database, const TypeHooks *hooks,
             store.hooks.keep_value(store.hooks.effects, hooks, encoding, value)):
         pool_discharge(&database.pool, hooks.footprint(encoding, value))
     elif (store != NULL and store.hooks.free_value != NULL
-            and hooks.effort(encoding, value) > FREE_LATER_EFFORT):
+            and exceeds(hooks.effort(encoding, value), LAZY_FREE_EFFORT)):
         pool_discharge(&database.pool, hooks.footprint(encoding, value))
         store.hooks.free_value(store.hooks.reaper, hooks, encoding, value)
     else:
@@ -873,7 +878,7 @@ cdef Entry *store_set_string(Store *store, const Key *key, const char *value, si
             store64(entry_value(entry), <uint64_t>number)
             return entry
         encoding = ENCODING_EMBSTR
-    if likely(n <= store.inline_bytes_max):
+    if likely(not observed(n > store.inline_bytes_max, INLINE_BYTES)):
         entry = place(store, key, bucket, TYPE_STRING, encoding, n, expire_ms)
         memcpy(entry_value(entry), value, n)
         return entry

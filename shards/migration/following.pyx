@@ -33,6 +33,7 @@ from persistence.migration.parcel import lend
 from persistence.migration.parcel cimport Lent
 from protocol.buffer cimport Buffer, buffer_append, buffer_free
 from protocol.cross cimport CROSS_MOVE
+from protocol.native_knobs cimport Knob, at_least, knob
 from protocol.numbers cimport parse_int64
 from protocol.resp cimport SCAN_COMMAND, Limits, Progress, Scan, Span, scan, scan_free, scan_init
 from protocol.slots cimport key_slot
@@ -61,7 +62,9 @@ from shards.views.list cimport list_of
 
 cdef enum:
     KEYS_AT_ONCE = 64           # of one command that are looked at; one with more is not followed
-    CHUNK_BYTES = 64 << 10      # of commands that are sent together
+
+# Of commands that are sent together.
+cdef Knob CHUNK_BYTES = knob("move-catch-up-bytes", 64 << 10, lowest=64)
 
 BYTES_MAX = 64 << 20
 """Of commands that wait to be sent: a value of which more is logged is sent anew."""
@@ -478,7 +481,7 @@ cdef class Following:
         self.waiting_bytes += n
         if self.waiting_bytes > self.bytes_max:
             self.lose(*place)
-        elif followed.text.used >= CHUNK_BYTES:
+        elif at_least(followed.text.used, CHUNK_BYTES):
             followed.chunks.append(followed.cut())
         return 0
 

@@ -56,6 +56,7 @@ from persistence.migration.parcel import Parcel
 from persistence.migration.piece_log import PieceLog
 from persistence.migration.transfer import WHOLE, Cargo, forget, item, keep
 from persistence.rdb.dump import as_restore
+from protocol.knobs import knob
 from protocol.slots import SLOTS, key_slot, mask_of
 from sessions.core.session import Session
 from shards.commands.cluster import GIVES, TAKES
@@ -76,15 +77,15 @@ OPERATIONS: Final = frozenset(
 )
 STEP_SECONDS: Final = 0.001
 """How long the shard works for a move before others have their turn."""
-BYTES_AT_ONCE: Final = 512 << 10
+BYTES_AT_ONCE: Final = knob("move-message-bytes", 512 << 10, lowest=256)
 """Of keys in one message."""
 KEYS_AT_ONCE: Final = 128
 """Deleted in one step."""
 RETRY_SECONDS: Final = 0.001
 """After a transaction had the whole shard."""
-HURRY_BYTES: Final = 16 << 20
+HURRY_BYTES: Final = knob("move-hurry-bytes", 16 << 20, lowest=0)
 """With more commands that wait to be sent after a large value, copying it does not rest."""
-WEIGHED_MAX: Final = 256
+WEIGHED_MAX: Final = knob("move-weighed-keys", 256, lowest=2)
 """So many changed keys are weighed to know how much there is to be sent again."""
 
 TIMES: Final = Struct("=qq")

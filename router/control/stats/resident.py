@@ -12,9 +12,10 @@ from collections.abc import Iterable
 from typing import Any, Final
 
 from actors.system.figures import shared_excess_bytes
+from protocol.knobs import knob
 
 REFRESH_SECONDS: Final = 10.0
-MEASURED_BYTES_MAX: Final = 256 << 20
+MEASURED_BYTES_MAX: Final = knob("measured-rss-bytes", 256 << 20, lowest=0)
 """A larger process counts with its whole RSS: the walk would stall it, for a small correction."""
 
 

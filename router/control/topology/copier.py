@@ -10,6 +10,7 @@ from typing import Any, Final
 
 from actors.ipc.control import Message
 from actors.ipc.passage import PLACES
+from protocol.knobs import knob
 from router.control.supervisor.child import Child
 from router.control.topology.holds import HELD_SECONDS_MAX, Holds
 from router.control.topology.job import Job
@@ -22,7 +23,7 @@ from router.control.topology.retry import (
 
 LATE_SECONDS: Final = 0.01
 """After that a shard that has not begun does not begin any more."""
-REST_BYTES_MAX: Final = 256 << 10
+REST_BYTES_MAX: Final = knob("move-rest-bytes", 256 << 10, lowest=256)
 """With less to be sent again, the slots are held."""
 IDLE_COMMANDS_MAX: Final = 10
 """With more of them from one step of copying to the next, it rests,"""

@@ -7,6 +7,7 @@ import contextlib
 import time
 from typing import Final
 
+from protocol.knobs import knob
 from router.config import Config
 from router.control.supervisor.child import Child
 from router.control.supervisor.supervisor import Supervisor
@@ -23,7 +24,7 @@ from router.control.topology.retry import (
     ask,
 )
 
-PAUSE_BYTES_MAX: Final = 16 << 20
+PAUSE_BYTES_MAX: Final = knob("move-pause-bytes", 16 << 20, lowest=0)
 """With more than that, the writes are held first, while it is copied once more."""
 WRITES_HELD_SECONDS_MAX: Final = 60.0
 """After so long everything waits until the rest is copied: transactions may have changed it."""

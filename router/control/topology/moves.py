@@ -30,6 +30,7 @@ from collections.abc import Iterable, Sequence
 from itertools import accumulate
 from typing import Final
 
+from protocol.knobs import knob
 from protocol.slots import SLOTS
 from router.config import Config
 from router.control.durability.log_place import LogPlace
@@ -53,9 +54,9 @@ from router.control.topology.retry import (
 
 SLOTS_AT_ONCE: Final = 512
 """They wait together, so that many small ones do not take a pause each;"""
-KEYS_AT_ONCE: Final = 100_000
+KEYS_AT_ONCE: Final = knob("move-batch-keys", 100_000, lowest=1)
 """and more of them with fewer keys than that,"""
-SMALL_SHARD_BYTES: Final = 64 << 20
+SMALL_SHARD_BYTES: Final = knob("move-small-shard-bytes", 64 << 20, lowest=0)
 """if the shard has no more: until the flip, both shards hold all that moves."""
 PACED_SECONDS: Final = 5.0
 """So long about fewer slots are copied at a job's rate, if one is enough: others have to save."""

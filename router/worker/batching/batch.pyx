@@ -1,6 +1,7 @@
 """See batch.pxd."""
 
 from protocol.errors import LOADING, CommandError
+from protocol.knobs import knob
 from protocol.probes import AWAITED, DONE, LACKS_KEYS, LARGE, NEEDS_LARGE, UNKNOWN_SCRIPT
 from protocol.replies import replies
 from router.worker.batching.sequences import successors
@@ -19,9 +20,10 @@ from sessions.core.session cimport STATE_CLOSED
 
 ROUNDS_MAX = 16                 # speculative runs per transaction
 ATTEMPTS_MAX = 6                # transactions per batch
-MORE_KEYS_MAX = 512             # added to a running transaction; for more, starting over is cheaper
+# Added to a running transaction; for more, starting over is cheaper.
+MORE_KEYS_MAX = knob("batch-more-keys", 512, lowest=0)
 SUCCESSORS_MIN = 64
-UNDECLARED_BYTES_MAX = 4 << 20
+UNDECLARED_BYTES_MAX = knob("batch-undeclared-bytes", 4 << 20, lowest=4)
 BACKOFF_EXECS = 256
 
 

@@ -9,6 +9,7 @@ from libc.stdint cimport int32_t, uint16_t, uint32_t, uint64_t
 from protocol.cross cimport CROSS_LOCAL
 from protocol.envelope cimport CommandHeader
 from protocol.native cimport unlikely
+from protocol.native_knobs cimport Knob, exceeds, knob
 from protocol.reply cimport Reply
 from protocol.resp cimport Scan, Span
 from protocol.slots cimport key_slot
@@ -25,7 +26,9 @@ cdef enum:
     KEYS_MAX = 4096                 # of one command
     PLAIN_COMMANDS_MAX = 8          # in a row, between two of a pipeline that need a batch
     RECENT_KEYS_MAX = 16            # that `repeats_keys` compares with
-    REQUEST_BYTES_MAX = 4 << 20     # of a command or EXEC, which then fills a batch by itself
+
+# Of a command or EXEC, which then fills a batch by itself.
+cdef Knob REQUEST_BYTES_MAX = knob("batch-request-bytes", 4 << 20, lowest=128)
 
 cdef uint32_t FLAG_SCRIPT = F.NO_MANDATORY_KEYS
 cdef uint32_t FLAGS_KEYLESS = F.NO_MANDATORY_KEYS | F.PUBSUB
@@ -53,7 +56,7 @@ cdef Command add(Member member, int32_t id, bytes raw):
     Returns None if it exceeds a limit, or one of its shards is down.
     """
     cdef Batches dispatcher = member.dispatcher
-    if member.size + len(raw) > REQUEST_BYTES_MAX or not dispatcher.scan_command(
+    if exceeds(member.size + len(raw), REQUEST_BYTES_MAX) or not dispatcher.scan_command(
             &dispatcher.no_limits, raw, len(raw)):
         return None
     cdef const Span *spans = dispatcher.scan.spans
@@ -156,7 +159,7 @@ cdef class Member:
         cdef size_t size = 0
         for arg in self.args:
             size += len(<bytes>arg)
-        if size > (<size_t>BYTES_MAX if self.has_shard else <size_t>REQUEST_BYTES_MAX):
+        if size > (<size_t>BYTES_MAX if self.has_shard else REQUEST_BYTES_MAX.value):
             return False
         encoder.bulks(self.args)
         cdef bytes raw = encoder.take()

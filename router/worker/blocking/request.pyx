@@ -18,6 +18,7 @@ from protocol.envelope cimport (
     RUN_LOCKS, RUN_MULTI, RUN_NO_TOUCH, RUN_QUIET, RUN_RELEASE, RUN_REPLY_OFF,
 )
 from protocol.native cimport CLOCK_MONOTONIC, clock_ns
+from protocol.native_knobs cimport Knob, exceeds, knob
 from protocol.reply cimport reply_bulk, reply_header
 from protocol.slots cimport key_slot
 from router.worker.dispatch.flushing cimport send_round
@@ -27,7 +28,9 @@ from sessions.core.session cimport STATE_CLOSED
 
 cdef enum:
     DELEGATED_KEYS_MAX = 256
-    DELEGATED_BYTES_MAX = 16 << 10      # of a command's arguments
+
+# Of a command's arguments.
+cdef Knob DELEGATED_BYTES_MAX = knob("delegated-bytes", 16 << 10, lowest=8)
 
 cdef Buffer scratch = Buffer(NULL, 0, 0)        # for terms
 cdef list CLOCK = [b"SHARDIS.CLOCK"]
@@ -189,7 +192,7 @@ cdef bint may_delegate(Request request) except -1:
         return False
     for arg in request.args:
         size += len(<bytes>arg)
-    return size <= DELEGATED_BYTES_MAX and (request.strategy != CROSS_MOVE or (
+    return not exceeds(size, DELEGATED_BYTES_MAX) and (request.strategy != CROSS_MOVE or (
         request.dispatcher.coordinator.is_volatile()
         and request.shard_of(request.keys[0]) != request.shard_of(request.keys[1])))
 

@@ -13,6 +13,7 @@ from typing import Final
 from protocol.commands import Command, F
 from protocol.errors import CommandError
 from protocol.key_specs import key_positions
+from protocol.knobs import knob
 from protocol.probes import LARGE
 from protocol.run_flags import QUIET
 from protocol.strategies import Compute, Selection
@@ -23,7 +24,7 @@ from router.worker.transactions.scope import Shards
 from router.worker.transactions.transactions import ABSENT, Step
 from shards.commands.sorting import NOT_A_NUMBER, split_pattern
 
-LARGE_BYTES: Final = 64 << 10
+LARGE_BYTES: Final = knob("large-operand-bytes", 64 << 10, lowest=32)
 
 
 async def run_with_copies(

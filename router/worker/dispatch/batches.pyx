@@ -15,6 +15,7 @@ from protocol.envelope cimport (
     RUN_INTERNAL, RUN_TRANSACTION, CommandHeader, RequestHeader, RunHeader, TransactionHeader, run_head, run_size,
 )
 from protocol.native cimport likely, unlikely
+from protocol.native_knobs cimport Knob, knob, observed
 from protocol.resp cimport SCAN_COMMAND, Limits, Progress, scan
 from protocol.slots cimport SLOTS
 from protocol.table cimport NativeTable
@@ -23,8 +24,7 @@ from sessions.buffers.queue cimport split_command
 from sessions.core.dispatcher cimport Dispatcher
 from sessions.core.session cimport ATTENTION_MULTI, STATE_SHARD_FULL, Session
 
-cdef enum:
-    SHARD_BYTES_IN_FLIGHT_MAX = 64 << 20
+cdef Knob SHARD_BYTES_IN_FLIGHT_MAX = knob("shard-in-flight-bytes", 64 << 20, lowest=300)
 
 cdef bytes BUSY_SCRIPT = BUSY % b"SCRIPT"
 cdef bytes BUSY_FUNCTION = BUSY % b"FUNCTION"
@@ -46,7 +46,7 @@ cdef class Batches(Dispatcher):
         self.shards = <ShardState *>calloc(SHARDS_MAX, sizeof(ShardState))
         if self.shards == NULL:
             raise MemoryError
-        self.shard_bytes_max = SHARD_BYTES_IN_FLIGHT_MAX
+        self.shard_bytes_max = SHARD_BYTES_IN_FLIGHT_MAX.value
         self.shards[0].has_slots = True     # all of them, until `set_slots`
         self.full = []
         self.order = COUNTER_START
@@ -172,7 +172,8 @@ cdef class Batches(Dispatcher):
         return raw[0] == c"*" and scan(&self.scan, &progress, limits, raw, n) == SCAN_COMMAND
 
     cdef bint hold_back(self, Session session, int32_t shard) except -1:
-        if likely(self.shards[shard].bytes_in_flight <= self.shard_bytes_max):
+        if likely(not observed(self.shards[shard].bytes_in_flight > self.shard_bytes_max,
+                               SHARD_BYTES_IN_FLIGHT_MAX)):
             return False
         if session.pinned < 0:      # an internal session may hold what the clients wait for
             session.state |= STATE_SHARD_FULL

@@ -24,6 +24,7 @@ from protocol.envelope cimport (
 from protocol.histogram cimport histogram_record
 from protocol.marks cimport SHARE_TAG, Share
 from protocol.native cimport CLOCK_MONOTONIC, CLOCK_REALTIME, clock_ns, prefetch, unlikely
+from protocol.native_knobs cimport Knob, exceeds, knob, observed
 from protocol.numbers cimport parse_int64
 from protocol.replies cimport skip
 from protocol.reply cimport reply_bulk, reply_error, reply_header, reply_integer, reply_null_array
@@ -41,19 +42,22 @@ from sessions.core.session cimport HOLD, STATE_CLOSED, STATE_SHARD_FULL, TAKEN, 
 from sessions.push.observers cimport OBSERVES_EVENTS, is_observed
 
 cdef enum:
-    OPEN_MAX = 1024
-    PART_BYTES_MAX = 1 << 20            # others wait behind it, on the main link
     REPLY_BYTES_MAX = 8 << 20           # for all open transactions together
     REPLIES_EXPECTED_FIRST = 64         # the first estimate is this fraction of the above
     REPLY_DECAY = 8                     # a smaller reply lowers it by this fraction of the gap
     HOT_EXECS = 1024                    # a contended slot counts as hot for so many EXECs
-    BATCHED_REPLY_BYTES_MAX = 16 << 10  # EXECs are not batched while their replies are larger
     COORDINATED = -2                    # the shard of a transaction's place in its client's ring
     PHASE_BITS = 2                      # a run's sequence is the serial number, then the phase
     SAMPLED_COMMANDS_MAX = 24           # of one EXEC
     SAMPLED_KEY_BYTES_MAX = 256
     CACHE_LINE = 64
     PREFETCH_BYTES_MAX = 1024           # of one buffer
+
+cdef Knob OPEN_MAX = knob("open-transactions", 1024, lowest=2)
+# Others wait behind it, on the main link.
+cdef Knob PART_BYTES_MAX = knob("subtransaction-bytes", 1 << 20, lowest=64)
+# EXECs are not batched while their replies are larger.
+cdef Knob BATCHED_REPLY_BYTES_MAX = knob("batched-reply-bytes", 16 << 10, lowest=16)
 
 cdef enum Policy:               # how the participants' replies are merged
     POLICY_NONE                 # the command is not split here
@@ -371,7 +375,7 @@ cdef class Transaction:
         for participant in self.participants[:self.count]:
             if unlikely(self.batches.hold_back(session, participant.shard)):
                 return WAIT
-        if unlikely(largest > coordinator.part_bytes_max):
+        if unlikely(observed(largest > coordinator.part_bytes_max, PART_BYTES_MAX)):
             return HOLD
         cdef bint locks = watches or self.needs_locks()
         if self.writes and not locks and self.count > 1:
@@ -470,7 +474,7 @@ cdef class Transaction:
         if coordinator.unbatched:
             coordinator.unbatched -= 1
             return False
-        if not self.writes or coordinator.reply_bytes > BATCHED_REPLY_BYTES_MAX:
+        if not self.writes or exceeds(coordinator.reply_bytes, BATCHED_REPLY_BYTES_MAX):
             return False
         coordinator.execs += 1
         for item in self.items[:self.item_count]:
@@ -752,7 +756,8 @@ cdef class Transaction:
 
 cdef bint has_room(Coordinator coordinator, uint8_t policy) noexcept:
     """Contract 7."""
-    return coordinator.open == 0 or coordinator.open < coordinator.open_max and (
+    cdef bint is_full = observed(coordinator.open >= coordinator.open_max, OPEN_MAX)
+    return coordinator.open == 0 or not is_full and (
         not reads_values(policy) or coordinator.reading == 0
         or (coordinator.reading + 1) * coordinator.reply_bytes <= coordinator.reply_bytes_max)
 
@@ -836,8 +841,8 @@ cdef class Coordinator:
         self.commit = add_command(None, batches.table, [b"SHARDIS.COMMIT"], 0)
         self.release = add_command(None, batches.table, [b"SHARDIS.RELEASE"], 0)
         self.scratch = CommandQueue()
-        self.open_max = OPEN_MAX
-        self.part_bytes_max = PART_BYTES_MAX
+        self.open_max = OPEN_MAX.value
+        self.part_bytes_max = PART_BYTES_MAX.value
         self.reply_bytes_max = REPLY_BYTES_MAX
         self.reply_bytes = REPLY_BYTES_MAX // REPLIES_EXPECTED_FIRST
         self.slot_uses = <SlotUse *>calloc(SLOTS, sizeof(SlotUse))

@@ -18,12 +18,14 @@ from actors.ipc.mailbox cimport Link
 from actors.ipc.move_targets cimport clear_row
 from actors.ipc.rounds cimport Rounds
 from protocol.envelope cimport (
-    BULK_BYTES_MIN, CANCEL_ENDED, MESSAGE_TURN, RUN_LOCKS, TURN_END, TURN_PAUSE, CommandHeader,
+    CANCEL_ENDED, MESSAGE_TURN, RUN_LOCKS, TURN_END, TURN_PAUSE, CommandHeader,
     TurnHeader,
 )
 from protocol.native cimport unlikely
+from protocol.native_knobs cimport exceeds
 from protocol.table cimport CommandSpec, NativeTable
 from router.worker.dispatch.batches cimport Batches, await_replies, mark_due, some_are_busy
+from router.worker.dispatch.bulk cimport BULK_BYTES
 from router.worker.dispatch.cancellation cimport cancel_blocked, cancel_runs, unblock_client
 from router.worker.dispatch.flushing cimport limit_round, send_batches, send_control, send_round
 from router.worker.dispatch.move_guard cimport (
@@ -100,7 +102,7 @@ cdef class WorkerDispatcher(WorkerState):
         cdef bint stops = unlikely(spec.flags & FLAGS_MAY_STOP) and session.pinned < 0 and (
             stops_pipeline(self, session, shard, spec, raw, length))
         if unlikely(stops or shard != self.run_shard or raw != self.run_end
-                    or self.run_count == RUN_COMMANDS_MAX or length > BULK_BYTES_MIN):
+                    or self.run_count == RUN_COMMANDS_MAX or exceeds(length, BULK_BYTES)):
             self.finish(session)
             limit_round(self, session)
             if unlikely(stops) and spec.flags & FLAG_SCRIPT:
@@ -122,7 +124,7 @@ cdef class WorkerDispatcher(WorkerState):
                     not session.attention & ATTENTION_SCRIPT or ring_is_empty(&session.ring)),
             ):
                 return TAKEN
-            if unlikely(stops or (length > BULK_BYTES_MIN and not session.run_flags & RUN_LOCKS)):
+            if unlikely(stops or (length > BULK_BYTES.value and not session.run_flags & RUN_LOCKS)):
                 return self._submit_single(session, shard, header, raw, stops)
             self.headers[0] = header[0]
             self.run_shard = shard
@@ -140,7 +142,7 @@ cdef class WorkerDispatcher(WorkerState):
         cdef char *memory = NULL
         if blocks and flags & FLAG_SCRIPT:      # it comes back if it needs other shards
             self.scripts[session.slot] = header.id, raw[:header.length]
-        if header.length > BULK_BYTES_MIN:
+        if exceeds(header.length, BULK_BYTES):
             memory = session.detach_input(raw, header.length)   # if it fills the session's buffer
             if memory == NULL:
                 raw = memory = duplicate(raw, header.length)

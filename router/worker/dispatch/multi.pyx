@@ -6,13 +6,15 @@ from libc.stdint cimport int32_t, uint8_t, uint16_t, uint32_t
 
 from protocol.cross cimport CROSS_FAN_OUT, CROSS_LOCAL
 from protocol.envelope cimport (
-    BULK_BYTES_MIN, RUN_ATOMIC, RUN_INTERNAL, RUN_REPLY_OFF, CommandHeader,
+    RUN_ATOMIC, RUN_INTERNAL, RUN_REPLY_OFF, CommandHeader,
 )
 from protocol.native cimport unlikely
+from protocol.native_knobs cimport exceeds
 from protocol.resp cimport Span
 from protocol.slots cimport key_slot
 from protocol.table cimport CommandSpec
 from router.worker.dispatch.batches cimport await_replies, some_are_busy
+from router.worker.dispatch.bulk cimport BULK_BYTES
 from router.worker.dispatch.flushing cimport limit_round
 from router.worker.dispatch.rerouting cimport in_backoff
 from router.worker.dispatch.routing cimport (
@@ -118,7 +120,8 @@ cdef bint may_try_on_shard(WorkerState worker, Session session, CommandQueue que
     """
     return not (
         queue.mixed or queue.shard == MANY_SHARDS or queue.rechecks or worker.open_slots is not None
-        or session.watched or session.debugs or worker.feed.on or queue.raw.used > BULK_BYTES_MIN
+        or session.watched or session.debugs or worker.feed.on
+        or exceeds(queue.raw.used, BULK_BYTES)
         or session.run_flags & RUN_REPLY_OFF
         or session.attention & (ATTENTION_CACHING | ATTENTION_ASKING)
         or (session.permissions.limited and script_count(worker, queue) > 1)    # ACL LOG

@@ -16,6 +16,7 @@ from protocol.envelope cimport (
     ForwardHeader, PartHeader, ReadHeader, ReplyHeader, bulk_counted,
 )
 from protocol.native cimport likely, unlikely
+from protocol.native_knobs cimport Knob, exceeds, knob
 from router.worker.dispatch.batches cimport ShardState, mark_due
 from router.worker.dispatch.cancellation cimport resolve_unblocks
 from router.worker.dispatch.flushing cimport note_synced, send_batches, send_control
@@ -33,9 +34,8 @@ from sessions.push.ordering cimport MessageOrder, is_in_flight
 from sessions.push.subscriptions cimport Subscriptions
 from sessions.push.tracking cimport Trackers
 
-cdef enum:
-    # From one link. Then the replies are written out, while they are still in the CPU's cache.
-    RECEIVED_BYTES_MAX = 512 << 10
+# From one link. Then the replies are written out, while they are still in the CPU's cache.
+cdef Knob RECEIVED_BYTES_MAX = knob("received-bytes", 512 << 10, lowest=256)
 
 logger = logging.getLogger("shardis")
 
@@ -119,7 +119,7 @@ cdef int receive_main(WorkerState worker, int32_t shard, Link link) except -1:
             demux(worker, shard, message.data, message.size)
         finally:
             message_release(&message)
-        if unlikely(received > RECEIVED_BYTES_MAX):
+        if unlikely(exceeds(received, RECEIVED_BYTES_MAX)):
             mark_due(worker, shard, False)
             worker.receive_due = True
             break

@@ -10,10 +10,12 @@ from router.worker.dispatch.coordinator import EnvelopeError
 
 from libc.stdint cimport int32_t, uint8_t, uint32_t
 
-from protocol.envelope cimport BULK_BYTES_MIN, PART_DONE, RUN_REPLY_OFF, CommandHeader, PartHeader
+from protocol.envelope cimport PART_DONE, RUN_REPLY_OFF, CommandHeader, PartHeader
 from protocol.native cimport unlikely
+from protocol.native_knobs cimport exceeds
 from protocol.resp cimport Span
 from protocol.table cimport CommandSpec
+from router.worker.dispatch.bulk cimport BULK_BYTES
 from router.worker.dispatch.routing cimport KEYLESS, route, route_keyless
 from router.worker.dispatch.state cimport WorkerState
 from sessions.buffers.queue cimport CommandQueue, split_command
@@ -52,7 +54,7 @@ cdef bint stops_pipeline(WorkerState worker, Session session, int32_t shard,
         return True
     if (
         shard < 0 or spec.renamed or not may_pipeline(session)
-        or session.run_flags & RUN_REPLY_OFF or length > BULK_BYTES_MIN
+        or session.run_flags & RUN_REPLY_OFF or exceeds(length, BULK_BYTES)
         or worker.open_slots is not None
         or worker.strict_order or session.sent_bulk or not worker.shards[shard].up
         or (worker.script_backoff and in_backoff(worker, session))
@@ -113,7 +115,8 @@ cdef bint may_follow_script(WorkerState worker, Session session, const CommandSp
     if unlikely(shard == KEYLESS):
         shard = route_keyless(worker, session, spec, raw)
     return (
-        shard == session.script_shard and not spec.renamed and worker.scan.length <= BULK_BYTES_MIN
+        shard == session.script_shard and not spec.renamed
+        and not exceeds(worker.scan.length, BULK_BYTES)
         and not (spec.flags & FLAG_BLOCKING and reads_from_now(worker, spec, raw))
         and (worker.gate is None or (<Gate>worker.gate).check_command(
             spec, raw, &worker.scan, session.cluster_flags, worker.now_ms, None) is None)

@@ -11,13 +11,15 @@ from actors.ipc.mailbox cimport Link, release_memory
 from actors.ipc.page cimport SHARDS_MAX
 from protocol.buffer cimport Buffer
 from protocol.envelope cimport (
-    BULK_BYTES_MIN, READ_BYTES_MIN, RUN_ATOMIC, RUN_BULK, RUN_INTERNAL, RUN_LOCKS, RUN_PREPARE,
+    READ_BYTES_MIN, RUN_ATOMIC, RUN_BULK, RUN_INTERNAL, RUN_LOCKS, RUN_PREPARE,
     RUN_TRANSACTION, CommandHeader, RunHeader, TransactionHeader, bulk_counted,
 )
 from protocol.native cimport likely, unlikely
+from protocol.native_knobs cimport exceeds
 from protocol.slots cimport SLOTS
 from protocol.table cimport NativeTable
 from router.worker.dispatch.batches cimport Batches, ShardState, describe_client, mark_due
+from router.worker.dispatch.bulk cimport BULK_BYTES
 from router.worker.dispatch.coordinator cimport Coordinator
 from sessions.buffers.queue cimport CommandQueue
 from sessions.buffers.ring cimport Pending, ring_is_empty, ring_last
@@ -126,7 +128,7 @@ cdef class WorkerState(Batches):
     cdef int _append_queue(self, Session session, int32_t shard, CommandQueue queue, uint16_t flags,
                            uint32_t replies) except -1:
         cdef Buffer raw = queue.raw
-        cdef bint is_bulk = raw.used > BULK_BYTES_MIN and not flags & RUN_LOCKS
+        cdef bint is_bulk = exceeds(raw.used, BULK_BYTES) and not flags & RUN_LOCKS
         if unlikely(is_bulk):
             memset(&queue.raw, 0, sizeof(Buffer))
         self._append_run(

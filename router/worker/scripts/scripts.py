@@ -26,6 +26,7 @@ from lua.hosted import HostedScripts
 from lua.session import ScriptSession
 from protocol.commands import Command, Place
 from protocol.errors import CommandError
+from protocol.knobs import knob
 from protocol.reply import Reply
 from router.worker.commands.multi_shard import run_nested
 from router.worker.transactions.merge import array, bulk, items
@@ -45,7 +46,8 @@ TEXT: Final = 8
 REPL_ALL: Final = 3
 INTERPRETERS_MAX: Final = 16  # scripts that run here at once; more wait
 NEEDS_MAX: Final = 10_000  # digests of which it is remembered that they need everything
-IDLE_BYTES_MAX: Final = 32 << 20  # an interpreter with more forgets its scripts when it is done
+# An interpreter with more forgets its scripts when it is done.
+IDLE_BYTES_MAX: Final = knob("idle-interpreter-bytes", 32 << 20, lowest=0)
 
 
 class ScriptHost:

@@ -11,11 +11,13 @@ from libc.string cimport memchr
 
 from persistence.commit.journal cimport Journal
 from protocol.envelope cimport (
-    BULK_BYTES_MIN, RUN_COMMIT, RUN_MULTI, RUN_NO_TOUCH, RUN_PREPARE, RUN_RELEASE, RUN_REPLY_OFF,
+    RUN_COMMIT, RUN_MULTI, RUN_NO_TOUCH, RUN_PREPARE, RUN_RELEASE, RUN_REPLY_OFF,
     RUN_UNDO, CommandHeader,
 )
+from protocol.native_knobs cimport exceeds
 from protocol.replies cimport skip
 from protocol.table cimport KEYS_DECLARED, KEYS_RANGE, CommandSpec, NativeTable
+from router.worker.dispatch.bulk cimport BULK_BYTES
 from router.worker.dispatch.dispatch cimport WorkerDispatcher
 from sessions.buffers.output cimport Block
 from sessions.buffers.queue cimport CommandQueue, add_command
@@ -182,7 +184,7 @@ cdef bint fits_journal(Transaction transaction) except -1:
     cdef size_t size = transaction.part_bytes
     if journal is None or transaction.leader >= 0 or transaction.part_flags & RUN_UNDO:
         return False
-    return size <= BULK_BYTES_MIN and journal.has_room(
+    return not exceeds(size, BULK_BYTES) and journal.has_room(
         transaction.header_bytes + size + count * RUN_OVERHEAD, count)
 
 

@@ -19,6 +19,7 @@ from typing import Final, Self
 from protocol.commands import Command as Declaration
 from protocol.commands import F
 from protocol.errors import LOADING
+from protocol.knobs import knob
 from protocol.replies import replies as cut_up
 from protocol.run_flags import LOCKS, MULTI, NO_TOUCH, QUIET, RELEASE, REPLY_OFF, UNDO
 from protocol.strategies import Nondeterministic
@@ -48,7 +49,7 @@ ABSENT: Final = b"$0\r\n\r\n"
 """SHARDIS.LEND's reply for a missing key."""
 SILENT: Final = b"SHARDIS.SILENT"
 FAILURES: Final = REFUSED, b"-%b\r\n" % LOADING
-KEY_BYTES_MAX: Final = 16 << 10
+KEY_BYTES_MAX: Final = knob("lock-key-bytes", 16 << 10, lowest=16)
 """In a lock request, which holds up the main link. With more, whole shards are locked."""
 
 

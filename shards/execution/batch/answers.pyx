@@ -18,6 +18,7 @@ from protocol.envelope cimport (
     TransactionHeader, bulk_counted,
 )
 from protocol.native cimport out_of_memory, unlikely
+from protocol.native_knobs cimport Knob, knob, observed
 from protocol.numbers cimport parse_int64
 from protocol.reply cimport reply_error, reply_header, reply_null_array
 from sessions.cluster.gate cimport Gate
@@ -37,13 +38,14 @@ from shards.lane.channels cimport Member
 from shards.lane.effects cimport effects_begin, effects_end
 
 cdef enum:
-    OUT_BYTES_MAX = 256 << 10
-    # Up to here, copying a reply costs less than waking the bulk link's threads.
-    INLINE_BYTES_MAX = 512 << 10
     PART_BYTES_MAX = 1 << 30
     OUT_KEEP_BYTES = 1 << 20
     INVALIDATIONS_UNREAD_MAX = 64 << 20     # with more unread, a worker must flush its caches later
     FORWARDED_BYTES_MAX = 64 << 20          # with more unread, a worker gets no published messages
+
+cdef Knob OUT_BYTES_MAX = knob("reply-message-bytes", 256 << 10, lowest=128)
+# Up to here, copying a reply costs less than waking the bulk link's threads.
+cdef Knob INLINE_BYTES_MAX = knob("bulk-reply-bytes", 512 << 10, lowest=128)
 
 cdef uint8_t PLACE_SESSION = Place.SESSION.value
 
@@ -393,8 +395,8 @@ cdef class Answers(Answerer):
         self.claims = []
         self.served_peers = []
         self.serving = runner.context.serving = Serving(runner, self)
-        self.out_bytes_max = self.cut_at = OUT_BYTES_MAX
-        self.inline_bytes_max = INLINE_BYTES_MAX
+        self.out_bytes_max = self.cut_at = OUT_BYTES_MAX.value
+        self.inline_bytes_max = INLINE_BYTES_MAX.value
         self.part_bytes_max = PART_BYTES_MAX
         self.unread_bytes_max = UNREAD_BYTES_MAX
 
@@ -461,7 +463,7 @@ cdef class Answers(Answerer):
         self.part_open = False
         # What is after a bulk reply ends it: both halves go in one message, or a death between
         # would leave the client with half a reply.
-        if unlikely(self.out.used > self.cut_at and status == PART_DONE):
+        if unlikely(observed(self.out.used > self.cut_at, OUT_BYTES_MAX) and status == PART_DONE):
             self.send()
 
     cdef int finish_part(self, bytes replies, uint32_t commands) except -1:
@@ -561,7 +563,7 @@ cdef class Answers(Answerer):
                 self.serving.block(call, &self.run, self.out_link)
             elif ran & RAN_ELSEWHERE:
                 self.part_elsewhere = True
-        if unlikely(self.out.used - start > self.inline_bytes_max):
+        if unlikely(observed(self.out.used - start > self.inline_bytes_max, INLINE_BYTES_MAX)):
             send_large_reply(self, start)
         if unlikely(self.tracking.table.due) and self.counted:
             invalidate(self)

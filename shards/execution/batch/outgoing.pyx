@@ -12,11 +12,14 @@ from protocol.envelope cimport (
     ReplyHeader,
 )
 from protocol.native cimport likely, unlikely
+from protocol.native_knobs cimport Knob, exceeds, knob
 from shards.keyspace.store cimport LISTEN_RECORDS
 
 cdef enum:
-    HELD_BYTES_MAX = 256 << 10          # for all peers together
     KEEP_BYTES = 64 << 10               # a larger buffer is freed once it has been sent
+
+# For all peers together.
+cdef Knob HELD_BYTES_MAX = knob("held-reply-bytes", 256 << 10, lowest=64)
 
 
 cdef inline PartHeader part_of(uint32_t kind, size_t n) noexcept:
@@ -146,7 +149,7 @@ cdef class Outgoing:
         if not self.may_hold or not (self.held_bytes or is_push or has_records(self)):
             transmit(self, outlet, data, n)
             return n
-        if unlikely(self.held_bytes + n > HELD_BYTES_MAX):
+        if unlikely(exceeds(self.held_bytes + n, HELD_BYTES_MAX)):
             flush(self)
             transmit(self, outlet, data, n)
             return n

@@ -6,6 +6,7 @@ from libc.stdint cimport uint32_t
 
 from protocol.buffer cimport Buffer
 from protocol.envelope cimport CommandHeader, RunHeader
+from protocol.native_knobs cimport Knob, exceeds, knob
 from shards.execution.call.runner cimport (
     GUARD_SLOTS, RAN_ELSEWHERE, Call, Runner, load_key, parse_command,
 )
@@ -13,8 +14,8 @@ from shards.execution.state.waiting cimport headers_of
 from shards.execution.undo.undo cimport Undo
 from shards.lane.channels cimport Channels
 
-cdef enum:
-    REPLY_BYTES_MAX = 64 << 20      # held back for a rollback; with more, the worker runs the block
+# Held back for a rollback; with more, the worker runs the block.
+cdef Knob REPLY_BYTES_MAX = knob("script-block-reply-bytes", 64 << 20, lowest=8)
 
 cdef uint32_t FLAG_SCRIPT = F.NO_MANDATORY_KEYS
 
@@ -56,7 +57,7 @@ cdef int run_commands(Runner runner, Call *call, const RunHeader *run, uint32_t 
     cdef size_t start = out.used
     cdef int ran = 0
     for _ in range(count):
-        if ran & RAN_ELSEWHERE or out.used - start > REPLY_BYTES_MAX:
+        if ran & RAN_ELSEWHERE or exceeds(out.used - start, REPLY_BYTES_MAX):
             return RAN_ELSEWHERE
         parse_command(&runner.args, raw[0], header.length, &call.argv)
         load_key(&call.argv.key, runner.shard.store, run.database, header, raw[0])

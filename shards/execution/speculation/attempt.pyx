@@ -12,6 +12,7 @@ from protocol.cross cimport (
     CROSS_IN_PLACE, CROSS_STEPWISE, TRAIT_MAY_LEAVE_DATABASE, TRAIT_SELECTIVE,
 )
 from protocol.native cimport likely, unlikely
+from protocol.native_knobs cimport Knob, exceeds, knob
 from protocol.table cimport CHANNELS_FIRST, CommandSpec, has_one_key
 from sessions.buffers.queue cimport split_command
 from shards.execution.batch.parked cimport WRITES
@@ -28,8 +29,10 @@ cdef enum:
     SCRIPT_NS_MAX = 1_000_000_000   # up to this
     LACKING_MAX = 1 << 17
     FOUND_MAX = 512
-    PATTERN_KEYS_MAX = 2048         # for more, locking whole shards is cheaper
-    WRITES_BYTES_MAX = 32 << 20
+
+# For more, locking whole shards is cheaper.
+cdef Knob PATTERN_KEYS_MAX = knob("speculation-pattern-keys", 2048, lowest=1)
+cdef Knob WRITES_BYTES_MAX = knob("speculation-write-bytes", 32 << 20, lowest=64)
 
 
 @cython.final
@@ -76,7 +79,7 @@ cdef class Attempt:
     cdef bint admits_keys(self, list keys) except -1:
         cdef Key key
         self.local = False
-        if len(keys) > PATTERN_KEYS_MAX:
+        if exceeds(len(keys), PATTERN_KEYS_MAX):
             return False
         self.writes.referred = (self.writes.referred or []) + keys
         for name in keys:
@@ -98,7 +101,7 @@ cdef class Attempt:
             return True
         self.progress += 1
         return (self.writes.end(call, self.local, reply, n)
-                and self.writes.queue.raw.used <= WRITES_BYTES_MAX)
+                and not exceeds(self.writes.queue.raw.used, WRITES_BYTES_MAX))
 
     cdef bint is_slow(self, int64_t busy_ms) noexcept:
         cdef int64_t credit_ns = min(self.progress * CALL_NS, <int64_t>SCRIPT_NS_MAX)

@@ -8,6 +8,7 @@ from libc.stdint cimport int32_t, int64_t, uint8_t, uint32_t
 
 from persistence.migration.parcel cimport parcel_is_large
 from protocol.envelope cimport RUN_INTERNAL
+from protocol.native_knobs cimport Knob, exceeds, knob
 from shards.execution.call.delegates cimport Delegates
 from shards.execution.call.runner cimport Runner, owns_slot
 from shards.execution.call.serving cimport Serving
@@ -17,8 +18,10 @@ from shards.execution.state.waiting cimport ParkedRun, Transaction, headers_of, 
 from shards.keyspace.keyspace cimport Entry, Key, Store, store_find, store_hash
 
 cdef enum:
-    COPIED_BYTES_MAX = 16 << 20     # per shard and request; further keys count as large
     COPIED_AT_ONCE = 128            # keys
+
+# Per shard and request; further keys count as large.
+cdef Knob COPIED_BYTES_MAX = knob("speculation-copy-bytes", 16 << 20, lowest=1)
 
 
 @cython.final
@@ -44,7 +47,7 @@ cdef class LockQueries:
         cdef Py_ssize_t i
         for i in range(len(keys)):
             if copies and i % COPIED_AT_ONCE == 0:
-                is_full = len(found) > COPIED_BYTES_MAX
+                is_full = exceeds(len(found), COPIED_BYTES_MAX)
                 store.now_ms = 0        # an expired key is copied too, and expires when it is used
                 try:
                     if not is_full:

@@ -13,6 +13,7 @@ from lua.interpreter cimport Caller
 from protocol.buffer cimport Buffer, buffer_append, buffer_free
 from protocol.envelope cimport CommandHeader
 from protocol.native cimport ticks
+from protocol.native_knobs cimport Knob, exceeds, knob
 from protocol.reply cimport Reply, reply_bulk, reply_header, reply_integer
 from protocol.table cimport CommandSpec
 from sessions.buffers.queue cimport CommandQueue
@@ -29,11 +30,14 @@ from shards.lane.context cimport Context
 from shards.lane.effects cimport effects_attach, effects_detach
 
 cdef enum:
-    # A batch is cut after the request that exceeds one of these.
-    BATCH_BYTES_MAX = 60 << 10          # of writes, or of replies
+    # A batch is cut after the request that exceeds this.
     BATCH_NS_MAX = 4_000_000
     CLOCK_EVERY = 16                    # requests
-    REPLIES_BYTES_MAX = 32 << 20        # a request with more cannot run speculatively
+
+# A batch is cut after the request with which its writes or replies exceed this.
+cdef Knob BATCH_BYTES_MAX = knob("speculation-batch-bytes", 60 << 10, lowest=64)
+# A request with more cannot run speculatively.
+cdef Knob REPLIES_BYTES_MAX = knob("speculation-reply-bytes", 32 << 20, lowest=16)
 
 cdef uint32_t FLAG_WRITE = F.WRITE
 cdef uint32_t FLAG_SCRIPT = F.NO_MANDATORY_KEYS
@@ -185,13 +189,13 @@ cdef uint32_t run_requests(Speculator self, bytes headers, bytes raw, bytes role
         if runner.shard.counted:
             runner.shard.counted = False
             counted.append(error_code(out.data[start:out.used]))
-        if not attempt.lacking and (not fits or out.used > REPLIES_BYTES_MAX):
+        if not attempt.lacking and (not fits or exceeds(out.used, REPLIES_BYTES_MAX)):
             writes.truncate(written)
             out.used = out_used
             store.hits, store.misses = hits, misses
             del held[denials:]
             break
-        if role[i] == in_exec and out.used <= REPLIES_BYTES_MAX:
+        if role[i] == in_exec and not exceeds(out.used, REPLIES_BYTES_MAX):
             continue
         if fits and role[i] == may_block and is_null(out.data + start):
             out.used = start
@@ -211,7 +215,7 @@ cdef uint32_t run_requests(Speculator self, bytes headers, bytes raw, bytes role
         written, out_used = writes.count, out.used
         hits, misses, denials = store.hits, store.misses, len(held)
         # Blocked clients are served when the locks are released, before the next request.
-        if attempt.writes.wakes or max(writes.raw.used, out_used) > BATCH_BYTES_MAX:
+        if attempt.writes.wakes or exceeds(max(writes.raw.used, out_used), BATCH_BYTES_MAX):
             break
         if ((attempt.began_ns or ran % CLOCK_EVERY == 0)
                 and spent_ns() - first_ns > BATCH_NS_MAX):

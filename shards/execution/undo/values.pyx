@@ -4,6 +4,7 @@ from libc.stdint cimport int64_t, uint8_t, uint64_t
 from libc.string cimport memcpy, memset
 
 from persistence.rdb.core_types cimport CoreType
+from protocol.native_knobs cimport Knob, exceeds, knob
 from shards.execution.undo.elements cimport UndoHooks
 from shards.execution.undo.records cimport UndoRecord, add_record, record_data
 from shards.keyspace.entry cimport (
@@ -30,8 +31,8 @@ from shards.types.kinds cimport (
 )
 from shards.types.registry cimport data_types
 
-cdef enum:
-    RECORDS_BYTES_FREE = 8 << 10    # records may always take this much, however small the value
+# Records may always take this much, however small the value.
+cdef Knob RECORDS_BYTES_FREE = knob("undo-record-bytes", 8 << 10, lowest=0)
 
 cdef const DataType *TYPES = data_types()
 
@@ -134,7 +135,7 @@ cdef void save_edit(SavedValues *values, const Edit *edit) noexcept nogil:
     cost = saved.records.cost
     if edit.kind == EDIT_RANKS or edit.kind == EDIT_REMOVE:
         cost += edit.count * sizeof(UndoRecord)
-    if cost > RECORDS_BYTES_FREE and cost > footprint(values.store, saved.entry):
+    if exceeds(cost, RECORDS_BYTES_FREE) and cost > footprint(values.store, saved.entry):
         save_copy(values, edit.structure)
     elif undo_hooks(saved.entry) != NULL:
         undo_hooks(saved.entry).record(&saved.records, edit)

@@ -8,7 +8,9 @@ from bisect import bisect_left, bisect_right
 from collections.abc import Iterator
 from itertools import pairwise
 
-BLOCK_MAX = 2048
+from protocol.knobs import knob
+
+BLOCK_MAX = knob("search-block-pairs", 2048, lowest=8)
 PAIR_BYTES = 13
 
 

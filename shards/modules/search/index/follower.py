@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Final
 from sortedcontainers import SortedList
 
 from protocol.errors import CommandError
+from protocol.knobs import knob
 from protocol.slots import SLOTS, key_slot
 from shards.modules.search.index.disposal import Disposal
 from shards.modules.search.index.documents import read_indexed
@@ -26,7 +27,7 @@ if TYPE_CHECKING:
     from shards.lane.context import Context
     from shards.modules.search.index.index import Index
 
-BACKLOG_KEYS_MAX: Final = 256
+BACKLOG_KEYS_MAX: Final = knob("search-backlog-keys", 256, lowest=0)
 """A slice runs until at most so many changed keys are left, which throttles the writers."""
 EXPIRY_BYTES: Final = 200
 ALL_SLOTS: Final = b"\1" * SLOTS

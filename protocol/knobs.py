@@ -1,0 +1,90 @@
+"""Thresholds that select a code path, which tests can shrink so that small data takes both paths.
+
+    INLINE_BYTES_MAX: Final = knob("merge-inline-bytes", 1 << 20, lowest=0)
+
+Clients must not be able to tell any two values apart, except by speed. A limit that refuses or
+drops something is therefore not a knob. C code uses native_knobs.pxd.
+
+SHARDIS_KNOBS is read once, at import, and has items separated by commas:
+
+    seed=WORD       shrink about half the knobs, to values that depend on the seed and their names
+    NAME=NUMBER     set one knob
+    report=FOLDER   create NAME.below or NAME.above there when that side is first taken
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+from random import Random
+from typing import Final
+
+VARIABLE: Final = "SHARDIS_KNOBS"
+SIDES: Final = ("below", "above")
+SPREAD: Final = 8
+"""A drawn value is at most this many times the lowest."""
+
+
+class Setting:
+    """The parsed value of SHARDIS_KNOBS. Raises ValueError."""
+
+    def __init__(self, text: str) -> None:
+        items = dict(item.partition("=")[::2] for item in text.split(",") if item)
+        self._seed = items.pop("seed", None)
+        self._report = items.pop("report", None)
+        for name, value in items.items():
+            if not value.isdecimal():
+                raise ValueError(f"{VARIABLE}: expected {name}=NUMBER")
+        self._values = {name: int(value) for name, value in items.items()}
+
+    def value(self, name: str, default: int, lowest: int) -> int:
+        if name in self._values:
+            if not lowest <= self._values[name] <= default:
+                raise ValueError(f"{VARIABLE}: {name} must be between {lowest} and {default}")
+            return self._values[name]
+        if self._seed is None:
+            return default
+        rng = Random(f"{self._seed} {name}")
+        small = rng.randint(lowest, min(default, SPREAD * max(lowest, 1)))
+        return rng.choice([default, default, lowest, small])
+
+    def markers(self, name: str) -> list[bytes]:
+        """The files that record a knob's two sides, if a report was requested."""
+        return [os.fsencode(f"{self._report}/{name}.{side}") for side in SIDES if self._report]
+
+
+SETTING: Final = Setting(os.environ.get(VARIABLE, ""))
+
+
+class _Observed(int):
+    """A threshold that reports the outcome of ordering comparisons, including `min` and `max`."""
+
+    markers: dict[int, bytes]
+
+    def _observe(self, is_above: bool) -> bool:
+        if marker := self.markers.pop(is_above, None):
+            with contextlib.suppress(OSError):
+                os.close(os.open(marker, os.O_CREAT, 0o644))
+        return is_above
+
+    def __lt__(self, size: int) -> bool:
+        return self._observe(size > int(self))
+
+    def __le__(self, size: int) -> bool:
+        return self._observe(size >= int(self))
+
+    def __gt__(self, size: int) -> bool:
+        return not self <= size
+
+    def __ge__(self, size: int) -> bool:
+        return not self < size
+
+
+def knob(name: str, default: int, lowest: int) -> int:
+    """Declare a threshold. Unless a report was requested, the result is a plain int."""
+    value = SETTING.value(name, default, lowest)
+    if not (markers := SETTING.markers(name)):
+        return value
+    observed = _Observed(value)
+    observed.markers = dict(enumerate(markers))
+    return observed

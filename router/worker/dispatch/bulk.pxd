@@ -1,0 +1,3 @@
+from protocol.native_knobs cimport Knob
+
+cdef Knob BULK_BYTES
