@@ -18,6 +18,7 @@ from collections.abc import AsyncIterator, Iterator
 from pathlib import Path
 from typing import IO, TYPE_CHECKING, Final
 
+from actors.system.disk_queue import DATA_DISK
 from persistence.rdb.definitions import definitions_in
 from persistence.rdb.loader import RdbError
 from replication.replica.cluster_commands import NOTICES, notices_of_sync
@@ -35,6 +36,7 @@ if TYPE_CHECKING:
     from replication.status import LinkStatus
     from router.worker.host import Host
 
+SPOOL_WRITE_BYTES: Final = 1 << 20
 FILE_CHUNK_BYTES: Final = 1 << 20
 PREFIX: Final = "MASTER <-> REPLICA sync:"
 
@@ -73,7 +75,7 @@ class FullSync:
             if diskless:
                 await self._load_from_socket(payload, swap=mode == "swapdb")
             else:
-                with self._spool_file() as (file, path):
+                async with self._spool_file() as (file, path):
                     await self._spool(payload, file)
                     await self._load_from_file(file, path)
         except RdbError as error:
@@ -99,8 +101,16 @@ class FullSync:
         self._status.sync_read_bytes += len(data)
         return data
 
+    @contextlib.asynccontextmanager
+    async def _spool_file(self) -> AsyncIterator[tuple[IO[bytes], str]]:
+        files = contextlib.ExitStack()
+        try:
+            yield await DATA_DISK.run(files.enter_context, self._open_spool())
+        finally:
+            DATA_DISK.post(files.close)  # freeing a large file takes long
+
     @contextlib.contextmanager
-    def _spool_file(self) -> Iterator[tuple[IO[bytes], str]]:
+    def _open_spool(self) -> Iterator[tuple[IO[bytes], str]]:
         """It has a path only if it is to be kept. With persistence, we write our own files."""
         settings = self._host.settings
         if settings["rdb-del-sync-files"] or settings["appendonly"] or settings["save"]:
@@ -117,13 +127,18 @@ class FullSync:
 
     async def _spool(self, payload: Payload, file: IO[bytes]) -> None:
         rdb = RdbSplitter(self._host.databases, checked=self._checked)
+        pending = bytearray()
         while data := await self._read(payload):
-            file.write(data)
             rdb.feed(data)
+            pending += data
+            if len(pending) >= SPOOL_WRITE_BYTES:
+                await DATA_DISK.run(file.write, pending)
+                pending = bytearray()
             await asyncio.sleep(0)
+        await DATA_DISK.run(file.write, pending)
         rdb.feed(b"")
         check_metadata(self._host, rdb)
-        file.seek(0)
+        await DATA_DISK.run(file.seek, 0)
 
     @contextlib.asynccontextmanager
     async def _staging(self, *, serves_reads: bool = False) -> AsyncIterator[None]:
@@ -141,7 +156,7 @@ class FullSync:
             await self._flush()
             logger.info("%s Loading DB in memory", PREFIX)
             loading = Loading(self._host, self._status.sync_read_bytes, checked=False)
-            while data := file.read(FILE_CHUNK_BYTES):
+            while data := await DATA_DISK.run(file.read, FILE_CHUNK_BYTES):
                 await loading.feed(data)
             await self._commit(loading, path if synced is not None and await synced else "")
 

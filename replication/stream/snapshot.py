@@ -17,6 +17,7 @@ from dataclasses import dataclass
 from struct import Struct
 from typing import IO, Final
 
+from actors.system.disk_queue import DATA_DISK
 from persistence.files.crc64 import checksum
 from persistence.rdb.merging import CHECKSUM_BYTES, END, SIGNATURE_BYTES
 from persistence.snapshot.snapshot_file import ENDS_INSIDE_VALUE, ENDS_SNAPSHOT
@@ -138,22 +139,27 @@ def _length(number: int) -> bytes:
 @asynccontextmanager
 async def spool(rdb: Rdb, directory: str) -> AsyncIterator[Rdb]:
     """Write an RDB to an unnamed file at full speed, to read it back. Raises OSError, SyncError."""
-    with tempfile.TemporaryFile(prefix="temp-", suffix=".rdb", dir=directory) as file:
+    file = await DATA_DISK.run(
+        lambda: tempfile.TemporaryFile(prefix="temp-", suffix=".rdb", dir=directory)  # noqa: SIM115
+    )
+    try:
         pending = bytearray()
         async for chunk in rdb:
             pending += chunk
             if len(pending) >= SPOOL_BYTES:
-                await asyncio.to_thread(file.write, pending)
+                await DATA_DISK.run(file.write, pending)
                 pending = bytearray()
-        await asyncio.to_thread(file.write, pending)
+        await DATA_DISK.run(file.write, pending)
         size = file.tell()
-        file.seek(0)
+        await DATA_DISK.run(file.seek, 0)
         yield Rdb(_read_back(file), size)
+    finally:
+        DATA_DISK.post(file.close)  # freeing a large file takes long
 
 
 async def _read_back(file: IO[bytes]) -> AsyncIterator[bytes]:
     try:
-        while chunk := await asyncio.to_thread(file.read, SPOOL_BYTES):
+        while chunk := await DATA_DISK.run(file.read, SPOOL_BYTES):
             yield chunk
     except OSError as error:
         raise SyncError(f"can't read the temporary RDB file: {error.strerror}") from None
