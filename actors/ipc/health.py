@@ -1,8 +1,9 @@
 """The server's one state of health, in shared memory.
 
 A replicated server has a *fault* while its router, its replicator or a shard has been inactive
-(actors/ipc/vitals) for longer than the grace period, or while a shard keeps failing to load. PING,
-write admission, a replica's acknowledgements and the cluster bus all follow this state.
+(actors/ipc/vitals) for longer than the grace period, or while a shard keeps failing to load, or
+while a stuck worker is not replaced. PING, write admission, a replica's acknowledgements and the
+cluster bus all follow this state.
 
 Every process evaluates it on its own timer and publishes the result, so it depends on none of them.
 """
@@ -31,7 +32,7 @@ LOOK_MS_MIN: Final = 100
 CULPRIT_BITS: Final = 16
 CULPRIT_MASK: Final = (1 << CULPRIT_BITS) - 1
 
-_GRACE_MS, _SHARDS, _LOOKED_AT, _FAULT_SEEN_AT, _GOOD_REPLICAS, _FIELDS = range(6)
+_GRACE_MS, _SHARDS, _LOOKED_AT, _FAULT_SEEN_AT, _GOOD_REPLICAS, _WORKER, _FIELDS = range(7)
 
 
 class Health:
@@ -57,7 +58,8 @@ class Health:
         if culprit is None:
             return ""
         is_down = self._failing_since[culprit] or not self.vitals.is_running(culprit)
-        return f"{name_of(culprit).capitalize()} is {'down' if is_down else 'not responding'}"
+        cause = "waiting for the disk" if self.vitals.waits_for_disk(culprit) else "not responding"
+        return f"{name_of(culprit).capitalize()} is {'down' if is_down else cause}"
 
     @property
     def faults(self) -> int:
@@ -77,6 +79,10 @@ class Health:
         since = self._failing_since[process] or self.vitals.clock()
         self._failing_since[process] = since if is_failing else 0
 
+    def set_stuck_worker(self, process: int | None) -> None:
+        """A worker that should have been replaced by now. Its clients hang, and its locks stay."""
+        self._fields[_WORKER] = 0 if process is None else process + 1
+
     def set_good_replicas(self, count: int) -> None:
         self._fields[_GOOD_REPLICAS] = count
 
@@ -88,11 +94,15 @@ class Health:
     # Evaluation
 
     def keep_beating(
-        self, process: int, loop: asyncio.AbstractEventLoop, after: Callable[[], None]
+        self,
+        process: int,
+        loop: asyncio.AbstractEventLoop,
+        after: Callable[[], None],
+        needs_disk: Callable[[], bool] = bool,
     ) -> None:
         """Beat and look for as long as the loop runs, and call `after` each time."""
-        loop.call_later(BEAT_MS / 1000, self.keep_beating, process, loop, after)
-        self.vitals.beat(process)
+        loop.call_later(BEAT_MS / 1000, self.keep_beating, process, loop, after, needs_disk)
+        self.vitals.beat(process, needs_disk=needs_disk())
         self.look()
         after()
 
@@ -122,6 +132,8 @@ class Health:
         needed = [ROUTER, *range(FIRST_SHARD, FIRST_SHARD + self._fields[_SHARDS])]
         if vitals.is_running(REPLICATOR):
             needed.append(REPLICATOR)
+        if worker := self._fields[_WORKER]:
+            needed.append(worker - 1)
         vitals.observe(needed)
         for process in needed:
             since = self._failing_since[process]

@@ -4,6 +4,9 @@ A process *beats* from its event loop. When its beat is overdue, an observer ask
 it is still *active*: running, waiting for a CPU, or having used one since the last sample. A long
 command or a saturated machine therefore delays the beat but not the activity.
 
+A process is *stalled* while its loop or its requests wait for a disk that completes nothing. It is
+inactive then, even if it beats or uses CPU. On a slow disk, each completed call ends the stall.
+
 Contract
 1. Times are CLOCK_MONOTONIC milliseconds. Every field is one aligned word, and there are no locks,
    because a process can be stopped anywhere. The next look corrects a stale write.
@@ -30,6 +33,8 @@ FIRST_SHARD: Final = ROOM_FOR_WORKERS
 REPLICATOR: Final = FIRST_SHARD - 1
 ROUTER: Final = FIRST_SHARD + ROOM_FOR_SHARDS
 PROCESSES: Final = ROUTER + 1
+
+DISK_COMPLETED, DISK_IN_FLIGHT, DISK_BLOCKS_LOOP, DISK_FIELDS = range(4)
 
 
 def monotonic_ms() -> int:
@@ -62,19 +67,40 @@ class Vitals:
         self._beat_at = shared_words(PROCESSES)
         self._active_at = shared_words(PROCESSES)
         self._cpu_ns = shared_words(PROCESSES)
+        self._disk = shared_words(PROCESSES * DISK_FIELDS)
+        self._completed_seen = shared_words(PROCESSES)
+        self._needs_disk = shared_words(PROCESSES)
+
+    def disk_of(self, process: int) -> memoryview:
+        """The counters of its file calls, which the process itself writes."""
+        return self._disk[process * DISK_FIELDS : (process + 1) * DISK_FIELDS]
 
     def started(self, process: int, pid: int) -> None:
         self._pid[process] = pid
         self.beat(process)
 
     def exited(self, process: int) -> None:
-        self._pid[process] = 0
+        disk = self.disk_of(process)
+        self._pid[process] = disk[DISK_IN_FLIGHT] = disk[DISK_BLOCKS_LOOP] = 0
 
     def is_running(self, process: int) -> bool:
         return self._pid[process] != 0
 
-    def beat(self, process: int) -> None:
-        self._beat_at[process] = self._active_at[process] = self._now()
+    def beat(self, process: int, *, needs_disk: bool = False) -> None:
+        """needs_disk: requests cannot proceed until its file calls complete."""
+        now = self._beat_at[process] = self._now()
+        self._needs_disk[process] = needs_disk
+        if not self._is_stalled(process):
+            self._active_at[process] = now
+
+    def waits_for_disk(self, process: int) -> bool:
+        disk = self.disk_of(process)
+        return bool(disk[DISK_IN_FLIGHT] and (disk[DISK_BLOCKS_LOOP] or self._needs_disk[process]))
+
+    def _is_stalled(self, process: int) -> bool:
+        before = self._completed_seen[process]
+        completed = self._completed_seen[process] = self.disk_of(process)[DISK_COMPLETED]
+        return completed == before and self.waits_for_disk(process)
 
     def observe(self, processes: Iterable[int]) -> None:
         """Sample those whose beat is overdue. O(processes)"""
@@ -84,7 +110,7 @@ class Vitals:
                 state, cpu_ns = self._sample(pid)
                 has_run = state == "waiting" and cpu_ns != self._cpu_ns[process]
                 self._cpu_ns[process] = cpu_ns
-                if has_run or state == "runnable":
+                if (has_run or state == "runnable") and not self._is_stalled(process):
                     self._active_at[process] = self.clock()
 
     def silent_ms(self, process: int) -> int:

@@ -326,6 +326,7 @@ async def _run_until(
             supervisor,
             lambda: stuck_timeouts(config),
             lambda: config["health-grace-period"] if admin.replication.is_replicated else 0,
+            lambda: admin.moves.holds.held is not None,
         )
         admin.replication.on_update = watchdog.configure_health
         upkeep = (

@@ -24,6 +24,7 @@ LASTING_ERRORS: Final = (b"DAMAGED", b"READONLY")
 DISMISS_SECONDS: Final = 5
 """During a fault, a primary disconnects the clients that use its data this often."""
 AFTER_WRITES: Final = frozenset({"EXEC", "WAIT", "WAITAOF"})
+SENTINEL_CHANNEL: Final = b"__sentinel__:hello"
 DATA_FLAGS: Final = F.WRITE | F.READONLY | F.NO_MANDATORY_KEYS
 
 logger = logging.getLogger("shardis")
@@ -41,6 +42,17 @@ def _needs_primary(session: Session) -> bool:
     if not is_active or name not in session.table:
         return False
     return name in AFTER_WRITES or bool(session.table[name].flags & DATA_FLAGS)
+
+
+def _awaits_pushes(session: Session) -> bool:
+    """Subscribers and client-side caches send nothing, so they would never notice a failover.
+
+    Sentinels stay: they announce the new primary to each other here.
+    """
+    if session.tracker is not None and "on" in session.trackers.flags_of(session):
+        return True
+    kinds = session.subscribed.by_kind if session.subscribed is not None else ()
+    return any(name != SENTINEL_CHANNEL for names in kinds for name in names)
 
 
 def _has_just_read(session: Session) -> bool:
@@ -100,8 +112,9 @@ class Guard:
         """
         self._dismiss_at = time.monotonic() + DISMISS_SECONDS
         is_replica = bool(self._settings["replicaof"])
-        for session in list(filter(_needs_primary, sessions_of(dispatcher))):
-            if not (is_replica and _has_just_read(session)):
+        for session in list(sessions_of(dispatcher)):
+            uses_data = _needs_primary(session) and not (is_replica and _has_just_read(session))
+            if uses_data or _awaits_pushes(session):
                 session.abort()
         dispatcher.host.schedule_flush()
 

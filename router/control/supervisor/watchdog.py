@@ -16,7 +16,8 @@ from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
-from actors.ipc.vitals import BEAT_MS, ROUTER
+from actors.ipc.vitals import BEAT_MS, DISK_COMPLETED, DISK_IN_FLIGHT, ROUTER
+from actors.system.disk_queue import DATA_DISK
 
 if TYPE_CHECKING:
     from router.control.supervisor.child import Child
@@ -25,6 +26,8 @@ if TYPE_CHECKING:
 SILENT_MS: Final = 1500
 """So that a stuck process is known within two seconds."""
 INACTIVE_MS: Final = 1000
+REPLACEMENT_SECONDS_MAX: Final = 10
+"""A worker that stays stuck this long past its timeout cannot or must not be killed."""
 
 _log = logging.getLogger("shardis")
 
@@ -39,18 +42,23 @@ class Record:
 
 
 class Watchdog:
-    """`timeouts` gives seconds by role, 0 for never. `grace` gives the period for Health."""
+    """`timeouts` gives seconds by role, 0 for never. `grace` gives the period for Health.
+
+    `holds_requests` says whether the router has paused commands, as for a slot cutover.
+    """
 
     def __init__(
         self,
         supervisor: Supervisor,
         timeouts: Callable[[], dict[str, int]],
         grace: Callable[[], int],
+        holds_requests: Callable[[], bool] = bool,
     ) -> None:
         self._supervisor = supervisor
         self._health = supervisor.plan.health
         self._timeouts = timeouts
         self._grace = grace
+        self._holds_requests = holds_requests
         self._records: dict[Child, Record] = {}
         self._is_running = False
         self._fault = ""
@@ -75,15 +83,23 @@ class Watchdog:
     def look(self) -> None:
         """Look at all processes once. O(processes)."""
         children = [one for one in self._supervisor.everyone if one.ready and one.link is not None]
-        self._health.vitals.beat(ROUTER)
+        disk = self._health.vitals.disk_of(ROUTER)
+        disk[DISK_COMPLETED], disk[DISK_IN_FLIGHT] = DATA_DISK.completed, DATA_DISK.is_busy
+        self._health.vitals.beat(ROUTER, needs_disk=self._holds_requests())
         self._health.vitals.observe(child.number for child in children)
         self._records = {child: self._record_of(child) for child in children}
         for child in children:
             self._look_at(child, self._records[child])
         self._tell_workers()
+        self._health.set_stuck_worker(self._unreplaced_worker())
         self.configure_health()
         self._health.look()
         self._log_fault()
+
+    def _unreplaced_worker(self) -> int | None:
+        limit_ms = (self._timeouts()["worker"] + REPLACEMENT_SECONDS_MAX) * 1000
+        stuck = (worker.number for worker in self._supervisor.workers if worker.is_stuck)
+        return next((one for one in stuck if self._health.vitals.inactive_ms(one) > limit_ms), None)
 
     def _record_of(self, child: Child) -> Record:
         record = self._records.get(child)

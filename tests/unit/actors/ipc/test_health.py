@@ -7,7 +7,16 @@ import os
 import pytest
 
 from actors.ipc.health import RECOVERY_MS, Health
-from actors.ipc.vitals import BEAT_MS, FIRST_SHARD, REPLICATOR, ROUTER, Vitals
+from actors.ipc.vitals import (
+    BEAT_MS,
+    DISK_BLOCKS_LOOP,
+    DISK_COMPLETED,
+    DISK_IN_FLIGHT,
+    FIRST_SHARD,
+    REPLICATOR,
+    ROUTER,
+    Vitals,
+)
 from actors.system.activity import Activity, activity_of
 
 GRACE_MS = 5000
@@ -26,11 +35,11 @@ class Machine:
     def sample(self, pid):
         return Activity(self.state, self.now_ms if self.uses_cpu else 0)
 
-    def run(self, ms, silent=None):
+    def run(self, ms, silent=None, needs_disk=False):
         for _ in range(ms // BEAT_MS):
             self.now_ms += BEAT_MS
             for process in EVERYONE - {silent}:
-                self.health.vitals.beat(process)
+                self.health.vitals.beat(process, needs_disk=needs_disk)
             self.health.look()
 
 
@@ -53,6 +62,31 @@ def test_a_starved_or_busy_process_is_no_fault(state, uses_cpu):
     machine = Machine()
     machine.state, machine.uses_cpu = state, uses_cpu
     machine.run(20 * GRACE_MS, SHARD)
+    assert machine.health.faults == 0
+
+
+@pytest.mark.parametrize("on_loop", [False, True])
+def test_a_hung_disk_is_a_fault_and_a_slow_one_is_not(on_loop):
+    machine = Machine()
+    machine.state, machine.uses_cpu = "waiting", True
+    disk = machine.health.vitals.disk_of(SHARD)
+    disk[DISK_IN_FLIGHT], disk[DISK_BLOCKS_LOOP] = 1, on_loop
+    waiting = {"silent": SHARD} if on_loop else {"needs_disk": True}
+    for _ in range(5):
+        machine.run(GRACE_MS, **waiting)
+        disk[DISK_COMPLETED] += 1
+    assert machine.health.faults == 0
+    machine.run(GRACE_MS + 2 * BEAT_MS, **waiting)
+    assert machine.health.fault == "Shard 0 is waiting for the disk"
+    disk[DISK_IN_FLIGHT] = 0
+    machine.run(RECOVERY_MS, **waiting)
+    assert machine.health.fault == ""
+
+
+def test_a_hung_disk_that_no_request_needs_is_no_fault():
+    machine = Machine()
+    machine.health.vitals.disk_of(SHARD)[DISK_IN_FLIGHT] = 1
+    machine.run(2 * GRACE_MS)
     assert machine.health.faults == 0
 
 

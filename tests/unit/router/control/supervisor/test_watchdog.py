@@ -10,10 +10,10 @@ from typing import Any
 import pytest
 
 from actors.ipc.health import Health
-from actors.ipc.vitals import Vitals
+from actors.ipc.vitals import ROUTER, Vitals
 from actors.system.activity import Activity
 from router.control.supervisor.child import Child, Role
-from router.control.supervisor.watchdog import SILENT_MS, Watchdog
+from router.control.supervisor.watchdog import REPLACEMENT_SECONDS_MAX, SILENT_MS, Watchdog
 
 LOOK_MS = 500
 STALE_LOOKS = SILENT_MS // LOOK_MS - 1
@@ -160,3 +160,30 @@ def test_a_stuck_shard_is_up_as_soon_as_it_answers(scene: Any) -> None:
     one.supervisor.loop.run_until_complete(asyncio.sleep(0))
     assert one.shard.state == "up"
     assert [message["shards"] for message in one.worker.link.told] == [[0], []]
+
+
+@pytest.mark.parametrize("timeout", [0, 10], ids=["never killed", "survives the kill"])
+def test_a_stuck_worker_that_is_not_replaced_is_a_fault(scene: Any, timeout: int) -> None:
+    one = scene(worker=timeout)
+    health = one.supervisor.plan.health
+    one.dog._is_running, one.dog._grace = True, lambda: 5
+    one.look((timeout + REPLACEMENT_SECONDS_MAX) * 1000 // LOOK_MS, one.shard)
+    assert health.faults == 0
+    one.look(1, one.shard)
+    assert health.fault == "Worker 0 is not responding"
+    one.look(1, one.shard, one.worker)
+    assert health.fault == ""
+
+
+@pytest.mark.parametrize("holds_requests", [False, True])
+def test_a_hung_disk_job_is_a_fault_only_while_requests_wait_for_it(
+    scene: Any, monkeypatch: pytest.MonkeyPatch, holds_requests: bool
+) -> None:
+    hung = SimpleNamespace(completed=1, is_busy=True)
+    monkeypatch.setattr("router.control.supervisor.watchdog.DATA_DISK", hung)
+    one = scene()
+    one.dog._is_running, one.dog._grace = True, lambda: 5
+    one.dog._holds_requests = lambda: holds_requests
+    one.vitals.started(ROUTER, 1)
+    one.look(12, one.shard, one.worker)
+    assert one.supervisor.plan.health.fault == "Router is waiting for the disk" * holds_requests
