@@ -25,10 +25,11 @@ def follows(replica: CheckedMember, primary: CheckedMember) -> bool:
     return replica.state.myself.leader.id == primary.id
 
 
-def test_the_replica_with_the_most_data_wins() -> None:
+@pytest.mark.parametrize("offsets", [(1, 100), (2**32 - 1, 2**32 + 1)])
+def test_the_replica_with_the_most_data_wins(offsets: tuple[int, int]) -> None:
     world = CheckedWorld(3, 4)
     old, behind, ahead = world.members[::3]
-    ahead.offset = 100
+    behind.offset, ahead.offset = offsets
     old.crash()
     world.until(lambda: ahead.accepts_writes and follows(behind, ahead))
     old.restart()

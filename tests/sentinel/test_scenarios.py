@@ -40,6 +40,7 @@ def test_a_primary_that_fails_ping_is_replaced_and_demoted(error: str) -> None:
     [
         ({"offset": 9}, {"priority": 1}),
         ({"offset": 1}, {"offset": 2}),
+        ({"offset": 2**32 - 1}, {"offset": 2**32}),
         ({"run_id": "b" * 40}, {"run_id": "a" * 40}),
         ({"priority": 0, "offset": 9}, {}),
         ({"link_down_seconds": 600, "priority": 1}, {}),

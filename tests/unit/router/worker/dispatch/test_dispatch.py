@@ -11,8 +11,8 @@ import pytest
 from protocol.reply import Reply
 from sessions.core.push_state import Tracker
 from tests.support.envelopes import (
-    PART,
     COUNTER_START,
+    PART,
     PART_PARKED,
     REPLY_HEADER,
     RUN_BULK,
