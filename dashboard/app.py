@@ -17,7 +17,6 @@ import json
 import secrets
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable
-from pathlib import Path
 from typing import Any, Final
 
 from starlette.applications import Starlette
@@ -26,17 +25,16 @@ from starlette.exceptions import HTTPException
 from starlette.middleware import Middleware
 from starlette.requests import Request
 from starlette.responses import (
-    FileResponse,
     JSONResponse,
     RedirectResponse,
     Response,
     StreamingResponse,
 )
-from starlette.routing import Mount, Route
-from starlette.staticfiles import StaticFiles
+from starlette.routing import Route
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from dashboard import cross_shard, indexes, metrics, moving, nodes, panels
+from dashboard.assets import asset, serve_asset
 from dashboard.connection import Credentials, Refusal
 from dashboard.requests import (
     basic_credentials,
@@ -52,7 +50,6 @@ from dashboard.visitors import Gate, Overrun, Visitor, Visitors
 from shardctl.escaping import printable
 from shardctl.figures import SERVING
 
-STATIC: Final = Path(__file__).parent / "static"
 CSRF_HEADER: Final = "x-csrf-token"
 DENIALS: Final = {
     "WRONGPASS": "Incorrect username or password.",
@@ -113,7 +110,7 @@ class Pages:
         self.is_protected = is_protected
         self.gate = Gate()
 
-    def routes(self) -> list[Route | Mount]:
+    def routes(self) -> list[Route]:
         reading: dict[str, Handler] = {
             "session": self.session,
             "shards/history/{seconds:int}": self.shard_history,
@@ -152,7 +149,7 @@ class Pages:
                 Route(f"/api/{path}", self._act(handler), methods=["POST"])
                 for path, handler in acting.items()
             ),
-            Mount("/static", StaticFiles(directory=STATIC)),
+            Route("/static/{name:path}", serve_asset),
         ]
 
     # Who may
@@ -239,7 +236,7 @@ class Pages:
 
     async def page(self, request: Request) -> Response:
         """The page itself; a server without a password lets everybody in who is welcome."""
-        answer = FileResponse(STATIC / "index.html")
+        answer = asset("index.html")
         if self._visitor(request) is None:
             if not self._is_welcome(request):
                 return RedirectResponse("/login", 303)
@@ -250,7 +247,7 @@ class Pages:
         return answer
 
     async def login_page(self, request: Request) -> Response:
-        return FileResponse(STATIC / "login.html")
+        return asset("login.html")
 
     async def enter(self, request: Request) -> Response:
         """Sign in with a user's name and password."""

@@ -31,6 +31,7 @@ from dashboard.sampler import Sampler
 from dashboard.visitors import Visitors
 from router.common import log
 from router.common.listeners import describe
+from router.common.pinned_code import pin
 from sessions.net.tls_context import TlsError, server_context
 
 SWEEP_SECONDS: Final = 30.0
@@ -151,6 +152,7 @@ def main(arguments: list[str]) -> int:
     set_name(b"shardis-d")
     if values["set-proc-title"]:
         set_title(f"shardis-server: dashboard {describe(sockets[0])}".encode())
+    pin(("cluster", "protocol", "shardctl"), ("anyio", "click", "h11", "rich", "uvicorn"))
     gc.freeze()
     try:
         with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:

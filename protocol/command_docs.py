@@ -38,14 +38,13 @@ import re
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, replace
 from functools import cache
-from pathlib import Path
 from typing import Final
 
 from protocol.commands import Command, F
+from protocol.docs_files import docs_by_group
 from protocol.modules import module_of
 from protocol.reply import Reply
 
-FOLDER: Final = Path(__file__).with_name("docs")
 TYPES: Final = frozenset(
     {"string", "integer", "double", "key", "pattern", "unix-time", "pure-token"}
 )
@@ -273,13 +272,13 @@ def parse_entry(group: str, lines: list[str]) -> Docs:
 
 @cache
 def _entries() -> dict[str, tuple[str, list[str]]]:
-    """Group and lines of every entry. Reads the files when it is first called."""
+    """Group and lines of every entry."""
     found: dict[str, tuple[str, list[str]]] = {}
-    for path in sorted(FOLDER.glob("*.txt")):
-        for name, lines in read_entries(path.read_text(encoding="utf-8")):
+    for group, text in docs_by_group().items():
+        for name, lines in read_entries(text):
             if name in found:
-                raise DocsError(f"{name} is described in {found[name][0]} and in {path.stem}")
-            found[name] = (path.stem, lines)
+                raise DocsError(f"{name} is described in {found[name][0]} and in {group}")
+            found[name] = (group, lines)
     return found
 
 

@@ -72,6 +72,16 @@ def load_program(config: Config) -> Program:
     )
 
 
+def pin_program() -> None:
+    """Make the rest of this server's life independent of the installed files."""
+    import router.control.server  # noqa: F401
+    from protocol.docs_files import docs_by_group
+    from router.common.pinned_code import SERVER_LIBRARIES, SERVER_PACKAGES, pin
+
+    docs_by_group()
+    pin(SERVER_PACKAGES, SERVER_LIBRARIES)
+
+
 def main(
     arguments: Sequence[str] | None = None, load: Callable[[Config], Program] = load_program
 ) -> int:
@@ -193,6 +203,7 @@ def run(config: Config, load: Callable[[Config], Program]) -> int:
 def _load(config: Config, load: Callable[[Config], Program]) -> tuple[Program, Acl]:
     """Import the server and load the configured users. Raises UsersError."""
     program = load(config)
+    pin_program()
     return program, Acl(config, program.table)
 
 

@@ -14,6 +14,7 @@ import uvloop
 
 from actors.system.descriptors import TooFewDescriptors, clients_at_start
 from actors.system.diagnosis import apply_diagnosis, keep_crash_reports
+from protocol.docs_files import docs_by_group
 from protocol.version import SHARDIS_VERSION
 from router.acl.users import UsersError
 from router.command_line import Finished
@@ -21,6 +22,7 @@ from router.common import log
 from router.common.daemon import become_daemon, write_pidfile
 from router.common.listeners import ListenError, Listeners, describe
 from router.common.log import logger
+from router.common.pinned_code import pin
 from router.config import Config, ConfigError
 from router.control.process.supervision import READY, STATUS_READY, STOPPING, Supervision
 from sentinel.command_line import read_command_line
@@ -56,6 +58,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
 def _run(system: System) -> int:
     config = system.config
     _set_up_log(config)
+    docs_by_group()
+    pin(("protocol", "sessions"))
     supervision = Supervision(config.show("supervised"))
     config.values["maxclients"] = clients_at_start(config["maxclients"], config.values)
     with contextlib.ExitStack() as cleanup:

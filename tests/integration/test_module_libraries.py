@@ -2,18 +2,19 @@
 
 from __future__ import annotations
 
+import re
 from pathlib import Path
 
 from tests.support.datasets import ask
 from tests.support.replicas import await_sync, follow, restart, running
 
-# Each has a native extension, so importing it maps a file with its name.
+# Each has a native extension, so importing it maps a file with its name as executable.
 LIBRARIES = ("orjson", "cbor2", "re2", "numpy", "pyroaring", "Stemmer", "usearch", "numkong")
 
 
 def loaded(server):
     maps = "".join(Path(f"/proc/{pid}/maps").read_text() for pid in server.pids())
-    return {name for name in LIBRARIES if f"-packages/{name}" in maps}
+    return {name for name in LIBRARIES if re.search(f" r-xp .*-packages/{name}", maps)}
 
 
 def test_a_server_without_module_keys_imports_none_of_their_libraries():

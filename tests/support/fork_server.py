@@ -14,7 +14,6 @@ import socket
 import sys
 from typing import Any
 
-import router.control.server  # noqa: F401
 from actors.system.process import die_with_parent
 from router import main
 from router.config import Config
@@ -52,6 +51,7 @@ def become_router(request: dict[str, Any], parent: int) -> None:
 
 if __name__ == "__main__":
     main.load_program(Config())
+    main.pin_program()
     gc.collect()
     gc.freeze()
     own_pid = os.getpid()

@@ -16,6 +16,7 @@ import os
 import subprocess
 import sys
 import time
+import zlib
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, Final
@@ -66,6 +67,7 @@ class Dashboard:
         self._not_before = 0.0
         self._failures = 0
         self._changed = asyncio.Event()
+        self._checksum = _installed_checksum()
 
     def open(self) -> None:
         """Bind the configured port; if that fails, there is no dashboard."""
@@ -113,6 +115,13 @@ class Dashboard:
         descriptors = [listener.fileno() for listener in self._listeners]
         paths = [str(ROOT), *filter(None, os.environ.get("PYTHONPATH", "").split(os.pathsep))]
         self._started_at = time.monotonic()
+        if _installed_checksum() != self._checksum:
+            logger.error(
+                "Cannot start the dashboard: its files have changed since the server started. "
+                "Run 'shardctl upgrade', restart the server, or reinstall the running version"
+            )
+            self._postpone()
+            return
         self._sentinel, theirs = os.pipe()
         try:
             self._process = subprocess.Popen(
@@ -187,6 +196,15 @@ class Dashboard:
         for listener in self._listeners:
             listener.close()
         self._listeners = []
+
+
+def _installed_checksum() -> int:
+    """Identifies the version that a new dashboard process would run."""
+    checksum = 0
+    with contextlib.suppress(OSError):
+        for path in (ROOT / "protocol" / "version.py", *sorted(ROOT.glob("dashboard/*.py"))):
+            checksum = zlib.crc32(path.read_bytes(), checksum)
+    return checksum
 
 
 def _bound(values: Mapping[str, Any]) -> list[Listener]:

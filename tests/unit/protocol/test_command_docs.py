@@ -13,7 +13,6 @@ import sys
 import pytest
 
 from protocol.command_docs import (
-    FOLDER,
     Argument,
     DocsError,
     docs_of,
@@ -24,6 +23,7 @@ from protocol.command_docs import (
     write_command_docs,
 )
 from protocol.commands import Command, CommandTable, F, Place, Request, Response
+from protocol.docs_files import FOLDER
 from protocol.modules import module_of
 from protocol.reply import Reply
 from router.table import full_table

@@ -1,0 +1,26 @@
+"""The dashboard's static files, held in memory so that installing another version changes none."""
+
+from __future__ import annotations
+
+import mimetypes
+from pathlib import Path
+from typing import Final
+
+from starlette.exceptions import HTTPException
+from starlette.requests import Request
+from starlette.responses import Response
+
+FOLDER: Final = Path(__file__).parent / "static"
+FILES: Final = {
+    str(path.relative_to(FOLDER)): path.read_bytes() for path in FOLDER.rglob("*") if path.is_file()
+}
+
+
+def asset(name: str) -> Response:
+    if name not in FILES:
+        raise HTTPException(404)
+    return Response(FILES[name], media_type=mimetypes.guess_type(name)[0])
+
+
+async def serve_asset(request: Request) -> Response:
+    return asset(request.path_params["name"])

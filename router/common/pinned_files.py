@@ -1,0 +1,72 @@
+"""Files that stay readable after an installer deletes or replaces them."""
+
+from __future__ import annotations
+
+import ctypes
+import mmap
+import os
+from typing import Final
+
+from actors.system.memory_file import memory_file
+from protocol.errors import CommandError
+
+# Python's mmap objects hold a descriptor each, and there are hundreds of files.
+_mmap: Final = ctypes.CDLL(None, use_errno=True).mmap
+_mmap.argtypes = (ctypes.c_void_p, ctypes.c_size_t, *[ctypes.c_int] * 3, ctypes.c_long)
+_mmap.restype = ctypes.c_ssize_t
+
+
+class OverwrittenError(CommandError):
+    """A pinned file was modified in place, so its original contents are gone."""
+
+    def __init__(self, path: str) -> None:
+        super().__init__(
+            b"ERR %b was overwritten while the server was running. Restart or upgrade the server "
+            b"to use this feature" % os.fsencode(path)
+        )
+
+
+class PinnedFile:
+    """A copy of a file, or a mapping, which takes no memory but does not survive an overwrite."""
+
+    __slots__ = ("_address", "_copy", "_inode", "_modified_ns", "_size", "path")
+
+    def __init__(self, path: str, *, copy: bool) -> None:
+        """Raises OSError."""
+        self.path = path
+        self._address, self._copy = 0, b""
+        with open(path, "rb", buffering=0) as file:
+            self._inode, self._size, self._modified_ns = _identity(file.fileno())
+            if copy or not self._size:
+                self._copy = file.readall()
+                return
+            self._address = _mmap(0, self._size, mmap.PROT_READ, mmap.MAP_PRIVATE, file.fileno(), 0)
+            if self._address == -1:
+                raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()), path)
+
+    def is_installed(self) -> bool:
+        """Whether its path still leads to the same, unmodified file."""
+        return _identity(self.path) == (self._inode, self._size, self._modified_ns)
+
+    def restore(self) -> int:
+        """The descriptor of a memory file with its contents. Raises OverwrittenError, OSError."""
+        contents = memoryview(self._copy)
+        if self._address:
+            inode, size, _ = _identity(self.path)
+            if inode == self._inode and size != self._size:
+                raise OverwrittenError(self.path)
+            # Only the kernel reads the mapping, so a truncated file cannot cause SIGBUS.
+            contents = memoryview((ctypes.c_char * self._size).from_address(self._address))
+        with open(memory_file(os.path.basename(self.path)), "wb", buffering=0) as file:
+            while contents:
+                contents = contents[file.write(contents) :]
+            file.seek(0)
+            return os.dup(file.fileno())
+
+
+def _identity(file: str | int) -> tuple[int, int, int]:
+    try:
+        status = os.stat(file)
+    except OSError:
+        return -1, -1, -1
+    return status.st_ino, status.st_size, status.st_mtime_ns

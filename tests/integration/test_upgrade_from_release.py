@@ -1,0 +1,95 @@
+"""Live upgrades from the real 0.2.0, by the steps in docs/operations.md.
+
+That release is built from the git history, unless SHARDIS_UPGRADE_FROM names a built source tree.
+"""
+
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.support.replicas import OK, call, until
+from tests.support.servers import ROOT, Configuration, Shardis
+from tests.support.shardctl import as_json
+
+pytestmark = pytest.mark.slow
+RELEASE = "ba646343"
+SERVER = """#!{python}
+import os, sys
+sys.path.insert(0, {tree!r})
+{patch}
+from shardis.entry import server
+sys.exit(server())
+"""
+FORWARDER = """import os, sys
+new = {new!r}
+os.execv(new, [new, *sys.argv[1:]])
+"""
+DIES_ONCE_LOADED = """
+from router.control.lifecycle.succession import Predecessor
+Predecessor.relieve = lambda self: os._exit(1)
+"""
+
+
+@pytest.fixture(scope="module")
+def released(tmp_path_factory):
+    if built := os.environ.get("SHARDIS_UPGRADE_FROM"):
+        return Path(built)
+    tree = tmp_path_factory.mktemp("released")
+    archive = subprocess.check_output(["git", "archive", RELEASE], cwd=ROOT)
+    subprocess.run(["tar", "x"], input=archive, cwd=tree, check=True)
+    subprocess.run([sys.executable, "setup.py", "-q", "build_ext", "-i"], cwd=tree, check=True)
+    return tree
+
+
+def install(script, tree, patch=""):
+    script.write_text(SERVER.format(python=sys.executable, tree=str(tree), patch=patch))
+    script.chmod(0o755)
+
+
+@pytest.fixture(params=["yes", "no"], ids=["aof", "snapshots"])
+def server(request, released, tmp_path):
+    (tmp_path / "installed").symlink_to(released)
+    install(tmp_path / "old-server", tmp_path / "installed")
+    server = Shardis(Configuration(shards=3, extra=("--appendonly", request.param)))
+    arguments = server.command()[3:]
+    server.command = lambda: ["env", "-u", "PYTHONPATH", str(tmp_path / "old-server"), *arguments]
+    server.start()
+    assert call(server, "FT.CREATE", "i", "ON", "JSON", "SCHEMA", "$.t", "TEXT") == OK
+    assert call(server, "JSON.SET", "doc", "$", '{"t": "shoe"}') == OK
+    assert call(server, "BF.ADD", "filter", "x") == b":1\r\n"
+    yield server
+    print(server.log())
+    server.kill()
+
+
+def upgrade(server, code):
+    """Write, upgrade, and check that whichever version serves afterwards has all the data."""
+    assert call(server, "MSET", "a", os.urandom(1 << 20), "b", os.urandom(8), "c", 3) == OK
+    digest = call(server, "DEBUG", "DIGEST")
+    outcome = as_json(server, "upgrade", code=code)
+    until(lambda: call(server, "DBSIZE") == b":5\r\n")
+    assert call(server, "DEBUG", "DIGEST") == digest
+    assert call(server, "FT.SEARCH", "i", "shoe", "NOCONTENT") == b"*2\r\n:1\r\n$3\r\ndoc\r\n"
+    assert call(server, "SAVE") == OK
+    return outcome
+
+
+def test_an_upgrade_into_a_new_environment_rolls_back_and_then_succeeds(server, tmp_path):
+    (tmp_path / "old-server").write_text(FORWARDER.format(new=str(tmp_path / "new-server")))
+    install(tmp_path / "new-server", ROOT, DIES_ONCE_LOADED)
+    failed = upgrade(server, 1)
+    assert failed["pid"] == server.pid
+    assert "before it was ready" in failed["error"]
+    install(tmp_path / "new-server", ROOT)
+    assert upgrade(server, 0)["pid"] != server.pid
+    (tmp_path / "old-server").unlink()
+    assert upgrade(server, 0)["state"] == "done"
+
+
+def test_an_upgrade_in_place_succeeds(server, tmp_path):
+    (tmp_path / "installed").unlink()
+    (tmp_path / "installed").symlink_to(ROOT)
+    assert upgrade(server, 0)["pid"] != server.pid
