@@ -17,6 +17,8 @@ from pathlib import Path
 from types import TracebackType
 from typing import IO, Final
 
+from shardis.paths import python_path, resolve_paths
+
 Directive = str | int | float | bool | os.PathLike[str] | Sequence[str]
 """The value of a directive: True is "yes", several words are those of its line in redis.conf."""
 
@@ -44,10 +46,15 @@ class Server:
     directory of its own, which is removed when it stops, unless `dir` names another. It keeps no
     data on disk unless `save` or `appendonly` says so. The server ends with this program, however
     that ends.
+
+    A relative `dir` starts at the current directory. As in Redis, other relative paths start at
+    `dir`, or at the current directory if `dir` is not given.
     """
 
     def __init__(self, **directives: Directive) -> None:
-        self._directives = {name.replace("_", "-"): value for name, value in directives.items()}
+        self._directives = resolve_paths(
+            {name.lower().replace("_", "-"): _words(value) for name, value in directives.items()}
+        )
         self._process: subprocess.Popen[bytes] | None = None
         self._end: weakref.finalize[..., Server] | None = None
         self._log = Path()
@@ -98,13 +105,33 @@ class Server:
                 self._start(timeout)
                 return self
             except ServerError as error:
-                self.stop()
+                self._clean_up()
                 if not chosen or IN_USE not in str(error):
                     raise
         raise ServerError("could not find a free port")
 
-    def stop(self) -> None:
-        """End it as SIGTERM does, and remove its directory. Does nothing when it is stopped."""
+    def stop(self, timeout: float = STOP_SECONDS) -> None:
+        """End it as SIGTERM does, and remove its directory. Does nothing when it is stopped.
+
+        After `timeout` it is killed. If `dir` was given, that raises ServerError, because the
+        final save is missing.
+        """
+        try:
+            if self._process is not None:
+                self._process.terminate()
+                self._process.wait(timeout)
+        except subprocess.TimeoutExpired:
+            assert self._process is not None
+            self._process.kill()
+            if "dir" in self._directives:
+                raise ServerError(
+                    f"the server was killed after {timeout:g} s, and may not have saved its data"
+                    f"\n{self.log()}"
+                ) from None
+        finally:
+            self._clean_up()
+
+    def _clean_up(self) -> None:
         if self._end is not None:
             self._end()
         self._process = self._end = None
@@ -135,7 +162,8 @@ class Server:
     def _start(self, timeout: float) -> None:
         directory = tempfile.mkdtemp(prefix="own-shardis-")
         self._log = Path(directory, "log")
-        options = {"bind": self.host, "dir": directory, "save": "", **self._directives}
+        options: dict[str, Directive] = {"bind": self.host, "dir": directory, "save": ""}
+        options |= self._directives
         options |= {"port": self.port, "supervised": "systemd", "daemonize": False}
         with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as ready, self._log.open("wb") as log:
             ready.bind("")  # the kernel chooses an abstract name, which is nobody's file
@@ -148,7 +176,7 @@ class Server:
                 stdin=subprocess.PIPE,
                 stdout=log,
                 stderr=subprocess.STDOUT,
-                env={**os.environ, "PYTHONPATH": _path(), "NOTIFY_SOCKET": f"@{name}"},
+                env={**os.environ, "PYTHONPATH": python_path(), "NOTIFY_SOCKET": f"@{name}"},
             )
             assert process.stdin is not None
             self._process = process
@@ -188,11 +216,6 @@ def _words(value: Directive) -> str:
     if isinstance(value, Sequence) and not isinstance(value, str):
         return " ".join(value)
     return os.fspath(value) if isinstance(value, os.PathLike) else str(value)
-
-
-def _path() -> str:
-    """This program's path, so that the server finds what it was installed with."""
-    return os.pathsep.join(os.path.abspath(folder) for folder in sys.path)
 
 
 def _free_port(host: str) -> int:

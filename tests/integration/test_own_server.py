@@ -90,3 +90,51 @@ def test_a_server_ends_with_its_program(number: signal.Signals) -> None:
         program.send_signal(number)
         assert not processes.wait_gone(pids, GONE_SECONDS)
     assert not directory.exists()
+
+
+@pytest.mark.parametrize("where", [{"dir": "."}, {"dir": Path("data")}, {"include": "outer.conf"}])
+def test_a_relative_dir_keeps_its_data(tmp_path, monkeypatch, where):
+    monkeypatch.chdir(tmp_path)
+    Path("data").mkdir()
+    Path("outer.conf").write_text("include inner.conf\n")
+    Path("inner.conf").write_text("dir ./data\n")
+    server = Server(shards=1, io_workers=1, save="3600 1", logfile="my.log", **where)
+    monkeypatch.chdir("/")
+    with server:
+        ask(server, "SET", "precious", "1")
+    directory = tmp_path / where.get("dir", "data")
+    assert b"precious" in (directory / "dump.rdb").read_bytes()
+    assert (directory / "my.log").exists()
+
+
+def test_other_relative_paths_start_at_the_current_directory(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    Path("acl").write_text("user reader on nopass\n")
+    Path("conf").write_text("shards 1\nio-workers 1\n")
+    files = {"aclfile": "acl", "include": "conf", "logfile": "log", "pidfile": "pid"}
+    with Server(unixsocket="s", **files) as server:
+        assert b"reader" in ask(server, "ACL", "USERS")
+        ask(server, "SAVE")
+        assert {path.name for path in tmp_path.iterdir()} == {"s", *files.values()}
+
+
+def test_the_programs_modules_do_not_shadow_the_servers(tmp_path, monkeypatch):
+    others = ("zmq", "msgpack", "sortedcontainers", "router", "shardis", "sitecustomize")
+    for name in (*sys.stdlib_module_names, *others):
+        (tmp_path / f"{name}.py").write_text("raise SystemExit('shadowed')\n")
+    server = Server(shards=1, io_workers=1, dir=tmp_path)
+    with monkeypatch.context() as patch:
+        patch.syspath_prepend(tmp_path)
+        patch.setenv("PYTHONPATH", str(tmp_path))
+        server.start()
+    with server:
+        assert ask(server, "SET", "a", "1") == b"+OK\r\n"
+
+
+def test_a_final_save_that_fails_is_an_error(tmp_path):
+    with Server(shards=1, io_workers=1, save="3600 1", dir=tmp_path) as server:
+        ask(server, "SET", "a", "1")
+        (tmp_path / "dump.rdb" / "in the way").mkdir(parents=True)
+        with pytest.raises(ServerError, match="may not have saved"):
+            server.stop(timeout=0.3)
+        assert not server.running
