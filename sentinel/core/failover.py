@@ -85,10 +85,14 @@ def _promote(state: State, group: Group, failover: Failover) -> None:
     chosen = failover.chosen
     assert chosen is not None
     ordered_at = failover.ordered_at.get(chosen, NEVER)
-    if chosen.role == "master" and NEVER < ordered_at <= chosen.reported_at:
+    if chosen.replication.is_blank:
+        _abort(state, group, "no-good-slave")
+    elif chosen.role == "master" and NEVER < ordered_at <= chosen.reported_at:
         _commit(state, group, failover, chosen)
     elif state.now - failover.stage_since > group.policy.failover_timeout:
         _abort(state, group, "slave-timeout")
+    elif chosen.reported_at < chosen.link.dialed_at:
+        return  # it may have restarted without its data
     # Once per connection: the command may have been lost with the previous one.
     elif ordered_at < chosen.link.dialed_at and roles.assign(state, group, chosen, None):
         failover.ordered_at[chosen] = state.now

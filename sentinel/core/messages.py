@@ -13,6 +13,7 @@ from sentinel.core.address import PORT_MAX
 HELLO_CHANNEL: Final = "__sentinel__:hello"
 ID_LENGTH: Final = 40
 REPLICA_FIELD: Final = re.compile(r"slave\d+")
+DATABASE_FIELD: Final = re.compile(r"db\d+")
 
 
 def integer(text: str) -> int | None:
@@ -30,6 +31,7 @@ class Replication:
     offset: int = 0
     announced: bool = True
     replid: str = ""  # the history that `offset` belongs to
+    is_blank: bool = False  # it has no keys, and has not synced since it started
 
 
 @dataclass(frozen=True, slots=True)
@@ -64,8 +66,17 @@ class Report:
             offset=number("slave_repl_offset"),
             announced=bool(number("replica_announced", 1)),
             replid=fields.get("master_replid", "")[:ID_LENGTH],
+            is_blank=_is_blank(fields),
         )
         return cls(fields.get("run_id", ""), fields.get("role", ""), replicas, replication)
+
+
+def _is_blank(fields: dict[str, str]) -> bool:
+    if "# Keyspace" not in fields or any(map(DATABASE_FIELD.fullmatch, fields)):
+        return False
+    if fields.get("role") == "master":  # restarted without `replicaof`, rather than promoted
+        return fields.get("master_replid2") == "0" * ID_LENGTH
+    return fields.get("master_link_down_since_seconds") == "-1"
 
 
 class Hello(NamedTuple):

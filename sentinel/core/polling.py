@@ -66,7 +66,9 @@ def _record(state: State, group: Group, server: Server, report: Report) -> None:
     else:
         # It keeps its rank, so a leader that crashed after promoting it is followed by one
         # that makes the same choice.
-        server.replication = replace(server.replication, link_down_ms=0)
+        server.replication = replace(
+            server.replication, link_down_ms=0, is_blank=report.replication.is_blank
+        )
         if (replid := report.replication.replid) and replid not in server.replids:
             server.replids = (*server.replids, replid)[-REPLIDS_MAX:]
     if server is group.primary:

@@ -46,6 +46,7 @@ def _is_eligible(state: State, group: Group, replica: Server) -> bool:
         and not replica.is_down
         and not is_alias(replica, group.primary)
         and replica.replication.priority != 0
+        and not replica.replication.is_blank
         and replica.replication.link_down_ms <= link_down_max
         and now - replica.endpoint.healthy_at <= silence_max
         and now - replica.reported_at <= report_age_max

@@ -174,3 +174,18 @@ def test_other_servers_join_over_tls(fleet: Fleet, other: str) -> None:
     with contextlib.suppress(OSError), RespClient(ports[0] + 10000, tls=context) as anonymous:
         anonymous.send(encode(Packet(Kind.PING, "a" * 40, Address(), body=Heartbeat())))
         assert not anonymous.socket.recv(1)
+
+
+def test_a_replica_that_has_never_synced_needs_takeover(fleet: Fleet) -> None:
+    *primaries, replica = fleet.launch(*map(Member, ("redis72", "redis72", "redis72", OURS)))
+    fleet.join(*primaries)
+    replica.ask("CONFIG SET cluster-replica-validity-factor 0 masterauth wrong")
+    assert replica.ask(f"CLUSTER REPLICATE {primaries[0].id}") == "OK"
+    fleet.until(fleet.agrees)
+    fleet.tell_all("CONFIG SET cluster-node-timeout 1000")
+    primaries[0].crash()
+    fleet.until(lambda: "empty and has not synced" in replica.log(200))
+    assert "empty and has not synced" in replica.ask("CLUSTER FAILOVER FORCE")
+    assert replica.ask("ROLE")[0] == "slave"
+    assert replica.ask("CLUSTER FAILOVER TAKEOVER") == "OK"
+    fleet.until(lambda: replica.ask("ROLE")[0] == "master")

@@ -18,6 +18,8 @@ from tests.sentinel.network import IP, Host, Network, Socket
 
 
 class Redis(Host):
+    extra_info: Sequence[str] = ()
+
     def __init__(self, world: World, port: int, upstream: int | None) -> None:
         super().__init__(world, port)
         self.world, self.upstream = world, upstream
@@ -72,7 +74,7 @@ class Redis(Host):
         for index, other in enumerate(self.world.servers):
             if other.upstream == self.port and other.link_up:
                 lines.append(f"slave{index}:ip={IP},port={other.port},state=online")
-        return "\r\n".join(lines)
+        return "\r\n".join([*lines, *self.extra_info])
 
 
 class Sentinel(Host):

@@ -73,6 +73,11 @@ def failover(state: State, call: Call, reply: Reply) -> None:
             b"ERR This replica has stopped applying the replication stream. Run CLUSTER REPLICATE "
             b"to sync it, or CLUSTER FAILOVER TAKEOVER to promote it without the missing writes"
         )
+    if state.server.is_blank and option == b"FORCE":
+        raise CommandError(
+            b"ERR This replica is empty and has not synced with its primary. CLUSTER FAILOVER "
+            b"TAKEOVER promotes it anyway, which discards all of the primary's keys"
+        )
     if option == b"TAKEOVER":
         state.log("Taking over the master (user request).")
         state.myself.config_epoch = state.next_epoch()

@@ -27,6 +27,9 @@ def campaign(state: State) -> None:
     if not state.server.electable:
         _complain(state, "this replica has stopped applying the replication stream")
         return
+    if state.server.is_blank:
+        _complain(state, "this replica is empty and has not synced with its primary")
+        return
     duration = max(2 * state.settings.node_timeout_ms, DURATION_MS_MIN)
     election = state.election
     if election is None or state.now - election.starts_at > 2 * duration:

@@ -39,6 +39,7 @@ class ServerStatus(NamedTuple):
     electable: bool = True  # False: a replica that has stopped applying its primary's stream
     is_linked: bool = False  # to its primary, so `offset` is in the primary's current history
     synced_replicas: Sequence[tuple[str, int]] = ()  # while paused: those in our current history
+    is_blank: bool = False  # a replica that has no keys and has not synced with its primary
 
 
 @dataclass(slots=True)

@@ -52,7 +52,7 @@ class NodeRole:
         if not self._is_replica:
             return status
         status = status._replace(electable=self._replication.is_electable)
-        status = status._replace(is_linked=self._is_linked)
+        status = status._replace(is_linked=self._is_linked, is_blank=self._replication.is_blank)
         if self._contact_at is None:
             return status._replace(offset=0)
         return status._replace(data_age_ms=int((time.monotonic() - self._contact_at) * 1000))

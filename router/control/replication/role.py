@@ -76,6 +76,8 @@ class Replication:
         self.on_role: Callable[[bool], None] = lambda is_replica: None
         self.on_update: Callable[[], None] = lambda: None  # `is_replicated` may have changed
         self.crashes = 0  # of shards
+        self.is_blank = True  # as a replica: it has no keys, and has not synced with its primary
+        self._counting: asyncio.Task[None] | None = None
         self._in_force = self.primary  # as the workers and shards know it
         self._is_failover = False
         self._link_has_stopped = False  # and has not been up since
@@ -125,7 +127,7 @@ class Replication:
         config, child = self._config, self.replicator.child
         return RoleState(
             primary=self.primary,
-            priority=config["replica-priority"] if self.is_electable else 0,
+            priority=config["replica-priority"] if self.is_electable and not self.is_blank else 0,
             is_read_only=bool(config["replica-read-only"]),
             is_announced=bool(config["replica-announced"]),
             counts_good_replicas=bool(
@@ -229,6 +231,7 @@ class Replication:
                     await self.settled()
 
     def _set_primary(self, primary: Address | None) -> None:
+        self.is_blank |= self.primary is None  # until the keys are counted
         self.primary = primary
         if not is_cluster_node(self._config.values):  # a node's role is in nodes.conf
             self._config.commit({"replicaof": _as_directive(primary)})
@@ -274,8 +277,17 @@ class Replication:
         if self._in_force != primary:
             await self._supervisor.ask(self._supervisor.client_holders, {"op": "demoted"})
         await self._announce_role(primary)
+        await self._check_blank()
         failover, self._is_failover = self._is_failover, False
         await self.replicator.order(orders.Follow(*primary, failover, was_primary))
+
+    async def _check_blank(self) -> None:
+        """Promoting a blank replica would empty every server that then syncs from it."""
+        request = {"op": "resync", "step": "count"}
+        counts = await self._supervisor.ask(self._supervisor.shards, request, SETTLE_SECONDS_MAX)
+        if self.is_link_up:  # a shard crash may just have ended it
+            await self.replicator.refresh()
+        self.is_blank = not (any(counts) or self.is_link_up)
 
     async def _announce_role(self, primary: Address | None) -> None:
         if self._in_force != primary:
@@ -374,6 +386,7 @@ class Replication:
     def _status_changed(self) -> None:
         status = self.replicator.status
         self._has_served |= any(replica.acknowledges for replica in status.replicas)
+        self.is_blank &= not self.is_link_up
         if self.primary is None or status.link.state == "connected":
             self._link_has_stopped = False
         elif status.link.stopped:
@@ -423,12 +436,15 @@ class Replication:
         self.data_lost(f"{shard.name} crashed without a complete AOF")
 
     def data_lost(self, reason: str) -> None:
+        if self.primary is not None and self._is_serving:
+            self._counting = asyncio.ensure_future(self._check_blank())
         if self.is_replicated and self._config["shard-loss-policy"] == "stop":
             self.damage.set(reason)
             self.log_damage()
             self.update_refusals()
 
     def data_replaced(self) -> None:
+        self.is_blank = False
         if self.damaged:
             logger.warning("The full sync has replaced the damaged dataset")
             self.damage.clear()
