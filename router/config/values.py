@@ -30,6 +30,7 @@ from router.config.rewriter import rewrite_file
 from router.config.words import bytes_of, split_words, text_of
 
 WRONG_NUMBER = "wrong number of arguments"
+LINK_DIRECTIVES = frozenset({"replicaof", "masteruser", "masterauth", "tls-replication"})
 
 
 class SetError(Exception):
@@ -56,6 +57,7 @@ class Config:
     changed: set[str] = field(default_factory=set)  # directives set at run time
     loaded: dict[str, Any] = field(default_factory=dict)  # values as last loaded or rewritten
     opens_log: bool = True  # loading checks `logfile` by creating it
+    has_temporary_link: bool = False  # CONFIG REWRITE skips LINK_DIRECTIVES
 
     def __post_init__(self) -> None:
         for directive in DIRECTIVES:
@@ -263,6 +265,8 @@ class Config:
                     _enter(value)
                 except ValueRefused as error:
                     raise set_failed(name, str(error)) from None
+        if changes.get("replicaof", self["replicaof"]) != self["replicaof"]:
+            self.has_temporary_link = False
         self.values.update(changes)
         self.given.update(changes)
         self.changed.update(changes)
@@ -278,6 +282,7 @@ class Config:
         be able to go on with the file: where its default is another, a value that somebody has
         chosen is written although it is ours, and one that nobody has chosen is not.
         """
+        skipped = LINK_DIRECTIVES if self.has_temporary_link else frozenset()
         new = [
             (
                 directive.name,
@@ -288,12 +293,14 @@ class Config:
                 ),
             )
             for directive in DIRECTIVES
+            if directive.name not in skipped
         ]
         if all_values:
             new = [(name, Rewritten(one.lines, (True,) * len(one.lines))) for name, one in new]
         new.append(("user", Rewritten(tuple(users), (True,) * len(users))))
         rewrite_file(self.file, new)
-        self.loaded |= {name: self.requested(name) for name in self.values.keys() - self.options}
+        written = self.values.keys() - self.options - skipped
+        self.loaded |= {name: self.requested(name) for name in written}
 
     def _unwritten(self, directive: Directive) -> Any:
         """The value that needs no line in a file; None: every value needs one."""

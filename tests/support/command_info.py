@@ -34,6 +34,7 @@ BEYOND_72 = frozenset(
             "SHARDIS|ACCEPT-LOSS",
             "SHARDIS|FORGET-REPLICAS",
             "SHARDIS|KEY-GROUPS",
+            "SHARDIS|MIGRATE-FROM",
             "SHARDIS|SET-KEY-GROUPS",
             *(f"SHARDIS|{name}" for name in ALIASES),
         ),

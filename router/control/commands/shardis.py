@@ -8,19 +8,22 @@ import os
 from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
+from actors.system.disk_queue import DATA_DISK
 from protocol.commands import F, Place, command
 from protocol.errors import SYNTAX, CommandError, quoted, unknown_subcommand
 from protocol.help import help_reply
+from protocol.reply import Reply
 from protocol.slots import SLOTS
 from protocol.words import bytes_of
-from router.config import SetError
+from router.config import ConfigError, SetError, saved_primary
+from router.config.kinds import ValueRefused
+from router.control.commands.replication import ROLE_FLAGS, replicaof
 from router.control.durability.errors import SaveError
 from router.control.lifecycle.succession import UpgradeError
 from router.control.topology.growth import GrowthError
 from router.control.topology.retry import MoveError
 
 if TYPE_CHECKING:
-    from protocol.reply import Reply
     from router.control.admin import Admin, Caller
 
 SERVER: dict[str, Any] = {"group": "server", "place": Place.ADMIN}
@@ -57,6 +60,9 @@ HELP: Final = (
     b"    Return the state of the current or last upgrade as JSON.",
     b"FORGET-REPLICAS",
     b"    Stop protecting replicas that are not connected: none will come back.",
+    b"MIGRATE-FROM (<host> <port> | NO ONE | CHECK)",
+    b"    Like REPLICAOF, but remove replicaof from the config file, and keep CONFIG REWRITE",
+    b"    from storing this link. CHECK only tests whether that is possible.",
     b"ACCEPT-LOSS",
     b"    Let a damaged server serve its remaining data. Its replicas lose the same keys.",
 )
@@ -174,6 +180,27 @@ async def shardis_forget_replicas(
 ) -> None:
     """Stop protecting replicas that are not connected: none will come back."""
     await admin.replication.forget_replicas()
+    reply.ok()
+
+
+@command("SHARDIS|MIGRATE-FROM", arity=-3, flags=ROLE_FLAGS | F.NO_MULTI, **SERVER)
+async def shardis_migrate_from(
+    admin: Admin, caller: Caller, args: list[bytes], reply: Reply
+) -> None:
+    """Like REPLICAOF, but keep the link out of the config file."""
+    only_checks = [word.upper() for word in args[2:]] == [b"CHECK"]
+    if not only_checks and len(args) != 4:
+        raise CommandError(SYNTAX)
+    config = admin.config
+    try:
+        await DATA_DISK.run(saved_primary.check_removable, config)
+        if not only_checks:
+            await replicaof(admin, caller, args[1:], Reply(2))
+            config.has_temporary_link = admin.replication.primary is not None
+            await DATA_DISK.run(saved_primary.remove, config)
+    except (ValueRefused, ConfigError, OSError) as error:
+        reason = f"ERR A restart would make this server a replica again: {error}"
+        raise CommandError(bytes_of(" ".join(reason.split()))) from None
     reply.ok()
 
 

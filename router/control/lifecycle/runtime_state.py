@@ -32,11 +32,12 @@ class RuntimeState:
 
     directives: dict[str, tuple[str | None, str]] = field(default_factory=dict)
     users: dict[str, tuple[UserRules, UserRules]] = field(default_factory=dict)
+    has_temporary_link: bool = False
 
     @classmethod
     def capture(cls, config: Config, acl: Acl) -> RuntimeState:
         """Everything that differs from the files."""
-        state = cls()
+        state = cls(has_temporary_link=config.has_temporary_link)
         for name in sorted(config.changed):
             loaded, current = config.loaded[name], config[name]
             if current != loaded and (is_carried(name) or name == "replicaof"):
@@ -53,7 +54,7 @@ class RuntimeState:
     @classmethod
     def decode(cls, data: bytes) -> RuntimeState:
         fields = json.loads(data)
-        return cls(fields["directives"], fields["users"])
+        return cls(fields["directives"], fields["users"], fields.get("has_temporary_link", False))
 
     def restore(self, config: Config, acl: Acl) -> None:
         """Merge into a freshly loaded configuration. Raises UpgradeError."""
@@ -68,6 +69,7 @@ class RuntimeState:
                 logger.warning("Upgrade: the edited config file overrides the value of %s", name)
             elif name == "replicaof":  # REPLICAOF changes it, CONFIG SET cannot
                 config.commit({name: current})
+                config.has_temporary_link = self.has_temporary_link
             else:
                 kept.append((bytes_of(name), bytes_of(current)))
                 logger.info("Upgrade: keeping the runtime value of %s", name)

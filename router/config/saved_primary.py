@@ -1,0 +1,49 @@
+"""Removes `replicaof` from the configuration that the next start will load.
+
+After a migration's cutover, a restart that replicated the source again would erase every write
+made since.
+"""
+
+from __future__ import annotations
+
+import os
+from typing import Final
+
+from router.config.directives import lookup
+from router.config.kinds import Master, Rewritten, ValueRefused
+from router.config.reader import read_text
+from router.config.rewriter import rewrite_file
+from router.config.values import Config
+from router.config.words import split_words
+
+DIRECTIVE: Final = "replicaof"
+
+
+def check_removable(config: Config) -> None:
+    """Raises ValueRefused if only the operator can remove it, and ConfigError."""
+    if DIRECTIVE in config.options and config.loaded[DIRECTIVE]:
+        raise ValueRefused("replicaof is set on the command line")
+    for path in filter(_names_primary, config.files):
+        if path != config.file:
+            raise ValueRefused(f"replicaof is set in the included file {path}")
+        if not os.access(os.path.dirname(path), os.W_OK):
+            raise ValueRefused(f"replicaof is set in {path}, which the server cannot rewrite")
+
+
+def remove(config: Config) -> None:
+    """Changes no other directive. Raises ValueRefused, ConfigError, OSError."""
+    check_removable(config)
+    if _names_primary(config.file):
+        rewrite_file(config.file, [(DIRECTIVE, Rewritten())])
+    config.loaded[DIRECTIVE] = ""
+
+
+def _names_primary(path: str) -> bool:
+    if not os.path.isfile(path):
+        return False
+    for line in read_text(path).split("\n"):
+        name, *arguments = split_words(line) or [""]
+        is_directive = lookup(name.lower()) is lookup(DIRECTIVE)
+        if is_directive and Master().parse(" ".join(arguments).split(), ""):
+            return True
+    return False
