@@ -38,7 +38,8 @@ class Target:
     key_file: str = ""
     verify: bool = True
     timeout_seconds: float = TIMEOUT_SECONDS
-    verify_hostname: bool = True
+    tls_name: str = ""  # what the certificate must name; empty: the host
+    node_id: str = ""  # of the cluster node that is expected there
 
     def __str__(self) -> str:
         return self.path or f"{self.host}:{self.port}"
@@ -48,7 +49,7 @@ class Target:
         context = ssl.create_default_context(cafile=self.ca_file or None)
         # Python 3.13 made this the default. It rejects a CA from a plain `openssl req -x509`.
         context.verify_flags &= ~ssl.VERIFY_X509_STRICT
-        context.check_hostname = self.verify and self.verify_hostname
+        context.check_hostname = self.verify
         if not self.verify:
             context.verify_mode = ssl.CERT_NONE
         if self.certificate_file:
@@ -171,7 +172,7 @@ def connect(target: Target) -> socket.socket:
     if not target.tls:
         return plain
     try:
-        return target.context().wrap_socket(plain, server_hostname=target.host)
+        return target.context().wrap_socket(plain, server_hostname=target.tls_name or target.host)
     except OSError:
         plain.close()
         raise

@@ -13,6 +13,7 @@ from typing import Any, Final
 
 from shardctl.client import Client, ProtocolError, ServerError, Target
 from shardctl.figures import parse_fields, parse_info
+from shardctl.node_address import require_identity
 from shardctl.replication import Replication, replication_from
 
 SCAN_COUNT: Final = 200
@@ -161,30 +162,31 @@ class Source(Server):
 
     def __init__(self, target: Target) -> None:
         self._is_connecting = True  # AUTH goes through `call`
-        with _blaming(target, is_connecting=True):
+        with blaming(target, is_connecting=True):
             super().__init__(target)
             try:
                 super().call_all([("CLIENT", "NO-TOUCH", "ON")])  # an error before Redis 7.2
+                require_identity(self)
             except BaseException:
                 self.close()
                 raise
         self._is_connecting = False
 
     def call(self, *words: str) -> Any:
-        with _blaming(self.address, is_connecting=self._is_connecting):
+        with blaming(self.address, is_connecting=self._is_connecting):
             return super().call(*words)
 
     def call_all(self, commands: Sequence[Sequence[str]]) -> list[Any]:
-        with _blaming(self.address):
+        with blaming(self.address):
             return super().call_all(commands)
 
     def pipeline(self, commands: Sequence[Sequence[str]]) -> list[Any]:
-        with _blaming(self.address):
+        with blaming(self.address):
             return super().pipeline(commands)
 
 
 @contextmanager
-def _blaming(source: Target, *, is_connecting: bool = False) -> Iterator[None]:
+def blaming(source: Target, *, is_connecting: bool = False) -> Iterator[None]:
     try:
         yield
     except (OSError, ProtocolError, ServerError) as error:

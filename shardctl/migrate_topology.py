@@ -3,19 +3,21 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from contextlib import ExitStack, closing, contextmanager
+from contextlib import ExitStack, closing, contextmanager, suppress
 from dataclasses import dataclass, field, replace
 
 from shardctl.client import Target
 from shardctl.key_slots import SLOTS
-from shardctl.migrate_servers import MigrationError, Source
-from shardctl.nodes import Node, take_cluster
+from shardctl.migrate_servers import MigrationError, Source, blaming
+from shardctl.node_address import connect_to_node
+from shardctl.nodes import ClusterStatus, Node, take_cluster
 
 
 @dataclass(frozen=True, slots=True)
 class Topology:
     """Two are equal if the same nodes own the same slots."""
 
+    endpoint: Target = field(compare=False)  # as the operator gave it
     primaries: list[Target] = field(compare=False)  # in a cluster, those that own slots
     standbys: list[Target] = field(compare=False, default_factory=list)  # all other live nodes
     offline: list[str] = field(compare=False, default_factory=list)
@@ -43,7 +45,7 @@ class Topology:
                 errors.append(error)
                 continue
             with closing(source):
-                return discover(source)
+                return discover(source, self)
         raise errors[0]
 
     def require_unchanged(self) -> None:
@@ -57,12 +59,12 @@ def connected(addresses: Iterable[Target]) -> Iterator[list[Source]]:
         yield [stack.enter_context(closing(Source(address))) for address in addresses]
 
 
-def discover(seed: Source) -> Topology:
+def discover(seed: Source, previous: Topology | None = None) -> Topology:
     """Raises MigrationError if a cluster is down, or in a failover or resharding."""
     info = seed.info("server")
     mode = info.get("redis_mode", info.get("server_mode"))
     if mode != "cluster":
-        return Topology([seed.address])
+        return Topology(seed.address, [seed.address])
     if "shardis_version" in info and seed.info().get("cluster_member") != "server":
         raise MigrationError("The source is shardis in cluster mode. Use shardctl export.")
     cluster = take_cluster(seed)
@@ -71,12 +73,17 @@ def discover(seed: Source) -> Topology:
     primaries = [node for node in cluster.nodes if node.slots]
     others = [node for node in cluster.nodes if not node.slots]
     standbys = [node for node in others if node.health == "online"]
+    endpoint = previous.endpoint if previous else seed.address
+    known = [*previous.primaries, *previous.standbys] if previous else []
+    addresses = {address.node_id: address for address in known}
     for node in (*primaries, *standbys):
-        with closing(Source(_address(node, seed.address))) as source:
+        with closing(_connect(node, cluster, endpoint, addresses.get(node.id))) as source:
             _require_agreement(source, node)
+            addresses[node.id] = source.address
     return Topology(
-        [_address(node, seed.address) for node in primaries],
-        [_address(node, seed.address) for node in standbys],
+        endpoint,
+        [addresses[node.id] for node in primaries],
+        [addresses[node.id] for node in standbys],
         [node.address for node in others if node.health != "online"],
         {node.id: node.slots for node in primaries},
     )
@@ -97,11 +104,12 @@ def _require_agreement(source: Source, expected: Node) -> None:
         )
 
 
-def _address(node: Node, seed: Target) -> Target:
-    if node.myself:
-        return seed
-    if seed.tls and node.hostname:
-        return replace(seed, host=node.hostname, port=node.port)
-    # Certificates rarely list node IPs. As between Redis nodes, a private CA's signature suffices.
-    by_name = seed.verify_hostname and not seed.ca_file
-    return replace(seed, host=node.host or seed.host, port=node.port, verify_hostname=by_name)
+def _connect(node: Node, cluster: ClusterStatus, endpoint: Target, known: Target | None) -> Source:
+    if known is not None:
+        with suppress(MigrationError):  # the node may have moved
+            return Source(known)
+    with (
+        blaming(replace(endpoint, host=node.host, port=node.port), is_connecting=True),
+        connect_to_node(node, cluster, endpoint) as client,
+    ):
+        return Source(client.target)

@@ -7,13 +7,13 @@ import json
 import signal
 import time
 from collections.abc import Iterator, Sequence
-from dataclasses import replace
 from typing import Final
 
 from shardctl.client import Client, ProtocolError, ServerError, Target
 from shardctl.figures import parse_info
 from shardctl.key_slots import SLOTS
 from shardctl.move import Job, show_progress
+from shardctl.node_address import connect_to_node
 from shardctl.nodes import Node, is_node, take_cluster
 from shardctl.options import refuse
 
@@ -47,11 +47,9 @@ class Primaries(contextlib.ExitStack):
                 refuse(f"Cannot rebalance: {node.address} is {node.health}")
         self.nodes = [n for n in cluster.nodes if (n.role, n.health) == ("primary", "online")]
         for node in self.nodes:
-            host = node.hostname if self.seed.tls and node.hostname else node.host
-            target = replace(self.seed, host=host, port=node.port, path="")
             try:
-                client = Client(self.seed if node.myself else target, exact=True)
-            except (OSError, ServerError) as error:
+                client = connect_to_node(node, cluster, self.seed)
+            except (OSError, ProtocolError, ServerError) as error:
                 refuse(f"Cannot connect to {node.address}: {error}")
             self.clients.append(self.enter_context(client))
         deadline = time.monotonic() + AGREEMENT_SECONDS
