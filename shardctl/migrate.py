@@ -82,6 +82,18 @@ def _parse_address(context: click.Context, parameter: click.Parameter, text: str
     type=click.IntRange(0),
     help="Keys to compare in each database; 0 for all. --mode scan always compares all.",
 )
+@click.option(
+    "--allow-eviction",
+    is_flag=True,
+    help="With --mode scan: continue even if reading makes a full source evict keys.",
+)
+@click.option(
+    "--skip-index",
+    "skipped_indexes",
+    metavar="NAME",
+    multiple=True,
+    help="Do not recreate this search index. Can be repeated.",
+)
 @click.option("--force", is_flag=True, help="Replace the data on the target.")
 @click.option(
     "--yes",
@@ -98,6 +110,8 @@ def migrate(
     copy_config: bool | None,
     only_check: bool,
     verify_keys: int,
+    allow_eviction: bool,
+    skipped_indexes: tuple[str, ...],
     force: bool,
     yes: bool,
     target: Target,
@@ -126,10 +140,21 @@ def migrate(
         raise click.UsageError("--from-cacert, --from-cert and --from-key require --from-tls")
     if rate and mode != "scan":
         raise click.UsageError("--rate requires --mode scan")
+    if allow_eviction and mode != "scan":
+        raise click.UsageError("--allow-eviction requires --mode scan")
     if relay_host and mode == "scan":
         raise click.UsageError("--relay-host requires --mode replica")
     report = Report(quiet=as_json, yes=yes, fields={"mode": mode})
-    migration = Migration(source, target, report, mode == "scan", Pacer(rate), relay_host)
+    migration = Migration(
+        source,
+        target,
+        report,
+        mode == "scan",
+        Pacer(rate),
+        relay_host,
+        allow_eviction,
+        frozenset(skipped_indexes),
+    )
     try:
         topology = migration.check(force=force, will_copy=bool(copy_config))
         if not only_check:
@@ -151,6 +176,8 @@ class Migration:
     is_scan: bool
     pacer: Pacer
     relay_host: str
+    may_evict: bool
+    skipped_indexes: frozenset[str]
     differences: migrate_settings.Differences = field(default_factory=dict)
 
     def check(self, *, force: bool, will_copy: bool = False) -> Topology:
@@ -175,6 +202,7 @@ class Migration:
                 replace=force,
                 resumes_scan=resumes,
                 pacer=self.pacer,
+                skipped_indexes=self.skipped_indexes,
             )
             findings = check(plan, progress)
             if not any(one.is_wrong for one in findings):
@@ -194,9 +222,9 @@ class Migration:
             copy_config = click.confirm(f"Copy {', '.join(self.differences)} to the target?")
         if not copy_config:
             self.differences = {}
-        common = topology, self.target, self.report, self._copy_settings
+        common = topology, self.target, self.report, self._copy_settings, self.skipped_indexes
         if self.is_scan:
-            ScanMigration(str(self.source), *common, self.pacer).run()
+            ScanMigration(str(self.source), *common, self.pacer, self.may_evict).run()
         else:
             name = f"{self.source}'s cluster" if topology.is_cluster else str(self.source)
             LiveMigration(name, *common, self.relay_host, verify_keys).run()
@@ -208,12 +236,13 @@ class Migration:
             return
         with closing(Server(self.target)) as target:
             errors = migrate_settings.copy(wanted, target)
-        copied = {name: one[0] for name, one in wanted.items() if name not in errors}
+            copied = {name: one[0] for name, one in wanted.items() if name not in errors}
+            advice = migrate_settings.how_to_keep(copied, target)
         self.report.fields |= {"copied_settings": copied, "refused_settings": errors}
         for name, error in errors.items():
             self.report.say(f"Could not copy {name}: {error}")
         if copied:
-            self.report.say(f"Copied {', '.join(copied)}. Run CONFIG REWRITE to keep the values.")
+            self.report.say(f"Copied {', '.join(copied)}. {advice}")
 
     def _lacks_tls(self, target: Server) -> bool:
         """Like Redis, a server needs a certificate and a CA of its own to replicate over TLS."""

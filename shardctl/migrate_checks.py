@@ -13,6 +13,7 @@ from shardctl import migrate_search
 from shardctl.doctor import Finding, risk, wrong
 from shardctl.figures import parse_fields
 from shardctl.migrate_functions import libraries
+from shardctl.migrate_role import obstacle
 from shardctl.migrate_servers import MigrationError, Pacer, Progress, Server, parse_version
 from shardctl.migrate_sync import follows
 from shardctl.migrate_topology import Topology
@@ -42,6 +43,7 @@ class Plan:
     replace: bool
     resumes_scan: bool
     pacer: Pacer
+    skipped_indexes: frozenset[str]
 
 
 def check(plan: Plan, progress: Progress) -> list[Finding]:
@@ -52,7 +54,8 @@ def check(plan: Plan, progress: Progress) -> list[Finding]:
     if not any(one.is_wrong for one in found):
         found += _functions(plan)
         found += _target_functions(plan)
-        found += migrate_search.findings(plan.sources[0])
+        found += migrate_search.findings(plan.sources[0], plan.skipped_indexes)
+        found += _target_indexes(plan)
         found += _json_dialect(plan)
         found += _relay(plan)
         found += _capacity(plan)
@@ -79,6 +82,12 @@ def _servers(source: Server, plan: Plan) -> Iterator[Finding]:
         )
     if not plan.is_scan:
         yield from _fence(source, theirs.get("redis_version", ""))
+    if not (plan.is_scan or plan.relay_host) and _has_sentinels(source):
+        yield wrong(
+            "Sentinel monitors the source. It would make the target a replica again after the "
+            "cutover, which erases the new writes.",
+            "Run SENTINEL REMOVE on every sentinel first, or use --mode scan.",
+        )
     for field, newest in NEWEST.items():
         if parse_version(theirs.get(field, ""))[:2] > newest:
             yield risk(
@@ -89,6 +98,10 @@ def _servers(source: Server, plan: Plan) -> Iterator[Finding]:
         yield wrong("The target is a replica.", "Run REPLICAOF NO ONE on it first.")
     elif ours.get("role") != "master" and not follows(target, source):
         yield wrong("The target replicates another server.", "Run REPLICAOF NO ONE on it first.")
+
+
+def _has_sentinels(source: Server) -> bool:
+    return bool((source.optional("PUBSUB", "NUMSUB", "__sentinel__:hello") or [0])[-1])
 
 
 def _fence(source: Server, version: str) -> Iterator[Finding]:
@@ -124,6 +137,8 @@ def _commands(plan: Plan) -> Iterator[Finding]:
             return
     if missing := probes.missing_on_target(plan.target, is_scan=plan.is_scan):
         yield wrong(f"The target does not allow {', '.join(missing)}.", "Use an admin --user.")
+    if problem := obstacle(plan.target):
+        yield wrong(f"{problem}.", "Remove it, restart the target, and migrate with --force.")
     if plan.is_scan and not all(map(probes.has_known_dump_format, plan.sources)):
         yield wrong(
             "The source's DUMP payloads are in a format that shardis cannot read.",
@@ -167,6 +182,17 @@ def _target_functions(plan: Plan) -> Iterator[Finding]:
         yield wrong(
             f"The sync would delete or replace the target's function libraries: {', '.join(lost)}.",
             "Use --force to replace them.",
+        )
+
+
+def _target_indexes(plan: Plan) -> Iterator[Finding]:
+    if _may_replace(plan):
+        return
+    recreated = set(plan.sources[0].optional("FT._LIST") or ()) - plan.skipped_indexes
+    if lost := sorted(set(plan.target.optional("FT._LIST") or ()) - recreated):
+        yield wrong(
+            f"The sync would delete the target's search indexes: {', '.join(lost)}.",
+            "Use --force, and create them again after the migration.",
         )
 
 
@@ -231,7 +257,8 @@ def _capacity(plan: Plan) -> Iterator[Finding]:
     if not settings["save"] and settings["appendonly"] == "no":
         yield risk(
             "Persistence is disabled on the target.",
-            "To keep the data across restarts, run 'shardctl config set appendonly yes'.",
+            "To keep the data across restarts, run 'shardctl config set appendonly yes', and add "
+            "that setting to its config file or command line.",
         )
 
 

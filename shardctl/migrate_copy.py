@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
 from shardctl.client import ServerError
+from shardctl.migrate_budget import Budget, measure
 from shardctl.migrate_servers import MigrationError, Server
 from shardctl.migrate_verify import CLOCK_SKEW_MS_MAX
+from shardctl.render import human
 
 
 class Dump(NamedTuple):
@@ -19,19 +21,37 @@ class Dump(NamedTuple):
 class Copier:
     """Works on the database that both servers have selected."""
 
-    def __init__(self, source: Server, target: Server) -> None:
+    def __init__(self, source: Server, target: Server, *, may_evict: bool = False) -> None:
         from shardctl.migrate_values import Decoder
 
         self._source = source
         self._target = target
+        self._may_evict = may_evict
         self._decoder = Decoder()
         self._exact_expiry = source.version() >= (7, 0)
 
     def copy(self, keys: Sequence[str]) -> None:
-        self._write(self._read(self._source, keys))
+        for batch in self._batches(keys):
+            self._write(self._read(self._source, batch))
 
     def repair(self, keys: Sequence[str]) -> tuple[int, list[str]]:
         """Copy the keys that differ; their number, and those that differ even then."""
+        results = [self._repair(batch) for batch in self._batches(keys)]
+        return sum(count for count, _ in results), [key for _, left in results for key in left]
+
+    def _batches(self, keys: Sequence[str]) -> Iterator[list[str]]:
+        sizes, budget = measure(self._source, keys), Budget(self._source)
+        for key, size in sizes.items():
+            if not (self._may_evict or budget.fits(size)):
+                raise MigrationError(
+                    f"Reading key '{key}' ({human(size or 0)}) could make {self._source.address} "
+                    f"evict others: only {human(max(budget.free_bytes or 0, 0))} of its maxmemory "
+                    "is free. Raise that limit or pass --allow-eviction, and run this command "
+                    "again to resume."
+                )
+        return budget.batches(sizes)
+
+    def _repair(self, keys: Sequence[str]) -> tuple[int, list[str]]:
         theirs, ours = self._read(self._source, keys), self._read(self._target, keys)
         stale = {key: one for key, one in theirs.items() if not self._match(one, ours[key], 0)}
         self._write(stale)

@@ -8,10 +8,10 @@ from contextlib import closing, contextmanager
 from dataclasses import asdict, dataclass, field
 from typing import Final
 
-from shardctl.client import Target
+from shardctl.client import ProtocolError, ServerError, Target
+from shardctl.migrate_completion import Completion
 from shardctl.migrate_cutover import FenceError, cut_over
 from shardctl.migrate_report import Report
-from shardctl.migrate_search import recreate_indexes
 from shardctl.migrate_servers import MigrationError, Server, SourceChanged
 from shardctl.migrate_sync import (
     LINK_SETTINGS,
@@ -41,6 +41,7 @@ class LiveMigration:
     target: Target
     report: Report
     on_synced: Callable[[], None]
+    skipped_indexes: frozenset[str]
     relay_host: str  # empty: the target replicates the source itself
     verify_keys: int
     _own_settings: dict[str, str] = field(default_factory=dict)  # the target's, for afterwards
@@ -106,14 +107,36 @@ class LiveMigration:
         return busy
 
     def _cut_over(self, link: Link, busy: list[BusyKeys]) -> None:
+        with closing(Server(self.target)) as target:
+            try:
+                Completion(target, self.report).require_ready()
+            except MigrationError as error:
+                raise MigrationError(f"{error}\n{STOPPED}") from None
         topology = self.topology.current()  # replicas may have joined, and need the fence too
         if topology != self.topology:
             raise SourceChanged("The source cluster failed over or was resharded.")
-        with self._servers() as (sources, target), connected(topology.standbys) as standbys:
-            done = cut_over(sources, standbys, target, link, busy)
-            recreate_indexes(sources[0], target, self.report)
-        self.report.fields |= asdict(done)
         where = " on each node" if topology.is_cluster else ""
+        with self._servers() as (sources, target), connected(topology.standbys) as standbys:
+            completion = Completion(target, self.report)
+            done = cut_over(sources, standbys, target, link, busy)
+            self.report.fields |= asdict(done)
+            self.report.reached("promoted", "Promoted. Waiting for the target's indexes and disk.")
+            try:
+                change_settings(target, self._own_settings)
+                completion.finish(sources[0], self.skipped_indexes)
+            except (
+                MigrationError,
+                OSError,
+                ProtocolError,
+                ServerError,
+                KeyboardInterrupt,
+            ) as error:
+                raise FenceError(
+                    f"{str(error) or 'Interrupted.'}\nThe target was promoted, but the migration "
+                    f"is incomplete. {self.name} has all the data and rejects writes. Unless "
+                    f"clients have already written to the target, run {done.undo}{where} there, "
+                    "and migrate again with --force."
+                ) from None
         self.report.reached(
             "done",
             f"Done. {self.target} is the primary, with {number(done.keys)} keys. "
@@ -121,8 +144,6 @@ class LiveMigration:
             f"Point your clients to it now. {self.name} rejects writes until it restarts or you "
             f"run {done.undo}{where}.",
         )
-        with closing(Server(self.target)) as target:
-            change_settings(target, self._own_settings)
 
     def _is_unchanged(self) -> bool:
         try:

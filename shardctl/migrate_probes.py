@@ -6,9 +6,11 @@ has found the command and let this user call it.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterable
 from typing import Final
 
+from shardctl.migrate_budget import Budget, measure
 from shardctl.migrate_servers import Server
 from shardctl.migrate_verify import READS
 
@@ -51,11 +53,15 @@ def missing_on_target(target: Server, *, is_scan: bool) -> list[str]:
 
 
 def has_known_dump_format(source: Server) -> bool:
-    """Judged by the first key, if there is one."""
+    """Judged by one small key, if there is any."""
     from persistence.rdb.dump import is_intact
 
-    keys = (key for db in source.key_counts() for batch in source.scan(db) for key in batch)
-    payload = next(filter(None, (source.call("DUMP", key) for key in keys)), None)
+    batches = (batch for db in source.key_counts() for batch in source.scan(db))
+    sizes = measure(source, next(filter(None, batches), []))
+    keys = sorted(sizes, key=lambda key: sizes[key] or math.inf)
+    budget = Budget(source)
+    payloads = (source.call("DUMP", key) for key in keys if budget.fits(sizes[key]))
+    payload = next(filter(None, payloads), None)
     return payload is None or is_intact(payload.encode(errors="surrogateescape"))
 
 

@@ -12,15 +12,16 @@ from contextlib import closing, contextmanager
 from dataclasses import dataclass
 from typing import Final
 
-from shardctl.client import Target
+from shardctl.client import ServerError, Target
 from shardctl.figures import parse_fields
 from shardctl.key_slots import key_slot
+from shardctl.migrate_budget import evictions
 from shardctl.migrate_checkpoint import KEY, Checkpoint
+from shardctl.migrate_completion import Completion
 from shardctl.migrate_copy import Copier
 from shardctl.migrate_functions import libraries, replacing_libraries
 from shardctl.migrate_report import Report
-from shardctl.migrate_search import recreate_indexes
-from shardctl.migrate_servers import MigrationError, Pacer, Progress, Server
+from shardctl.migrate_servers import DATABASE, MigrationError, Pacer, Progress, Server
 from shardctl.migrate_topology import Topology, connected
 from shardctl.render import number
 
@@ -35,26 +36,65 @@ class ScanMigration:
     target: Target
     report: Report
     on_synced: Callable[[], None]
+    skipped_indexes: frozenset[str]
     pacer: Pacer
+    may_evict: bool
 
     def run(self) -> None:
-        with self._servers() as (sources, target), self.report.progress_bar() as progress:
+        with (
+            self._servers() as (sources, target),
+            self.report.progress_bar() as progress,
+            self._watching_evictions(sources),
+        ):
             copied = self._copy(sources, target, progress)
         self.report.reached("synced", f"Copied {number(copied)} keys to {self.target}.")
         self.on_synced()
         question = f"Stop all writers to {self.name} now. Start the final comparison?"
         if not self.report.confirm(question, f"The copy is not verified. {RESUME}"):
             return
-        with self._servers() as (sources, target), self.report.progress_bar() as progress:
-            self._converge(sources, target, progress)
-            Checkpoint.remove(target)
-            recreate_indexes(sources[0], target, self.report)
+        with self._servers() as (sources, target):
+            completion = Completion(target, self.report)
+            with self.report.progress_bar() as progress:
+                self._converge(sources, target, progress)
+            self._complete(completion, sources, target)
             keys = self.report.fields["keys"] = sum(target.key_counts().values())
         self.report.reached(
             "done",
             f"Done. All {number(keys)} keys are equal on {self.target}.\nPoint your clients to it "
             f"before they write again: {self.name} still accepts writes, which are not copied.",
         )
+
+    def _complete(self, completion: Completion, sources: Sequence[Server], target: Server) -> None:
+        """The checkpoint must not be saved with the data, but a failure needs it to resume."""
+        checkpoint = Checkpoint.load(target, self.name) or Checkpoint(self.name)
+        counters = [_write_counters(source) for source in sources]
+        Checkpoint.remove(target)
+        try:
+            completion.finish(sources[0], self.skipped_indexes)
+            if counters != [_write_counters(source) for source in sources]:
+                raise MigrationError("The source was written to. Stop all writers.")
+            if sum(target.key_counts().values()) < sum(map(_permanent_keys, sources)):
+                raise MigrationError("The target has lost keys since they were compared.")
+        except MigrationError as error:
+            try:
+                checkpoint.save(target)
+            except ServerError:
+                raise MigrationError(f"{error}\nRun this command again with --force.") from None
+            raise MigrationError(f"{error}\n{RESUME}") from None
+
+    @contextmanager
+    def _watching_evictions(self, sources: Sequence[Server]) -> Iterator[None]:
+        """A source that evicts without being written to does so because it is being read."""
+        counters, before = [_write_counters(source) for source in sources], evictions(sources)
+        yield
+        if (evicted := evictions(sources) - before) <= 0:
+            return
+        fields = self.report.fields
+        fields["source_evicted_keys"] = fields.get("source_evicted_keys", 0) + evicted
+        text = f"The source evicted {number(evicted)} keys while it was read."
+        if not self.may_evict and counters == [_write_counters(source) for source in sources]:
+            raise MigrationError(f"{text} Raise its maxmemory or pass --allow-eviction. {RESUME}")
+        self.report.say(text)
 
     def _copy(self, sources: Sequence[Server], target: Server, progress: Progress) -> int:
         checkpoint = Checkpoint.load(target, self.name)
@@ -65,9 +105,9 @@ class ScanMigration:
             checkpoint.save(target)
         total = sum(sum(source.key_counts().values()) for source in sources)
         for source in sources:
-            copier = Copier(source, target)
+            copier = Copier(source, target, may_evict=self.may_evict)
             for database in source.key_counts():
-                name = f"{source.address}/{database}"
+                name = f"{source.address.node_id or source.address}/{database}"
                 while (cursor := checkpoint.cursors.get(name)) != "0":
                     cursor, keys = source.scan_step(database, cursor or "0", self.pacer)
                     target.select(database)
@@ -81,14 +121,17 @@ class ScanMigration:
     def _converge(self, sources: Sequence[Server], target: Server, progress: Progress) -> None:
         clean_passes = 0
         for _ in range(PASSES_MAX):
-            before, evicted = [_write_counters(one) for one in sources], _evictions(target)
-            repaired = self._repair_keys(sources, target, progress)
+            before, evicted = [_write_counters(one) for one in sources], evictions([target])
+            with self._watching_evictions(sources):
+                repaired = self._repair_keys(sources, target, progress)
             repaired += self._remove_extra_keys(sources, target, progress)
             if libraries(sources) not in (None, libraries([target])):
                 target.pipeline(replacing_libraries(sources))
                 repaired += 1
             self.topology.require_unchanged()
-            if _evictions(target) != evicted:
+            if any(source.info().get("role") != "master" for source in sources):
+                raise MigrationError(f"The source is no longer a primary. {RESUME}")
+            if evictions([target]) != evicted:
                 raise MigrationError(f"The target evicts keys. Raise its maxmemory. {RESUME}")
             clean_passes = 0 if repaired else clean_passes + 1
             # A source without counters must look the same in two whole passes.
@@ -105,7 +148,7 @@ class ScanMigration:
         total = sum(sum(source.key_counts().values()) for source in sources)
         compared = repaired = 0
         for source in sources:
-            copier = Copier(source, target)
+            copier = Copier(source, target, may_evict=self.may_evict)
             for database in source.key_counts():
                 target.select(database)
                 for keys in source.scan(database, self.pacer):
@@ -178,5 +221,11 @@ def _write_counters(source: Server) -> list[object]:
     return [info.get(name) for name in names]
 
 
-def _evictions(target: Server) -> str:
-    return target.info("stats")["evicted_keys"]
+def _permanent_keys(source: Server) -> int:
+    """A lower bound for the number of keys that cannot expire."""
+    lines = source.optional_info("keyspace").items()
+    databases = [parse_fields(line) for name, line in lines if DATABASE.fullmatch(name)]
+    volatile = ("expires", "subexpiry", "keys_with_volatile_items")
+    total: int = sum(one["keys"] - sum(one.get(name, 0) for name in volatile) for one in databases)
+    source.select(0)
+    return total - int(source.optional("EXISTS", KEY) or 0)

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Iterator
 from typing import Any, Final
 
-from shardctl.doctor import Finding, risk
+from shardctl.doctor import Finding, risk, wrong
 from shardctl.migrate_report import Report
 from shardctl.migrate_servers import MigrationError, Server
+from shardctl.migrate_sync import POLL_SECONDS
 
 INDEX_OPTIONS: Final = {
     "default_language": "LANGUAGE",
@@ -88,38 +90,65 @@ def problem_with(command: list[str] | None) -> str:
     return ""
 
 
-def findings(source: Server) -> Iterator[Finding]:
+def findings(source: Server, skipped: frozenset[str]) -> Iterator[Finding]:
+    if source.refusal("FT._LIST").startswith("NOPERM"):
+        yield risk(
+            "The source does not allow FT._LIST, so search indexes may be missing.",
+            "If you use search, allow FT._LIST and FT.INFO.",
+        )
     for name, command in definitions(source):
-        if problem := problem_with(command):
-            yield risk(
+        if name not in skipped and (problem := problem_with(command)):
+            yield wrong(
                 f"The search index '{name}' cannot be recreated: {problem}.",
-                "Its keys are copied. Create an index for them on the target yourself.",
+                f"Pass --skip-index {name} to copy only its keys, and create an index afterwards.",
             )
 
 
-def recreate_indexes(source: Server, target: Server, report: Report) -> None:
-    """Create those that the target lacks. The data has moved by now, so failures are only told."""
-    try:
-        wanted = dict(definitions(source))
-    except MigrationError as error:
-        report.say(f"Could not list the source's search indexes: {error}")
-        return
+def recreate_indexes(
+    source: Server, target: Server, report: Report, skipped: frozenset[str]
+) -> None:
+    """Give the target the source's indexes, and wait until they are built."""
+    wanted = {name: command for name, command in definitions(source) if name not in skipped}
     if not wanted:
         return
     target.select(0)
-    existing = target.optional("FT._LIST") or ()
+    existing = target.call("FT._LIST")
     problems = {
         name: problem_with(command) or target.refusal(*command or ())
         for name, command in wanted.items()
         if name not in existing
     }
     created = [name for name, problem in problems.items() if not problem]
-    refused = {name: problem for name, problem in problems.items() if problem}
-    report.fields |= {"created_indexes": created, "refused_indexes": refused}
-    for name, problem in refused.items():
-        report.say(f"Could not create the search index '{name}': {problem}")
     if created:
         report.say(
             f"Created the search indexes {', '.join(created)}. FT.INFO does not show aliases, "
             "so add any that you use with FT.ALIASADD."
         )
+    for name in wanted:
+        problems[name] = problems.get(name) or _await_build(name, source, target, report)
+    refused = {name: problem for name, problem in problems.items() if problem}
+    report.fields |= {"created_indexes": created, "refused_indexes": refused}
+    if refused:
+        lines = (
+            f"Could not build the search index '{name}': {why}" for name, why in refused.items()
+        )
+        raise MigrationError("\n".join(lines))
+
+
+def _await_build(name: str, source: Server, target: Server, report: Report) -> str:
+    """Returns what the finished index lacks, if anything."""
+    with report.progress_bar() as progress:
+        while int((ours := pairs(target.call("FT.INFO", name)))["indexing"]):
+            progress("Building search indexes", int(100 * float(ours["percent_indexed"])), 100)
+            time.sleep(POLL_SECONDS)
+    theirs = pairs(source.call("FT.INFO", name))
+    if missing := _field_names(theirs) - _field_names(ours):
+        return f"the target's index of that name lacks {', '.join(sorted(missing))}. Drop it."
+    failures = int(ours["hash_indexing_failures"]) - int(theirs.get("hash_indexing_failures", 0))
+    if failures > 0 and int(ours["num_docs"]) < int(theirs.get("num_docs", 0)):
+        return f"it has {ours['num_docs']} of {theirs['num_docs']} documents. See FT.INFO."
+    return ""
+
+
+def _field_names(info: dict[str, Any]) -> set[str]:
+    return {pairs(attribute[:6])["attribute"] for attribute in info["attributes"]}

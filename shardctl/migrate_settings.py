@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Final
 
@@ -22,6 +23,8 @@ def differences(sources: Sequence[Server], target: Server) -> Differences:
     if "maxmemory" in theirs:
         limits = [int(node.get("maxmemory", 0)) for node in nodes]
         theirs["maxmemory"] = str(sum(limits) if all(limits) else 0)
+    if ours["appendonly"] == "yes":  # were it disabled, a restart would load the stale AOF
+        theirs.pop("appendonly", None)
     if sorted(theirs.get(EVENTS, "")) == sorted(ours[EVENTS]):
         theirs.pop(EVENTS, None)
     return {name: (value, ours[name]) for name, value in theirs.items() if value != ours[name]}
@@ -41,6 +44,13 @@ def copy(found: Differences, target: Server) -> dict[str, str]:
     """Apply the source's values; the target's error for each that it refuses."""
     errors = {name: target.refusal("CONFIG", "SET", name, one[0]) for name, one in found.items()}
     return {name: error for name, error in errors.items() if error}
+
+
+def how_to_keep(copied: Mapping[str, str], target: Server) -> str:
+    if target.info("server").get("config_file"):
+        return "Run CONFIG REWRITE to keep the values, and remove them from the command line."
+    options = " ".join(f"--{name} {shlex.quote(value)}" for name, value in copied.items())
+    return f"To keep the values, add {options} to the target's command line."
 
 
 def _visible(source: Server) -> dict[str, str]:

@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from typing import Final, Protocol
 
 from shardctl.client import Target
+from shardctl.migrate_role import follow
 from shardctl.migrate_servers import MigrationError, Progress, Server
 from shardctl.render import human
 from shardctl.replication import Replication, replication_from
@@ -64,7 +65,7 @@ def sync(source: Primary, target: Server, progress: Progress) -> None:
     before = target.settings(*LINK_SETTINGS)
     try:
         change_settings(target, dict(zip(LINK_SETTINGS, wanted, strict=True)))
-        target.call("REPLICAOF", address.host, str(address.port))
+        follow(target, address.host, address.port)
         _wait_for_link(source, target, progress)
     except MigrationError:
         if not resumed:

@@ -13,6 +13,7 @@ from dataclasses import dataclass, field
 from typing import Any, Final
 
 from protocol.datatypes import BY_NAME
+from shardctl.migrate_budget import Budget, measure
 from shardctl.migrate_servers import MigrationError, Progress, Server
 from shardctl.migrate_sync import Link
 from shardctl.render import number
@@ -20,6 +21,7 @@ from shardctl.render import number
 ELEMENTS_MAX: Final = 1000
 STRING_BYTES_MAX: Final = 64 * 1024
 DUMP_BYTES_MAX: Final = 1024 * 1024
+ELEMENT_FRAMING_BYTES: Final = 16
 ATTEMPTS: Final = 3
 BUSY_KEYS_MAX: Final = 10_000
 CLOCK_SKEW_MS_MAX: Final = 5000
@@ -46,8 +48,7 @@ class Value:
     ttl_ms: int = field(compare=False)
     expiry: int  # Unix ms; with a Redis 6 source, only whether there is one
     length: Any = None
-    content: Any = None
-    dump: object = field(default=None, compare=False)  # None: too large, or a type in READS
+    digest: int | None = field(default=None, compare=False)  # None: too large to read
 
 
 class Verifier:
@@ -128,13 +129,27 @@ class Verifier:
             if value.type not in UNORDERED or length in range(ELEMENTS_MAX + 1):
                 name, *arguments = READS[value.type][1].split()
                 reads[key] = (name, key, *arguments)
-        for key, reply in zip(reads, server.pipeline(list(reads.values())), strict=True):
-            _set_content(values[key], reply)
-            if values[key].content == {}:  # all its fields have expired
+        sizes = _reply_sizes(server, {key: values[key] for key in reads})
+        for key, reply in Budget(server).read(reads, sizes):
+            _set_digest(values[key], reply)
+            if values[key].type == "hash" and reply == []:  # all its fields have expired
                 values[key] = Value("none", -2, -2)
         others = BY_NAME.keys() - READS.keys()
         _read_dumps(server, {key: value for key, value in values.items() if value.type in others})
         return values
+
+
+def _reply_sizes(server: Server, values: dict[str, Value]) -> dict[str, int | None]:
+    """Estimates for the commands in READS, which return only the start of a long value."""
+    collections = [key for key, value in values.items() if value.type != "string"]
+    sizes = measure(server, collections, ELEMENTS_MAX)
+    for key, value in values.items():
+        length = value.length if isinstance(value.length, int) else ELEMENTS_MAX
+        if value.type == "string":
+            sizes[key] = min(length, STRING_BYTES_MAX)
+        elif (size := sizes[key]) and length:
+            sizes[key] = min(length, ELEMENTS_MAX) * (size // length + ELEMENT_FRAMING_BYTES)
+    return sizes
 
 
 def _read_dumps(server: Server, values: dict[str, Value]) -> None:
@@ -149,30 +164,29 @@ def _read_dumps(server: Server, values: dict[str, Value]) -> None:
     lengths = server.pipeline([(name, key) for key, name in counted.items()])
     for key, length in zip(counted, lengths, strict=True):
         values[key].length = length
-    sizes = server.pipeline([("MEMORY", "USAGE", key) for key in values])
-    small = [key for key, size in zip(values, sizes, strict=True) if (size or 0) <= DUMP_BYTES_MAX]
+    sizes = measure(server, list(values))
+    dumps = {key: ("DUMP", key) for key, size in sizes.items() if (size or 0) <= DUMP_BYTES_MAX}
     decoder = Decoder()
-    for key, payload in zip(small, server.pipeline([("DUMP", key) for key in small]), strict=True):
-        values[key].dump = decoder.contents(payload, 0)
+    for key, payload in Budget(server).read(dumps, sizes):
+        values[key].digest = hash(repr(decoder.contents(payload, 0)))
 
 
-def _set_content(value: Value, reply: Any) -> None:
-    """Store a reply without what depends on the server: order, float format and encoding."""
+def _set_digest(value: Value, reply: Any) -> None:
+    """Hash a reply without what depends on the server: order, float format and encoding."""
     match value.type, reply:
         case "set", list():
-            value.content = set(reply)
+            reply = sorted(reply)
         case "hash", list():
-            value.content = dict(zip(reply[::2], reply[1::2], strict=True))
+            reply = sorted(zip(reply[::2], reply[1::2], strict=True))
         case "zset", list():
-            value.content = reply[::2], [float(score) for score in reply[1::2]]
+            reply = reply[::2], [float(score) or 0.0 for score in reply[1::2]]  # -0 equals 0
         case "string", str() if reply.startswith(HYPERLOGLOG):
-            value.length, value.content = None, HYPERLOGLOG
-        case _:
-            value.content = reply
+            value.length, reply = None, HYPERLOGLOG
+    value.digest = hash(repr(reply))
 
 
 def _match(one: Value, other: Value) -> bool:
     """A key that is about to expire may already be hidden on the server whose clock is ahead."""
     is_expiring = 0 <= max(one.ttl_ms, other.ttl_ms) <= CLOCK_SKEW_MS_MAX
-    has_same_dump = one.dump is None or other.dump is None or one.dump == other.dump
-    return (one == other and has_same_dump) or (is_expiring and "none" in (one.type, other.type))
+    has_same_digest = one.digest is None or other.digest is None or one.digest == other.digest
+    return (one == other and has_same_digest) or (is_expiring and "none" in (one.type, other.type))

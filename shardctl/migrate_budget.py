@@ -1,0 +1,86 @@
+"""Bounds the reply bytes in flight. They count towards maxmemory, so a server evicts for them."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Any, Final
+
+from shardctl.migrate_servers import Server
+
+BATCH_BYTES_MAX: Final = 1 << 20
+BATCH_BYTES_MIN: Final = 16 << 10
+"""About one connection's static reply buffer. Smaller batches would save no memory."""
+HEADROOM_DIVISOR: Final = 4
+"""A batch may take this fraction of the free memory: sizes are estimates, and others need some."""
+REPLY_OVERHEAD: Final = 1.25
+"""Allocators round a large buffer up by as much as this."""
+
+Sizes = Mapping[str, int | None]
+"""The estimated reply size for each key; None if it is unknown."""
+
+
+def measure(server: Server, keys: Sequence[str], samples: int = 0) -> dict[str, int | None]:
+    """Sizes of whole values. Without MEMORY USAGE, only those of strings are known."""
+    sizes: dict[str, int | None] = dict.fromkeys(keys)
+    commands: list[tuple[str, ...]] = [
+        ("MEMORY", "USAGE", key, "SAMPLES", str(samples)) for key in keys
+    ]
+    if keys and server.refusal("MEMORY", "USAGE", keys[0]):
+        commands = [("STRLEN", key) for key in keys]
+    for key, reply in zip(keys, server.call_all(commands), strict=True):
+        if isinstance(reply, int):
+            sizes[key] = reply
+    return sizes
+
+
+class Budget:
+    """What a server can spare right now."""
+
+    def __init__(self, server: Server) -> None:
+        memory = server.optional_info("memory")
+        self._server = server
+        self.free_bytes = free_bytes(memory)
+        self._evicts = memory.get("maxmemory_policy") != "noeviction"
+        self._batch_bytes = BATCH_BYTES_MAX
+        if self.free_bytes is not None:
+            share = self.free_bytes // HEADROOM_DIVISOR
+            self._batch_bytes = min(max(share, BATCH_BYTES_MIN), BATCH_BYTES_MAX)
+
+    def fits(self, size: int | None) -> bool:
+        """False if a reply of this size would cause eviction even on its own."""
+        if size is None or self.free_bytes is None or not self._evicts:
+            return True
+        return size <= max(self.free_bytes / REPLY_OVERHEAD, BATCH_BYTES_MIN)
+
+    def batches(self, sizes: Sizes) -> Iterator[list[str]]:
+        """A key that exceeds the budget, or whose size is unknown, is a batch of its own."""
+        batch: list[str] = []
+        total = 0
+        for key, size in sizes.items():
+            cost = self._batch_bytes + 1 if size is None else size
+            if batch and total + cost > self._batch_bytes:
+                yield batch
+                batch, total = [], 0
+            batch.append(key)
+            total += cost
+        if batch:
+            yield batch
+
+    def read(
+        self, commands: Mapping[str, Sequence[str]], sizes: Sizes
+    ) -> Iterator[tuple[str, Any]]:
+        """Each key with the reply to its command. Skips those that do not fit."""
+        for batch in self.batches({key: sizes[key] for key in commands if self.fits(sizes[key])}):
+            replies = self._server.pipeline([commands[key] for key in batch])
+            yield from zip(batch, replies, strict=True)
+
+
+def free_bytes(memory: Mapping[str, str]) -> int | None:
+    """What is left of maxmemory according to INFO, which can be negative; None without a limit."""
+    limit = int(memory.get("maxmemory", 0))
+    used = int(memory.get("used_memory", 0)) - int(memory.get("mem_not_counted_for_evict", 0))
+    return limit - used if limit else None
+
+
+def evictions(servers: Sequence[Server]) -> int:
+    return sum(int(server.optional_info("stats").get("evicted_keys", 0)) for server in servers)

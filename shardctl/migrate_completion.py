@@ -1,0 +1,103 @@
+"""What must hold before "Done": the target is whole, searchable and persisted as configured."""
+
+from __future__ import annotations
+
+import re
+import time
+from typing import Final
+
+from shardctl.client import ServerError
+from shardctl.figures import parse_fields
+from shardctl.migrate_budget import evictions, free_bytes
+from shardctl.migrate_report import Report
+from shardctl.migrate_role import stay_primary
+from shardctl.migrate_search import recreate_indexes
+from shardctl.migrate_servers import MigrationError, Server
+from shardctl.migrate_sync import POLL_SECONDS
+from shardctl.render import human
+from shardctl.saving import save_snapshot
+
+SHARD: Final = re.compile(r"shard\d+")
+
+
+class Completion:
+    """Create it before the final verification, so that it notices any loss from then on."""
+
+    def __init__(self, target: Server, report: Report) -> None:
+        self._target = target
+        self._report = report
+        self._evictions = evictions([target])
+        self._shards = self._shard_pids()
+
+    def require_ready(self) -> None:
+        """Find the failures that can be found while the source still takes writes."""
+        target = self._target
+        free = free_bytes(target.info("memory"))
+        if free is not None and free < 0:
+            raise MigrationError(
+                f"The data exceeds the target's maxmemory by {human(-free)}, so it would evict "
+                "keys or reject writes. Raise the limit, and do not use --copy-config."
+            )
+        info = self._await_background_jobs()
+        if info["rdb_last_bgsave_status"] != "ok" and self._needs_snapshot():
+            self._save()
+
+    def finish(self, source: Server, skipped_indexes: frozenset[str]) -> None:
+        """The target must be a primary by now."""
+        try:
+            stay_primary(self._target)
+            recreate_indexes(source, self._target, self._report, skipped_indexes)
+        finally:
+            self._persist()
+        if evictions([self._target]) != self._evictions:
+            raise MigrationError("The target has evicted keys. Raise its maxmemory.")
+        if self._shard_pids() != self._shards:
+            raise MigrationError("A shard of the target has restarted, and may have lost keys.")
+
+    def _persist(self) -> None:
+        persisted = []
+        if self._await_background_jobs()["aof_enabled"] == "1":
+            if not self._target.call_patiently("WAITAOF", "1", "0", "0")[0]:
+                raise MigrationError("The target cannot fsync its AOF. See its log.")
+            persisted.append("aof")
+        if self._needs_snapshot():
+            self._save()
+            persisted.append("rdb")
+        self._report.fields["persisted"] = persisted
+        if not persisted:
+            self._report.say("Persistence is disabled on the target: a restart will lose the data.")
+
+    def _needs_snapshot(self) -> bool:
+        """Until a copied `appendonly yes` is in the config file, a restart loads the snapshot."""
+        is_aof_new = "appendonly" in self._report.fields.get("copied_settings", ())
+        return is_aof_new or bool(self._target.settings("save")["save"])
+
+    def _save(self) -> None:
+        try:
+            with self._report.progress_bar() as progress:
+                progress("Saving a snapshot", 0, None)
+                save_snapshot(self._target)
+        except ServerError as error:
+            raise MigrationError(f"The target cannot save its data: {error}") from None
+
+    def _await_background_jobs(self) -> dict[str, str]:
+        """Returns INFO persistence once no save or AOF rewrite is pending."""
+        with self._report.progress_bar() as progress:
+            while True:
+                info = self._target.info("persistence")
+                if "1" not in (info["aof_rewrite_in_progress"], info["rdb_bgsave_in_progress"]):
+                    if info["aof_enabled"] == "0":
+                        return info
+                    if "err" in (info["aof_last_bgrewrite_status"], info["aof_last_write_status"]):
+                        raise MigrationError(
+                            "The target cannot write its AOF. Fix the cause in its log, then run "
+                            "BGREWRITEAOF on it."
+                        )
+                    if info["aof_rewrite_scheduled"] == "0":
+                        return info
+                progress("Waiting for the target's disk", 0, None)
+                time.sleep(POLL_SECONDS)
+
+    def _shard_pids(self) -> list[int]:
+        lines = self._target.info("shards").items()
+        return [parse_fields(line)["pid"] for name, line in lines if SHARD.fullmatch(name)]

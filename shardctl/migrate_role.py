@@ -1,0 +1,39 @@
+"""Changes the target's role so that no restart can make it replicate the source again."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from shardctl.client import ServerError
+from shardctl.migrate_servers import MigrationError, Server
+
+COMMAND: Final = ("SHARDIS", "MIGRATE-FROM")
+UNAVAILABLE: Final = ("ERR unknown", "NOPERM")
+"""An earlier release, a renamed command or a restricted user."""
+
+
+def obstacle(target: Server) -> str:
+    """Why `replicaof` cannot be removed from the target's configuration; empty if it can."""
+    error = target.refusal(*COMMAND, "CHECK")
+    return "" if error.startswith(UNAVAILABLE) else error.removeprefix("ERR ")
+
+
+def follow(target: Server, host: str, port: int) -> None:
+    error = target.refusal(*COMMAND, host, str(port))
+    if error.startswith(UNAVAILABLE):
+        target.call("REPLICAOF", host, str(port))
+    elif error:
+        raise ServerError(error)
+
+
+def stay_primary(target: Server) -> None:
+    """After the promotion: make sure that the config file names no primary."""
+    error = target.refusal(*COMMAND, "NO", "ONE")
+    if error.startswith(UNAVAILABLE):
+        has_file = target.info("server").get("config_file")
+        error = target.refusal("CONFIG", "REWRITE") if has_file else ""
+    if error:
+        raise MigrationError(
+            f"Cannot update the target's config file: {error}. Remove any replicaof line from it, "
+            "or the next restart will replace the data."
+        )

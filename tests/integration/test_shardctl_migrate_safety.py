@@ -1,0 +1,215 @@
+"""shardctl migrate harms neither server, and says "Done" only when the target can take over."""
+
+from __future__ import annotations
+
+import json
+
+import pytest
+
+from shardctl import migrate_completion, migrate_role, migrate_search
+from shardctl.migrate_budget import Budget
+from tests.sentinel.fleet import Fleet, fields
+from tests.support.durable import started
+from tests.support.migrations import AT_ONCE, migrate, run
+from tests.support.replicas import call, crash, info, running, until
+from tests.support.servers import Oracle
+
+pytestmark = pytest.mark.usefixtures("ours_only")
+
+MODES = ["--mode=replica", "--mode=scan"]
+SCAN = ("--mode=scan", "--yes")
+
+
+@pytest.fixture
+def source():
+    with started(Oracle(*AT_ONCE, "--rdbcompression", "no")) as server:
+        run(server, "MSET a 1 b 2 c 3")
+        yield server
+
+
+@pytest.fixture(scope="module")
+def shared():
+    with running() as server:
+        yield server
+
+
+@pytest.fixture
+def target(shared):
+    yield shared
+    for line in ("REPLICAOF NO ONE", "CONFIG SET maxmemory 0", "FLUSHALL"):
+        run(shared, line)
+
+
+@pytest.fixture
+def configured():
+    """Starts a target that has a config file."""
+    with Fleet() as fleet:
+
+        def start(*lines):
+            server = fleet.add("shardis", "io-workers 1", *lines)
+            fleet.ready()
+            return server
+
+        yield start
+
+
+def kill_and_start(server):
+    server.crash()
+    server.start()
+    server.wait_until_loaded()
+
+
+def limit(server, free_bytes, policy="allkeys-lru"):
+    used = int(info(server, "memory")["used_memory"])
+    run(server, f"CONFIG SET maxmemory {used + free_bytes} maxmemory-policy {policy}")
+
+
+def test_config_rewrite_never_stores_the_link(source, configured):
+    target = configured("masterauth mine")
+    run(source, "ACL SETUSER mover on >secret ~* &* +@all")
+    run(source, "CONFIG SET maxmemory-policy allkeys-lfu")
+    words = ("--from-user=mover", "--from-password=secret", "--copy-config")
+    assert "Run CONFIG REWRITE" in migrate(source, target, *words, answer="n\n")
+    run(target, "CONFIG REWRITE")
+    text = target.file.read_text()
+    assert ("replicaof" in text, "secret" in text, "allkeys-lfu" in text) == (False, False, True)
+    assert "Done." in migrate(source, target, *words, "--yes")
+    run(target, "SET later 1")
+    kill_and_start(target)
+    assert (target.ask("ROLE")[0], target.ask("MGET a later")) == ("master", ["1", "1"])
+
+    run(target, f"SHARDIS MIGRATE-FROM 127.0.0.1 {source.port}")
+    for line in ("REPLICAOF NO ONE", f"REPLICAOF 127.0.0.1 {source.port}", "CONFIG REWRITE"):
+        run(target, line)
+    assert "replicaof" in target.file.read_text()
+
+
+def test_a_link_that_is_already_stored_is_removed(source, configured, monkeypatch):
+    target = configured()
+    for mode, subcommand in zip([*MODES, MODES[0]], ["MIGRATE-FROM"] * 2 + ["OLD"], strict=True):
+        monkeypatch.setattr(migrate_role, "COMMAND", ("SHARDIS", subcommand))
+        run(target, f"REPLICAOF 127.0.0.1 {source.port}")
+        run(target, "CONFIG REWRITE")
+        until(lambda: info(target)["master_link_status"] == "up")
+        if mode == "--mode=scan":
+            run(target, "REPLICAOF NO ONE")
+        assert "Done." in migrate(source, target, mode, "--yes", "--force")
+        assert "replicaof" not in target.file.read_text()
+
+
+@pytest.mark.parametrize("place", ["command line", "included file"])
+def test_a_link_that_cannot_be_removed_fails_the_check(source, tmp_path, place):
+    options = ("--replicaof", f"127.0.0.1 {source.port}")
+    if place == "included file":
+        (tmp_path / "more").write_text(f"SLAVEOF {options[1]}\n")
+        options = ("--include", str(tmp_path / "more"))
+    with running(*options, shards=1) as target:
+        until(lambda: info(target)["master_link_status"] == "up")
+        assert place in migrate(source, target, "--yes", "--json", code=1)
+    assert run(source, "SET a 2") == b"OK"
+
+
+@pytest.mark.parametrize(
+    ("mode", "line"),
+    [(MODES[0], "save 3600 1"), (MODES[1], "save 3600 1"), (MODES[1], "")],
+    ids=["replica", "scan", "copied-aof"],
+)
+def test_a_kill_right_after_done_loses_nothing(source, configured, mode, line):
+    target = configured("appendonly no", line)
+    run(source, f"CONFIG SET appendonly {'no' if line else 'yes'}")
+    migrate(source, target, mode, answer="n\n")
+    run(source, "SET late 1")
+    assert "Done." in migrate(source, target, mode, "--yes", "--copy-config")
+    kill_and_start(target)
+    assert sorted(target.ask("KEYS *")) == ["a", "b", "c", "late"]
+
+
+def test_a_target_that_cannot_save_is_not_done(source):
+    with running("--save", "3600 1", "--stop-writes-on-bgsave-error", "no", shards=1) as target:
+        (target.directory / "dump.rdb" / "in the way").mkdir(parents=True)
+        for mode in reversed(MODES):
+            assert "cannot save" in migrate(source, target, mode, "--yes", "--force", code=1)
+            assert run(source, "SET a 2") == b"OK"
+
+
+def test_a_target_that_would_evict_is_not_promoted(source, target):
+    run(source, "DEBUG POPULATE 100 key 50000")
+    limit(target, 1 << 20)
+    assert "exceeds the target's maxmemory" in migrate(source, target, "--yes", code=1)
+    assert (run(source, "SET a 2"), run(target, "DBSIZE")) == (b"OK", b"103")
+
+
+@pytest.mark.parametrize(
+    ("mode", "fault", "reason"),
+    [
+        (MODES[0], lambda server: crash(server, "shard0"), "has restarted"),
+        (MODES[1], lambda server: crash(server, "shard1"), "has restarted"),
+        (MODES[1], lambda server: run(server, "DEL a"), "has lost keys"),
+    ],
+)
+def test_a_loss_after_the_comparison_is_not_done(source, target, monkeypatch, mode, fault, reason):
+    run(target, "SHARDIS FORGET-REPLICAS")
+    with monkeypatch.context() as patch:
+        patch.setattr(migrate_completion, "recreate_indexes", lambda *_: fault(target))
+        output = migrate(source, target, mode, "--yes", code=1)
+    assert reason in output
+    assert "Done." in migrate(source, target, mode, "--yes", *["--force"] * ("--force" in output))
+    assert run(target, "MGET a b c") == [b"1", b"2", b"3"]
+
+
+@pytest.mark.parametrize("mode", MODES)
+def test_indexes_are_built_when_it_is_done(target, mode):
+    with running(shards=1) as source:
+        fill = "for n = 1, 3000 do redis.call('HSET', n, 'text', 'word' .. n) end"
+        call(source, "EVAL", fill, 0)
+        run(source, "FT.CREATE docs SCHEMA text TEXT")
+        migrate(source, target, mode, "--yes")
+        index = fields(run(target, "FT.INFO docs"))
+    assert (int(index[b"indexing"]), int(index[b"num_docs"])) == (0, 3000)
+
+
+def test_no_index_is_dropped_without_consent(source, target, monkeypatch):
+    run(target, "FT.CREATE mine SCHEMA n NUMERIC")
+    assert "search indexes: mine" in migrate(source, target, "--yes", code=1)
+    monkeypatch.setattr(migrate_search, "definitions", lambda _: [("odd", None)])
+    assert "--skip-index odd" in migrate(source, target, "--yes", "--force", code=1)
+    assert "Done." in migrate(source, target, "--yes", "--force", "--skip-index=odd")
+
+
+@pytest.mark.parametrize("mode", MODES)
+@pytest.mark.parametrize("rule", ["+memory", "-memory"])
+def test_reading_does_not_make_the_source_evict(source, target, mode, rule):
+    run(source, "DEBUG POPULATE 60 key 60000")
+    with source.client() as client:
+        for number in range(30):
+            client.call("RPUSH", f"list:{number}", *["x" * 10_000] * 10)
+            client.call("HSET", f"hash:{number}", "field", "x" * 100_000)
+    limit(source, 2 << 20)
+    run(source, f"ACL SETUSER default {rule}")
+    assert json.loads(migrate(source, target, mode, "--yes", "--json"))["keys"] == 123
+    assert info(source, "stats")["evicted_keys"] == "0"
+
+
+def test_a_value_larger_than_the_free_memory_is_not_read(source, target):
+    call(source, "RPUSH", "large", "x" * 3_000_000)
+    limit(source, 2 << 20)
+    assert "key 'large'" in migrate(source, target, *SCAN, code=1)
+    assert "Done." in migrate(source, target, "--yes", "--force")
+    assert info(source, "stats")["evicted_keys"] == "0"
+    assert "Done." in migrate(source, target, *SCAN, "--force", "--allow-eviction")
+
+
+def test_evictions_on_an_idle_source_are_an_error(source, target, monkeypatch):
+    run(source, "DEBUG POPULATE 100 key 60000")
+    limit(source, 2 << 20)
+    monkeypatch.setattr(Budget, "batches", lambda _, sizes: [list(sizes)])
+    assert "The source evicted" in migrate(source, target, *SCAN, code=1)
+
+
+def test_a_source_under_sentinel_fails_the_check(source, target):
+    with Fleet() as fleet:
+        sentinel = fleet.add("theirs", f"sentinel monitor main 127.0.0.1 {source.port} 1")
+        until(lambda: run(source, "PUBSUB CHANNELS"))
+        assert "SENTINEL REMOVE" in migrate(source, target, "--yes", code=1)
+        sentinel.ask("SENTINEL REMOVE main")
+        assert "Done." in migrate(source, target, "--yes")
