@@ -7,6 +7,7 @@ the log has (`crash-log-enabled`). The handlers are inherited through fork.
 from __future__ import annotations
 
 import faulthandler
+import functools
 import logging
 import os
 import signal
@@ -32,18 +33,30 @@ class CrashReports:
     """Where crash reports of this process, and of those it forks, are written."""
 
     descriptor = -1  # -1: nowhere
+    path = ""
+
+
+@functools.cache
+def _first_directory() -> int:
+    return os.open(".", os.O_PATH | os.O_DIRECTORY)
+
+
+def pinned_path(path: str) -> str:
+    """Return a name for the log that survives a change or rename of the working directory."""
+    return path if os.path.isabs(path) else f"/proc/self/fd/{_first_directory()}/{path}"
 
 
 def keep_crash_reports(path: str) -> frozenset[int]:
     """Write crash reports to this file, or to the standard output; the descriptors to keep.
 
-    The file stays open, unlike the log: a dying process can open nothing. Raises OSError.
+    The file stays open in case a dying process cannot reopen it. Raises OSError.
     """
     if not path:
         CrashReports.descriptor = 1
         return frozenset()
     CrashReports.descriptor = os.open(path, os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o666)
-    return frozenset({CrashReports.descriptor})
+    CrashReports.path = pinned_path(path)
+    return frozenset({CrashReports.descriptor, _first_directory()})
 
 
 def apply_diagnosis(settings: Mapping[str, Any]) -> None:
@@ -54,6 +67,6 @@ def apply_diagnosis(settings: Mapping[str, Any]) -> None:
         if settings["crash-log-enabled"] and CrashReports.descriptor >= 0:
             if not faulthandler.is_enabled():
                 faulthandler.enable(CrashReports.descriptor)
-                announce_crashes(CrashReports.descriptor, FATAL)
+                announce_crashes(CrashReports.descriptor, FATAL, os.fsencode(CrashReports.path))
         else:
             faulthandler.disable()

@@ -6,6 +6,9 @@ The C variables below are of the process itself, of which there is one, and not 
 import os
 
 from libc.string cimport memcpy, memset, strlen
+from posix.fcntl cimport O_APPEND, O_CREAT, O_NONBLOCK, O_WRONLY
+from posix.fcntl cimport open as c_open
+from posix.unistd cimport dup2
 
 cdef extern from "<unistd.h>" nogil:
     char **environ
@@ -36,6 +39,8 @@ cdef enum:
     CRASH_SIGNALS_MAX = 8
 
 cdef int _crash_descriptor = -1
+cdef bytes _crash_path_owner = b""
+cdef const char *_crash_path = b""
 cdef int _crash_signals[CRASH_SIGNALS_MAX]
 cdef sigaction_t _crash_before[CRASH_SIGNALS_MAX]
 
@@ -95,6 +100,9 @@ cdef void _crashed(int number) noexcept nogil:
     cdef char text[96]
     cdef size_t used = 0
     cdef int i
+    cdef int reopened = c_open(_crash_path, O_WRONLY | O_APPEND | O_CREAT | O_NONBLOCK, 0o666)
+    if reopened >= 0:
+        dup2(reopened, _crash_descriptor)
     used = _put_number(text, used, getpid())
     used = _put_text(text, used, b":C # shardis crashed by signal: ")
     used = _put_number(text, used, number)
@@ -124,17 +132,20 @@ cdef size_t _put_number(char *into, size_t used, int number) noexcept nogil:
     return used
 
 
-def announce_crashes(int descriptor, signals):
+def announce_crashes(int descriptor, signals, bytes path not None):
     """Write a line to a descriptor when one of these signals arrives, before what is done then now.
 
+    The descriptor is first reopened from `path`, if possible, as the log may have been rotated.
     Handlers that are set later take the place of this one; forked processes inherit it.
     """
-    global _crash_descriptor
+    global _crash_descriptor, _crash_path, _crash_path_owner
     cdef sigaction_t action, before
     cdef int i
     if len(signals) > CRASH_SIGNALS_MAX:
         raise ValueError("too many signals")
     _crash_descriptor = descriptor
+    _crash_path = path
+    _crash_path_owner = path
     for i, number in enumerate(signals):
         _crash_signals[i] = number
         memset(&action, 0, sizeof(action))

@@ -14,7 +14,7 @@ import syslog
 import time
 from typing import Final
 
-from actors.system.diagnosis import VERBOSE
+from actors.system.diagnosis import VERBOSE, pinned_path
 
 FACILITIES: Final = {
     "user": syslog.LOG_USER,
@@ -85,6 +85,8 @@ class SyslogHandler(logging.Handler):
         # A child closes all descriptors it does not know; the C library must not use one of the
         # same number afterwards. It opens its own with the next message.
         os.register_at_fork(after_in_child=lambda: self._reopen(ident, facility))
+        # A disk job must not be holding the C library's syslog lock during a fork.
+        os.register_at_fork(before=self.acquire, after_in_parent=self.release)
 
     @staticmethod
     def _reopen(ident: str, facility: str) -> None:
@@ -109,7 +111,7 @@ def set_up(path: str, router: int = 0) -> LineHandler:
     """
     if path:
         with open(path, "ab"):
-            path = os.path.abspath(path)
+            path = pinned_path(path)
     handler = LineHandler(path)
     handler.setFormatter(LineFormatter(router))
     logger.handlers[:] = [handler]
@@ -126,7 +128,9 @@ def set_role(letter: str) -> None:
 
 def file_path() -> str:
     """The file that is logged to, by its absolute path; "": the standard output."""
-    return next((one.path for one in logger.handlers if isinstance(one, LineHandler)), "")
+    path = next((one.path for one in logger.handlers if isinstance(one, LineHandler)), "")
+    folder, name = os.path.split(path)
+    return path and os.path.join(os.path.realpath(folder), name)
 
 
 def add_syslog(ident: str, facility: str) -> None:
