@@ -3,7 +3,7 @@
     arguments and file -> log -> listening sockets -> page, directory -> shards, workers -> serve
 
 It imports everything once, so that the processes it forks are ready within milliseconds, and it
-neither starts a thread nor touches ZeroMQ, so that it can fork again whenever one of them dies.
+neither keeps a thread nor touches ZeroMQ, so that it can fork again whenever one of them dies.
 The listening sockets come before the expensive imports: a port in use is said at once.
 """
 

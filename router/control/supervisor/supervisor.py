@@ -9,8 +9,8 @@
     stop():   workers finish and exit -> shards finish and exit -> whatever is left is killed
 
 Contract
-1. The process that runs this has no thread and no ZeroMQ context, so that a fork is safe at any
-   time. It runs asyncio's own loop: a forked child abandons that loop without touching it.
+1. The process that runs this has no ZeroMQ context and no thread but the disk queues', so it can
+   fork at any time. It runs asyncio's own loop, which a forked child abandons without touching it.
 2. A child keeps the descriptors it needs and closes all others, so that the end-of-file of a
    control link means exactly one thing. Besides, the kernel kills it when this process dies.
 3. An epoch is never used twice. The topology with a new epoch is sent before the process of that
