@@ -17,6 +17,9 @@ def accept_loss(target: Target, as_json: bool, yes: bool) -> None:
     A replicated server is damaged when a shard crashes without an AOF. Its replicas may still
     have the lost keys, and will lose them when they sync. To keep the keys, promote a replica
     instead, and make this server follow it with REPLICAOF.
+
+    A shard that stays down because it cannot load its files restarts empty. The files are kept
+    as *.unloadable.
     """
     with Client(target) as client:
         if not yes:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import ipaddress
 import time
 from collections.abc import Callable, Iterator
@@ -436,10 +437,49 @@ def machine(facts: Facts) -> Iterator[Finding]:
         yield risk(f"{what}.", remedy)
 
 
+def data_files(facts: Facts) -> Iterator[Finding]:
+    """Whether a server of this machine could restart from its files."""
+    directory, aof = Path(facts.settings.get("dir", "")), facts.settings.get("appendonly") == "yes"
+    busy = ("loading", "aof_rewrite_in_progress", "aof_rewrite_scheduled")
+    working = Path("/proc", str(facts.status.process_id), "cwd")
+    with contextlib.suppress(OSError):  # it is elsewhere, or belongs to another user
+        if any(map(facts.count, busy)) or working.readlink() != directory:
+            return
+        from persistence.directory import Names
+        from shardctl.data_check import problems
+
+        # A save may be replacing the files, so only what is seen twice counts.
+        first, second = (problems(directory, Names.of(facts.settings), aof=aof) for _ in range(2))
+        remedy = f"Run {'BGREWRITEAOF' if aof else 'BGSAVE'} to write new files before a restart."
+        for is_fatal, text in first if first == second else ():
+            yield Finding(
+                is_fatal, f"{text}.", remedy if is_fatal else "This affects the next start."
+            )
+
+
+def examine_directory(directory: Path, dbfilename: str) -> list[Finding]:
+    """Check the snapshot and the AOF of a stopped server or a backup. Raises OSError."""
+    from persistence.directory import Names
+    from shardctl.data_check import problems
+
+    names = Names(dbfilename)
+    logs = sorted(directory.glob("shard-*/*/*.manifest")) or sorted(
+        directory.glob("*/*.aof.manifest")
+    )
+    if logs:
+        names = Names(dbfilename, logs[0].parent.name, logs[0].stem)
+    return [
+        Finding(is_fatal, f"{text}.", f"This affects a start with 'appendonly {setting}'.")
+        for setting in ("no", "yes")
+        for is_fatal, text in problems(directory, names, aof=setting == "yes")
+    ]
+
+
 CHECKS: Final[tuple[Callable[[Facts], Iterator[Finding]], ...]] = (
     health,
     processes,
     unloaded_data,
+    data_files,
     disk,
     primary_link,
     field_ttls,
@@ -475,6 +515,19 @@ def examine(client: Client) -> tuple[Facts, list[Finding]]:
     return facts, sorted(found, key=lambda finding: not finding.is_wrong)
 
 
+def _examine_server(target: Target) -> tuple[str, list[Finding], str]:
+    """The title, the findings, and the INFO sections about cross-shard commands."""
+    with Client(target) as client:
+        try:
+            facts, found = examine(client)
+        except ServerError as error:
+            if not str(error).startswith(STUCK):
+                raise
+            return "The server cannot be examined.", [stuck(str(error).removeprefix(STUCK))], ""
+        text = str(client.call("INFO", "cluster", *SECTIONS))
+    return render.title(target, facts.status), found, text
+
+
 def show_findings(findings: list[Finding]) -> None:
     for one in findings:
         label, colour = ("error", "red") if one.is_wrong else ("risk", "yellow")
@@ -485,23 +538,28 @@ def show_findings(findings: list[Finding]) -> None:
 
 @click.command()
 @click.option("--strict", is_flag=True, help="Exit with 1 for risks as well as errors.")
+@click.option(
+    "--data",
+    type=click.Path(exists=True, file_okay=False, path_type=Path),
+    help="Instead, check that the files of this stopped server or backup belong together.",
+)
+@click.option(
+    "--dbfilename",
+    default="dump.rdb",
+    show_default=True,
+    help="The server's dbfilename (with --data).",
+)
 @server_command
-def doctor(target: Target, as_json: bool, strict: bool) -> None:
+def doctor(target: Target, as_json: bool, strict: bool, data: Path | None, dbfilename: str) -> None:
     """Check a server for problems and risks, and suggest fixes.
 
-    Exits with 1 if it finds a problem. On the server's host it also checks kernel settings.
+    Exits with 1 if it finds a problem. On the server's host it also checks kernel settings and
+    the data files.
     """
-    with Client(target) as client:
-        try:
-            facts, found = examine(client)
-        except ServerError as error:
-            if not str(error).startswith(STUCK):
-                raise
-            title, found = "The server cannot be examined.", [stuck(str(error).removeprefix(STUCK))]
-            text = ""
-        else:
-            title = render.title(target, facts.status)
-            text = str(client.call("INFO", "cluster", *SECTIONS))
+    if data is None:
+        title, found, text = _examine_server(target)
+    else:
+        title, found, text = str(data), examine_directory(data, dbfilename), ""
     cross_shard, advice = CrossShard.from_info(text), advise(target, text)
     if as_json:
         print_json(

@@ -16,6 +16,7 @@ import click
 from shardctl.client import Client, ServerError, Target
 from shardctl.escaping import printable
 from shardctl.export_formats import MODULES, Format, parse_format
+from shardctl.local_path import LocalPath
 from shardctl.options import print_json, refuse, server_command
 from shardctl.running import require_stopped
 
@@ -54,10 +55,17 @@ def _has_saved(client: Client) -> bool:
 def _is_outdated(data: Path, dbfilename: str) -> bool:
     """Whether a server that has ended has logged more than it has saved."""
     from persistence.aof import log_layout
+    from persistence.aof.recency import Newer, which_is_newer
     from router.config.directives import BY_NAME
 
     folder, file = (str(BY_NAME[one].default) for one in ("appenddirname", "appendfilename"))
-    return log_layout.is_younger(log_layout.place_of(data), folder, file, data, dbfilename)
+    newer = which_is_newer(log_layout.place_of(data), folder, file, data, dbfilename)
+    if newer is Newer.UNKNOWN:
+        _warn(
+            f"Warning: the AOF in {data} may be newer than the snapshot, which comes from another "
+            "server or an earlier release. To include it, export from a running server."
+        )
+    return newer is Newer.AOF
 
 
 def _check_target(path: Path, force: bool) -> None:
@@ -89,7 +97,7 @@ def _parse_format(context: click.Context, option: click.Parameter, text: str) ->
 
 
 @click.command("export")
-@click.argument("target_path", metavar="DIR|FILE", type=click.Path(path_type=Path))
+@click.argument("target_path", metavar="DIR|FILE", type=LocalPath())
 @click.option(
     "--data",
     type=click.Path(exists=True, file_okay=False, path_type=Path),
@@ -190,9 +198,9 @@ def export(
     metavar="FILE...",
     nargs=-1,
     required=True,
-    type=click.Path(exists=True, path_type=Path),
+    type=LocalPath(exists=True),
 )
-@click.argument("directory", metavar="DIR", type=click.Path(file_okay=False, path_type=Path))
+@click.argument("directory", metavar="DIR", type=LocalPath(file_okay=False))
 @click.option("--dbfilename", default=FILE, show_default=True, help="The server's dbfilename.")
 @click.option("--force", is_flag=True, help="Replace an existing snapshot.")
 @click.option(
@@ -213,10 +221,11 @@ def import_(
     appendonly yes if you want an AOF.
     """
     from persistence.aof.backup import BackupError
+    from persistence.directory import Names, validate
     from persistence.files import layout, replacement, snapshot_set, unloaded
     from shardctl.aof_import import aof_files, convert
     from shardctl.import_merge import merge_files
-    from shardctl.validation import check_rdb
+    from shardctl.validation import check_rdb, import_warnings
 
     if Path(dbfilename).name != dbfilename:
         raise click.BadParameter("must be a file name, not a path", param_hint="--dbfilename")
@@ -230,6 +239,8 @@ def import_(
             old += snapshot_set.shard_files(directory, dbfilename)
             if not force and any(path.exists() for path in old):
                 refuse(f"{directory} already contains a snapshot. Use --force to replace it.")
+            for warning in import_warnings(files):
+                _warn(f"Warning: {warning}")
             file = files[0]
             if len(files) > 1:
                 merge_files(files, staged / dbfilename, duplicates, _warn)
@@ -238,6 +249,7 @@ def import_(
             else:
                 shutil.copyfile(file, staged / dbfilename)
                 check_rdb(staged / dbfilename, shown=file)
+            validate(staged, Names(dbfilename), aof=False)
             unloaded.DataFiles(staged, unloaded.RDB, dbfilename).mark()
             replacement.commit(directory, old)
     except (BackupError, layout.LayoutError, OSError) as error:

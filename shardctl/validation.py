@@ -5,14 +5,18 @@ This module needs the compiled extensions, so the commands import it only when t
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 
 from cluster.slot_map import first_slots
 from persistence.aof.backup import BackupError, check, logs_in, mapped
 from persistence.aof.logged import Logged
 from persistence.aof.parts import LogError
+from persistence.directory import Names
+from persistence.directory import validate as validate_directory
 from persistence.files.group_file import read_groups
+from persistence.files.rdb_header import read_fields
+from persistence.files.save_stamp import COPY_FIELD, read_stamp
 from persistence.files.slot_files import read_began
 from persistence.rdb.loader import RdbError
 from persistence.rdb.merging import is_rdb
@@ -43,6 +47,8 @@ def check_backup(directory: Path) -> None:
     """Check every AOF file and the slot map. Raises BackupError, LayoutError, OSError."""
     check(directory)
     logs = logs_in(directory)
+    names = Names(appenddirname=logs[0][0].name, appendfilename=logs[0][1].name)
+    validate_directory(directory, names, aof=True)
     for log, manifest in logs:
         if manifest.base is not None and is_rdb(base := log / manifest.base.name):
             check_rdb(base, base)
@@ -53,6 +59,20 @@ def check_backup(directory: Path) -> None:
     first_slots(directory, len(logs))
     read_began(directory)
     read_groups(directory)
+
+
+def import_warnings(files: Sequence[Path]) -> Iterator[str]:
+    """Name the shard files that come without the rest of their save. Raises OSError."""
+    stamps = {
+        path: stamp
+        for path in files
+        if path.is_file()
+        and (stamp := read_stamp(path))
+        and COPY_FIELD not in (read_fields(path) or {})
+    }
+    for path, stamp in stamps.items():
+        if len({one.index for one in stamps.values() if one.save == stamp.save}) < stamp.shards:
+            yield f"{path} is only {stamp}, and other files of that save are not being imported"
 
 
 def _compile(libraries: list[bytes]) -> None:

@@ -11,7 +11,8 @@ from __future__ import annotations
 
 import glob
 import mmap
-import shutil
+import stat
+import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 from datetime import datetime
@@ -30,17 +31,21 @@ from persistence.aof.log_layout import (
 from persistence.aof.logged import Logged
 from persistence.aof.manifest import BASE, Manifest, ManifestError, Part, read, write
 from persistence.aof.parts import LogError, first_after, whole_until
+from persistence.aof.recency import ENDED
 from persistence.aof.recovery import Report, verdicts
+from persistence.files.copying import clone_file
 from persistence.files.disk import truncate_to
 from persistence.files.group_file import GROUP_FILE
-from persistence.files.layout import LayoutError, shard_folders
+from persistence.files.layout import LayoutError, is_number, shard_folders
 from persistence.files.rdb_header import created, has_signature
 from persistence.files.slot_files import LOGGED_MAP, MOVED_SLOTS, SLOT_MAP, go_back
 from persistence.rdb.merging import MergeError, verify
 
 MANIFEST_ENDING = ".manifest"
+TIME_FILE = "backup-time"
+"""The Unix time at which a backup was taken."""
 SLOT_FILES = (SLOT_MAP, MOVED_SLOTS, LOGGED_MAP, GROUP_FILE)
-STATE_FILES = (*SLOT_FILES, BEGINS, BEGUN, ELSEWHERE, COUNTS)
+STATE_FILES = (*SLOT_FILES, BEGINS, BEGUN, ENDED, ELSEWHERE, COUNTS)
 """These describe the current AOF, and would be wrong for a restored one."""
 
 
@@ -97,15 +102,39 @@ def _check(path: Path, part: Part, data: mmap.mmap | bytes) -> None:
 
 
 def copy(source: Path, target: Path) -> None:
-    """Copy the files that make up a backup, and nothing else. Raises BackupError, OSError."""
+    """Copy the files that make up a backup, and nothing else. Raises BackupError, OSError.
+
+    A manifest comes last, so an interrupted copy is never mistaken for a complete one.
+    """
+    paths = [source / name for name in SLOT_FILES if (source / name).exists()]
     for log, manifest in logs_in(source):
-        place = target / log.relative_to(source)
-        place.mkdir(parents=True)
-        for name in (manifest.name + MANIFEST_ENDING, *(part.name for part in manifest.parts)):
-            shutil.copy2(log / name, place)
-    for name in SLOT_FILES:
-        if (source / name).exists():
-            shutil.copy2(source / name, target)
+        paths += [log / part.name for part in manifest.parts]
+        paths.append(log / (manifest.name + MANIFEST_ENDING))
+    for path in paths:
+        new = target / path.relative_to(source)
+        new.parent.mkdir(parents=True, exist_ok=True)
+        clone_file(path, new)
+        if not (mode := new.stat().st_mode) & stat.S_IWUSR:  # backups are often made read-only
+            new.chmod(mode | stat.S_IWUSR)
+
+
+def end_of(directory: Path) -> tuple[int, bool]:
+    """The second at which a backup ends, and whether that is exact. Raises BackupError, OSError.
+
+    Without a TIME_FILE, it is the second of the last write.
+    """
+    path = directory / TIME_FILE
+    taken = path.read_text("ascii", "replace").strip() if path.exists() else ""
+    last = int(taken) if is_number(taken) else 0
+    for log, manifest in logs_in(directory):
+        last = max(last, created(log / manifest.base.name) if manifest.base else 0)
+        for part in manifest.increments:
+            with mapped(log / part.name) as data:
+                try:
+                    last = max(last, first_after(data, sys.maxsize)[1])
+                except LogError as error:
+                    raise BackupError(f"{log} is corrupt: {error}") from None
+    return last, is_number(taken)
 
 
 def files_of_logs(directory: Path, folder: str, name: str) -> list[Path]:

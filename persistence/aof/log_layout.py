@@ -21,7 +21,7 @@ next start puts that in order (`follow_map`), before anybody reads a log.
 
 When logs are switched on, dir/log-begins says so until each has its first base: what is there
 before may be of a server that is long gone, and the data are in a snapshot. The next start takes
-whichever of the two is younger (`is_younger`). Once all bases are complete, the file
+whichever of the two is younger (recency.py). Once all bases are complete, the file
 becomes dir/log-begun: from then on the new logs count, in all shards, and those of an earlier
 number of shards go to dir/before-resharding. A rewrite with `appendonly no` commits through
 dir/log-begun too, together with its slot map (`commit_detached`).
@@ -40,20 +40,13 @@ import shutil
 from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 from typing import Final
+from urllib.parse import quote, unquote_to_bytes
 
-from persistence.aof.manifest import Manifest, ManifestError, write
-from persistence.aof.manifest import read as read_manifest_of
+from persistence.aof.manifest import Manifest, write
 from persistence.files.disk import make_directory, rename_file
 from persistence.files.disk import replace_file as replace_bytes
 from persistence.files.durable import replace_file, sync_directory
-from persistence.files.layout import (
-    LayoutError,
-    parse_groups,
-    read_manifest,
-    shard_directory,
-    unfinished,
-)
-from persistence.files.rdb_header import created
+from persistence.files.layout import LayoutError, parse_groups, shard_directory, shard_folders
 from persistence.files.slot_files import (
     LOGGED_MAP,
     SLOT_MAP,
@@ -109,10 +102,10 @@ def place_of(directory: Path) -> Path:
     """Where the logs are of a server whose `dir` this is. Raises LayoutError, OSError."""
     note = directory / ELSEWHERE
     try:
-        number, _, name = os.fsdecode(note.read_bytes()).removesuffix("\n").partition(" ")
+        origin, _, name = os.fsdecode(note.read_bytes()).removesuffix("\n").partition(" ")
     except FileNotFoundError:
         return directory
-    if number != str(directory.stat().st_ino):  # two servers would write to the same logs
+    if _is_copy(directory, origin):  # two servers would write to the same logs
         problem = f"This directory is a copy and needs its own AOF files. Copy them from {name}"
     elif not Path(name).is_dir():
         problem = "That directory does not exist. Restore it"
@@ -124,9 +117,17 @@ def place_of(directory: Path) -> Path:
     )
 
 
+def _is_copy(directory: Path, origin: str) -> bool:
+    """Whether the note was written for another directory, rather than this one under any name."""
+    if origin.isdecimal():  # earlier releases recorded nothing but the inode
+        return origin != str(directory.stat().st_ino)
+    original = Path(os.fsdecode(unquote_to_bytes(os.fsencode(origin))))
+    return original.exists() and original.resolve() != directory.resolve()
+
+
 def note_place(directory: Path, place: Path) -> None:
     """Have a server find its logs there if it starts in this directory. Raises OSError."""
-    note = b"%d %b\n" % (directory.stat().st_ino, os.fsencode(place))
+    note = b"%b %b\n" % (quote(os.fsencode(directory.resolve())).encode(), os.fsencode(place))
     replace_bytes(directory / ELSEWHERE, note)
 
 
@@ -184,7 +185,9 @@ def commit_detached(directory: Path, manifests: Iterable[Path], slots: str) -> N
 
 
 def _listing(directory: Path, manifests: Iterable[Path]) -> str:
-    return "".join(f"{_mark(path)} {path.relative_to(directory)}\n" for path in manifests)
+    """Earlier releases consider the AOF unfinished while any file listed with "0 0" is absent."""
+    names = [str(path.relative_to(directory)) for path in manifests]
+    return "".join(f"0 0 {name}\n" for name in (*names, f"{names[0]}.absent"))
 
 
 def forget_beginning(directory: Path) -> None:
@@ -198,12 +201,7 @@ def forget_beginning(directory: Path) -> None:
 
 def are_begun(directory: Path) -> bool:
     """Whether no log lacks the first base that it was to have. Raises OSError."""
-    try:
-        lines = (directory / BEGINS).read_text().splitlines()
-    except FileNotFoundError:
-        return True
-    marks = [line.split(" ", 2) for line in lines]
-    return all(_mark(directory / path) != f"{inode} {time}" for inode, time, path in marks)
+    return not (directory / BEGINS).exists()
 
 
 def let_begin(directory: Path) -> None:
@@ -228,9 +226,7 @@ def finish_beginning(directory: Path) -> None:
     for folder in {log.name for log in logs}:
         for log in (directory / folder, *directory.glob(f"shard-*/{folder}")):
             if log.is_dir() and log not in logs:  # of another number of shards
-                kept = directory / BEFORE / log.relative_to(directory)
-                shutil.rmtree(kept, ignore_errors=True)
-                _move(log, kept)
+                _retire(directory, log)
     slots = next_of(directory / LOGGED_MAP)
     if slots.exists():  # copied, because this step may be repeated after a crash
         replace_file(directory / LOGGED_MAP, slots.read_text("utf-8"))
@@ -246,60 +242,21 @@ def next_of(manifest: Path) -> Path:
     return manifest.with_name(f"{manifest.name}.next")
 
 
-def is_younger(logs: Path, folder: str, file: str, directory: Path, name: str) -> bool:
-    """Whether the logs there were written to after the last snapshot in `directory`.
-
-    folder, file, name: appenddirname, appendfilename and dbfilename. Raises LayoutError, OSError.
-    """
-    try:
-        logged = _last_logged(logs, folder, file)
-    except ManifestError:
-        return True  # whoever loads it says what is wrong; nothing is replaced until then
-    return logged >= _last_saved(directory, name) + 1  # within a second, the snapshot came later
-
-
-def _last_logged(directory: Path, folder: str, file: str) -> float:
-    """When any log was written to last (Unix time); 0: there is none.
-
-    Raises ManifestError, OSError.
-    """
-    last = 0.0
-    for log in (directory / folder, *directory.glob(f"shard-*/{folder}")):
-        manifest = read_manifest_of(log, file)
-        if manifest.parts:
-            last = max(last, (log / manifest.parts[-1].name).stat().st_mtime)
-    return last
-
-
 def strays(log: Path, manifest: Manifest) -> list[Path]:
     """Its files in another directory, as the rewrite that was to move it there has failed."""
     paths = [log / part.name for part in manifest.parts]
     return [path.readlink() for path in paths if path.is_symlink()]
 
 
-def _last_saved(directory: Path, name: str) -> int:
-    """The second of which a start would load a snapshot; 0: there is none.
-
-    `name` is dbfilename. Raises LayoutError, OSError.
-    """
-    paths = [directory / name]
-    manifest = read_manifest(directory)
-    if manifest is not None:
-        folders = [directory / f"shard-{index}" for index in range(len(manifest.shards))]
-        names = unfinished(manifest.saving), name  # it may still have to get its final name
-        paths = [folder / one for folder in folders for one in names]
-    return max(
-        (created(path) or int(path.stat().st_mtime) for path in paths if path.exists()), default=0
-    )
-
-
-def _mark(path: Path) -> str:
-    """What tells a file from others that had its name, or will."""
-    try:
-        found = path.stat()
-    except FileNotFoundError:
-        return "0 0"
-    return f"{found.st_ino} {found.st_mtime_ns}"
+def _retire(directory: Path, log: Path) -> None:
+    """Move an obsolete AOF aside. The slot map that makes it look obsolete may be the wrong one."""
+    kept = directory / BEFORE / log.relative_to(directory)
+    if log.is_dir():
+        shutil.rmtree(kept, ignore_errors=True)
+        kept.parent.mkdir(parents=True, exist_ok=True)
+        shutil.move(log, kept)  # shard-N may be another mount
+        sync_directory(kept.parent)
+        sync_directory(log.parent)
 
 
 def follow_map(directory: Path, folder: str, read: Callable[[Path], Manifest]) -> None:
@@ -313,15 +270,15 @@ def follow_map(directory: Path, folder: str, read: Callable[[Path], Manifest]) -
     shards = len(slots)
     source, target = (log_directory(directory, folder, 0, count) for count in (began, shards))
     if source != target and source.is_dir():
-        shutil.rmtree(target, ignore_errors=True)  # of a server that is long gone
+        _retire(directory, target)  # of a server that is long gone
         _move(source, target)
-    for log in directory.glob(f"shard-*/{folder}"):
+    for log in (place / folder for place in shard_folders(directory)):
         index = int(log.parent.name.removeprefix("shard-"))
         if index < shards:
             continue
         manifest = read(log)
         if manifest.owner == owner_of(index, began, groups_of(manifest)):
-            shutil.rmtree(log)  # all its keys are in other shards
+            _retire(directory, log)  # all its keys are in other shards
     for index in range(shards):
         log = log_directory(directory, folder, index, shards)
         manifest = read(log)

@@ -23,15 +23,20 @@ from dataclasses import dataclass, replace
 from enum import Enum, auto
 from pathlib import Path
 from typing import Final
-from urllib.parse import quote
 
 from persistence.files.durable import put_in_place, replace_file
-from persistence.files.layout import MANIFEST, Manifest, is_number, shard_folders, unfinished
-from persistence.files.rdb_header import is_newer
+from persistence.files.layout import MANIFEST, Manifest, is_number, shard_folders
+from persistence.files.save_check import (
+    NAMES_MAX,
+    SKEW_SECONDS_USUAL,
+    disagreement,
+    listed_files,
+    name_key,
+)
+from persistence.files.save_stamp import is_newer
 
 KEYWORD: Final = "copy"
 FIELDS: Final = ("current", "older", "superseded", "layout")
-NAMES_MAX: Final = 16
 SAMPLE_BYTES: Final = 64 << 10
 """Hashed at each end of a file: the creation time is in the first, the checksum in the last."""
 
@@ -60,10 +65,6 @@ class _Record:
         return " ".join((KEYWORD, key, str(self.saving), *known))
 
 
-def _key(name: str) -> str:
-    return quote(os.fsencode(name), safe="") or "/"
-
-
 def _records(manifest: Manifest) -> dict[str, _Record]:
     records = {}
     for line in manifest.others:
@@ -88,7 +89,7 @@ def describes(manifest: Manifest, name: str) -> bool:
     """Whether shard files of this name were saved with the manifest's slots and key groups."""
     if not _is_maintained(manifest):  # older versions do not record the name
         return True
-    record = _records(manifest).get(_key(name))
+    record = _records(manifest).get(name_key(name))
     return record is not None and (
         record.saving == manifest.saving or record.layout == _layout(manifest)
     )
@@ -97,12 +98,12 @@ def describes(manifest: Manifest, name: str) -> bool:
 def _lines(manifest: Manifest, name: str, record: _Record | None) -> tuple[str, ...]:
     """The manifest's other lines, with this record for `name`."""
     records = _records(manifest) if _is_maintained(manifest) else {}
-    records.pop(_key(name), None)
+    records.pop(name_key(name), None)
     for key, other in records.items():
         if other.saving == manifest.saving:
             records[key] = replace(other, layout=_layout(manifest))
     if record is not None:
-        records[_key(name)] = record
+        records[name_key(name)] = record
     foreign = [line for line in manifest.others if line.split()[0] != KEYWORD]
     return (*foreign, *(one.line(key) for key, one in list(records.items())[-NAMES_MAX:]))
 
@@ -112,34 +113,40 @@ def _write(directory: Path, name: str, manifest: Manifest, record: _Record) -> N
     replace_file(directory / MANIFEST, changed.text())
 
 
-def fingerprint(path: Path) -> str:
+def fingerprint(path: Path, sample_bytes: int = SAMPLE_BYTES) -> str:
     """An empty string if there is no such regular file. Raises OSError."""
     if not path.is_file():
         return ""
     with path.open("rb") as file:
         size = os.fstat(file.fileno()).st_size
-        digest = hashlib.sha256(b"%d\n" % size + file.read(SAMPLE_BYTES))
-        file.seek(max(0, size - SAMPLE_BYTES))
-        digest.update(file.read(SAMPLE_BYTES))
+        digest = hashlib.sha256(b"%d\n" % size + file.read(sample_bytes))
+        file.seek(max(0, size - sample_bytes))
+        digest.update(file.read(sample_bytes))
     return digest.hexdigest()[:32]
 
 
 def has_shard_files(directory: Path, name: str, manifest: Manifest) -> bool:
     """Whether all files that the manifest lists exist, and belong to it."""
-    if not describes(manifest, name):
-        return False
-    folders = (directory / f"shard-{index}" for index in range(len(manifest.shards)))
-    names = unfinished(manifest.saving), name
-    return bool(manifest.saving) and all(
-        any((folder / one).is_file() for one in names) for folder in folders
+    return (
+        bool(manifest.saving)
+        and describes(manifest, name)
+        and all(path.is_file() for path in listed_files(directory, name, manifest))
+        and not disagreement(directory, name, manifest)
     )
+
+
+def is_current(directory: Path, name: str, manifest: Manifest) -> bool:
+    """Whether dir/dbfilename is our copy of the last snapshot of that name. Raises OSError."""
+    record = _records(manifest).get(name_key(name), _Record(0))
+    is_recorded = bool(record.current) and _is_maintained(manifest)
+    return is_recorded and record.current == fingerprint(directory / name)
 
 
 def standing(directory: Path, name: str, manifest: Manifest) -> Standing:
     """Raises OSError."""
     if not (directory / name).is_file():
         return Standing.ABSENT
-    record = _records(manifest).get(_key(name))
+    record = _records(manifest).get(name_key(name))
     is_maintained = _is_maintained(manifest)
     is_complete = has_shard_files(directory, name, manifest)
     if record is None:
@@ -151,9 +158,12 @@ def standing(directory: Path, name: str, manifest: Manifest) -> Standing:
     if found == record.current and is_maintained:
         # After a save under another name, the manifest no longer describes this name's files.
         is_latest = record.saving == manifest.saving
-        return Standing.CURRENT if is_latest and is_complete else Standing.RESTORED
+        is_suspect = disagreement(directory, name, manifest, SKEW_SECONDS_USUAL)
+        is_usable = is_latest and is_complete and not is_suspect
+        return Standing.CURRENT if is_usable else Standing.RESTORED
     if found in (record.current, record.older):
-        return Standing.OLDER
+        is_mixed = describes(manifest, name) and disagreement(directory, name, manifest)
+        return Standing.RESTORED if is_mixed else Standing.OLDER
     if found == record.superseded:
         return Standing.SUPERSEDED
     return Standing.RESTORED if is_maintained else Standing.UNRECORDED
@@ -162,7 +172,7 @@ def standing(directory: Path, name: str, manifest: Manifest) -> Standing:
 def _obsolete(directory: Path, name: str, before: Manifest, saving: int) -> _Record:
     """A record that says that the present file, if any, is older than snapshot `saving`."""
     found = fingerprint(directory / name)
-    known = _records(before).get(_key(name), _Record(0))
+    known = _records(before).get(name_key(name), _Record(0))
     if found in (known.current, known.older):
         return _Record(saving, older=found)
     return _Record(saving, superseded=found)
@@ -195,5 +205,5 @@ def record_present(directory: Path, name: str, manifest: Manifest) -> None:
         record = _Record(manifest.saving, fingerprint(directory / name))
     else:
         record = _obsolete(directory, name, manifest, manifest.saving)
-    if _records(manifest).get(_key(name)) != record:
+    if _records(manifest).get(name_key(name)) != record:
         _write(directory, name, manifest, record)

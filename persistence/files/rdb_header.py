@@ -12,6 +12,10 @@ VALKEY: Final = b"VALKEY"
 SIGNATURE: Final = re.compile(rb"%b\d{4}|%b\d{3}" % (REDIS, VALKEY))
 HEAD_BYTES: Final = 1024
 """The first aux fields are in them."""
+FIELDS_BYTES_MAX: Final = 64 << 10
+"""Of aux fields that `read_fields` looks at. Ours come before index definitions, which are long."""
+AUX: Final = 0xFA
+LZF: Final = 0xC3
 INT_32: Final = b"\xc2"
 """The mark of a string that is a number of 32 bits."""
 POSITION_FIELDS: Final = (b"repl-stream-db", b"repl-id", b"repl-offset")
@@ -43,34 +47,78 @@ def position_fields(position: Position) -> list[tuple[bytes, bytes]]:
 
 def read_position(head: bytes) -> Position | None:
     """The position in the first HEAD_BYTES of an RDB file, if it has one."""
-    fields = {}
-    at = len(b"REDIS0011")
-    try:
-        while head[at] == 0xFA:
-            name, at = _short_string(head, at + 1)
-            fields[name], at = _short_string(head, at)
-    except (IndexError, ValueError):
-        pass
+    fields, _ = _parse_fields(head)
     database, replid, offset = (fields.get(name, b"") for name in POSITION_FIELDS)
     if database.isdigit() and offset.isdigit() and re.fullmatch(rb"[0-9a-f]{40}", replid):
         return replid.decode(), int(offset), int(database)
     return None
 
 
-def _short_string(data: bytes, at: int) -> tuple[bytes, int]:
-    """A string of up to 63 bytes or an integer, and its end. Raises IndexError, ValueError."""
+def read_fields(path: Path) -> dict[bytes, bytes] | None:
+    """The leading aux fields; None if the header is corrupt or truncated. Raises OSError."""
+    with path.open("rb") as file:
+        head = file.read(FIELDS_BYTES_MAX)
+    fields, is_complete = _parse_fields(head)
+    is_valid = has_signature(head) and (is_complete or len(head) == FIELDS_BYTES_MAX)
+    return fields if is_valid else None
+
+
+def _parse_fields(head: bytes) -> tuple[dict[bytes, bytes], bool]:
+    fields = {}
+    at = len(b"REDIS0011")
+    try:
+        while head[at] == AUX:
+            name, at = _string(head, at + 1)
+            fields[name], at = _string(head, at)
+    except IndexError:
+        return fields, False
+    return fields, True
+
+
+def read_length(data: bytes | mmap, at: int) -> tuple[int, int]:
+    """An RDB length, and its end. Raises IndexError."""
     first = data[at]
-    is_integer = 0xC0 <= first <= 0xC2
-    end = at + 1 + (1 << first - 0xC0 if is_integer else first)
-    if end > len(data) or (first >= 0x40 and not is_integer):
-        raise ValueError("not a short string")
-    text = data[at + 1 : end]
-    return b"%d" % int.from_bytes(text, "little", signed=True) if is_integer else text, end
+    if first < 0x40:
+        return first, at + 1
+    if first < 0x80:
+        return (first & 0x3F) << 8 | data[at + 1], at + 2
+    size = 4 if first == 0x80 else 8
+    return int.from_bytes(data[at + 1 : at + 1 + size], "big"), at + 1 + size
 
 
-def is_newer(path: Path, other: Path) -> bool:
-    """Whether an RDB file is newer by both its header and its modification time.
+def _string(data: bytes, at: int) -> tuple[bytes, int]:
+    """An RDB string, and its end. Raises IndexError."""
+    first = data[at]
+    is_integer = 0xC0 <= first < LZF
+    if is_integer:
+        size, at = 1 << first - 0xC0, at + 1
+    elif first == LZF:
+        size, at = read_length(data, at + 1)
+        _, at = read_length(data, at)
+    else:
+        size, at = read_length(data, at)
+    if at + size > len(data):
+        raise IndexError("truncated string")
+    text = data[at : at + size]
+    if is_integer:
+        text = b"%d" % int.from_bytes(text, "little", signed=True)
+    return _decompress(text) if first == LZF else text, at + size
 
-    Neither is enough: an imported file may have an old header, and copying resets file times.
-    """
-    return path.stat().st_mtime_ns > other.stat().st_mtime_ns and created(path) >= created(other)
+
+def _decompress(data: bytes) -> bytes:
+    """LZF, up to FIELDS_BYTES_MAX of output. Raises IndexError."""
+    out, at = bytearray(), 0
+    while at < len(data) and len(out) < FIELDS_BYTES_MAX:
+        count, low = divmod(data[at], 32)
+        if not count:
+            out += data[at + 1 : at + low + 2]
+            at += low + 2
+            continue
+        if count == 7:
+            at += 1
+            count += data[at]
+        distance = (low << 8 | data[at + 1]) + 1
+        at += 2
+        for _ in range(count + 2):
+            out.append(out[-distance])
+    return bytes(out)

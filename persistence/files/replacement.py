@@ -26,6 +26,7 @@ from persistence.files.durable import (
     sync_file,
 )
 from persistence.files.layout import LayoutError
+from persistence.files.owners import Owner, give_to, make_directories, service_owner
 
 STAGED: Final = "temp-replacement"
 COMMITTED: Final = "replacement-committed"
@@ -39,7 +40,7 @@ def staging(directory: Path) -> Iterator[Path]:
 
     The files are discarded unless the block calls `commit`.
     """
-    directory.mkdir(parents=True, exist_ok=True)
+    make_directories(directory, service_owner(directory))
     with _locked(directory):
         finish(directory)
         shutil.rmtree(directory / STAGED, ignore_errors=True)
@@ -56,6 +57,7 @@ def commit(directory: Path, obsolete: Iterable[Path]) -> None:
     staged = directory / STAGED
     names = (os.fsencode(path.relative_to(directory)) + b"\0" for path in obsolete)
     (staged / OBSOLETE).write_bytes(b"".join(names))
+    give_to(staged, service_owner(directory))  # the server may have to finish this
     sync_below(staged)
     put_in_place(staged, directory / COMMITTED)
     finish(directory)
@@ -68,7 +70,7 @@ def finish(directory: Path) -> None:
         return
     for name in (committed / OBSOLETE).read_bytes().split(b"\0")[:-1]:
         _delete(directory / os.fsdecode(name))
-    _install(committed / FILES, directory)
+    _install(committed / FILES, directory, service_owner(committed))
     put_in_place(committed, directory / STAGED)
     shutil.rmtree(directory / STAGED, ignore_errors=True)
 
@@ -82,16 +84,17 @@ def _delete(path: Path) -> None:
         sync_directory(path.parent)
 
 
-def _install(source: Path, target: Path) -> None:
+def _install(source: Path, target: Path, owner: Owner | None) -> None:
     """Link rather than move, so that an interrupted run can start over."""
     if source.is_dir():
-        target.mkdir(exist_ok=True)
+        make_directories(target, owner)
         for path in source.iterdir():
-            _install(path, target / path.name)
+            _install(path, target / path.name, owner)
         sync_directory(target)
     else:
         target.unlink(missing_ok=True)
         link_or_copy(source, target)
+        give_to(target, owner)
         sync_file(target)
 
 

@@ -16,6 +16,7 @@ Beside a manifest, the plain file is our merged copy or an operator's backup: se
 from __future__ import annotations
 
 import contextlib
+import errno
 import os
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
@@ -25,6 +26,7 @@ from typing import BinaryIO
 from persistence.files import merged_copy
 from persistence.files.durable import replace_file, sync_directory
 from persistence.files.group_file import remember_groups
+from persistence.files.identity import dataset_in
 from persistence.files.layout import (
     MANIFEST,
     LayoutError,
@@ -35,7 +37,8 @@ from persistence.files.layout import (
     slots_mask,
     unfinished,
 )
-from persistence.files.rdb_header import is_newer
+from persistence.files.save_check import SKEW_SECONDS_USUAL, disagreement, listed_files, with_save
+from persistence.files.save_stamp import is_newer, read_stamp
 from protocol.slots import active_groups
 
 
@@ -44,9 +47,12 @@ def commit(directory: Path, name: str, manifest: Manifest) -> None:
 
     Raises OSError, also if somebody has deleted one of them: then the one before still counts.
     """
-    for index in range(len(manifest.shards)):
-        (directory / f"shard-{index}" / unfinished(manifest.saving)).stat()
-    replace_file(directory / MANIFEST, manifest.text())
+    folders = (directory / f"shard-{index}" for index in range(len(manifest.shards)))
+    stamps = [read_stamp(folder / unfinished(manifest.saving)) for folder in folders]
+    saves = {stamp.save for stamp in stamps if stamp}
+    if not all(stamps) or len(saves) != 1:
+        raise OSError(errno.EIO, "another process has overwritten a temporary file")
+    replace_file(directory / MANIFEST, with_save(manifest, name, saves.pop()).text())
     settle(directory, name)
 
 
@@ -77,10 +83,9 @@ def settle(directory: Path, name: str) -> Manifest | None:
     manifest = read_manifest(directory)
     if manifest is None:
         return None
-    for index in range(len(manifest.shards)):
-        folder = directory / f"shard-{index}"
-        finished = folder / unfinished(manifest.saving)
-        if finished.exists():
+    for finished in listed_files(directory, name, manifest):
+        folder = finished.parent
+        if finished.name != name:
             os.rename(finished, folder / name)
             sync_directory(folder)
         for left in folder.glob("temp-*.rdb"):
@@ -100,6 +105,45 @@ def is_restored(directory: Path, name: str) -> bool:
         manifest is not None
         and merged_copy.standing(directory, name, manifest) is merged_copy.Standing.RESTORED
     )
+
+
+def current_files(directory: Path, name: str) -> list[Path]:
+    """The existing files of the snapshot that a start would load. Raises LayoutError, OSError."""
+    manifest = read_manifest(directory)
+    if manifest is None or is_restored(directory, name):
+        paths = [directory / name]
+    else:
+        paths = listed_files(directory, name, manifest)
+    return [path for path in paths if path.is_file()]
+
+
+def check(directory: Path, name: str) -> list[str]:
+    """The snapshot's half of persistence.directory.validate. Raises LayoutError, OSError."""
+    require_accounted(directory, name)
+    manifest = read_manifest(directory)
+    if manifest is None or not manifest.saving:
+        return []
+    dataset_in(manifest.others, directory / MANIFEST)
+    problem = _problem(directory, name, manifest)
+    doubt = problem or disagreement(directory, name, manifest, SKEW_SECONDS_USUAL)
+    if doubt and is_restored(directory, name):
+        is_current = merged_copy.is_current(directory, name, manifest)
+        age = "a complete copy of that save" if is_current else "complete, but from another save"
+        return [f"{doubt}. Falling back to {directory / name}, which is {age}"]
+    if problem:
+        advice = fallback_advice(directory, name) or (
+            f"Restore all files of one save, or put a complete RDB file at {directory / name}"
+        )
+        raise LayoutError(f"{problem}. {advice}")
+    return [f"{doubt}. Loading them, because a stalled save looks the same"] if doubt else []
+
+
+def _problem(directory: Path, name: str, manifest: Manifest) -> str:
+    """Why the shards' files cannot be loaded, or ""."""
+    for path in listed_files(directory, name, manifest):
+        if not path.exists():
+            return f"{MANIFEST} lists {path}, which is missing"
+    return disagreement(directory, name, manifest)
 
 
 def require_accounted(directory: Path, name: str) -> None:
@@ -182,11 +226,16 @@ def sources(
     if manifest.saving == 0:
         return []
     _require_described(directory, name, manifest)
+    if _problem(directory, name, manifest) and merged_copy.is_current(directory, name, manifest):
+        return [Source(directory / name, len(slots) == 1)]
+    if mixed := disagreement(directory, name, manifest):
+        raise LayoutError(mixed)
+    paths = listed_files(directory, name, manifest)
     found = []
     regrouped = manifest.groups != active_groups()  # any file may have keys of any slot
     for number, ranges in enumerate(manifest.shards):
         if regrouped or _overlap(ranges, slots[index]):
-            path = directory / f"shard-{number}" / name
+            path = paths[number]
             if not path.exists():
                 raise LayoutError(f"{MANIFEST} lists {path}, which is missing")
             found.append(Source(path, not regrouped and ranges == slots[index]))
@@ -206,10 +255,13 @@ def open_snapshot(directory: Path, name: str) -> Iterator[Sequence[BinaryIO]]:
             found = [
                 files.enter_context(file) for file in _open_counting(directory, name, manifest)
             ]
+            mixed = disagreement(directory, name, manifest) if manifest and len(found) > 1 else ""
             before, manifest = manifest, read_manifest(directory)
             if manifest == before:
                 break
             files.close()
+        if mixed:
+            raise LayoutError(mixed)
         yield found
 
 
@@ -218,12 +270,11 @@ def _open_counting(directory: Path, name: str, manifest: Manifest | None) -> Ite
     if manifest is None or is_restored(directory, name):
         yield (directory / name).open("rb")
         return
-    for index in range(len(manifest.shards)):
-        folder = directory / f"shard-{index}"
+    for path in listed_files(directory, name, manifest):
         try:
-            yield (folder / unfinished(manifest.saving)).open("rb")
+            yield path.open("rb")
         except FileNotFoundError:  # it has its final name
-            yield (folder / name).open("rb")
+            yield path.with_name(name).open("rb")
 
 
 def _overlap(some: Ranges, others: Ranges) -> bool:

@@ -9,14 +9,14 @@ from typing import Final
 
 from persistence.files.durable import sync_below, sync_directory
 from persistence.files.group_file import remember_groups
-from persistence.files.layout import MANIFEST
+from persistence.files.layout import MANIFEST, shard_folders
 from persistence.files.snapshot_set import shard_files
 
 PREFIX: Final = "superseded-"
 
 
-def _folder(directory: Path, time_ns: int) -> Path:
-    seconds, fraction = divmod(time_ns, 10**9)
+def _folder(directory: Path) -> Path:
+    seconds, fraction = divmod(time.time_ns(), 10**9)
     stamp = time.strftime("%Y%m%d-%H%M%S", time.gmtime(seconds))
     folder = directory / f"{PREFIX}{stamp}.{fraction:09d}"
     folder.mkdir(exist_ok=True)
@@ -25,7 +25,7 @@ def _folder(directory: Path, time_ns: int) -> Path:
 
 def set_aside_plain(directory: Path, name: str) -> Path:
     """Move dir/dbfilename to a new directory, and return its new path. Raises OSError."""
-    folder = _folder(directory, time.time_ns())
+    folder = _folder(directory)
     try:
         (directory / name).rename(folder / name)
     except OSError:
@@ -39,10 +39,11 @@ def set_aside_plain(directory: Path, name: str) -> Path:
 def set_aside_shards(directory: Path, name: str) -> Path:
     """Move the shards' snapshot to a directory that a server can start from. Raises OSError.
 
-    The manifest names that directory and moves last, so a repeat finishes an interrupted run.
+    The manifest moves last, so a repeat finishes an interrupted run.
     """
     remember_groups(directory)
-    folder = _folder(directory, (directory / MANIFEST).stat().st_mtime_ns)
+    (directory / MANIFEST).stat()  # without one there is nothing to move
+    folder = _interrupted(directory, name) or _folder(directory)
     for path in shard_files(directory, name):
         (folder / path.parent.name).mkdir(exist_ok=True)
         shutil.move(path, folder / path.parent.name / name)  # shard-N may be another mount
@@ -52,3 +53,12 @@ def set_aside_shards(directory: Path, name: str) -> Path:
     sync_directory(folder)
     sync_directory(directory)
     return folder
+
+
+def _interrupted(directory: Path, name: str) -> Path | None:
+    """The directory that already holds the other shards' files, if any."""
+    left = [Path(MANIFEST), *(path.relative_to(directory) for path in shard_files(directory, name))]
+    for folder in sorted(directory.glob(f"{PREFIX}*"), reverse=True):
+        if shard_folders(folder) and not any((folder / path).exists() for path in left):
+            return folder
+    return None

@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Final
 
 from persistence.files.layout import MANIFEST, shard_folders
+from persistence.files.merged_copy import fingerprint
 
 MARKER: Final = "unloaded-data"
 RDB: Final = "rdb"
@@ -38,8 +39,7 @@ class DataFiles:
         digest = hashlib.sha256()
         for path in paths:
             with contextlib.suppress(OSError):
-                found = path.stat()
-                digest.update(b"%d %d\n" % (found.st_size, found.st_mtime_ns))
+                digest.update(fingerprint(path).encode())
         return f"{self.kind} {digest.hexdigest()}\n"
 
     def mark(self) -> None:

@@ -17,7 +17,8 @@ from typing import BinaryIO, Final
 from persistence.files.crc64 import checksum
 from persistence.files.direct_writer import DirectWriter
 from persistence.files.durable import sync_directory
-from persistence.files.rdb_header import HEAD_BYTES, has_signature
+from persistence.files.rdb_header import HEAD_BYTES, has_signature, read_length
+from persistence.files.save_stamp import COPY_FIELD, SAVE_FIELD
 from protocol.knobs import knob
 
 SIGNATURE_BYTES: Final = 9
@@ -47,6 +48,8 @@ def merge(sources: Iterable[BinaryIO], target: Path) -> int:
         # Only the shards that hold field TTLs write the newer version.
         signatures = [os.pread(source.fileno(), SIGNATURE_BYTES, 0) for source in sources]
         output.write(max(signatures, default=b""))
+        if len(sources) > 1 and SAVE_FIELD in os.pread(sources[0].fileno(), HEAD_BYTES, 0):
+            output.write(bytes([AUX, len(COPY_FIELD)]) + COPY_FIELD + b"\0")
         for number, source in enumerate(sources):
             _copy(source, output, with_head=number == 0)
     return target.stat().st_size
@@ -152,34 +155,24 @@ def end_of_head(data: bytes | mmap) -> int:
 
 
 def _after_module_data(data: bytes | mmap, at: int) -> int:
-    _, at = _length(data, at)  # the module's ID
+    _, at = read_length(data, at)  # the module's ID
     while True:
-        tag, at = _length(data, at)
+        tag, at = read_length(data, at)
         if tag == 0:
             return at
         if tag in MODULE_FLOAT_BYTES:
             at += MODULE_FLOAT_BYTES[tag]
         else:
-            at = _after_string(data, at) if tag == MODULE_STRING else _length(data, at)[1]
+            at = _after_string(data, at) if tag == MODULE_STRING else read_length(data, at)[1]
 
 
 def _after_string(data: bytes | mmap, at: int) -> int:
     first = data[at]
     if first < 0xC0:
-        length, at = _length(data, at)
+        length, at = read_length(data, at)
         return at + length
     if first < 0xC3:
         return at + 1 + (1 << (first - 0xC0))
-    packed, at = _length(data, at + 1)
-    _, at = _length(data, at)
+    packed, at = read_length(data, at + 1)
+    _, at = read_length(data, at)
     return at + packed
-
-
-def _length(data: bytes | mmap, at: int) -> tuple[int, int]:
-    first = data[at]
-    if first < 0x40:
-        return first, at + 1
-    if first < 0x80:
-        return (first & 0x3F) << 8 | data[at + 1], at + 2
-    size = 4 if first == 0x80 else 8
-    return int.from_bytes(data[at + 1 : at + 1 + size], "big"), at + 1 + size

@@ -8,6 +8,7 @@ import os
 import signal
 from dataclasses import dataclass
 from functools import partial
+from pathlib import Path
 from typing import Any, Final
 
 from actors.ipc.listening import Listener
@@ -15,7 +16,10 @@ from actors.ipc.notes import Notes
 from actors.ipc.page import ROOM_FOR_SHARDS, ROOM_FOR_WORKERS, SharedPage
 from actors.system.disk_queue import CONFIG_DISK, DATA_DISK
 from cluster.slot_map import Slots, write_anew
+from persistence.directory import Names, stored_dataset
+from persistence.files.identity import use_dataset
 from persistence.files.layout import LayoutError
+from persistence.files.slot_files import read_slot_map
 from persistence.files.unloaded import RDB
 from protocol.cluster_mode import is_cluster_node
 from router.acl.users import Acl
@@ -50,7 +54,7 @@ from router.control.replication.role import Replication
 from router.control.replication.unloadable import set_aside_unloadable
 from router.control.requests import Requests
 from router.control.settings import RouterSettings
-from router.control.supervisor.child import Child
+from router.control.supervisor.child import Child, Role
 from router.control.supervisor.plan import Plan
 from router.control.supervisor.supervisor import LoadFailed, StartError, Supervisor
 from router.control.supervisor.watchdog import Watchdog
@@ -59,6 +63,7 @@ from router.control.topology.members import Members
 from router.control.topology.moves import Moves
 from router.control.topology.node_data import NodeData
 from router.control.topology.rebalancing import Rebalancing
+from router.control.topology.retry import MoveError
 from router.control.topology.uniting import Uniting
 from sessions.acl.renames import RenameError, renames_of
 from sessions.cluster.messages import BOOT_VIEW
@@ -95,6 +100,7 @@ async def serve(config: Config, program: Program, acl: Acl, startup: Startup) ->
     except RenameError as error:
         logger.critical("Invalid configuration: %s", error)
         return 1
+    use_dataset(stored_dataset(place.path, Path(config["dir"]), Names.of(config.values)))
     shards, workers = config["shards"], config["io-workers"]
     recovery = Recovery(shards)
     refusals = Refusals()
@@ -118,6 +124,7 @@ async def serve(config: Config, program: Program, acl: Acl, startup: Startup) ->
                 **replication.boot_settings,
                 "appendonly": config["appendonly"] and rewriter.has_base,
                 "log-place": str(place.path),
+                "pinned-logs": {at: str(path) for at, path in rewriter.respawns.pinned.items()},
                 "saved-in": [str(saver.saved_in[0]), saver.saved_in[1]],
                 "restored": saver.is_restoring,
                 "client-pause": admin.pause.state,
@@ -167,6 +174,8 @@ async def serve(config: Config, program: Program, acl: Acl, startup: Startup) ->
 
     def process_ready(child: Child) -> None:
         audit.process_ready(child)
+        if child.role is Role.SHARD:
+            rewriter.respawns.shard_ready(child.index)
         replication.process_ready(child)
 
     def process_exited(child: Child, planned: bool) -> None:
@@ -331,6 +340,7 @@ async def _run_until(
         admin.replication.on_update = watchdog.configure_health
         upkeep = (
             admin.sample(),
+            _store_slot_map(admin),
             watchdog.run(),
             admin.saver.run(),
             admin.replication.run(),
@@ -366,6 +376,15 @@ async def _begin_serving(admin: Admin) -> None:
     if admin.bus is not None:
         await admin.bus.loaded()
     await admin.saver.begin()
+
+
+async def _store_slot_map(admin: Admin) -> None:
+    """Store even the initial map, so that an archive unpacked in place replaces a later one."""
+    if admin.rewriter.is_on and len(admin.supervisor.shards) > 1:
+        with contextlib.suppress(OSError, LayoutError, MoveError):  # the first slot move retries
+            stored = await DATA_DISK.run(read_slot_map, admin.rewriter.place.path)
+            if len(stored or ()) != len(admin.supervisor.shards):
+                await admin.moves.ownership.keep_map()
 
 
 def stuck_timeouts(config: Config) -> dict[str, int]:

@@ -29,13 +29,15 @@ import asyncio
 import contextlib
 import logging
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
+from persistence.aof.recency import aof_ends
 from persistence.files.layout import ranges_in
 from persistence.files.rdb_header import Position, position_fields
+from persistence.files.save_stamp import stamp_fields
 from persistence.files.snapshot_set import Source
 from persistence.rdb.definitions import libraries_in, search_fields
 from persistence.rdb.loading import LoadError, Loading, restore_libraries
@@ -87,6 +89,7 @@ class Saving:
         self.kept_slots = kept_slots  # and saved: keys of open slots may be at either end
         self.on_released = on_released  # commands may go on that had to wait
         self.on_late: Callable[[], object] = lambda: None  # a hold waits for what has begun
+        self.flush_aof: Callable[[], object] = lambda: None
         self.ticket: Any = None
         self.granted: asyncio.Future[None] | None = None  # of the hold
         self.snapshot: Snapshot | None = None
@@ -118,7 +121,10 @@ class Saving:
                 return None
             case "save":
                 return self.save(
-                    Path(message["path"]), message["keep"], position=message.get("position")
+                    Path(message["path"]),
+                    message["keep"],
+                    position=message.get("position"),
+                    stamp=self._stamp(message) if "id" in message else (),
                 )
             case "export":
                 return self.export(
@@ -174,8 +180,22 @@ class Saving:
 
     # Saving
 
+    def _stamp(self, message: dict[str, Any]) -> list[tuple[bytes, bytes]]:
+        """The aux fields that identify this file of a snapshot."""
+        index, shards = message["index"], message["shards"]
+        folder, name = self.values["appenddirname"], self.values["appendfilename"]
+        self.flush_aof()
+        ends = aof_ends(Path(message["directory"]), folder, name, index, shards)
+        return stamp_fields(message["id"], index, shards, ends)
+
     def save(
-        self, path: Path, keep: bool, *, is_base: bool = False, position: Position | None = None
+        self,
+        path: Path,
+        keep: bool,
+        *,
+        is_base: bool = False,
+        position: Position | None = None,
+        stamp: Sequence[tuple[bytes, bytes]] = (),
     ) -> dict[str, Any]:
         """Make the cut, now; `saved` has the outcome. is_base: of a log."""
         assert self.task is None or self.task.done() or self.task.cancelling(), "one at a time"
@@ -186,7 +206,7 @@ class Saving:
             path.parent.mkdir(exist_ok=True)
             synced = bool(self.values[f"{kind}-incremental-fsync"])
             file = SnapshotFile(path, bool(self.values["rdbchecksum"]), synced)
-            self.snapshot = self.cut(file, is_base=is_base, position=position)
+            self.snapshot = self.cut(file, is_base=is_base, position=position, stamp=stamp)
             keys = self.snapshot.keys
             self.task = asyncio.ensure_future(self._write(self.snapshot, file, keep))
         except OSError as error:
@@ -233,6 +253,7 @@ class Saving:
         slots: bytes | None = None,
         position: Position | None = None,
         only_keys: bool = False,
+        stamp: Sequence[tuple[bytes, bytes]] = (),
     ) -> Snapshot:
         """A snapshot of this moment, by the configuration.
 
@@ -247,6 +268,7 @@ class Saving:
             (b"used-mem", b"%d" % self.keyspace.used_memory),
             *(position_fields(position) if position else ()),
             (b"aof-base", b"%d" % is_base),
+            *stamp,
             *search_fields(definitions),
         ]
         return Snapshot(

@@ -5,6 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Any, Final
 
+from persistence.files.save_stamp import stamp_fields
 from shards.durability.appendonly import AppendOnly
 from shards.durability.saving import Saving
 from shards.execution.state.memory_limit import MemoryLimit
@@ -47,7 +48,8 @@ def answer(appendonly: AppendOnly, saving: Saving, message: dict[str, Any]) -> A
         case "rewrite-cut":
             appendonly.go_on(message["era"], message["second"])
             if message["base"]:
-                saving.save(appendonly.begin_base(), keep=False, is_base=True)
+                stamp = stamp_fields(message["save"])
+                saving.save(appendonly.begin_base(), keep=False, is_base=True, stamp=stamp)
         case "link-log":
             return appendonly.link(Path(message["target"]), message["shards"])
         case "rewrite-finish":

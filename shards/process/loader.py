@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
 import os
 import time
@@ -11,6 +12,8 @@ from pathlib import Path
 from typing import Any
 
 from actors.ipc.boot import Boot
+from persistence.aof.manifest import ManifestError
+from persistence.directory import Names, validate
 from persistence.files import layout, slot_files, snapshot_set
 from persistence.rdb.loading import LoadError, Loading
 from replication.stream.endpoint import stream_path
@@ -59,6 +62,11 @@ class Loader:
         self.keyspace = self.runner.keyspace
         self.saved_in: tuple[str, str] = self.values.pop("saved-in")  # the last snapshot
         self.is_restored: bool = self.values.pop("restored", False)  # load an operator's file
+        # Decided at the fork: CONFIG SET appendonly does not change where the data is.
+        pinned = self.values.pop("pinned-logs", {}).get(boot.index)
+        self.from_aof = bool(pinned or self.values["appendonly"])
+        if pinned:
+            appendonly.root = Path(pinned)
         self.loading: Loading | AppendOnly | None = None  # while it has not all its data yet
 
     async def load(self) -> None:
@@ -66,7 +74,7 @@ class Loader:
         publishing = asyncio.create_task(self._publish_memory())
         await self._load()
         publishing.cancel()
-        if self.boot.epoch > 1 and not self.values["appendonly"]:
+        if self.boot.epoch > 1 and not self.from_aof:
             await self._fetch_libraries()
             await self.moving.forget_others(self.router.ask)
 
@@ -98,14 +106,22 @@ class Loader:
         """Have the data that were saved last, while the process answers the router."""
         self.appendonly.forget_unfinished()
         try:
-            if self.values["appendonly"]:
+            if self.boot.epoch > 1 and not self.boot.snapshot:  # else the router has done it
+                self._validate()
+            if self.from_aof:
                 await self._load_log()
             else:
                 await self._load_saved()
         except (LoadError, layout.LayoutError, OSError) as error:
             if not isinstance(error, LoadError):  # else the log has it
                 logger.warning("%s", error)
-            if not self.values["appendonly"]:
+            if self.boot.epoch > 1 and not self.boot.snapshot:
+                logger.warning(
+                    "Shard %d stays down until its files are repaired. To restart it without its "
+                    "keys, run 'shardctl accept-loss'",
+                    self.boot.index,
+                )
+            if not self.from_aof:
                 directory, name = self.saved_in
                 advice = snapshot_set.fallback_advice(Path(directory), name)
                 if advice and not self.boot.snapshot:
@@ -116,6 +132,14 @@ class Loader:
             os._exit(LOAD_FAILED)
         finally:
             self.loading = None
+
+    def _validate(self) -> None:
+        """Raises LayoutError, OSError."""
+        names = Names(self.saved_in[1], self.values["appenddirname"], self.values["appendfilename"])
+        root = self.appendonly.root if self.from_aof else Path(self.saved_in[0])
+        with contextlib.suppress(ManifestError):  # loading reports it, in Redis's words
+            for warning in validate(root, names, aof=self.from_aof, own=self.appendonly.directory):
+                logger.warning("%s", warning)
 
     async def _fetch_libraries(self) -> None:
         """Copy the other shards' functions and indexes, which may be newer than the snapshot."""
@@ -131,15 +155,32 @@ class Loader:
         if await self.appendonly.load():
             seconds = time.monotonic() - started
             logger.info("DB loaded from append only file: %.3f seconds", seconds)
+        self._drop_foreign_keys()
+        self.appendonly.open()
+
+    def _drop_foreign_keys(self) -> None:
+        """Delete the leftovers of slot moves. Raises LoadError if no move explains them."""
         directory = self.appendonly.root
-        if self.moving.forget_foreign() and slot_files.read_slot_map(directory) is None:
+        count = sum(
+            self.keyspace.slot_size(database, slot)
+            for slot, is_kept in enumerate(self.moving.kept or ())
+            if not is_kept
+            for database in self.keyspace.slot_databases(slot)
+        )
+        if count and slot_files.read_slot_map(directory) is None:
             logger.warning(
                 "The AOF contains keys in slots owned by other shards, and the slot map %s is "
                 "missing. Restore that file and restart the server",
                 directory / slot_files.SLOT_MAP,
             )
             raise LoadError("the slot map is missing")
-        self.appendonly.open()
+        if count:
+            logger.warning(
+                "Dropping %d keys from the AOF in %s: their slots have moved to other shards, "
+                "according to %s",
+                *(count, self.appendonly.directory, directory / slot_files.SLOT_MAP),
+            )
+        self.moving.forget_foreign()
 
     async def _load_saved(self) -> None:
         started = time.monotonic()

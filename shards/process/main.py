@@ -149,6 +149,7 @@ class ShardProcess:
         restore = self.saving.restore_libraries = partial(restore_definitions, context)
         self.saving.on_libraries = partial(restore_libraries, restore, b"REPLACE")
         self.appendonly.on_libraries = self.saving.on_libraries
+        self.saving.flush_aof = self.appendonly.log.flush
         self.appendonly.cut = self.saving.cut
         self.appendonly.on_durable = partial(setattr, self.executor.answers, "durable")
         self.census = OrderedCensus(self.executor, boot.status_board.counts, boot.index)

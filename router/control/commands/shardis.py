@@ -168,9 +168,11 @@ async def shardis_accept_loss(
     admin: Admin, caller: Caller, args: list[bytes], reply: Reply
 ) -> None:
     """Let a damaged server serve its remaining data. Its replicas lose the same keys."""
-    if not admin.replication.damaged:
+    has_unloadable = admin.rewriter.respawns.abandon(admin.supervisor.shards)
+    if admin.replication.damaged:
+        await admin.replication.accept_loss()
+    elif not has_unloadable:
         raise CommandError(b"ERR The dataset is not damaged")
-    await admin.replication.accept_loss()
     reply.ok()
 
 

@@ -20,6 +20,7 @@ from persistence.files import merged_copy, superseded
 from persistence.files.durable import sync_directory
 from persistence.files.layout import LayoutError, Manifest, read_manifest
 from persistence.files.merged_copy import Standing
+from persistence.files.rdb_header import created
 from persistence.rdb.merging import MergeError
 from router.common.log import logger
 from router.config import Config
@@ -199,7 +200,7 @@ def _inspect_copy(directory: Path, name: str) -> tuple[bool, float | None]:
     if (manifest := _snapshot_to_copy(directory, name)) is None:
         return False, None
     standing = merged_copy.standing(directory, name, manifest)
-    copied_at = (directory / name).stat().st_mtime if standing is Standing.OLDER else None
+    copied_at = created(directory / name) if standing is Standing.OLDER else None
     return standing is not Standing.CURRENT, copied_at
 
 

@@ -23,6 +23,7 @@ from typing import Final
 
 from actors.system.disk_queue import DATA_DISK
 from persistence.aof import log_layout
+from persistence.aof.recency import Newer, note_end, which_is_newer
 from persistence.files import layout, replacement, slot_files, snapshot_set
 from persistence.files.unloaded import AOF, MARKER, RDB, DataFiles
 from router.config import Config
@@ -123,7 +124,14 @@ class LogPlace:
                 is_wanted |= snapshot_set.is_restored(directory, skipped.name)
         else:
             skipped = DataFiles(directory, AOF, str(self._config["appenddirname"]))
-            is_wanted = self._has_logs(self.path) and self._has_younger_log()
+            newer = self._which_is_newer() if self._has_logs(self.path) else Newer.SNAPSHOT
+            is_wanted = newer is Newer.AOF
+            if newer is Newer.UNKNOWN:
+                _log.warning(
+                    "Not loading the AOF in %s. It may be newer than the snapshot, which comes "
+                    "from another server or an earlier release",
+                    self.path,
+                )
         if skipped.is_marked():
             is_wanted = True
         else:
@@ -164,7 +172,7 @@ class LogPlace:
     def _counts(self) -> bool:
         if log_layout.are_begun(self.path):
             return True
-        if self._has_younger_log():
+        if self._which_is_newer() is Newer.AOF:
             _log.warning(
                 "The initial AOF rewrite did not finish. Loading the previous AOF, which is "
                 "newer than the last snapshot"
@@ -173,12 +181,15 @@ class LogPlace:
         _log.warning("The initial AOF rewrite did not finish. Loading the last snapshot instead")
         return False
 
-    def _has_younger_log(self) -> bool:
-        """Whether the logs from before `appendonly` was switched on are younger than snapshots."""
+    def _which_is_newer(self) -> Newer:
+        return which_is_newer(*self._files())
+
+    def _files(self) -> tuple[Path, str, str, Path, str]:
+        """Where the AOF and the snapshot are."""
         folder, file, name = (
             str(self._config[one]) for one in ("appenddirname", "appendfilename", "dbfilename")
         )
-        return log_layout.is_younger(self.path, folder, file, Path(self._config["dir"]), name)
+        return self.path, folder, file, Path(self._config["dir"]), name
 
     def stay(self, directory: Path) -> None:
         """`dir` is about to be this one, while logs are written."""
@@ -205,6 +216,8 @@ class LogPlace:
         """Nothing is logged from now on. is_whole: all was, until now."""
         self._forget_note()
         DATA_DISK.post(_close_logs, self.path, is_whole=is_whole)
+        if is_whole:
+            DATA_DISK.post(note_end, *self._files())
         self._elsewhere = None
         self.let_go()
 

@@ -39,9 +39,11 @@ from actors.ipc.control import ControlFailure, Message
 from actors.system.disk_queue import DATA_DISK
 from persistence.aof import log_layout
 from persistence.aof import manifest as manifests
+from persistence.directory import Names, validate
 from persistence.files.durable import replace_file
 from persistence.files.group_file import remember_groups
 from persistence.files.layout import LayoutError, ranges_of
+from persistence.files.save_stamp import new_save_id
 from persistence.files.slot_files import (
     MOVED_SLOTS,
     SLOT_MAP,
@@ -55,6 +57,7 @@ from router.control.durability.errors import SaveError
 from router.control.durability.log_place import LogPlace
 from router.control.durability.recovery import Recovery
 from router.control.durability.requesters import Requesters
+from router.control.durability.respawns import Respawns
 from router.control.durability.saving import Saver
 from router.control.supervisor.supervisor import Supervisor
 
@@ -92,6 +95,7 @@ class Rewriter:
         self.scheduled = False
         self.started: float | None = None  # monotonic; None: nothing is being rewritten
         self.requesters = Requesters()
+        self.respawns = Respawns()
         self.last_seconds = -1
         self.failed = False
         self.rewrites = 0
@@ -188,6 +192,7 @@ class Rewriter:
                 "era": self._recovery.era if len(self._supervisor.shards) > 1 else 0,
                 "second": int(time.time()),
                 "base": base,
+                "save": new_save_id(),
             }
 
         # What follows must never be on the disk without what was before.
@@ -386,6 +391,8 @@ class Rewriter:
             self._begin_anew()
             return
         self._switched += 1
+        if self.has_base:
+            self.respawns.pin(self._supervisor.shards, self._directory)
         self.place.leave(is_whole=self.has_base)
         self.has_base = True
         self.is_whole.set()
@@ -425,6 +432,15 @@ class Rewriter:
         except OSError as error:
             _log.warning("Cannot initialize the AOF: %s", error.strerror)
             raise SaveError(str(error)) from None
+
+    async def require_loadable(self) -> None:
+        """Check the AOF before shards exit on purpose to reload it. Raises SaveError."""
+        names = Names.of(self._config.values)
+        try:
+            for log in self._logs(self._directory):
+                await DATA_DISK.run(validate, self._directory, names, aof=True, own=log)
+        except (OSError, LayoutError, manifests.ManifestError) as error:
+            raise SaveError(f"{error}. Run BGREWRITEAOF to recreate the AOF") from None
 
     async def is_complete(self, seconds_max: float) -> bool:
         """Whether the logs have all that was acknowledged, and can be loaded: they are synced.

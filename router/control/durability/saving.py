@@ -21,6 +21,7 @@ from typing import Final
 from actors.system.disk_queue import DATA_DISK
 from persistence.files import layout, merged_copy, snapshot_set
 from persistence.files.rdb_header import Position
+from persistence.files.save_stamp import new_save_id
 from protocol.slots import active_groups
 from router.config import Config
 from router.control.clients.refusals import NOT_SAVED, Refusals
@@ -360,11 +361,12 @@ class Saver:
             self.require_intact()
             epochs = self.barrier.epochs
             save = {"op": "save", "keep": keep, "position": await self.position()}
+            save |= {"id": new_save_id(), "shards": len(shards), "directory": str(directory)}
             if self.barrier.epochs != epochs:
                 raise NotNow("a shard restarted during the operation")
             cuts = await asyncio.gather(
                 *(
-                    self.barrier.ask(shard, {**save, "path": str(path)})
+                    self.barrier.ask(shard, {**save, "path": str(path), "index": shard.index})
                     for shard, path in zip(shards, self._unfinished, strict=True)
                 )
             )

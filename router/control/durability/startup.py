@@ -2,17 +2,17 @@
 
 from __future__ import annotations
 
+import contextlib
 import logging
 from functools import partial
 from pathlib import Path
 
 from persistence.aof import log_layout
 from persistence.aof import manifest as manifests
-from persistence.aof.backup import files_of_logs, has_no_commands
+from persistence.directory import Names, validate
 from persistence.files import snapshot_set
 from persistence.files.layout import LayoutError
 from persistence.files.rdb_header import HEAD_BYTES, Position, read_position
-from persistence.rdb.merging import has_keys
 from router.config import Config
 
 _log = logging.getLogger("shardis")
@@ -26,10 +26,11 @@ def settle(config: Config, logs: Path, *, logged: bool) -> None:
     read = partial(manifests.read, name=log)
     log_layout.follow_map(logs, config["appenddirname"], read)
     snapshot_set.settle(directory, name)
-    if logged:
-        _require_all_logs(config, logs)
-    else:
-        snapshot_set.require_accounted(directory, name)
+    names = Names(name, config["appenddirname"], log)
+    root, shards = (logs, config["shards"]) if logged else (directory, 0)
+    with contextlib.suppress(manifests.ManifestError):  # the shard reports it, in Redis's words
+        for warning in validate(root, names, aof=logged, shards=shards):
+            _log.warning("%s", warning)
 
 
 def saved_position(directory: Path, name: str) -> Position | None:
@@ -40,39 +41,3 @@ def saved_position(directory: Path, name: str) -> Position | None:
     except (LayoutError, OSError):
         return None  # the shards report it when they load
     return positions.pop() if len(positions) == 1 else None
-
-
-def _require_all_logs(config: Config, directory: Path) -> None:
-    """Raise LayoutError if a shard would start empty because its AOF manifest is gone.
-
-    A crash during the very first start also leaves manifests missing, but then no file has data.
-    """
-    folder, name = str(config["appenddirname"]), str(config["appendfilename"])
-    read = partial(manifests.read, name=name)
-    try:
-        count = log_layout.shards_of_logs(directory, folder, config["shards"], read)
-    except (manifests.ManifestError, OSError):
-        return  # the shard reports it, in Redis's words
-    if count == 1:
-        return
-    if count and manifests.path_of(directory / folder, name).exists():
-        _log.warning(
-            "Ignoring the AOF in %s because the shards have their own. To load it instead, stop "
-            "the server and move the shard-* directories away",
-            directory / folder,
-        )
-    files = files_of_logs(directory, folder, name)
-    files = [path for path in files if path.parent != directory / folder]
-    logs = [log_layout.log_directory(directory, folder, index, count) for index in range(count)]
-    for log in logs or sorted({path.parent for path in files}):
-        if not read(log).parts and any(map(_has_data, files)):
-            raise LayoutError(
-                f"{manifests.path_of(log, name)} is missing or empty, but AOF files with data "
-                f"exist. Restore it or a backup, or move shard-*/{folder} away to start empty"
-            )
-
-
-def _has_data(path: Path) -> bool:
-    if path.suffix == ".rdb":
-        return has_keys(path)
-    return path.suffix == ".aof" and not has_no_commands(path)

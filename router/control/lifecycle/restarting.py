@@ -183,6 +183,8 @@ class Restarts:
             replaced: asyncio.Task[None] | None = None
             began = time.monotonic()
             try:
+                if logged:
+                    await self._rewriter.require_loadable()
                 async with self._moves.ownership.shard_held(shard):
                     began = time.monotonic()
                     if logged:

@@ -282,6 +282,7 @@ class Upgrade:
                 await self._saver.barrier.ask_all({"op": "settle-log"})
                 if not self._rewriter.is_whole.is_set():
                     raise SaveError("AOF fsync failed")
+                await self._rewriter.require_loadable()
             else:
                 await self._saver.save_at_the_end()
         except SaveError as error:

@@ -12,6 +12,7 @@ from typing import Final
 from actors.system.disk_queue import DATA_DISK
 from persistence.aof.backup import files_of_logs
 from persistence.files import durable
+from persistence.files.merged_copy import fingerprint
 from replication.history import Position
 from router.common.log import logger
 from router.config import Config
@@ -95,15 +96,27 @@ def take_position(directory: Path, config: Config) -> Position | None:
         return None
     match fields:
         case {"replid": str(replid), "offset": int(offset), "database": int(db), "files": files}:
-            if files == _fingerprint(directory, config):
+            if _matches(files, _fingerprint(directory, config)):
                 return Position(replid, offset, db)
     return None
 
 
-def _fingerprint(directory: Path, config: Config) -> dict[str, list[int]]:
+def _matches(recorded: object, found: dict[str, list[int | str]]) -> bool:
+    if not isinstance(recorded, dict) or recorded.keys() != found.keys():
+        return False
+    for name, entry in recorded.items():
+        match entry:
+            case [size, int()] if size == found[name][0]:
+                pass  # earlier releases recorded a modification time
+            case _ if entry != found[name]:
+                return False
+    return True
+
+
+def _fingerprint(directory: Path, config: Config) -> dict[str, list[int | str]]:
     """Detects a restored backup, a truncation, or a run of a version that ignores the record."""
     return {
-        str(path.relative_to(directory)): [(stat := path.stat()).st_size, stat.st_mtime_ns]
+        str(path.relative_to(directory)): [path.stat().st_size, fingerprint(path)]
         for path in files_of_logs(directory, config["appenddirname"], config["appendfilename"])
     }
 

@@ -1,7 +1,7 @@
 """Lets a replica recover from an AOF or a snapshot that one of its shards cannot load.
 
-A primary keeps retrying, since an operator may repair the only copy. A replica can get the data
-from its primary, but not while a shard is down.
+A primary keeps retrying until SHARDIS ACCEPT-LOSS, since an operator may repair the only copy.
+A replica can get the data from its primary, but not while a shard is down.
 """
 
 from __future__ import annotations
@@ -11,9 +11,12 @@ from pathlib import Path
 from typing import Final
 
 from actors.system.disk_queue import DATA_DISK
-from persistence.aof.log_layout import log_directory
+from persistence.aof.log_layout import log_directory, owner_of
+from persistence.aof.manifest import Manifest, encoded, path_of, write
+from persistence.files.durable import sync_directory
 from persistence.files.layout import MANIFEST
 from persistence.files.snapshot_set import shard_files
+from protocol.slots import active_groups
 from router.common.log import logger
 from router.config import Config
 from router.control.durability.rewriting import Rewriter
@@ -37,53 +40,60 @@ def set_aside_unloadable(
 
     The failure has to outlast the grace period, so that a passing one costs no data.
     """
-    if not child.unloadable or replication.primary is None or plan.health.culprit != child.number:
+    if not child.unloadable:
         return
-    if config["appendonly"] and rewriter.has_base:
-        _set_aside_aof(child, config, plan, rewriter, replication)
-    elif child.index not in plan.snapshots:  # a planned restart loads another file
-        _set_aside_snapshot(child, *saver.saved_in, replication)
+    respawns = rewriter.respawns
+    can_sync = replication.primary is not None and plan.health.culprit == child.number
+    gives_up = can_sync or child.index in respawns.abandoned
+    if child.index in respawns.pinned or (config["appendonly"] and rewriter.has_base):
+        root = respawns.pinned.get(child.index, rewriter.place.path)
+        directory = log_directory(root, config["appenddirname"], child.index, plan.shards)
+        owner = owner_of(child.index, plan.shards, active_groups())
+        empty = Manifest(config["appendfilename"], owner=owner)
+        if gives_up and replication.primary is not None:
+            replication.data_lost(f"{child.name} cannot load its AOF")
+        # A damaged server already reports the loss, and a deleted AOF leaves nothing to repair.
+        if gives_up or replication.damaged:
+            DATA_DISK.post(_replace_aof, child, directory, empty, only_deleted=not gives_up)
+    elif gives_up and child.index not in plan.snapshots:  # a planned restart loads another file
+        if replication.primary is not None:
+            replication.data_lost(f"{child.name} cannot load its snapshot")
+        else:
+            saver.scheduled = True
+        DATA_DISK.post(_rename_snapshot, *saver.saved_in)
 
 
-def _set_aside_snapshot(child: Child, directory: Path, name: str, replication: Replication) -> None:
+def _rename_snapshot(directory: Path, name: str) -> None:
     """The files of all shards go, because a part of a snapshot cannot be loaded."""
-    paths = [directory / name, *shard_files(directory, name), directory / MANIFEST]
-    paths = [path for path in paths if path.exists()]
-    if not paths:
-        return
-    replication.data_lost(f"{child.name} cannot load its snapshot")
-    DATA_DISK.post(_rename_snapshot, directory, paths)
-
-
-def _rename_snapshot(directory: Path, paths: list[Path]) -> None:
     try:
-        for path in paths:
-            path.rename(path.with_name(path.name + SUFFIX))
+        for path in (directory / name, *shard_files(directory, name), directory / MANIFEST):
+            if path.exists():
+                path.rename(path.with_name(path.name + SUFFIX))
     except OSError as error:
         logger.warning("Cannot move the snapshot in %s aside: %s", directory, error)
     else:
-        logger.warning(
-            "Renamed the snapshot in %s to *%s. A full sync will replace it", directory, SUFFIX
-        )
+        logger.warning("Renamed the snapshot in %s to *%s", directory, SUFFIX)
 
 
-def _set_aside_aof(
-    child: Child, config: Config, plan: Plan, rewriter: Rewriter, replication: Replication
-) -> None:
-    folder = config["appenddirname"]
-    directory = log_directory(rewriter.place.path, folder, child.index, plan.shards)
+def _replace_aof(child: Child, directory: Path, empty: Manifest, *, only_deleted: bool) -> None:
+    """A shard never takes a missing AOF for an empty one, so it gets an explicitly empty one."""
     kept = directory.with_name(directory.name + SUFFIX)
-    if not directory.exists():
-        return
-    replication.data_lost(f"{child.name} cannot load its AOF")
-    DATA_DISK.post(_rename_aof, child, directory, kept)
-
-
-def _rename_aof(child: Child, directory: Path, kept: Path) -> None:
+    path = path_of(directory, empty.name)
+    increment = directory / empty.add_increment().name
     try:
-        shutil.rmtree(kept, ignore_errors=True)
-        directory.rename(kept)
+        if directory.exists():
+            # The successor may have failed while an earlier call was replacing its files.
+            is_replaced = path.is_file() and path.read_bytes() == encoded(empty)
+            if only_deleted or (is_replaced and not increment.stat().st_size):
+                return
+            shutil.rmtree(kept, ignore_errors=True)
+            directory.rename(kept)
+            logger.warning("Moved the AOF of %s to %s", child.name, kept)
+        directory.mkdir(parents=True)
+        increment.touch()
+        write(directory, empty)
+        sync_directory(directory.parent)
     except OSError as error:
-        logger.warning("Cannot move the AOF of %s aside: %s", child.name, error)
+        logger.warning("Cannot replace the AOF of %s: %s", child.name, error)
     else:
-        logger.warning("Moved the AOF of %s to %s. A full sync will replace it", child.name, kept)
+        logger.warning("%s restarts without its keys", child.name)

@@ -200,8 +200,8 @@ def test_a_crash_during_the_first_start_does_not_stop_the_next(tmp_path: Path) -
 
 @pytest.mark.parametrize(
     ("created", "modified", "is_stale"),
-    [(1, 1, True), (2, 1, True), (3, 3, False), (1, 3, False), (3, 1, False)],
-    ids=["stale", "same second", "saved by one shard", "imported", "copied directory"],
+    [(1, 1, True), (2, 1, True), (3, 3, False), (1, 3, True), (3, 1, False)],
+    ids=["stale", "same second", "saved by one shard", "stale but touched", "copied directory"],
 )
 def test_a_stale_plain_snapshot_does_not_hide_a_lost_manifest(
     data: Path, created: int, modified: int, is_stale: bool

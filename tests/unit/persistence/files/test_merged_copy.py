@@ -32,7 +32,8 @@ VALUES = ("backup", "old", "new")
 
 
 def rdb(value: str, key: bytes = b"k") -> bytes:
-    return sealed(b"REDIS0011\xfe\0\0\1%b%c%b\xff" % (key, len(value), value.encode()))
+    created = b"\xfa\5ctime\xc2%c\0\0\0" % (VALUES.index(value) + 1)
+    return sealed(b"REDIS0011%b\xfe\0\0\1%b%c%b\xff" % (created, key, len(value), value.encode()))
 
 
 def value_in(*paths: Path) -> str:
@@ -206,7 +207,6 @@ def test_shard_files_never_load_with_the_slots_of_another_dbfilename(
         saver = saver_of(tmp_path)
         saver._target, saver._slots = (tmp_path, NAME), slots
         saver._commit(Path(), write_shards(tmp_path, "old", len(slots)))
-        os.utime(tmp_path / NAME, (1, 1))
     if is_restored:
         (tmp_path / "other.rdb").write_bytes(rdb("backup"))
         assert start(tmp_path, "other.rdb") == "backup"

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import os
 from pathlib import Path
 from typing import Any
 from unittest.mock import AsyncMock, Mock
@@ -73,6 +72,7 @@ class Shards:
         config: Any = {
             "appendonly": True,
             "dir": str(directory),
+            "dbfilename": "dump.rdb",
             "appenddirname": "appendonlydir",
             "appendfilename": "appendonly.aof",
         }
@@ -222,7 +222,8 @@ def test_a_log_without_a_base_yet_leaves_what_is_youngest(
     log.mkdir()
     increment = log / manifest.add_increment().name
     increment.touch()
-    os.utime(increment, (1500, 1500))
+    base = b"REDIS0011\xfa\x05ctime\xc2" + (1500).to_bytes(4, "little")
+    (log / manifest.new_base(is_rdb=True).name).write_bytes(base)
     write(log, manifest)
     log_layout.note_beginning(tmp_path, [path_of(log, manifest.name)])
     if saved is not None:
@@ -233,7 +234,8 @@ def test_a_log_without_a_base_yet_leaves_what_is_youngest(
 
 def test_a_log_that_has_begun_counts_also_when_it_changes_its_place(tmp_path: Path) -> None:
     """The note of its beginning was left there, and true again with another number of shards."""
-    manifest = tmp_path / "appendonly.aof.manifest"
+    manifest = tmp_path / "appendonlydir" / "appendonly.aof.manifest"
+    manifest.parent.mkdir()
     log_layout.note_beginning(tmp_path, [manifest])
     manifest.touch()
     assert loads_log(tmp_path)

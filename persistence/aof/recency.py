@@ -1,0 +1,119 @@
+"""Decides from their contents whether the AOF or the snapshot has the later data.
+
+Each snapshot records where the directory's AOFs ended, whether they were in use or not: a word
+`INDEX:BASE:BYTES` per AOF, with a fingerprint of its base file and the size of its incr files.
+The AOF is newer if it has commands past that point, or has been rewritten since.
+
+Snapshots from Redis and from earlier releases have no such record. If one is present when the AOF
+is switched off, dir/log-ended holds its fingerprint, which shows that the AOF outlasted it.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Iterator
+from dataclasses import dataclass
+from enum import Enum, auto
+from pathlib import Path
+from typing import Final
+
+from persistence.aof.manifest import ManifestError, read
+from persistence.files.durable import replace_file
+from persistence.files.layout import LayoutError, is_number, shard_folders
+from persistence.files.merged_copy import fingerprint
+from persistence.files.rdb_header import created
+from persistence.files.save_stamp import read_stamp
+from persistence.files.snapshot_set import current_files
+
+ENDED: Final = "log-ended"
+BASE_SAMPLE_BYTES: Final = 512
+LINE_BYTES_MAX: Final = 1024
+
+
+class Newer(Enum):
+    AOF = auto()
+    SNAPSHOT = auto()  # or they hold the same data
+    UNKNOWN = auto()
+
+
+@dataclass(frozen=True, slots=True)
+class _Aof:
+    key: str
+    base: Path | None
+    increments: list[Path]
+
+    def has_commands_after(self, offset: int) -> bool:
+        for path in self.increments:
+            with path.open("rb") as file:
+                file.seek(offset)
+                while line := file.readline(LINE_BYTES_MAX):
+                    if not line.startswith(b"#"):
+                        return True
+            offset = max(0, offset - path.stat().st_size)
+        return False
+
+
+def _aofs(root: Path, folder: str, name: str, shard: int = 0, shards: int = 1) -> Iterator[_Aof]:
+    for place in (root, *shard_folders(root)):
+        index = 0 if place == root else int(place.name.removeprefix("shard-"))
+        log = place / folder
+        if index % shards == shard and (manifest := read(log, name)).parts:
+            base = log / manifest.base.name if manifest.base else None
+            digest = fingerprint(base, BASE_SAMPLE_BYTES)[:12] if base else ""
+            increments = [log / part.name for part in manifest.increments]
+            yield _Aof(f"{index}:{manifest.base_sequence}.{digest}", base, increments)
+
+
+def aof_ends(root: Path, folder: str, name: str, shard: int, shards: int) -> str:
+    """This shard's part of the record. A disabled AOF may have more shards than the server."""
+    words = []
+    with contextlib.suppress(OSError, ManifestError):  # a broken AOF must not fail a save
+        for aof in _aofs(root, folder, name, shard, shards):
+            size = sum(path.stat().st_size for path in aof.increments)
+            words.append(f"{aof.key}:{size}")
+    return " ".join(words)
+
+
+def _recorded_ends(files: list[Path]) -> dict[str, int] | None:
+    ends = {}
+    for stamp in map(read_stamp, files):
+        if stamp is None or stamp.shards != len(files):  # a merged copy has only shard 0's part
+            return None
+        for key, _, size in (word.rpartition(":") for word in stamp.aof.split()):
+            if is_number(size):
+                ends[key] = int(size)
+    return ends
+
+
+def which_is_newer(logs: Path, folder: str, file: str, directory: Path, name: str) -> Newer:
+    """Compare the AOF in `logs` with the snapshot in `directory`. Raises LayoutError, OSError.
+
+    folder, file, name: appenddirname, appendfilename and dbfilename.
+    """
+    try:
+        aofs = list(_aofs(logs, folder, file))
+    except ManifestError:
+        return Newer.AOF  # loading it reports the error, and nothing is replaced until then
+    if not aofs:
+        return Newer.SNAPSHOT
+    files = current_files(directory, name)
+    if not files:
+        return Newer.AOF
+    ends = _recorded_ends(files)
+    if ends is not None and all(aof.key in ends for aof in aofs):
+        has_grown = any(aof.has_commands_after(ends[aof.key]) for aof in aofs)
+        return Newer.AOF if has_grown else Newer.SNAPSHOT
+    if (logs / ENDED).is_file() and (logs / ENDED).read_bytes() == fingerprint(files[0]).encode():
+        return Newer.AOF
+    saved = max(map(created, files))
+    rewritten = max((created(aof.base) for aof in aofs if aof.base), default=0)
+    if rewritten > saved or (ends is not None and rewritten in (0, saved)):
+        return Newer.AOF
+    return Newer.UNKNOWN
+
+
+def note_end(logs: Path, folder: str, file: str, directory: Path, name: str) -> None:
+    """Record that the AOF, complete until now, includes the snapshot."""
+    with contextlib.suppress(LayoutError, OSError):  # the order then stays unknown
+        if which_is_newer(logs, folder, file, directory, name) is Newer.UNKNOWN:
+            replace_file(logs / ENDED, fingerprint(current_files(directory, name)[0]))

@@ -1,0 +1,174 @@
+"""Validates a data directory for a start, a shard's respawn, restore, import and doctor.
+
+`validate` only reads manifests and file headers. It establishes that the files are all there and
+belong together; loading checks their contents, and AOF recovery the order of their records.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+from persistence.aof import log_layout
+from persistence.aof import manifest as manifests
+from persistence.aof.backup import files_of_logs, has_no_commands
+from persistence.files import layout, slot_files, snapshot_set
+from persistence.files.identity import dataset_in
+from persistence.files.layout import LayoutError
+from persistence.files.save_stamp import read_stamp
+from persistence.rdb.merging import has_keys
+
+
+@dataclass(frozen=True, slots=True)
+class Names:
+    """The directives that name the data files."""
+
+    dbfilename: str = "dump.rdb"
+    appenddirname: str = "appendonlydir"
+    appendfilename: str = "appendonly.aof"
+
+    @classmethod
+    def of(cls, values: Mapping[str, Any]) -> Names:
+        return cls(values["dbfilename"], values["appenddirname"], values["appendfilename"])
+
+    def read_manifest(self, log: Path) -> manifests.Manifest:
+        return manifests.read(log, self.appendfilename)
+
+
+def validate(
+    directory: Path, names: Names, *, aof: bool, shards: int = 0, own: Path | None = None
+) -> list[str]:
+    """Check the AOF or the snapshot, and return warnings for the operator.
+
+    shards: the server's count, if known. own: the AOF directory of a shard that respawns. It must
+    exist, and the files of the other shards, which are in use, may change.
+    Raises LayoutError, which names the files; ManifestError, OSError.
+    """
+    if not aof:
+        return snapshot_set.check(directory, names.dbfilename)
+    if own is None:
+        logs = _expected_logs(directory, names, shards)
+        _require_manifests(directory, names, logs)
+    elif names.read_manifest(own).parts:
+        logs = [own]
+    else:
+        raise LayoutError(f"{manifests.path_of(own, names.appendfilename)} is missing or empty")
+    found = {log: names.read_manifest(log) for log in logs}
+    _require_one_dataset(directory, found, with_map=own is not None)
+    _require_parts(directory, found)
+    _require_one_rewrite(found)
+    return [] if own else list(_ignored_logs(directory, names, logs))
+
+
+def stored_dataset(logs: Path, directory: Path, names: Names) -> str:
+    """The ID in the directory's files, or "".
+
+    The AOF comes first even if it is not loaded, because it must keep matching the slot map.
+    """
+    unreadable = contextlib.suppress(OSError, LayoutError, manifests.ManifestError)
+    for folder in layout.shard_folders(logs):
+        with unreadable:
+            if dataset := names.read_manifest(folder / names.appenddirname).dataset:
+                return dataset
+    for path in (logs / slot_files.SLOT_MAP, directory / layout.MANIFEST):
+        with unreadable:
+            if dataset := dataset_of(path):
+                return dataset
+    with unreadable:
+        if (path := directory / names.dbfilename).is_file() and (stamp := read_stamp(path)):
+            return stamp.dataset
+    return ""
+
+
+def dataset_of(path: Path) -> str:
+    """The ID in a slot map or a snapshot manifest, or "". Raises LayoutError, OSError."""
+    try:
+        return dataset_in(path.read_text("utf-8", "replace").splitlines(), path)
+    except FileNotFoundError:
+        return ""
+
+
+def _expected_logs(directory: Path, names: Names, shards: int) -> list[Path]:
+    folder = names.appenddirname
+    if began := slot_files.read_began(directory):  # resized online, and not restarted since
+        count = len(slot_files.read_slot_map(directory) or ())
+    else:
+        count = began = log_layout.shards_of_logs(directory, folder, shards, names.read_manifest)
+    return [log_layout.log_directory(directory, folder, index, began) for index in range(count)]
+
+
+def _require_manifests(directory: Path, names: Names, logs: list[Path]) -> None:
+    """A crash during the very first start also leaves manifests missing, but no file has data."""
+    folder, name = names.appenddirname, names.appendfilename
+    if logs == [directory / folder] and (directory / name).is_file():  # from Redis before 7.0
+        return
+    files = files_of_logs(directory, folder, name)
+    files = [path for path in files if not logs or path.parent in logs]
+    for log in logs or sorted({path.parent for path in files}):
+        if not names.read_manifest(log).parts and any(map(_has_data, files)):
+            where = folder if log.parent == directory else f"shard-*/{folder}"
+            raise LayoutError(
+                f"{manifests.path_of(log, name)} is missing or empty, but AOF files with data "
+                f"exist. Restore it or a backup, or move {where} away to start empty"
+            )
+
+
+def _has_data(path: Path) -> bool:
+    if path.suffix == ".rdb":
+        return has_keys(path)
+    return path.suffix == ".aof" and not has_no_commands(path)
+
+
+def _require_one_dataset(
+    directory: Path, logs: dict[Path, manifests.Manifest], *, with_map: bool
+) -> None:
+    ids = {manifests.path_of(log, one.name): one.dataset for log, one in logs.items()}
+    path = directory / slot_files.SLOT_MAP
+    # A map for another shard count is not used.
+    if with_map or len(slot_files.read_slot_map(directory) or ()) == len(logs):
+        ids[path] = dataset_of(path)
+    if len(set(ids.values()) - {""}) > 1:
+        files = "; ".join(f"{path} is from dataset {one}" for path, one in ids.items() if one)
+        raise LayoutError(
+            f"The AOF files do not belong together: {files}. Restore all files from one backup "
+            "into an empty directory"
+        )
+
+
+def _require_parts(directory: Path, logs: dict[Path, manifests.Manifest]) -> None:
+    for log, manifest in logs.items():
+        for part in manifest.parts:
+            is_moving_in = part.name == manifest.name and (directory / part.name).is_file()
+            if not (log / part.name).exists() and not is_moving_in:
+                raise LayoutError(
+                    f"the append log file {part.name} can't be read: No such file or directory. "
+                    f"{manifests.path_of(log, manifest.name)} lists it"
+                )
+
+
+def _require_one_rewrite(logs: dict[Path, manifests.Manifest]) -> None:
+    """A rewrite with `appendonly no` leaves only base files, which then act as a snapshot."""
+    bases = [log / one.base.name for log, one in logs.items() if one.base and not one.increments]
+    stamps = {path: stamp for path in bases if (stamp := read_stamp(path))}
+    if len({stamp.save for stamp in stamps.values()}) > 1:
+        files = "; ".join(f"{path} is {stamp}" for path, stamp in stamps.items())
+        raise LayoutError(f"The AOF files do not belong together: {files}. Restore a backup")
+
+
+def _ignored_logs(directory: Path, names: Names, logs: list[Path]) -> Iterator[str]:
+    if slot_files.read_began(directory):  # the next start retires those of removed shards
+        return
+    for place in (directory, *layout.shard_folders(directory)):
+        log = place / names.appenddirname
+        if log in logs or not manifests.path_of(log, names.appendfilename).exists() or not logs:
+            continue
+        if place == directory:
+            yield (
+                f"Ignoring the AOF in {log} because the shards have their own. To load it "
+                "instead, stop the server and move the shard-* directories away"
+            )
+        else:
+            yield f"Ignoring the AOF in {log}, which is not part of the one in {logs[0]}"

@@ -1,0 +1,48 @@
+"""Gives files that root creates in a data directory to the user who runs the server."""
+
+from __future__ import annotations
+
+import errno
+import os
+from pathlib import Path
+
+Owner = tuple[int, int]
+
+
+def service_owner(directory: Path) -> Owner | None:
+    """The user and group for new files; None if this process cannot or need not change them.
+
+    That is the owner of the directory or, in one that belongs to root, such as a mounted volume,
+    of the data in it. A new directory takes after its parent. Raises OSError.
+    """
+    if os.geteuid():
+        return None
+    directory = directory.resolve()
+    nearest = next(path for path in (directory, *directory.parents) if path.exists())
+    data = (path for pattern in ("shard*", "*.rdb", "append*") for path in directory.glob(pattern))
+    for path in (nearest, *sorted(data)):
+        if (found := path.lstat()).st_uid:
+            return found.st_uid, found.st_gid
+    return None
+
+
+def give_to(path: Path, owner: Owner | None) -> None:
+    """Change the owner of a file or a tree, without following links. Raises OSError."""
+    if owner is None:
+        return
+    try:
+        for _, folders, files, descriptor in os.fwalk(path, topdown=False) if path.is_dir() else ():
+            for name in (*folders, *files):
+                os.chown(name, *owner, dir_fd=descriptor, follow_symlinks=False)
+        os.chown(path, *owner, follow_symlinks=False)
+    except OSError as error:
+        if error.errno not in (errno.EPERM, errno.EOPNOTSUPP):  # as on NFS with root_squash
+            raise
+
+
+def make_directories(directory: Path, owner: Owner | None) -> None:
+    """Create whatever is missing of a path. Raises OSError."""
+    for path in reversed((directory, *directory.parents)):
+        if not path.exists():
+            path.mkdir(exist_ok=True)
+            give_to(path, owner)

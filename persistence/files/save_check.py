@@ -1,0 +1,103 @@
+"""Checks that the shards' snapshot files all come from the save that shards.manifest lists.
+
+The manifest has a line for each recent dbfilename, with the snapshot's number and save ID:
+
+    save dump.rdb 12 18f3...
+
+Earlier releases keep the line but advance the snapshot number, and their files have no ID.
+"""
+
+from __future__ import annotations
+
+import os
+from dataclasses import replace
+from pathlib import Path
+from typing import Final
+from urllib.parse import quote
+
+from persistence.files import identity
+from persistence.files.layout import MANIFEST, Manifest, is_number, unfinished
+from persistence.files.save_stamp import Stamp, read_stamp
+
+KEYWORD: Final = "save"
+NAMES_MAX: Final = 16
+SKEW_SECONDS_USUAL: Final = 1
+SKEW_SECONDS_MAX: Final = 60
+"""Between the creation times of one save's files, which is all that earlier releases record."""
+
+
+def name_key(name: str) -> str:
+    """A dbfilename as one word."""
+    return quote(os.fsencode(name), safe="") or "/"
+
+
+def _recorded(manifest: Manifest, name: str) -> tuple[int, str]:
+    for line in manifest.others:
+        match line.split():
+            case ["save", key, number, save] if key == name_key(name) and is_number(number):
+                return int(number), save
+    return 0, ""
+
+
+def with_save(manifest: Manifest, name: str, save: str) -> Manifest:
+    """The manifest with the dataset's ID and this save's."""
+    if not save:
+        return manifest
+    prefix = f"{KEYWORD} {name_key(name)} "
+    lines = [one for one in manifest.others if not one.startswith((prefix, f"{identity.KEYWORD} "))]
+    saves = [line for line in lines if line.startswith(f"{KEYWORD} ")]
+    rest = [line for line in lines if line not in saves]
+    saves.append(f"{prefix}{manifest.saving} {save}")
+    return replace(manifest, others=(*identity.identity_lines(), *saves[-NAMES_MAX:], *rest))
+
+
+def listed_files(directory: Path, name: str, manifest: Manifest) -> list[Path]:
+    """Each shard's file, which may be missing or still await its rename. Raises OSError."""
+    paths = []
+    for index in range(len(manifest.shards)):
+        pending = directory / f"shard-{index}" / unfinished(manifest.saving)
+        paths.append(pending if _is_committed(pending, manifest) else pending.with_name(name))
+    return paths
+
+
+def _is_committed(pending: Path, manifest: Manifest) -> bool:
+    """Numbers repeat: a restored manifest may meet the leftovers of an unrelated save."""
+    try:
+        stamp = read_stamp(pending)
+    except (FileNotFoundError, NotADirectoryError):
+        return False
+    lines = (line.split() for line in manifest.others if line.startswith(f"{KEYWORD} "))
+    saves = [words[-1] for words in lines if words[2:3] == [str(manifest.saving)]]
+    return stamp is not None and stamp.save in (saves or [""])
+
+
+def disagreement(
+    directory: Path, name: str, manifest: Manifest, skew_seconds: int = SKEW_SECONDS_MAX
+) -> str:
+    """A message that names the files if they are not one save, or else "". Raises OSError."""
+    paths = listed_files(directory, name, manifest)
+    stamps = {
+        index: stamp
+        for index, path in enumerate(paths)
+        if path.is_file() and (stamp := read_stamp(path))
+    }
+    number, save = _recorded(manifest, name)
+    if number == manifest.saving or any(stamp.save for stamp in stamps.values()):
+        agree = all(
+            (stamp.save, stamp.index, stamp.shards) == (save, index, len(paths))
+            for index, stamp in stamps.items()
+        )
+    else:
+        agree, save = _skew(list(stamps.values())) <= skew_seconds, ""
+    if agree:
+        return ""
+    files = "; ".join(f"{paths[index]} is {stamp}" for index, stamp in stamps.items())
+    return (
+        f"The snapshot files do not belong together: {directory / MANIFEST} lists {len(paths)} "
+        f"shards of save {save or manifest.saving}; {files}"
+    )
+
+
+def _skew(stamps: list[Stamp]) -> int:
+    times = [stamp.created for stamp in stamps if stamp.created]
+    return max(times, default=0) - min(times, default=0)

@@ -1,0 +1,86 @@
+"""The aux fields that tie a snapshot file to its dataset and its save. Redis ignores them.
+
+shardis-dataset   the dataset ID
+shardis-save      the save ID, the shard's index and the shard count
+shardis-aof       where the AOFs ended at that moment (persistence/aof/recency)
+"""
+
+from __future__ import annotations
+
+import os
+import time
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final
+
+from persistence.files.identity import active_dataset
+from persistence.files.layout import is_number
+from persistence.files.rdb_header import created, read_fields
+
+DATASET_FIELD: Final = b"shardis-dataset"
+SAVE_FIELD: Final = b"shardis-save"
+AOF_FIELD: Final = b"shardis-aof"
+COPY_FIELD: Final = b"shardis-copy"
+"""Marks a file that has the first shard's header, but the keys of all shards."""
+
+
+@dataclass(frozen=True, slots=True)
+class Stamp:
+    """Files from Redis and from earlier releases have only `created`."""
+
+    created: int = 0
+    save: str = ""
+    index: int = 0
+    shards: int = 0
+    dataset: str = ""
+    aof: str = ""
+
+    def __str__(self) -> str:
+        when = time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(self.created))
+        if not self.save:
+            return f"from an unidentified save ({when})"
+        shard = f"shard {self.index} of {self.shards} " if self.shards else ""
+        return f"{shard}from save {self.save} ({when})"
+
+
+def new_save_id() -> str:
+    """Unique, and ordered by the clock."""
+    return f"{time.time_ns():016x}{os.urandom(4).hex()}"
+
+
+def stamp_fields(
+    save: str, index: int = 0, shards: int = 0, aof: str = ""
+) -> list[tuple[bytes, bytes]]:
+    """An AOF base has only the IDs, since its manifest names the shard."""
+    return [
+        (DATASET_FIELD, active_dataset().encode()),
+        (SAVE_FIELD, f"{save} {index} {shards}".encode()),
+        (AOF_FIELD, aof.encode()),
+    ]
+
+
+def read_stamp(path: Path) -> Stamp | None:
+    """None if the header is corrupt, which loading reports. Raises OSError."""
+    fields = read_fields(path)
+    if fields is None:
+        return None
+    words, dataset, aof = (
+        fields.get(name, b"").decode("ascii", "replace")
+        for name in (SAVE_FIELD, DATASET_FIELD, AOF_FIELD)
+    )
+    match words.split():
+        case [save, index, shards] if save.isalnum() and is_number(index) and is_number(shards):
+            dataset = dataset if dataset.isalnum() else ""
+            return Stamp(created(path), save, int(index), int(shards), dataset, aof)
+    return Stamp(created(path))
+
+
+def is_newer(path: Path, other: Path) -> bool:
+    """Whether an RDB file's header shows that it was saved after the other. Raises OSError."""
+    first, second = read_stamp(path), read_stamp(other)
+    if first and second and first.save and second.save:
+        return first.save > second.save
+    if created(path) != created(other):
+        return created(path) > created(other)
+    # Within one second, only a merged copy is known to include the file.
+    return bool(created(path)) and COPY_FIELD not in (read_fields(other) or {})

@@ -1,0 +1,33 @@
+"""A path argument that rejects URLs, which would otherwise name a folder such as `s3:`."""
+
+from __future__ import annotations
+
+import os
+import re
+from pathlib import Path
+from typing import Any, Final
+
+import click
+
+REMOTE: Final = re.compile(r"[A-Za-z][\w+.-]*:/|[\w.-]+@[\w.-]+:")
+"""s3://bucket/key, host:/path and user@host:path."""
+
+
+class LocalPath(click.Path):
+    def __init__(self, *, exists: bool = False, file_okay: bool = True) -> None:
+        super().__init__(exists=exists, file_okay=file_okay, path_type=Path)
+
+    def convert(
+        self,
+        value: str | os.PathLike[str],
+        param: click.Parameter | None,
+        ctx: click.Context | None,
+    ) -> Any:
+        if isinstance(value, str) and REMOTE.match(value):
+            self.fail(
+                f"{value!r} is not a local path. Use a path on this machine, and transfer the "
+                "files with another tool.",
+                param,
+                ctx,
+            )
+        return super().convert(value, param, ctx)
