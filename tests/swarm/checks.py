@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import math
+
 from tests.support.resp_client import parse
 from tests.swarm.clients import Load
 from tests.swarm.indexes import DEFINITIONS, PREFIXES, check_indexes, field_names
@@ -16,14 +18,16 @@ def verify(group: Group, load: Load) -> None:
     load.await_service()
     group.await_replication()
     load.drain()
-    _check_contents(group, group.primary)
+    check_contents(group, group.primary)
     if group.replicas:
         _compare_digests(group)
     for replica in group.replicas:
-        _check_contents(group, replica)
+        check_contents(group, replica)
 
 
-def _check_contents(group: Group, node: Node) -> None:
+def check_contents(group: Group, node: Node, prefix_from: float = math.inf) -> None:
+    """See `Ledger.check`. No write may be in flight."""
+
     def read(sent: Tokens) -> Tokens:
         found = read_tokens(client, sent)
         if DEFINITIONS in sent:
@@ -33,7 +37,7 @@ def _check_contents(group: Group, node: Node) -> None:
     print(f"checking {node.name}")
     with node.client(PROGRESS_SECONDS) as client:
         client.call("READONLY")
-        group.ledger.check(read)
+        group.ledger.check(read, prefix_from, is_copy=node not in group.nodes)
         if group.has_indexes:
             check_indexes(client)
 

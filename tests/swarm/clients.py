@@ -128,6 +128,9 @@ class Load(contextlib.ExitStack):
             self._active, self._is_surging = active, surge
             self._changed.notify_all()
 
+    def begin_surge(self) -> None:
+        self.set(self._active, surge=True)
+
     def end_surge(self) -> None:
         self._is_surging = False
 
@@ -136,6 +139,15 @@ class Load(contextlib.ExitStack):
         self.set(())
         until("all commands are answered", lambda: not self._in_flight, 2 * PROGRESS_SECONDS)
         self.check()
+
+    @contextlib.contextmanager
+    def suspended(self, *names: str) -> Iterator[None]:
+        """Stop the named workloads, or all, for the duration of the block."""
+        active = self._active
+        self.drain()
+        self.set([name for name in active if names and name not in names])
+        yield
+        self.set(active)
 
     def check(self) -> None:
         if self.failures:

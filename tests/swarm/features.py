@@ -104,9 +104,7 @@ def save_points(group: Group, node: Node, random: Random) -> None:
 def move_slots(group: Group, node: Node, random: Random) -> None:
     group.await_replication()
     first, shard = random.randrange(12_000), random.randrange(node.settings["shards"])
-    job = _await_job(
-        node, "MOVES", node.insist("SHARDIS", "MOVE", shard, f"{first}-{first + 4000}")
-    )
+    job = await_job(node, "MOVES", node.insist("SHARDIS", "MOVE", shard, f"{first}-{first + 4000}"))
     assert job["state"] == "done", job
 
 
@@ -123,7 +121,7 @@ def resize(group: Group, node: Node, random: Random) -> None:
 def restart_shard(group: Group, node: Node, random: Random) -> None:
     group.await_replication()
     shard = f"shard {random.randrange(node.settings['shards'])}"
-    job = _await_job(node, "RESTARTS", node.insist("SHARDIS", "RESTART", 1, shard))
+    job = await_job(node, "RESTARTS", node.insist("SHARDIS", "RESTART", 1, shard))
     assert job["state"] == "done", job
 
 
@@ -138,7 +136,7 @@ def eviction(group: Group, node: Node, random: Random) -> None:
     primary.configure("maxmemory", 0)
 
 
-def _await_job(node: Node, report: str, number: str) -> dict[str, object]:
+def await_job(node: Node, report: str, number: str) -> dict[str, object]:
     def ended() -> dict[str, object] | None:
         (job,) = (job for job in node.report(report) if job["id"] == int(number))
         return job if job["state"] in ("done", "failed", "cancelled") else None

@@ -54,20 +54,39 @@ class Ledger:
         """An unplanned failover may lose the unconfirmed writes between then and now."""
         self._failovers.append((since, time.monotonic()))
 
-    def check(self, read: Callable[[Tokens], Tokens]) -> None:
-        """`read` maps the tokens sent to those present. From now on, expect what it found."""
+    def check(
+        self,
+        read: Callable[[Tokens], Tokens],
+        prefix_from: float = math.inf,
+        *,
+        is_copy: bool = False,
+    ) -> None:
+        """`read` maps the tokens sent to those present. Except in a copy, expect those from now on.
+
+        A write answered after `prefix_from` may be missing, if all writes sent later are too.
+        """
         sent = defaultdict(list)
         for write in self.writes:
             for key in itertools.chain(*write.places):
                 sent[key].append(write.token)
         found = {key: Counter(tokens) for key, tokens in read(sent).items()}
+        counted = [
+            (write, [sum(found[key][write.token] for key in place) for place in write.places])
+            for write in self.writes
+        ]
+        newest = max((write.sent for write, counts in counted if counts[0]), default=-math.inf)
         problems = []
-        for write in self.writes:
-            counts = [sum(found[key][write.token] for key in place) for place in write.places]
-            if problem := self._problem(write, counts):
+        for write, counts in counted:
+            problem = self._problem(write, counts)
+            if problem == "lost" and write.answered > prefix_from:
+                problem = "gap in the history" if write.answered < newest else ""
+            if problem:
                 problems.append(f"{problem}: {write.token} ({write.outcome.value}) {write.places}")
-            write.outcome = Outcome.CONFIRMED if counts[0] else Outcome.REFUSED
-        self._failovers.clear()
+            if not is_copy:
+                write.outcome = Outcome.CONFIRMED if counts[0] else Outcome.REFUSED
+                write.answered = min(write.answered, time.monotonic())
+        if not is_copy:
+            self._failovers.clear()
         assert not problems, "\n".join([f"{len(problems)} wrong writes", *problems[:10]])
 
     def _problem(self, write: Write, counts: list[int]) -> str:

@@ -16,6 +16,7 @@ from typing import Any
 from tests.bus.fleet import node_port
 from tests.sentinel.fleet import plain
 from tests.support import processes
+from tests.support.faulty_disk import FaultyDisk
 from tests.support.resp_client import parse
 from tests.support.servers import Server
 
@@ -44,16 +45,23 @@ def until(what: str, condition: Callable[[], Any], seconds: float = PROGRESS_SEC
 class Node(Server):
     """`settings` are the directives of its next start, after those of a file in its directory."""
 
-    def __init__(self, name: str, settings: dict[str, Any]) -> None:
+    patience = PROGRESS_SECONDS
+
+    def __init__(self, name: str, settings: dict[str, Any], knobs: str = "") -> None:
         super().__init__(name)
         self.port = node_port()
         self.settings = settings
         self.data = self.directory / "data"
         self.data.mkdir()
+        self.knobs = knobs
+        self.disk = FaultyDisk(self.directory / "disk")
+
+    def environment(self) -> list[str]:
+        return [f"SHARDIS_DISK_TRACE={self.directory}", f"SHARDIS_KNOBS={self.knobs}"]
 
     def command(self) -> list[str]:
         settings = {"port": self.port, "bind": "127.0.0.1", "dir": self.data, **self.settings}
-        words = ["env", f"SHARDIS_DISK_TRACE={self.directory}", sys.executable, "-m", "router.main"]
+        words = [*self.disk.prefix, *self.environment(), sys.executable, "-m", "router.main"]
         words += map(str, self.directory.glob("*.conf"))
         for name, value in settings.items():
             words += [f"--{name}", *str(value).split(" ")]
@@ -63,9 +71,20 @@ class Node(Server):
         self.start(wait=False)
         self.await_loaded()
 
+    def restart(self) -> None:
+        """Shut down cleanly, and start again."""
+        if self.has_aof:
+            self.await_complete_aof()
+        with contextlib.suppress(ConnectionError):
+            reply = self.ask("SHUTDOWN", "NOSAVE" if self.has_aof else "SAVE")
+            raise AssertionError(f"SHUTDOWN failed: {reply}")
+        until(f"{self.name} exits", lambda: not self.pids(), self.patience)
+        assert self._running().wait() == 0
+        self.boot()
+
     def ask(self, *words: str | int) -> Any:
         """The decoded reply. An error keeps its minus sign."""
-        with self.client(PROGRESS_SECONDS) as client:
+        with self.client(self.patience) as client:
             reply = parse(client.pipeline([("READONLY",), words])[1])
         return f"-{plain(reply)}" if reply.kind == "-" else plain(reply)
 
@@ -78,7 +97,7 @@ class Node(Server):
             return not str(replies[-1]).startswith("-")
 
         try:
-            until(f"{self.name} accepts {words}", is_accepted)
+            until(f"{self.name} accepts {str(words)[:200]}", is_accepted, self.patience)
         except AssertionError as error:
             error.add_note(f"last reply: {replies[-1:]}")
             raise
@@ -93,7 +112,11 @@ class Node(Server):
 
     def await_fields(self, section: str, **wanted: object) -> None:
         items = {name: str(value) for name, value in wanted.items()}.items()
-        until(f"{self.name} has {wanted}", lambda: items <= self.fields(section).items())
+        until(
+            f"{self.name} has {wanted}",
+            lambda: items <= self.fields(section).items(),
+            self.patience,
+        )
 
     def position(self) -> tuple[str, int]:
         fields = self.fields("replication")
@@ -106,7 +129,7 @@ class Node(Server):
             history, reached = self.position()
             return history == replid and reached >= offset
 
-        until(f"{self.name} reaches offset {offset} of {replid}", has_arrived)
+        until(f"{self.name} reaches offset {offset} of {replid}", has_arrived, self.patience)
 
     def report(self, subcommand: str) -> Any:
         return json.loads(self.insist("SHARDIS", subcommand))
@@ -119,14 +142,15 @@ class Node(Server):
     def is_damaged(self) -> bool:
         return "damaged_reason" in self.fields("replication")
 
-    def await_loaded(self) -> None:
-        def is_loaded() -> bool:
-            assert not self.ended, f"{self.name} exited"
-            fields = self.fields("persistence", "shards", "workers")
-            states = re.findall(r"\bstate=(\w+)", " ".join(fields.values()))
-            return fields.get("loading") == "0" and set(states) == {"up"}
+    def is_loaded(self) -> bool:
+        fields = self.fields("persistence", "shards", "workers")
+        states = re.findall(r"\bstate=(\w+)", " ".join(fields.values()))
+        return fields.get("loading") == "0" and set(states) == {"up"}
 
-        until(f"all processes of {self.name} are up", is_loaded)
+    def await_loaded(self) -> None:
+        what = f"all processes of {self.name} are up"
+        until(what, lambda: self.ended or self.is_loaded(), self.patience)
+        assert not self.ended, f"{self.name} exited"
 
     def await_complete_aof(self) -> None:
         self.await_fields(

@@ -1,7 +1,7 @@
 """What a seed stands for: a topology, settings, and a schedule over a subset of the features.
 
-Every choice has a generator of its own, keyed by name. A new feature or workload therefore leaves
-the rest of a seed's plan as it was.
+Every choice has a generator of its own, keyed by name. List a new feature, fault or workload in
+FIRST_SEEDS, so that the seeds which have found bugs keep their plans.
 """
 
 from __future__ import annotations
@@ -10,11 +10,19 @@ from dataclasses import dataclass, replace
 from random import Random
 from typing import Any
 
+from tests.swarm import capacity, storage  # noqa: F401 (they register actions)
 from tests.swarm.faults import FAULTS
 from tests.swarm.features import FEATURES
 from tests.swarm.workloads import WORKLOADS
 
 STEPS = 6
+FIRST_SEEDS = dict.fromkeys(
+    (
+        *("knobs", "ballast", "tight_memory", "multi_key_writes", "slow_reads"),
+        *("power_failure", "slow_disk", "hung_disk", "copied_directory", "backup"),
+    ),
+    2000,
+)
 SETTINGS: dict[str, tuple[Any, ...]] = {
     "shards": (1, 2, 2, 3, 3, 4),
     "io-workers": (1, 2, 2, 3),
@@ -49,6 +57,7 @@ class Plan:
         self.topology = "cluster" if self._has(0.4, "cluster") else "standalone"
         self.settings = {name: self.random(name).choice(some) for name, some in SETTINGS.items()}
         self.workloads = [name for name in WORKLOADS if name == "writes" or self._has(0.65, name)]
+        self.has_knobs = self._has(0.75, "knobs")
         self.steps: list[Step] = []
         self._add_setup()
         self._add_random_steps()
@@ -59,7 +68,8 @@ class Plan:
         return Random(repr((self.seed, *names)))
 
     def _has(self, probability: float, *names: object) -> bool:
-        return self.random(*names).random() < probability
+        is_known = self.seed >= FIRST_SEEDS.get(names[0], 0)
+        return is_known and self.random(*names).random() < probability
 
     def _add_setup(self) -> None:
         """The server starts alone, and gets its replicas and perhaps its AOF under load."""
@@ -67,6 +77,8 @@ class Plan:
         actions = ["replicas"] * random.choice([0, 1, 1, 1, 2])
         if self.settings["appendonly"] == "no" and random.random() < 0.5:
             actions.insert(random.randint(0, len(actions)), "aof")
+        if self._has(0.25, "ballast", "first"):
+            actions = ["ballast", "save", *actions]
         for action in actions:
             self.steps.append(replace(self._step(action), target="primary"))
 

@@ -8,6 +8,7 @@ import time
 from collections.abc import Iterator
 from datetime import datetime
 
+from tests.support import knobs
 from tests.swarm.checks import verify
 from tests.swarm.clients import Load
 from tests.swarm.faults import FAULTS, DataLostError
@@ -27,7 +28,9 @@ LOG_LINES = 80
 def run(plan: Plan) -> None:
     print(plan)
     workloads = {name: WORKLOADS[name] for name in plan.workloads}
-    with TOPOLOGIES[plan.topology](plan.settings, plan.random("shapes")) as group:
+    setting = knobs.shrunk(plan.seed) if plan.has_knobs else ""
+    print(f"{knobs.VARIABLE}={setting}")
+    with TOPOLOGIES[plan.topology](plan.settings, plan.random("shapes"), setting) as group:
         try:
             group.start()
             group.await_replication()
@@ -35,6 +38,7 @@ def run(plan: Plan) -> None:
             if group.has_indexes:
                 create_indexes(group.primary)
             with Load(group, workloads, plan.seed) as load, _unblocking(group, load):
+                group.load = load
                 for number, step in enumerate(plan.steps):
                     _take_step(plan, number, step, group, load)
             print(f"requests served: {dict(load.served)}")

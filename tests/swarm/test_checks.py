@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import nullcontext
 from random import Random
 
 import pytest
@@ -9,6 +10,7 @@ import pytest
 from tests.swarm.checks import verify
 from tests.swarm.clients import Client, Load
 from tests.swarm.indexes import SCHEMAS, create_indexes
+from tests.swarm.ledger import Ledger, Outcome, Write
 from tests.swarm.topologies import Standalone
 from tests.swarm.workloads import WORKLOADS
 
@@ -38,6 +40,19 @@ def test_lost_writes_and_wrong_indexes_are_noticed() -> None:
         narrower = SCHEMAS["hashes"].replace("item:", "item:ttl")
         is_noticed("missing={'", "FT.DROPINDEX hashes", f"FT.CREATE hashes {narrower}")
         is_noticed("the indexes are", "FT.DROPINDEX documents")
+
+
+@pytest.mark.parametrize(
+    ("present", "problem"),
+    [("a", ""), ("ab", ""), ("ac", ""), ("abcd", ""), ("", "lost: a"), ("abd", "gap .*: c")],
+)
+def test_only_a_prefix_of_the_history_may_survive(present, problem):
+    """a is durable, b and c are concurrent, and d follows them."""
+    ledger = Ledger()
+    for token, sent, answered in (("a", 0, 1), ("b", 2, 4), ("c", 3, 5), ("d", 6, 7)):
+        ledger.writes.append(Write(token, (("key",),), Outcome.ACKNOWLEDGED, sent, answered))
+    with pytest.raises(AssertionError, match=problem) if problem else nullcontext():
+        ledger.check(lambda sent: {"key": list(present)}, prefix_from=1)
 
 
 def _first_token(group):

@@ -9,10 +9,13 @@ import itertools
 import time
 from collections.abc import Iterator
 from random import Random
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from tests.swarm.ledger import Ledger
 from tests.swarm.nodes import Node, until
+
+if TYPE_CHECKING:
+    from tests.swarm.clients import Load
 
 FAILOVER_SECONDS = 5  # after which a manual cluster failover is abandoned
 
@@ -20,14 +23,16 @@ FAILOVER_SECONDS = 5  # after which a manual cluster failover is abandoned
 class Group(contextlib.ExitStack):
     """The servers of a run, and what the clients know about them."""
 
-    def __init__(self, settings: dict[str, Any], random: Random) -> None:
+    load: Load
+
+    def __init__(self, settings: dict[str, Any], random: Random, knobs: str = "") -> None:
         super().__init__()
         self.ledger = Ledger()
         self.has_indexes = False
         self.nodes: list[Node] = []  # including those that were removed
         self.replicas: tuple[Node, ...] = ()
         self.disruptions = 0  # odd while clients may be disconnected
-        self._settings, self._random = settings, random
+        self._settings, self._random, self._knobs = settings, random, knobs
         self._markers = itertools.count()
 
     def start(self) -> None:
@@ -36,7 +41,8 @@ class Group(contextlib.ExitStack):
     def _launch(self) -> Node:
         """The first server has the planned shape, and the others a random one."""
         shape = {"shards": self._random.randint(1, 3), "io-workers": self._random.randint(1, 2)}
-        node = Node(f"node{len(self.nodes)}", self._settings | (shape if self.nodes else {}))
+        settings = self._settings | (shape if self.nodes else {})
+        node = Node(f"node{len(self.nodes)}", settings, self._knobs)
         self.nodes.append(node)
         self.callback(node.kill)
         node.boot()

@@ -234,3 +234,20 @@ def maintenance(client: Client) -> None:
     first = client.random.randrange(14_000)
     move = "SHARDIS", "MOVE", client.random.randrange(3), f"{first}-{first + 2000}"
     client.send(client.random.choice([("BGSAVE",), ("BGREWRITEAOF",), move]))
+
+
+@workload(clients=4, pause_seconds=0.2)
+def multi_key_writes(client: Client) -> None:
+    """Keeps cross-shard transactions in flight. No reader may see half of one."""
+    keys = client.group.related_keys(f"pair{client.random.randrange(8)}", 3)
+    values = [client.random.randbytes(size).hex() for size in (4, 4, 150)]
+    msets = [("MSET", *(word for key in keys for word in (key, value))) for value in values]
+    found = plain(parse(client.call(("MGET", *keys), *msets)[0]))
+    assert len(set(found)) == 1, f"torn MSET: {keys} are {found}"
+
+
+@workload(clients=3, pause_seconds=0.6)
+def slow_reads(client: Client) -> None:
+    """One shard falls behind the others."""
+    script = "for i = 1, 4e6 do end return redis.call('LLEN', KEYS[1])"
+    client.call(("EVAL_RO", script, 1, "list:0"))
