@@ -99,7 +99,7 @@ class Deployment(Fleet):
 
     def run_queue(self, modules: Path, log: Path) -> subprocess.Popen[bytes]:
         program = subprocess.Popen(
-            ["node", SOURCE / "sentinel.cjs", *(str(one.port) for one in self.processes)],
+            ["node", SOURCE / "confirmed.cjs", *(str(one.port) for one in self.processes)],
             env={**os.environ, "NODE_PATH": str(modules)},
             stdin=subprocess.PIPE,
             stdout=self.enter_context(log.open("wb")),

@@ -1,13 +1,13 @@
-// BullMQ behind sentinels, whose ports are the arguments. It adds and processes jobs, and prints a
-// line for each. When its input ends, it waits until every confirmed job is recorded as done.
+// BullMQ adds and processes jobs, and prints a line for each. Behind sentinels, whose ports are the
+// arguments, WAIT confirms a job; on the single server at PROGRAM_PORT, WAITAOF does. When its input
+// ends, it waits until every confirmed job, and every job that the input names, is recorded as done.
 
 const { setTimeout: sleep } = require("node:timers/promises");
 const { Queue, Worker } = require("bullmq");
 
-const connection = {
-  name: "main",
-  sentinels: process.argv.slice(2).map((port) => ({ host: "127.0.0.1", port: Number(port) })),
-};
+const address = (port) => ({ host: "127.0.0.1", port: Number(port) });
+const sentinels = process.argv.slice(2).map(address);
+const connection = sentinels.length ? { name: "main", sentinels } : address(process.env.PROGRAM_PORT);
 const queue = new Queue("jobs", { connection });
 // A job whose reply was lost in a failover runs again when its lock has expired.
 const recovery = { lockDuration: 4000, stalledInterval: 2000, maxStalledCount: 1000 };
@@ -18,14 +18,16 @@ worker.on("completed", (job) => console.log("completed", job.id));
 for (const part of [queue, worker]) part.on("error", (error) => console.log("error", error.message));
 
 let isProducing = true;
-process.stdin.on("end", () => (isProducing = false)).resume();
+let input = "";
+process.stdin.on("data", (data) => (input += data)).on("end", () => (isProducing = false));
 
-// WAIT speaks only for the connection that carried the write.
+// A confirmation speaks only for the connection that carried the write.
 async function addAndConfirm(jobId, delay) {
   const client = await queue.client;
   const stream = client.stream;
   await queue.add("job", {}, { jobId, delay });
-  return (await client.wait(1, 200)) === 1 && client.stream === stream;
+  const [copies] = sentinels.length ? [await client.wait(1, 200)] : await client.call("WAITAOF", 1, 0, 1000);
+  return copies === 1 && client.stream === stream;
 }
 
 // BullMQ files a job that it has processed as failed if the server refuses to record its completion.
@@ -38,7 +40,7 @@ async function wasCompletionRefused(jobId) {
 (async () => {
   const confirmed = [];
   for (let number = 0; isProducing; number++) {
-    const jobId = `job-${number}`;
+    const jobId = `job-${process.pid}-${number}`;
     try {
       // The delayed half is still in the queue when a fault strikes.
       if (await addAndConfirm(jobId, (number % 2) * 3000)) {
@@ -50,7 +52,7 @@ async function wasCompletionRefused(jobId) {
     }
     await sleep(50);
   }
-  for (const jobId of confirmed) {
+  for (const jobId of confirmed.concat(input.match(/\S+/g) ?? [])) {
     let state;
     while ((state = await queue.getJobState(jobId)) !== "completed") {
       if (state === "failed" && (await wasCompletionRefused(jobId))) break;

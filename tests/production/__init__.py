@@ -1,0 +1,1 @@
+"""Soak tests at production size, with default settings and no shrunk threshold."""

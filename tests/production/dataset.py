@@ -1,0 +1,87 @@
+"""Mixed data of a given size. At 2 GB, five collections have a million elements each."""
+
+from __future__ import annotations
+
+import itertools
+import json
+import os
+from collections.abc import Iterator
+from random import Random
+
+from tests.production.servers import PATIENCE_SECONDS, Production
+from tests.swarm.clients import Command
+
+FULL_MB = 2048
+SIZE_MB = int(os.environ.get("SHARDIS_SOAK_MB", FULL_MB))
+ELEMENTS = 1_000_000 * SIZE_MB // FULL_MB
+LENGTHS = {"hash": "HLEN", "set": "SCARD", "zset": "ZCARD", "list": "LLEN", "stream": "XLEN"}
+BATCH = 1000
+TTL_SECONDS = 30 * 86_400
+
+
+class Texts:
+    """Slices of one random text: cheap to make, and only slightly compressible."""
+
+    def __init__(self) -> None:
+        self._random = Random(0)
+        self._pool = self._random.randbytes(8 << 20).hex().encode()
+
+    def __call__(self, size: int) -> bytes:
+        start = self._random.randrange(len(self._pool) - size)
+        return self._pool[start : start + size]
+
+
+def load(node: Production) -> None:
+    text = Texts()
+    with node.client(PATIENCE_SECONDS) as client:
+
+        def send(commands: Iterator[Command]) -> None:
+            errors = [reply for reply in client.pipeline(commands) if reply.startswith(b"-")]
+            assert not errors, errors[0]
+
+        node.insist("FT.CREATE", "items", "PREFIX", 1, "item:", "SCHEMA", "n", "NUMERIC")
+        for first in range(0, ELEMENTS, BATCH):
+            send(_elements(range(first, min(first + BATCH, ELEMENTS)), text))
+        batches = itertools.count()
+        while int(node.fields("memory")["used_memory"]) < SIZE_MB << 20:
+            send(_keys(next(batches), text))
+    check(node)
+
+
+def check(node: Production) -> None:
+    """The large collections are whole, and so is the index, which no digest covers."""
+    for kind, command in LENGTHS.items():
+        assert int(node.insist(command, f"large:{kind}")) == ELEMENTS
+    (found,) = node.insist("FT.SEARCH", "items", "@n:[0 inf]", "LIMIT", 0, 0, "TIMEOUT", 0)
+    assert int(found) == int(node.insist("GET", "item-count"))
+
+
+def _elements(numbers: range, text: Texts) -> Iterator[Command]:
+    members = [b"member:%d" % number for number in numbers]
+    value = text(40)
+    yield "HSET", "large:hash", *(word for member in members for word in (member, value))
+    yield "SADD", "large:set", *members
+    yield "ZADD", "large:zset", *(word for member in members for word in (member[-1:], member))
+    yield "RPUSH", "large:list", *members
+    yield "BF.MADD", "large:filter", *members
+    script = "for n = ARGV[1], ARGV[2] do redis.call('XADD', KEYS[1], '1-' .. n, 'n', n) end"
+    yield "EVAL", script, 1, "large:stream", numbers[0], numbers[-1]
+
+
+def _keys(batch: int, text: Texts) -> Iterator[Command]:
+    """About 3,000 keys and 3 MB."""
+    for size, count in ((50, 2000), (1500, 1000), (100_000, 5)):
+        keys = (b"string:%d:%d:%d" % (size, batch, n) for n in range(count))
+        yield "MSET", *(word for key in keys for word in (key, text(size)))
+    if batch % 16 == 0:
+        yield "SET", f"blob:{batch}", text(6 << 20)
+    words = [text(24) for _ in range(200)]
+    for n in range(20):
+        name, some = f"{batch}:{n}", words[: 10 if n else 200]
+        yield "SET", f"session:{name}", text(200), "EX", TTL_SECONDS
+        yield "HSET", f"item:{name}", "n", n, *some
+        yield "SADD", f"set:{name}", *some
+        yield "RPUSH", f"list:{name}", *some
+        yield "ZADD", f"zset:{name}", *itertools.chain(*enumerate(some))
+        yield "JSON.SET", f"json:{name}", "$", json.dumps({"tags": [w.decode() for w in some]})
+    yield "INCRBY", "item-count", 20

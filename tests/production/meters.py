@@ -1,0 +1,97 @@
+"""Peak memory, and each process's growth from round to round."""
+
+from __future__ import annotations
+
+import contextlib
+import itertools
+import os
+import re
+import threading
+from collections import defaultdict
+from collections.abc import Sequence
+from pathlib import Path
+
+from tests.support import processes
+from tests.support.servers import Server
+
+MIB = 1 << 20
+SAMPLE_SECONDS = 0.2
+GROWTH_ROUNDS = 3
+GROWTH_BYTES_MIN = MIB
+GROWTH_SHARE_MIN = 0.005
+
+
+def memory_bytes(pid: int) -> int:
+    """Resident anonymous memory. Mapped files are left out, since the kernel can drop them."""
+    with contextlib.suppress(OSError):
+        if found := re.search(r"RssAnon:\s*(\d+)", Path(f"/proc/{pid}/status").read_text()):
+            return int(found[1]) * 1024
+    return 0
+
+
+class PeakMemory(contextlib.ExitStack):
+    """Samples the sum over a server's processes."""
+
+    def __init__(self, server: Server) -> None:
+        super().__init__()
+        self._server, self._peak, self._over = server, 0, threading.Event()
+        thread = threading.Thread(target=self._run)
+        thread.start()
+        self.callback(thread.join)
+        self.callback(self._over.set)
+
+    def _run(self) -> None:
+        while not self._over.wait(SAMPLE_SECONDS):
+            self._sample()
+
+    def _sample(self) -> None:
+        total = sum(map(memory_bytes, self._server.pids()))
+        self._peak = max(self._peak, total)
+
+    def take(self) -> int:
+        """The peak since the last call."""
+        self._sample()
+        peak, self._peak = self._peak, 0
+        return peak
+
+
+def grows_steadily(samples: Sequence[int], step: float) -> bool:
+    """Whether each of the last rounds added at least `step`."""
+    gains = [after - before for before, after in itertools.pairwise(samples)]
+    return len(gains) >= GROWTH_ROUNDS and min(gains[-GROWTH_ROUNDS:]) >= step
+
+
+class Growth:
+    def __init__(self) -> None:
+        self._memory: dict[str, list[int]] = defaultdict(list)
+        self._descriptors: dict[str, list[int]] = defaultdict(list)
+
+    def sample(self, pids: list[int]) -> None:
+        for process in filter(None, map(processes.process, pids)):
+            name = f"{process.name} ({process.pid})"
+            with contextlib.suppress(FileNotFoundError):
+                descriptors = len(os.listdir(f"/proc/{process.pid}/fd"))
+                self._descriptors[name].append(descriptors)
+                self._memory[name].append(memory_bytes(process.pid))
+
+    def leaks(self) -> list[str]:
+        return [
+            f"{what} of {name}"
+            for name, memory in self._memory.items()
+            for what, samples, step in (
+                ("memory", memory, max(GROWTH_BYTES_MIN, GROWTH_SHARE_MIN * memory[0])),
+                ("descriptors", self._descriptors[name], 1),
+            )
+            if grows_steadily(samples, step)
+        ]
+
+    def __str__(self) -> str:
+        def series(samples: Sequence[float], spec: str) -> str:
+            gains = (f"{after - before:+{spec}}" for before, after in itertools.pairwise(samples))
+            return " ".join([format(samples[0], spec), *gains])
+
+        return "\n".join(
+            f"{name:26} MiB {series([size / MIB for size in memory], '.1f'):36} "
+            f"descriptors {series(self._descriptors[name], 'd')}"
+            for name, memory in sorted(self._memory.items())
+        )

@@ -1,0 +1,67 @@
+"""Servers as `make serve` starts them, with the patience that gigabytes need."""
+
+from __future__ import annotations
+
+import contextlib
+import shutil
+import subprocess
+from collections.abc import Iterator
+
+from tests.support import shardctl
+from tests.support.servers import ROOT
+from tests.swarm.nodes import Node
+
+PATIENCE_SECONDS = 600
+
+
+class Production(Node):
+    patience = PATIENCE_SECONDS
+
+    def environment(self) -> list[str]:
+        return ["SHARDIS_KNOBS="]
+
+    @property
+    def ended(self) -> bool:
+        return super().ended and not self.pids()  # an upgrade replaces the first process
+
+    @property
+    def has_aof(self) -> bool:
+        return self.fields("persistence")["aof_enabled"] == "1"
+
+    def configure(self, name: str, value: str | int) -> None:
+        self.insist("CONFIG", "SET", name, value)
+        self.insist("CONFIG", "REWRITE")
+
+    def digest(self) -> str:
+        return self.insist("DEBUG", "DIGEST")
+
+
+@contextlib.contextmanager
+def production(name: str, **settings: object) -> Iterator[Production]:
+    """A server that is not started yet. DEBUG is enabled for its digests."""
+    node = Production(name, {"enable-debug-command": "yes", **settings})
+    shutil.copy(ROOT / "configs/shardis.conf", node.directory)
+    try:
+        yield node
+    except BaseException:
+        print(f"--- {name}, port {node.port}\n{node.log(60)}")
+        raise
+    finally:
+        node.kill()
+
+
+def ctl(node: Production | None, *words: object) -> None:
+    """Run shardctl, which must succeed."""
+    command = shardctl.command(node, *words)
+    done = subprocess.run(
+        command, cwd=ROOT, capture_output=True, text=True, timeout=PATIENCE_SECONDS, check=False
+    )
+    assert done.returncode == 0, f"shardctl {words}: {done.stdout}{done.stderr}"
+
+
+def assert_same_data(primary: Production, replica: Production) -> None:
+    """No client may be writing."""
+    with primary.client(PATIENCE_SECONDS) as client:
+        client.pipeline([("SET", "marker", 1), ("DEL", "marker"), ("WAIT", 1, 0)])
+    replica.await_position(*primary.position())
+    assert replica.digest() == primary.digest()
