@@ -21,11 +21,12 @@ from actors.system.disk_queue import DATA_DISK
 from actors.system.stall_timer import StallTimer
 from persistence.rdb.interleaving import interleave
 from persistence.rdb.merging import MergeError
+from protocol.knobs import knob
 from router.control.supervisor.forking import fork_process
 from router.control.supervisor.plan import Plan
 from router.control.supervisor.process import ChildProcess
 
-INLINE_BYTES_MAX: Final = 1 << 20
+INLINE_BYTES_MAX: Final = knob("merge-inline-bytes", 1 << 20, lowest=0)
 """Merging this much takes the router less time than a fork."""
 STALL_SECONDS_MAX: Final = 20.0
 POLL_SECONDS: Final = 0.005
