@@ -18,6 +18,7 @@ from actors.system.failure import run_process
 from actors.system.scheduling import apply_scheduling
 from persistence.files import layout
 from persistence.files.disk_trace import trace_disk
+from persistence.files.disk_watch import watch_disk
 from persistence.rdb.loading import restore_libraries
 from protocol.table import NativeTable
 from replication.stream.recording import Recording
@@ -255,7 +256,9 @@ class ShardProcess:
 
     async def _start(self) -> None:
         self.config.apply(self.boot.config)
-        self.boot.health.keep_beating(FIRST_SHARD + self.boot.index, self.loop, self.guard.refresh)
+        self.boot.health.keep_beating(
+            FIRST_SHARD + self.boot.index, self.loop, self.guard.refresh, self._needs_disk
+        )
         # What the link brings is newer, and may come before it is there.
         mode, until = self.paused
         self.cron.set_client_pause(mode, until)
@@ -297,6 +300,10 @@ class ShardProcess:
         self.indexing.start()
         self.links.await_members()
         self.router.notify({"op": "ready"})
+
+    def _needs_disk(self) -> bool:
+        """Whether replies wait for an fsync, or commands for the cut of a save or rewrite."""
+        return self.appendonly.log.is_awaited or self.saving.ticket is not None
 
     def _before_port_output(self) -> None:
         self.appendonly.log.settle_output()
@@ -466,4 +473,5 @@ def shard_main(boot: Boot, table: NativeTable) -> None:
     apply_scheduling(boot.config["sched-batch"] == "yes", str(boot.config["shard-cpulist"]))
     tune_allocator()
     trace_disk()
+    watch_disk(boot.health.vitals.disk_of(FIRST_SHARD + boot.index))
     ShardProcess(boot, table).run()

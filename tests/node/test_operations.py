@@ -18,6 +18,7 @@ import redis
 from tests.node.clusters import Nodes, address, id_of, manage
 from tests.sentinel.fleet import PATIENCE_SECONDS
 from tests.support import certificates, processes
+from tests.support.faulty_disk import FaultyDisk
 from tests.support.resp_client import RespClient, encode
 from tests.support.servers import ROOT, free_ports, oracle_binary
 from tests.support.shardctl import as_json, command
@@ -48,6 +49,28 @@ def test_a_half_dead_primary_is_replaced(fleet: Nodes, process: str) -> None:
         fleet.until(lambda: replica.ask("GET a") == "1")
         redirect = f"MOVED {slot(b'a')} {address(replica)}"
         assert primary.ask("SET a 2").startswith(("STUCK", "CLUSTERDOWN", redirect))
+    fleet.until(lambda: "master_link_status:up" in primary.ask("INFO replication"))
+
+
+def test_a_primary_with_a_hung_disk_is_replaced(fleet: Nodes, tmp_path: Path) -> None:
+    disk = FaultyDisk(tmp_path)
+    disk.set_delay(0.005)
+    primary = fleet.node("shardis", "health-grace-period 1", "appendfsync always")
+    primary.crash()
+    disk.attach(primary).start()
+    replica, *voters = (fleet.node("redis") for _ in range(3))
+    fleet.join([primary, *voters, replica], ["0 16381", "16382 16382", "16383 16383"])
+    fleet.settle([primary, *voters, replica])
+    fleet.replicate(replica, primary)
+    with primary.client(PATIENCE_SECONDS) as client:
+        for _ in range(20):
+            client.call("INCR", "a")
+        assert client.call("WAIT", 1, 0) == b":1\r\n"
+        with disk.hung(".aof"):
+            client.send(encode("SET", "{a}hangs", 1))
+            for node in (replica, *voters):
+                node.ask("CONFIG SET cluster-node-timeout 2000")
+            fleet.until(lambda: replica.ask("GET a") == "20")
     fleet.until(lambda: "master_link_status:up" in primary.ask("INFO replication"))
 
 

@@ -12,7 +12,9 @@ import redis
 from redis.backoff import NoBackoff
 from redis.retry import Retry
 
-from tests.sentinel.fleet import Fleet
+from tests.sentinel.fleet import PATIENCE_SECONDS, Fleet
+from tests.support.faulty_disk import FaultyDisk
+from tests.support.resp_client import encode
 
 KEYS = [f"key:{number}" for number in range(100)]
 
@@ -92,3 +94,31 @@ def test_a_half_dead_primary_is_replaced_and_demoted(kind: str, fault: signal.Si
             os.kill(pid, signal.SIGCONT)
         replica.ask("SET a 2")
         fleet.until(lambda: primary.ask("GET a") == "2")
+
+
+@pytest.mark.distributed
+def test_a_hung_disk_causes_a_failover_and_a_slow_one_does_not(tmp_path) -> None:
+    disk = FaultyDisk(tmp_path)
+    with Fleet() as fleet:
+        primary = fleet.add("shardis", "appendfsync always")
+        primary.crash()
+        disk.attach(primary).start()
+        replica = fleet.add("redis", f"replicaof 127.0.0.1 {primary.port}")
+        sentinel = fleet.add(
+            "theirs",
+            f"sentinel monitor main 127.0.0.1 {primary.port} 1",
+            "sentinel down-after-milliseconds main 3000",
+        )
+        fleet.ready()
+        fleet.until(lambda: sentinel.healthy("replicas"))
+        with disk.slow(2.5):
+            assert primary.ask("MSET a 1 b 1") == primary.ask("SAVE") == "OK"
+        assert "Refusing PING" not in primary.log(1000)
+        assert sentinel.primary_port() == primary.port
+        with disk.hung(), primary.client() as writer, primary.client(PATIENCE_SECONDS) as listener:
+            listener.call("SUBSCRIBE", "news")
+            writer.send(encode("SET", "a", 2))
+            fleet.until(lambda: sentinel.primary_port() == replica.port)
+            assert listener.read_to_end() == b""
+        replica.ask("SET a 3")
+        fleet.until(lambda: primary.ask("GET a") == "3")

@@ -1,0 +1,73 @@
+"""A server whose requests wait for a hung disk acts dead. One with a slow disk does not."""
+
+import contextlib
+
+import pytest
+
+from tests.integration.replication.test_health import PONG, await_fault, no_fault
+from tests.support.faulty_disk import FaultyDisk
+from tests.support.replicas import (
+    OK,
+    PATIENCE_SECONDS,
+    PROMPT,
+    await_info,
+    call,
+    follow,
+    running,
+    until,
+)
+from tests.support.resp_client import encode
+from tests.support.servers import Configuration, Shardis
+
+OPTIONS = ("--health-grace-period", "1", "--appendonly", "yes", "--appendfsync", "always")
+
+
+@pytest.fixture
+def disk(tmp_path):
+    return FaultyDisk(tmp_path)
+
+
+@pytest.fixture
+def primary(disk):
+    server = disk.attach(Shardis(Configuration(2, 1, extra=(*PROMPT, *OPTIONS))))
+    try:
+        with running(shards=1) as replica:
+            follow(replica, server.start())
+            yield server
+    finally:
+        print(server.log())
+        server.kill()
+
+
+def test_a_hung_fsync_is_a_fault_on_the_loop_and_on_the_thread(disk, primary):
+    for on_loop in (True, False):  # the first hang makes the shard consider its disk slow
+        with disk.hung("shard-1"), primary.client(PATIENCE_SECONDS) as writer:
+            writer.send(encode("SET", "a", 1))
+            await_fault(primary, "Shard 1 is waiting for the disk")
+            assert any(one.thread == one.pid for one in disk.syncs_in_flight()) == on_loop
+            assert writer.read_to_end() == b""
+        until(lambda: call(primary, "PING") == PONG)
+    assert call(primary, "SET", "a", 2) == OK
+
+
+def test_listeners_leave_a_stuck_primary_but_sentinels_stay(disk, primary):
+    commands = ["SUBSCRIBE __sentinel__:hello", "SUBSCRIBE x", "PSUBSCRIBE x*", "SSUBSCRIBE x"]
+    with contextlib.ExitStack() as stack:
+        clients = []
+        for command in ("PING", *commands, "CLIENT TRACKING on"):
+            clients.append(stack.enter_context(primary.client(PATIENCE_SECONDS)))
+            clients[-1].call(*command.split())
+        writer, sentinel, *listeners = clients
+        with disk.hung():
+            writer.send(encode("SET", "a", 1))
+            assert [listener.read_to_end() for listener in listeners] == [b""] * 4
+            assert sentinel.call("PING").startswith(b"-STUCK")
+
+
+def test_a_slow_disk_is_no_fault(disk, primary):
+    """The save's commit alone takes longer than the grace period."""
+    with no_fault(primary), disk.slow(0.3):
+        assert call(primary, "MSET", "a", 1, "b", 2) == OK
+        assert call(primary, "BGSAVE").startswith(b"+")
+        assert call(primary, "MSET", "a", 2, "b", 3) == OK
+        await_info(primary, "persistence", rdb_bgsave_in_progress=0, rdb_last_bgsave_status="ok")
