@@ -171,6 +171,7 @@ async def shardis_accept_loss(
     has_unloadable = admin.rewriter.respawns.abandon(admin.supervisor.shards)
     if admin.replication.damaged:
         await admin.replication.accept_loss()
+        await DATA_DISK.drain()  # a restart must not find the marker
     elif not has_unloadable:
         raise CommandError(b"ERR The dataset is not damaged")
     reply.ok()
@@ -182,6 +183,7 @@ async def shardis_forget_replicas(
 ) -> None:
     """Stop protecting replicas that are not connected: none will come back."""
     await admin.replication.forget_replicas()
+    await DATA_DISK.drain()  # a restart must not find the marker
     reply.ok()
 
 

@@ -48,6 +48,7 @@ TOLD: Final = ANEW | {
 STABLE_SECONDS: Final = 30.0
 """It is started at once when it has lived for so long, else ever later."""
 BACKOFF_SECONDS_MAX: Final = 60.0
+POLL_SECONDS: Final = 0.01
 END_SECONDS_MAX: Final = 1.0
 """Until a killed process is gone, which takes milliseconds."""
 ROOT: Final = Path(__file__).resolve().parents[3]
@@ -163,12 +164,24 @@ class Dashboard:
     def _ended(self) -> None:
         """It has ended by itself."""
         assert self._process is not None
-        pid, code = self._process.pid, self._process.wait()
+        pid, code = self._process.pid, self._process.poll()
+        if code is None:  # the sentinel closes before the exit status is there
+            self._await_status(self._process)
+            return
         self._end()
         how = f"killed by signal {-code}" if code < 0 else f"exit code {code}"
         logger.warning("The dashboard exited (pid %d, %s)", pid, how)
         self._postpone()
         self._changed.set()
+
+    def _await_status(self, process: subprocess.Popen[bytes]) -> None:
+        def check() -> None:
+            if self._process is process:
+                self._ended()
+
+        loop = asyncio.get_running_loop()
+        loop.remove_reader(self._sentinel)
+        loop.call_later(POLL_SECONDS, check)
 
     def _postpone(self) -> None:
         """Let the next start wait if the last ones have failed soon."""

@@ -15,6 +15,7 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
+from actors.system.disk_queue import DATA_DISK
 from router.control.durability.errors import SaveError
 
 if TYPE_CHECKING:
@@ -127,6 +128,7 @@ class Resync:
                     await self._saver.adopt(Path(request["path"]))
                 if self._barrier.epochs == self._epochs:
                     self._on_replaced()
+                    await DATA_DISK.drain()  # the damage marker
                 await self._end()
 
     async def _begin(self, replicator: Child, epoch: int) -> None:
