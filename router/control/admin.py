@@ -424,6 +424,7 @@ class Admin:
         """Keep the rates and the peak of the memory; runs as long as the server."""
         while True:
             await asyncio.sleep(SAMPLE_SECONDS)
+            self.supervisor.plan.locate_files()
             self.supervisor.plan.before_send()  # for changes that need no message
             if self.cron_paused:
                 continue

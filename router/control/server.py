@@ -32,6 +32,7 @@ from router.control.admin import Admin
 from router.control.clients.admin_blocks import AdminBlocks
 from router.control.clients.busy_scripts import require_none
 from router.control.clients.refusals import Refusals
+from router.control.data_directory import follow_rename
 from router.control.durability.audit import AofAudit
 from router.control.durability.log_place import LogPlace
 from router.control.durability.recovery import Recovery
@@ -234,6 +235,7 @@ async def serve(config: Config, program: Program, acl: Acl, startup: Startup) ->
     admin.replication, admin.failover = replication, Failover(replication)
     admin.supervised_by = supervision.mode
     supervisor.plan.before_send = publisher.refresh
+    supervisor.plan.locate_files = partial(follow_rename, admin)
     if members.file is not None:
         admin.claims.keep_in(members.file)
 

@@ -50,6 +50,7 @@ from persistence.files.disk import (
 )
 from persistence.files.durable import link_or_copy
 from persistence.files.layout import LayoutError
+from persistence.files.renaming import Rename
 from persistence.rdb.loading import LoadError
 from persistence.snapshot.snapshot import Snapshot
 from protocol.slots import active_groups
@@ -153,6 +154,10 @@ class AppendOnly:
     def directory(self) -> Path:
         """Where the files are."""
         return self._directory_in(self.root)
+
+    def follow_rename(self, rename: Rename) -> None:
+        self.root, self._next_root = rename(self.root), rename(self._next_root)
+        self._base = rename(self._base)
 
     def _directory_in(self, root: Path) -> Path:
         return log_directory(root, str(self._values["appenddirname"]), self._index, self._shards)

@@ -5,6 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Any, Final
 
+from persistence.files.renaming import Rename
 from persistence.files.save_stamp import stamp_fields
 from shards.durability.appendonly import AppendOnly
 from shards.durability.saving import Saving
@@ -17,6 +18,7 @@ OPERATIONS: Final = frozenset(
         "log-positions",
         "log-sizes",
         "log-pause",
+        "log-renamed",
         "reload-log",
         "rewrite-prepare",
         "rewrite-cut",
@@ -39,6 +41,8 @@ def answer(appendonly: AppendOnly, saving: Saving, message: dict[str, Any]) -> A
             return appendonly.log.logged, appendonly.log.synced
         case "log-sizes":
             return appendonly.sizes()
+        case "log-renamed":
+            appendonly.follow_rename(Rename(message["old"], message["new"]))
         case "log-pause":
             appendonly.log.pause_us = message["microseconds"]
         case "reload-log":

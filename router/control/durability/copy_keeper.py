@@ -21,6 +21,7 @@ from persistence.files.durable import sync_directory
 from persistence.files.layout import LayoutError, Manifest, read_manifest
 from persistence.files.merged_copy import Standing
 from persistence.files.rdb_header import created
+from persistence.files.renaming import Rename
 from persistence.rdb.merging import MergeError
 from router.common.log import logger
 from router.config import Config
@@ -67,6 +68,12 @@ class CopyKeeper:
         self.forget()
         self._place = directory, name
         self._is_on = None
+
+    def follow_rename(self, rename: Rename) -> None:
+        if self._place is not None:
+            self._place = rename(self._place[0]), self._place[1]
+        if self._job is not None:
+            self._job.path = rename(self._job.path)
 
     def forget(self) -> None:
         """The snapshot is a single file now, and needs no copy."""
@@ -162,6 +169,7 @@ class CopyKeeper:
                     self._job = MergeJob(directory)
                     await self._job.start(self._supervisor.plan, paths, growing=False)
                 await self._job.wait()
+                directory = self._job.path.parent  # it may have been renamed meanwhile
                 await DATA_DISK.run(install, manifest, self._job.path)
         except (MergeError, OSError) as error:
             self._failed(directory / name, describe(error))

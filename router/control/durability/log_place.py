@@ -18,6 +18,7 @@ import fcntl
 import glob
 import logging
 import os
+from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
@@ -25,6 +26,7 @@ from actors.system.disk_queue import DATA_DISK
 from persistence.aof import log_layout
 from persistence.aof.recency import Newer, note_end, which_is_newer
 from persistence.files import layout, replacement, slot_files, snapshot_set
+from persistence.files.renaming import Rename
 from persistence.files.unloaded import AOF, MARKER, RDB, DataFiles
 from router.config import Config
 from router.control.durability.restoring import settle_copy
@@ -54,6 +56,13 @@ class LogPlace:
     def path(self) -> Path:
         """That directory; without logs, the one where they would begin."""
         return self._elsewhere or Path(self._config["dir"])
+
+    def follow_rename(self, rename: Rename) -> None:
+        self._elsewhere = self._elsewhere and rename(self._elsewhere)
+        self._starts = set(map(rename, self._starts))
+        if self._unloaded is not None:
+            files, fingerprint = self._unloaded
+            self._unloaded = replace(files, directory=rename(files.directory)), fingerprint
 
     def hold(self, *, alone: bool = False) -> None:
         """Show others that these logs are in use, until `let_go`.

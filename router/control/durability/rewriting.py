@@ -43,6 +43,7 @@ from persistence.directory import Names, validate
 from persistence.files.durable import replace_file
 from persistence.files.group_file import remember_groups
 from persistence.files.layout import LayoutError, ranges_of
+from persistence.files.renaming import Rename
 from persistence.files.save_stamp import new_save_id
 from persistence.files.slot_files import (
     MOVED_SLOTS,
@@ -91,6 +92,7 @@ class Rewriter:
         self._barrier = saver.barrier
         self._recovery = recovery
         self.place = place
+        self._target = Path()  # the directory of the rewrite in flight
         self._tasks: set[asyncio.Task[None]] = set()
         self.scheduled = False
         self.started: float | None = None  # monotonic; None: nothing is being rewritten
@@ -122,6 +124,12 @@ class Rewriter:
     def _directory(self) -> Path:
         return self.place.path
 
+    def follow_rename(self, rename: Rename) -> None:
+        self._target = rename(self._target)
+        self.place.follow_rename(rename)
+        for index, path in self.respawns.pinned.items():
+            self.respawns.pinned[index] = rename(path)
+
     def begin_serving(self) -> None:
         """All data are loaded."""
         self._recovery.begin_serving()
@@ -147,7 +155,8 @@ class Rewriter:
         self.started = time.monotonic()
         self.rewrites += 1
         switched, second = self._switched, int(time.time())
-        directory = Path(self._config["dir"]) if self.has_base else self._directory
+        self._supervisor.plan.locate_files()
+        directory = self._target = Path(self._config["dir"]) if self.has_base else self._directory
         try:
             if not self.has_base or directory != self._directory:
                 await self._note_beginning(directory)
@@ -155,15 +164,13 @@ class Rewriter:
                 # A shard may have died during the last commit, which must not cover this rewrite.
                 await _on_disk(log_layout.finish_beginning, directory)
             self._require_unswitched(switched)
-            epochs = await self._cut(directory, base=True)
+            epochs = await self._cut(self._target, base=True)
         except BaseException:
             self._barrier.let_go(abandon=True)
             self._end(None)
             raise
         _log.info("Background append only file rewriting started")
-        task = asyncio.get_running_loop().create_task(
-            self._finish(switched, second, directory, epochs)
-        )
+        task = asyncio.get_running_loop().create_task(self._finish(switched, second, epochs))
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
 
@@ -241,14 +248,13 @@ class Rewriter:
 
         await DATA_DISK.run(write)
 
-    async def _finish(
-        self, switched: int, second: int, directory: Path, epochs: Sequence[int]
-    ) -> None:
+    async def _finish(self, switched: int, second: int, epochs: Sequence[int]) -> None:
         """`second`: no base is older."""
         began = self.started or time.monotonic()
         counts = False  # the new bases, in some shards at least
         try:
             outcomes = await self._barrier.ask_all({"op": "saved"})
+            self._supervisor.plan.locate_files()
             errors = [outcome["error"] for outcome in outcomes if outcome["error"]]
             if errors:
                 raise SaveError(errors[0])
@@ -257,8 +263,8 @@ class Rewriter:
             counts = True
             if not self.has_base:
                 await self._let_begin(switched)
-            elif directory != self._directory:
-                await self._move(directory, switched, epochs)
+            elif self._target != self._directory:
+                await self._move(self._target, switched, epochs)
             elif not self.is_on:
                 await self._commit_detached()
             await self._barrier.ask_all({"op": "rewrite-commit"})

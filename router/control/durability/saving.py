@@ -21,6 +21,7 @@ from typing import Final
 from actors.system.disk_queue import DATA_DISK
 from persistence.files import layout, merged_copy, snapshot_set
 from persistence.files.rdb_header import Position
+from persistence.files.renaming import Rename
 from persistence.files.save_stamp import new_save_id
 from protocol.slots import active_groups
 from router.config import Config
@@ -135,6 +136,12 @@ class Saver:
     def place(self) -> tuple[Path, str]:
         """Where snapshots are: the directory, and their files' name."""
         return Path(self._config["dir"]), str(self._config["dbfilename"])
+
+    def follow_rename(self, rename: Rename) -> None:
+        self.saved_in = rename(self.saved_in[0]), self.saved_in[1]
+        self._target = rename(self._target[0]), self._target[1]
+        self._unfinished[:] = map(rename, self._unfinished)
+        self.copy.follow_rename(rename)
 
     async def begin(self) -> None:
         """All data are loaded: commands are no longer refused."""
@@ -347,6 +354,7 @@ class Saver:
         shard, instead of that. Raises SaveError.
         """
         shards = self._supervisor.shards
+        self._supervisor.plan.locate_files()
         await self._finish_restore()
         self._flushes_cut = self._flushes
         self._target = directory, _ = self.place()
@@ -361,7 +369,7 @@ class Saver:
             self.require_intact()
             epochs = self.barrier.epochs
             save = {"op": "save", "keep": keep, "position": await self.position()}
-            save |= {"id": new_save_id(), "shards": len(shards), "directory": str(directory)}
+            save |= {"id": new_save_id(), "shards": len(shards), "directory": str(self._target[0])}
             if self.barrier.epochs != epochs:
                 raise NotNow("a shard restarted during the operation")
             cuts = await asyncio.gather(
@@ -420,6 +428,7 @@ class Saver:
             for outcome in outcomes
             if isinstance(outcome, BaseException) or outcome["error"]
         ]
+        self._supervisor.plan.locate_files()
         if errors:
             await DATA_DISK.run(delete_files, paths)
             raise min(errors, key=lambda error: isinstance(error, NotNow))

@@ -13,6 +13,7 @@ from actors.system.disk_queue import DATA_DISK
 from persistence.aof.backup import files_of_logs
 from persistence.files import durable
 from persistence.files.merged_copy import fingerprint
+from persistence.files.renaming import Rename
 from replication.history import Position
 from router.common.log import logger
 from router.config import Config
@@ -30,6 +31,9 @@ class Damage:
         self._config = config
         self._paths = {Path(config["dir"]) / DAMAGE_FILE}  # CONFIG SET dir can add another
         self.reason = ""
+
+    def follow_rename(self, rename: Rename) -> None:
+        self._paths = set(map(rename, self._paths))
 
     def load(self) -> None:
         """Raises OSError."""

@@ -40,6 +40,7 @@ class Plan:
     configuration: Callable[[], dict[str, Any]]  # a snapshot for the next process
     on_request: Callable[[Child, Message], Any]  # what children ask, but for "ready"
     before_send: Callable[[], None] = lambda: None  # of any message to a child
+    locate_files: Callable[[], None] = lambda: None  # see router/control/data_directory
     on_doubt: Callable[[], None] = lambda: None  # all shards load their logs anew
     on_shard_ready: Callable[[int], None] = lambda index: None  # with its data
     replicator_main: Callable[[Boot], None] | None = None

@@ -548,6 +548,7 @@ class Supervisor:
             return
         plan = self.plan
         link.before_send = plan.before_send
+        plan.locate_files()
         plan.before_send()
         is_worker = child.role is not Role.SHARD
         boot = Boot(
@@ -602,6 +603,7 @@ class Supervisor:
     def _requested(self, child: Child, epoch: int, message: Message) -> Any:
         if not isinstance(message, dict):
             raise TypeError("a control request must be a map")
+        self.plan.locate_files()
         if message.get("op") == "broken":
             self._spawn_task(self.relinker.relink(child.index, epoch, int(message["shard"])))
             return None
@@ -659,6 +661,7 @@ class Supervisor:
             if child.joined:  # its successor needs as much
                 page.set_shard(child.index, "limited_memory", used)
         child.changed.set()
+        self.plan.locate_files()
         self.plan.on_exit(child, code == 0 and (child.retires or self.stopping))
         if self.stopping:
             return

@@ -1,0 +1,36 @@
+"""Follows the data directory when it, or one of its parents, is renamed.
+
+As in Redis, `dir` is the working directory, whatever its name. Our processes exchange absolute
+paths, so the router checks the name before it uses the files, and translates the stored paths.
+"""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+
+from persistence.files.renaming import Rename
+from router.common.log import logger
+from router.control.admin import Admin
+
+
+def follow_rename(admin: Admin) -> None:
+    """Normally one system call, which does not touch the disk."""
+    config, supervisor = admin.config, admin.supervisor
+    try:
+        directory = os.getcwd()
+    except OSError:  # it was deleted; saves report that, until it is created again
+        return
+    if directory == config["dir"]:
+        return
+    rename = Rename(config["dir"], directory)
+    logger.warning("The data directory %s was renamed to %s", rename.old, rename.new)
+    config.values["dir"] = directory
+    if config.file:
+        config.file = str(rename(Path(config.file)))
+    for owner in (admin.saver, admin.rewriter, admin.replication.damage):
+        owner.follow_rename(rename)
+    for index, path in supervisor.plan.snapshots.items():
+        supervisor.plan.snapshots[index] = str(rename(Path(path)))
+    supervisor.notify(supervisor.shards, {"op": "log-renamed", "old": rename.old, "new": directory})
+    supervisor.notify(supervisor.everyone, {"op": "config", "changes": {"dir": directory}})
