@@ -1,6 +1,6 @@
 """Data written by released versions still loads, and their interfaces still exist.
 
-SHARDIS_RELEASED names a folder of archives; docs/testing.md describes their format.
+The archives are in tests/data/released; docs/testing.md describes their format.
 """
 
 from __future__ import annotations
@@ -17,29 +17,34 @@ import pytest
 
 from shardctl.main import main
 from tests.support.durable import digest, ours, started
+from tests.support.replicas import info, until
 from tests.support.resp_client import bulk, parse, simple
 from tests.support.servers import ROOT, Shardis
 from tests.support.shardctl import shardctl
 from tests.support.soak import scaled
 
-FOLDER = Path(os.environ.get("SHARDIS_RELEASED") or ROOT.parent / "shared" / "released")
+FOLDER = Path(os.environ.get("SHARDIS_RELEASED") or ROOT / "tests" / "data" / "released")
 INDEXES: dict[str, Any] = {
     archive.name: json.loads(subprocess.check_output(["tar", "xzOf", archive, "./index.json"]))
     for archive in sorted(FOLDER.glob("*.tar.gz"))
 }
-if not INDEXES:
-    pytest.skip("no archives of released data", allow_module_level=True)
+assert INDEXES, f"no archives in {FOLDER}"
 
 pytestmark = pytest.mark.usefixtures("ours_only")
 
 
 @pytest.mark.parametrize(
-    ("archive", "name"),
-    [(archive, name) for archive, index in INDEXES.items() for name in index["directories"]],
+    ("archive", "kind", "name"),
+    [
+        (archive, kind, name)
+        for archive, index in INDEXES.items()
+        for kind in ("directories", "nodes")
+        for name in index.get(kind, ())
+    ],
 )
-def test_released_data_loads(archive: str, name: str, tmp_path: Path) -> None:
+def test_released_data_loads(archive: str, kind: str, name: str, tmp_path: Path) -> None:
     subprocess.run(["tar", "xzf", FOLDER / archive, "-C", tmp_path], check=True)
-    entry = INDEXES[archive]["directories"][name]
+    entry = INDEXES[archive][kind][name]
     options, (expected, greeting) = entry["options"], entry["digest_and_fcall_greet"]
     directory = tmp_path / name
     if name == "backup":
@@ -53,6 +58,10 @@ def test_released_data_loads(archive: str, name: str, tmp_path: Path) -> None:
             server.wait_until_loaded()
             assert digest(server) == simple(expected)
             with server.client() as client:
+                if kind == "nodes":
+                    until(lambda: b"cluster_state:ok" in client.call("CLUSTER", "INFO"))
+                elif total := INDEXES[archive].get("search"):
+                    assert parse(client.call("FT.SEARCH", "kept", "shoe")).value[0].value == total
                 assert client.call("FCALL", "greet", 0) == bulk(greeting.encode())
             server.stop()
 
@@ -78,3 +87,10 @@ def test_released_commands_directives_and_flags_exist(archive: str, shardis: Sha
         *flags(main, "shardctl"),
     }
     assert set(INDEXES[archive]["names"]) - offered == set()
+
+
+def test_released_info_fields_exist(tmp_path: Path) -> None:
+    with started(ours(tmp_path, "--appendonly", "yes", shards=2)) as server:
+        offered = {f"info {name}" for name in info(server, "everything")}
+    released = {name for index in INDEXES.values() for name in index.get("info", ())}
+    assert released - offered == set()
