@@ -33,6 +33,12 @@ assert INDEXES, f"no archives in {FOLDER}"
 pytestmark = pytest.mark.usefixtures("ours_only")
 
 
+class ClusterNode(Shardis):
+    def node(self, shard: int = 0) -> Shardis:
+        """There are no shard ports."""
+        return self
+
+
 @pytest.mark.parametrize(
     ("archive", "kind", "name"),
     [
@@ -54,14 +60,16 @@ def test_released_data_loads(archive: str, kind: str, name: str, tmp_path: Path)
         assert restored.returncode == 0, restored.stderr
     shards = int(options[options.index("--shards") + 1])
     for _ in range(scaled(1, 2)):  # the first start may rewrite files
-        with started(ours(directory, *options, shards=shards)) as server:
+        server = ours(directory, *options, shards=shards)
+        with started(ClusterNode(server.configuration) if kind == "nodes" else server) as server:
             server.wait_until_loaded()
             assert digest(server) == simple(expected)
             with server.client() as client:
                 if kind == "nodes":
                     until(lambda: b"cluster_state:ok" in client.call("CLUSTER", "INFO"))
                 elif total := INDEXES[archive].get("search"):
-                    assert parse(client.call("FT.SEARCH", "kept", "shoe")).value[0].value == total
+                    found = parse(client.call("FT.SEARCH", "kept", "shoe"))
+                    assert int(found.value[0].value) == total
                 assert client.call("FCALL", "greet", 0) == bulk(greeting.encode())
             server.stop()
 

@@ -18,13 +18,16 @@ from persistence.files.rdb_header import read_fields
 from persistence.files.save_stamp import new_save_id, read_stamp, stamp_fields
 from persistence.rdb.merging import merge
 from persistence.snapshot.snapshot import Snapshot
+from router.table import full_table
 from shards.keyspace.keyspace import Keyspace
+from shards.lane.context import Context, Settings
 from tests.unit.persistence.aof.test_backup import NAME, A, B, logs, stamp
 from tests.unit.shardctl.test_replacing_data import GOOD, run, start
 
 DUMP = "dump.rdb"
 SLOTS = (((0, 8191),), ((8192, 16383),))
 FILES = ("shard-0/dump.rdb", "shard-1/dump.rdb", layout.MANIFEST, DUMP)
+TABLE = full_table()
 NOW = 1_800_000_000
 
 
@@ -38,7 +41,9 @@ def write_rdb(path, fields=(), created=NOW):
     path.parent.mkdir(parents=True, exist_ok=True)
     with path.open("wb") as file:
         aux = [(b"ctime", b"%d" % created), *fields]
-        Snapshot(Keyspace(1), file.write, aux=aux, compress=True).step(0)
+        keyspace = Keyspace(1)
+        context = Context(keyspace, Settings({}), TABLE, 1)
+        Snapshot(context.keyspace, file.write, aux=aux, compress=True).step(0)
 
 
 def save(directory, *, merged=True, stamped=True):
