@@ -22,9 +22,10 @@ from shards.modules.search.query.scanner import (
 
 Fields = tuple[bytes, ...] | None
 
-# Punctuation without a meaning separates words, as it does in documents.
+# Punctuation without a meaning separates words, as it does in documents. The group is not
+# possessive, because early Python 3.11 releases mishandle lookarounds in such a group.
 SEPARATORS = re.compile(
-    rb"(?:[\x00-\x20!#&+,./;<>?^`\x7f]++|=(?!>)|(?<=[\w\x80-\xff])'|'(?![^']*+'))*+"
+    rb"(?:[\x00-\x20!#&+,./;<>?^`\x7f]++|=(?!>)|(?<=[\w\x80-\xff])'|'(?![^']*+'))*"
 )
 AFFIXED = re.compile(rb"(\*?)(\$?)(%b)(\*?)" % WORD_SOURCE, re.DOTALL)
 PLAIN_WORD = re.compile(rb"%b(?![*(])" % WORD_SOURCE, re.DOTALL)
