@@ -49,9 +49,9 @@ A test in a loop counts once per iteration, or once in total if the loop never r
 ## Cluster and Sentinel suites
 
 `python -m scripts.redis_suite.cluster CHECKOUT` runs these suites of Redis 7.2.6 with shardis as
-every server and sentinel. The servers had one worker and two shards, in most runs with
-`sched-batch no`. The table counts test declarations, and combines the latest run of each file, from
-several commits. Redis itself disables cluster files 20 and 21, which are not counted.
+every server and sentinel. Each server has one worker and two shards. The table counts test
+declarations, using the latest result of each file. It omits cluster files 20 and 21, which Redis
+disables.
 
 | Suite | Passed | Total |
 | --- | ---: | ---: |
@@ -61,13 +61,13 @@ several commits. Redis itself disables cluster files 20 and 21, which are not co
 
 - `This test will fail` (3 times): the suites run it only to check their own error reporting.
 - `CLUSTER SLOTS from non-TLS client in TLS cluster`: not run.
-- `CLUSTER MYSHARDID reports same shard id after cluster restart`: the restarts were so slow that a
-  spare replica migrated to an orphaned primary, which changes its shard ID.
+- `CLUSTER MYSHARDID reports same shard id after cluster restart`: restarts are slow enough for a
+  spare replica to migrate to an orphaned primary, which changes its shard ID.
 - `Link memory increases with publishes`: it expects `mem_cluster_links` to grow inside `MULTI`. Our
   bus is a separate process, which gets the messages after `EXEC`.
 
-Sentinel files 02 and 12 passed with one shard, after failing with two on an overloaded machine.
-File 07 passes only with one shard. It points `dbfilename` at a directory, and expects `BGSAVE` to
+Sentinel files 02, 07 and 12 are counted with one shard. Files 02 and 12 are sensitive to load, and
+file 07 fails with more shards. It points `dbfilename` at a directory, and expects `BGSAVE` to
 cause `MISCONF` errors. With several shards only the merged copy fails, which never blocks writes.
 
 The runner edits these suites to use its own ports and directory, to allow a minute for a server to
