@@ -10,12 +10,14 @@ from dataclasses import dataclass, field
 from typing import Any, Final
 
 from protocol.polling import DASHBOARD_CLIENT_NAME, poll_name
+from protocol.reply_reader import ReplyReader
 from shardctl.escaping import printable
 from shardctl.replication import STUCK
 
 TIMEOUT_SECONDS: Final = 10.0
 """Longer than INFO waits for a process that is busy."""
 REPLY_BYTES_MAX: Final = 64 << 20
+RECEIVE_BYTES: Final = 64 * 1024
 DEPTH_MAX: Final = 8
 EVERYWHERE: Final = {"*": "127.0.0.1", "0.0.0.0": "127.0.0.1", "::*": "::1", "::": "::1"}
 
@@ -105,6 +107,7 @@ class Connection:
         self._polls = polls
         self._reader = reader
         self._writer = writer
+        self._parser = ReplyReader(bytes, _refusal, REPLY_BYTES_MAX, DEPTH_MAX)
         self._turn = asyncio.Lock()
         self.broken = False  # what comes next may be the reply to something else
 
@@ -152,34 +155,28 @@ class Connection:
                 async with asyncio.timeout(TIMEOUT_SECONDS):
                     self._writer.write(b"".join(map(_request, requests)))
                     await self._writer.drain()
-                    return [await self._reply(0) for _ in commands]
+                    return await self._replies(len(commands))
             except BaseException as error:
                 self.close()
-                if isinstance(error, (EOFError, ValueError, asyncio.LimitOverrunError)):
+                if isinstance(error, (EOFError, ValueError)):
                     raise ConnectionError("the server closed the connection") from None
                 raise
             finally:
                 self._polls.finished.update(polls)
 
-    async def _reply(self, depth: int) -> Any:
-        line = await self._reader.readuntil(b"\r\n")
-        kind, text = line[:1], line[1:-2]
-        if kind == b"+":
-            return text
-        if kind == b"-" and text.startswith(STUCK.encode()):
-            raise ConnectionRefusedError(printable(text))  # as good as down
-        if kind == b"-":
-            return Refusal(printable(text))
-        number = int(text)
-        if kind == b":":
-            return number
-        if number > REPLY_BYTES_MAX or depth > DEPTH_MAX:
-            raise ValueError("the reply is too long")
-        if kind == b"$":
-            return None if number < 0 else (await self._reader.readexactly(number + 2))[:-2]
-        if kind == b"*":
-            return None if number < 0 else [await self._reply(depth + 1) for _ in range(number)]
-        raise ValueError("the reply is not RESP")
+    async def _replies(self, count: int) -> list[Any]:
+        replies: list[Any] = []
+        while len(replies) < count:
+            if not (data := await self._reader.read(RECEIVE_BYTES)):
+                raise EOFError
+            replies += self._parser.feed(data)
+        return replies
+
+
+def _refusal(text: bytes) -> Refusal:
+    if text.startswith(STUCK.encode()):
+        raise ConnectionRefusedError(printable(text))  # as good as down
+    return Refusal(printable(text))
 
 
 def _bytes(word: Word) -> bytes:

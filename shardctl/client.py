@@ -8,8 +8,10 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
-LINE_BYTES_MAX: Final = 64 * 1024
-BULK_BYTES_MAX: Final = 512 * 1024 * 1024
+from protocol.reply_reader import ReplyReader
+
+RECEIVE_BYTES: Final = 64 * 1024
+REPLY_BYTES_MAX: Final = 4 << 30
 DEPTH_MAX: Final = 32
 TIMEOUT_SECONDS: Final = 10.0
 """Longer than INFO waits for a process that is busy, so that the others are shown."""
@@ -66,9 +68,16 @@ class Client:
         `exact`: texts that are not UTF-8 can be sent back as they came, but not printed.
         """
         self.target = target
-        self._errors = "surrogateescape" if exact else "replace"
+        errors = "surrogateescape" if exact else "replace"
+        self._reader = ReplyReader(
+            lambda data: data.decode("utf-8", errors),
+            lambda data: ServerError(data.decode("utf-8", "replace")),
+            REPLY_BYTES_MAX,
+            DEPTH_MAX,
+        )
+        self._unread: list[Any] = []
+        self._pending = 0  # replies, including those to calls that timed out or were interrupted
         self._socket = connect(target)
-        self._file = self._socket.makefile("rb")
         if target.password or target.user:
             try:
                 user = [target.user] if target.user else []
@@ -84,13 +93,14 @@ class Client:
         self.close()
 
     def close(self) -> None:
-        self._file.close()
         self._socket.close()
 
     def call(self, *words: str) -> Any:
         """The reply to a command. Raises ServerError, ProtocolError, OSError."""
-        self._socket.sendall(_request(words))
-        return self._reply(0)
+        (reply,) = self._exchange([words])
+        if isinstance(reply, ServerError):
+            raise reply
+        return reply
 
     def call_patiently(self, *words: str) -> Any:
         """`call` for what takes the longer the more data there are."""
@@ -106,45 +116,21 @@ class Client:
 
         Raises ProtocolError, OSError.
         """
+        return self._exchange(commands)
+
+    def _exchange(self, commands: Sequence[Sequence[str]]) -> list[Any]:
         self._socket.sendall(b"".join(map(_request, commands)))
-        replies: list[Any] = []
-        for _ in commands:
+        self._pending += len(commands)
+        while len(self._unread) < self._pending:
+            if not (data := self._socket.recv(RECEIVE_BYTES)):
+                raise ConnectionError("the server closed the connection")
             try:
-                replies.append(self._reply(0))
-            except ServerError as error:
-                replies.append(error)
+                self._unread += self._reader.feed(data)
+            except ValueError as error:
+                raise ProtocolError(str(error)) from None
+        replies = self._unread[self._pending - len(commands) : self._pending]
+        self._unread, self._pending = self._unread[self._pending :], 0
         return replies
-
-    def _reply(self, depth: int) -> Any:
-        line = self._file.readline(LINE_BYTES_MAX)
-        if not line:
-            raise ConnectionError("the server closed the connection")
-        if not line.endswith(b"\r\n") or depth > DEPTH_MAX:
-            raise ProtocolError("the reply is not RESP")
-        kind, text = line[:1], line[1:-2].decode("utf-8", "replace")
-        if kind == b"+":
-            return text
-        if kind == b"-":
-            raise ServerError(text)
-        try:
-            number = int(text)
-        except ValueError:
-            raise ProtocolError("the reply is not RESP") from None
-        if kind == b":":
-            return number
-        if kind == b"$" and number < BULK_BYTES_MAX:
-            return self._bulk(number)
-        if kind == b"*" and number < BULK_BYTES_MAX:
-            return None if number < 0 else [self._reply(depth + 1) for _ in range(number)]
-        raise ProtocolError("the reply is not RESP")
-
-    def _bulk(self, length: int) -> str | None:
-        if length < 0:
-            return None
-        data = self._file.read(length + 2)
-        if len(data) != length + 2:
-            raise ConnectionError("the server closed the connection")
-        return data[:-2].decode("utf-8", self._errors)
 
 
 def _request(words: Sequence[str]) -> bytes:

@@ -14,12 +14,13 @@ from pathlib import Path
 from typing import Final, TypeVar
 
 from protocol.errors import ProtocolError
+from protocol.reply_reader import LINE_BYTES_MAX
 from protocol.requests import encode
 from protocol.resp import Scanner
 from replication.replica import handshake
 from replication.replica.errors import LinkError
 from replication.replica.payload import Payload
-from shardctl.client import LINE_BYTES_MAX, Target, connect
+from shardctl.client import Target, connect
 from shardctl.migrate_servers import MigrationError, SourceChanged
 from shardctl.migrate_spool import Spool
 

@@ -8,11 +8,11 @@ from collections.abc import Sequence
 from typing import Final, cast
 
 from actors.system.diagnosis import VERBOSE
-from protocol.replies import ReplyError, elements, reply_end
+from protocol.reply_reader import ReplyReader
 from protocol.requests import encode
 from protocol.words import bytes_of, text_of
 from router.common.log import logger
-from sentinel.core.environment import ErrorReply, Receiver, Value
+from sentinel.core.environment import ErrorReply, Receiver
 
 REPLY_BYTES_MAX: Final = 1 << 20
 REPLY_DEPTH_MAX: Final = 4
@@ -28,7 +28,7 @@ class Outbound(asyncio.Protocol):
         self._name = f"{ip}:{port}"
         self._receiver: Receiver | None = receiver
         self._transport: asyncio.Transport | None = None
-        self._input = b""
+        self._reader = reply_reader()
         self._connecting = asyncio.create_task(self._connect(ip, port, tls, source))
 
     async def _connect(self, ip: str, port: int, tls: ssl.SSLContext | None, source: str) -> None:
@@ -68,7 +68,7 @@ class Outbound(asyncio.Protocol):
 
     def data_received(self, data: bytes) -> None:
         try:
-            values, self._input = split_replies(self._input + data)
+            values = self._reader.feed(data)
         except ValueError as error:
             if self._transport is not None:
                 self._transport.abort()
@@ -79,34 +79,7 @@ class Outbound(asyncio.Protocol):
                 self._receiver.received(value)
 
 
-def split_replies(data: bytes) -> tuple[list[Value], bytes]:
-    """The complete RESP2 replies, and the remaining bytes. Raises ValueError."""
-    values, at = [], 0
-    while at < len(data):
-        if data[at] not in b"+-:$*":
-            raise ValueError("the reply is not RESP2")
-        try:
-            end = reply_end(data, at)
-        except ReplyError:
-            break
-        values.append(_decode(data[at:end], 0))
-        at = end
-    if len(data) - at > REPLY_BYTES_MAX:
-        raise ValueError("the reply is too large")
-    return values, data[at:]
-
-
-def _decode(raw: bytes, depth: int) -> Value:
-    head, _, body = raw.partition(b"\r\n")
-    match head[:1]:
-        case b"+":
-            return text_of(head[1:])
-        case b"-":
-            return ErrorReply(text_of(head[1:]))
-        case b":":
-            return int(head[1:])
-        case b"$":
-            return text_of(body[:-2]) if body else None
-        case b"*" if depth < REPLY_DEPTH_MAX:
-            return [_decode(element, depth + 1) for element in elements(raw) or ()]
-    raise ValueError("the reply is not RESP2, or is nested too deeply")
+def reply_reader() -> ReplyReader:
+    return ReplyReader(
+        text_of, lambda text: ErrorReply(text_of(text)), REPLY_BYTES_MAX, REPLY_DEPTH_MAX
+    )

@@ -12,7 +12,7 @@ from protocol.words import text_of
 from sentinel.core import gossip
 from sentinel.core.environment import ErrorReply
 from sentinel.core.messages import Report
-from sentinel.runtime.outbound import REPLY_BYTES_MAX, split_replies
+from sentinel.runtime.outbound import REPLY_BYTES_MAX, reply_reader
 from tests.sentinel.world import World
 
 REPLIES = b"+PONG\r\n-ERR no\r\n*3\r\n:1\r\n$2\r\n\r\n\r\n$-1\r\n$0\r\n\r\n"
@@ -28,21 +28,27 @@ def mutations(data: bytes) -> Iterator[bytes]:
 
 def test_replies_may_be_split_anywhere() -> None:
     for at in range(len(REPLIES)):
-        first, rest = split_replies(REPLIES[:at])
-        second, rest = split_replies(rest + REPLIES[at:])
-        assert (first + second, rest) == (
-            ["PONG", ErrorReply("ERR no"), [1, "\r\n", None], ""],
-            b"",
-        )
+        reader = reply_reader()
+        values = reader.feed(REPLIES[:at]) + reader.feed(REPLIES[at:])
+        assert values == ["PONG", ErrorReply("ERR no"), [1, "\r\n", None], ""]
+        assert reader.feed(b"*0\r\n") == [[]]
 
 
 def test_bad_replies_raise_only_value_errors() -> None:
     for data in (b"HTTP/1.1", b"*1\r\n" * 5000 + b":1\r\n", b"+" * (REPLY_BYTES_MAX + 1)):
         with pytest.raises(ValueError, match="the reply is"):
-            split_replies(data)
+            reply_reader().feed(data)
     for data in mutations(REPLIES):
         with contextlib.suppress(ValueError):
-            assert data.endswith(split_replies(data)[1])
+            reader, whole = reply_reader(), reply_reader().feed(data)
+            assert [value for byte in data for value in reader.feed(bytes([byte]))] == whole
+
+
+def test_the_size_limit_applies_to_each_whole_reply() -> None:
+    half = b"$%d\r\n%b\r\n" % (REPLY_BYTES_MAX // 2, bytes(REPLY_BYTES_MAX // 2))
+    assert len(reply_reader().feed(3 * half)) == 3
+    with pytest.raises(ValueError, match="too large"):
+        reply_reader().feed(b"*2\r\n" + 2 * half)
 
 
 def test_a_damaged_info_reply_yields_only_valid_ports() -> None:
