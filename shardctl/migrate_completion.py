@@ -38,7 +38,8 @@ class Completion:
                 f"The data exceeds the target's maxmemory by {human(-free)}, so it would evict "
                 "keys or reject writes. Raise the limit, and do not use --copy-config."
             )
-        info = self._await_background_jobs()
+        while (info := self._await_aof())["rdb_bgsave_in_progress"] == "1":
+            time.sleep(POLL_SECONDS)
         if info["rdb_last_bgsave_status"] != "ok" and self._needs_snapshot():
             self._save()
 
@@ -56,7 +57,7 @@ class Completion:
 
     def _persist(self) -> None:
         persisted = []
-        if self._await_background_jobs()["aof_enabled"] == "1":
+        if self._await_aof()["aof_enabled"] == "1":
             if not self._target.call_patiently("WAITAOF", "1", "0", "0")[0]:
                 raise MigrationError("The target cannot fsync its AOF. See its log.")
             persisted.append("aof")
@@ -80,12 +81,12 @@ class Completion:
         except ServerError as error:
             raise MigrationError(f"The target cannot save its data: {error}") from None
 
-    def _await_background_jobs(self) -> dict[str, str]:
-        """Returns INFO persistence once no save or AOF rewrite is pending."""
+    def _await_aof(self) -> dict[str, str]:
+        """Returns INFO persistence once no AOF rewrite is pending."""
         with self._report.progress_bar() as progress:
             while True:
                 info = self._target.info("persistence")
-                if "1" not in (info["aof_rewrite_in_progress"], info["rdb_bgsave_in_progress"]):
+                if info["aof_rewrite_in_progress"] == "0":
                     if info["aof_enabled"] == "0":
                         return info
                     if "err" in (info["aof_last_bgrewrite_status"], info["aof_last_write_status"]):
