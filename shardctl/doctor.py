@@ -142,7 +142,8 @@ def disk(facts: Facts) -> Iterator[Finding]:
     ):
         yield risk(
             "Persistence is disabled: all data will be lost when the server stops.",
-            "To keep the data, run 'shardctl config set appendonly yes'.",
+            "To keep the data, run 'shardctl config set appendonly yes', and add that "
+            "setting to the config file or command line: a restart ignores the AOF without it.",
         )
 
 
@@ -152,7 +153,8 @@ def unloaded_data(facts: Facts) -> Iterator[Finding]:
         yield wrong(
             f"The snapshot in {directory} was not loaded: the server started with appendonly yes.",
             "The next save will replace it. To load it instead of the current data, run SHUTDOWN "
-            "NOSAVE, start with --appendonly no, then run CONFIG SET appendonly yes.",
+            "NOSAVE, start with --appendonly no, then run CONFIG SET appendonly yes. Use "
+            "appendonly yes for all later starts.",
         )
     elif kind == "aof":
         yield wrong(
@@ -239,7 +241,8 @@ def replicas(facts: Facts) -> Iterator[Finding]:
     if replication.link is None and replication.replicas and is_volatile:
         yield risk(
             "This primary has no persistence. If it restarts empty, it empties its replicas too.",
-            "Enable the AOF, or do not restart the server automatically.",
+            "Enable the AOF with CONFIG SET and in the config file, or do not restart the server "
+            "automatically.",
         )
 
 

@@ -6,50 +6,44 @@ Only here something compiled is needed, and only when it is: for checksums.
 from __future__ import annotations
 
 import shutil
-import time
 from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
 import click
 
-from shardctl.client import Client, ServerError, Target
+from shardctl.client import Client, Target
 from shardctl.escaping import printable
 from shardctl.export_formats import MODULES, Format, parse_format
 from shardctl.local_path import LocalPath
 from shardctl.options import print_json, refuse, server_command
 from shardctl.running import require_stopped
+from shardctl.saving import save_snapshot
 
 FILE: Final = "dump.rdb"
-POLL_SECONDS: Final = 0.05
-FAILED: Final = "ERR"
-"""All that SAVE says of it, as in redis-server."""
-NOT_MERGED: Final = "ERR The shards saved the DB"
-"""Only the server's merged copy failed, which an export does not need."""
 
 
 def _saved_by(client: Client) -> tuple[Path, str]:
     """Let the server save all data; its directory and the name of its files."""
     words = client.call("CONFIG", "GET", "dir", "dbfilename")
     settings = dict(zip(words[::2], words[1::2], strict=True))
-    while not _has_saved(client):
-        time.sleep(POLL_SECONDS)
-    return Path(str(settings["dir"])), str(settings["dbfilename"])
+    data, dbfilename = Path(str(settings["dir"])), str(settings["dbfilename"])
+    before = _snapshot_versions(data, dbfilename)
+    save_snapshot(client)
+    if _snapshot_versions(data, dbfilename) == before:  # any files there are another server's
+        refuse(
+            f"The server's new snapshot did not appear in {data}. Run the export on the server's "
+            "machine or in its container, or use redis-cli --rdb."
+        )
+    return data, dbfilename
 
 
-def _has_saved(client: Client) -> bool:
-    """Whether all data of now are saved; False: a save is under way that began before."""
-    try:
-        client.call_patiently("SAVE")  # others are served meanwhile
-    except ServerError as error:
-        if str(error) == FAILED:
-            raise ServerError("the server could not save a snapshot; see the server log") from None
-        if str(error).startswith(NOT_MERGED):
-            return True
-        if "in progress" not in str(error):
-            raise
-        return False
-    return True
+def _snapshot_versions(data: Path, dbfilename: str) -> list[tuple[int, int]]:
+    """Every save replaces at least one of these files."""
+    from persistence.files.layout import MANIFEST
+
+    stats = (path.stat() for path in (data / dbfilename, data / MANIFEST) if path.exists())
+    return [(stat.st_ino, stat.st_mtime_ns) for stat in stats]
 
 
 def _is_outdated(data: Path, dbfilename: str) -> bool:
@@ -218,7 +212,7 @@ def import_(
     Several files, such as one from each primary of a cluster, are merged.
     FILE may come from Redis or Valkey; for a multi-part AOF, pass its directory. All of it is
     validated first. Start the server with `appendonly no` to load it, then run CONFIG SET
-    appendonly yes if you want an AOF.
+    appendonly yes if you want an AOF, and keep that setting for later starts.
     """
     from persistence.aof.backup import BackupError
     from persistence.directory import Names, validate

@@ -17,6 +17,7 @@ from persistence.files.snapshot_set import is_restored
 from persistence.rdb.loader import RdbLoader
 from persistence.rdb.merging import has_keys, merge
 from replication.replica.rdb_splitter import RdbSplitter
+from shardctl.client import Client
 from shardctl.main import main
 from shards.keyspace.keyspace import Keyspace
 from tests.support.datasets import LIBRARY, contents, fill
@@ -153,6 +154,18 @@ def test_export_writes_the_format_of_the_named_server(server: Shardis, tmp_path:
         with oracle("redis8", path) as other:  # `contents` needs HPEXPIRETIME
             found = contents(other)
         assert without_field_ttls(found) == without_field_ttls(expected)
+
+
+def test_export_of_a_remote_server_does_not_take_local_files(
+    server: Shardis, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (tmp_path / "dump.rdb").write_bytes(b"REDIS0011\xff" + bytes(8))
+    real, settings = Client.call, ["dir", str(tmp_path), "dbfilename", "dump.rdb"]
+    monkeypatch.setattr(
+        Client, "call", lambda client, *words: settings if "dir" in words else real(client, *words)
+    )
+    assert "did not appear" in shardctl(server, "export", str(tmp_path / "out"), code=1).output
+    assert not (tmp_path / "out").exists()
 
 
 def test_export_leaves_the_running_servers_own_file_to_it(server: Shardis) -> None:

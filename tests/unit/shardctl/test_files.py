@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 from click.testing import CliRunner
 
-from shardctl import files
+from shardctl import files, saving
 from shardctl.client import ServerError
 from shardctl.main import main
 
@@ -18,40 +18,44 @@ BUSY = "ERR Background save already in progress"
 class Answers:
     """A server that answers each SAVE as it was told."""
 
-    def __init__(self, *answers: str) -> None:
+    def __init__(self, data: Path, *answers: str) -> None:
+        self.data = data
         self.answers = list(answers)
 
     def call(self, *words: str) -> object:
         assert words[:2] == ("CONFIG", "GET")
-        return ["dir", "/data", "dbfilename", "my.rdb"]
+        return ["dir", str(self.data), "dbfilename", "my.rdb"]
 
     def call_patiently(self, *words: str) -> str:
         assert words == ("SAVE",)
         answer = self.answers.pop(0)
         if answer.startswith("ERR"):
             raise ServerError(answer)
+        (self.data / "my.rdb").touch()
         return answer
 
 
-def saved_by(*answers: str) -> tuple[Path, str]:
-    server: Any = Answers(*answers)
+def saved_by(data: Path, *answers: str) -> tuple[Path, str]:
+    server: Any = Answers(data, *answers)
     found = files._saved_by(server)
     assert not server.answers
     return found
 
 
-def test_an_export_waits_for_a_save_that_began_after_it(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_export_waits_for_a_save_that_began_after_it(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """It took the old file when another client's SAVE had begun, but not ended."""
-    monkeypatch.setattr(files, "POLL_SECONDS", 0)
-    assert saved_by(BUSY, BUSY, "OK") == (Path("/data"), "my.rdb")
+    monkeypatch.setattr(saving, "POLL_SECONDS", 0)
+    assert saved_by(tmp_path, BUSY, BUSY, "OK") == (tmp_path, "my.rdb")
 
 
 @pytest.mark.parametrize(
     ("answer", "said"), [("ERR", "could not save"), ("ERR unknown command 'SAVE'", "unknown")]
 )
-def test_an_export_ends_when_the_save_has_failed(answer: str, said: str) -> None:
+def test_an_export_ends_when_the_save_has_failed(tmp_path: Path, answer: str, said: str) -> None:
     with pytest.raises(ServerError, match=said):
-        saved_by(answer)
+        saved_by(tmp_path, answer)
 
 
 def test_a_snapshot_that_is_older_than_the_log_is_not_exported(tmp_path: Path) -> None:
