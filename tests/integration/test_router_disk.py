@@ -98,3 +98,11 @@ def test_the_router_answers_and_forks_while_a_commit_hangs(disk, tmp_path):
         assert saver.read_reply() == OK
         until(lambda: call(server, "MGET", "a", "b") == b"*2\r\n$1\r\n1\r\n$1\r\n2\r\n")
         until(lambda: len(os.listdir(f"/proc/{server.pid}/task")) == 1)
+
+
+def test_a_second_interrupt_ends_a_server_whose_final_save_hangs(disk, tmp_path):
+    with server_on(disk, tmp_path, "--save", "86400 1") as server, disk.hung("shards.manifest"):
+        os.kill(server.pid, signal.SIGINT)
+        until(lambda: any("shards.manifest" in one.path for one in disk.syncs_in_flight()))
+        os.kill(server.pid, signal.SIGINT)
+        assert server.process.wait(60) == 1

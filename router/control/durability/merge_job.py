@@ -44,6 +44,7 @@ class MergeJob:
         self.path = directory / TEMPORARY.format(os.getpid())
         self._process: ChildProcess | None = None
         self._messages = -1  # the pipe on which the child reports the outcome
+        self._output = -1  # its size shows the progress, even if the directory is renamed
         self._files = contextlib.ExitStack()  # used by disk jobs only
 
     async def start(
@@ -55,6 +56,7 @@ class MergeJob:
             if opened is None:
                 return
             sources, output, kept = opened
+            self._output = os.dup(output.fileno())
             self._messages, writer = os.pipe2(os.O_CLOEXEC | os.O_NONBLOCK)
             try:
                 main = partial(_merge, sources, output, growing, writer)
@@ -96,7 +98,7 @@ class MergeJob:
                 died = f"the merge process died (exit code {code})"
                 raise MergeError(message.decode(errors="replace") or died)
             if poll % POLLS_PER_STAT == 0:
-                size = await DATA_DISK.run(total_bytes, [self.path])
+                size = (await DATA_DISK.run(os.fstat, self._output)).st_size
                 if stall.has_expired(size):
                     raise MergeError(f"no progress for {STALL_SECONDS_MAX:.0f} seconds")
             await asyncio.sleep(POLL_SECONDS)
@@ -109,6 +111,9 @@ class MergeJob:
         if self._messages >= 0:
             os.close(self._messages)
             self._messages = -1
+        if self._output >= 0:
+            DATA_DISK.post(os.close, self._output)
+            self._output = -1
         DATA_DISK.post(delete_files, [self.path])
 
 
