@@ -96,6 +96,15 @@ cdef inline int64_t page_next_client_id(SharedPage page) noexcept nogil:
 cdef inline int64_t page_next_slow_id(SharedPage page) noexcept nogil:
     return atomic_add(page_shared(page, SHARED_SLOW), 1) - 1
 
+# The last serial number reserved for cross-shard transactions. Workers take them in blocks, which
+# is rare enough to share a cache line.
+cdef inline int64_t *page_serials(SharedPage page) noexcept nogil:
+    return page_shared(page, SHARED_SLOW) + 1
+
+# Reserve the `count` serial numbers after the returned one, which is a multiple of `count`.
+cdef inline int64_t page_reserve_serials(SharedPage page, int64_t count) noexcept nogil:
+    return (atomic_add(page_serials(page), count) - 1) // count * count
+
 # The sum of a field over all processes. O(workers + shards).
 cdef inline int64_t page_sum(SharedPage page, ProcessField field) noexcept nogil:
     cdef int i

@@ -111,6 +111,10 @@ cdef class SharedPage:
         """An id for the slow log that no other call in any process returns. O(1)."""
         return page_next_slow_id(self)
 
+    def skip_serials(self, int64_t used):
+        """Give out only transaction serial numbers above `used` from now on. O(1)."""
+        atomic_add(page_serials(self), max(0, used - atomic_load(page_serials(self))))
+
     def connect(self, int worker):
         """Count a new connection of a worker; how many the server has with it. O(processes)."""
         self.line(False, worker)

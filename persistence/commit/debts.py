@@ -19,9 +19,9 @@ from __future__ import annotations
 
 import fcntl
 import os
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 import msgpack
 
@@ -29,6 +29,26 @@ from actors.system.memory_file import memory_file
 
 NAME: Final = "shardis-debts"
 OWED, DISOWNED, DOUBTED, PAID = "owed", "disowned", "doubted", "paid"
+
+
+class Debt(NamedTuple):
+    """A subtransaction that a shard must redo unless its AOF has it."""
+
+    shard: int
+    number: int
+    time_ms: int
+    database: int
+    commands: bytes
+
+
+def release_command(debts: Iterable[Sequence[Any]]) -> list[bytes]:
+    """A RELEASE that has a surviving participant log these debts before it unlocks its keys."""
+    return [b"SHARDIS.RELEASE", *(msgpack.packb(list(debt)) for debt in debts)]
+
+
+def debts_in(release: Sequence[bytes]) -> list[Debt]:
+    """The inverse of `release_command`."""
+    return [Debt(*msgpack.unpackb(argument)) for argument in release[1:]]
 
 
 @dataclass(slots=True)

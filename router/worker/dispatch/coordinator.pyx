@@ -2,6 +2,7 @@
 
 from collections import deque
 
+from persistence.commit.debts import release_command
 from protocol.commands import F, Response
 from protocol.strategies import PerKey
 from protocol.errors import LOADING
@@ -11,7 +12,7 @@ from libc.stdint cimport int32_t, int64_t, uint8_t, uint16_t, uint32_t, uint64_t
 from libc.stdlib cimport calloc, free
 from libc.string cimport memchr, memcmp, memset
 
-from actors.ipc.page cimport SHARDS_MAX
+from actors.ipc.page cimport SHARDS_MAX, page_reserve_serials
 from persistence.aof.log cimport PARTICIPANT_BITS, PARTICIPANTS_MAX
 from protocol.buffer cimport Buffer, buffer_append, buffer_free, buffer_reserve
 from protocol.counters cimport COUNTER_START
@@ -50,6 +51,7 @@ cdef enum:
     PHASE_BITS = 2                      # a run's sequence is the serial number, then the phase
     SAMPLED_COMMANDS_MAX = 24           # of one EXEC
     SAMPLED_KEY_BYTES_MAX = 256
+    NUMBERS_RESERVED = 1024             # transaction numbers taken from the shared page at a time
     CACHE_LINE = 64
     PREFETCH_BYTES_MAX = 1024           # of one buffer
 
@@ -88,6 +90,8 @@ cdef struct Participant:
     Slice reply                 # `output` without the lock grant
     Output output
 
+cdef uint64_t ID_COUNTER_MAX = (<uint64_t>1 << TRANSACTION_COUNTER_BITS) - 1
+cdef uint64_t FIRST_ID_COUNTER = ID_COUNTER_MAX - 3     # so that every test crosses the wrap
 cdef bytes REFUSED = b"-REFUSED\r\n"
 cdef bytes EXEC_ABORTED = b"EXECABORT Transaction discarded because of: "
 cdef uint32_t FLAG_WRITE = F.WRITE
@@ -179,6 +183,7 @@ cdef class Transaction:
     cdef uint16_t command
     cdef bytes error                # why it cannot complete, or None
     cdef object merged              # owns the replies that no shard has sent as they are
+    cdef list debts                 # the parts that dead shards owe, for RELEASE; or None
     cdef uint32_t client, sequence  # the session's slot, and the reply's place in its ring
     cdef int64_t started_ns
     cdef uint64_t total             # POLICY_SUM
@@ -613,8 +618,11 @@ cdef class Transaction:
         debts = self.coordinator.debts
         if participant.pending and self.phase == PHASE_COMMIT and debts is not None:
             queue = self.subtransaction(participant)
-            debts.owe(shard, self.label.number, self.label.time_ms, self.run.database,
-                      queue.raw.data[:queue.raw.used])
+            debt = (shard, self.label.number, self.label.time_ms, self.run.database,
+                    queue.raw.data[:queue.raw.used])
+            debts.owe(*debt)
+            if self.coordinator.logged:
+                self.debts = (self.debts or []) + [debt]
         if participant.pending or self.phase == PHASE_LOCK or not self.run.flags & RUN_TRANSACTION:
             self.error = LOADING
         if participant.blocks:
@@ -664,13 +672,17 @@ cdef class Transaction:
         # Exclude the time spent behind other transactions, or a whole pipeline would look slow.
         cdef uint64_t elapsed = now_ns - max(self.started_ns, coordinator.ended_ns)
         coordinator.ended_ns = now_ns
+        cdef CommandQueue release = coordinator.release
+        if unlikely(self.debts is not None):
+            release = add_command(None, self.batches.table, release_command(self.debts), 0)
+            self.debts = None
         self.phase = PHASE_RELEASE
         for participant in self.participants[:self.count]:
             size += participant.output.tail.used
             if uncommitted and participant.watches:
                 self.batches.host.unwatch(session, participant.shard)
             if participant.locked:
-                self.send(participant, RUN_RELEASE, coordinator.release)
+                self.send(participant, RUN_RELEASE, release)
             if self.journaled:
                 self.batches.journal.end(participant.journal_at)
         if unlikely(in_doubt):
@@ -836,6 +848,7 @@ cdef class Coordinator:
     def __cinit__(self, Batches batches not None):
         self.batches = batches
         self.planner = Planner(batches)
+        self.begun = FIRST_ID_COUNTER
         self.transactions = []
         self.waiting = deque()
         self.commit = add_command(None, batches.table, [b"SHARDIS.COMMIT"], 0)
@@ -862,7 +875,8 @@ cdef class Coordinator:
         return self._next_id()
 
     cdef uint64_t _next_id(self) noexcept:
-        self.begun += 1
+        """Ids only tell open transactions apart, so the counter may wrap. It skips 0."""
+        self.begun = self.begun + 1 if self.begun < ID_COUNTER_MAX else 1
         return self.incarnation << TRANSACTION_COUNTER_BITS | self.begun
 
     def next_number(self, uint32_t participants):
@@ -870,13 +884,14 @@ cdef class Coordinator:
         return self._next_number(participants)
 
     cdef uint64_t _next_number(self, uint32_t participants) noexcept:
-        """Encode the worker, a counter and the participant count: see persistence/aof/log."""
+        """A 52-bit serial that no worker has used, then the participant count."""
+        if unlikely(self.numbered % NUMBERS_RESERVED == 0):
+            if self.batches.page is not None:
+                self.numbered = page_reserve_serials(self.batches.page, NUMBERS_RESERVED)
+            elif self.numbered == 0:    # outside a server, there is no shared counter
+                self.numbered = self.incarnation << TRANSACTION_COUNTER_BITS - PARTICIPANT_BITS
         self.numbered += 1
-        return (
-            self.incarnation << TRANSACTION_COUNTER_BITS
-            | (self.numbered << PARTICIPANT_BITS & ((<uint64_t>1 << TRANSACTION_COUNTER_BITS) - 1))
-            | min(participants, <uint32_t>PARTICIPANTS_MAX)
-        )
+        return self.numbered << PARTICIPANT_BITS | min(participants, <uint32_t>PARTICIPANTS_MAX)
 
     cdef bint is_volatile(self) noexcept:
         return not self.logged and not self.replicated

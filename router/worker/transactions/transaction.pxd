@@ -72,6 +72,7 @@ cdef class Transaction:
     cdef uint16_t part_flags            # RunFlag
     cdef int32_t leader                 # commits first, and so needs no redo; -1: none does
     cdef list journaled
+    cdef list debts                     # the parts that dead shards owe, for RELEASE; or None
     cdef bint is_prepared               # the shards have their subtransactions
     cdef bint is_committed              # until then, it can be aborted without a trace
     cdef bint is_in_doubt

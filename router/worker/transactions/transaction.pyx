@@ -1,5 +1,6 @@
 """See transaction.pxd."""
 
+from persistence.commit.debts import release_command
 from protocol.errors import LOADING
 from protocol.requests import encode
 from router.worker.transactions.shard_client import ShardAbsent, ShardLost
@@ -174,7 +175,9 @@ cdef int record_outcome(Transaction transaction, Participant participant) except
         transaction.is_in_doubt = True
         debts.doubt(shard, transaction.number)
     else:
-        debts.owe(shard, transaction.number, transaction.time_ms, 0, b"".join(participant.redo))
+        debt = shard, transaction.number, transaction.time_ms, 0, b"".join(participant.redo)
+        debts.owe(*debt)
+        transaction.debts = (transaction.debts or []) + [debt]
     return 0
 
 
@@ -392,7 +395,8 @@ cdef class Transaction:
         if self.is_released or self.is_in_doubt or not self.participants:
             return 0
         self.is_released = True
-        cdef CommandQueue release = add_command(None, table, RELEASE, 0)
+        cdef CommandQueue release = add_command(
+            None, table, RELEASE if self.debts is None else release_command(self.debts), 0)
         for shard, participant in self.participants.items():
             if participant.used:
                 self.send(shard, RUN_NO_TOUCH | RUN_REPLY_OFF, add_command(
@@ -406,7 +410,7 @@ cdef class Transaction:
             end_journal(self)
         self.unlock()
         self.is_released = False
-        self.on_answered = None
+        self.on_answered = self.debts = None
         if self.number:
             self.pool.committing.discard(self)
         for participant in self.participants.values():

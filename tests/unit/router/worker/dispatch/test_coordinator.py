@@ -8,6 +8,8 @@ from typing import Any
 
 import pytest
 
+from actors.ipc.page import SharedPage
+from persistence.commit.debts import Debts, debts_in
 from persistence.commit.journal import Journal
 from protocol.replies import replies
 from tests.support.envelopes import (
@@ -324,6 +326,36 @@ def test_a_shard_that_dies_with_a_commit_takes_the_client_along(rig: Rig) -> Non
     answer(rig, 0, RELEASE, OK)
     assert rig.dispatcher.coordinator.open == 0
     assert rig.taken() == 0
+
+
+def test_the_release_carries_what_a_dead_shard_owes(rig: Rig) -> None:
+    rig.dispatcher.coordinator.debts, rig.dispatcher.coordinator.logged = Debts(), True
+    rig.send(rig.client(), ["DEL", rig.key(0), rig.key(1)])
+    grant(rig)
+    rig.dispatcher.shard_down(1)
+    answer(rig, 0, COMMIT, b":1\r\n")
+    owed = 1, 1 << 12 | 2, 1_700_000_000_000, 0, encode("DEL", rig.key(1))
+    assert debts_in(answer(rig, 0, RELEASE, OK)) == [owed]
+
+
+def test_an_id_names_its_worker_when_the_counter_wraps(rig: Rig) -> None:
+    rig.dispatcher.coordinator.incarnation = 6
+    ids = [rig.dispatcher.coordinator.next_id() for _ in range(10)]
+    assert ids[-1] < ids[0]
+    assert len(set(ids)) == 10
+    assert {id >> 40 for id in ids} == {6}
+
+
+@pytest.mark.parametrize("used", [0, (1 << 28) - 1500, 1 << 45])
+def test_workers_never_repeat_a_transaction_number(used: int) -> None:
+    page, workers = SharedPage(2, 3), [Rig().dispatcher for _ in range(2)]
+    page.skip_serials(used)
+    for index, worker in enumerate(workers):
+        worker.set_client_limit(page, False, index, 0)
+    numbers = {worker.coordinator.next_number(2) for _ in range(3000) for worker in workers}
+    assert len(numbers) == 6000
+    assert min(numbers) >> 12 > used
+    assert {number & 0xFFF for number in numbers} == {2}
 
 
 def test_a_shard_that_dies_after_its_answer_changes_nothing(rig: Rig) -> None:
