@@ -20,6 +20,7 @@ from shardctl.migrate import migrate
 from shardctl.move import move, moves
 from shardctl.options import with_connection
 from shardctl.rebalance import rebalance
+from shardctl.recover import recover
 from shardctl.restart import restart
 from shardctl.shards import shards
 from shardctl.slots import slots
@@ -44,6 +45,6 @@ def main() -> None:
 for subcommand in (
     *(status, doctor, top, slowlog, latency, clients, hot, big, bigkeys),
     *(config, slots, move, moves, rebalance, shards, key_groups, restart, upgrade, accept_loss),
-    *(migrate, export, import_, backup, restore, demo, completion),
+    *(migrate, export, import_, backup, restore, recover, demo, completion),
 ):
     main.add_command(subcommand)

@@ -10,8 +10,8 @@ from pathlib import Path
 
 from cluster.slot_map import first_slots
 from persistence.aof.backup import BackupError, check, logs_in, mapped
-from persistence.aof.logged import Logged
 from persistence.aof.parts import LogError
+from persistence.aof.recovery import plan_recovery, scan_all, stored_slot_map
 from persistence.directory import Names
 from persistence.directory import validate as validate_directory
 from persistence.files.group_file import read_groups
@@ -52,13 +52,20 @@ def check_backup(directory: Path) -> None:
     for log, manifest in logs:
         if manifest.base is not None and is_rdb(base := log / manifest.base.name):
             check_rdb(base, base)
-        try:
-            Logged.read(log, manifest)
-        except LogError as error:
-            raise BackupError(f"{log} is corrupt: {error}") from None
     first_slots(directory, len(logs))
     read_began(directory)
     read_groups(directory)
+    try:
+        scanned = scan_all(logs)
+    except LogError as error:
+        raise BackupError(f"{directory} is corrupt: {error}") from None
+    try:
+        if len(logs) > 1:
+            plan_recovery(scanned, stored_slot_map(directory, len(logs))).require_consistent(
+                directory
+            )
+    except LogError as error:
+        raise BackupError(str(error)) from None
 
 
 def import_warnings(files: Sequence[Path]) -> Iterator[str]:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 
+from actors.ipc.aof_board import AofBoard
 from actors.ipc.aof_records import AofRecords
 from actors.ipc.bulletin import Bulletin
 from actors.ipc.live_counts import LiveCounts
@@ -15,6 +16,7 @@ class StatusBoard:
     """Created before the first fork. The router updates its part before it sends any message."""
 
     aof_records: AofRecords = field(default_factory=AofRecords)
+    aof_board: AofBoard = field(default_factory=AofBoard)
     counts: LiveCounts = field(default_factory=LiveCounts)
     config: Bulletin = field(default_factory=Bulletin)
     """Each directive as CONFIG GET shows it."""

@@ -18,6 +18,7 @@ from contextlib import contextmanager
 from datetime import datetime
 from pathlib import Path
 
+from persistence.aof.choices import vouch_for
 from persistence.aof.log_layout import (
     BEGINS,
     BEGUN,
@@ -28,11 +29,11 @@ from persistence.aof.log_layout import (
     log_directory,
     owner_of,
 )
-from persistence.aof.logged import Logged
 from persistence.aof.manifest import BASE, Manifest, ManifestError, Part, read, write
 from persistence.aof.parts import LogError, first_after, whole_until
 from persistence.aof.recency import ENDED
-from persistence.aof.recovery import Report, verdicts
+from persistence.aof.recovery import plan_rewind, scan_all
+from persistence.aof.repair import apply_repairs
 from persistence.files.copying import clone_file
 from persistence.files.disk import truncate_to
 from persistence.files.group_file import GROUP_FILE
@@ -74,7 +75,7 @@ def logs_in(directory: Path) -> list[tuple[Path, Manifest]]:
         owner = owner_of(index, len(found), groups)
         if not any(log == place and one.owner == owner and one.parts for log, one in found):
             raise BackupError(f"{place} does not contain the AOF of shard {index}")
-    return found
+    return sorted(found, key=lambda log: (len(str(log[0])), log[0]))  # shard-9 before shard-10
 
 
 def check(directory: Path) -> int:
@@ -152,21 +153,28 @@ def cut_at(directory: Path, second: int) -> None:
     Slots go back to where they were. Transactions over several shards stay whole. Raises
     BackupError, OSError.
     """
-    logs = []
-    for log, manifest in logs_in(directory):
-        try:
+    logs = logs_in(directory)
+    try:
+        for log, manifest in logs:
             _cut(log, manifest, second)
-            logs.append(Logged.read(log, manifest))
-        except LogError as error:
-            raise BackupError(f"{log} is corrupt: {error}") from None
+        if len(logs) > 1:
+            _make_consistent(directory, logs)
+    except LogError as error:
+        raise BackupError(f"The backup is corrupt: {error}") from None
     try:
         go_back(directory, second)
     except LayoutError as error:
         raise BackupError(f"The backup does not go back that far: {error}") from None
-    # Others may have built upon what goes here, so who lacks a part ends the logs of all.
-    reports = [Report(log.era[0], False, log.numbers) for log in logs]
-    for logged, verdict in zip(logs, verdicts(reports), strict=True):
-        logged.mend(verdict)
+
+
+def _make_consistent(directory: Path, logs: list[tuple[Path, Manifest]]) -> None:
+    """Each log was truncated by its own timestamps. Discard what depends on the removed writes."""
+    plan = plan_rewind(scan_all(logs))
+    if plan is None:
+        raise BackupError("The backup does not go back that far. Use an older backup")
+    if any(position.is_sequenced for position in plan.positions):
+        vouch_for(plan.repairs)  # the slot map goes back by its own history
+    apply_repairs(directory, plan.repairs, is_copy=True)
 
 
 def _cut(log: Path, manifest: Manifest, second: int) -> None:

@@ -24,10 +24,15 @@ Contract
    it must execute no command before he has returned.
 5. A record of a transaction over several shards is that shard's part of it, and complete in itself:
    it is there as a whole or not at all, and can be taken out without a change to anything else.
+6. With several shards, each write ends with a comment (persistence/aof/sequencer). Its number is
+   published before `settle` lets a message leave: after the write, or under `always` after the
+   sync, so that an acknowledged write never depends on one that may still be lost.
 """
 
 from libc.stdint cimport int64_t, uint64_t
 
+from actors.ipc.aof_board cimport AofBoard
+from persistence.aof.sequencer cimport Sequencer
 from persistence.files.disk cimport Disk
 from protocol.buffer cimport Buffer
 from shards.keyspace.keyspace cimport Keyspace
@@ -47,10 +52,15 @@ cdef struct Records:                    # what records become, until it is writt
     int64_t selected                    # database, by the end of what is logged; -1: unknown
     int64_t selected_before             # the same where `pending` begins
     uint64_t logged                     # position
+    bint is_unsealed                    # something is logged that no closing comment covers yet
 
 cdef class Log:
     cdef Consumer consumer
     cdef Records records
+    cdef Sequencer sequencer
+    cdef AofBoard board                 # keeps the sequencer's memory alive
+    cdef uint64_t written_sequence      # the sequence numbers at `written` and `syncing`
+    cdef uint64_t syncing_sequence
     cdef Keyspace keyspace              # keeps the store alive
     cdef Store *store
     cdef Disk disk

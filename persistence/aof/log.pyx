@@ -1,24 +1,23 @@
 """The log of a shard; see log.pxd.
 
-A transaction's part is preceded by an annotation, a line that redis-server passes over:
+A transaction's part stands between two comments, which redis-server skips:
 
-    #TXN <number> <participants> <bytes>        of the part, which follows
+    #TXN <number>
+    #END
 
-What is between is complete in itself: it selects its database, and what comes after it selects its
-own anew. So a part can be taken out of a log without a change to anything else
-(persistence/aof/recovery).
+It selects its own database, and so does the record after it. Recovery can therefore blank a part
+without changing anything else (persistence/aof/recovery).
 """
-
-from persistence.aof.recovery import PARTICIPANTS_MASK
 
 cimport cython
 from cpython.buffer cimport PyBUF_WRITABLE, PyBuffer_Release, PyObject_GetBuffer
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_GET_SIZE
 from libc.errno cimport EDQUOT, EINTR, EIO, ENOSPC, errno
 from libc.stdint cimport INT64_MAX, int64_t, uint32_t, uint64_t
-from libc.stdio cimport snprintf
 from libc.string cimport memcmp, memmove, memset
 
+from actors.ipc.aof_board cimport AofBoard, store_release
+from persistence.aof.sequencer cimport append_seal, has_new_map, put_number, put_text
 from persistence.files.disk cimport Disk, file_calls, write_all
 from protocol.buffer cimport Buffer, buffer_append, buffer_consume, buffer_free, buffer_reserve
 from protocol.native cimport CLOCK_MONOTONIC, CLOCK_REALTIME, clock_ns, likely, unlikely
@@ -26,8 +25,6 @@ from protocol.native_knobs cimport Knob, at_least, knob
 from shards.keyspace.keyspace cimport Keyspace
 from shards.keyspace.store cimport LISTEN_RECORDS
 from shards.lane.effects cimport Record, effects_attach, effects_detach
-
-assert PARTICIPANTS_MASK == PARTICIPANTS_MAX
 
 cdef enum:
     KEEP_BYTES = 1 << 20                # a larger buffer is given back once it is written
@@ -49,34 +46,71 @@ cdef const char *MULTI = b"*1\r\n$5\r\nMULTI\r\n"
 
 cdef size_t write_select(char *target, uint32_t database) noexcept nogil:
     """SELECT, as redis-server logs it; how many bytes that is."""
-    cdef char number[24]
-    cdef int digits = snprintf(number, 24, b"%u", database)
-    return <size_t>snprintf(
-        target, LINE_BYTES_MAX, b"*2\r\n$6\r\nSELECT\r\n$%d\r\n%s\r\n", digits, number)
+    cdef char digits[24]
+    cdef Buffer number = Buffer(&digits[0], 0, sizeof(digits))
+    cdef Buffer out = Buffer(target, 0, LINE_BYTES_MAX)
+    put_number(&number, c"\n", database)
+    put_text(&out, b"*2\r\n$6\r\nSELECT\r\n", 16)
+    put_number(&out, c"$", number.used - 1)
+    put_text(&out, b"\r", 1)
+    put_text(&out, digits, number.used)
+    put_text(&out, b"\r\n", 2)
+    return out.used
+
+
+cdef inline void seal(Log log) noexcept nogil:
+    """End the pending records with their sequence number and dependencies."""
+    cdef size_t before = log.records.pending.used
+    if log.records.is_unsealed and log.sequencer.board != NULL:
+        append_seal(&log.sequencer, &log.records.pending)
+        log.records.logged += log.records.pending.used - before
+    log.records.is_unsealed = False
+
+
+cdef inline void publish(Log log, uint64_t sequence, bint is_synced) noexcept nogil:
+    if log.sequencer.board != NULL:
+        if sequence > log.sequencer.own.published:
+            store_release(&log.sequencer.own.published, sequence)
+        if is_synced and sequence > log.sequencer.own.synced:
+            store_release(&log.sequencer.own.synced, sequence)
+
+
+cdef void append_timestamp(Log log) noexcept nogil:
+    cdef Records *records = &log.records
+    cdef int64_t now = clock_ns(CLOCK_REALTIME) // 1_000_000_000
+    if now <= records.stamped:
+        return
+    records.stamped = now
+    seal(log)       # a restore to a point in time truncates the file here
+    cdef size_t before = records.pending.used
+    buffer_reserve(&records.pending, LINE_BYTES_MAX)
+    put_text(&records.pending, b"#TS", 3)
+    put_number(&records.pending, c":", now)
+    put_text(&records.pending, b"\r\n", 2)
+    records.logged += records.pending.used - before
 
 
 cdef void on_record(void *owner, const Record *record) noexcept nogil:
     cdef Records *log = &(<Log>owner).records
     cdef Buffer *target = &log.pending
     cdef char select[LINE_BYTES_MAX]
+    if unlikely(log.timestamps):
+        append_timestamp(<Log>owner)
     cdef size_t before = target.used, selects = 0, head = 0
     cdef uint32_t participants = <uint32_t>(record.transaction & PARTICIPANTS_MAX)
     # One that is alone, too: should its shard die unanswered, the log has to say that it has run.
-    cdef bint is_part = participants > 0
-    cdef int64_t now
-    buffer_reserve(target, 3 * LINE_BYTES_MAX)
-    if unlikely(log.timestamps):
-        now = clock_ns(CLOCK_REALTIME) // 1_000_000_000
-        if now > log.stamped:
-            log.stamped = now
-            target.used += snprintf(
-                target.data + target.used, LINE_BYTES_MAX, b"#TS:%lld\r\n", <long long>now)
+    cdef bint is_part = participants > 0 and (<Log>owner).sequencer.board != NULL
+    cdef bint is_direct = at_least(record.length, DIRECT_BYTES_MIN)
+    buffer_reserve(target, 2 * LINE_BYTES_MAX)
     if unlikely(<int64_t>record.database != log.selected or is_part) and record.length:
         selects = write_select(select, record.database)
     if unlikely(is_part):
-        target.used += snprintf(
-            target.data + target.used, LINE_BYTES_MAX, b"#TXN %llu %u %zu\r\n",
-            <unsigned long long>record.transaction, participants, selects + record.length)
+        put_text(target, b"#TXN", 4)
+        put_number(target, c" ", record.transaction)
+        if unlikely((<Log>owner).sequencer.board.may_roll_back):    # as older versions expect it
+            put_number(target, c" ", participants)
+            put_number(target, c" ", selects + record.length)
+        put_text(target, b"\r\n", 2)
     if selects and record.length > MULTI_BYTES and memcmp(record.data, MULTI, MULTI_BYTES) == 0:
         head = MULTI_BYTES      # since Redis 7.2, SELECT comes inside of it
     buffer_append(target, record.data, head)
@@ -85,10 +119,16 @@ cdef void on_record(void *owner, const Record *record) noexcept nogil:
         # Without the part, who comes after it must find the database that it names itself.
         log.selected = -1 if is_part else <int64_t>record.last_database
     log.logged += target.used - before + record.length - head
-    if unlikely(at_least(record.length, DIRECT_BYTES_MIN)):
+    log.is_unsealed = True
+    if unlikely(is_direct):
         write_directly(<Log>owner, record.data + head, record.length - head)
     else:
         buffer_append(target, record.data + head, record.length - head)
+    if unlikely(is_part):
+        buffer_append(target, b"#END\r\n", 6)
+        log.logged += 6
+    if unlikely(is_direct):
+        seal(<Log>owner)        # or nothing would be pending for `settle` to write
 
 
 cdef void write_directly(Log log, const char *data, size_t n) noexcept nogil:
@@ -146,6 +186,31 @@ cdef class Log:
         PyObject_GetBuffer(word, &view, PyBUF_WRITABLE)
         self.shared_size, self.shared_owner = <int64_t *>view.buf, word
         PyBuffer_Release(&view)
+
+    def sequence_with(self, AofBoard board not None, int index, int shards):
+        """Record dependencies on so many shards from here on; 0: write no comments.
+
+        The caller logs a header next, with the returned stamps of the slot map.
+        """
+        seal(self)
+        board.progress(max(shards - 1, 0))      # checks the range
+        memset(&self.sequencer, 0, sizeof(self.sequencer))
+        self.sequencer.own = board.progress(index)
+        self.board = board
+        self.sequencer.board = board.memory if shards else NULL
+        self.sequencer.shards = shards
+        self.sequencer.slot_map, self.sequencer.proposed_map = stamps = board.stamps
+        return stamps
+
+    def require_seal(self):
+        """Give the pending annotations a sequence number, as if they were a record."""
+        self.records.is_unsealed = True
+
+    def record_slot_map(self):
+        """Log the slot map's stamps now if they have changed, instead of with the next write."""
+        if self.sequencer.board != NULL and has_new_map(&self.sequencer):
+            self.records.is_unsealed = True
+            seal(self)
 
     def attach(self):
         """Log what changes from now on."""
@@ -271,6 +336,7 @@ cdef class Log:
             begun = clock_ns(CLOCK_MONOTONIC)
         if unlikely(self.pause_us):
             usleep(self.pause_us)
+        seal(self)
         problem = write_all(self.fd, self.records.pending.data, self.records.pending.used, &done)
         if unlikely(self.slow_ns):
             self._tell_slow("aof-write", begun)
@@ -281,6 +347,10 @@ cdef class Log:
         self.shared_size[0] = self.size
         self.records.pending.used = 0
         self.written = self.records.logged
+        if self.sequencer.board != NULL:
+            self.written_sequence = self.sequencer.own.assigned
+            if not self.always:
+                publish(self, self.written_sequence, False)
         self.records.selected_before = self.records.selected
         if self.records.pending.size > KEEP_BYTES:
             buffer_free(&self.records.pending)
@@ -346,6 +416,7 @@ cdef class Log:
             self.on_sync_problem(problem)
             return 0
         self.synced = self.written
+        publish(self, self.written_sequence, True)
         self.on_synced()
         return 0
 
@@ -365,6 +436,7 @@ cdef class Log:
         if self.syncing or self.fd < 0 or self.synced >= self.written:
             return
         self.syncing = self.written
+        self.syncing_sequence = self.written_sequence
         self.sync_begun_ns = clock_ns(CLOCK_MONOTONIC)
         self.disk.sync(self.fd, self._sync_ended)
 
@@ -378,6 +450,7 @@ cdef class Log:
             return
         if covered > self.synced:
             self.synced = covered
+            publish(self, self.syncing_sequence, True)
         if self.always or self.is_awaited:
             self.start_sync()
         self.on_synced()
@@ -394,6 +467,7 @@ cdef class Log:
         if problem or self.records.pending.used:
             return False
         self.synced = self.written
+        publish(self, self.written_sequence, True)
         return True
 
     def close(self):
@@ -403,7 +477,8 @@ cdef class Log:
         # The next file follows a base, which has what could not be written.
         self.records.pending.used = 0
         self.written = self.synced = self.records.logged
-        self.full = self.failing = False
+        self.full = self.failing = self.records.is_unsealed = False
+        self.sequencer.board = NULL
         if self.fd >= 0:
             self.disk.close_file(self.fd, self._closed)
             self.fd = -1

@@ -1,15 +1,7 @@
 from mmap import mmap
 
-from persistence.aof.recovery import Era, LoggedPart
-
 class LogError(Exception):
-    """An annotation can't be right; the text says where."""
-
-def find_parts(data: bytes | mmap, era: Era = ...) -> tuple[Era, list[LoggedPart]]:
-    """The last era in a log, and its parts; `era`: how the file before it has ended. O(commands)
-
-    Raises LogError.
-    """
+    """The AOF cannot be loaded as it is; the text names the file or offset."""
 
 def whole_until(data: bytes | mmap) -> int:
     """Up to where a log consists of whole commands and lines. O(commands)"""

@@ -1,114 +1,248 @@
-"""Which transactions over several shards count after a crash: each is everywhere or nowhere.
+"""Decides what the AOFs of all shards load: a prefix of the acknowledged history.
 
-Each participant of a transaction has a part of it in its log, maybe an empty one, with the
-transaction's number and how many parts there are (persistence/aof/log). Before any shard serves,
-all report what their logs have of the last *era*, and `verdicts` says what goes:
+1. Only the newest generation is in question. Its checkpoint vouches for everything before it.
+2. Each log is cut after its last write whose dependencies the other logs still have.
+3. A transaction that lacks a part within the cut is redone if that part was logged as a debt.
+   Otherwise its parts are blanked. No client has seen it: locks outlast a commit, so a write that
+   followed from it depends on all its parts. Truncating there would lose acknowledged writes.
 
-    nothing written was lost    the processes were killed, but the machine has gone on; or all was
-                                synced before anybody heard of it (appendfsync always). Locks are
-                                held until all parts are written, so nobody has seen anything of a
-                                transaction that lacks one: its parts go, and all else stays.
-    ends of logs were lost      by a power failure. A log that lacks a part may lack more, on which
-                                later changes in other logs depend. So each log is cut before its
-                                first incomplete transaction. This may make others incomplete, and
-                                so on.
-
-What goes in the middle of a log is written over by lines that nobody reads: so each log stays one
-that redis-server can load.
+Nothing here changes a file; persistence/aof/repair does. See docs/internals/recovery.md.
 """
 
 from __future__ import annotations
 
-from collections import Counter
-from collections.abc import Sequence
+from collections import defaultdict
+from collections.abc import Iterable, Sequence
+from concurrent.futures.thread import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
 
-BLANK_BYTES_MAX: Final = 1000
-"""Of a line; redis-server passes over those of less than 1,024 bytes."""
-BOOT_ID: Final = Path("/proc/sys/kernel/random/boot_id")
+from persistence.aof.annotations import Position, map_checksum
+from persistence.aof.conflicts import (
+    Conflict,
+    SlotMapFile,
+    fitting_maps,
+    last_sequence,
+    log_conflicts,
+    map_conflicts,
+    newest_generation,
+)
+from persistence.aof.manifest import Manifest
+from persistence.aof.merge import Merge
+from persistence.aof.parts import LogError
+from persistence.aof.repair import Repair, apply_repairs, resume_repairs
+from persistence.aof.scanned import UNEXPECTED_END, ScannedLog
+from persistence.commit.debts import Debt
+from persistence.files.slot_files import SLOT_MAP, read_slot_map
+from protocol.slots import SLOTS
 
-PARTICIPANTS_MASK: Final = 0xFFF
-"""The bits of a transaction's number that say how many shards have a part of it."""
+SCAN_THREADS_MAX: Final = 4
+TAIL_BYTES_MIN: Final = 64 << 10
+TAIL_BYTES_MAX: Final = 4 << 20
+"""Released formats: how much of each log is read again whenever a truncation causes another."""
 
-Era = tuple[int, bytes, bytes]
-"""A stretch of all logs, which begins when all before it is settled: at a start of the server, and
-at the cut of a rewrite. Number, boot id, appendfsync."""
-LoggedPart = tuple[int, int, int, int, int]
-"""Of a transaction: number, participants, offset of its annotation; offset and length of itself."""
+Logs = Sequence[tuple[Path, Manifest]]
+"""The directory and manifest of each shard's AOF, in shard order."""
 
 
 @dataclass(slots=True)
-class Report:
-    """What the log of one shard has of the last era."""
+class Plan:
+    repairs: list[Repair]  # by shard
+    positions: list[Position]  # after the repairs
+    conflicts: list[Conflict]  # with any, a server must not start
+    maps: list[int] = field(default_factory=list)  # see `fitting_maps`
 
-    era: int = 0  # 0: none
-    intact: bool = True  # nothing that was written can have been lost since
-    parts: list[tuple[int, int]] = field(default_factory=list)
-    """(transaction, how many participants it has), in the order of the log."""
+    @property
+    def logs(self) -> list[ScannedLog]:
+        return [repair.log for repair in self.repairs]
+
+    def require_consistent(self, root: Path) -> None:
+        if self.conflicts:
+            raise LogError(
+                "The AOF files do not describe one point in time: "
+                f"{'; '.join(conflict.text for conflict in self.conflicts)}. Nothing was changed. "
+                f"Restore a backup, or run `shardctl recover {root.absolute()}` to see the choices"
+            )
 
 
-@dataclass(slots=True)
-class Verdict:
-    """What a shard does with its log: parts are named by their place in the report."""
+def recover(
+    root: Path,
+    logs: Logs,
+    slot_map: SlotMapFile | None,
+    *,
+    debts: Iterable[Debt] = (),
+    allow_torn: bool = True,
+) -> Plan:
+    """Make the logs agree, as a start does. Raises LogError, OSError."""
+    resume_repairs(root, [directory for directory, _ in logs])
+    scanned = scan_all(logs)
+    plan = plan_recovery(scanned, slot_map, debts=debts)
+    if not allow_torn:
+        require_whole(scanned)
+    plan.require_consistent(root)
+    apply_repairs(root, plan.repairs)
+    return plan
 
-    drop: list[int] = field(default_factory=list)
-    cut: int | None = None  # from this part on nothing counts
+
+def require_whole(logs: Iterable[ScannedLog]) -> None:
+    """For `aof-load-truncated no`."""
+    for log in logs:
+        if log.is_torn:
+            raise LogError(f"{log.name} is truncated. {UNEXPECTED_END.format(log.name.name)}")
 
 
-def verdicts(reports: Sequence[Report]) -> list[Verdict]:
-    """What becomes of each log. O(parts), times the rounds that cuts take.
+def scan_all(logs: Logs) -> list[ScannedLog]:
+    """Raises LogError, OSError."""
+    with ThreadPoolExecutor(SCAN_THREADS_MAX) as pool:
+        return list(pool.map(lambda log: ScannedLog(*log, len(logs)), logs))
 
-    Only shards that have begun the newest era can have a part of a transaction in it, and the
-    earlier ones were settled before it began.
+
+def stored_slot_map(root: Path, shards: int) -> SlotMapFile:
+    """The map that a server with so many shards starts with. Raises LayoutError, OSError."""
+    stored = read_slot_map(root)
+    if stored is None or len(stored) != shards:
+        slots = even_slots(shards)
+    else:
+        slots = [(*span, shard) for shard, spans in enumerate(stored) for span in spans]
+    return SlotMapFile(root / SLOT_MAP, map_checksum(slots))
+
+
+def even_slots(shards: int) -> list[tuple[int, int, int]]:
+    """The slot map before any slot has moved."""
+    return [(at * SLOTS // shards, (at + 1) * SLOTS // shards - 1, at) for at in range(shards)]
+
+
+def plan_recovery(
+    logs: Sequence[ScannedLog],
+    slot_map: SlotMapFile | None = None,
+    *,
+    debts: Iterable[Debt] = (),
+    is_shortened: bool = False,
+) -> Plan:
+    """O(commands in the newest generation). Raises LogError, OSError.
+
+    debts: those that the router knows of, in addition to the logged ones.
+    is_shortened: writes are missing even if the machine has not rebooted.
     """
-    newest = max((report.era for report in reports), default=0)
-    current = [report for report in reports if report.era == newest]
-    if all(report.intact for report in current):
-        found = Counter(id for report in current for id, _ in report.parts)
-        return [
-            Verdict()
-            if report.era != newest
-            else Verdict([at for at, (id, count) in enumerate(report.parts) if found[id] < count])
-            for report in reports
-        ]
-    ends = [len(report.parts) for report in current]
-    found = Counter(id for report in current for id, _ in report.parts)
-    changed = True
-    while changed:
-        changed = False
-        for number, report in enumerate(current):
-            for at, (id, count) in enumerate(report.parts[: ends[number]]):
-                if found[id] < count:
-                    found.subtract(id for id, _ in report.parts[at : ends[number]])
-                    ends[number] = at
-                    changed = True
-                    break
-    cuts = iter(ends)
-    result = []
-    for report in reports:
-        end = next(cuts) if report.era == newest else len(report.parts)
-        result.append(Verdict(cut=end if end < len(report.parts) else None))
-    return result
+    plan = Plan([Repair(log, log.end) for log in logs], [log.position for log in logs], [])
+    plan.conflicts += log_conflicts(logs)
+    newest = newest_generation(logs)
+    if not newest.id or any(conflict.limits for conflict in plan.conflicts):
+        return plan
+    members = {shard: log for shard, log in enumerate(logs) if log.generation.id == newest.id}
+    scanners = {
+        shard: log.scanner(log.first_header.offset, log.end) for shard, log in members.items()
+    }
+    sequences = [
+        0 if at in members else last_sequence(at, log, newest) for at, log in enumerate(logs)
+    ]
+    merge = Merge(map(scanners.get, range(len(logs))), sequences)
+    merge.run()
+    for shard, scanner in scanners.items():
+        plan.repairs[shard].end = scanner.end
+        plan.positions[shard] = Position(newest.id, scanner.sequence)
+    if all(
+        log.position.is_sequenced or (log.is_intact and not is_shortened)
+        for log in members.values()
+    ):
+        _resolve_transactions(plan, merge, [*debts, *_logged_debts(plan, members)])
+    else:
+        _truncate_at_incomplete(plan, members, merge)
+    plan.maps = fitting_maps(logs, [repair.end for repair in plan.repairs])
+    if slot_map is not None:
+        plan.conflicts += map_conflicts(logs, plan.maps, slot_map)
+    return plan
 
 
-def blank(length: int) -> bytes:
-    """Lines of so many bytes that no server reads. At least 3, but for nothing at all."""
-    assert length == 0 or length >= 3, "a line has at least three bytes"
-    lines = []
-    while length:
-        size = min(length, BLANK_BYTES_MAX)
-        if 0 < length - size < 3:
-            size -= 3
-        lines.append(b"#" + b" " * (size - 3) + b"\r\n")
-        length -= size
-    return b"".join(lines)
+def plan_rewind(logs: Sequence[ScannedLog], slot_map: SlotMapFile | None = None) -> Plan | None:
+    """Go back as far as it takes for the logs to agree. None: a base is newer than that."""
+    logs = list(logs)
+    while True:
+        plan = plan_recovery(logs, slot_map, is_shortened=True)
+        limits = next((conflict.limits for conflict in plan.conflicts if conflict.limits), None)
+        if limits is None:
+            return plan
+        for shard, limit in limits.items():
+            if limit <= logs[shard].headers[0].start:
+                return None
+            logs[shard] = logs[shard].until(limit)
 
 
-def boot_id() -> str:
-    """What tells this start of the machine from others."""
-    try:
-        return BOOT_ID.read_text().strip()
-    except OSError:
-        return "unknown"
+def _logged_debts(plan: Plan, members: dict[int, ScannedLog]) -> list[Debt]:
+    found = {}
+    for shard, log in members.items():
+        for note in log.debts:
+            is_in_cut = log.first_header.offset < note.offset < plan.repairs[shard].end
+            if (
+                is_in_cut
+                and note.shard < len(plan.repairs)
+                and not _went_on(plan, note.shard, note.assigned)
+            ):
+                found[note.shard, note.number] = log, note
+    return [log.read_debt(note) for log, note in found.values()]
+
+
+def _went_on(plan: Plan, shard: int, sequence: int) -> bool:
+    """Whether a debtor lost only its link, and kept writing. A redo would overwrite newer data."""
+    has_restarted = any(
+        header.before.generation == header.generation.id and header.sequence >= sequence
+        for header in plan.repairs[shard].log.headers[-1:]
+    )
+    return plan.positions[shard].sequence > sequence and not has_restarted
+
+
+def _resolve_transactions(plan: Plan, merge: Merge, debts: Iterable[Debt]) -> None:
+    owed: dict[int, dict[int, Debt | None]] = defaultdict(dict)
+    for debt in debts:
+        owed[debt.number][debt.shard] = debt
+    for shard, repair in enumerate(plan.repairs):
+        for note in repair.log.unpaid(repair.end):
+            owed[note.number][shard] = None  # an earlier recovery has seen to it
+    incomplete: dict[tuple[int, int], list[tuple[int, int, int]]] = defaultdict(list)
+    for shard, start, end, number, participants in merge.unmatched():
+        incomplete[number, participants].append((shard, start, end))
+    for (number, participants), parts in sorted(incomplete.items()):
+        missing = owed[number].keys() - {shard for shard, _, _ in parts}
+        if len(parts) + len(missing) >= participants:
+            for shard in missing:
+                plan.repairs[shard].redo += filter(None, [owed[number][shard]])
+            continue
+        for shard, start, end in parts:
+            if end > start:
+                plan.repairs[shard].blanks.append((number, start, end))
+
+
+def _truncate_at_incomplete(plan: Plan, members: dict[int, ScannedLog], merge: Merge) -> None:
+    """The released formats cannot tell what depends on a lost part, so each log ends before it.
+
+    That can make more transactions incomplete. Each round rereads only the tails of the logs.
+    """
+    shards = range(len(plan.repairs))
+
+    def merged(
+        starts: dict[int, int], margin: int, earlier: Merge | None
+    ) -> tuple[Merge, dict[int, int]]:
+        scanners = {
+            at: log.scanner(starts[at], plan.repairs[at].end - margin)
+            for at, log in members.items()
+        }
+        result = Merge(map(scanners.get, shards), [0 for _ in shards])
+        result.add(earlier.unmatched() if earlier else ())
+        result.run()
+        return result, {at: scanner.end for at, scanner in scanners.items()}
+
+    def shorten(result: Merge) -> bool:
+        before = [repair.end for repair in plan.repairs]
+        for shard, start, end, _, _ in result.unmatched():
+            if end > start:
+                plan.repairs[shard].end = min(plan.repairs[shard].end, start)
+        return before != [repair.end for repair in plan.repairs]
+
+    firsts = {shard: log.first_header.offset for shard, log in members.items()}
+    head, tails, margin = None, firsts, TAIL_BYTES_MIN
+    while shorten(merge):
+        if head is None or any(plan.repairs[shard].end < at for shard, at in tails.items()):
+            head, tails = merged(firsts, margin, None)
+            margin = min(margin * 4, TAIL_BYTES_MAX)
+        merge, _ = merged(tails, 0, head)

@@ -123,6 +123,12 @@ def _read_moved(path: Path) -> list[tuple[int, int, Ranges, str]]:
     return found
 
 
+def previous_owners(directory: Path) -> list[tuple[int, Ranges]]:
+    """(shard, slots that left it) for each change, oldest first. Raises LayoutError, OSError."""
+    path = directory / MOVED_SLOTS
+    return [(shard, slots) for _, shard, slots, _ in _read_moved(path)] if path.exists() else []
+
+
 def forget_moved(directory: Path, second: int) -> None:
     """Nobody goes back to before that second any more: the logs begin later.
 

@@ -312,6 +312,11 @@ class Admin:
         self.acl.log.trim(self.config["acllog-max-len"])
         await self.broadcast({"op": "config", "changes": changes})
         await self.endpoint.hand_over(staged)
+        if changes.get("appendfsync") == "always" and self.config["appendonly"]:
+            # From now on, no write may depend on one that another shard has not fsynced.
+            await self.supervisor.ask(
+                self.supervisor.shards, {"op": "sync-all-logs"}, patient=False
+            )
         await self.replication.reconfigure()
         await self.saver.reconfigure()
         if moves_files:

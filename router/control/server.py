@@ -16,6 +16,7 @@ from actors.ipc.notes import Notes
 from actors.ipc.page import ROOM_FOR_SHARDS, ROOM_FOR_WORKERS, SharedPage
 from actors.system.disk_queue import CONFIG_DISK, DATA_DISK
 from cluster.slot_map import Slots, write_anew
+from persistence.aof.annotations import map_checksum
 from persistence.directory import Names, stored_dataset
 from persistence.files.identity import use_dataset
 from persistence.files.layout import LayoutError
@@ -141,7 +142,6 @@ async def serve(config: Config, program: Program, acl: Acl, startup: Startup) ->
             },
             on_request=lambda child, message: publisher.answer(child, message),
             on_doubt=recovery.begin_anew,
-            on_shard_ready=recovery.shard_ready,
             keep_descriptors=startup.descriptors,
             title=partial(child_title, config),
             shard_listeners={
@@ -151,6 +151,10 @@ async def serve(config: Config, program: Program, acl: Acl, startup: Startup) ->
         )
     )
     recovery.settlement = supervisor.settlement
+    recovery.skip_serials = supervisor.plan.page.skip_serials
+    recovery.board = supervisor.plan.aof_board
+    recovery.board.set_slot_map(map_checksum(startup.slots))
+    recovery.board.may_roll_back = startup.predecessor.lives
     refusals.supervisor = supervisor
     saver = Saver(config, supervisor, refusals)
     moves = Moves(config, supervisor, saver, place)
@@ -246,6 +250,7 @@ async def serve(config: Config, program: Program, acl: Acl, startup: Startup) ->
             place.find()
             write_anew(place.path, plan.slots, len(supervisor.shards), plan.shards)
         plan.shards = len(supervisor.shards)  # the logs are named by it from now on
+        recovery.begin_anew()  # the successor may have written to the AOFs
         members.go_on(config, supervisor.plan.slots)
         dashboard.open()
         write_pidfile(startup.pidfile)
@@ -332,6 +337,7 @@ async def _run_until(
         starting.result()
         say_ready(listeners, config["shards"], config["io-workers"])
         await admin.upgrade.predecessor.relieve()
+        supervisor.plan.aof_board.may_roll_back = False
         supervision.tell(STATUS_READY, READY)
         watchdog = Watchdog(
             supervisor,

@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import errno
 import logging
 import mmap
 import os
@@ -24,9 +25,11 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
+from actors.ipc.aof_board import AofBoard
 from actors.ipc.aof_records import AofRecord
 from actors.ipc.mailbox import Link
 from persistence.aof import manifest as manifests
+from persistence.aof.annotations import Generation, Position
 from persistence.aof.commands import commands_of
 from persistence.aof.log import Log
 from persistence.aof.log_layout import (
@@ -36,11 +39,8 @@ from persistence.aof.log_layout import (
     owner_of,
     shards_of_logs,
 )
-from persistence.aof.logged import Logged
 from persistence.aof.logged_link import LoggedLink
 from persistence.aof.manifest import Manifest
-from persistence.aof.parts import LogError
-from persistence.aof.recovery import Verdict, boot_id
 from persistence.files.disk import (
     Disk,
     create_file,
@@ -54,9 +54,11 @@ from persistence.files.renaming import Rename
 from persistence.rdb.loading import LoadError
 from persistence.snapshot.snapshot import Snapshot
 from protocol.slots import active_groups
+from shards.durability.log_history import LogHistory, has_header
 from shards.durability.log_loading import LogLoading, read_manifest, take_over_old_file
+from shards.durability.log_recovery import LogRecovery, Recovered
+from shards.durability.peer_sync import PeerSync
 from shards.durability.resharding import Resharding
-from shards.execution.batch.replay import run_part
 from shards.execution.call.runner import Runner
 from shards.keyspace.census import Census
 from shards.keyspace.keyspace import Keyspace
@@ -67,8 +69,6 @@ DELAYED_SECONDS: Final = 2.0
 """A sync that takes longer is counted and told."""
 COMPLAINT_SECONDS: Final = 30.0
 """The log tells of a disk that fails at most so often."""
-PARTS_AT_ONCE: Final = 500_000
-"""Of transactions, in one message to the router."""
 EXIT_FAILED: Final = 1
 UNFINISHED: Final = "temp-rewriteaof-bg-"
 """What the names of bases begin with until they count."""
@@ -93,6 +93,7 @@ class AppendOnly:
         shards: int = 1,
         ask: Callable[[dict[str, Any]], Awaitable[Any]] | None = None,
         record: AofRecord | None = None,
+        board: AofBoard | None = None,
     ) -> None:
         self._record = record or AofRecord()
         self._runner = runner
@@ -106,9 +107,7 @@ class AppendOnly:
         self._owner = owner_of(index, shards, active_groups())  # as in the manifest
         self._files: LogLoading | Resharding | None = None  # what is being loaded
         self.ask = ask  # the router, what the other shards' logs have; None: there is no other one
-        self.era = (
-            0  # the number of the present one (persistence/aof/recovery); 0: there was one shard
-        )
+        self._board = board or AofBoard()
         self.disk = Disk()
         self.log = Log(keyspace, self.disk)
         self.log.publish_size(self._record.size)
@@ -117,6 +116,10 @@ class AppendOnly:
         self.log.on_problem = self._write_ended
         self.log.on_sync_problem = self._sync_failed
         self.manifest = Manifest(str(values["appendfilename"]))
+        self.history = LogHistory(self.log, self._board, index)
+        self._peers = PeerSync(
+            self._board, index, self.disk, self._directory_of, self.manifest.name
+        )
         self.census: Census | None = None  # for the links
         self.links: dict[int, LoggedLink] = {}
         self.on = False  # changes are logged
@@ -137,7 +140,7 @@ class AppendOnly:
         self.base_size = 0
         self.older_size = 0  # of the files before the one that is written
         self.delayed = 0
-        self._owed: list[tuple[int, int, int, bytes]] = []  # parts of transactions to be run
+        self.recovered = Recovered()
         self._next: tuple[int, Manifest] | None = None  # an increment that is not written to yet
         self._base = self.directory  # the one that is being written,
         self._rewritten = 0  # the first increment that it has not got,
@@ -161,6 +164,18 @@ class AppendOnly:
 
     def _directory_in(self, root: Path) -> Path:
         return log_directory(root, str(self._values["appenddirname"]), self._index, self._shards)
+
+    def _directory_of(self, shard: int) -> Path:
+        return log_directory(self.root, str(self._values["appenddirname"]), shard, self._shards)
+
+    def _log_of(self, shard: int) -> tuple[Path, Manifest]:
+        directory = self._directory_of(shard)
+        return directory, read_manifest(directory, self.manifest.name)
+
+    @property
+    def map_is_verified(self) -> bool:
+        """Whether the loaded AOFs vouch for the slot map."""
+        return self.recovered.map_is_verified
 
     def _make_directory(self, root: Path) -> Path:
         """Raises OSError."""
@@ -200,7 +215,7 @@ class AppendOnly:
 
     # Loading
 
-    async def load(self) -> bool:
+    async def load(self, *, is_reload: bool = False) -> bool:
         """Replay the files; whether there were any. Raises LoadError."""
         await self._follow_shards()
         self.manifest = read_manifest(self.directory, self.manifest.name)
@@ -212,8 +227,10 @@ class AppendOnly:
             )
             raise LoadError("the AOF belongs to another shard")
         self.manifest = take_over_old_file(self.directory.parent, self.directory, self.manifest)
-        if self.ask is not None:
-            await self._agree(self.ask)
+        if self.ask is not None and not is_reload:
+            allow_torn = bool(self._values["aof-load-truncated"])
+            recovery = LogRecovery(self.root, self._index, self._board, self._log_of, allow_torn)
+            self.recovered = await recovery.run(self.ask)
         if not self.manifest.parts:
             return False
         files = self._files = LogLoading(
@@ -257,29 +274,12 @@ class AppendOnly:
         for database in range(int(self._values["databases"])):
             self._runner.keyspace.flush(database)
         try:
-            await self.load()
+            await self.load(is_reload=True)
         except LoadError as error:
             logger.warning("Failed to reload the AOF: %s. Exiting...", error)
             os._exit(EXIT_FAILED)
         if self.on:
             self.log.attach()
-
-    async def _agree(self, ask: Callable[[dict[str, Any]], Awaitable[Any]]) -> None:
-        """Take out what is here of transactions that other shards lack
-        (persistence/aof/recovery)."""
-        try:
-            logged = Logged.read(self.directory, self.manifest)
-            for first in range(0, len(logged.parts), PARTS_AT_ONCE):
-                await ask({"op": "parts", "parts": logged.numbers[first : first + PARTS_AT_ONCE]})
-            question = {"op": "recover", "era": logged.era[0], "intact": logged.is_intact}
-            answer = await ask(question)
-            self.era = answer["era"]
-            logged.mend(Verdict(answer["drop"], answer["cut"]))
-        except (OSError, LogError) as error:
-            logger.warning("Failed to recover cross-shard transactions in the AOF: %s", error)
-            raise LoadError(str(error)) from None
-        self._owed = answer["owed"]
-        await ask({"op": "together", "step": "recovered"})
 
     # Logging
 
@@ -313,6 +313,8 @@ class AppendOnly:
                 part = manifest.add_increment()
                 logger.info("Creating AOF incr file %s on server start", part.name)
             descriptor = open_for_append(self.directory / part.name)
+            incr_files = [self.directory / one.name for one in manifest.increments]
+            was_sharded = self.recovered.generation is None and any(map(has_header, incr_files))
             if manifest != self.manifest:  # else a full disk is no obstacle
                 manifests.write(self.directory, manifest)
         except OSError as error:
@@ -322,16 +324,13 @@ class AppendOnly:
             raise LoadError(str(error)) from None
         self.manifest = manifest
         self._switch(descriptor, os.fstat(descriptor).st_size)
-        self._begin_era()
+        self.history.begin(self.recovered.generation, was_sharded=was_sharded)
         self.log.attach()
         self.on = self.has_base = True
-        for number, time_ms, database, raw in self._owed:
-            logger.warning(
-                "Redoing committed transaction %d, which this shard had not applied", number
-            )
-            run_part(self._runner, raw, number, database, time_ms)
-        self._owed.clear()
+        self.history.redo(self._runner, self.recovered)
         self.log.flush()
+        if self.recovered.is_shortened:
+            self.on_lost()
         if not self._values["appendonly"]:
             self.stop()  # it was switched off while the files were loaded
 
@@ -340,12 +339,6 @@ class AppendOnly:
         self._record.begin_file(0)  # the switch still writes to the previous one
         self.log.switch(descriptor, size)
         self._record.begin_file(self.manifest.increments[-1].sequence, size)
-
-    def _begin_era(self) -> None:
-        """Say whose transactions follow, and what a power failure may leave of them."""
-        if self.era:
-            policy = str(self._values["appendfsync"])
-            self.log.annotate(b"#ERA %d %b %b" % (self.era, boot_id().encode(), policy.encode()))
 
     def _first_base(self) -> bytes:
         """What there is now: nothing, or what was taken over."""
@@ -392,7 +385,7 @@ class AppendOnly:
             raise
         self._next = descriptor, manifest
 
-    def go_on(self, era: int, second: int) -> None:
+    def go_on(self, generation: Generation | None, second: int) -> None:
         """The cut: from here on the next increment is written to, if there is a log.
 
         `second` is later than all that was logged, and the same for all shards.
@@ -405,9 +398,9 @@ class AppendOnly:
         self._switch(descriptor, 0)
         self.log.attach()
         self.on = True
-        self.era = era
         self.log.stamp(second)
-        self._begin_era()
+        self.history.begin(generation)
+        self.log.flush()
 
     async def link(self, target: Path, shards: int) -> None:
         """Have all that was logged before the last cut in another directory, too. O(files)
@@ -445,6 +438,9 @@ class AppendOnly:
         is_rdb = bool(self._values["aof-use-rdb-preamble"])
         if not is_rdb:
             await self._write_commands()
+        # Without its header, the new incr file would not say which moment the base is of.
+        if self.on and not self.history.is_durable and not await self.sync():
+            raise OSError(errno.EIO, os.strerror(errno.EIO))
         manifest = self.manifest.copy()
         manifest.owner = self._owner
         part = manifest.new_base(is_rdb)
@@ -549,6 +545,7 @@ class AppendOnly:
         if self.on:
             self.finish()
             self.log.close()
+            self.history.generation = None
             self._record.begin_file(0)
             self.on = self.has_base = self._record.has_gap = False
             self.write_error = self.room_error = self.sync_error = 0
@@ -567,10 +564,7 @@ class AppendOnly:
     def _follow(self, changes: dict[str, Any]) -> None:
         if "appendfsync" in changes:
             if self.on:
-                self._begin_era()
-                # If `always` ends here, the disk must have that before anything that is not synced:
-                # after a power failure the log would be taken for whole.
-                self.log.settle_output()
+                self.log.settle_output()  # under `always`, this publishes what is written
             self.log.always = changes["appendfsync"] == "always"
             if self.log.always:
                 self.log.start_sync()
@@ -585,7 +579,13 @@ class AppendOnly:
         if self.log.synced >= self._next_durable[0]:
             self._durable_at = self._next_durable[1] or now
             self._next_durable = self.log.logged, now
+        self.history.guard_format()
         self.log.flush()
+        is_postponed = self._values["no-appendfsync-on-rewrite"] and self.is_saving()
+        if is_postponed or self.log.syncing_seconds:
+            self._peers.postpone_own(now)
+        if self._values["appendfsync"] != "no" and not is_postponed:
+            self._peers.sync_overdue(self.history.shards, now)
         if self.log.syncing_seconds:
             if (
                 self.log.syncing_seconds >= DELAYED_SECONDS
@@ -597,10 +597,11 @@ class AppendOnly:
                     "Asynchronous AOF fsync is taking too long (disk is busy?). Writing the AOF "
                     "buffer without waiting for fsync to complete, this may slow down shardis."
                 )
-        elif self._values["no-appendfsync-on-rewrite"] and self.is_saving():
+        elif is_postponed:
             return
         elif self._values["appendfsync"] == "everysec" and now - self._synced_at >= SYNC_SECONDS:
             self._synced_at = now
+            self._peers.postpone_own(now)
             self._next_durable = self.log.logged, now
             self.log.start_sync()
 
@@ -678,14 +679,26 @@ class AppendOnly:
                 return False
         return self.on
 
-    async def settle(self) -> None:
+    async def sync_with_peers(self) -> None:
+        """Fsync this AOF, and those of the shards that have not done so themselves by then."""
+        await self.sync()
+        await self._peers.sync_all(self.history.shards)
+
+    def flush(self) -> bool:
+        """Write what is logged, and the slot map's stamps. False: that is not possible."""
+        self.log.record_slot_map()
+        return self.on and self.log.flush()
+
+    async def settle(self) -> Position | None:
         """Return when all that is logged now is in the file, and on the disk if it can be synced.
 
-        Otherwise the next file would have it, beside a base that has it, too. Raises OSError.
+        Otherwise the next file would have it, beside a base that has it, too. Returns how far the
+        AOF is durable, if there is one. Raises OSError.
         """
         await self.sync()
         if self.on and not self.log.flush():
             raise OSError(self.write_error, os.strerror(self.write_error))
+        return self.history.durable_position if self.on else None
 
     def finish(self) -> None:
         """The shard ends: have all on the disk."""

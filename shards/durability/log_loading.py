@@ -18,6 +18,7 @@ from typing import Any, Final
 
 from persistence.aof import manifest as manifests
 from persistence.aof.manifest import Manifest, ManifestError, Part
+from persistence.aof.scanned import BAD_FORMAT, NOT_LAST, UNEXPECTED_END
 from persistence.files.disk import make_directory, rename_file, truncate_to
 from persistence.files.rdb_header import has_signature
 from persistence.rdb.definitions import definitions_in
@@ -106,7 +107,7 @@ class LogLoading:
         self._parts = manifest.parts
         self._on_libraries = on_libraries
         self._started = time.time()
-        self._loaded_bytes = self._position = 0
+        self._loaded_bytes = self._position = self._given_back = 0
         self.sizes = [self._size_of(part) for part in self._parts]
 
     async def load(self) -> None:
@@ -116,7 +117,7 @@ class LogLoading:
             if size:
                 await self._load_file(part, is_last=not any(self.sizes[at + 1 :]))
             self._loaded_bytes += size
-            self._position = 0
+            self._position = self._given_back = 0
             kind = "base" if part.kind == manifests.BASE else "incr"
             logger.info(
                 "DB loaded from %s file %s: %.3f seconds",
@@ -185,7 +186,7 @@ class LogLoading:
         )
         try:
             while not loader.step(LOAD_STEP_US):
-                await self._pause(loader.position)
+                await self._pause(data, loader.position)
         except RdbError as error:
             for line in str(error).splitlines():
                 logger.warning("%s", line)
@@ -200,14 +201,9 @@ class LogLoading:
         return loader.position
 
     async def _replay(self, part: Part, replay: Replay, data: mmap.mmap) -> None:
-        given_back = 0
         try:
             while not self._step(replay):
-                await self._pause(replay.offset)
-                if replay.offset - given_back > GIVEN_BACK_BYTES:
-                    end = replay.offset // mmap.PAGESIZE * mmap.PAGESIZE
-                    data.madvise(mmap.MADV_DONTNEED, given_back, end - given_back)
-                    given_back = end
+                await self._pause(data, replay.offset)
         except ReplayError as error:
             if isinstance(error, UnsupportedData):
                 logger.warning("Cannot load the append only file %s: %s", part.name, error)
@@ -215,11 +211,7 @@ class LogLoading:
                 logger.warning("%s reading the append only file %s", error, part.name)
             else:
                 logger.warning("At offset %d: %s", error.offset, error)
-                logger.warning(
-                    "Bad file format reading the append only file %s: make a backup of your AOF "
-                    "file, then use ./redis-check-aof --fix <filename.manifest>",
-                    part.name,
-                )
+                logger.warning("%s", BAD_FORMAT.format(part.name))
             raise LoadError(str(error)) from None
         if replay.errors:
             logger.warning(
@@ -229,9 +221,13 @@ class LogLoading:
                 (replay.first_error or b"").decode(errors="replace"),
             )
 
-    async def _pause(self, position: int) -> None:
-        """Let the control link have its turn."""
+    async def _pause(self, data: mmap.mmap, position: int) -> None:
+        """Unmap what has been read, and let the control link have its turn."""
         self._position = position
+        if position - self._given_back > GIVEN_BACK_BYTES:
+            end = position // mmap.PAGESIZE * mmap.PAGESIZE
+            data.madvise(mmap.MADV_DONTNEED, self._given_back, end - self._given_back)
+            self._given_back = end
         await asyncio.sleep(0)
 
     def _truncate(self, part: Part, valid: int, in_multi: bool, is_last: bool) -> None:
@@ -242,11 +238,7 @@ class LogLoading:
             logger.warning("!!! Warning: short read while loading the AOF file %s!!!", part.name)
             if not is_last:
                 # Its end is not cut off: the next start would go on without it, and say nothing.
-                logger.warning(
-                    "Fatal error: the truncated file is not the last file. Later files depend on "
-                    "the missing data. Replace %s with an intact copy, or restore a backup",
-                    part.name,
-                )
+                logger.warning("%s", NOT_LAST.format(part.name))
                 raise LoadError("an AOF file other than the last is truncated")
             logger.warning("!!! Truncating the AOF %s at offset %d !!!", part.name, valid)
             try:
@@ -256,11 +248,5 @@ class LogLoading:
                 raise LoadError(str(error)) from None
             logger.warning("AOF %s loaded anyway because aof-load-truncated is enabled", part.name)
             return
-        logger.warning(
-            "Unexpected end of file reading the append only file %s. You can: 1) Make a backup of "
-            "your AOF file, then use ./redis-check-aof --fix <filename.manifest>. 2) Alternatively "
-            "you can set the 'aof-load-truncated' configuration option to yes and restart the "
-            "server.",
-            part.name,
-        )
+        logger.warning("%s", UNEXPECTED_END.format(part.name))
         raise LoadError("the AOF is truncated")

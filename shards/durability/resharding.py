@@ -22,10 +22,10 @@ from pathlib import Path
 from typing import Any
 
 from persistence.aof.log_layout import BEING_MADE, commit, log_directory, owner_of
-from persistence.aof.logged import Logged
 from persistence.aof.manifest import Manifest, write
 from persistence.aof.parts import LogError
-from persistence.aof.recovery import Report, verdicts
+from persistence.aof.recovery import recover, stored_slot_map
+from persistence.aof.scanned import ScannedLog
 from persistence.files.disk import create_file, sync_now, write_now
 from persistence.files.layout import LayoutError, slots_mask
 from persistence.files.slot_files import read_slot_map
@@ -35,6 +35,7 @@ from persistence.snapshot.snapshot import Snapshot
 from protocol.key_groups import KeyGroups
 from protocol.slots import SLOTS, active_groups, keys_outside
 from shards.durability.log_loading import LogLoading, read_manifest, take_over_old_file
+from shards.execution.batch.replay import run_part
 from shards.execution.call.runner import Runner
 from shards.migration.moving import ALL_SLOTS
 
@@ -123,10 +124,12 @@ class Resharding:
             directory, manifest = self._old(0)
             take_over_old_file(self._directory, directory, manifest)
         else:
-            logs = [Logged.read(*self._old(shard)) for shard in range(self._before)]
-            reports = [Report(log.era[0], log.is_intact, log.numbers) for log in logs]
-            for log, verdict in zip(logs, verdicts(reports), strict=True):
-                log.mend(verdict)
+            recover(
+                self._directory,
+                [self._old(shard) for shard in range(self._before)],
+                stored_slot_map(self._directory, self._before),
+                allow_torn=bool(self._values["aof-load-truncated"]),
+            )
         shutil.rmtree(self._directory / BEING_MADE, ignore_errors=True)
         self._pieces.mkdir(parents=True)
 
@@ -136,6 +139,10 @@ class Resharding:
             self._runner, self._values, *self._old(old), self._on_libraries
         )
         await loading.load()
+        if self._before > 1:
+            log = await asyncio.to_thread(ScannedLog, *self._old(old), self._before)
+            for debt in map(log.read_debt, log.unpaid(log.end)):
+                run_part(self._runner, debt.commands, debt.number, debt.database, debt.time_ms)
         self._forget_foreign(old)
         for shard in range(self._shards):
             slots = self._slots_of(shard) or ALL_SLOTS

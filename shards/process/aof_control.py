@@ -5,6 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Any, Final
 
+from persistence.aof.annotations import Generation
 from persistence.files.renaming import Rename
 from persistence.files.save_stamp import stamp_fields
 from shards.durability.appendonly import AppendOnly
@@ -13,7 +14,9 @@ from shards.execution.state.memory_limit import MemoryLimit
 
 OPERATIONS: Final = frozenset(
     {
+        "flush-log",
         "sync-log",
+        "sync-all-logs",
         "settle-log",
         "log-positions",
         "log-sizes",
@@ -33,6 +36,10 @@ OPERATIONS: Final = frozenset(
 def answer(appendonly: AppendOnly, saving: Saving, message: dict[str, Any]) -> Any:
     """Handle a control message whose "op" is in OPERATIONS."""
     match message["op"]:
+        case "flush-log":
+            return appendonly.flush()
+        case "sync-all-logs":
+            return appendonly.sync_with_peers()
         case "sync-log":
             return appendonly.sync()
         case "settle-log":
@@ -50,7 +57,7 @@ def answer(appendonly: AppendOnly, saving: Saving, message: dict[str, Any]) -> A
         case "rewrite-prepare":
             return appendonly.prepare(message["log"], Path(message["directory"]))
         case "rewrite-cut":
-            appendonly.go_on(message["era"], message["second"])
+            appendonly.go_on(Generation.decode(message["generation"]), message["second"])
             if message["base"]:
                 stamp = stamp_fields(message["save"])
                 saving.save(appendonly.begin_base(), keep=False, is_base=True, stamp=stamp)

@@ -120,7 +120,9 @@ class ShardProcess:
             shards=boot.shards_at_start,
             ask=self.router.ask if len(boot.topology.shards) > 1 else None,
             record=boot.aof_record,
+            board=boot.status_board.aof_board,
         )
+        self.executor.report_debts_to(self.appendonly.history.log_debts)
         self.paused = self.values.pop("client-pause", ("", 0.0))  # mode and end when it started
         refusals = self.values.pop("refusals", NO_REFUSALS)
         self.monitored = bool(self.values.pop("monitored", False))
@@ -422,6 +424,8 @@ class ShardProcess:
         before, self.boot.topology = self.boot.topology, topology
         if len(topology.shards) != len(before.shards):
             self.appendonly.ask = self.router.ask if len(topology.shards) > 1 else None
+            if self.appendonly.on and max(self.appendonly.history.shards, 1) < len(topology.shards):
+                self.router.tell_lost()  # it restarted during the resize, and missed the generation
             self.config.share_tracking()
         if topology.slots != before.slots:
             self.moving.own(self._slots_of(self.boot.index))

@@ -90,8 +90,6 @@ def test_what_was_promised_survives_a_power_failure(
     first = records.index(("marked", "", 0, b"begun"))
     source = random.Random(f"{policy}-{shards}-{rewrite}")
     moments = sorted(source.sample(range(first, len(records)), min(MOMENTS, len(records) - first)))
-    monkeypatch.setattr("persistence.aof.recovery.boot_id", lambda: "another start of the machine")
-    monkeypatch.setattr("persistence.aof.logged.boot_id", lambda: "another start of the machine")
     disk = Disk()
     answered: dict[str, list[int]] = {}
     at = 0
@@ -172,8 +170,6 @@ def test_keys_of_a_slot_that_was_open_are_where_it_is(
             mark(trace, key.encode())
         for node in nodes:
             node.close()
-    monkeypatch.setattr("persistence.aof.recovery.boot_id", lambda: "another start of the machine")
-    monkeypatch.setattr("persistence.aof.logged.boot_id", lambda: "another start of the machine")
     disk = Disk()
     for record in trace_records(trace):
         if record[0] != "marked":

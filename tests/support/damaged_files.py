@@ -36,7 +36,6 @@ from typing import Any
 
 from persistence.aof import manifest as manifests
 from persistence.aof.manifest import Manifest, ManifestError
-from persistence.aof.recovery import Report, verdicts
 from persistence.files import layout, slot_files
 from persistence.files.layout import LayoutError
 from persistence.files.snapshot_set import Source
@@ -217,7 +216,6 @@ class Tester:
         self.scripts.join(self.shard.executor)
         self.add_libraries = partial(restore_libraries, self.scripts.functions.restore, b"REPLACE")
         self.logs = [self.new_log(shards) for shards in (1, 2)]
-        self.parts: list[tuple[int, int]] = []  # of transactions, in the log that is loaded
 
     def new_log(self, shards: int) -> AppendOnly:
         log = AppendOnly(
@@ -235,14 +233,9 @@ class Tester:
 
     async def agree(self, message: dict[str, Any]) -> dict[str, Any] | None:
         """What the router answers if the other shard's log is empty."""
-        match message["op"]:
-            case "parts":
-                self.parts += message["parts"]
-            case "recover":
-                own = Report(message["era"], message["intact"], self.parts)
-                verdict = verdicts([own, Report()])[0]
-                return {"era": 1, "owed": [], "drop": verdict.drop, "cut": verdict.cut}
-        return None
+        if message["op"] == "recover":
+            return {"lead": 2, "debts": []}
+        return {"generation": None, "verified": False, "scan": True, "owed": [], "aborted": []}
 
     # One file of each kind, by its family and its number in there. Whether it was loaded; False:
     # the answer was an error, and the file was damaged.
@@ -288,7 +281,6 @@ class Tester:
             there = damaged(chance, content, COUNTS + LINES) if name == victim else content
             (log.directory / name).write_bytes(there)
         log.manifest = Manifest(NAME)
-        self.parts.clear()
         try:
             self.loop.run_until_complete(log.load())
         except LoadError:

@@ -174,6 +174,7 @@ class Loaded:
                 index=index,
                 shards=shards,
                 ask=ask if shards > 1 else None,
+                board=recovery.board,
             )
             log.cut = lambda write, is_base, shard=shard: Snapshot(shard.keyspace, write)
             self.logs.append(log)

@@ -61,13 +61,13 @@ class Barrier:
 
     async def at_one_moment(
         self,
-        *questions: Message | Callable[[], Message],
+        *questions: Message | Callable[[list[Any]], Message],
         alone: bool = False,
         epochs: Sequence[int] | None = None,
     ) -> list[Any]:
         """What all shards answer to the last one, while nothing changes. Raises SaveError.
 
-        A question that depends on the moment is made then.
+        A question that depends on the moment is made then, from the answers to the previous one.
         alone: nothing is read meanwhile, either.
         epochs: of shards that were told before what this needs. One that has started since then
         knows nothing of that, and is not held.
@@ -79,7 +79,7 @@ class Barrier:
             for question in questions:
                 if self.epochs != epochs:
                     raise SaveError("a shard restarted during the operation")
-                answers = await self.ask_all(question() if callable(question) else question)
+                answers = await self.ask_all(question(answers) if callable(question) else question)
         finally:
             self.let_go()
             await self.pause(False)

@@ -1,150 +1,126 @@
-"""The shards' logs agree before any shard serves: persistence/aof/recovery.
+"""Coordinates AOF recovery, which the shards carry out (shards/durability/log_recovery).
 
-    {"op": "parts", "parts"}            what its log has, as many times as it takes
-    {"op": "recover", "era", "intact"}  -> {"era", "drop", "cut", "owed"}, once all have asked
-    {"op": "together", "step"}          -> when all have done this step; "recovered": what they were
-                                        told. The others: shards/durability/resharding
+    {"op": "recover"}           -> the outcome. If all shards are starting, shard 0 is told instead
+                                   to recover all AOFs, once every shard has asked
+    {"op": "recovered", ...}    its result -> the outcome
+    {"op": "together", "step"}  -> when all have done this step (shards/durability/resharding)
 
-A shard that starts again alone has no one to agree with: the others have gone on. The workers have
-noted what it owes to transactions that were under way when it died (persistence/commit/debts):
-parts that must have run (`owed`), which it runs before it serves if its log lacks them, and others
-that must not.
+A shard that restarts alone is told what it owes to the transactions that were in flight when it
+died (persistence/commit/debts): parts to redo unless its AOF has them, and parts to discard.
 """
 
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable, Iterable, Sequence
 from typing import Any, Final
 
-from persistence.aof.recovery import PARTICIPANTS_MASK, Report, verdicts
+from actors.ipc.aof_board import AofBoard
+from persistence.aof.annotations import Generation
 from persistence.commit.debts import Owed
 from router.control.supervisor.child import Child
 from router.control.supervisor.settlement import Settlement
 
-OPERATIONS: Final = frozenset({"parts", "recover", "together"})
+OPERATIONS: Final = frozenset({"recover", "recovered", "together"})
+LEADER: Final = 0
 
 
 class Recovery:
-    """The agreement of one start of the server, or of all its shards."""
+    """The recovery of one start of the server, or of all its shards."""
 
     settlement: Settlement | None = None  # None: nobody has died before
 
     def __init__(self, shards: int) -> None:
         self.shards = shards  # how many there are
-        self._parts: dict[int, tuple[int, list[tuple[int, int]]]] = {}  # by shard, with its epoch
+        self.board = AofBoard()
+        self.skip_serials: Callable[[int], object] = lambda used: None  # see SharedPage
+        self.generation: Generation | None = None  # None: one shard, or no AOF yet
+        self._last_number = 0  # of any generation
         self.begin_anew()
-        self.era = 0  # the number of the present one
 
     def begin_anew(self) -> None:
-        """All shards start, and have to agree. None may live that has served."""
-        self._reports: dict[int, Report] = {}
-        self._dropped: dict[int, set[int]] = {}  # by shard, numbers of transactions
-        self._cut: dict[int, int] = {}  # by shard, the first one that does not count
-        # Numbers of those whose other parts are before the era that begins with this agreement.
-        self._earlier: set[int] = set()
-        self._undoubted: set[int] = set()  # numbers of which this agreement has decided
-        self._agreed = asyncio.Event()
+        """All shards start, and recover together. None may live that has served."""
+        self._resolved: set[int] = set()  # transactions in the workers' notes that this decides
+        self._repaired: set[int] = set()  # shards that can replay their AOF as it is
+        self._map_is_verified = False
+        self._recovered = asyncio.Event()
         self._steps: dict[str, Step] = {}
         self._serving = False
 
     def begin_serving(self) -> None:
-        """All are there, with logs or without: who starts from now on does so alone."""
+        """All are there, with AOFs or without. From now on a shard restarts alone."""
         self._serving = True
-        self._agreed.set()
+        self._recovered.set()
 
-    def shard_ready(self, index: int) -> None:
-        """It has followed its verdict.
-
-        The next workers give the same numbers again, and what has them then must not go when this
-        shard starts alone.
-        """
-        self._dropped.pop(index, None)
-        self._cut.pop(index, None)
+    def next_generation(self, positions: Iterable[Sequence[int] | None]) -> Generation | None:
+        """Begin one while all shards are held, and their AOFs are durable up to here."""
+        generation = Generation.after(self._last_number, positions, is_start=False)
+        self._last_number = generation.number
+        self.generation = generation if len(generation.checkpoint) > 1 else None
+        return self.generation
 
     def answer(self, shard: Child, message: dict[str, Any]) -> Any:
         """The answer to a shard, or what yields it."""
         match message["op"]:
-            case "parts":
-                epoch, parts = self._parts.get(shard.index, (0, []))
-                if epoch != shard.epoch:
-                    parts = []
-                    self._parts[shard.index] = shard.epoch, parts
-                parts += [(number, count) for number, count in message["parts"]]
-                return None
             case "recover":
-                return self._report(shard, message)
+                return self._recover(shard)
+            case "recovered":
+                self._adopt(message)
+                return self._outcome(shard.index)
             case _:
-                if self._serving:
-                    return None
-                step = self._steps.setdefault(message["step"], Step(self.shards))
-                return step.done(shard.index)
+                return None if self._serving else self._step(message["step"]).done(shard.index)
 
-    async def _report(self, shard: Child, message: dict[str, Any]) -> dict[str, Any] | None:
-        """What this shard is to do with its log; None if it has died meanwhile."""
-        index, own_epoch = shard.index, shard.epoch
-        epoch, parts = self._parts.pop(index, (0, []))
-        if epoch != own_epoch:
-            parts = []
+    def _step(self, name: str) -> Step:
+        return self._steps.setdefault(name, Step(self.shards))
+
+    async def _recover(self, shard: Child) -> dict[str, Any] | None:
+        """None if the shard has died meanwhile."""
+        index, epoch = shard.index, shard.epoch
         if self.settlement is not None:
             await self.settlement.over()
-            doubted = {*self._owed(index).doubted} - self._undoubted
-            if shard.epoch == own_epoch and self._agreed.is_set() and doubted:
+            in_doubt = {*self._owed(index).doubted} - self._resolved
+            if shard.epoch == epoch and self._recovered.is_set() and in_doubt:
                 await self.settlement.ask_logs(index)
-            if shard.epoch != own_epoch:
-                return None
-        if not self._agreed.is_set():
-            # Should it die from here on, this is still what its successor will find.
-            self._reports[index] = Report(message["era"], message["intact"], parts)
-            if len(self._reports) == self.shards:
-                self._agree()
-            await self._agreed.wait()
-        return self._verdict(index, parts)
+        if shard.epoch == epoch and not self._recovered.is_set():
+            await self._step("recover").done(index)
+            if index == LEADER and shard.epoch == epoch:
+                return self._order()
+            await self._recovered.wait()
+        return self._outcome(index) if shard.epoch == epoch else None
 
-    def _verdict(self, index: int, parts: list[tuple[int, int]]) -> dict[str, Any]:
-        """By numbers, as a shard that died while it followed this has mended some of its log."""
+    def _order(self) -> dict[str, Any]:
+        debts = []
+        for index in range(self.shards):
+            owed = self._owed(index)
+            debts += [[index, *part] for part in owed.parts if part[0] not in owed.disowned]
+            self._resolved.update(owed.doubted, owed.disowned, (part[0] for part in owed.parts))
+        return {"lead": self.shards, "debts": debts}
+
+    def _adopt(self, result: dict[str, Any]) -> None:
+        self.generation = Generation.decode(result["generation"])
+        assert self.generation is not None
+        self._last_number = self.generation.number
+        for index, position in enumerate(self.generation.checkpoint):
+            self.board.resume(index, position.sequence)
+        self.skip_serials(result["serial"])
+        self._map_is_verified = result["verified"]
+        self._repaired = set(range(self.shards)) - set(result["debtors"])
+        self._recovered.set()
+
+    def _outcome(self, index: int) -> dict[str, Any]:
         owed = self._owed(index)
-        dropped = {*owed.disowned, *self._dropped.get(index, ())}
-        numbers = [number for number, _ in parts]
-        cut = self._cut.get(index)
-        has = set(numbers)
-        missing = [part for part in owed.parts if part[0] not in dropped and part[0] not in has]
+        is_repaired = index in self._repaired
+        self._repaired.discard(index)  # its successor may find a torn write
         return {
-            "era": self.era,
-            "drop": [at for at, number in enumerate(numbers) if number in dropped],
-            "cut": numbers.index(cut) if cut in has else None,
-            "owed": [
-                [alone(number) if number in self._earlier else number, *rest]
-                for number, *rest in missing
-                if alone(number) not in has
-            ],
+            "generation": self.generation,
+            "verified": self._map_is_verified or self._serving,
+            "scan": not is_repaired,
+            "owed": [[index, *part] for part in owed.parts if part[0] not in self._resolved],
+            "aborted": [number for number in owed.disowned if number not in self._resolved],
         }
 
     def _owed(self, index: int) -> Owed:
         return Owed() if self.settlement is None else self.settlement.owed_by(index)
-
-    def _agree(self) -> None:
-        indexes = sorted(self._reports)
-        reports = [self._reports[index] for index in indexes]
-        self.era = 1 + max(report.era for report in reports)
-        for index, report in zip(indexes, reports, strict=True):
-            owed = self._owed(index)
-            self._undoubted.update(owed.doubted)
-            # What it will have run counts as what it has.
-            has = {number for number, _ in report.parts}
-            missing = [number for number, *_ in owed.parts if number not in has]
-            report.parts = report.parts + [(one, one & PARTICIPANTS_MASK) for one in missing]
-            self._earlier.update(missing)
-        for index, report, verdict in zip(indexes, reports, verdicts(reports), strict=True):
-            self._dropped[index] = {report.parts[at][0] for at in verdict.drop}
-            if verdict.cut is not None:
-                self._cut[index] = report.parts[verdict.cut][0]
-        self._reports.clear()
-        self._agreed.set()
-
-
-def alone(number: int) -> int:
-    """The number of a transaction's part that counts by itself: the others are settled."""
-    return number & ~PARTICIPANTS_MASK | 1
 
 
 class Step:

@@ -189,14 +189,13 @@ class Rewriter:
         )
         await self._barrier.ask_all({"op": "sync-log"})  # so that little is left for the cut
 
-        def cut() -> Message:
+        def cut(positions: list[Sequence[int] | None]) -> Message:
             self._require_unswitched(switched)
             # A cut that fails before must not count: a shard that starts later would be alone in
             # the new era, and its parts of transactions without the others'.
-            self._recovery.era += 1
             return {
                 "op": "rewrite-cut",
-                "era": self._recovery.era if len(self._supervisor.shards) > 1 else 0,
+                "generation": self._recovery.next_generation(positions),
                 "second": int(time.time()),
                 "base": base,
                 "save": new_save_id(),
@@ -216,6 +215,7 @@ class Rewriter:
         """Settle all that the logs have, if any. The caller is `busy`. Raises SaveError."""
         if self._config["appendonly"]:
             await self._cut(self._directory, base=False)
+            await self._barrier.ask_all({"op": "sync-log"})  # the headers, before the slot map
 
     async def back_up(self) -> Path:
         """Have the logs up to now in a directory of their own, which is given. Raises SaveError."""

@@ -116,12 +116,14 @@ class Resync:
                 await self._begin(replicator, epoch)
             elif step == "flush":
                 flush = partial(self._flush, await self._has_keys())
-                await self._barrier.at_one_moment(flush, alone=True, epochs=self._epochs)
+                await self._barrier.at_one_moment(
+                    lambda _: flush(), alone=True, epochs=self._epochs
+                )
             elif step == "commit":
                 self._changed = True
                 commit = _step("commit", request["libraries"])
                 await self._barrier.at_one_moment(
-                    self._stop_log, commit, alone=True, epochs=self._epochs
+                    lambda _: self._stop_log(), commit, alone=True, epochs=self._epochs
                 )
                 self._dropped_keys = False
                 if request["path"]:

@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from actors.ipc.accept_board import AcceptBoard
+from actors.ipc.aof_board import AofBoard
 from actors.ipc.aof_records import AofRecords
 from actors.ipc.boot import Boot
 from actors.ipc.control import Message
@@ -42,7 +43,6 @@ class Plan:
     before_send: Callable[[], None] = lambda: None  # of any message to a child
     locate_files: Callable[[], None] = lambda: None  # see router/control/data_directory
     on_doubt: Callable[[], None] = lambda: None  # all shards load their logs anew
-    on_shard_ready: Callable[[int], None] = lambda index: None  # with its data
     replicator_main: Callable[[Boot], None] | None = None
     on_ready: Callable[[Child], None] = lambda child: None
     on_exit: Callable[[Child, bool], None] = lambda child, planned: (
@@ -60,6 +60,10 @@ class Plan:
     status_board: StatusBoard = field(default_factory=StatusBoard)
     health: Health = field(default_factory=Health)
     nodes: list[list[Any]] = field(default_factory=list)  # cluster mode: fields of each node
+
+    @property
+    def aof_board(self) -> AofBoard:
+        return self.status_board.aof_board
 
     @property
     def aof_records(self) -> AofRecords:

@@ -623,7 +623,6 @@ class Supervisor:
                 if all(shard.ready for shard in self.shards):
                     self._beginning.difference_update(self.shards)
                 self.settlement.shard_ready(child.index)
-                self.plan.on_shard_ready(child.index)
             child.changed.set()
             self.broadcast_topology()
             if child.epoch > 1:

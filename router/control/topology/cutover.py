@@ -82,14 +82,15 @@ class Cutover:
         began = time.monotonic()
         try:
             if left > PAUSE_BYTES_MAX:
-                await self._seal_after_writes(job, giver, taker, slots, logged=logged)
+                await self._seal_after_writes(job, giver, taker, slots)
             else:
-                await self._seal(job, giver, taker, slots, logged=logged)
-            if logged:
-                await self._ownership.sync_logs()
-            if processes != self._incarnations():
-                raise Again("a worker or shard exited")
-            await self._ownership.apply(change)
+                await self._seal(job, giver, taker, slots)
+            with change.proposed():
+                if logged:
+                    await self._ownership.sync_logs()
+                if processes != self._incarnations():
+                    raise Again("a worker or shard exited")
+                await self._ownership.apply(change)
         except BaseException:
             await self._unseal(giver, taker)  # before anybody goes on
             raise
@@ -104,19 +105,13 @@ class Cutover:
         everyone = [*self._supervisor.coordinators, *self._supervisor.shards]
         return [(process.epoch, process.ready) for process in everyone]
 
-    async def _seal(
-        self, job: Job, giver: Child, taker: Child, slots: list[int], *, logged: bool
-    ) -> None:
+    async def _seal(self, job: Job, giver: Child, taker: Child, slots: list[int]) -> None:
         """Have the target hold all there is of these slots, while nobody uses them."""
         await self._holds.hold_for_move(slots, giver, taker)
         await self._copier.copy_rest(job, giver, taker, time.monotonic() + HELD_SECONDS_MAX)
-        if logged:
-            # What is logged after a transaction that others lack is lost with it in a power
-            # failure (persistence/aof/recovery): so none is under way when all sync.
-            await self._holds.settle({"op": "settle"})
 
     async def _seal_after_writes(
-        self, job: Job, giver: Child, taker: Child, slots: list[int], *, logged: bool
+        self, job: Job, giver: Child, taker: Child, slots: list[int]
     ) -> None:
         """The same, after what always changes there was copied while its writes waited.
 
@@ -129,7 +124,7 @@ class Cutover:
         for seals_left in reversed(range(SEALS_MAX)):
             await self._copy_held(job, giver, taker, held, deadline)
             try:
-                await self._seal(job, giver, taker, slots, logged=logged)
+                await self._seal(job, giver, taker, slots)
             except Again:
                 if not seals_left:
                     raise

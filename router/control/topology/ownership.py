@@ -10,13 +10,14 @@ import asyncio
 import contextlib
 import logging
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Sequence
 from functools import partial
 from pathlib import Path
 from typing import Final
 
 from actors.system.disk_queue import DATA_DISK
 from cluster.slot_map import Slots, owners_of, ranges_of
+from persistence.aof.annotations import map_checksum
 from persistence.files import durable, layout, slot_files
 from protocol.slots import SLOTS
 from router.config import Config
@@ -133,9 +134,10 @@ class Ownership:
                 await self.sync(self._supervisor.shards)
 
     async def sync(self, shards: Sequence[Child]) -> None:
-        outcomes = await asyncio.gather(*(ask(shard, {"op": "sync-log"}) for shard in shards))
-        if not all(outcomes):
-            raise Again("the AOF is not ready or can't be synced")
+        """All write before any fsyncs, so the fsyncs also cover what those writes depend on."""
+        for step in ("flush-log", "sync-log"):
+            if not all(await asyncio.gather(*(ask(shard, {"op": step}) for shard in shards))):
+                raise Again("the AOF is not ready or can't be synced")
 
     def change_of(self, slots: Iterable[int], shard: int, count: int = 0) -> Change:
         logged = bool(self._config["appendonly"])
@@ -168,8 +170,9 @@ class Ownership:
             await self._holds.hold(slots)
             async with in_time(HELD_SECONDS_MAX):
                 await require()
-            await self.sync_logs()
-            await self.apply(change)
+            with change.proposed():
+                await self.sync_logs()
+                await self.apply(change)
             await self._supervisor.informed(self._supervisor.shards)
             await self._holds.requeue(self._supervisor.shards)
         finally:
@@ -222,6 +225,7 @@ class Change:
         self._logged = logged
         self._path = directory / slot_files.SLOT_MAP
         self._beside: Path | None = None
+        self._is_installing = False
         owners = owners_of(plan.slots)
         before = [-1] * SLOTS
         for slot in slots:
@@ -242,11 +246,30 @@ class Change:
             except OSError as error:
                 raise self._failure(error) from None
 
+    @contextlib.contextmanager
+    def proposed(self) -> Iterator[None]:
+        """Around the last fsync of the AOFs and the commit: the new map's checkpoint.
+
+        Each AOF records that it fits the new map as well (persistence/aof/conflicts).
+        """
+        board = self._plan.aof_board
+        board.propose_slot_map(map_checksum(self.slots))
+        try:
+            yield
+        except BaseException as error:
+            # A cancelled installation still reaches the disk.
+            if not (self._is_installing and isinstance(error, asyncio.CancelledError)):
+                board.set_slot_map(map_checksum(self._plan.slots))
+            raise
+
     async def commit(self) -> None:
         """From here on it is so. Raises MoveError: it is not."""
         if self._beside is not None:
+            self._is_installing = True
             await DATA_DISK.run(self._install, self._beside, self._plan.slots)
         self._plan.slots = self.slots
+        if self._moved:
+            self._plan.aof_board.set_slot_map(map_checksum(self.slots))
 
     def _install(self, beside: Path, before: Slots) -> None:
         try:

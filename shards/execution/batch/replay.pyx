@@ -2,8 +2,8 @@
 
 They go through `run_one` like all others, as commands of the server's own: nothing is counted or
 refused, and a key expires only when the log says so. What is between MULTI
-and EXEC runs only if EXEC is there. Annotations are passed over; the part of a transaction over
-several shards (persistence/aof/log) is run as a whole or not at all.
+and EXEC runs only if EXEC is there. Annotations are skipped: recovery has already removed
+whatever must not run (persistence/aof/recovery).
 """
 
 from persistence.aof.unsupported import command_refusal
@@ -16,7 +16,7 @@ from cpython.buffer cimport PyBUF_SIMPLE, PyBuffer_Release, PyObject_GetBuffer
 from cpython.bytes cimport PyBytes_FromStringAndSize
 from cpython.ref cimport PyObject
 from libc.stdint cimport INT64_MAX, int32_t, int64_t, uint8_t, uint16_t, uint32_t, uint64_t
-from libc.string cimport memchr, memcmp, memset
+from libc.string cimport memchr, memset
 
 from actors.ipc.mailbox cimport Message
 from protocol.buffer cimport Buffer, buffer_append, buffer_free
@@ -394,11 +394,6 @@ cdef class Replay:
         elif self.replicated:
             self.counts_next = False
             self.exports_next |= self.data[self.offset + 1] == c">"
-        elif end - self.offset > 5 and memcmp(self.data + self.offset, b"#TXN ", 5) == 0:
-            words = PyBytes_FromStringAndSize(self.data + self.offset, end - self.offset).split()
-            if len(words) == 4 and words[3].isdigit() and int(words[3]) > self.size - end:
-                self.truncated = True       # the part is closed, or it isn't there
-                return False
         self.offset = end
         if self.exec_at == 0:
             self.valid = end

@@ -5,8 +5,8 @@ from __future__ import annotations
 import resource
 from pathlib import Path
 
+from actors.ipc.aof_board import AofBoard
 from persistence.aof.log import Log
-from persistence.aof.parts import find_parts
 from persistence.files.disk import Disk, open_for_append
 from shards.execution.batch.replay import run_part
 from tests.support.resp_client import encode
@@ -53,12 +53,13 @@ def test_the_only_part_of_a_transaction_shows_that_it_has_run(tmp_path: Path) ->
     log = Log(shard.keyspace, disk)
     log.switch(open_for_append(tmp_path / "one"))
     log.attach()
+    log.sequence_with(AofBoard(), 0, 2)
     number = 7 << 12 | 1
     run_part(shard.executor.runner, encode("INCR", "key"), number, 0, 1_700_000_000_000)
     log.close()
     disk.close()
-    ((found, participants, *_),) = find_parts((tmp_path / "one").read_bytes())[1]
-    assert (found, participants) == (number, 1)
+    part = encode("SELECT", 0) + encode("INCR", "key")
+    assert (tmp_path / "one").read_bytes() == b"#TXN %d\r\n%b#END\r\n#W 1\r\n" % (number, part)
 
 
 def logging_shard(path: Path, disk: Disk) -> tuple[Shard, Log]:

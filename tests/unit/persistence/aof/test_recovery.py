@@ -1,69 +1,288 @@
-"""What becomes of logs whose transactions are incomplete, against a plain definition."""
+"""Recovery of AOF format 4; tests/property/test_aof_history.py tries random histories."""
 
-from __future__ import annotations
-
-import random
+import os
 
 import pytest
 
-from persistence.aof.recovery import Report, Verdict, blank, verdicts
+from actors.ipc.aof_board import AofBoard
+from persistence.aof import choices, repair
+from persistence.aof.annotations import FORMAT_GUARD, Generation
+from persistence.aof.conflicts import SlotMapFile
+from persistence.aof.parts import LogError
+from persistence.aof.recovery import plan_recovery, recover, scan_all
+from persistence.aof.scanned import ScannedLog
+from persistence.commit.debts import Debt, release_command
+from shards.durability.log_history import LogHistory
+from shards.durability.log_recovery import LogRecovery, Recovered
+from tests.support.aof_files import NOW_MS, AofFiles
+from tests.support.resp_client import encode
 
 
-def test_a_part_that_another_shard_lacks_goes_alone() -> None:
-    reports = [Report(1, True, [(1, 2), (2, 2), (3, 2)]), Report(1, True, [(1, 2), (3, 2)])]
-    assert verdicts(reports) == [Verdict(drop=[1]), Verdict()]
+@pytest.fixture
+def files(tmp_path):
+    files = AofFiles(tmp_path, 3)
+    files.start()
+    yield files
+    files.kill()
 
 
-def test_a_cut_takes_what_came_after_it_everywhere() -> None:
-    """The second log lacks 2, so the first is cut before it; that takes 3, and the third's end."""
-    reports = [
-        Report(1, False, [(1, 2), (2, 2), (3, 2)]),
-        Report(1, False, [(1, 2)]),
-        Report(1, False, [(3, 2), (4, 1)]),
-    ]
-    assert verdicts(reports) == [Verdict(cut=1), Verdict(), Verdict(cut=0)]
+def put_back(files, shard, earlier):
+    contents = files.contents()
+    contents[shard] = earlier[shard]
+    files.replace(contents)
 
 
-def test_a_shard_that_has_not_begun_the_newest_run_has_nothing_to_say() -> None:
-    reports = [
-        Report(2, True, [(1, 2)]),
-        Report(1, True, [(1, 2), (5, 2)]),
-        Report(2, True, [(1, 2)]),
-    ]
-    assert verdicts(reports) == [Verdict(), Verdict(), Verdict()]
+def debt(shard, id, participants):
+    commands = encode("SET", "padding", "x" * 3000) + encode("RPUSH", "ids", id)
+    return Debt(shard, id << 12 | participants, NOW_MS, 0, commands)
 
 
-@pytest.mark.parametrize("seed", range(200))
-def test_what_is_left_is_whole_and_the_most_that_can_be(seed: int) -> None:
-    """Logs of some shards lose their ends; what is left of them has no half transaction."""
-    source = random.Random(seed)
-    logs: list[list[tuple[int, int]]] = [[] for _ in range(3)]
-    for id in range(30):
-        shards = source.sample(range(3), source.choice([2, 2, 3]))
-        for shard in shards:
-            logs[shard].append((id, len(shards)))
-    lost = [log[: len(log) - source.randrange(8)] for log in logs]
-    result = verdicts([Report(1, False, log) for log in lost])
-    left = [log[: verdict.cut] for log, verdict in zip(lost, result, strict=True)]
+def log_debt(files, survivor, owed):
+    files.histories[survivor].log_debts(release_command([owed]))
+    files.writers[survivor].flush()
 
-    def is_whole(parts: list[list[tuple[int, int]]]) -> bool:
-        present = [{id for id, _ in log} for log in parts]
-        return all(sum(id in one for one in present) == count for log in parts for id, count in log)
 
-    assert is_whole(left)
-    # Nothing longer is whole: any one log with one part more breaks it.
-    ends = [len(log) for log in left]
-    for first in range(ends[0], len(lost[0]) + 1):
-        for second in range(ends[1], len(lost[1]) + 1):
-            for third in range(ends[2], len(lost[2]) + 1):
-                if [first, second, third] != ends:
-                    longer = [lost[0][:first], lost[1][:second], lost[2][:third]]
-                    assert not is_whole(longer)
+def test_a_write_is_lost_with_the_one_that_preceded_it_and_saved(files):
+    files.write(0, 1)
+    earlier = files.contents()
+    files.write(1, 2)
+    files.write(0, 3)
+    tail = files.contents()[0].removeprefix(earlier[0])
+    put_back(files, 1, earlier)
+    assert files.start() == [[1], [], []]
+    (saved,) = files.root.glob("aof-recovery-*/*.discarded")
+    assert saved.read_bytes() == tail
+
+
+def test_an_incomplete_transaction_does_not_take_later_writes_along(files):
+    files.write(0, 1, 2)
+    files.write(0, 2)
+    files.write(2, 3)
+    assert files.start() == files.start() == [[2], [], [3]]
+
+
+def test_under_always_nothing_depends_on_a_write_until_it_is_fsynced(files):
+    files.writers[0].always = True
+    files.write(0, 1)
+    assert files.board.published(0) == 0
+    files.writers[0].settle_output()
+    assert files.board.published(0) == files.board.synced(0) == 1
+
+
+@pytest.mark.parametrize("crashes", ["never", "before the header", "before the redo"])
+def test_a_logged_debt_is_redone_once(files, crashes):
+    files.write(0, 1, 2)
+    log_debt(files, 0, debt(1, 1, 2))
+    files.kill()
+    if crashes == "before the header":
+        recover(files.root, files.logs, None)
+    elif crashes == "before the redo":
+        files.start()
+        files.replace([data.partition(b"#PAID")[0] for data in files.contents()])
+    assert files.start() == files.start() == [[1], [1], []]
+    assert (
+        max(
+            len(line) for data in files.contents() for line in data.split(b"\n") if line[:1] == b"#"
+        )
+        < 1023
+    )
+
+
+def test_a_debt_is_void_if_a_third_part_is_missing_too(files):
+    files.write(0, 1, 3)
+    log_debt(files, 0, debt(1, 1, 3))
+    assert files.start() == [[], [], []]
+
+
+def test_a_debt_is_not_redone_over_later_writes(files):
+    files.write(0, 1, 2)
+    log_debt(files, 0, debt(1, 1, 2))
+    files.write(1, 2)
+    assert files.start() == [[], [2], []]
+
+
+def test_a_debt_that_only_the_router_knows_is_redone(files):
+    files.write(0, 1, 2)
+    files.kill()
+    recover(files.root, files.logs, None, debts=[debt(1, 1, 2)])
+    assert files.start() == [[1], [1], []]
+
+
+def restart_alone(files, owed=(), aborted=()):
+    files.kill()
+    recovered = Recovered()
+    recovery = LogRecovery(files.root, 0, files.board, files.logs.__getitem__, allow_torn=True)
+    recovery._recover_own({"owed": owed, "aborted": aborted}, recovered)
+    return recovered
+
+
+def test_a_shard_that_restarts_alone_redoes_only_what_it_lacks(files):
+    files.write(0, 1, 1)
+    files.write(0, 2, 1)
+    recovered = restart_alone(files, [debt(0, 1, 1), debt(0, 3, 1)], [2 << 12 | 1])
+    assert recovered == Recovered(owed=[debt(0, 3, 1)])
+    assert files.start() == [[1], [], []]
+
+
+def test_a_shard_notices_that_its_log_was_shortened(files):
+    earlier = files.contents()
+    files.write(0, 1)
+    put_back(files, 0, earlier)
+    assert restart_alone(files).is_shortened
+    assert files.board.assigned(0) == 1
+
+
+@pytest.mark.parametrize("proof", ["fsync", "checkpoint", "two checkpoints"])
+@pytest.mark.parametrize(("choice", "expected"), [("rewind", [1]), ("keep_all", [1, 3])])
+def test_a_log_that_no_crash_can_leave_is_refused(files, proof, choice, expected):
+    files.write(0, 1)
+    earlier = files.contents()
+    files.write(1, 2)
+    files.sync(1)
+    for _ in range(["fsync", "checkpoint", "two checkpoints"].index(proof)):
+        files.start()
+    files.write(0, 3)
+    put_back(files, 1, earlier)
+    before = files.contents()
+    with pytest.raises(LogError, match=f"{files.paths[1]} .*{files.paths[0]}.*shardctl recover"):
+        files.start()
+    assert files.contents() == before
+    getattr(choices, choice)(files.root, scan_all(files.logs)).apply(files.root)
+    assert files.start() == files.start() == [expected, [], []]
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+def test_logs_of_histories_that_have_diverged_are_refused(files, restarts):
+    common = files.contents()
+    if restarts:
+        files.start()
+    files.write(1, 1)
+    other = files.contents()
+    files.replace(common)
+    files.start()
+    files.write(1, 2)
+    put_back(files, 1, other)
+    with pytest.raises(LogError, match="one point in time"):
+        files.start()
+
+
+def test_writes_that_are_missing_before_a_later_header_are_refused(files):
+    earlier = files.contents()[0]
+    files.write(0, 1)
+    lost = files.contents()[0].removeprefix(earlier)
+    files.start()
+    files.replace([data.replace(lost, b"") for data in files.contents()])
+    with pytest.raises(LogError, match="lacks the writes"):
+        files.start()
+
+
+def test_a_slot_map_fits_from_its_checkpoint_until_it_is_superseded(files):
+    def fitting(*recording):
+        for shard in recording:
+            files.writers[shard].record_slot_map()
+            files.writers[shard].flush()
+        logs = scan_all(files.logs)
+        return [
+            one for one in (7, 8) if not plan_recovery(logs, SlotMapFile(files.root, one)).conflicts
+        ]
+
+    files.board.set_slot_map(7)
+    for outcome in (7, 8):  # aborted, then committed
+        files.board.propose_slot_map(8)
+        assert fitting(0, 1) == [7]
+        assert fitting(2) == [7, 8]
+        files.board.set_slot_map(outcome)
+        assert fitting(1) == [outcome]
+
+
+def interrupt_recovery(files, monkeypatch):
+    """Shard 0 is truncated below what shard 2 says was fsynced, and shard 2 is not yet."""
+    earlier = files.contents()
+    files.write(1, 1)
+    files.write(0, 2)
+    files.sync(0)
+    files.write(2, 3)
+    whole = files.contents()
+    put_back(files, 1, earlier)
+    apply = repair.FileEdit.apply
+    with monkeypatch.context() as patch:
+        patch.setattr(repair.FileEdit, "apply", lambda edit, root: apply(edit, root) or 1 / 0)
+        with pytest.raises(ZeroDivisionError):
+            files.start()
+    assert plan_recovery(scan_all(files.logs)).conflicts
+    return whole
+
+
+def test_an_interrupted_recovery_resumes(files, monkeypatch):
+    interrupt_recovery(files, monkeypatch)
+    assert files.start() == [[], [], []]
+    assert not list(files.root.glob("*/plan.pending"))
+
+
+def test_an_interrupted_recovery_leaves_restored_files_alone(files, monkeypatch):
+    files.replace(interrupt_recovery(files, monkeypatch))
+    assert files.start() == [[2], [1], [3]]
+
+
+def test_nothing_is_discarded_that_cannot_be_saved(files, monkeypatch):
+    files.write(0, 1, 2)
+    before = files.contents()
+    monkeypatch.setattr(os, "fsync", lambda _: os.close(-1))
+    with pytest.raises(LogError, match="Cannot save"):
+        files.start()
+    assert files.contents() == before
+
+
+def test_a_torn_write_needs_aof_load_truncated(files):
+    files.write(0, 1)
+    files.replace([data.partition(b"#W")[0] for data in files.contents()])
+    with pytest.raises(LogError, match="Unexpected end of file"):
+        recover(files.root, files.logs, None, allow_torn=False)
+    assert files.start() == [[], [], []]
+
+
+def test_dependencies_on_many_shards_stay_within_short_comments(files):
+    board = AofBoard()
+    for shard in range(1024):
+        board.resume(shard, (1 << 63) + shard)
+    LogHistory(files.writers[0], board, 0).begin(Generation.after(1, [None] * 1024, is_start=True))
+    files.write(0, 1)
+    assert max(map(len, files.contents()[0].splitlines(keepends=True))) < 1024
+    scanned = ScannedLog(*files.logs[0], 1024)
+    assert scanned.fsynced[1:] == [(1 << 63) + shard for shard in range(1, 1024)]
+    assert scanned.position.sequence == (1 << 63) + 1
+
+
+def test_the_log_suits_older_versions_while_an_upgrade_may_roll_back(files):
+    earlier = files.contents()[0]
+    files.board.may_roll_back = True
+    history = files.histories[0]
+    history.begin(history.generation)
+    files.write(0, 1, 2)
+    files.write(0, 2, 1)
+    added = files.contents()[0].removeprefix(earlier)
+    assert FORMAT_GUARD not in added
+    assert b"#TXN 4098 2 %d\r\n" % len(encode("SELECT", 0) + encode("RPUSH", "ids", 1)) in added
+    files.board.may_roll_back = False
+    history.guard_format()
+    files.writers[0].flush()
+    assert files.contents()[0].endswith(FORMAT_GUARD + b"\r\n")
+    assert files.start() == [[2], [], []]
+
+
+@pytest.mark.parametrize(
+    "line",
+    [b"#W x", b"#W 0", b"#W 1 2", b"#W 1 2:1,", b"#LOG 5 1 2 3 0", b"#LOG 4 1 2 3", b"#REDO 1"],
+)
+def test_a_broken_annotation_is_an_error(files, line):
+    files.replace([data + line + b"\r\n" for data in files.contents()])
+    with pytest.raises(LogError, match="invalid annotation at offset"):
+        files.start()
 
 
 @pytest.mark.parametrize("length", [0, 3, 4, 999, 1000, 1001, 1002, 1003, 1004, 5000, 5001])
-def test_blank_lines_are_annotations(length: int) -> None:
-    data = blank(length)
+def test_blank_lines_are_annotations(length):
+    data = b"".join(repair.blank_lines(length))
     assert len(data) == length
     for line in data.splitlines(keepends=True):
         assert line.startswith(b"#")

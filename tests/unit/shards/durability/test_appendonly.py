@@ -85,7 +85,7 @@ class Logged:
     def begin_anew(self, root: Path | None = None) -> bytes:
         """Go on in a new file; what that has after a write."""
         self.do(self.log.prepare(log=True, root=root or self.log.root))
-        self.log.go_on(0, 0)
+        self.log.go_on(None, 0)
         self.answered("SET", "last", "1")
         return (self.log.directory / self.log.manifest.increments[-1].name).read_bytes()
 
@@ -132,23 +132,6 @@ def test_a_sync_that_an_answer_waits_for_is_made_whatever_is_promised_by_then(
     else:
         log.on_sync_problem(errno.EIO)
     assert bool(codes) != works
-
-
-@pytest.mark.parametrize("logged", ["always"], indirect=True)
-def test_the_disk_knows_when_syncs_are_not_promised_any_more(
-    logged: Logged, tmp_path: Path
-) -> None:
-    """A log that had lost its end was taken for whole, as it said `always`."""
-    logged.log.era = 1
-    trace = tmp_path / "trace"
-    trace.mkdir()
-    trace_disk(trace)
-    try:
-        logged.set("appendfsync", "no")
-    finally:
-        untrace_disk()
-    kinds = [(record[0], b" no\r\n" in record[3]) for record in trace_records(trace)]
-    assert kinds == [("written", True), ("sync begun", False), ("sync ended", False)]
 
 
 def test_what_could_not_be_written_is_not_in_the_next_log(logged: Logged) -> None:
@@ -212,7 +195,7 @@ def test_a_log_that_is_off_begins_no_file(logged: Logged) -> None:
     logged.do(logged.log.prepare(log=True, root=logged.log.root))
     logged.set("appendonly", False)
     logged.do(logged.log.prepare(log=False, root=logged.log.root))
-    logged.log.go_on(0, 0)
+    logged.log.go_on(None, 0)
     assert not logged.log.on
 
 

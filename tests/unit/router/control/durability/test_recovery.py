@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from typing import Any
 
+from persistence.aof.annotations import Generation
 from persistence.commit.debts import Owed
 from router.control.durability.recovery import Recovery
 from router.control.supervisor.child import Child, Role
@@ -36,113 +37,101 @@ class Debts:
 
 
 class Start:
-    """The shards of one server, which ask for what to do with logs of these parts."""
+    """The shards of one server, whose leader finds their AOFs at writes 10, 11 and so on."""
 
-    def __init__(self, *logs: list[int]) -> None:
-        self.logs = list(logs)
-        self.shards = [Child(Role.SHARD, index) for index in range(len(logs))]
-        self.recovery = Recovery(len(logs))
+    def __init__(self, shards: int = 2) -> None:
+        self.shards = [Child(Role.SHARD, index) for index in range(shards)]
+        self.recovery = Recovery(shards)
         self.debts = Debts()
         self.recovery.settlement = self.debts  # type: ignore[assignment]
+        self.orders: list[Any] = []
+        self.skipped: list[int] = []
+        self.recovery.skip_serials = self.skipped.append
 
     async def ask(self, index: int) -> Any:
-        shard = self.shards[index]
-        parts = [[one, one & 0xFFF] for one in self.logs[index]]
-        self.recovery.answer(shard, {"op": "parts", "parts": parts})
-        question = {"op": "recover", "era": 1, "intact": True}
-        return await self.recovery.answer(shard, question)
+        answer = await self.recovery.answer(self.shards[index], {"op": "recover"})
+        if answer is None or "lead" not in answer:
+            return answer
+        self.orders.append(answer)
+        positions = [(1, 10 + shard.index) for shard in self.shards]
+        result = {"op": "recovered", "verified": True, "serial": 77}
+        result["generation"] = Generation.after(1, positions, is_start=True)
+        result["debtors"] = [debt[0] for debt in answer["debts"]]
+        return self.recovery.answer(self.shards[index], result)
 
     async def ask_all(self) -> list[Any]:
         return await asyncio.gather(*map(self.ask, range(len(self.shards))))
 
 
-def test_what_one_log_lacks_goes_from_all() -> None:
+def test_one_shard_recovers_all_logs_once_all_have_asked() -> None:
     async def start() -> None:
-        whole, torn = number(1, 2), number(2, 2)
-        answers = await Start([whole, torn], [whole]).ask_all()
-        assert [answer["drop"] for answer in answers] == [[1], []]
-        assert [answer["era"] for answer in answers] == [2, 2]
+        begun = Start()
+        first = asyncio.ensure_future(begun.ask(0))
+        await asyncio.sleep(0)
+        assert not begun.orders
+        assert await begun.ask(1) == await first
+        assert (first.result()["generation"].number, first.result()["scan"]) == (2, False)
+        assert begun.orders == [{"lead": 2, "debts": []}]
+        assert [begun.recovery.board.synced(shard) for shard in (0, 1)] == [10, 11]
+        assert begun.skipped == [77]
 
     asyncio.run(start())
 
 
-def test_a_shard_that_starts_alone_has_what_it_owes_and_not_what_it_must_not() -> None:
+def test_a_shard_that_starts_alone_is_told_what_to_redo_and_to_discard() -> None:
     async def start() -> None:
-        begun = Start([number(1, 2)], [number(1, 2)])
+        begun = Start()
         await begun.ask_all()
-        done, void, missing = number(2, 2), number(3, 2), number(4, 2)
-        begun.logs[0] = [done, void]
-        begun.debts.owed[0] = Owed([[done, *COMMAND], [missing, *COMMAND]], [void])
+        void, missing = number(3, 2), number(4, 2)
+        begun.debts.owed[0] = Owed([[missing, *COMMAND]], [void])
         answer = await begun.ask(0)
-        assert (answer["drop"], answer["owed"]) == ([1], [[missing, *COMMAND]])
+        assert (answer["aborted"], answer["owed"]) == ([void], [[0, missing, *COMMAND]])
+        assert answer["scan"]
 
     asyncio.run(start())
 
 
-def test_what_is_owed_when_all_start_counts_as_there_and_by_itself_from_then_on() -> None:
-    """Its other parts are of the era before."""
-
+def test_what_is_owed_when_all_start_is_left_to_the_leader() -> None:
     async def start() -> None:
-        paid, torn = number(1, 2), number(2, 3)
-        begun = Start([paid, torn], [], [])
-        begun.debts.owed[1] = Owed([[paid, *COMMAND], [torn, *COMMAND]])
+        begun = Start()
+        begun.debts.owed[1] = Owed([[number(1, 2), *COMMAND]])
         answers = await begun.ask_all()
-        assert [answer["drop"] for answer in answers] == [[1], [], []]
-        assert answers[1]["owed"] == [[number(1, 1), *COMMAND]]
-        # It dies after it has run that, before it is ready.
-        begun.logs[1] = [number(1, 1)]
-        assert (await begun.ask(1))["owed"] == []
+        assert begun.orders[0]["debts"] == [[1, number(1, 2), *COMMAND]]
+        assert [answer["scan"] for answer in answers] == [False, True]
+        assert answers[1]["owed"] == (await begun.ask(1))["owed"] == []
 
     asyncio.run(start())
 
 
-def test_a_shard_that_died_before_it_has_mended_its_log_is_told_again() -> None:
+def test_the_successor_of_a_dead_leader_takes_over() -> None:
     async def start() -> None:
-        first, second, torn = number(1, 2), number(2, 2), number(3, 2)
-        begun = Start([first, torn, second], [first, second])
-        assert [answer["drop"] for answer in await begun.ask_all()] == [[1], []]
+        begun = Start()
+        other = asyncio.ensure_future(begun.ask(1))
+        assert "lead" in await begun.recovery.answer(begun.shards[0], {"op": "recover"})
         begun.shards[0].epoch += 1
-        assert (await begun.ask(0))["drop"] == [1]
-        begun.logs[0] = [first, second]  # what was dropped has become blank lines
-        assert (await begun.ask(0))["drop"] == []
+        assert await begun.ask(0) == await other
 
     asyncio.run(start())
 
 
-def test_numbers_that_went_may_come_again() -> None:
-    """They begin anew with the workers: acknowledged writes went when a shard started alone."""
-
+def test_a_dead_shard_gets_no_answer() -> None:
     async def start() -> None:
-        again, torn = number(1, 2), number(2, 2)
-        begun = Start([again, torn], [again])
-        assert (await begun.ask_all())[0]["drop"] == [1]
-        for shard in begun.shards:
-            begun.recovery.shard_ready(shard.index)
-        begun.recovery.begin_serving()
-        begun.logs = [[again, torn], [again, torn]]
-        assert (await begun.ask(0))["drop"] == []
-
-    asyncio.run(start())
-
-
-def test_what_a_dead_shard_has_reported_counts_no_more() -> None:
-    async def start() -> None:
-        whole = number(1, 2)
-        begun = Start([whole], [whole])
+        begun = Start()
         begun.debts.settled.clear()
         dead = asyncio.ensure_future(begun.ask(0))
         await asyncio.sleep(0)
         begun.shards[0].epoch += 1
         begun.debts.settled.set()
         assert await dead is None
-        assert [answer["drop"] for answer in await begun.ask_all()] == [[], []]
+        await begun.ask_all()
+        assert len(begun.orders) == 1
 
     asyncio.run(start())
 
 
 def test_a_part_that_can_t_be_run_again_needs_all_logs_once() -> None:
     async def start() -> None:
-        begun = Start([], [])
+        begun = Start()
         await begun.ask_all()
         begun.debts.owed[1] = Owed(doubted=[number(7, 2)])
         await begun.ask(0)

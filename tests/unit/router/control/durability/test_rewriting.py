@@ -16,6 +16,7 @@ from persistence.aof.manifest import Manifest, path_of, write
 from router.control.clients.refusals import Refusals
 from router.control.durability.errors import SaveError
 from router.control.durability.log_place import LogPlace
+from router.control.durability.recovery import Recovery
 from router.control.durability.rewriting import Rewriter
 from router.control.durability.saving import Saver
 from router.control.supervisor.child import Child, Role
@@ -42,7 +43,7 @@ def test_slots_keep_their_owners_while_the_logs_are_backed_up(tmp_path: Path) ->
         supervisor.plan.slots = [(0, 16383, 0)]
         config = {"appendonly": True, "dir": str(tmp_path)}
         place = LogPlace(config)  # type: ignore[arg-type]
-        rewriter = Rewriter(config, supervisor, saver, Mock(era=0), place)  # type: ignore[arg-type]
+        rewriter = Rewriter(config, supervisor, saver, Mock(), place)  # type: ignore[arg-type]
         async with rewriter.map_stays:
             backup = asyncio.create_task(rewriter.back_up())
             await asyncio.sleep(0)
@@ -77,7 +78,7 @@ class Shards:
             "appendfilename": "appendonly.aof",
         }
         self.config = config
-        self.recovery = Mock(era=1)
+        self.recovery = Recovery(2)
         self.saver = Saver(config, supervisor, Refusals())
         place = LogPlace(config)
         self.rewriter = Rewriter(config, supervisor, self.saver, self.recovery, place)
@@ -91,6 +92,8 @@ class Shards:
             shard.epoch += 1
             if not self.is_back:
                 raise ControlClosed
+        if message["op"] == "settle-log":
+            return [7, 10 + shard.index]
         return {"error": "", "copied": 0}
 
 
@@ -105,7 +108,7 @@ def test_a_cut_in_which_a_shard_dies_begins_no_era(at: str, is_back: bool) -> No
     shards.dies_at, shards.is_back = at, is_back
     with pytest.raises(SaveError):
         asyncio.run(shards.rewriter.begin_era())
-    assert shards.recovery.era == 1
+    assert shards.recovery.generation is None
     assert not [told for told in shards.told if told[1] == "rewrite-cut"]
 
 
@@ -121,7 +124,7 @@ def test_a_log_that_is_switched_off_before_the_cut_has_none() -> None:
 def test_a_cut_begins_an_era() -> None:
     shards = Shards()
     asyncio.run(shards.rewriter.begin_era())
-    assert shards.recovery.era == 2
+    assert shards.recovery.generation.checkpoint == ((7, 10), (7, 11))
     assert [told for told in shards.told if told[1] == "rewrite-cut"] == [
         (0, "rewrite-cut"),
         (1, "rewrite-cut"),

@@ -1,0 +1,113 @@
+"""The rare comments of AOF format 4: headers and debts (docs/formats.md).
+
+The frequent ones are written by persistence/aof/log and read by persistence/aof/scanner.
+"""
+
+from __future__ import annotations
+
+import binascii
+import os
+import zlib
+from collections.abc import Iterable, Iterator, Sequence
+from pathlib import Path
+from typing import Any, Final, NamedTuple
+
+from persistence.commit.debts import Debt
+
+FORMAT_GUARD: Final = b"#ERA format 4 needs a newer version of shardis"
+"""Older versions skip unknown comments, but refuse an #ERA line that they cannot parse."""
+UNSEQUENCED: Final = b"#ERA 0 - -"
+"""Ends format 4 in the AOF of a server that is down to one shard."""
+DATA_BYTES_MAX: Final = 720
+"""Per #DATA line, so that it stays under 1,024 bytes in base64."""
+BOOT_ID: Final = Path("/proc/sys/kernel/random/boot_id")
+PARTICIPANT_BITS: Final = 12
+FIRST_RANDOM_ID: Final = 1 << 62
+
+
+class Position(NamedTuple):
+    """Where one shard's AOF stands."""
+
+    generation: int  # its id; 0: none. The released formats use the generation's number.
+    sequence: int
+
+    @property
+    def is_sequenced(self) -> bool:
+        return self.generation >= FIRST_RANDOM_ID
+
+
+class Generation(NamedTuple):
+    """A stretch of all AOFs. Everything before it is resolved and durable."""
+
+    number: int
+    id: int
+    is_start: bool  # of the server; otherwise the shards were running
+    checkpoint: tuple[Position, ...]  # by shard; empty if a tool vouches for all that precedes
+
+    @classmethod
+    def after(
+        cls, number: int, positions: Iterable[Sequence[int] | None], *, is_start: bool
+    ) -> Generation:
+        """The next generation. A shard has no position if its AOF begins with it."""
+        id = FIRST_RANDOM_ID | int.from_bytes(os.urandom(7))
+        checkpoint = (
+            Position(*position) if position else Position(id, 0) for position in positions
+        )
+        return cls(number + 1, id, is_start, tuple(checkpoint))
+
+    @classmethod
+    def decode(cls, fields: Sequence[Any] | None) -> Generation | None:
+        """From a control message."""
+        if fields is None:
+            return None
+        number, id, is_start, checkpoint = fields
+        return cls(number, id, is_start, tuple(Position(*position) for position in checkpoint))
+
+    def header(self, sequence: int, stamps: tuple[int, int]) -> Iterator[bytes]:
+        """The lines that begin or resume it in an AOF. `stamps` are those of the slot map."""
+        for shard, position in enumerate(self.checkpoint):
+            yield b"#CHECKPOINT %d %d %d" % (shard, *position)
+        yield b"#MAP %d %d" % stamps
+        yield b"#LOG 4 %d %d %d %d" % (self.number, self.id, sequence, self.is_start)
+
+
+def debt_lines(tag: bytes, debt: Debt, assigned: int = 0) -> Iterator[bytes]:
+    """A debt as comments. `assigned` is the debtor's last sequence number."""
+    size = 0
+    for at in range(0, len(debt.commands), DATA_BYTES_MAX):
+        piece = debt.commands[at : at + DATA_BYTES_MAX]
+        line = b"#DATA " + binascii.b2a_base64(piece, newline=False)
+        size += len(line) + 2
+        yield line
+    yield b"%b %d %d %d %d %d %d" % (tag, *debt[:4], assigned, size)
+
+
+def decode_data(lines: bytes) -> bytes:
+    """The commands in a debt's #DATA lines. Raises ValueError."""
+    pieces = (line.removeprefix(b"#DATA ") for line in lines.splitlines())
+    return b"".join(binascii.a2b_base64(piece, strict_mode=True) for piece in pieces)
+
+
+def joined(lines: Iterable[bytes]) -> bytes:
+    return b"".join(line + b"\r\n" for line in lines)
+
+
+def standalone(number: int) -> int:
+    """The number for a redone part whose siblings are in an earlier generation."""
+    return number >> PARTICIPANT_BITS << PARTICIPANT_BITS | 1
+
+
+def map_checksum(slots: Iterable[Sequence[int]]) -> int:
+    """Identifies a slot map, given as (first, last, shard). Never 0."""
+    owners = (
+        shard.to_bytes(2) * (last + 1 - first) for first, last, shard in sorted(map(tuple, slots))
+    )
+    return zlib.crc32(b"".join(owners)) or 1
+
+
+def boot_id() -> bytes:
+    """The released formats use this to tell a process crash from a reboot."""
+    try:
+        return BOOT_ID.read_bytes().strip()
+    except OSError:
+        return b"unknown"

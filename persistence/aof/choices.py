@@ -1,0 +1,95 @@
+"""What an operator can do with AOFs that a start refuses: `shardctl recover`, `restore --at`."""
+
+from __future__ import annotations
+
+import shutil
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from itertools import groupby
+from pathlib import Path
+
+from actors.ipc.aof_board import CHECKSUM_MASK
+from persistence.aof.annotations import FORMAT_GUARD, Generation, joined, map_checksum
+from persistence.aof.conflicts import fitting_maps, newest_generation
+from persistence.aof.recovery import even_slots, plan_rewind, stored_slot_map
+from persistence.aof.repair import Repair, apply_repairs, new_folder
+from persistence.aof.scanned import ScannedLog
+from persistence.files import slot_files
+from persistence.files.durable import replace_file, sync_below
+from persistence.files.layout import ranges_of
+from protocol.slots import SLOTS
+
+Slots = list[tuple[int, int, int]]
+
+
+@dataclass(slots=True)
+class Choice:
+    repairs: list[Repair]
+    slots: Slots | None = None  # replaces the stored slot map
+    has_map: bool = True  # False: none fits, so keys in the wrong shard will be dropped
+
+    def apply(self, root: Path) -> Path | None:
+        """Return the folder that has what was discarded. Raises LogError, OSError."""
+        folder = apply_repairs(root, self.repairs)
+        if self.slots is not None:
+            folder = folder or new_folder(root)
+            for name in (slot_files.SLOT_MAP, slot_files.MOVED_SLOTS):
+                if (root / name).exists():
+                    shutil.copy(root / name, folder)
+            sync_below(folder)
+            ranges = ranges_of(self.slots, len(self.repairs))
+            replace_file(root / slot_files.SLOT_MAP, slot_files.slot_map(ranges))
+        return folder
+
+
+def rewind(root: Path, logs: Sequence[ScannedLog]) -> Choice | None:
+    """The latest point that all files have, if any. Raises LayoutError, LogError, OSError."""
+    plan = plan_rewind(logs)
+    if plan is None:
+        return None
+    choice = _with_map(root, plan.repairs, plan.maps)
+    if choice.has_map:
+        return choice
+    plan = plan_rewind(logs, stored_slot_map(root, len(logs)))  # the map is older than the logs
+    return None if plan is None else Choice(plan.repairs)
+
+
+def keep_all(root: Path, logs: Sequence[ScannedLog]) -> Choice:
+    """Every complete write of every log, consistent or not. Raises LayoutError, OSError."""
+    repairs = [Repair(log, log.end) for log in logs]
+    vouch_for(repairs)
+    return _with_map(root, repairs, fitting_maps(logs, [log.end for log in logs]))
+
+
+def vouch_for(repairs: Sequence[Repair]) -> None:
+    """Append a generation without a checkpoint or a slot map, so that a start checks neither."""
+    newest = newest_generation([repair.log for repair in repairs])
+    generation = Generation.after(newest.number, (), is_start=True)
+    for repair in repairs:
+        header = generation.header(repair.log.position.sequence, (0, 0))
+        repair.header = joined([*header, FORMAT_GUARD])
+
+
+def _with_map(root: Path, repairs: list[Repair], stamps: Sequence[int]) -> Choice:
+    wanted = {stamp & CHECKSUM_MASK for stamp in stamps}
+    if not wanted or stored_slot_map(root, len(repairs)).checksum in wanted:
+        return Choice(repairs)
+    for slots in _earlier_maps(root, len(repairs)):
+        if map_checksum(slots) in wanted:
+            return Choice(repairs, slots)
+    return Choice(repairs, has_map=False)
+
+
+def _earlier_maps(root: Path, shards: int) -> Iterator[Slots]:
+    """The default map, and those that the slot history leads back to."""
+    yield even_slots(shards)
+    owners = [0] * SLOTS
+    stored = list(enumerate(slot_files.read_slot_map(root) or ()))
+    for shard, ranges in (*stored, *reversed(slot_files.previous_owners(root))):
+        for first, last in ranges:
+            owners[first : last + 1] = [shard] * (last + 1 - first)
+        slots: Slots = []
+        for owner, run in groupby(owners):
+            start = slots[-1][1] + 1 if slots else 0
+            slots.append((start, start + len(list(run)) - 1, owner))
+        yield slots

@@ -1,0 +1,220 @@
+"""Applies a recovery's decision to the AOF files without destroying anything.
+
+The bytes to be discarded and the list of edits go to dir/aof-recovery-TIME/ first. The list is
+named plan.pending until all edits are durable, and an interrupted repair resumes from it: half of
+one could look like corruption, or like files that were copied at different times.
+"""
+
+from __future__ import annotations
+
+import json
+import logging
+import os
+import shutil
+import time
+import zlib
+from collections.abc import Collection, Iterable, Iterator
+from dataclasses import asdict, dataclass, field
+from pathlib import Path
+from typing import Final
+
+from persistence.aof.annotations import debt_lines, joined
+from persistence.aof.parts import LogError
+from persistence.aof.scanned import ScannedLog
+from persistence.commit.debts import Debt
+from persistence.files.copying import unshare
+from persistence.files.durable import put_in_place, replace_file, sync_directory
+
+FOLDER_PREFIX: Final = "aof-recovery-"
+PENDING: Final = "plan.pending"
+DONE: Final = "plan.json"
+BLANK_BYTES_MAX: Final = 1000
+"""Of a line; Redis skips comments of under 1,024 bytes."""
+COPY_BYTES_MAX: Final = 1 << 20
+CHECKED_BYTES: Final = 4096
+BLANKS_LOGGED_MAX: Final = 100
+
+logger = logging.getLogger("shardis")
+
+
+@dataclass(slots=True)
+class Repair:
+    """What becomes of one shard's AOF."""
+
+    log: ScannedLog
+    end: int  # everything from here on is discarded
+    blanks: list[tuple[int, int, int]] = field(default_factory=list)  # transaction, start, end
+    redo: list[Debt] = field(default_factory=list)  # appended, for whoever loads the log
+    header: bytes = b""  # appended last
+
+    @property
+    def discarded_bytes(self) -> int:
+        return self.log.size - self.end + sum(end - start for _, start, end in self.blanks)
+
+
+@dataclass(slots=True)
+class FileEdit:
+    """Applying it twice does no harm. Unchanged files have one too: the decision rests on them."""
+
+    path: str  # relative to the data directory
+    size: int  # before the edit
+    keep: int
+    blanks: list[tuple[int, int]] = field(default_factory=list)  # offset, length
+    append: str = ""
+    checksum: int = 0
+
+    @property
+    def is_change(self) -> bool:
+        return bool(self.keep < self.size or self.blanks or self.append)
+
+    def read_checksum(self, root: Path) -> int:
+        """Of the last bytes before the first change."""
+        end = min([self.keep, *(offset for offset, _ in self.blanks)])
+        with (root / self.path).open("rb") as file:
+            return zlib.crc32(file.read(end - file.seek(max(0, end - CHECKED_BYTES))))
+
+    def fits(self, root: Path) -> bool:
+        """False: the file has been replaced or appended to since."""
+        if not (root / self.path).exists():
+            return False
+        size = (root / self.path).stat().st_size
+        has_size = size == self.size or 0 <= size - self.keep <= len(self.append)
+        return has_size and self.read_checksum(root) == self.checksum
+
+    def save_discarded(self, root: Path, folder: Path) -> None:
+        """The blanked parts in order, then the tail."""
+        target = folder / f"{self.path.replace('/', '_')}.discarded"
+        with (root / self.path).open("rb") as source, target.open("wb") as saved:
+            for offset, length in (*self.blanks, (self.keep, self.size - self.keep)):
+                source.seek(offset)
+                for done in range(0, length, COPY_BYTES_MAX):
+                    saved.write(source.read(min(length - done, COPY_BYTES_MAX)))
+            saved.flush()
+            os.fsync(saved.fileno())
+
+    def apply(self, root: Path) -> None:
+        if not self.is_change:
+            return
+        unshare(root / self.path)
+        with (root / self.path).open("r+b") as file:
+            for offset, length in self.blanks:
+                file.seek(offset)
+                file.writelines(blank_lines(length))
+            file.seek(file.truncate(self.keep))
+            file.write(self.append.encode())
+            file.flush()
+            os.fsync(file.fileno())
+
+
+def blank_lines(length: int) -> Iterator[bytes]:
+    """Empty comments of so many bytes in all, which is 0 or at least 3."""
+    assert length == 0 or length >= 3, "a line has at least three bytes"
+    while length:
+        size = min(length, BLANK_BYTES_MAX)
+        if 0 < length - size < 3:
+            size -= 3
+        yield b"#" + b" " * (size - 3) + b"\r\n"
+        length -= size
+
+
+def apply_repairs(root: Path, repairs: Collection[Repair], *, is_copy: bool = False) -> Path | None:
+    """Return the folder with the discarded bytes, if there is one. Raises LogError, OSError.
+
+    is_copy: the files are a scratch copy, so nothing needs to be saved.
+    """
+    edits = [edit for repair in repairs for edit in _edits(root, repair)]
+    if not any(edit.is_change for edit in edits):
+        return None
+    folder = None if is_copy else _save_plan(root, edits)
+    for edit in edits:
+        edit.apply(root)
+    if folder is not None:
+        put_in_place(folder / PENDING, folder / DONE)
+        for repair in repairs:
+            _report(repair)
+        logger.warning("Saved what AOF recovery discarded in %s", folder)
+    return folder
+
+
+def resume_repairs(root: Path, directories: Collection[Path]) -> None:
+    """Finish the interrupted repairs of the AOFs in these directories. Raises LogError, OSError."""
+    for path in sorted(root.glob(f"{FOLDER_PREFIX}*/{PENDING}")):
+        try:
+            edits = [FileEdit(**fields) for fields in json.loads(path.read_bytes())]
+            if not all((root / edit.path).parent in directories for edit in edits):
+                continue
+            fits = all(edit.fits(root) for edit in edits)
+        except FileNotFoundError:  # another shard has just finished its own
+            continue
+        except (ValueError, TypeError):
+            raise LogError(f"{path} is corrupt. Restore it, or delete it") from None
+        if fits:
+            logger.warning("Resuming the interrupted AOF recovery in %s", path.parent)
+            for edit in edits:
+                edit.apply(root)
+        else:
+            logger.warning("Ignoring %s because the AOF files have changed since", path)
+        put_in_place(path, path.with_name(DONE))
+
+
+def new_folder(root: Path) -> Path:
+    """Create a folder for what a recovery discards. Raises OSError."""
+    folder = root / f"{FOLDER_PREFIX}{time.strftime('%Y%m%dT%H%M%S')}-{os.urandom(3).hex()}"
+    folder.mkdir()
+    sync_directory(root)
+    return folder
+
+
+def _edits(root: Path, repair: Repair) -> Iterable[FileEdit]:
+    log = repair.log
+    edits = {
+        path: FileEdit(str(path.relative_to(root)), size, size)
+        for path, size in zip(log.paths, log.sizes, strict=True)
+    }
+    for path, offset, _ in log.spans(repair.end, log.size):
+        edits[path].keep = offset
+    for start, end in sorted(blank[1:] for blank in repair.blanks):
+        for path, offset, length in log.spans(start, end):
+            edits[path].blanks.append((offset, length))
+    redo = joined(line for debt in repair.redo for line in debt_lines(b"#REDO", debt))
+    if redo or repair.header:
+        if not log.paths:
+            raise LogError(f"The AOF in {log.directory} has no incr file")
+        edits[log.paths[-1]].append = (redo + repair.header).decode()
+    return edits.values()
+
+
+def _save_plan(root: Path, edits: list[FileEdit]) -> Path:
+    folder = None
+    try:
+        folder = new_folder(root)
+        for edit in edits:
+            edit.checksum = edit.read_checksum(root)
+            if edit.is_change:
+                edit.save_discarded(root, folder)
+        replace_file(folder / PENDING, json.dumps([asdict(edit) for edit in edits]))
+    except OSError as error:
+        if folder is not None:
+            shutil.rmtree(folder, ignore_errors=True)
+        raise LogError(
+            f"Cannot save what AOF recovery would discard in {root}: {error.strerror}. Nothing "
+            "was changed"
+        ) from None
+    return folder
+
+
+def _report(repair: Repair) -> None:
+    log = repair.log
+    for number, _, _ in repair.blanks[:BLANKS_LOGGED_MAX]:
+        logger.warning("Discarding incomplete cross-shard transaction %d from the AOF", number)
+    if log.is_torn:  # in Redis's words
+        path, offset = log.locate(log.end)
+        logger.warning("!!! Warning: short read while loading the AOF file %s!!!", path)
+        logger.warning("!!! Truncating the AOF %s at offset %d !!!", path.name, offset)
+        logger.warning("AOF %s loaded anyway because aof-load-truncated is enabled", path.name)
+    if repair.end < log.end:
+        logger.warning(
+            "Truncating %s at offset %d: its last %d bytes follow writes that other shards lost",
+            *log.locate(repair.end),
+            log.end - repair.end,
+        )

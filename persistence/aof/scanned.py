@@ -1,0 +1,205 @@
+"""What one pass over a shard's incr files finds: its headers, its debts, and where it ends."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Collection, Iterator
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from persistence.aof import scanner
+from persistence.aof.annotations import Generation, Position, boot_id, decode_data
+from persistence.aof.manifest import Manifest
+from persistence.aof.parts import LogError
+from persistence.commit.debts import Debt
+
+LINE_BYTES_SHOWN: Final = 100
+BAD_FORMAT: Final = (
+    "Bad file format reading the append only file {}: make a backup of your AOF file, then use "
+    "./redis-check-aof --fix <filename.manifest>"
+)
+NOT_LAST: Final = (
+    "Fatal error: the truncated file is not the last file. Later files depend on the missing "
+    "data. Replace {} with an intact copy, or restore a backup"
+)
+UNEXPECTED_END: Final = (
+    "Unexpected end of file reading the append only file {}. You can: 1) Make a backup of your "
+    "AOF file, then use ./redis-check-aof --fix <filename.manifest>. 2) Alternatively you can set "
+    "the 'aof-load-truncated' configuration option to yes and restart the server."
+)
+
+
+class Header(NamedTuple):
+    """Begins a generation in one AOF, or resumes it after a shard restart."""
+
+    generation: Generation
+    offset: int  # of its last line
+    start: int  # of its first
+    sequence: int
+    before: Position  # where the log stood
+
+    @property
+    def position(self) -> Position:
+        return Position(self.generation.id, self.sequence)
+
+
+class MapNote(NamedTuple):
+    start: int  # of its unit
+    in_force: int
+    proposed: int
+
+
+class DebtNote(NamedTuple):
+    offset: int
+    shard: int
+    number: int
+    time_ms: int
+    database: int
+    assigned: int  # the debtor's last sequence number at the time
+    size: int  # of the #DATA lines before `offset`
+
+
+class ScannedLog:
+    """Offsets count through all incr files. O(commands). Raises OSError, LogError.
+
+    limit: ignore everything from this offset on.
+    wanted: the transactions whose parts are to be listed in `parts`.
+    """
+
+    def __init__(
+        self,
+        directory: Path,
+        manifest: Manifest,
+        shards: int,
+        *,
+        limit: int | None = None,
+        wanted: Collection[int] = (),
+    ) -> None:
+        self.directory, self.manifest, self._shards = directory, manifest, shards
+        self.paths = [directory / part.name for part in manifest.increments]
+        self.sizes = [path.stat().st_size for path in self.paths]
+        self.size = sum(self.sizes)
+        self.headers: list[Header] = []
+        self.maps: list[MapNote] = []
+        self.debts: list[DebtNote] = []  # of other shards
+        self.is_intact = True  # released formats: no write can have been lost
+        self._redo: list[DebtNote] = []
+        self._paid: dict[int, int] = {}  # offsets by transaction
+        self._checkpoint: list[Position] = []  # of the header being read
+        reader = self.scanner(0, limit)
+        notes, self.parts = reader.read_all(wanted)
+        self._require_undamaged(reader)
+        for offset, start, sequence, line in notes:
+            try:
+                self._take_note(offset, start, sequence, line.split())
+            except (ValueError, TypeError):
+                raise self._invalid_annotation(offset) from None
+        self.position = Position(self.generation.id, reader.sequence)
+        self.fsynced, self.last_number = reader.fsynced, reader.last_number
+        self.end = reader.end
+        self.is_torn = limit is None and self.end < self.size
+
+    @property
+    def generation(self) -> Generation:
+        """The last one."""
+        return self.headers[-1].generation if self.headers else Generation(0, 0, False, ())
+
+    @property
+    def first_header(self) -> Header:
+        """Of the last generation."""
+        entered = (
+            one for one in reversed(self.headers) if one.before.generation != self.generation.id
+        )
+        return next(entered, self.headers[0])
+
+    @property
+    def name(self) -> Path:
+        """For messages."""
+        return self.locate(self.size - 1)[0]
+
+    def scanner(self, start: int, limit: int | None) -> scanner.Scanner:
+        return scanner.Scanner(self.paths, self._shards, start, limit)
+
+    def until(self, limit: int) -> ScannedLog:
+        return ScannedLog(self.directory, self.manifest, self._shards, limit=limit)
+
+    def spans(self, start: int, end: int) -> Iterator[tuple[Path, int, int]]:
+        """A range of the log as (file, offset, length)."""
+        for path, size in zip(self.paths, self.sizes, strict=True):
+            if max(start, 0) < min(end, size):
+                yield path, max(start, 0), min(end, size) - max(start, 0)
+            start, end = start - size, end - size
+
+    def locate(self, offset: int) -> tuple[Path, int]:
+        """The file that has this offset, and the offset within it."""
+        for path, at, _ in self.spans(offset, offset + 1):
+            return path, at
+        return self.paths[-1] if self.paths else self.directory, 0
+
+    def unpaid(self, end: int) -> list[DebtNote]:
+        """The parts that a recovery has left for this shard to redo, if its log ends there."""
+        pending = (note for note in self._redo if note.offset < end)
+        return [note for note in pending if not note.offset < self._paid.get(note.number, 0) < end]
+
+    def read_debt(self, note: DebtNote) -> Debt:
+        with contextlib.suppress(ValueError):
+            commands = decode_data(self._read(note.offset - note.size, note.offset))
+            return Debt(note.shard, note.number, note.time_ms, note.database, commands)
+        raise self._invalid_annotation(note.offset)
+
+    def _read(self, start: int, end: int) -> bytes:
+        pieces = []
+        for path, offset, length in self.spans(start, end):
+            with path.open("rb") as file:
+                file.seek(offset)
+                pieces.append(file.read(length))
+        return b"".join(pieces)
+
+    def _take_note(self, offset: int, start: int, sequence: int, words: list[bytes]) -> None:
+        """Raises ValueError or TypeError if the line is malformed."""
+        before = Position(self.generation.id, sequence)
+        if words[0] == b"#ERA":
+            _, era, boot, policy = words
+            generation = Generation(_number(era), _number(era), False, ())
+            self.headers.append(Header(generation, offset, offset, 0, before))
+            self.is_intact = boot == boot_id() or policy == b"always"
+            return
+        numbers = [_number(word) for word in words[1:]]
+        match words[0]:
+            case b"#CHECKPOINT":
+                shard, *position = numbers
+                self._checkpoint[shard:] = [Position(*position)]
+            case b"#LOG":
+                _, number, id, first, is_start = numbers
+                generation = Generation(number, id, bool(is_start), tuple(self._checkpoint))
+                self.headers.append(Header(generation, offset, start, first, before))
+                self._checkpoint = []
+            case b"#MAP":
+                self.maps.append(MapNote(start, *numbers))
+            case b"#OWE":
+                self.debts.append(DebtNote(offset, *numbers))
+            case b"#REDO":
+                self._redo.append(DebtNote(offset, *numbers))
+            case b"#PAID":
+                (number,) = numbers
+                self._paid[number] = offset
+
+    def _require_undamaged(self, reader: scanner.Scanner) -> None:
+        path, offset = self.locate(reader.stopped_at)
+        if reader.damage == scanner.BAD_ANNOTATION:
+            raise self._invalid_annotation(reader.stopped_at)
+        if reader.damage == scanner.BAD_FORMAT:
+            raise LogError(f"{path} is corrupt at offset {offset}. {BAD_FORMAT.format(path.name)}")
+        if reader.damage == scanner.INNER_FILE_TRUNCATED:
+            raise LogError(f"{path} is truncated. {NOT_LAST.format(path.name)}")
+
+    def _invalid_annotation(self, offset: int) -> LogError:
+        line = self._read(offset, offset + LINE_BYTES_SHOWN).splitlines()[0]
+        path, at = self.locate(offset)
+        return LogError(f"{path} has an invalid annotation at offset {at}: {line!r}")
+
+
+def _number(word: bytes) -> int:
+    if not word.isdigit() or int(word) >> 64:
+        raise ValueError(word)
+    return int(word)

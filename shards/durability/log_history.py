@@ -1,0 +1,108 @@
+"""Ties one shard's AOF to those of the others: generation headers, debts and their redo."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Final
+
+from actors.ipc.aof_board import AofBoard
+from persistence.aof.annotations import (
+    FORMAT_GUARD,
+    UNSEQUENCED,
+    Generation,
+    Position,
+    boot_id,
+    debt_lines,
+    standalone,
+)
+from persistence.aof.log import Log
+from persistence.commit.debts import Debt, debts_in
+from shards.durability.log_recovery import Recovered
+from shards.execution.batch.replay import run_part
+from shards.execution.call.runner import Runner
+
+HEAD_BYTES: Final = 64
+
+logger = logging.getLogger("shardis")
+
+
+class LogHistory:
+    def __init__(self, log: Log, board: AofBoard, index: int) -> None:
+        self._log = log
+        self._board = board
+        self._index = index
+        self._header_end = 0  # a position of the log
+        self._is_guarded = False
+        self.generation: Generation | None = None  # None: the AOF is off, or the only one
+
+    @property
+    def shards(self) -> int:
+        """How many AOFs depend on each other."""
+        return len(self.generation.checkpoint) if self.generation else 0
+
+    @property
+    def is_durable(self) -> bool:
+        """Whether the last header is on disk."""
+        return self._log.synced >= self._header_end
+
+    @property
+    def durable_position(self) -> Position:
+        return Position(
+            self.generation.id if self.generation else 0, self._board.synced(self._index)
+        )
+
+    def begin(self, generation: Generation | None, *, was_sharded: bool = False) -> None:
+        """Log a generation's header. `was_sharded`: the files have an earlier one."""
+        if generation is None and (was_sharded or self.generation is not None):
+            self._log.annotate(UNSEQUENCED)
+        self.generation = generation
+        stamps = self._log.sequence_with(self._board, self._index, self.shards)
+        if generation is None:
+            return
+        for line in generation.header(self._board.assigned(self._index), stamps):
+            self._log.annotate(line)
+        self._is_guarded = False
+        self.guard_format()
+        if not self._is_guarded:
+            self._log.annotate(b"#ERA %d %b no" % (generation.number, boot_id()))
+        self._header_end = self._log.logged
+
+    def guard_format(self) -> None:
+        """Make older versions refuse the AOF, as soon as no upgrade can roll back to one."""
+        if self.generation and not self._is_guarded and not self._board.may_roll_back:
+            self._is_guarded = True
+            self._log.annotate(FORMAT_GUARD)
+
+    def log_debts(self, release: Sequence[bytes]) -> None:
+        """Log the parts that dead shards owe, before anything can see their transaction."""
+        for debt in debts_in(release) if self.generation else ():
+            for line in debt_lines(b"#OWE", debt, self._board.assigned(debt.shard)):
+                self._log.annotate(line)
+            self._log.require_seal()
+
+    def redo(self, runner: Runner, recovered: Recovered) -> None:
+        """Execute and log the parts that this shard missed."""
+        for debt in recovered.unpaid:
+            # Only the part seals this line, so the two are kept or lost together.
+            self._log.flush()
+            self._log.annotate(b"#PAID %d" % debt.number)
+            _redo(runner, debt, standalone(debt.number))
+        for debt in recovered.owed:
+            _redo(runner, debt, debt.number)
+        recovered.unpaid, recovered.owed = [], []
+
+
+def has_header(path: Path) -> bool:
+    """Whether an incr file was begun as one of several shards'. Raises OSError."""
+    with path.open("rb") as file:
+        head = file.read(HEAD_BYTES)
+    return head.startswith(b"#") and b"#CHECKPOINT 0 " in head
+
+
+def _redo(runner: Runner, debt: Debt, number: int) -> None:
+    logger.warning(
+        "Redoing committed transaction %d, which this shard had not applied", debt.number
+    )
+    run_part(runner, debt.commands, number, debt.database, debt.time_ms)

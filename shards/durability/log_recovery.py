@@ -1,0 +1,131 @@
+"""A shard's side of AOF recovery; the router's is router/control/durability/recovery.
+
+When all shards start, one of them recovers all AOFs while the others wait. A shard that restarts
+alone only repairs its own, because the others have gone on.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable, Iterable
+from concurrent.futures.thread import ThreadPoolExecutor
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any, Final, TypeVar
+
+from actors.ipc.aof_board import CHECKSUM_MASK, AofBoard
+from persistence.aof.annotations import PARTICIPANT_BITS, Generation
+from persistence.aof.conflicts import SlotMapFile, newest_generation
+from persistence.aof.manifest import Manifest
+from persistence.aof.parts import LogError
+from persistence.aof.recovery import recover, require_whole
+from persistence.aof.repair import Repair, apply_repairs, resume_repairs
+from persistence.aof.scanned import ScannedLog
+from persistence.commit.debts import Debt
+from persistence.files.durable import sync_file
+from persistence.files.slot_files import SLOT_MAP
+from persistence.rdb.loading import LoadError
+
+SYNC_THREADS_MAX: Final = 16
+
+logger = logging.getLogger("shardis")
+T = TypeVar("T")
+
+
+@dataclass(slots=True)
+class Recovered:
+    """What the shard has to know once it has replayed its AOF."""
+
+    generation: Generation | None = None
+    map_is_verified: bool = False  # the AOFs were written with the present slot map
+    is_shortened: bool = False  # other shards depend on writes that this AOF has lost
+    unpaid: list[Debt] = field(default_factory=list)  # recorded in its own AOF
+    owed: list[Debt] = field(default_factory=list)  # to transactions of the present generation
+
+
+@dataclass(slots=True)
+class LogRecovery:
+    root: Path
+    index: int
+    board: AofBoard
+    log_of: Callable[[int], tuple[Path, Manifest]]  # by shard; raises LoadError
+    allow_torn: bool
+
+    async def run(self, ask: Callable[[dict[str, Any]], Awaitable[Any]]) -> Recovered:
+        """Return when this shard's AOF is repaired and fsynced. Raises LoadError."""
+        answer = await ask({"op": "recover"})
+        if "lead" in answer:
+            answer = await ask(await _in_thread(self._recover_all, answer))
+        recovered = Recovered(Generation.decode(answer["generation"]), answer["verified"])
+        if answer["scan"]:
+            await _in_thread(self._recover_own, answer, recovered)
+        return recovered
+
+    def _recover_all(self, order: dict[str, Any]) -> dict[str, Any]:
+        checksum = self.board.stamps[0] & CHECKSUM_MASK
+        plan = recover(
+            self.root,
+            [self.log_of(shard) for shard in range(order["lead"])],
+            SlotMapFile(self.root / SLOT_MAP, checksum) if checksum else None,
+            debts=[Debt(*debt) for debt in order["debts"]],
+            allow_torn=self.allow_torn,
+        )
+        _sync(plan.logs)
+        number = newest_generation(plan.logs).number
+        return {
+            "op": "recovered",
+            "generation": Generation.after(number, plan.positions, is_start=True),
+            "verified": bool(plan.maps),
+            "serial": max(log.last_number for log in plan.logs) >> PARTICIPANT_BITS,
+            "debtors": [
+                at for at, one in enumerate(plan.repairs) if one.redo or one.log.unpaid(one.end)
+            ],
+        }
+
+    def _recover_own(self, answer: dict[str, Any], recovered: Recovered) -> None:
+        directory, manifest = self.log_of(self.index)
+        owed = {debt.number: debt for debt in (Debt(*fields) for fields in answer["owed"])}
+        aborted = set(answer["aborted"])
+        resume_repairs(self.root, [directory])
+        log = ScannedLog(directory, manifest, 1, wanted={*owed, *aborted})
+        if not self.allow_torn:
+            require_whole([log])
+        blanks = [(number, *log.parts[number]) for number in aborted if number in log.parts]
+        apply_repairs(self.root, [Repair(log, log.end, blanks)])
+        _sync([log])
+        recovered.unpaid = [log.read_debt(note) for note in log.unpaid(log.end)]
+        recovered.owed = [
+            debt
+            for number, debt in owed.items()
+            if number not in aborted and number not in log.parts
+        ]
+        published = self.board.published(self.index)
+        if log.position.sequence < published:
+            recovered.is_shortened = True
+            logger.warning(
+                "%s ends at write %d, but this shard had acknowledged write %d. The writes in "
+                "between are lost; rewriting the AOF",
+                *(log.name, log.position.sequence, published),
+            )
+        self.board.resume(self.index, max(published, log.position.sequence))
+
+
+def _sync(logs: Iterable[ScannedLog]) -> None:
+    """A killed process may have left writes in the page cache, and new ones will depend on them."""
+    paths = []
+    for log in logs:
+        unsettled = log.first_header.start if log.headers else 0
+        paths += [path for path, _, _ in log.spans(unsettled, log.size)]
+    with ThreadPoolExecutor(SYNC_THREADS_MAX) as pool:
+        list(pool.map(sync_file, paths))
+
+
+async def _in_thread(job: Callable[..., T], *args: Any) -> T:
+    """The shard keeps answering the router meanwhile. Raises LoadError."""
+    try:
+        with ThreadPoolExecutor(1) as pool:
+            return await asyncio.get_running_loop().run_in_executor(pool, job, *args)
+    except (OSError, LogError) as error:
+        logger.warning("Failed to recover the AOF: %s", error)
+        raise LoadError(str(error)) from None

@@ -1,0 +1,81 @@
+"""Fsyncs the AOF of a shard that is busy, stopped or dead.
+
+Every write depends on what the other shards wrote before it, so one unsynced AOF would make a power
+failure discard the later writes of all shards.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from collections.abc import Callable
+from functools import partial
+from pathlib import Path
+from typing import Final
+
+from actors.ipc.aof_board import AofBoard
+from persistence.aof import manifest as manifests
+from persistence.files.disk import Disk
+
+INTERVAL_MS: Final = 1000
+GRACE_MS: Final = 250
+"""How late a shard's own fsync may be."""
+NEVER_MS: Final = (1 << 63) - 1
+
+
+class PeerSync:
+    """`directory_of` gives a shard's AOF directory, and `name` is appendfilename."""
+
+    def __init__(
+        self,
+        board: AofBoard,
+        index: int,
+        disk: Disk,
+        directory_of: Callable[[int], Path],
+        name: str,
+    ) -> None:
+        self._board = board
+        self._index = index
+        self._disk = disk
+        self._directory_of = directory_of
+        self._name = name
+        self._in_flight: set[int] = set()
+
+    def postpone_own(self, now: float) -> None:
+        """This shard is seeing to its own fsync."""
+        self._board.set_sync_due(self._index, int(now * 1000) + INTERVAL_MS)
+
+    def sync_overdue(self, shards: int, now: float) -> None:
+        due_ms = int(now * 1000) - GRACE_MS
+        for shard in self._board.overdue(shards, due_ms):
+            if shard != self._index and shard not in self._in_flight:
+                self._board.set_sync_due(shard, due_ms + INTERVAL_MS)  # so no other shard does it
+                self._in_flight.add(shard)
+                self._start(shard, partial(self._in_flight.discard, shard))
+
+    async def sync_all(self, shards: int) -> None:
+        """Fsync every other AOF that has unsynced writes, due or not."""
+        for shard in self._board.overdue(shards, NEVER_MS):
+            if shard != self._index:
+                done = asyncio.Event()
+                self._start(shard, done.set)
+                await done.wait()
+
+    def _start(self, shard: int, on_done: Callable[[], object]) -> None:
+        """After an error the AOF stays overdue. Reporting it is up to its own shard."""
+        sequence, directory = self._board.published(shard), self._directory_of(shard)
+
+        def synced(problem: int) -> None:
+            if not problem:
+                self._board.set_synced_by_peer(shard, sequence)
+            on_done()
+
+        try:
+            # A rewrite lists the next incr file before the shard switches to it.
+            parts = manifests.read(directory, self._name).increments
+            paths = (directory / part.name for part in reversed(parts))
+            descriptor = os.open(next(path for path in paths if path.stat().st_size), os.O_RDONLY)
+        except (OSError, manifests.ManifestError, StopIteration):
+            on_done()
+        else:
+            self._disk.close_file(descriptor, synced)  # fsyncs first
