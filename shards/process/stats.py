@@ -84,6 +84,7 @@ class StatsReporter:
         """The answer to {"op": "stats"}: router.stats.ShardStats."""
         keyspace, search = self.keyspace, self.runner.context.search
         self.runner.refresh_time()
+        self.executor.serving.delegates.drop_served()
         process = process_figures()
         memory = self.memory.statistics(process["rss"])
         memory["overhead_memory"] += self.executor.tracking.figures[-1]

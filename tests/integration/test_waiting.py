@@ -207,3 +207,15 @@ def test_info_counts_the_target_as_soon_as_a_woken_move_is_answered(
             pusher.call("RPUSH", "b", "job")
             assert mover.read_reply() == b"$3\r\njob\r\n"
             assert b"db0:keys=%d," % count in mover.call("INFO", "keyspace")
+
+
+def test_no_key_counts_as_blocked_once_another_shard_has_served_its_client(server_pool):
+    server = server_pool.get(Configuration(shards=3))
+    a, b = keys_of(3, 2)
+    with server.client() as other, server.client() as waiting:
+        for _ in range(20):
+            waiting.send(encode("BZMPOP", 0, 3, b, b, a, "MIN"))
+            until(lambda: blocked(other))
+            other.call("ZADD", a, 3, "x")
+            assert b"x" in waiting.read_reply()
+            assert b"total_blocking_keys:0\r\n" in other.call("INFO", "clients")

@@ -34,6 +34,14 @@ class Sample:
     answers: asyncio.Future[list[Any]]
     index: int  # in `answers`
 
+    @property
+    def has_waiters(self) -> bool:
+        """Whether it may count blocked keys, which another shard's reply can release."""
+        if not self.answers.done():
+            return True
+        answer = self.answers.result()[self.index]
+        return isinstance(answer, dict) and bool(answer.get("blocking_keys"))
+
 
 class Samples:
     def __init__(self, ask: Ask, counts: LiveCounts) -> None:
@@ -64,4 +72,6 @@ class Samples:
             return False
         if child is needed.own:
             return sample.asked_at >= needed.own_since
-        return sample.asked_at >= needed.shards_since or sample.replies == self._replies(child)
+        if child.role is not Role.SHARD or sample.asked_at >= needed.shards_since:
+            return True
+        return sample.replies == self._replies(child) and not sample.has_waiters

@@ -7,7 +7,7 @@ from libc.stdint cimport int64_t, uint16_t, uint32_t, uint64_t
 from libc.string cimport memcpy, memset
 
 from actors.ipc.delegations cimport (
-    CELL_CLOSED, CELL_OPEN, CELL_TAKEN, CELLS_MAX, DELIVERIES_MAX, DELIVERY_BYTES_MAX,
+    CELL_CLOSED, CELL_GONE, CELL_OPEN, CELL_TAKEN, CELLS_MAX, DELIVERIES_MAX, DELIVERY_BYTES_MAX,
     DELIVERY_COMMITTED, DELIVERY_OFFERED, MARKING, Delivery, ShardRow, Terms, WorkerRow,
     cell_change, cell_close, cell_confirm, cell_state, delegations_in, raise_to, shared_load,
     shared_store, swap_if,
@@ -505,6 +505,19 @@ cdef class Delegates:
                 store.now_ms, self.runner.next_ms_ticks = now_ms, next_ms_ticks
         shared_store(&self.shared.shards[source].states[index], 0)
         return 0
+
+    def drop_served(self):
+        """Remove the waiters that other shards have served, ahead of their workers' notices.
+
+        O(delegations)
+        """
+        cdef Delegation delegation
+        cdef const Waiter *waiter
+        for delegation in list(self.by_id.values()):
+            if cell_state(delegation.cell, delegation.terms.tag) >= CELL_GONE:
+                waiter = blocking_find(&self.blocking.table, claim_owner(delegation.id))
+                if waiter != NULL and not (waiter.claimed or waiter.paused):
+                    self.unregister(delegation.id)
 
     def rest(self):
         """Stop listening to the keyspace while no move is expected."""
