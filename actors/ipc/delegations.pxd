@@ -92,6 +92,20 @@ cdef struct ShardRow:
     int64_t states[DELIVERIES_MAX]      # 0: free
     Delivery deliveries[DELIVERIES_MAX]
 
+cdef enum:
+    DEPARTURE_BUCKETS = 8192
+    DEPARTURES_PER_BUCKET = 7
+
+cdef struct DepartureBucket:    # a cache line
+    int64_t count               # of all IDs ever added
+    int64_t ids[DEPARTURES_PER_BUCKET]
+
+cdef struct Departures:         # see departures.pxd
+    int64_t has_epoll
+    int64_t epoll_fd            # inherited, so the same in every process
+    char padding[48]
+    DepartureBucket buckets[DEPARTURE_BUCKETS]
+
 cdef struct Delegations:
     int64_t active              # workers that have cells in use; if none, slots are not marked
     int64_t sources             # no shard from this index on has offered anything
@@ -99,6 +113,7 @@ cdef struct Delegations:
     int64_t delivered[16384]    # by target slot: the latest position of a delivery
     WorkerRow workers[WORKERS_MAX]
     ShardRow shards[SHARDS_MAX]
+    Departures departures
 
 
 cdef inline Delegations *delegations_in(char *base, size_t size) noexcept nogil:

@@ -2,11 +2,27 @@
 
 Each worker writes its own row and reads all (router/worker/blocking/fences). The counts go up
 before a row gains an entry and down after it has lost one, so a crash can only leave them too high.
+
+A *junction* is a slot where such a move meets another blocked command, so that the order of their
+wake-ups matters: a target with several sources, a target that is also a source, or either end if
+it is *linked*. A slot is linked by any other blocked list command that names a second slot.
 """
 
-from libc.stdint cimport int64_t, uint16_t
+from libc.stdint cimport int64_t, uint16_t, uint64_t
 
 from actors.ipc.page cimport WORKERS_MAX, atomic_add, atomic_load
+
+cdef extern from * nogil:
+    """
+    #define MOVE_ROLE_SOURCE ((int64_t)1)
+    #define MOVE_ROLE_LINK ((int64_t)1 << 32)
+    """
+    const int64_t ROLE_SOURCE "MOVE_ROLE_SOURCE"    # a slot's roles are a sum of these
+    const int64_t ROLE_LINK "MOVE_ROLE_LINK"
+    uint64_t set_bits "__sync_fetch_and_or"(uint64_t *at, uint64_t bits) noexcept
+    uint64_t keep_bits "__sync_fetch_and_and"(uint64_t *at, uint64_t bits) noexcept
+    int lowest_bit "__builtin_ctzll"(uint64_t bits) noexcept
+    void memory_barrier "__sync_synchronize"() noexcept
 
 cdef enum:
     NO_SOURCE = 0
@@ -14,11 +30,22 @@ cdef enum:
 
 cdef struct TargetRow:          # of one worker
     int64_t count               # of its entries
+    int64_t has_had_roles
+    int64_t fenced              # the `activity` that its last fence on all shards has waited for
+    int64_t is_covered          # that fence covers the commands that it is parsing now
+    char padding[32]
+    int64_t roles[16384]
     uint16_t sources[16384]     # by target slot: the source slot + 1, or one of the above
 
 cdef struct MoveTargets:
     int64_t used_rows           # that have entries. Every command reads it, so it rarely changes
-    char padding[56]
+    uint64_t row_mask           # the bits of all indexes of rows that have had entries
+    char padding[48]
+    int64_t pushes              # commands that may have added to a source
+    int64_t wakeups             # steps that shards have taken to wake cross-shard list commands
+    char more_padding[48]
+    uint64_t junctions[256]     # a bit for each slot that may be one
+    int64_t roles[16384]        # the sums of all rows
     int64_t rows_with[16384]    # by target slot: the rows that have an entry for it
     TargetRow rows[WORKERS_MAX]
 
@@ -32,17 +59,78 @@ cdef inline bint is_target(const MoveTargets *targets, int slot) noexcept nogil:
     return atomic_load(&targets.rows_with[slot]) != 0
 
 
+cdef inline int64_t activity(const MoveTargets *targets) noexcept nogil:
+    """Changes whenever a move may have been woken."""
+    return atomic_load(&targets.pushes) + atomic_load(&targets.wakeups)
+
+
+cdef inline bint is_junction(const MoveTargets *targets, int slot) noexcept nogil:
+    """O(workers)"""
+    cdef int64_t roles = atomic_load(&targets.roles[slot])
+    cdef uint16_t source, first = NO_SOURCE
+    cdef uint64_t worker
+    if not is_target(targets, slot):
+        return roles > ROLE_LINK and roles % ROLE_LINK != 0
+    for worker in range(targets.row_mask + 1):
+        source = targets.rows[worker].sources[slot]
+        first = first or source
+        if source == SEVERAL_SOURCES or (source != NO_SOURCE and source != first):
+            return True
+    return roles != 0
+
+
+cdef inline bint mark_if_junction(MoveTargets *targets, int slot) noexcept nogil:
+    memory_barrier()            # of two workers that form a junction, one sees both halves
+    if not is_junction(targets, slot):
+        return False
+    set_bits(&targets.junctions[slot >> 6], <uint64_t>1 << (slot & 63))
+    return True
+
+
+cdef inline bint has_junction(MoveTargets *targets) noexcept nogil:
+    """Reads 2 KiB, and clears the bits of former junctions."""
+    cdef int word, bit
+    cdef uint64_t bits
+    for word in range(256):
+        bits = targets.junctions[word]
+        while bits:
+            bit = lowest_bit(bits)
+            if is_junction(targets, word << 6 | bit):
+                return True
+            keep_bits(&targets.junctions[word], ~(<uint64_t>1 << bit))
+            if mark_if_junction(targets, word << 6 | bit):
+                return True
+            bits &= bits - 1
+    return False
+
+
+cdef inline void add_roles(MoveTargets *targets, int64_t worker, int slot,
+                           int64_t change) noexcept nogil:
+    cdef TargetRow *row = &targets.rows[worker]
+    if change > 0:
+        atomic_add(&targets.roles[slot], change)
+        row.has_had_roles = True
+        row.roles[slot] += change
+        mark_if_junction(targets, slot)
+    elif change < 0:
+        row.roles[slot] += change
+        atomic_add(&targets.roles[slot], change)
+
+
 cdef inline void set_source(MoveTargets *targets, int64_t worker, int slot,
                             uint16_t source) noexcept nogil:
     cdef TargetRow *row = &targets.rows[worker]
     cdef uint16_t before = row.sources[slot]
     if before == NO_SOURCE and source != NO_SOURCE:
         if row.count == 0:
+            set_bits(&targets.row_mask, worker)
             atomic_add(&targets.used_rows, 1)
         row.count += 1
         atomic_add(&targets.rows_with[slot], 1)
     row.sources[slot] = source
-    if before != NO_SOURCE and source == NO_SOURCE:
+    if source != NO_SOURCE:
+        mark_if_junction(targets, slot)
+    elif before != NO_SOURCE:
         atomic_add(&targets.rows_with[slot], -1)
         row.count -= 1
         if row.count == 0:
@@ -54,3 +142,6 @@ cdef inline void clear_row(MoveTargets *targets, int64_t worker) noexcept nogil:
     cdef int slot
     for slot in range(16384 if targets.rows[worker].count else 0):
         set_source(targets, worker, slot, NO_SOURCE)
+    for slot in range(16384 if targets.rows[worker].has_had_roles else 0):
+        add_roles(targets, worker, slot, -targets.rows[worker].roles[slot])
+    targets.rows[worker].is_covered = False

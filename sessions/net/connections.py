@@ -21,6 +21,7 @@ from sessions.core.dispatcher import Dispatcher
 from sessions.net import tls_context
 from sessions.net.admission import Admission
 from sessions.net.balancer import Balancer, Take
+from sessions.net.hangups import end_unread_hangups
 from sessions.net.reactor import Reactor
 from sessions.net.tls import TlsDriver
 from sessions.stats.disconnections import DISCONNECTIONS
@@ -119,6 +120,7 @@ class Connections:
             return
         self.swept_at = now
         self.dispatcher.trim_idle()
+        end_unread_hangups(self.dispatcher.sessions)
         self.dispatcher.sweep(int(len(self.dispatcher.sessions) * elapsed) + 1)
         self.schedule_flush()
 

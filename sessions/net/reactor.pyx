@@ -598,21 +598,26 @@ cdef class Reactor(Poller):
     cdef void _close(self, Session session):
         if self.pumping:
             self.closed_meanwhile.append(session)
-        if session.fd >= 0:
-            if unlikely(session.output_class == CLASS_REPLICA):
-                shutdown(session.fd, SHUT_RDWR)     # see `lend`
-            c_close(session.fd)
-            session.fd = -1
-        session.closed_by_driver()
+        cdef int fd = session.fd
+        if fd >= 0 and unlikely(session.output_class == CLASS_REPLICA):
+            shutdown(fd, SHUT_RDWR)     # see `lend`
+        session.fd = -1
+        try:
+            session.closed_by_driver()  # while the socket is open: see actors/ipc/departures
+        finally:
+            if fd >= 0:
+                # Another process that polls the socket just now would keep it in this set.
+                epoll_ctl(self.epoll_fd, EPOLL_CTL_DEL, fd, NULL)
+                c_close(fd)
 
     def _connection_lost(self, Session session):
         if not session.has_commands_due:
             self._close(session)
             return
-        epoll_ctl(self.epoll_fd, EPOLL_CTL_DEL, session.fd, NULL)
-        c_close(session.fd)
-        session.fd = -1
+        fd, session.fd = session.fd, -1
+        epoll_ctl(self.epoll_fd, EPOLL_CTL_DEL, fd, NULL)
         Orphan(session, self.dispatcher.host.loop, self.close_session)
+        c_close(fd)
         session.mark_dirty()
 
     def lend(self, Session session not None):

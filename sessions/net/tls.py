@@ -110,6 +110,7 @@ class TlsConnection(asyncio.BufferedProtocol):
         "_closed",
         "_driver",
         "_ended",
+        "_fd",
         "_incoming",
         "_outgoing",
         "_peer",
@@ -128,6 +129,7 @@ class TlsConnection(asyncio.BufferedProtocol):
         self.session: Session | None = None
         self._driver = driver
         self._socket: socket.socket | None = connection
+        self._fd = connection.fileno()
         self._peer = peer
         self._incoming = ssl.MemoryBIO()
         self._outgoing = ssl.MemoryBIO()
@@ -197,6 +199,10 @@ class TlsConnection(asyncio.BufferedProtocol):
     def close_session(self, session: Session) -> None:
         """Close at once, with whatever is unsent."""
         self._abort()
+
+    def fileno(self) -> int:
+        """The socket's descriptor, while the session is open."""
+        return self._fd
 
     # Handshake
 

@@ -12,6 +12,7 @@ from libc.stdlib cimport strtoll
 from libc.string cimport strchr
 
 from actors.ipc.delegations cimport CELL_TAKEN, CELLS_MAX, Terms, cell_close, cell_confirm
+from actors.ipc.departures cimport has_departed
 from protocol.buffer cimport Buffer, buffer_append
 from protocol.cross cimport CROSS_MOVE, CROSS_PER_STREAM
 from protocol.envelope cimport (
@@ -361,7 +362,8 @@ def commit(Request request, list steps, bint leaves, bytes reply=None):
     if not request.can_commit():
         request.prepare()
         yield
-    if request.session.state & STATE_CLOSED:
+    if request.session.state & STATE_CLOSED or (
+            request.queued_ns and has_departed(request.dispatcher.sequencer, request.session.id)):
         raise ClientGone
     if request.is_lost:
         raise ShardLost

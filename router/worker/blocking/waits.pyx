@@ -21,6 +21,7 @@ from router.worker.blocking.fences import Fences
 from router.worker.blocking.timeouts import Timeouts
 from router.worker.transactions.merge import is_null, null
 from router.worker.transactions.shard_client import ShardAbsent, ShardLost
+from router.worker.transactions.transactions import ClientGone
 from sessions.core.dispatcher import SHARD_AWAY
 from sessions.host.barriers import Rejected
 from shards.arguments.timeouts import timeout_index
@@ -28,6 +29,7 @@ from shards.arguments.timeouts import timeout_index
 cimport cython
 from libc.stdint cimport int32_t, int64_t, uint32_t
 
+from actors.ipc.departures cimport has_departed, note_departure
 from protocol.cross cimport CROSS_FIRST_NON_EMPTY, CROSS_MOVE
 from protocol.envelope cimport RUN_NO_TOUCH
 from protocol.native cimport CLOCK_MONOTONIC, clock_ns
@@ -36,8 +38,10 @@ from protocol.table cimport CommandSpec
 from router.worker.blocking.cells cimport Cells
 from router.worker.blocking.request cimport Request
 from router.worker.dispatch.dispatch cimport WorkerDispatcher
+from router.worker.dispatch.move_guard cimport count_links
 from router.worker.transactions.transaction cimport Caller, Pool
 from sessions.core.session cimport Session
+from sessions.net.hangups cimport watch_session
 
 ATTEMPTS_MAX = 256              # in flight without a reservation; more are queued
 VALID_OPTIONS_MAX = 1024
@@ -127,6 +131,8 @@ cdef class Wait(Request):
             options = None if self.queued_ns else self.options()
             if not self.is_parsed or self.has_open_slot() or (
                     options is not None and options not in blocked.valid_options):
+                if self.has_blocked and has_departed(self.dispatcher.sequencer, self.session.id):
+                    raise ClientGone
                 self.leave()
                 blocked.host.spawn(self._run_stepwise())
                 return 0
@@ -226,18 +232,23 @@ cdef class Wait(Request):
         if self.timeout_ms and not self.has_blocked:
             blocked.timeouts.add(self.id, self.timeout_ms / 1000.0)
         if not self.has_blocked:
-            self.count_move(1)
+            self.publish(1, False)
         self.is_blocked = self.has_blocked = True
         self.queued_ns = self.queued_ns or clock_ns(CLOCK_MONOTONIC)
         blocked.count += 1
         self.session.begin_waiting()
         return self.review()
 
-    cdef int count_move(self, int change) except -1:
+    cdef int publish(self, int change, bint has_moved) except -1:
+        """Tell all workers that it has blocked (1) or ended (-1); see fences.pyx."""
         if self.strategy == CROSS_MOVE:
-            source, target = self.keys
-            self.blocked.fences.count_move(
-                key_slot(source, len(source)), key_slot(target, len(target)), change)
+            source, target = [key_slot(key, len(key)) for key in self.keys]
+            if has_moved:
+                self.blocked.fences.end_move(source, target)
+            else:
+                self.blocked.fences.count_move(source, target, change)
+        elif self.wanted == [b"list"]:
+            count_links(self.dispatcher, self.slots, change)
         return 0
 
     cdef int unblock(self) except -1:
@@ -373,7 +384,7 @@ cdef class Wait(Request):
         cdef Session session = self.session
         del blocked.by_session[session]
         if self.has_blocked:
-            self.count_move(-1)
+            self.publish(-1, reply is not None and reply.startswith(b"$"))
             if self.timeout_ms:
                 blocked.timeouts.cancel(self.id)
         for _, future in self.unblockers or ():
@@ -474,6 +485,7 @@ cdef class BlockedClients:
             wait.is_parsed = True
         except CommandError:
             pass        # the handler decides which error comes first
+        watch_session(self.dispatcher.sequencer, session)
         if session.has_left:
             wait.ending = b""
         return wait
@@ -536,6 +548,7 @@ cdef class BlockedClients:
         """A client sends no more. As in Redis, it stops waiting."""
         wait = self.by_session.get(session)
         if wait is not None:
+            note_departure(self.dispatcher.sequencer, session.id)
             if session.waits_for_keys:
                 session.forget_input()
             wait.stop(b"")

@@ -2,10 +2,11 @@
 
 from libc.stdint cimport int32_t, uint8_t, uint32_t
 
-from protocol.envelope cimport CANCEL_ERROR, CANCEL_GONE, CANCEL_TIMEOUT
+from actors.ipc.departures cimport note_departure
+from protocol.envelope cimport CANCEL_ENDED, CANCEL_ERROR, CANCEL_GONE, CANCEL_TIMEOUT
 from router.worker.dispatch.state cimport WorkerState
 from sessions.buffers.ring cimport Pending, ring_at, ring_is_empty, ring_last
-from sessions.core.session cimport Session
+from sessions.core.session cimport STATE_BLOCKED, Session
 
 
 cdef int cancel_blocked(WorkerState worker, Session session, uint8_t action) except -1:
@@ -13,6 +14,8 @@ cdef int cancel_blocked(WorkerState worker, Session session, uint8_t action) exc
     if ring_is_empty(&session.ring):
         worker.host.input_ended(session)
         return 0
+    if action == CANCEL_ENDED:
+        note_departure(worker.sequencer, session.id)
     pending = ring_last(&session.ring)
     if pending.shard >= 0 and not pending.done and worker.shards[pending.shard].up:
         worker.cancels.setdefault(pending.shard, []).append(
@@ -51,6 +54,8 @@ cdef int cancel_runs(WorkerState worker, Session session) except -1:
     cdef int32_t shard = -1
     if session.pinned >= 0:
         return 0
+    if session.state & STATE_BLOCKED:
+        note_departure(worker.sequencer, session.id)
     while sequence != session.ring.head:
         pending = ring_at(&session.ring, sequence - 1)
         if pending.shard != -1:

@@ -29,7 +29,8 @@ from router.worker.dispatch.bulk cimport BULK_BYTES
 from router.worker.dispatch.cancellation cimport cancel_blocked, cancel_runs, unblock_client
 from router.worker.dispatch.flushing cimport limit_round, send_batches, send_control, send_round
 from router.worker.dispatch.move_guard cimport (
-    guard_command, guard_exec, guard_watch, move_targets, some_move_is_blocked,
+    guard_command, guard_exec, guard_watch, link_command, move_targets, some_move_is_blocked,
+    unlink_command,
 )
 from router.worker.dispatch.multi cimport queue_command, route_exec, route_watch
 from router.worker.dispatch.receiving cimport receive_replies
@@ -43,6 +44,7 @@ from router.worker.dispatch.state cimport RUN_COMMANDS_MAX, WorkerState, duplica
 from router.worker.dispatch.topology cimport attach_shard, detach_shard, resize
 from sessions.buffers.ring cimport ring_is_empty
 from sessions.core.session cimport ATTENTION_SCRIPT, HOLD, STATE_BLOCKED, TAKEN, WAIT, Session
+from sessions.net.hangups cimport watch_session
 from sessions.push.subscriptions cimport Subscriptions
 from sessions.push.tracking cimport Trackers
 
@@ -57,6 +59,7 @@ cdef class WorkerDispatcher(WorkerState):
     """The Dispatcher of an I/O worker."""
 
     def __cinit__(self, NativeTable table, int shard_count):
+        self.linked = {}
         self.trackers = Trackers(self, shard_count)
         self.subscriptions = Subscriptions(self)
         (<Subscriptions>self.subscriptions).sorts = shard_count > 1
@@ -142,6 +145,9 @@ cdef class WorkerDispatcher(WorkerState):
         cdef char *memory = NULL
         if blocks and flags & FLAG_SCRIPT:      # it comes back if it needs other shards
             self.scripts[session.slot] = header.id, raw[:header.length]
+        elif blocks:
+            watch_session(self.sequencer, session)
+            link_command(self, session, &self.table.specs[header.id], raw)
         if exceeds(header.length, BULK_BYTES):
             memory = session.detach_input(raw, header.length)   # if it fills the session's buffer
             if memory == NULL:
@@ -194,6 +200,7 @@ cdef class WorkerDispatcher(WorkerState):
         session.unwatch()       # only now: a WATCH or an EXEC may have been in flight
         self.scripts.pop(session.slot, None)
         self.script_backoff.pop(session.slot, None)
+        unlink_command(self, session)
         return Batches.remove(self, session)
 
     def trim_idle(self):

@@ -1,6 +1,6 @@
-"""Stops a client in front of a command that may use the target of a blocked cross-shard move.
+"""Stops a client in front of a command that could overtake a woken cross-shard move.
 
-router/worker/blocking/fences resumes it. Call the other functions only if `some_move_is_blocked`.
+router/worker/blocking/fences resumes it. Call the guards only if `some_move_is_blocked`.
 """
 
 from actors.ipc.move_targets cimport MoveTargets, move_targets_in
@@ -18,8 +18,14 @@ cdef bint guard_command(WorkerState worker, Session session, const CommandSpec *
 cdef bint guard_watch(WorkerState worker, Session session, const CommandSpec *spec,
                       const char *raw) except -1
 cdef bint guard_exec(WorkerState worker, Session session) except -1
-# The target slots that the scanned command may use; None if there are none.
+# The slots for which the scanned command needs a fence; None if there are none.
 cdef list targets_used(WorkerState worker, const CommandSpec *spec, const char *raw)
+# Publish the slots of the scanned command, which may block in one shard, until its reply.
+cdef int link_command(WorkerState worker, Session session, const CommandSpec *spec,
+                      const char *raw) except -1
+cdef int unlink_command(WorkerState worker, Session session) except -1
+# A blocked command links these slots (1), or no longer does (-1).
+cdef int count_links(WorkerState worker, slots, int change) except -1
 
 
 cdef inline MoveTargets *move_targets(WorkerState worker) noexcept:

@@ -4,7 +4,11 @@ from protocol.commands import F, Place
 
 from libc.stdint cimport int32_t, uint8_t, uint32_t
 
-from actors.ipc.move_targets cimport is_target
+from actors.ipc.move_targets cimport (
+    ROLE_LINK, MoveTargets, TargetRow, activity, add_roles, has_junction, is_target,
+)
+from actors.ipc.page cimport atomic_add, atomic_load
+from protocol.cross cimport CROSS_PER_STREAM
 from protocol.envelope cimport CommandHeader
 from protocol.resp cimport Span
 from protocol.slots cimport key_slot
@@ -16,15 +20,35 @@ cdef enum:
 
 cdef uint8_t PLACE_FANOUT = Place.FANOUT.value
 cdef uint32_t FLAGS_DATA = F.READONLY | F.WRITE
+cdef uint32_t FLAG_SCRIPT = F.NO_MANDATORY_KEYS     # EVAL, FCALL and their variants
+cdef uint32_t FLAGS_WRITES = F.WRITE | F.NO_MANDATORY_KEYS
 
 
 cdef inline bint uses_all_keys(const CommandSpec *spec) noexcept:
     return spec.key_mode == KEYS_NONE and spec.place == PLACE_FANOUT and spec.flags & FLAGS_DATA
 
 
-cdef inline list with_target(WorkerState worker, list slots, int slot):
-    if slot != ALL_SLOTS and not is_target(move_targets(worker), slot):
-        return slots
+cdef bint may_overtake_unseen(WorkerState worker, const CommandSpec *spec) noexcept:
+    """Whether this is a script, whose keys are unknown, and a move may be in progress."""
+    cdef MoveTargets *targets = move_targets(worker)
+    cdef const TargetRow *row = &targets.rows[worker.outbox.worker]
+    return spec.flags & FLAG_SCRIPT and (
+        (row.fenced != activity(targets) and not row.is_covered) or has_junction(targets))
+
+
+cdef list with_target(WorkerState worker, list slots, int slot, uint32_t flags=0):
+    """Add the fence that a command with these flags needs for a slot, and note a possible push."""
+    cdef MoveTargets *targets = move_targets(worker)
+    if slot != ALL_SLOTS:
+        if not (is_target(targets, slot) or atomic_load(&targets.roles[slot])):
+            return slots
+        if flags & FLAGS_WRITES and atomic_load(&targets.roles[slot]) % ROLE_LINK:
+            atomic_add(&targets.pushes, 1)
+            targets.rows[worker.outbox.worker].is_covered = False
+        if has_junction(targets):
+            slot = ALL_SLOTS
+        elif not is_target(targets, slot):
+            return slots
     if slots is None:
         return [slot]
     slots.append(slot)
@@ -36,7 +60,7 @@ cdef list targets_used(WorkerState worker, const CommandSpec *spec, const char *
     cdef const Span *spans = worker.scan.spans
     cdef uint32_t at
     cdef int32_t count = 1
-    cdef list slots = None
+    cdef list slots = [ALL_SLOTS] if may_overtake_unseen(worker, spec) else None
     if spec.key_mode == KEYS_NONE:
         return [ALL_SLOTS] if uses_all_keys(spec) else None
     if has_one_key(spec) and <uint32_t>spec.key_first < worker.scan.argc:
@@ -46,8 +70,40 @@ cdef list targets_used(WorkerState worker, const CommandSpec *spec, const char *
     if count > KEYS_MAX:
         return [ALL_SLOTS]
     for at in indexes[:max(count, 0)]:
-        slots = with_target(worker, slots, key_slot(raw + spans[at].offset, spans[at].length))
+        slots = with_target(
+            worker, slots, key_slot(raw + spans[at].offset, spans[at].length), spec.flags)
     return slots
+
+
+cdef int count_links(WorkerState worker, slots, int change) except -1:
+    for slot in slots:
+        add_roles(move_targets(worker), worker.outbox.worker, slot, change * ROLE_LINK)
+    return 0
+
+
+cdef int link_command(WorkerState worker, Session session, const CommandSpec *spec,
+                      const char *raw) except -1:
+    cdef uint32_t indexes[KEYS_MAX]
+    cdef const Span *spans = worker.scan.spans
+    cdef uint32_t at
+    unlink_command(worker, session)
+    if spec.strategy == CROSS_PER_STREAM:
+        return 0
+    cdef int32_t count = worker.table.key_indexes(
+        spec.id, raw, spans, worker.scan.argc, indexes, KEYS_MAX)
+    if count < 2 or worker.table.table.by_id[spec.id].cross.type != b"list":
+        return 0
+    cdef set slots = set()
+    for at in indexes[:min(count, <int32_t>KEYS_MAX)]:
+        slots.add(key_slot(raw + spans[at].offset, spans[at].length))
+    if len(slots) > 1:
+        worker.linked[session.slot] = slots
+        count_links(worker, slots, 1)
+    return 0
+
+
+cdef int unlink_command(WorkerState worker, Session session) except -1:
+    return count_links(worker, worker.linked.pop(session.slot, ()), -1) if worker.linked else 0
 
 
 cdef bint guard_command(WorkerState worker, Session session, const CommandSpec *spec,
@@ -74,8 +130,10 @@ cdef bint guard_exec(WorkerState worker, Session session) except -1:
     for i in range(queue.count):
         header = queue.header(i)
         spec = &worker.table.specs[header.id]
+        if may_overtake_unseen(worker, spec):
+            slots = with_target(worker, slots, ALL_SLOTS)
         if header.key_offset and has_one_key(spec):
-            slots = with_target(worker, slots, header.slot)
+            slots = with_target(worker, slots, header.slot, spec.flags)
         elif spec.key_mode != KEYS_NONE:
             args = split_command(raw)
             keys += [args[at] for at in worker.table.keys(header.id, args) or ()]
@@ -83,5 +141,5 @@ cdef bint guard_exec(WorkerState worker, Session session) except -1:
             slots = with_target(worker, slots, ALL_SLOTS)
         raw += header.length
     for key in keys:
-        slots = with_target(worker, slots, key_slot(key, len(key)))
+        slots = with_target(worker, slots, key_slot(key, len(key)), queue.flags)
     return slots is not None and worker.host.blocked.fences.stops(session, slots)

@@ -20,6 +20,7 @@ from protocol.native_knobs cimport Knob, exceeds, knob
 from router.worker.dispatch.batches cimport ShardState, mark_due
 from router.worker.dispatch.cancellation cimport resolve_unblocks
 from router.worker.dispatch.flushing cimport note_synced, send_batches, send_control
+from router.worker.dispatch.move_guard cimport unlink_command
 from router.worker.dispatch.rerouting cimport take_returned, take_returned_pipeline
 from router.worker.dispatch.shard_set cimport shard_add, shard_after, shard_remove
 from router.worker.dispatch.state cimport WorkerState, duplicate
@@ -257,11 +258,10 @@ cdef int take_reply(WorkerState worker, Session session, int32_t shard, PartHead
     pending.commands -= part.commands
     if likely(part.status == PART_DONE):
         state.bytes_in_flight -= pending.bytes
-        if (
-            unlikely(session.state & STATE_BLOCKED) and part.sequence == session.ring.tail - 1
-            and not part.flags & PART_ELSEWHERE
-        ):
-            worker.scripts.pop(session.slot, None)        # it has run, and may be large
+        if unlikely(session.state & STATE_BLOCKED) and part.sequence == session.ring.tail - 1:
+            unlink_command(worker, session)
+            if not part.flags & PART_ELSEWHERE:
+                worker.scripts.pop(session.slot, None)        # it has run, and may be large
         if unlikely(session.blocked) and worker.unblocking:
             resolve_unblocks(worker, session, False)
         session.complete_pending(part.sequence)

@@ -32,6 +32,8 @@ cdef class WorkerState(Batches):
     cdef dict scripts                   # slot -> (command id, raw or queue) that may be returned
     cdef dict script_backoff            # slot -> how many more of its scripts are not pipelined
     cdef uint8_t script_generation      # the last one given out: envelope.RunHeader.round
+    # move_guard
+    cdef dict linked                    # slot -> the key slots that its blocking command links
     # cancellation
     cdef dict cancels                   # shard -> unsent (slot, envelope.CancelAction, sequence)
     cdef dict unblocking                # slot -> futures of its pending CLIENT UNBLOCKs

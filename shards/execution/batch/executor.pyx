@@ -37,7 +37,7 @@ from shards.execution.state.locks cimport (
     MODE_ALONE, MODE_CHANGES, MODE_READS_ALL, MODE_SHARES, Locks, Ticket,
 )
 from shards.execution.batch.parked cimport ParkedRuns, has_parked, is_untouched
-from shards.execution.call.delegates cimport Delegates, has_offers
+from shards.execution.call.delegates cimport Delegates, has_offers, must_publish
 from shards.execution.call.runner cimport Runner, load_key
 from shards.execution.call.serving cimport has_notes
 from shards.execution.state.waiting cimport commands_of, headers_of
@@ -343,7 +343,7 @@ cdef class Executor:
             if unlikely(len(self.locks.granted) > 0):
                 self.parked.run_granted()
                 self.answers.send()
-            if unlikely(len(delegates_of(self).by_id) > 0):
+            if unlikely(must_publish(delegates_of(self))):
                 settle(self)
         finally:
             self.answers.outgoing.end()
@@ -420,7 +420,7 @@ cdef class Executor:
                 answered += self._take(link, source.message.data, source.message.size, source.position)
             finally:
                 source.release()
-            if unlikely(len(delegates_of(self).by_id) > 0):
+            if unlikely(must_publish(delegates_of(self))):
                 settle(self)
             taken += 1
             total += 1

@@ -8,7 +8,7 @@ and adds the elements that are delivered to it.
 Contract
 1. `receive` all arrivals before executing a message, then set `received`. Call `suspend` first if a
    lock outside the rounds is to follow.
-2. Call `publish` after each message while `by_id` is not empty. The shard is settled if no run is
+2. Call `publish` after each message while `must_publish` holds. The shard is settled if no run is
    parked, no lock is held and no key is ready.
 3. Whoever leaves a waiter in the queue of a key that exists holds a lock, or calls `close`.
 """
@@ -16,6 +16,7 @@ Contract
 from libc.stdint cimport int64_t, uint32_t, uint64_t
 
 from actors.ipc.delegations cimport Delegations, ShardRow, shared_load
+from actors.ipc.move_targets cimport move_targets_in
 from actors.ipc.rounds cimport Rounds
 from protocol.buffer cimport Buffer
 from shards.execution.call.runner cimport Runner
@@ -59,6 +60,12 @@ cdef class Delegates:
     cdef list arrivals(self)
     # Add the element of one of them to its target.
     cdef int receive(self, tuple arrival) except -1
+
+
+cdef inline bint must_publish(Delegates delegates) noexcept:
+    """Whether other shards, or the workers' fences, ask if this shard is settled."""
+    return len(delegates.by_id) > 0 or delegates.row != NULL and shared_load(
+        &move_targets_in(delegates.rounds.base, delegates.rounds.size).used_rows) != 0
 
 
 cdef inline bint has_offers(Delegates delegates) noexcept:

@@ -12,6 +12,7 @@ from actors.ipc.delegations cimport (
     cell_change, cell_close, cell_confirm, cell_state, delegations_in, raise_to, shared_load,
     shared_store, swap_if,
 )
+from actors.ipc.departures cimport has_departed
 from actors.ipc.page cimport atomic_add, atomic_store
 from actors.ipc.rounds cimport Rounds
 from protocol.buffer cimport Buffer, buffer_append, buffer_free
@@ -258,6 +259,8 @@ cdef bytes complete(Delegates self, Delegation delegation, Ticket ending, accoun
     cdef Runner runner = self.runner
     cdef list args = arguments_of(terms)
     if accounts is not None and terms.user and not accounts.permits(terms.user, args):
+        return None
+    if has_departed(self.rounds, terms.client_id):
         return None
     command = runner.table.table.by_id[terms.command_id]
     cdef uint64_t next_ms_ticks = runner.next_ms_ticks

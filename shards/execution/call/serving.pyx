@@ -10,7 +10,11 @@ from libc.stdint cimport INT64_MAX, int32_t, int64_t, uint8_t, uint16_t, uint32_
 from libc.stdlib cimport free
 from libc.string cimport memset
 
+from actors.ipc.departures cimport has_departed
 from actors.ipc.mailbox cimport Message
+from actors.ipc.move_targets cimport MoveTargets, move_targets_in
+from actors.ipc.page cimport atomic_add, atomic_load
+from actors.ipc.rounds cimport Rounds
 from protocol.buffer cimport Buffer, buffer_append, buffer_free
 from protocol.envelope cimport (
     CANCEL_DEMOTED, CANCEL_ERROR, CANCEL_GONE, CANCEL_TIMEOUT, RUN_REPLY_OFF, RunHeader,
@@ -21,6 +25,7 @@ from protocol.slots cimport key_slot
 from protocol.table cimport CommandSpec
 from sessions.buffers.queue cimport split_command
 from sessions.core.session cimport Session
+from sessions.net.hangups cimport watch_session
 from shards.execution.call.delegates cimport Delegates
 from shards.execution.call.runner cimport (
     RAN_BLOCKED, RAN_ELSEWHERE, RAN_UNBLOCKED, Call, Runner, load_client, load_key, parse_command,
@@ -92,6 +97,23 @@ cdef inline Delegates delegates_of(Serving serving):
     return <Delegates>serving.delegates
 
 
+cdef bint is_abandoned(Serving serving, const Waiter *waiter) noexcept:
+    """Whether its client has disconnected. It is skipped until its cancellation arrives."""
+    cdef Rounds rounds = delegates_of(serving).rounds
+    return (rounds is not None and not takes_nothing(waiter)
+            and has_departed(rounds, waiter.run.client_id))
+
+
+cdef void count_wakeup(Serving serving) noexcept:
+    """Make the fences in flight take another pass (router/worker/blocking/fences)."""
+    cdef Rounds rounds = delegates_of(serving).rounds
+    cdef MoveTargets *targets
+    if rounds is not None:
+        targets = move_targets_in(rounds.base, rounds.size)
+        if atomic_load(&targets.used_rows):
+            atomic_add(&targets.wakeups, 1)
+
+
 cdef int close_delegations(Serving serving, const Place *place) except -1:
     """These waiters stay in line although their key exists, so no later key may serve them."""
     while place != NULL:
@@ -146,6 +168,8 @@ cdef class Serving:
         if waiter.deadline_ms and call != &self.call:       # a retry keeps its converted deadline
             waiter.deadline_ms = monotonic_deadline(self.runner, waiter.deadline_ms)
         waiter.session = call.session if link == LINK_PORT else NULL
+        if waiter.session != NULL and delegates_of(self).rounds is not None:
+            watch_session(delegates_of(self).rounds, <Session>waiter.session)
         waiter.command.id = call.id
         # A copy may be elsewhere than the arguments that the call has.
         parse_command(&self.runner.args, raw_of(waiter), waiter.command.length, &argv)
@@ -218,6 +242,8 @@ cdef class Serving:
         cdef bint serves = self.serves
         if waiter != NULL:
             waiter.claimed = False
+            if waiter.wants == WANTS_LIST:
+                count_wakeup(self)
         self.serves = True
         self.ending = claim.ticket
         try:
@@ -262,6 +288,8 @@ cdef class Serving:
             return self._claim(waiter)
         if unlikely(len(self.tickets) > 0) and owner in self.tickets:
             return False
+        if is_abandoned(self, waiter):
+            return True
         if unlikely(self.locks.tickets != 0):
             ticket = ticket_of_command(self.runner, &waiter.command, raw_of(waiter),
                                        lambda granted: self._granted(owner, granted))
@@ -281,7 +309,8 @@ cdef class Serving:
         del self.tickets[owner]
         self.runner.start_batch()
         blocking_note_all(self.table, waiter)       # for those after it
-        self._run(waiter)
+        if not is_abandoned(self, waiter):
+            self._run(waiter)
         self.serve(ticket)
         self.locks.let_go(ticket)
 
@@ -299,6 +328,8 @@ cdef class Serving:
         if waiter.paused or waiter.claimed or waiter.transaction in self.transactions:
             return False
         reply = delegates_of(self).serve(waiter, self.ending, self.accounts)
+        if waiter.wants == WANTS_LIST:
+            count_wakeup(self)
         if reply is not None:
             if reply:
                 self.answerer.claim(waiter.link, waiter.transaction, reply)
@@ -638,6 +669,8 @@ cdef class Serving:
             self.locks.let_go(ticket)
         if waiter.transaction:
             delegates_of(self).forget(waiter.transaction)
+            if waiter.wants == WANTS_LIST and (waiter.claimed or waiter.paused):
+                count_wakeup(self)
         blocking_remove(self.table, waiter)
         return 0
 

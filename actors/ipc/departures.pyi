@@ -1,0 +1,3 @@
+from actors.ipc.rounds import Rounds
+
+def departures_descriptor(rounds: Rounds) -> int: ...

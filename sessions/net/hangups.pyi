@@ -1,0 +1,3 @@
+from sessions.core.session import Session
+
+def end_unread_hangups(sessions: list[Session | None]) -> None: ...
