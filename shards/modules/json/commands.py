@@ -11,7 +11,14 @@ from protocol.strategies import PerKey, Validated
 from shards.arguments.options import Option, Options, word
 from shards.modules.json import errors, precision, replies, writes
 from shards.modules.json.document import admit_document, open_document, store_document
-from shards.modules.json.operands import GROWS, READS, SHRINKS, Update, optional_path
+from shards.modules.json.operands import (
+    GROWS,
+    READS,
+    SHRINKS,
+    Update,
+    optional_path,
+    outlines_if_large,
+)
 from shards.modules.json.path import Path, compile_path
 from shards.modules.json.text import Layout
 from shards.modules.json.values import parse
@@ -37,11 +44,15 @@ SET_OPTIONS = Options(
 def set_(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Replace the values at a path, or add a member. O(path + values)"""
     options = SET_OPTIONS.parse(args, 4)
-    path, value = compile_path(args[2]), parse(args[3])
-    if b"FPHA" in options:
-        precision.narrow_arrays(value, options.pop(b"FPHA"))
+    path, narrow_type = compile_path(args[2]), options.pop(b"FPHA", None)
+    condition = next(iter(options), b"")
+    for outline in outlines_if_large(ctx, args[3:4]):
+        writes.plan_set(ctx, open_document(ctx, args[1], write=True), path, outline, condition)
+    value = parse(args[3])
+    if narrow_type is not None:
+        precision.narrow_arrays(value, narrow_type)
     document = open_document(ctx, args[1], write=True)
-    addresses = writes.plan_set(ctx, document, path, value, next(iter(options), b""))
+    addresses = writes.plan_set(ctx, document, path, value, condition)
     if not addresses:
         reply.null()
         return
@@ -56,6 +67,9 @@ def validate_triplets(
     """Parse JSON.MSET's arguments, and check each triplet against the keys as they are now."""
     if len(args) % 3 != 1:
         raise wrong_count(args[0])
+    for number, outline in enumerate(outlines_if_large(ctx, args[3::3])):
+        document = open_document(ctx, args[3 * number + 1], write)
+        writes.plan_set(ctx, document, compile_path(args[3 * number + 2]), outline)
     triplets = []
     for at in range(1, len(args), 3):
         document = open_document(ctx, args[at], write)
@@ -110,7 +124,11 @@ def merge(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Apply a merge patch to the values at a path. O(path + patch)"""
     if len(args) > 4:
         raise CommandError(SYNTAX)
-    path, patch = compile_path(args[2]), parse(args[3])
+    path = compile_path(args[2])
+    for outline in outlines_if_large(ctx, args[3:]):
+        if (document := open_document(ctx, args[1], write=True)) is not None:
+            document.admit((address, outline) for address in writes.targets(document, path))
+    patch = parse(args[3])
     document = open_document(ctx, args[1], write=True)
     addresses = writes.targets(document, path)
     if not addresses:

@@ -2,14 +2,16 @@
 
 from shards.modules.json import limits
 from shards.modules.json.cbor import load_cbor
+from shards.modules.json.outline import size_of_cbor
 
-from libc.stdint cimport uint64_t
+from libc.stdint cimport uint32_t, uint64_t
 
 from persistence.rdb.module_io cimport load_string, save_string
 from persistence.rdb.reader cimport Text, text_free
 from protocol.buffer cimport Buffer, buffer_free
 from shards.memory.allocation cimport Pool
 from shards.modules.json.node cimport Item, Node, node_child, node_read
+from shards.modules.json.outline cimport text_size
 from shards.modules.json.text cimport write_item
 from shards.modules.json.tree cimport Tree, tree_check, tree_copy, tree_free, tree_of, tree_revert
 from shards.modules.json.values cimport loads, measure
@@ -59,19 +61,31 @@ cdef void encode(Encoder *encoder, const void *value) noexcept with gil:
     save_string(encoder, <const char *>text, len(text))
 
 
+cdef int admit(uint64_t size) except -1:
+    if size > <uint64_t>limits.LOADED_BYTES_MAX:
+        raise ValueError("the JSON document is too large")
+    return 0
+
+
 cdef void *decode(Decoder *decoder) except? NULL:
     cdef Text text
+    cdef uint32_t depth = 0
     if not load_string(decoder, &text):
         return NULL
     try:
         if decoder.version == VERSION_CBOR:
-            value = load_cbor((<const char *>text.data)[:text.n])
+            data = (<const char *>text.data)[:text.n]
+            admit(size_of_cbor(data))
+            value = load_cbor(data)
         else:
+            if text.n > <size_t>limits.UNMEASURED_BYTES_MAX:
+                admit(text_size(<const char *>text.data, text.n, &depth))
+            if depth > limits.LOADED_DEPTH_MAX:
+                raise ValueError("nested too deeply")
             value = loads(<const char *>text.data, text.n)
     finally:
         text_free(&text)
-    if measure(value).size > <uint64_t>limits.LOADED_BYTES_MAX:
-        raise ValueError("the JSON document is too large")
+    admit(measure(value).size)
     return tree_of(decoder.pool, value)
 
 

@@ -12,6 +12,8 @@ Unlike its memory usage, this is the same for all copies of a document.
 """
 TEXT_BYTES_MAX: Final = 256 << 20
 """A JSON argument."""
+UNMEASURED_BYTES_MAX: Final = 1 << 20
+"""If a command has more JSON text, it is checked against the limits before it is parsed."""
 
 # What another server has accepted must load and replicate, so only these apply to it.
 LOADED_DEPTH_MAX: Final = 512

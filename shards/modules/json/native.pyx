@@ -42,7 +42,7 @@ cdef struct SimplePath:
 cdef Event JSON_SET = event_named(b"json.set")
 cdef size_t DEPTH_MAX = limits.DEPTH_MAX
 cdef uint64_t DOCUMENT_BYTES_MAX = limits.DOCUMENT_BYTES_MAX
-cdef uint64_t TEXT_BYTES_MAX = limits.TEXT_BYTES_MAX
+cdef uint64_t UNMEASURED_BYTES_MAX = limits.UNMEASURED_BYTES_MAX
 cdef uint64_t REPLY_BYTES_MAX = limits.REPLY_BYTES_MAX
 
 cdef Buffer scratch             # empty between commands
@@ -133,7 +133,7 @@ cdef bint can_put(const Tree *tree, const SimplePath *path) noexcept:
 cdef int json_set(Shard *shard, const Argv *argv, Buffer *out) noexcept:
     cdef SimplePath path
     cdef Extent extent
-    if (argv.argc != 4 or argv.args[3].length > TEXT_BYTES_MAX
+    if (argv.argc != 4 or argv.args[3].length > UNMEASURED_BYTES_MAX
             or not parse_simple(&argv.args[2], &path)):
         return NATIVE_DECLINED
     cdef Entry *entry = store_find(shard.store, &argv.key)

@@ -7,10 +7,12 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from protocol.commands import F, Keys
 from protocol.errors import CommandError, wrong_count
-from shards.modules.json import errors
-from shards.modules.json.document import open_document
+from shards.modules.json import errors, limits
+from shards.modules.json.document import admit_document, open_document
+from shards.modules.json.outline import Outline
 from shards.modules.json.path import compile_path
 from shards.modules.json.replies import write
+from shards.modules.json.values import parse
 from shards.modules.json.writes import deepest_first
 
 if TYPE_CHECKING:
@@ -41,6 +43,26 @@ def optional_path(args: list[bytes], at: int = 2, extra: int = 0) -> Path:
     if len(args) > at + 1 + extra:
         raise wrong_count(args[0])
     return compile_path(args[at] if len(args) > at else b".")
+
+
+def outlines_if_large(ctx: Context, texts: list[bytes]) -> list[Outline]:
+    """Stand-ins with which a command checks its limits before it parses these; none if small.
+
+    Raises CommandError if one of them would fit no document.
+    """
+    if sum(map(len, texts)) <= limits.UNMEASURED_BYTES_MAX:
+        return []
+    outlines = [Outline(text) for text in texts]
+    for outline in outlines:
+        admit_document(ctx, outline)
+    return outlines
+
+
+def parse_scalar(ctx: Context, text: bytes) -> Any:
+    """An argument that must be a number or a string. A large array or object gives None."""
+    if any(outline.depth for outline in outlines_if_large(ctx, [text])):
+        return None
+    return parse(text, b"ERR ")
 
 
 class Update:

@@ -11,7 +11,7 @@ from protocol.strategies import InPlace
 from shards.arguments.options import int64
 from shards.modules.json import errors, limits, replies
 from shards.modules.json.document import open_document
-from shards.modules.json.operands import READS, optional_path
+from shards.modules.json.operands import READS, optional_path, outlines_if_large
 from shards.modules.json.values import parse
 
 if TYPE_CHECKING:
@@ -95,6 +95,7 @@ def objkeys(ctx: Context, args: list[bytes], reply: Reply) -> None:
 @command("JSON.ARRINDEX", arity=-4, **READS)
 def arrindex(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Find a value in the arrays at a path. O(path + elements)"""
+    outlines_if_large(ctx, args[3:4])
     path, value = optional_path(args, extra=3), parse(args[3], b"ERR ")
     start, stop, *_ = (*(int64(argument, errors.BAD_INTEGER) for argument in args[4:]), 0, 0)
     document = open_document(ctx, args[1])

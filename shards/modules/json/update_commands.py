@@ -12,7 +12,15 @@ from protocol.errors import CommandError
 from protocol.reply import Reply
 from shards.arguments.options import INT64_MAX, INT64_MIN, int64
 from shards.modules.json import errors, replies
-from shards.modules.json.operands import GROWS, SHRINKS, Update, optional_path
+from shards.modules.json.document import admit_document
+from shards.modules.json.operands import (
+    GROWS,
+    SHRINKS,
+    Update,
+    optional_path,
+    outlines_if_large,
+    parse_scalar,
+)
 from shards.modules.json.path import compile_path
 from shards.modules.json.text import format_numbers
 from shards.modules.json.values import parse
@@ -54,7 +62,7 @@ def arithmetic(
     path = compile_path(args[2])
     error = errors.NO_NUMBER if reply.resp == 2 else b""
     update = Update(ctx, args[1], path, (b"integer", b"number"), error)
-    operand = parse(args[3], b"ERR ") if update.matches else 0
+    operand = parse_scalar(ctx, args[3]) if update.matches else 0
     if type(operand) not in (int, float):
         raise CommandError(errors.BAD_NUMBER)
     results = {
@@ -108,7 +116,7 @@ def toggle(ctx: Context, args: list[bytes], reply: Reply) -> None:
 def strappend(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Append to the strings at a path. O(path + strings)"""
     update = Update(ctx, args[1], optional_path(args[:-1]), (b"string",), errors.NO_STRING)
-    suffix = parse(args[-1], b"ERR ") if update.matches else ""
+    suffix = parse_scalar(ctx, args[-1]) if update.matches else ""
     if not isinstance(suffix, str):
         raise CommandError(errors.EXPECTED % b"string")
     update.document.admit((address, suffix) for address in update.matches)
@@ -124,7 +132,12 @@ def strappend(ctx: Context, args: list[bytes], reply: Reply) -> None:
 def insert(
     ctx: Context, args: list[bytes], reply: Reply, index: int | None, texts: list[bytes]
 ) -> None:
-    path, values = compile_path(args[2]), [parse(text) for text in texts]
+    path = compile_path(args[2])
+    if outlines := outlines_if_large(ctx, texts):
+        update = Update(ctx, args[1], path, ARRAYS, errors.NO_ARRAY)
+        admit_document(ctx, outlines)
+        update.document.admit((address, outlines) for address in update.matches)
+    values = [parse(text) for text in texts]
     update = Update(ctx, args[1], path, ARRAYS, errors.NO_ARRAY)
     lengths = {address: match.length for address, match in update.matches.items()}
     if index is not None and any(abs(index) > length for length in lengths.values()):

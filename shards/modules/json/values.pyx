@@ -18,6 +18,7 @@ from shards.modules.json.node cimport (
     KIND_TRUE, KIND_UNSIGNED, VALUE_BYTES, Node, item_heap_bytes, name_heap_bytes, node_append,
     node_find, node_name, node_new, node_next, node_read,
 )
+from shards.modules.json.outline cimport Outline
 
 # Redis's words for the beginnings of orjson's messages.
 COMPLAINTS = (
@@ -100,6 +101,8 @@ cdef Extent measure_within(value, uint32_t depth_max) except *:
     cdef Extent extent = Extent(VALUE_BYTES, 1)
     cdef Py_ssize_t length
     cdef Item item
+    if type(value) is Outline:
+        return Extent((<Outline>value).size, (<Outline>value).depth)
     unpack(value, &item)
     if item.kind < KIND_ARRAY:
         return Extent(VALUE_BYTES + (item.length if item.kind == KIND_STRING else 0), 0)

@@ -1,0 +1,13 @@
+from typing import final
+
+@final
+class Outline:
+    """Stands in for the value of a JSON text in checks of limits."""
+
+    def __init__(self, text: bytes) -> None: ...
+    @property
+    def size(self) -> int: ...
+    @property
+    def depth(self) -> int: ...
+
+def size_of_cbor(data: bytes) -> int: ...
