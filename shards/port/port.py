@@ -247,14 +247,23 @@ class ShardPort(Barriers):
             executor.unlock(ticket)
             self.schedule_flush()
 
-    def call(self, args: Sequence[bytes], resp: int, record: Gathering | None = None) -> bytes:
+    def call(
+        self,
+        args: Sequence[bytes],
+        resp: int,
+        record: Gathering | None = None,
+        client: Session | None = None,
+    ) -> bytes:
         """Run a command of our own here and now, in the node's one database; the raw reply.
 
         record: of the EXEC that it is part of.
+        client: whose permissions apply to the calls of a script.
         """
         session = self.dispatcher.open_session(0)
         session.pinned = self.index
         session.resp = resp
+        if client is not None:
+            session.authenticate(client.permissions)
         self.dispatcher.gathers = record is not None
         with record or nullcontext():
             session.push(encode(args))
@@ -327,7 +336,7 @@ async def run_inside(
         if command.name == "MIGRATE":
             return await port.migrator.migrate_keys(args, record)
         started = time.perf_counter_ns()
-        reply = port.call(args, session.resp, record)
+        reply = port.call(args, session.resp, record, session)
         elapsed = time.perf_counter_ns() - started
         port.dispatcher.count_call(session, id, elapsed, args, reply)
         return reply

@@ -104,7 +104,8 @@ class Block:
         shards, user = self._shards, self._shards.session.permissions
         placed = self._placed
         is_denied = user.limited and any(user.verdict(args)[0] for _, _, args in placed)
-        if is_denied or shards.dispatcher.open_slots is not None:
+        may_change = any(may_change_rights(command) for _, command, _ in placed[:-1])
+        if is_denied or may_change or shards.dispatcher.open_slots is not None:
             placed = [(None, command, args) for _, command, args in placed]
         tracks = shards.session.tracks and any(home is None for home, _, _ in placed)
         orders_events = shards.context.coordinator.orders_events
@@ -147,6 +148,7 @@ class Block:
         if command.place is Place.SESSION:
             reply: bytes = session.run_inside(command.id, args)
             shards.database, shards.resp = session.database, session.resp
+            shards.user = session.permissions.number
         else:
             reply = await run_nested(shards, command, args)
         self._shown.append((command.id, shards.database, args))
@@ -164,6 +166,11 @@ class Block:
 
 def is_message(command: Command) -> bool:
     return command.place is Place.SHARD and F.PUBSUB in command.flags
+
+
+def may_change_rights(command: Command) -> bool:
+    """Whether the commands after this one need a new ACL check each."""
+    return F.NO_AUTH in command.flags or command.name.startswith("ACL|")
 
 
 def may_write(command: Command) -> bool:
