@@ -364,6 +364,8 @@ def choose_key(args: list[bytes], replies: list[bytes]) -> bytes:
     """One shard's key, each shard weighted by its size; null if none has one."""
     offers = [elements(reply) or [] for reply in replies]
     sizes = [int(size[1:]) for size, _ in offers]
+    if not any(sizes):  # as in Redis, a replica with only expired keys returns one of them
+        sizes = [key not in (b"$-1\r\n", b"_\r\n") for _, key in offers]
     return (random.choices(offers, sizes) if any(sizes) else offers)[0][1]
 
 
@@ -381,10 +383,10 @@ def randomkey(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command("SHARDIS.RANDOMKEY", arity=1, flags=PARTIAL, place=Place.FANOUT)
 def offer_key(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Return this shard's size, and a random key or null. O(1)."""
+    """Return this shard's size, or 0 if it found no live key, and a random key or null. O(1)."""
     key = ctx.keyspace.random_key(ctx.database)
     reply.array(2)
-    reply.integer(0 if key is None else ctx.keyspace.size(ctx.database))
+    reply.integer(0 if key is None or has_expired(ctx, key) else ctx.keyspace.size(ctx.database))
     reply.bulk_or_null(key)
 
 

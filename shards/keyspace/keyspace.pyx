@@ -29,7 +29,8 @@ DEFAULT_SEED = bytes(range(16))
 
 cdef enum:
     KEPT_DATABASES = 16         # whose slot indexes outlive a flush; see keep_indexes
-    RANDOM_TRIES_MAX = 100      # then a replica returns an expired key, as Redis does
+    RANDOM_TRIES_PER_KEY = 32   # a replica misses a lone live key with a probability of e^-32
+    RANDOM_TRIES_MAX = 10000    # if all keys have a TTL; then it returns an expired one, like Redis
     SCRATCH_KEYS_MAX = 4096     # a longer list of entries is given back
 
 cdef dict ENCODING_NAMES = {
@@ -627,13 +628,15 @@ cdef class Keyspace:
         cdef uint32_t number = self.number(database)
         cdef Entry *entry
         cdef Key native
-        cdef int tries = 0
+        cdef uint64_t tries = 0, tries_max = RANDOM_TRIES_PER_KEY * self.size(database)
+        if self.size(database) == self.expiring_size(database):
+            tries_max = min(tries_max, <uint64_t>RANDOM_TRIES_MAX)
         while True:
             entry = store_random_entry(self.store, number, False)
             if entry == NULL:
                 return None
             tries += self.store.replica
-            if not store_is_expired(self.store, entry) or tries == RANDOM_TRIES_MAX:
+            if not store_is_expired(self.store, entry) or tries > tries_max:
                 return entry_key_bytes(entry)
             store_key_of(self.store, entry, number, &native)
             store_remove(self.store, &native, entry, REMOVED_EXPIRED)

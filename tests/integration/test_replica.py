@@ -205,6 +205,17 @@ def test_credentials_and_the_announced_address_reach_the_primary(replica, primar
     assert b"user=copy" in call(primary, "CLIENT", "LIST", "TYPE", "replica")
 
 
+@pytest.mark.parametrize("ttl", [(), ("EX", 1000)], ids=["persistent", "volatile"])
+def test_randomkey_finds_the_only_live_key(replica, primary, ttl) -> None:
+    follow(replica, primary)
+    call(primary, "EVAL", "for i = 1, 500 do redis.call('SET', i, 1, 'PX', 1) end", 0)
+    call(primary, "SET", "live", 1, *ttl)
+    catch_up(replica, primary)
+    until(lambda: call(replica, "KEYS", "*") == b"*1\r\n" + bulk(b"live"))
+    assert call(replica, "DBSIZE") == b":501\r\n"
+    assert {call(replica, "RANDOMKEY") for _ in range(30)} == {bulk(b"live")}
+
+
 def test_only_the_primary_expires_and_evicts(replica, primary) -> None:
     call(primary, "SET", "loaded", 5, "PX", 1)
     configure(replica, "maxmemory", 1, "maxmemory-policy", "allkeys-lru")
