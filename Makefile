@@ -184,7 +184,7 @@ clean:
 	@$(INSTALL) $$($(PY) scripts/dependencies.py check)
 	@touch $@
 
-$(BUILT): .stamps/run setup.py scripts/extensions.py $(KERNELS)
+$(BUILT): .stamps/run setup.py scripts/extensions.py scripts/pruning.py $(KERNELS)
 	@rm -f .stamps/built-*
 	@SHARDIS_BUILD=$(SHARDIS_BUILD) SHARDIS_JOBS=$(JOBS) $(PY) setup.py -q build_ext --inplace
 	@touch $@

@@ -11,6 +11,7 @@ What is installed has one name, `shardis`: all other packages are in a folder of
 (shardis/entry.py).
 """
 
+import importlib
 import os
 import runpy
 import sys
@@ -25,7 +26,8 @@ PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())
 PACKAGES = PROJECT["tool"]["setuptools"]["packages"]["find"]["include"]
 MODE = os.environ.get("SHARDIS_BUILD", "release")
 FLAGS = {
-    "release": ["-O3", "-g0"],
+    # CYTHON_SMALL_CODE marks module initialization, a fifth of the code, which runs once.
+    "release": ["-O3", "-g0", '-DCYTHON_SMALL_CODE=__attribute__((cold,optimize("O0")))'],
     "debug": ["-O1", "-g", "-UNDEBUG", "-DSHARDIS_DEBUG=1"],
     "asan": [
         "-O0",  # compiles in half the time of -O1; tests, which are mostly Python, take as long
@@ -43,7 +45,8 @@ JOBS = int(os.environ.get("SHARDIS_JOBS", "0")) or len(os.sched_getaffinity(0))
 # Others, as those that make an sdist or ask for the version, need neither Cython nor a compiler.
 COMPILING = {"build", "build_ext", "install", "develop", "editable_wheel", "bdist_wheel"}
 PRIVATE = runpy.run_path(str(ROOT / "shardis" / "entry.py"))["FOLDER"]
-EXTENSIONS = runpy.run_path(str(ROOT / "scripts" / "extensions.py"))
+sys.path.insert(0, str(ROOT))  # build frontends leave it out
+EXTENSIONS = importlib.import_module("scripts.extensions")
 DIRECTIVES = {
     "language_level": 3,
     "boundscheck": CHECKED,
@@ -53,6 +56,7 @@ DIRECTIVES = {
     "linetrace": MODE == "trace",
     "embedsignature": True,
     "auto_pickle": False,
+    "emit_code_comments": CHECKED,
 }
 
 
@@ -70,7 +74,7 @@ class InstallUnderOneName(install_lib):
         ]
 
 
-class Build(EXTENSIONS["CachedBuild"]):
+class Build(EXTENSIONS.CachedBuild):
     """Compiles the extensions in the selected mode."""
 
     jobs = JOBS
@@ -92,7 +96,7 @@ def kernels() -> list[Extension]:
             extra_link_args=LINK,
             libraries=["dl"],
         )
-        for name, files in {EXTENSIONS["SHARED_UTILITY"]: [], **sources}.items()
+        for name, files in {EXTENSIONS.SHARED_UTILITY: [], **sources}.items()
     ]
 
 
@@ -104,7 +108,6 @@ def refuse_without_compiler() -> None:
         sys.exit("\n".join(["shardis has to be compiled, which is not possible here:", *missing]))
 
 
-# From Python 3.14 on, Cython's parallel jobs start from a fork server, which imports this file.
 if __name__ == "__main__":
     if COMPILING.intersection(sys.argv) and "--skip-build" not in sys.argv:
         refuse_without_compiler()

@@ -1,7 +1,7 @@
 """Builds the Cython extensions for setup.py: in parallel, with progress, through a cache.
 
-The cache holds finished extensions, keyed by everything that goes into one: its source, the .pxd
-files that it cimports, the flags, and the versions of Cython, Python, libc and the compiler.
+The cache holds finished extensions, keyed by everything that goes into one: its source, what it
+uses of other .pxd files, the flags, and the versions of Cython, Python, libc and the compiler.
 Branches, clones, build modes and `pip install .` therefore share their work. SHARDIS_CACHE names
 the folder (default: ~/.cache/shardis); an empty value keeps the cache inside the build folder.
 """
@@ -12,18 +12,22 @@ import contextlib
 import filecmp
 import gc
 import hashlib
+import multiprocessing
 import os
 import platform
 import shutil
 import subprocess
 import sys
 import tempfile
-from concurrent.futures import ThreadPoolExecutor, as_completed
+from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor, as_completed
 from pathlib import Path
 from typing import Any, ClassVar, Final
 
 from setuptools import Extension
 from setuptools.command.build_ext import build_ext
+from setuptools.errors import CompileError
+
+from scripts.pruning import Pruner
 
 SHARED_UTILITY: Final = "protocol._cython"
 """Cython's runtime support, compiled once instead of into every extension."""
@@ -80,30 +84,35 @@ class CachedBuild(build_ext):
     jobs: ClassVar[int] = 1
 
     def build_extensions(self) -> None:
-        cache, keys = Cache(Path(self.build_temp)), self._keys()
+        cache, pruner = Cache(Path(self.build_temp)), Pruner(Path.cwd())
+        sources = {extension.name: pruner.sources(extension.name) for extension in self.extensions}
+        keys = self._keys(sources)
         missing = [
             extension
             for extension in self.extensions
             if not cache.restore(keys[extension.name], self._target(extension))
         ]
+        # Largest first, so that no core idles at the end.
+        missing.sort(key=lambda extension: -sum(map(os.path.getsize, extension.sources)))
 
-        def compile_one(extension: Extension) -> str:
+        def build(extension: Extension) -> str:
+            name = str(extension.name)
+            translation = translators.submit(translate, name, sources[name], self.directives)
+            extension.sources = [translation.result()]
             self._target(extension).unlink(missing_ok=True)
             self.build_extension(extension)
-            return str(extension.name)
+            cache.store(keys[name], self._target(extension))
+            return name
 
-        with ThreadPoolExecutor(self.jobs) as pool:
-            self._translate(missing)
-            unchanged = keys.items() & self._keys().items()  # not edited during translation
-            # Largest first, so that no core idles at the end.
-            missing.sort(key=lambda extension: -os.path.getsize(extension.sources[0]))
-            futures = [pool.submit(compile_one, extension) for extension in missing]
+        with (
+            ProcessPoolExecutor(self.jobs, multiprocessing.get_context("fork")) as translators,
+            ThreadPoolExecutor(self.jobs) as pool,
+        ):
+            translators.submit(os.getpid)  # forks them all, before there is a thread
+            futures = [pool.submit(build, extension) for extension in missing]
             try:
                 for count, future in enumerate(as_completed(futures), 1):
-                    name = future.result()
-                    print(f"[{count}/{len(missing)}] Compiled {name}", flush=True)
-                    if (name, keys[name]) in unchanged:
-                        cache.store(keys[name], Path(self.get_ext_fullpath(name)))
+                    print(f"[{count}/{len(missing)}] Compiled {future.result()}", flush=True)
             finally:
                 pool.shutdown(cancel_futures=True)
         cache.trim()
@@ -111,39 +120,48 @@ class CachedBuild(build_ext):
     def _target(self, extension: Extension) -> Path:
         return Path(self.get_ext_fullpath(extension.name))
 
-    def _keys(self) -> dict[str, str]:
+    def _keys(self, sources: dict[str, dict[str, str]]) -> dict[str, str]:
         import Cython
-        from Cython.Build.Dependencies import create_dependency_tree
 
         compiler = self.compiler.compiler_so
         version = subprocess.run([*compiler, "--version"], capture_output=True, check=False).stdout
         tools = (Cython.__version__, sys.version, platform.libc_ver(), version)
         options = (compiler, self.compiler.linker_so, self.directives, SHARED_UTILITY)
-        tree = create_dependency_tree()
         keys = {}
         for extension in self.extensions:
             flags = (extension.extra_compile_args, extension.extra_link_args, extension.libraries)
             file = self.get_ext_filename(extension.name)  # type: ignore[no-untyped-call]
-            digest = hashlib.sha256(repr((tools, options, flags, file)).encode())
-            if extension.name != SHARED_UTILITY:
-                inputs = tree.all_dependencies(extension.name.replace(".", "/") + ".pyx")
-                for content in sorted({Path(path).read_bytes() for path in inputs}):
-                    digest.update(hashlib.sha256(content).digest())
-            keys[extension.name] = digest.hexdigest()
+            inputs = (tools, options, flags, file, sorted(sources[extension.name].items()))
+            keys[extension.name] = hashlib.sha256(repr(inputs).encode()).hexdigest()
         return keys
 
-    def _translate(self, extensions: list[Extension]) -> None:
-        """Replace each extension's source by the C file that Cython generates from it."""
-        from Cython.Build import cythonize
 
-        gc.set_threshold(100_000)  # the default spends a tenth of the time scanning syntax trees
-        translated = cythonize(
-            extensions,
-            nthreads=self.jobs if len(extensions) > 1 else 0,
-            force=True,
-            shared_utility_qualified_name=SHARED_UTILITY,
-            compiler_directives=dict(self.directives),
+def translate(module: str, sources: dict[str, str], directives: dict[str, Any]) -> str:
+    """Run Cython on these texts, and return the path of the C file, which is beside the .pyx."""
+    from Cython.Build import cythonize
+    from Cython.Compiler import Main
+
+    gc.set_threshold(100_000)  # the default spends a tenth of the time scanning syntax trees
+    options = {"shared_utility_qualified_name": SHARED_UTILITY, "compiler_directives": directives}
+    if module == SHARED_UTILITY:
+        return str(
+            cythonize([Extension(module, [])], force=True, quiet=True, **options)[0].sources[0]
         )
-        sources = {extension.name: extension.sources for extension in translated}
-        for extension in extensions:
-            extension.sources = sources[extension.name]
+    stem = module.replace(".", "/")
+    output = os.path.abspath(f"{stem}.c")
+    with tempfile.TemporaryDirectory() as folder, contextlib.chdir(folder):
+        for name, text in sources.items():
+            Path(name).parent.mkdir(parents=True, exist_ok=True)
+            Path(name).write_text(text, encoding="utf-8")
+            for package in Path(name).parents[:-1]:
+                (package / "__init__.py").touch()
+        result = Main.compile(
+            os.path.abspath(f"{stem}.pyx"),
+            full_module_name=module,
+            include_path=[os.getcwd()],
+            output_file=output,
+            **options,
+        )
+    if result.num_errors:
+        raise CompileError(f"Cython failed on {stem}.pyx")
+    return f"{stem}.c"
