@@ -331,9 +331,11 @@ cdef int execute_inside(ParkedRuns parks, Transaction transaction, const Command
     store.quiet = quiet
     if quiet:
         store.hooks.missed = tell_nobody
+    parks.runner.memory_limit.begin_transit()
     try:
         return parks.answers.execute(header, key, raw)
     finally:
+        parks.runner.memory_limit.end_transit(&transaction.transit)
         parks.runner.context.transaction = None
         store.quiet = False
         store.hooks.missed = missed
@@ -467,12 +469,24 @@ cdef bint commit(ParkedRuns parks, ParkedRun parked, Transaction transaction) ex
     return True
 
 
+cdef void count_committed(ParkedRuns parks, Transaction transaction) noexcept:
+    """Let committed growth count before the reply, so that the client's next write gets OOM.
+
+    Eviction can wait for the release, when the other shards have freed what the commit deletes.
+    """
+    if (parks.runner.guards & GUARD_MEMORY and not transaction.takes_over
+            and not parks.runner.memory_limit.evictor.evictable_keys()
+            and not parks.runner.memory_limit.peers.can_evict):
+        parks.runner.memory_limit.set_transit(&transaction.transit, 0)
+
+
 cdef int commit_undoable(ParkedRuns parks, Transaction transaction) except -1:
     """Commit what has run in undo mode."""
     transaction.committed = True
     note_write(parks)
     if transaction.published is not None:
         parks.answers.channels.put(transaction.published)
+    count_committed(parks, transaction)
     return transaction.undo.forget(transaction.number)
 
 
@@ -533,6 +547,7 @@ cdef int execute_part(ParkedRuns parks, Transaction transaction,
         effects_end(parks.store)
     transaction.part = None
     transaction.from_others = None
+    count_committed(parks, transaction)
     return 0
 
 
