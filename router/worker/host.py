@@ -19,6 +19,7 @@ from lua.hosted import HostedScripts
 from protocol.commands import Command, F, Place
 from protocol.errors import CommandError
 from protocol.table import NativeTable
+from protocol.transit import transit_budget
 from router.worker.batching.batcher import Batcher
 from router.worker.batching.sampling import Sampler
 from router.worker.blocking.handover import Handover
@@ -94,7 +95,7 @@ class Host(Barriers):
         self.index_builds = IndexBuilds(loop, self.table, self._resume_query)
         self.slow_clients: dict[int, tuple[str, bytes]] = {}  # id -> address, name; oldest first
         self.shard_client = ShardClient(self, self.dispatcher)
-        self.transactions = TransactionContext(self, self.shard_client, table)
+        self.transactions = TransactionContext(self, self.shard_client, table, self._copy_bytes_max)
         self.tracking = TrackingSync(self, self.shard_client)
         self.scripts = ScriptHost(self.shard_client, self.new_interpreter)
         self.sampler = Sampler(table, self.report_sample, loop.time)
@@ -114,6 +115,10 @@ class Host(Barriers):
             barriers=self.barriers,
             run_script=self.scripts.run,
         )
+
+    def _copy_bytes_max(self) -> int:
+        """This worker's share of transit-memory-budget, rounded up."""
+        return -(-transit_budget(self.settings) // int(self.settings.get("io-workers") or 1))
 
     def new_interpreter(self) -> HostedScripts:
         """One more for scripts that no shard can run alone."""

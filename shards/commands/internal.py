@@ -67,7 +67,7 @@ def clock(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command("SHARDIS.LEND", arity=2, flags=READS, keys=Keys(1, flags="RO ACCESS"))
 def lend(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Give a key's parcel, which is empty without the key; or if it is large, 0, for PIECE.
+    """Give a key's parcel, which is empty without the key; or if it is large its size, for PIECE.
 
     O(N) for N bytes, if it is small
     """
@@ -76,7 +76,7 @@ def lend(ctx: Context, args: list[bytes], reply: Reply) -> None:
         reply.bulk(parcel)
     else:
         ctx.transaction.lent[args[1]] = parcel
-        reply.integer(0)
+        reply.integer(ctx.keyspace.memory_usage(ctx.database, args[1]) or 0)
 
 
 @command("SHARDIS.PIECE", arity=2, flags=READS)
@@ -315,6 +315,7 @@ def store(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """
     if args[2] in (b"rename_to", b"restore"):
         ctx.clear(args[1])  # so that the key counts as a new one: somebody may wait for it
+        ctx.transaction.takes_over = True
     ctx.transaction.borrowed.pop(args[1]).put(ctx, args[1])
     if ctx.logs:  # it costs as much as the value is long
         ctx.propagate(as_restore(ctx, args[1]))

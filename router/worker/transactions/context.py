@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Final, Protocol
 
 from protocol.table import NativeTable
+from router.worker.transactions.copy_budget import CopyBudget
 from router.worker.transactions.shard_client import ShardClient
 from router.worker.transactions.transaction import Pool
 from sessions.host.barriers import Barriers
@@ -26,7 +27,13 @@ class LockRequester(Protocol):
 class TransactionContext:
     """One per worker."""
 
-    def __init__(self, host: Barriers, shard_client: ShardClient, table: NativeTable) -> None:
+    def __init__(
+        self,
+        host: Barriers,
+        shard_client: ShardClient,
+        table: NativeTable,
+        copy_bytes_max: Callable[[], int],
+    ) -> None:
         self.host = host
         self.table = table
         self.shard_client = shard_client
@@ -34,6 +41,7 @@ class TransactionContext:
         self.coordinator = self.dispatcher.coordinator
         self.pool = Pool(self.dispatcher, host.loop)
         self.semaphore = asyncio.Semaphore(TRANSACTIONS_MAX)
+        self.copy_budget = CopyBudget(copy_bytes_max)
         self.asking: set[LockRequester] = set()
         self.commits: set[asyncio.Future[None]] = set()  # in flight
 

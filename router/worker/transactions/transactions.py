@@ -152,6 +152,7 @@ class Transaction:
         if not lent.startswith(b":"):
             self._give(to, key, bulk(lent))
             return
+        await self.context.copy_budget.reserve(self, integer(lent))
         while piece := bulk(*await self.look([(source, [b"SHARDIS.PIECE", name])])):
             self._give(to, key, piece)  # a failure shows in the next request
 
@@ -254,6 +255,7 @@ class Transaction:
 
     def release(self) -> None:
         """Release the locks without waiting; whatever is sent later finds them gone."""
+        self.context.copy_budget.release(self)
         if self._native.participants:
             self._native.release()
             self.context.host.schedule_flush()

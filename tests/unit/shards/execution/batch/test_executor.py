@@ -471,7 +471,7 @@ def test_a_large_key_goes_in_pieces(kind: str) -> None:
         source.keyspace.set_string(0, b"k", random_bytes(size))
     source.call("PEXPIREAT", "k", START_MS + 99_999)
     lease = Lease(source, b"k")
-    assert lease.hop(0, ["SHARDIS.LEND", "k"]) == b":0\r\n"
+    assert lease.hop(0, ["SHARDIS.LEND", "k"]) == b":%d\r\n" % source.keyspace.memory_usage(0, b"k")
     goal = Lease(target, b"other")
     pieces = 0
     while True:
@@ -532,7 +532,7 @@ def test_a_large_key_that_goes_while_it_is_lent_arrives_whole(kind: str, words: 
     source.call("PEXPIREAT", "k", START_MS + 10)
     before = source.call("DEBUG", "DIGEST-VALUE", "k")
     lease, goal = Lease(source, b"k", shared=True), Lease(target, b"k")
-    assert lease.hop(0, ["SHARDIS.LEND", "k"]) == b":0\r\n"
+    assert lease.hop(0, ["SHARDIS.LEND", "k"]) == b":%d\r\n" % source.keyspace.memory_usage(0, b"k")
     piece = b"."
     for at in range(100):
         if at == 1:

@@ -1,0 +1,32 @@
+"""Limits the memory that a worker's transactions spend on copies of large values."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Hashable
+
+
+class CopyBudget:
+    """A FIFO semaphore of bytes. `limit` returns the budget, or 0 if there is none.
+
+    A transaction waits only before its first copy, and only for transactions that already hold
+    all their locks, so this cannot deadlock. A value that exceeds the budget is copied alone.
+    """
+
+    def __init__(self, limit: Callable[[], int]) -> None:
+        self._limit = limit
+        self._reserved: dict[Hashable, int] = {}
+        self._queue = asyncio.Lock()
+        self._released = asyncio.Event()
+
+    async def reserve(self, owner: Hashable, size: int) -> None:
+        if owner not in self._reserved:
+            async with self._queue:
+                while self._reserved and 0 < self._limit() < sum(self._reserved.values()) + size:
+                    self._released.clear()
+                    await self._released.wait()
+        self._reserved[owner] = self._reserved.get(owner, 0) + size
+
+    def release(self, owner: Hashable) -> None:
+        if self._reserved.pop(owner, None) is not None:
+            self._released.set()
