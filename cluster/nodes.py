@@ -13,6 +13,7 @@ Promises
 1. It is replaced atomically: written beside, synced, renamed. A crash leaves the old or the new.
 2. It is locked while the server runs: two servers with one file would be two nodes with one id.
 3. What it says about ports and owners is for the reader; ids and shard ids are read back, by order.
+   So is `,port-offset=<n>` after the shard id, which a node has if that is not its line's number.
    With more shards than lines, new ids are made; a line too many is dropped: the last one, which
    takes the place of the node that goes.
 4. Open slots are read back, too: keys of slots that are not a node's own are there because of them.
@@ -26,6 +27,7 @@ import re
 import secrets
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
+from itertools import count
 from pathlib import Path
 from typing import Final
 
@@ -35,6 +37,7 @@ from protocol.slots import SLOTS
 
 ID: Final = re.compile(r"[0-9a-f]{40}")
 SHARD_ID: Final = re.compile(r",shard-id=([0-9a-f]{40})(?:,|$)")
+PORT_OFFSET: Final = re.compile(r",port-offset=([1-9]\d{0,4})(?:,|$)")
 OPEN_SLOT: Final = re.compile(r"\[(\d{1,5})-([<>])-([0-9a-f]{40})\]")
 DROPPED: Final = re.compile(r"\[(\d{1,5})-(\d{1,5})\]")
 GOES: Final = "[goes]"
@@ -51,10 +54,29 @@ class Identity:
 
     id: str  # 40 hex digits
     shard_id: str
+    port_offset: int  # of its ports from the server's
 
 
-def new_identity() -> Identity:
-    return Identity(secrets.token_hex(20), secrets.token_hex(20))
+def resized(identities: Sequence[Identity], size: int, going: int | None = None) -> list[Identity]:
+    """So many nodes. The last one replaces the one that goes; new ones get the first free ports."""
+    found = list(identities[:size])
+    if going is not None and size == len(identities) - 1 > going:
+        found[going] = identities[-1]
+    taken = {one.port_offset for one in found}
+    free = (offset for offset in count(1) if offset not in taken)
+    while len(found) < size:
+        found.append(Identity(secrets.token_hex(20), secrets.token_hex(20), next(free)))
+    return found
+
+
+def read_port_offsets(path: str, size: int) -> list[int]:
+    """Those that `NodesFile.open` will assign. It also reports what is wrong with the file."""
+    try:
+        text = Path(path).read_text("utf-8", "replace")
+        identities = parse(text)
+    except (OSError, NodesFileError):
+        text, identities = "", []
+    return [one.port_offset for one in resized(identities, size, parse_going(text, identities))]
 
 
 def parse(text: str) -> list[Identity]:
@@ -69,7 +91,11 @@ def parse(text: str) -> list[Identity]:
         if len(words) < 8 or not ID.fullmatch(words[0]):
             raise NodesFileError(f"invalid node entry: {line[:200]!r}")
         shard = SHARD_ID.search(words[1])
-        found.append(Identity(words[0], shard[1] if shard else secrets.token_hex(20)))
+        shard_id = shard[1] if shard else secrets.token_hex(20)
+        offset = PORT_OFFSET.search(words[1])
+        found.append(Identity(words[0], shard_id, int(offset[1]) if offset else len(found) + 1))
+    if len({identity.port_offset for identity in found}) < len(found):
+        raise NodesFileError("duplicate port-offset")
     if len({identity.id for identity in found}) < len(found):
         raise NodesFileError("duplicate node ID")
     return found
@@ -140,7 +166,8 @@ def render(
     for index, (identity, (port, bus_port)) in enumerate(zip(identities, ports, strict=True)):
         words = [
             identity.id,
-            f":{port}@{bus_port},,shard-id={identity.shard_id}",
+            f":{port}@{bus_port},,shard-id={identity.shard_id}"
+            + (f",port-offset={identity.port_offset}" if identity.port_offset != index + 1 else ""),
             *("master", "-", "0", "0", str(index + 1), "connected"),
             *(f"{first}-{last}" for first, last, owner in ranges if owner == index),
             *(f"[{first}-{last}]" for first, last, owner in ranges if owner == ~index),
@@ -204,14 +231,9 @@ class NodesFile:
 
         If one goes that has been chosen (`let_go`), the last one gets its place.
         """
-        identities = self.identities[: len(ports)]
-        if self.going is not None and len(ports) == len(self.identities) - 1 > self.going:
-            identities[self.going] = self.identities[-1]
+        self.identities = resized(self.identities, len(ports), self.going)
         self.going = None
-        while len(identities) < len(ports):
-            identities.append(new_identity())
         self.ports = ports
-        self.identities = identities
         self.save(slots, self.open_slots, self.dropped)
 
     def let_go(self, place: int | None, slots: Slots) -> None:

@@ -46,11 +46,11 @@ Settings = Mapping[str, Any]
 Place = tuple[int, Any]  # family and address, as bound
 
 
-def of_node(settings: Settings, node: int | None) -> Settings:
+def of_node(settings: Settings, port_offset: int | None) -> Settings:
     """The settings as they are for a shard's own port in cluster mode; None: the endpoint's."""
-    if node is None:
+    if port_offset is None:
         return settings
-    ports = {name: settings[name] and settings[name] + 1 + node for name in PORTS.values()}
+    ports = {name: settings[name] and settings[name] + port_offset for name in PORTS.values()}
     return {**settings, **ports, "unixsocket": ""}
 
 

@@ -46,6 +46,7 @@ class Node:
     id: str  # 40 hex digits
     shard_id: str
     epoch: int  # of its configuration: unique, as in a cluster that was just created
+    port_offset: int = 0  # of its ports from the server's; 0: its index + 1
 
 
 class Cluster:
@@ -173,7 +174,7 @@ class Cluster:
     def port(self, node: int, directive: str = "port") -> int:
         """The port of a node that goes with this directive, "port" or "tls-port"; 0: none."""
         announced = int(self.settings[f"cluster-announce-{directive}"] or self.settings[directive])
-        return announced and announced + 1 + node
+        return announced and announced + self._port_offset(node)
 
     def port_for(self, node: int, reached: Reached) -> int:
         """The port for such a client: by TLS for who uses it, and without for all others."""
@@ -184,10 +185,12 @@ class Cluster:
         """The port of the cluster bus. Nothing listens there in this version."""
         for directive in ("cluster-announce-bus-port", "cluster-port"):
             if self.settings[directive]:
-                return int(self.settings[directive]) + 1 + node
-        return (
-            int(self.settings["port"] or self.settings["tls-port"]) + 1 + node + BUS_PORT_DISTANCE
-        )
+                return int(self.settings[directive]) + self._port_offset(node)
+        port = int(self.settings["port"] or self.settings["tls-port"])
+        return port + self._port_offset(node) + BUS_PORT_DISTANCE
+
+    def _port_offset(self, node: int) -> int:
+        return self.nodes[node].port_offset or node + 1
 
     def hostname(self) -> str:
         return str(self.settings["cluster-announce-hostname"] or "")

@@ -28,7 +28,7 @@ from sessions.cluster.cluster import DROPPED, DROPPED_ANOTHERS, Cluster
 from sessions.core.session import Session
 from sessions.host.admin_blocks import isolated
 from sessions.host.barriers import Barriers
-from sessions.host.clients import ClientControl
+from sessions.host.clients import ClientControl, sessions_of
 from sessions.net.admission import Admission
 from sessions.net.connections import Connections
 from sessions.net.reactor import Reactor
@@ -130,7 +130,11 @@ class ShardPort(Barriers):
         slots = topology.slots
         if self.dropped is not None:
             slots = without(slots, self.dropped, self.index)
+        known = len(self.cluster.nodes)
         self.cluster.set_nodes(topology.nodes)
+        for index, node in enumerate(self.cluster.nodes[known:], known):
+            if index != self.index:
+                self._close_connections_to(node.port_offset)
         self.cluster.update(slots, topology.shards, time.time_ns() // 1_000_000)
         self.dispatcher.set_slots(slots)
         owned, self.owned = self.owned, slots_mask(self.cluster.owned(self.index))
@@ -138,6 +142,18 @@ class ShardPort(Barriers):
             self.hearing.subscriptions.leave_slots(bytes(map(gt, owned, self.owned)))
             self.schedule_flush()
         self.refresh()
+
+    def _close_connections_to(self, port_offset: int) -> None:
+        """A new node reuses the ports of a removed one, whose clients we may still be serving.
+
+        They would follow a MOVED to the new node on their old connection, forever.
+        """
+        bases = self.cluster.settings["port"], self.cluster.settings["tls-port"]
+        ports = tuple(f":{base + port_offset}" for base in bases if base)
+        for session in list(sessions_of(self.dispatcher)):
+            if session.local_address.endswith(ports):
+                session.abort()
+        self.schedule_flush()
 
     def drop_slots(self, slots: bytes | None) -> None:
         """CLUSTER DELSLOTS: a byte for each slot, see router/control/topology/claims.py; None: all

@@ -190,7 +190,7 @@ def test_any_node_can_be_removed(own_server: Start) -> None:
         eventually(lambda: not state(client)["changing"], PATIENCE_SECONDS)
         assert client.call("BGSAVE", "SHARDS", "REMOVE", 2) == b"-ERR there is no shard 2\r\n"
     assert node_ids(server) == [ids[2], ids[3]]
-    with server.node(1).client() as node:
+    with server.node(3).client() as node:
         assert node.call("CLUSTER", "MYID")[5:45].decode() == ids[3]
     die_at_once(server)
     server.configuration = replace(server.configuration, shards=2)
@@ -198,6 +198,59 @@ def test_any_node_can_be_removed(own_server: Start) -> None:
     server.wait_until_loaded()
     assert node_ids(server) == [ids[2], ids[3]]
     assert sum(shards_of(server)) == SLOTS
+
+
+def assert_nodes(server: Shardis, ids: dict[int, str]) -> None:
+    """These nodes, by port, are announced, answer there, and serve their keys."""
+    with server.client() as client:
+        lines = client.call("CLUSTER", "NODES").decode().split("\r\n")[1].splitlines()
+    assert {int(line.split("@")[0].split(":")[1]): line[:40] for line in lines} == ids
+    for port, id in ids.items():
+        with RespClient(port) as node:
+            assert id.encode() in node.call("CLUSTER", "MYID")
+            assert b"tcp_port:%d" % port in node.call("INFO", "server")
+    with redis.RedisCluster("127.0.0.1", max(ids)) as cluster:
+        assert all(cluster.set(f"key:{number}", 1) for number in range(30))
+
+
+@pytest.mark.fresh_interpreter
+def test_surviving_nodes_keep_their_ports(own_server: Start) -> None:
+    server = own_server(shards=3, workers=1, extra=("--cluster-enabled", "yes"))
+    ids = dict(enumerate(node_ids(server), server.port + 1))
+    freed = server.port + 2
+    del ids[freed]
+    assert shardctl(server, "shards", "remove", 1).returncode == 0
+    assert_nodes(server, ids)
+    with pytest.raises(ConnectionRefusedError):
+        RespClient(freed)
+
+    killed = server.shard_pids()[1]
+    os.kill(killed, signal.SIGKILL)
+    eventually(lambda: server.shard_pids().get(1) not in (killed, 0, None), PATIENCE_SECONDS)
+    server.wait_until_loaded()
+    assert_nodes(server, ids)
+
+    die_at_once(server)
+    server.configuration = replace(server.configuration, shards=2)
+    server.start()
+    server.wait_until_loaded()
+    assert_nodes(server, ids)
+
+    assert shardctl(server, "upgrade", "--grace", 1).returncode == 0
+    assert_nodes(server, ids)
+
+    resized(server, 3)
+    assert_nodes(server, ids | {freed: node_ids(server)[1]})
+
+
+def test_connections_to_a_removed_node_last_until_its_port_is_reused(own_server: Start) -> None:
+    server = own_server(shards=2, workers=1, extra=("--cluster-enabled", "yes"))
+    with server.client(PATIENCE_SECONDS) as client, server.node(0).client() as old:
+        assert client.call("BGSAVE", "SHARDS", "REMOVE", 0) == b"+OK\r\n"
+        eventually(lambda: not state(client)["changing"], PATIENCE_SECONDS)
+        assert old.call("SET", "b", 1) == b"+OK\r\n"
+        resized(server, 2)
+        assert old.read_to_end() == b""
 
 
 def test_shardctl_adds_and_removes(own_server: Start) -> None:

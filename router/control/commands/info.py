@@ -136,7 +136,8 @@ def _health(admin: Admin) -> str:
 def server(figures: Figures) -> Fields:
     admin = figures.admin
     config, now = admin.config, time.time()
-    own = listeners.of_node(config.values, figures.node)
+    offset = None if figures.node is None else figures.admin.supervisor.plan.nodes[figures.node][3]
+    own = listeners.of_node(config.values, offset)
     system = os.uname()
     uptime = int(now - admin.started)
     return [

@@ -7,8 +7,8 @@
                 decides -> all processes know -> go on -> it ends
 
 Shards are numbered from 0 without gaps, so it is always the last one that ends, and its slots are
-dealt out to the others. If another one was to go, the last one gets its place among the nodes of
-cluster mode: its port, but not its id, which is no more.
+dealt out to the others. If another one was to go, its process takes over the last one's node in
+cluster mode, with that node's ID and ports.
 
 "Hold" is as for a slot that moves: what concerns several shards waits until all know how many there
 are. Then the logs begin a new era as well (persistence/aof/recovery): no transaction of the present
@@ -265,7 +265,8 @@ class Growth:
         async with self._saver.busy:
             shard = supervisor.shards[-1]
             number = shard.index
-            await self._members.let_go(supervisor.plan, self._chosen[0] if self._chosen else number)
+            chosen = self._chosen[0] if self._chosen else number
+            await self._members.let_go(supervisor.plan, chosen)
             try:
                 await self._moves.ownership.resize(
                     number, self._begin_era, partial(supervisor.join, shard, joined=False)
@@ -279,6 +280,8 @@ class Growth:
             await self._members.remove(supervisor.plan)
             del self._chosen[:1]
             supervisor.broadcast_topology()
+            if chosen < number and supervisor.plan.nodes:
+                await supervisor.hand_listeners([supervisor.shards[chosen]])
             folder = str(self._config["appenddirname"])
             log = log_directory(self._rewriter.place.path, folder, number, number + 1)
             await DATA_DISK.run(shutil.rmtree, log, ignore_errors=True)

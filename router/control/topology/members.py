@@ -1,6 +1,7 @@
 """Cluster mode at the start of the server: the shards' identities and listening sockets.
 
-Shard i listens at `port`+1+i on every address of `bind`. The router binds these sockets, as it does
+Each shard listens at `port` plus its offset on every address of `bind`. The offset is i+1 for shard
+i at first, and stays with the node when others are removed. The router binds these sockets, like
 those of the endpoint, and hands each shard its own: a shard that dies loses no connection that
 waits to be accepted, and its successor listens at once.
 """
@@ -14,7 +15,7 @@ from typing import TYPE_CHECKING, Any
 from actors.ipc.listening import Listener
 from actors.system.disk_queue import DATA_DISK
 from cluster.locked_file import NodesFileError
-from cluster.nodes import Identity, NodesFile, require_closed
+from cluster.nodes import Identity, NodesFile, read_port_offsets, require_closed, resized
 from cluster.slot_map import Slots
 from protocol.cluster_mode import is_cluster_node
 from router.common.listeners import ListenError, Listeners, Settings, Staged, of_node
@@ -32,6 +33,7 @@ class Members:
 
     nodes: list[list[Any]] = field(default_factory=list)  # fields of sessions.cluster.Node
     listeners: list[Listeners] = field(default_factory=list)  # by shard
+    port_offsets: list[int] = field(default_factory=list)  # likewise
     file: NodesFile | None = None
     inherited: Sequence[Listener] = ()  # sockets of an earlier server
 
@@ -46,11 +48,11 @@ class Members:
             if config["appendonly"]:
                 _require_closed(config["cluster-config-file"])
             return
-        shards = config["shards"]
-        ports, bus_ports = ports_of(config.values, shards)
-        for index in range(shards):
+        offsets = read_port_offsets(config["cluster-config-file"], config["shards"])
+        ports, bus_ports = ports_of(config.values, offsets)
+        for offset in offsets:
             listening = Listeners(self.inherited)
-            listening.open(of_node(config.values, index))
+            listening.open(of_node(config.values, offset))
             self.listeners.append(listening)
         file = NodesFile(config["cluster-config-file"])
         try:
@@ -60,7 +62,7 @@ class Members:
         except NodesFileError as error:
             logger.warning("Can't use the cluster config file %s: %s", file.path, error)
             raise ListenError("nodes") from None
-        self.file = file
+        self.file, self.port_offsets = file, offsets
         self._name(identities)
 
     async def add(self, config: Config, plan: Plan) -> None:
@@ -68,9 +70,11 @@ class Members:
         if self.file is None:
             return
         index = len(self.listeners)
-        ports = ports_of(config.values, index + 1)
+        offset = resized(self.file.identities, index + 1)[-1].port_offset
+        ports = ports_of(config.values, [*self.port_offsets, offset])
         listening = Listeners()
-        listening.open(of_node(config.values, index))
+        listening.open(of_node(config.values, offset))
+        self.port_offsets.append(offset)
         self.listeners.append(listening)
         plan.shard_listeners[index] = listening.sockets
         try:
@@ -90,15 +94,23 @@ class Members:
     async def remove(self, plan: Plan) -> None:
         """The last shard has gone, or has not come.
 
+        If another node was to go, the caller must hand its process the last one's listeners.
         Should the file still have it, the next start lets it go (`let_go`).
         """
         if self.file is None:
             return
         index = len(self.listeners) - 1
+        ports, going = list(self.file.ports), self.file.going
+        if going is not None and going < index:
+            listeners = self.listeners
+            listeners[going], listeners[index] = listeners[index], listeners[going]
+            ports[going], self.port_offsets[going] = ports[index], self.port_offsets[index]
+            plan.shard_listeners[going] = listeners[going].sockets
+        self.port_offsets.pop()
         self.listeners.pop().close({"unixsocket": ""})
         del plan.shard_listeners[index]
         try:
-            await self._keep(self.file.ports[:index], plan)
+            await self._keep(ports[:index], plan)
         except OSError as error:
             logger.warning(
                 "Can't write the cluster config file %s: %s",
@@ -115,13 +127,14 @@ class Members:
 
     def _name(self, identities: Sequence[Identity]) -> None:
         self.nodes[:] = [
-            [identity.id, identity.shard_id, index + 1] for index, identity in enumerate(identities)
+            [one.id, one.shard_id, index + 1, one.port_offset]
+            for index, one in enumerate(identities)
         ]
 
     def go_on(self, config: Config, slots: Slots) -> None:
         """Have the file again, after another server had it. Raises NodesFileError."""
         if self.file is not None:
-            ports = ports_of(config.values, config["shards"])
+            ports = ports_of(config.values, self.port_offsets)
             self.file.open(list(zip(*ports, strict=True)), slots, logged=bool(config["appendonly"]))
 
     def has_open_slots(self) -> bool:
@@ -133,10 +146,10 @@ class Members:
         staged: list[Staged] = []
         if not self.listeners:
             return staged
-        ports_of(settings, len(self.listeners))
+        ports_of(settings, self.port_offsets)
         try:
             for index, listening in enumerate(self.listeners):
-                staged.append(listening.stage(of_node(settings, index)))
+                staged.append(listening.stage(of_node(settings, self.port_offsets[index])))
         except BaseException:
             for one in staged:
                 one.abandon()
@@ -147,7 +160,7 @@ class Members:
         """Put it in force here; the sockets to close once no process accepts from them."""
         given_up: list[Listener] = []
         for index, (listening, one) in enumerate(zip(self.listeners, staged, strict=True)):
-            given_up += listening.commit(one, of_node(settings, index))
+            given_up += listening.commit(one, of_node(settings, self.port_offsets[index]))
         return given_up
 
     def close(self) -> None:
@@ -166,22 +179,22 @@ def _require_closed(path: str) -> None:
         raise ListenError("nodes") from None
 
 
-def ports_of(settings: Settings, shards: int) -> tuple[list[int], list[int]]:
-    """The ports and the bus ports of so many shards. Raises ListenError, having logged."""
+def ports_of(settings: Settings, offsets: Sequence[int]) -> tuple[list[int], list[int]]:
+    """The ports and the bus ports at these offsets. Raises ListenError, having logged."""
     port = settings["port"] or settings["tls-port"]
     if not port:
         logger.warning(
             "cluster-enabled needs a port or tls-port: the shards listen on the ports after it"
         )
         raise ListenError("tcp")
-    ports = [port + 1 + index for index in range(shards)]
+    ports = [port + offset for offset in offsets]
     base = settings["cluster-port"] or port + BUS_PORT_DISTANCE
-    bus_ports = [base + 1 + index for index in range(shards)]
-    if max(ports[-1], bus_ports[-1], settings["tls-port"] + shards) > PORT_MAX:
+    bus_ports = [base + offset for offset in offsets]
+    if max(*ports, *bus_ports, settings["tls-port"] + max(offsets)) > PORT_MAX:
         logger.warning(
             "Port out of range: %d shards need consecutive ports after port (%d), tls-port and "
             "cluster-port (default: port + %d), and none may exceed %d. Choose a lower port",
-            shards,
+            len(offsets),
             port,
             BUS_PORT_DISTANCE,
             PORT_MAX,

@@ -77,7 +77,8 @@ def test_a_node_that_has_gone_is_no_member_though_the_disk_is_full(
         monkeypatch.setattr(LockedFile, "replace", fail)
         asyncio.run(members.remove(plan))
         assert [id for id, *_ in members.nodes] == [last]
-        assert not plan.shard_listeners
+        assert list(plan.shard_listeners) == [0]
+        assert [one.getsockname()[1] for one in plan.shard_listeners[0]] == [config["port"] + 2]
         members.close()
         monkeypatch.undo()
         config.values["shards"] = 1
