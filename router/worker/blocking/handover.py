@@ -1,5 +1,6 @@
 """A worker's steps in a slot move, which keep it invisible to blocked and watching clients.
 
+    count     -> how many clients are blocked on these slots or watch them, and their keys
     awaited   -> all slots of the clients that are blocked on the moving ones
     watch     with the slots held: watch their keys in the target too (transactions/watches.py)
     requeue   after the cutover: put displaced waits back in line, by the time at which they began
@@ -25,6 +26,7 @@ from router.worker.transactions.context import TransactionContext
 from router.worker.transactions.shard_client import ShardLost
 from router.worker.transactions.transactions import Step, Transaction
 from router.worker.transactions.watches import follow_moved_keys, watch_in_target
+from sessions.host.clients import sessions_of
 
 
 class Handover:
@@ -40,9 +42,9 @@ class Handover:
         shards = self._context.shard_client
         match message["step"]:
             case "awaited":
-                moves = message["slots"].__getitem__
-                waits = [one for one in self._blocked.waits.values() if any(map(moves, one.slots))]
-                return list({slot for wait in waits for slot in wait.slots})
+                return self._blocked.awaited_slots(message["slots"])
+            case "count":
+                return self._count(message["slots"])
             case "watch":
                 return watch_in_target(shards, message["slots"], message["shard"])
             case "requeue":
@@ -53,6 +55,15 @@ class Handover:
                 return self._resume()
             case step:
                 raise ValueError(f"unknown handover step {step!r}")
+
+    def _count(self, slots: bytes) -> list[int]:
+        keys = [len(wait.keys) for wait in self._blocked.waits.values() if wait.uses(slots)]
+        keys += (
+            len(session.watched)
+            for session in sessions_of(self._context.dispatcher)
+            if session.watched and any(slots[key_slot(key)] for _, key in session.watched)
+        )
+        return [len(keys), sum(keys)]
 
     def redirect(self, waits: Iterable[Wait]) -> None:
         """On a cluster node, end the returned commands that have to be routed anew."""

@@ -33,7 +33,7 @@ from actors.ipc.departures cimport has_departed, note_departure
 from protocol.cross cimport CROSS_FIRST_NON_EMPTY, CROSS_MOVE
 from protocol.envelope cimport RUN_NO_TOUCH
 from protocol.native cimport CLOCK_MONOTONIC, clock_ns
-from protocol.slots cimport key_slot
+from protocol.slots cimport SLOTS, key_slot
 from protocol.table cimport CommandSpec
 from router.worker.blocking.cells cimport Cells
 from router.worker.blocking.request cimport Request
@@ -80,6 +80,17 @@ cdef class Wait(Request):
     @property
     def slots(self):
         return {key_slot(key, len(key)) for key in self.keys}
+
+    cpdef bint uses(self, bytes slots, int mark=0) except -1:
+        """Whether one of its slots has this mark in a mask; by default any. O(keys)"""
+        cdef const unsigned char *marks = slots
+        cdef bytes key
+        cdef int found
+        for key in self.keys:
+            found = marks[key_slot(key, len(key))]
+            if found and (mark == 0 or found == mark):
+                return True
+        return False
 
     cdef bint has_open_slot(self) except -1:
         open_slots = self.dispatcher.open_slots
@@ -342,7 +353,7 @@ cdef class Wait(Request):
     @property
     def is_held(self):
         held = self.blocked.held
-        return held is not None and any([held[slot] for slot in self.slots])
+        return held is not None and self.uses(held)
 
     cdef int hold(self) except -1:
         """Displace it if one of its slots is held. It keeps its places in shards that stay."""
@@ -350,7 +361,7 @@ cdef class Wait(Request):
         if (held is not None and self.is_held and self not in self.blocked.displaced
                 and not self.is_being_served()):
             self.blocked.displaced[self] = self.is_undisturbed = False
-            if SHARD_AWAY in [held[slot] for slot in self.slots]:
+            if SHARD_AWAY in held and self.uses(held, SHARD_AWAY):
                 self.leave()
                 self.is_woken = False
         return 0
@@ -578,6 +589,19 @@ cdef class BlockedClients:
                     self.call_soon((<Wait>wait)._review)
             if self.displaced:
                 self.on_released()
+
+    def awaited_slots(self, bytes slots not None):
+        """All slots of the waits that use one of these. O(keys waited for)"""
+        cdef bytearray found = bytearray(<int>SLOTS)
+        cdef char *marks = found
+        cdef Wait wait
+        cdef bytes key
+        cdef int slot
+        for wait in self.waits.values():
+            if wait.uses(slots):
+                for key in wait.keys:
+                    marks[key_slot(key, len(key))] = 1
+        return [slot for slot in range(<int>SLOTS) if marks[slot]]
 
     def hold(self, bytes slots):
         """Displace the waits that use these slots, which change their shard."""

@@ -618,6 +618,11 @@ cdef class Serving:
                     found.add(key_slot(key_of(place.queue), place.queue.length))
         return sorted(found)
 
+    def count_blocked(self, bytes slots not None):
+        """How many commands `leave_slots` would return, and their keys. O(keys waited for)"""
+        owners = self._waiting_in(slots)
+        return [len(owners), sum([blocking_find(self.table, owner).count for owner in owners])]
+
     def _waiting_in(self, bytes slots):
         """{owner: one of these slots} of the commands that are blocked here with a key in it."""
         cdef KeyQueue *queue = next_queue(self.table, NULL)
@@ -625,6 +630,8 @@ cdef class Serving:
         cdef uint16_t slot
         cdef int32_t other
         cdef dict found = {}
+        if self.table.owners.count == self.table.claimants:
+            return found
         while queue != NULL:
             slot = key_slot(key_of(queue), queue.length)
             place = queue.first

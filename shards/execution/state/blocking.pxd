@@ -59,6 +59,7 @@ cdef struct KeyQueue:           # one allocation: then the key
     KeyQueue *next_ready
     Place *first
     Place *last
+    Place *finger               # at or near the latest insertion; NULL: the queue is empty
     uint32_t waiters
     uint32_t on_removal         # so many of them
     uint32_t database           # logical

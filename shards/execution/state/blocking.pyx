@@ -160,16 +160,39 @@ cdef void free_waiter(void *context, Id id, void *waiter) noexcept nogil:
     free(waiter)
 
 
+cdef Place *predecessor(const KeyQueue *queue, int64_t since_ns) noexcept nogil:
+    """The last place that is not younger. Amortized O(1) if waiters are requeued oldest first."""
+    cdef Place *place = queue.last
+    if place == NULL or place.waiter.since_ns <= since_ns:
+        return place
+    place = queue.finger
+    while place.waiter.since_ns <= since_ns:
+        place = place.next
+    while place != NULL and place.waiter.since_ns > since_ns:
+        place = place.previous
+    return place
+
+
+cdef Place *first_unused_place(Waiter *waiter) noexcept nogil:
+    """O(log keys), since places are used from the first on."""
+    cdef Place *places = places_of(waiter)
+    cdef uint32_t middle, low = 0, high = waiter.count
+    while low < high:
+        middle = (low + high) // 2
+        if places[middle].queue != NULL:
+            low = middle + 1
+        else:
+            high = middle
+    return places + low
+
+
 cdef void blocking_queue(BlockingTable *table, Waiter *waiter, const char *key, size_t n) noexcept nogil:
     cdef KeyQueue *queue = open_queue(table, waiter.run.database, key, n)
-    cdef Place *place = places_of(waiter)
-    cdef Place *previous = queue.last
-    while previous != NULL and unlikely(previous.waiter.since_ns > waiter.since_ns):
-        previous = previous.previous
+    cdef Place *previous = predecessor(queue, waiter.since_ns)
     if previous != NULL and previous.waiter == waiter:
         return                  # named twice
-    while place.queue != NULL:
-        place += 1
+    cdef Place *place = first_unused_place(waiter)
+    queue.finger = place
     place.waiter = waiter
     place.queue = queue
     place.previous = previous
@@ -215,6 +238,8 @@ cdef void blocking_add(BlockingTable *table, Waiter *waiter) noexcept nogil:
 
 cdef void leave_queue(BlockingTable *table, Place *place) noexcept nogil:
     cdef KeyQueue *queue = place.queue
+    if queue.finger == place:
+        queue.finger = place.next if place.next != NULL else place.previous
     if place.previous != NULL:
         place.previous.next = place.next
     else:
@@ -487,6 +512,7 @@ cdef class Blocking:
                 previous = place
                 place = place.next
             assert queue.last == previous
+            assert queue.finger.queue == queue if count else queue.finger == NULL
             assert count == queue.waiters and on_removal == queue.on_removal
             keys += 1
             noted += queue.ready
