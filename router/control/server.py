@@ -158,7 +158,7 @@ async def serve(config: Config, program: Program, acl: Acl, startup: Startup) ->
     refusals.supervisor = supervisor
     saver = Saver(config, supervisor, refusals)
     moves = Moves(config, supervisor, saver, place)
-    uniting = Uniting(config, moves, partial(supervisor.plan.page.total, "used_memory"))
+    uniting = Uniting(config, moves)
     rewriter = Rewriter(config, supervisor, saver, recovery, place)
     growth = Growth(config, supervisor, saver, rewriter, recovery, moves, members)
 

@@ -1,6 +1,8 @@
 """Slots that change their shard, as one shard sees it; driven by router/control/topology/moves.
 
-    source  slots-leave   note from now on what changes in these slots. "keys": how many to read
+    source  slots-fit     how many of these slots, from the first on, take at most "bytes"
+            slots-blocked how many blocked commands a move of these slots would return to workers
+            slots-leave   note from now on what changes in these slots. "keys": how many to read
                           at once, about; 0: what fits
             slots-read    the next keys: those that are there, then those that have changed since
                           (into actors/ipc/passage; what is too long for that comes in parts, each
@@ -13,6 +15,8 @@
             slots-put     keep these keys, hidden: nobody counts, lists or serves them. With
                           "sealed" they were the last ones, and the slots are served.
                           "until" as above
+            slots-received  the memory that these keys take, which maxmemory does not count until
+            slots-charge    the router has told the source to stop counting as much (slots-credit)
     both    slots-unseal  not yet: the source goes on with its slots
             topology      these slots are that shard's from now on: the source forgets their keys
                           by and by
@@ -64,14 +68,17 @@ from shards.execution.batch.executor import Executor
 from shards.execution.batch.replay import run_followed
 from shards.execution.call.runner import Runner
 from shards.execution.state.locks import Locks
+from shards.execution.state.memory_limit import TransitAccount
 from shards.lane.effects import TO_AOF
 from shards.migration.following import Following
 from shards.migration.leaving import Changes
+from shards.migration.sizing import measure_slot
 
 OPERATIONS: Final = frozenset(
     {
         *("slots-leave", "slots-read", "slots-left", "slots-unseal", "slots-stay"),
-        "slots-awaited",
+        *("slots-awaited", "slots-blocked", "slots-fit"),
+        *("slots-received", "slots-credit", "slots-charge"),
         *("slots-await", "slots-put", "slots-drop", "slots-size", "slots-count", "slots-have"),
     }
 )
@@ -349,6 +356,8 @@ class Moving:
         self._rest = (0, 0)  # where to go on in the first one
         self._freed: asyncio.Event | None = None  # of some of them all keys are deleted
         self._exchanges = -1  # of databases, when slots began to come; -1: none do
+        self._incoming = TransitAccount(runner.memory_limit)  # keys that the source still counts
+        self._garbage = TransitAccount(runner.memory_limit)  # the keys of `_doomed`
         self._tell_runner()
 
     # Which slots there are
@@ -419,6 +428,16 @@ class Moving:
                 return self._read(message)
             case "slots-awaited":
                 return self._executor.serving.awaited_slots(message["slots"])
+            case "slots-blocked":
+                return self._executor.serving.count_blocked(message["slots"])
+            case "slots-fit":
+                return self._fit(message["slots"], message["bytes"], message["indivisible"])
+            case "slots-received":
+                return max(self._incoming.balance, 0)
+            case "slots-credit":
+                self._garbage.add(message["bytes"] if self._doomed else 0)
+            case "slots-charge":
+                self._incoming.close()
             case "slots-left":
                 return self._leaving.left_slots() if self._leaving is not None else []
             case "slots-unseal":
@@ -430,7 +449,7 @@ class Moving:
             case "slots-size":
                 return self._size(message["slots"])
             case "slots-put":
-                with self._context.effects.only(TO_AOF):
+                with self._context.effects.only(TO_AOF), self._incoming:
                     return self._put(message)
             case "slots-drop":
                 self._drop(message["slots"])
@@ -455,6 +474,19 @@ class Moving:
         return counts.tobytes()
 
     # The source
+
+    async def _fit(self, slots: list[int], room: int, indivisible_max: int) -> int:
+        """O(the keys that fit), in steps."""
+        until = time.perf_counter() + STEP_SECONDS
+        for count, slot in enumerate(slots):
+            for size, indivisible in measure_slot(self._keyspace, slot):
+                room -= size
+                if room < 0 or indivisible > indivisible_max:
+                    return count
+                if time.perf_counter() >= until:
+                    await asyncio.sleep(0)
+                    until = time.perf_counter() + STEP_SECONDS
+        return len(slots)
 
     def _begin(self, slots: list[int], keys_at_once: int) -> None:
         self._stay()
@@ -630,7 +662,8 @@ class Moving:
         """A large key that is on its way does not come, if there is one."""
         if self._parcel is None:
             return
-        self._parcel = None
+        with self._incoming:
+            self._parcel = None
         if self._context.logs:
             database, key = self._parcel_of
             # SWAPDB may have given what is logged to another database, or is logged only later.
@@ -647,6 +680,9 @@ class Moving:
         self._local_ttls.clear()
         self._exchanges = -1
         self._forget(slot for slot in slots if slot in self._hidden)
+        if self._doomed:
+            self._garbage.add(self._incoming.balance)
+        self._incoming.close()
 
     # Both
 
@@ -679,6 +715,9 @@ class Moving:
             for slot, is_kept in enumerate(self.kept or ())
             if not is_kept and self._keyspace.slot_databases(slot)
         ]
+        self._garbage.add(
+            sum(size for slot in found for size, _ in measure_slot(self._keyspace, slot))
+        )
         self._hide(found)
         self._forget(found)
         return len(found)
@@ -718,7 +757,7 @@ class Moving:
         until = time.perf_counter() + STEP_SECONDS
         self._runner.refresh_time()
         while self._doomed:
-            with self._context.effects.only(TO_AOF):
+            with self._context.effects.only(TO_AOF), self._garbage:
                 left = forget(self._context, self._doomed[0], KEYS_AT_ONCE, *self._rest)
             if left is None:
                 self._hidden.discard(self._doomed.popleft())
@@ -730,3 +769,5 @@ class Moving:
                 break
         if self._doomed:
             self._call_later(0, self._delete_some)
+        else:
+            self._garbage.close()

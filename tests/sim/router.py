@@ -14,6 +14,7 @@ from typing import Any
 from actors.ipc.control import ControlClosed, Message
 from actors.ipc.passage import Passage
 from protocol.slots import mask_of
+from router.config import Config
 from router.control.durability.log_place import LogPlace
 from router.control.topology.job import Job
 from router.control.topology.moves import Moves
@@ -184,7 +185,8 @@ class MovingWorld(World):
         )
         for shard in self.shards:
             self.equip(shard)
-        config: Any = {"appendonly": False, "dir": str(directory)}
+        config = Config()
+        config.values |= {"appendonly": False, "dir": str(directory)}
         saver: Any = SimpleNamespace(busy=asyncio.Lock())
         supervisor: Any = SimSupervisor(self)
         self.moves = Moves(config, supervisor, saver, LogPlace(config))

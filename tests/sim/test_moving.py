@@ -143,6 +143,28 @@ def test_nobody_waits_for_a_busy_shard(operation: str, tmp_path: Path) -> None:
             assert max(world.pauses_us) < 2 * holds.HELD_SECONDS_MAX * 1e6
 
 
+class Unasked(Busy):
+    """One whose move is optional, like those of auto-unite."""
+
+    def some_slots(self) -> list[int]:
+        return [slot(key) for key in KEYS]
+
+    def begin_move(self) -> None:
+        super().begin_move()
+        self.jobs[-1].is_optional = True
+
+
+@pytest.mark.parametrize("operation", ["heartbeat", "slots-read", "slots-put", "handover"])
+def test_an_optional_move_gives_up_before_100_ms(operation: str, tmp_path: Path) -> None:
+    for seed in seeds(2):
+        world = Unasked(seed, tmp_path, operation)
+        world.times = 100
+        world.run()
+        assert [job.state for job in world.jobs] == ["failed"]
+        assert 0 < len(world.pauses_us) <= moves.OPTIONAL_FLIPS_MAX
+        assert max(world.pauses_us) < 100_000
+
+
 MANY = keys_of_all_shards(150)
 
 

@@ -97,7 +97,7 @@ class Copier:
 
     async def copy_rest(self, job: Job, giver: Child, taker: Child, deadline: float) -> None:
         while True:
-            found = await ask_in_time(giver, {"op": "slots-read", "place": 0, "seals": True})
+            found = await self._ask_in_time(giver, {"op": "slots-read", "place": 0, "seals": True})
             # The last time even without keys: what came earlier must still be there.
             if found["void"] or (
                 (found["bytes"] or found["sealed"])
@@ -117,7 +117,7 @@ class Copier:
         if 0 < job.bytes_max < job.bytes and job.is_under_way:
             job.state = "cancelled"
         part = {name: found[name] for name in ("place", "bytes", "cut", "sealed")}
-        request = ask_in_time if in_time else ask
+        request = self._ask_in_time if in_time else ask
         return bool(await request(taker, {"op": "slots-put", **part}))
 
     def _charge(self, job: Job, copied: int) -> None:
@@ -134,15 +134,14 @@ class Copier:
             await asyncio.sleep(min(left, REST_SECONDS_MAX))
             left = job.copied_until - clock()
 
-
-async def ask_in_time(shard: Child, message: Message) -> Any:
-    """`ask` while commands wait. Raises Lost if it takes too long."""
-    until = asyncio.get_running_loop().time() + HELD_SECONDS_MAX
-    try:
-        async with asyncio.timeout_at(until + LATE_SECONDS):
-            answer = await ask(shard, {**message, "until": until})
-    except TimeoutError:
-        answer = None
-    if answer is None:
-        raise Lost(f"{shard.name} is busy")
-    return answer
+    async def _ask_in_time(self, shard: Child, message: Message) -> Any:
+        """`ask` while commands wait. Raises Lost if it takes too long."""
+        until = asyncio.get_running_loop().time() + self._holds.timeout(HELD_SECONDS_MAX)
+        try:
+            async with asyncio.timeout_at(until + LATE_SECONDS):
+                answer = await ask(shard, {**message, "until": until})
+        except TimeoutError:
+            answer = None
+        if answer is None:
+            raise Lost(f"{shard.name} is busy")
+        return answer

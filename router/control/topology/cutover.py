@@ -11,7 +11,7 @@ from protocol.knobs import knob
 from router.config import Config
 from router.control.supervisor.child import Child
 from router.control.supervisor.supervisor import Supervisor
-from router.control.topology.copier import REST_BYTES_MAX, Copier
+from router.control.topology.copier import LOCKED_BYTES_MAX, REST_BYTES_MAX, Copier
 from router.control.topology.holds import HELD_SECONDS_MAX, Holds
 from router.control.topology.job import Job
 from router.control.topology.ownership import Change, Ownership
@@ -30,6 +30,12 @@ WRITES_HELD_SECONDS_MAX: Final = 60.0
 """After so long everything waits until the rest is copied: transactions may have changed it."""
 WRITES_HELD_STEP_SECONDS: Final = 1.0
 """So often it is asked which slots' writes have to wait."""
+OPTIONAL_ABORT_SECONDS: Final = 0.045
+"""An optional move that is not ready to commit after so long is aborted,"""
+OPTIONAL_REQUEUE_SECONDS: Final = 0.035
+"""and after its commit it waits at most this long for blocked clients to be requeued."""
+OPTIONAL_FSYNC_SECONDS_MAX: Final = 0.02
+"""The commit's fsync cannot be aborted, so an optional move requires that the last one was fast."""
 SEALS_MAX: Final = 10
 """Before writes go on, and what they change is copied anew."""
 
@@ -63,7 +69,15 @@ class Cutover:
             await ask(shard, {"op": "heartbeat"})  # nobody has to wait yet if it is busy
         async with self._ownership.lock:
             change = self._ownership.change_of(slots, taker.index)
+            began = time.monotonic()
             await change.prepare()
+            if job.is_optional:
+                if time.monotonic() - began > OPTIONAL_FSYNC_SECONDS_MAX:
+                    raise Again("the disk is slow")
+                if left > LOCKED_BYTES_MAX:
+                    raise MoveError("the keys change faster than they can be copied")
+                await self._holds.require_short_handover(slots, giver)
+                self._holds.limit_pause(OPTIONAL_ABORT_SECONDS)
             await self._hold_and_apply(job, giver, taker, slots, change, left, logged=logged)
             await change.finish()
 
@@ -81,7 +95,7 @@ class Cutover:
         processes = self._incarnations()
         began = time.monotonic()
         try:
-            if left > PAUSE_BYTES_MAX:
+            if left > PAUSE_BYTES_MAX and not job.is_optional:
                 await self._seal_after_writes(job, giver, taker, slots)
             else:
                 await self._seal(job, giver, taker, slots)
@@ -95,6 +109,8 @@ class Cutover:
             await self._unseal(giver, taker)  # before anybody goes on
             raise
         else:
+            if job.is_optional:
+                self._holds.limit_pause(OPTIONAL_REQUEUE_SECONDS)
             await self._holds.requeue([giver])
         finally:
             await self._holds.release()

@@ -257,6 +257,9 @@ class Growth:
             await self._rest(LOOK_SECONDS)
         if any(job.state == "cancelled" for job in self._jobs):
             raise GivenUp
+        for job in self._jobs:
+            if job.too_large:
+                raise MoveError(job.error)
         return all(owner < count for owner in self._moves.owners)
 
     async def _remove(self) -> None:

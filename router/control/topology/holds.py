@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 from collections.abc import Iterable, Sequence
 from typing import Any, Final
 
@@ -22,6 +23,9 @@ HELD_SECONDS_MAX: Final = 0.2
 """How long what had begun may take to end, or a shard to answer; then commands go on."""
 REQUEUE_SECONDS_MAX: Final = 1.0
 """After so long commands go on, and may overtake a slow worker's blocked clients."""
+KEYS_PER_CLIENT: Final = 64
+"""Handing over a blocked or watching client costs as much as this many of its keys."""
+SHORT_HANDOVER_KEYS_MAX: Final = 32_768
 
 
 class Holds:
@@ -30,6 +34,15 @@ class Holds:
     def __init__(self, supervisor: Supervisor) -> None:
         self._supervisor = supervisor
         self.held: bytes | None = None  # slots whose commands wait, a byte for each
+        self.deadline = math.inf  # by the loop's clock: when this pause stops waiting for anybody
+
+    def limit_pause(self, seconds: float) -> None:
+        """Make the steps up to the next `release` time out after so long, in total."""
+        self.deadline = asyncio.get_running_loop().time() + seconds
+
+    def timeout(self, seconds_max: float) -> float:
+        """For one step of the pause."""
+        return max(min(seconds_max, self.deadline - asyncio.get_running_loop().time()), 0.0)
 
     async def hold(
         self, slots: Iterable[int], shard: int = -1, how: int = 1, *, idle: Sequence[Child] = ()
@@ -44,12 +57,30 @@ class Holds:
         slots are held too.
         """
         mask = mask_of(slots)
-        question = {"op": "handover", "step": "awaited", "slots": mask}
-        answers = await self._ask_workers(question, HELD_SECONDS_MAX)
-        answers.append(await ask(giver, {"op": "slots-awaited", "slots": mask}))
-        others = {slot for answer in answers for slot in answer or () if not mask[slot]}
+        others = await self._also_awaited(mask, giver)
+        if not self.timeout(HELD_SECONDS_MAX):
+            raise Again("a worker or shard is busy")
         await self.hold([*slots, *others], -1 if others else giver.index, idle=(giver, taker))
         await self.settle({"op": "handover", "step": "watch", "slots": mask, "shard": taker.index})
+
+    async def _also_awaited(self, mask: bytes, giver: Child) -> set[int]:
+        question = {"op": "handover", "step": "awaited", "slots": mask}
+        answers = await self._ask_workers(question, REQUEUE_SECONDS_MAX)
+        answers.append(await ask(giver, {"op": "slots-awaited", "slots": mask}))
+        return {slot for answer in answers for slot in answer or () if not mask[slot]}
+
+    async def require_short_handover(self, slots: list[int], giver: Child) -> None:
+        """Raises Again if a move would have to hand over too many clients. It pauses nobody."""
+        mask = mask_of(slots)
+        held = mask_of([*slots, *await self._also_awaited(mask, giver)])
+        question = {"op": "handover", "step": "count", "slots": held}
+        counts = await self._ask_workers(question, HELD_SECONDS_MAX)
+        if None in counts:
+            raise Again("a worker is busy")
+        counts.append(await ask(giver, {"op": "slots-blocked", "slots": mask}))
+        clients, keys = map(sum, zip(*counts, strict=True))
+        if clients * KEYS_PER_CLIENT + keys > SHORT_HANDOVER_KEYS_MAX:
+            raise Again(f"{clients} clients are blocked on these slots or watch them")
 
     async def requeue(self, sources: Iterable[Child]) -> None:
         """Before `release`: put blocked clients back in line, then wake those that have data.
@@ -62,7 +93,8 @@ class Holds:
             await self._ask_workers({"op": "handover", "step": "resume"}, REQUEUE_SECONDS_MAX)
 
     async def _ask_workers(self, message: Message, seconds_max: float) -> list[Any]:
-        return await self._supervisor.ask(self._supervisor.coordinators, message, seconds_max)
+        workers = self._supervisor.coordinators
+        return await self._supervisor.ask(workers, message, self.timeout(seconds_max))
 
     async def hold_writes(self, slots: set[int]) -> None:
         """Have commands wait that name keys of these slots and may change them, and no others."""
@@ -96,7 +128,7 @@ class Holds:
             links.append(link)
             if link is not None:
                 asked.append(link.start_request({"op": "heartbeat"}))
-        done, late = await asyncio.wait(asked, timeout=HELD_SECONDS_MAX)
+        done, late = await asyncio.wait(asked, timeout=self.timeout(HELD_SECONDS_MAX))
         for answer in late:
             answer.cancel()
         if late:
@@ -105,6 +137,6 @@ class Holds:
             raise Again("a worker or shard exited")
 
     async def release(self) -> None:
-        self.held = None
+        self.held, self.deadline = None, math.inf
         holders = self._supervisor.client_holders
         await self._supervisor.ask(holders, {"op": "hold-slots", "slots": None, "shard": -1})

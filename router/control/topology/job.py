@@ -21,6 +21,8 @@ class Job:
     bytes_per_second: int = 0  # the most that is copied; 0: as fast as it goes
     keys_at_once: int = 0  # about so many are copied in one step; 0: what fits
     bytes_max: int = 0  # the job is cancelled once it has copied more; 0: no limit
+    is_optional: bool = False  # nobody asked for it, so it fails rather than delay clients
+    too_large: set[int] = field(default_factory=set)  # slots that there is no memory to copy
     copied_until: float = 0.0  # by the loop's clock: when, at that rate, all is copied that is
     keys: int = 0  # copied
     bytes: int = 0

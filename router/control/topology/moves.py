@@ -21,6 +21,7 @@ This module queues the jobs and cuts them into batches. The steps are in `copier
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
 import time
 from array import array
@@ -32,6 +33,7 @@ from typing import Final
 
 from protocol.knobs import knob
 from protocol.slots import SLOTS
+from protocol.transit import transit_budget
 from router.config import Config
 from router.control.durability.log_place import LogPlace
 from router.control.durability.saving import Saver
@@ -64,6 +66,10 @@ COPY_SECONDS_MAX: Final = 10.0
 """After so long of copying what changes again and again, they are held with more."""
 FLIPS_MAX: Final = 8
 """Before others may save, and all is copied anew."""
+OPTIONAL_FLIPS_MAX: Final = 3
+OPTIONAL_RETRY_SECONDS: Final = 0.25
+OPTIONAL_STEP_BYTES_MAX: Final = 2 << 20
+"""An optional move copies no larger JSON document or element, which would occupy a shard."""
 ASK_SECONDS_MAX: Final = 5.0
 JOBS_KEPT: Final = 100
 """Finished ones that can still be asked about: so many, less those that are not."""
@@ -79,6 +85,7 @@ class Moves:
     def __init__(
         self, config: Config, supervisor: Supervisor, saver: Saver, place: LogPlace
     ) -> None:
+        self._config = config
         self._supervisor = supervisor
         self._saver = saver
         self._waiting: deque[Job] = deque()
@@ -199,7 +206,10 @@ class Moves:
                     await self._move(job)
                 except MoveError as error:
                     job.state, job.error = "failed", str(error)
-                    _log.warning("Failed to move slots to shard %d: %s", job.target, error)
+                    if job.is_optional:
+                        _log.info("auto-unite: postponed: %s", error)
+                    else:
+                        _log.warning("Failed to move slots to shard %d: %s", job.target, error)
                 except Exception:
                     job.state, job.error = "failed", "internal error, see the log"
                     _log.exception("Failed to move slots to shard %d", job.target)
@@ -226,8 +236,14 @@ class Moves:
             if not job.slots:
                 job.state = "done"
                 return
-            source = owners[job.slots[0]]
-            slots = [slot for slot in job.slots if owners[slot] == source]
+            movable = [slot for slot in job.slots if slot not in job.too_large]
+            if not movable:
+                raise MoveError(
+                    f"not enough memory to copy slot {job.slots[0]}; raise transit-memory-budget "
+                    "or maxmemory"
+                )
+            source = owners[movable[0]]
+            slots = [slot for slot in movable if owners[slot] == source]
             await self._move_batch(job, source, slots[: await self._batch(job, source, slots)])
 
     async def _batch(self, job: Job, source: int, slots: list[int]) -> int:
@@ -246,14 +262,55 @@ class Moves:
         return 1 if rate else SLOTS_AT_ONCE
 
     async def _move_batch(self, job: Job, source: int, slots: list[int]) -> None:
-        """Move slots of one shard; they stay if the job is cancelled. Raises MoveError."""
+        """Move as many of one shard's slots as fit in memory. Raises MoveError."""
+        giver = self._supervisor.shards[source]
 
         async def attempt() -> None:
-            if job.state == "moving":
-                async with self._saver.busy:
-                    await self._try(job, source, slots)
+            if job.state != "moving" or not (batch := await self._fitting(job, giver, slots)):
+                return
+            if job.is_optional:
+                await self.holds.require_short_handover(batch, giver)
+            async with self._saver.busy:
+                await self._try(job, source, batch)
+            if self._room():  # the next batch needs the memory of the source's old keys
+                with contextlib.suppress(Lost):
+                    await ask(giver, {"op": "slots-size", "slots": batch})
 
-        await insist(attempt)
+        try:
+            await (attempt() if job.is_optional else insist(attempt))
+        except (Again, Lost) as reason:
+            raise MoveError(str(reason)) from None
+
+    def _room(self) -> int:
+        """How many bytes may exist twice: the budget, and what is left of maxmemory. 0: any."""
+        budget = transit_budget(self._config.values)
+        if not budget:
+            return 0
+        used = self._supervisor.plan.page.total("limited_memory")
+        return budget + max(int(self._config["maxmemory"]) - used, 0)
+
+    async def _fitting(self, job: Job, giver: Child, slots: list[int]) -> list[int]:
+        """The first of these slots, as many as there is memory to copy. Raises Lost."""
+        room = min(filter(None, (self._room(), job.bytes_max)), default=0)
+        if not room:
+            return slots
+        step = OPTIONAL_STEP_BYTES_MAX if job.is_optional else room
+        request = {"op": "slots-fit", "slots": slots, "bytes": room, "indivisible": step}
+        count = await ask(giver, request)
+        if job.is_optional and count < len(slots):
+            job.state = "cancelled"
+            return []
+        if not count:
+            job.too_large.add(slots[0])
+        return slots[:count]
+
+    async def _transfer_usage(self, giver: Child, taker: Child) -> None:
+        """Count the moved keys at the target, but only once the source no longer does."""
+        with contextlib.suppress(Lost):
+            size = await ask(taker, {"op": "slots-received"})
+            await ask(giver, {"op": "slots-credit", "bytes": size})
+        with contextlib.suppress(Lost):
+            await ask(taker, {"op": "slots-charge"})
 
     async def _try(self, job: Job, source: int, slots: list[int]) -> None:
         giver, taker = (self._supervisor.shards[index] for index in (source, job.target))
@@ -266,8 +323,8 @@ class Moves:
                 raise MoveError(f"{taker.name} already has keys in these slots")
             await ask(giver, {"op": "slots-leave", "slots": slots, "keys": job.keys_at_once})
             left = await self._copier.copy(job, giver, taker, COPY_SECONDS_MAX)
-            delay = RETRY_SECONDS
-            for _ in range(FLIPS_MAX):
+            delay = OPTIONAL_RETRY_SECONDS if job.is_optional else RETRY_SECONDS
+            for _ in range(OPTIONAL_FLIPS_MAX if job.is_optional else FLIPS_MAX):
                 if job.state != "moving":
                     break
                 if epochs != (giver.epoch, taker.epoch):
@@ -277,6 +334,7 @@ class Moves:
                 except Again as reason:
                     why = str(reason)
                 else:
+                    await self._transfer_usage(giver, taker)
                     return
                 left = await self._copier.copy(job, giver, taker, delay)
                 await asyncio.sleep(delay)
@@ -292,8 +350,9 @@ class Moves:
         """The slots stay where they are, unless the map says something else already."""
         if giver.link is not None:
             giver.link.notify({"op": "slots-stay"})
-        if taker.link is not None and self.owners[slots[0]] != taker.index:
-            taker.link.notify({"op": "slots-drop", "slots": slots})
+        if taker.link is not None:
+            has_moved = self.owners[slots[0]] == taker.index
+            taker.link.notify({"op": "slots-charge" if has_moved else "slots-drop", "slots": slots})
 
 
 def _few_keys(counts: Sequence[int]) -> int:

@@ -130,7 +130,7 @@ class Ownership:
         moved keys, after the decision was written.
         """
         if self._config["appendonly"]:
-            async with in_time(SYNC_SECONDS_MAX):
+            async with in_time(self._holds.timeout(SYNC_SECONDS_MAX)):
                 await self.sync(self._supervisor.shards)
 
     async def sync(self, shards: Sequence[Child]) -> None:

@@ -10,7 +10,7 @@ from __future__ import annotations
 import logging
 import time
 from collections import Counter
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING, Final
 
 from protocol.slots import SLOTS
@@ -23,6 +23,8 @@ if TYPE_CHECKING:
     from router.control.topology.moves import Moves
 
 STAYS_SECONDS: Final = 600.0
+BACKOFF_SECONDS: Final = 2.0
+"""After a move that would have delayed clients. It doubles each time, up to STAYS_SECONDS."""
 SHARE_MAX: Final = 1.25
 """Of its share of the slots, that a shard may get so."""
 BYTES_MAX: Final = 64 << 20
@@ -34,10 +36,11 @@ _log = logging.getLogger("shardis")
 class Uniting:
     """The policy of one server."""
 
-    def __init__(self, config: Config, moves: Moves, used_memory: Callable[[], int]) -> None:
+    def __init__(self, config: Config, moves: Moves) -> None:
         self._config = config
         self._moves = moves
-        self._used_memory = used_memory
+        self._backoff_seconds = 0.0
+        self._retry_at = 0.0
         self._pinned_until: dict[int, float] = {}
         self._last: tuple[Job, Sequence[int]] | None = None  # a move, and its whole group
         self._advised = False
@@ -60,13 +63,12 @@ class Uniting:
                     "Set 'auto-unite yes' to speed this up by moving their slots to one shard."
                 )
             return
-        # A migrating slot exists twice, and must not push the server over maxmemory.
-        if 0 < self._config["maxmemory"] < 2 * self._used_memory():
-            return
         if not all(job.has_ended.is_set() for job in self._moves.jobs):
             return  # the owners are about to change; the group will be found again
         now = time.monotonic() if now is None else now
-        self._pin_last()
+        self._review_last()
+        if now < self._retry_at:
+            return
         owners = self._moves.owners
         pinned = {owners[slot] for slot in slots if now < self._pinned_until.get(slot, now)}
         if len(pinned) > 1:
@@ -81,12 +83,18 @@ class Uniting:
         except MoveError as error:
             _log.warning("Cannot co-locate slots: %s", error)
             return
-        job.bytes_max = BYTES_MAX
+        job.bytes_max, job.is_optional = BYTES_MAX, True
         self._last = job, slots
         _log.info("auto-unite: moving hot slots %s to shard %d", strays, target)
 
-    def _pin_last(self) -> None:
-        """Pin the last group; or if its move did not complete, the slots that stayed behind."""
-        if self._last is not None:
-            (job, group), self._last = self._last, None
+    def _review_last(self) -> None:
+        """Back off if the last move failed. Else pin its group, or the slots that stayed behind."""
+        if self._last is None:
+            return
+        (job, group), self._last = self._last, None
+        if job.state == "failed":
+            self._backoff_seconds = min(2 * self._backoff_seconds or BACKOFF_SECONDS, STAYS_SECONDS)
+            self._retry_at = job.ended + self._backoff_seconds
+        else:
+            self._backoff_seconds = 0.0
             self._pinned_until.update(dict.fromkeys(job.slots or group, job.ended + STAYS_SECONDS))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from itertools import pairwise
 from typing import Any
 
 import pytest
@@ -9,7 +10,7 @@ import pytest
 from protocol.slots import SLOTS
 from router.control.topology.job import Job
 from router.control.topology.retry import MoveError
-from router.control.topology.uniting import STAYS_SECONDS, Uniting
+from router.control.topology.uniting import BACKOFF_SECONDS, STAYS_SECONDS, Uniting
 
 
 class Moves:
@@ -28,8 +29,8 @@ class Moves:
 
 
 def uniting(moves: Moves, **changes: bool) -> Uniting:
-    config: Any = {"auto-unite": True, "cluster-enabled": False, "maxmemory": 2000} | changes
-    return Uniting(config, moves, lambda: 1000)  # type: ignore[arg-type]
+    config: Any = {"auto-unite": True, "cluster-enabled": False} | changes
+    return Uniting(config, moves)  # type: ignore[arg-type]
 
 
 def test_a_slot_that_was_brought_somewhere_stays_for_a_while() -> None:
@@ -51,9 +52,7 @@ def test_no_shard_gets_many_more_slots_than_its_share() -> None:
     assert moves.owners.count(1) == SLOTS * 5 // 8
 
 
-@pytest.mark.parametrize(
-    "changes", [{"auto-unite": False}, {"cluster-enabled": True}, {"maxmemory": 1999}]
-)
+@pytest.mark.parametrize("changes", [{"auto-unite": False}, {"cluster-enabled": True}])
 def test_slots_stay_where_others_decide(changes: dict[str, bool]) -> None:
     moves = Moves()
     uniting(moves, **changes).unite([1], 1, now=0.0)
@@ -74,3 +73,18 @@ def test_what_can_not_be_moved_may_be_tried_again() -> None:
     policy.unite([1], 2, now=0.0)
     policy.unite([1], 1, now=0.0)
     assert moves.owners[1] == 1
+
+
+def test_failed_moves_back_off_exponentially() -> None:
+    moves, attempts = Moves(), []
+
+    def begin(slots, target):
+        attempts.append(now)
+        return Job(1, slots, target, len(slots), "failed", ended=now)
+
+    moves.begin = begin
+    policy = uniting(moves)
+    for now in range(2000):
+        policy.unite([now, 9000], 1, now=now)
+    delays = [later - earlier for earlier, later in pairwise(attempts)]
+    assert delays == [*(BACKOFF_SECONDS * 2**n for n in range(9)), STAYS_SECONDS]
