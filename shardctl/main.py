@@ -16,7 +16,7 @@ from shardctl.doctor import doctor
 from shardctl.files import export, import_
 from shardctl.key_groups import key_groups
 from shardctl.latency import latency
-from shardctl.migrate import migrate
+from shardctl.migrate.command import migrate
 from shardctl.move import move, moves
 from shardctl.options import with_connection
 from shardctl.rebalance import rebalance

@@ -10,7 +10,7 @@ from itertools import combinations, cycle
 import pytest
 
 from shardctl.client import Target
-from shardctl.migrate_servers import MigrationError, Source
+from shardctl.migrate.servers import MigrationError, Source
 from shardctl.node_moves import Primaries
 from tests.support import certificates
 from tests.support.durable import started

@@ -9,8 +9,8 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from shardctl import migrate_sync
-from shardctl.migrate_servers import MigrationError, Source
+from shardctl.migrate import sync as migrate_sync
+from shardctl.migrate.servers import MigrationError, Source
 from tests.support.browsing import Browser
 from tests.support.datasets import ask, contents, fill
 from tests.support.fake_server import eventually

@@ -14,11 +14,11 @@ from itertools import count
 import pytest
 
 from protocol.requests import encode
-from shardctl import migrate_live
 from shardctl.key_slots import key_slot
-from shardctl.migrate_feed import Stream
-from shardctl.migrate_relay import Relay
-from shardctl.migrate_servers import MigrationError, SourceChanged
+from shardctl.migrate import live as migrate_live
+from shardctl.migrate.feed import Stream
+from shardctl.migrate.relay import Relay
+from shardctl.migrate.servers import MigrationError, SourceChanged
 from tests.support.datasets import LIBRARY, ask, contents
 from tests.support.durable import started
 from tests.support.fake_server import eventually

@@ -9,12 +9,13 @@ from itertools import count
 
 import pytest
 
-from shardctl import migrate_scan, migrate_servers
 from shardctl.client import Target
-from shardctl.migrate_address import parse_source
-from shardctl.migrate_copy import Copier
-from shardctl.migrate_report import Report
-from shardctl.migrate_servers import MigrationError, Pacer, Source
+from shardctl.migrate import scan as migrate_scan
+from shardctl.migrate import servers as migrate_servers
+from shardctl.migrate.address import parse_source
+from shardctl.migrate.copy import Copier
+from shardctl.migrate.report import Report
+from shardctl.migrate.servers import MigrationError, Pacer, Source
 from tests.support import certificates
 from tests.support.datasets import contents, fill
 from tests.support.migrations import AT_ONCE, migrate, run, shardctl

@@ -6,8 +6,10 @@ import json
 
 import pytest
 
-from shardctl import migrate_completion, migrate_role, migrate_search
-from shardctl.migrate_budget import Budget
+from shardctl.migrate import completion as migrate_completion
+from shardctl.migrate import role as migrate_role
+from shardctl.migrate import search as migrate_search
+from shardctl.migrate.budget import Budget
 from tests.sentinel.fleet import Fleet, fields
 from tests.support.durable import started
 from tests.support.migrations import AT_ONCE, migrate, run

@@ -24,9 +24,9 @@ from protocol.modules import module_of
 from protocol.reply import Reply
 from shardctl.client import Target
 from shardctl.main import main
-from shardctl.migrate_servers import Server
-from shardctl.migrate_sync import Link
-from shardctl.migrate_verify import Verifier
+from shardctl.migrate.servers import Server
+from shardctl.migrate.sync import Link
+from shardctl.migrate.verify import Verifier
 from shards.execution.batch.replay import Replay
 from shards.execution.undo.undo import Undo
 from shards.inspect.digest import of_value

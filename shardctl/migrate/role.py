@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from shardctl.client import ServerError
-from shardctl.migrate_servers import MigrationError, Server
+from shardctl.migrate.servers import MigrationError, Server
 
 COMMAND: Final = ("SHARDIS", "MIGRATE-FROM")
 UNAVAILABLE: Final = ("ERR unknown", "NOPERM")

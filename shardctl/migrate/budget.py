@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Final
 
-from shardctl.migrate_servers import Server
+from shardctl.migrate.servers import Server
 
 BATCH_BYTES_MAX: Final = 1 << 20
 BATCH_BYTES_MIN: Final = 16 << 10

@@ -7,8 +7,8 @@ from collections.abc import Sequence
 from typing import Final, Protocol
 
 from shardctl.client import Target
-from shardctl.migrate_role import follow
-from shardctl.migrate_servers import MigrationError, Progress, Server
+from shardctl.migrate.role import follow
+from shardctl.migrate.servers import MigrationError, Progress, Server
 from shardctl.render import human
 from shardctl.replication import Replication, replication_from
 

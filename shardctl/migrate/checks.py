@@ -8,15 +8,15 @@ from itertools import islice
 from typing import Final
 
 from protocol.datatypes import BY_NAME
-from shardctl import migrate_probes as probes
-from shardctl import migrate_search
 from shardctl.doctor import Finding, risk, wrong
 from shardctl.figures import parse_fields
-from shardctl.migrate_functions import libraries
-from shardctl.migrate_role import obstacle
-from shardctl.migrate_servers import MigrationError, Pacer, Progress, Server, parse_version
-from shardctl.migrate_sync import follows
-from shardctl.migrate_topology import Topology
+from shardctl.migrate import probes
+from shardctl.migrate import search as migrate_search
+from shardctl.migrate.functions import libraries
+from shardctl.migrate.role import obstacle
+from shardctl.migrate.servers import MigrationError, Pacer, Progress, Server, parse_version
+from shardctl.migrate.sync import follows
+from shardctl.migrate.topology import Topology
 from shardctl.render import human, number
 
 PAUSES_WRITES: Final = (6, 2)

@@ -27,12 +27,12 @@ from protocol.errors import ProtocolError
 from protocol.requests import encode
 from protocol.resp import Scanner
 from shardctl.client import Target
-from shardctl.migrate_feed import Feed
-from shardctl.migrate_functions import replacing_libraries
-from shardctl.migrate_servers import MigrationError, Progress, Server, SourceChanged
-from shardctl.migrate_spool import Spool
-from shardctl.migrate_sync import CATCH_UP_POLL_SECONDS, POLL_SECONDS, RELAY_USER, catch_up
-from shardctl.migrate_topology import Topology
+from shardctl.migrate.feed import Feed
+from shardctl.migrate.functions import replacing_libraries
+from shardctl.migrate.servers import MigrationError, Progress, Server, SourceChanged
+from shardctl.migrate.spool import Spool
+from shardctl.migrate.sync import CATCH_UP_POLL_SECONDS, POLL_SECONDS, RELAY_USER, catch_up
+from shardctl.migrate.topology import Topology
 from shardctl.render import human
 from shardctl.replication import Replication
 

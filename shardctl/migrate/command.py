@@ -8,17 +8,17 @@ from typing import Any
 
 import click
 
-from shardctl import migrate_settings
 from shardctl.client import Target
 from shardctl.doctor import show_findings
-from shardctl.migrate_address import parse_source
-from shardctl.migrate_checkpoint import Checkpoint
-from shardctl.migrate_checks import Plan, check
-from shardctl.migrate_live import LiveMigration
-from shardctl.migrate_report import Report
-from shardctl.migrate_scan import ScanMigration
-from shardctl.migrate_servers import MigrationError, Pacer, Server, Source
-from shardctl.migrate_topology import Topology, connected, discover
+from shardctl.migrate import settings as migrate_settings
+from shardctl.migrate.address import parse_source
+from shardctl.migrate.checkpoint import Checkpoint
+from shardctl.migrate.checks import Plan, check
+from shardctl.migrate.live import LiveMigration
+from shardctl.migrate.report import Report
+from shardctl.migrate.scan import ScanMigration
+from shardctl.migrate.servers import MigrationError, Pacer, Server, Source
+from shardctl.migrate.topology import Topology, connected, discover
 from shardctl.options import EXIT_NO, print_json, refuse, server_command
 
 

@@ -7,9 +7,9 @@ from collections.abc import Iterator
 from typing import Any, Final
 
 from shardctl.doctor import Finding, risk, wrong
-from shardctl.migrate_report import Report
-from shardctl.migrate_servers import MigrationError, Server
-from shardctl.migrate_sync import POLL_SECONDS
+from shardctl.migrate.report import Report
+from shardctl.migrate.servers import MigrationError, Server
+from shardctl.migrate.sync import POLL_SECONDS
 
 INDEX_OPTIONS: Final = {
     "default_language": "LANGUAGE",

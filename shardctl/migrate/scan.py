@@ -15,14 +15,14 @@ from typing import Final
 from shardctl.client import ServerError, Target
 from shardctl.figures import parse_fields
 from shardctl.key_slots import key_slot
-from shardctl.migrate_budget import evictions
-from shardctl.migrate_checkpoint import KEY, Checkpoint
-from shardctl.migrate_completion import Completion
-from shardctl.migrate_copy import Copier
-from shardctl.migrate_functions import libraries, replacing_libraries
-from shardctl.migrate_report import Report
-from shardctl.migrate_servers import DATABASE, MigrationError, Pacer, Progress, Server
-from shardctl.migrate_topology import Topology, connected
+from shardctl.migrate.budget import evictions
+from shardctl.migrate.checkpoint import KEY, Checkpoint
+from shardctl.migrate.completion import Completion
+from shardctl.migrate.copy import Copier
+from shardctl.migrate.functions import libraries, replacing_libraries
+from shardctl.migrate.report import Report
+from shardctl.migrate.servers import DATABASE, MigrationError, Pacer, Progress, Server
+from shardctl.migrate.topology import Topology, connected
 from shardctl.render import number
 
 PASSES_MAX: Final = 3

@@ -10,9 +10,9 @@ import math
 from collections.abc import Iterable
 from typing import Final
 
-from shardctl.migrate_budget import Budget, measure
-from shardctl.migrate_servers import Server
-from shardctl.migrate_verify import READS
+from shardctl.migrate.budget import Budget, measure
+from shardctl.migrate.servers import Server
+from shardctl.migrate.verify import READS
 
 KEY: Final = "shardctl:migrate:probe"
 HARMLESS: Final = ("MOVED", "ASK", "WRONGTYPE")

@@ -6,7 +6,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from shardctl.migrate_checks import _json_dialect
+from shardctl.migrate.checks import _json_dialect
 
 
 @pytest.mark.parametrize(

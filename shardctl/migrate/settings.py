@@ -7,7 +7,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Final
 
 from shardctl.doctor import Finding, risk
-from shardctl.migrate_servers import Server
+from shardctl.migrate.servers import Server
 
 EVENTS: Final = "notify-keyspace-events"
 NAMES: Final = ("appendonly", "maxmemory", "maxmemory-policy", EVENTS)

@@ -6,7 +6,7 @@ import json
 from dataclasses import asdict, dataclass, field
 from typing import Final
 
-from shardctl.migrate_servers import Server
+from shardctl.migrate.servers import Server
 
 KEY: Final = "shardctl:migrate:checkpoint"
 """In database 0, until the migration succeeds."""

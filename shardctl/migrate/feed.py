@@ -21,8 +21,8 @@ from replication.replica import handshake
 from replication.replica.errors import LinkError
 from replication.replica.payload import Payload
 from shardctl.client import Target, connect
-from shardctl.migrate_servers import MigrationError, SourceChanged
-from shardctl.migrate_spool import Spool
+from shardctl.migrate.servers import MigrationError, SourceChanged
+from shardctl.migrate.spool import Spool
 
 Result = TypeVar("Result")
 

@@ -7,9 +7,9 @@ from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
 from shardctl.client import ServerError
-from shardctl.migrate_budget import Budget, measure
-from shardctl.migrate_servers import MigrationError, Server
-from shardctl.migrate_verify import CLOCK_SKEW_MS_MAX
+from shardctl.migrate.budget import Budget, measure
+from shardctl.migrate.servers import MigrationError, Server
+from shardctl.migrate.verify import CLOCK_SKEW_MS_MAX
 from shardctl.render import human
 
 
@@ -22,7 +22,7 @@ class Copier:
     """Works on the database that both servers have selected."""
 
     def __init__(self, source: Server, target: Server, *, may_evict: bool = False) -> None:
-        from shardctl.migrate_values import Decoder
+        from shardctl.migrate.values import Decoder
 
         self._source = source
         self._target = target

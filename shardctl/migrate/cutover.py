@@ -16,9 +16,9 @@ from dataclasses import dataclass
 from typing import Final
 
 from shardctl.client import ProtocolError, ServerError, Target
-from shardctl.migrate_servers import MigrationError, Server, Source
-from shardctl.migrate_sync import Link
-from shardctl.migrate_verify import BusyKeys, Verifier
+from shardctl.migrate.servers import MigrationError, Server, Source
+from shardctl.migrate.sync import Link
+from shardctl.migrate.verify import BusyKeys, Verifier
 
 MIN_REPLICAS: Final = "min-replicas-to-write"
 FENCE: Final = {"min-replicas-max-lag": "10", MIN_REPLICAS: "1000000"}

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from shardctl.migrate_servers import MigrationError, Server
+from shardctl.migrate.servers import MigrationError, Server
 
 
 def libraries(servers: Sequence[Server]) -> dict[str, str] | None:

@@ -8,12 +8,12 @@ from typing import Final
 
 from shardctl.client import ServerError
 from shardctl.figures import parse_fields
-from shardctl.migrate_budget import evictions, free_bytes
-from shardctl.migrate_report import Report
-from shardctl.migrate_role import stay_primary
-from shardctl.migrate_search import recreate_indexes
-from shardctl.migrate_servers import MigrationError, Server
-from shardctl.migrate_sync import POLL_SECONDS
+from shardctl.migrate.budget import evictions, free_bytes
+from shardctl.migrate.report import Report
+from shardctl.migrate.role import stay_primary
+from shardctl.migrate.search import recreate_indexes
+from shardctl.migrate.servers import MigrationError, Server
+from shardctl.migrate.sync import POLL_SECONDS
 from shardctl.render import human
 from shardctl.saving import save_snapshot
 

@@ -9,11 +9,11 @@ from dataclasses import asdict, dataclass, field
 from typing import Final
 
 from shardctl.client import ProtocolError, ServerError, Target
-from shardctl.migrate_completion import Completion
-from shardctl.migrate_cutover import FenceError, cut_over
-from shardctl.migrate_report import Report
-from shardctl.migrate_servers import MigrationError, Server, SourceChanged
-from shardctl.migrate_sync import (
+from shardctl.migrate.completion import Completion
+from shardctl.migrate.cutover import FenceError, cut_over
+from shardctl.migrate.report import Report
+from shardctl.migrate.servers import MigrationError, Server, SourceChanged
+from shardctl.migrate.sync import (
     LINK_SETTINGS,
     POLL_SECONDS,
     RELAY_USER,
@@ -22,8 +22,8 @@ from shardctl.migrate_sync import (
     change_settings,
     sync,
 )
-from shardctl.migrate_topology import Topology, connected
-from shardctl.migrate_verify import BusyKeys, Verifier
+from shardctl.migrate.topology import Topology, connected
+from shardctl.migrate.verify import BusyKeys, Verifier
 from shardctl.render import number
 
 SYNCS_MAX: Final = 3
@@ -55,7 +55,7 @@ class LiveMigration:
         if not self.relay_host:
             self._finish(self._sync_directly())
             return
-        from shardctl.migrate_relay import open_relay
+        from shardctl.migrate.relay import open_relay
 
         for attempt in range(1, SYNCS_MAX + 1):
             try:

@@ -11,7 +11,7 @@ from typing import Any
 import click
 
 from shardctl.escaping import printable
-from shardctl.migrate_servers import Progress
+from shardctl.migrate.servers import Progress
 
 
 @dataclass(slots=True)

@@ -8,7 +8,7 @@ from dataclasses import dataclass, field, replace
 
 from shardctl.client import Target
 from shardctl.key_slots import SLOTS
-from shardctl.migrate_servers import MigrationError, Source, blaming
+from shardctl.migrate.servers import MigrationError, Source, blaming
 from shardctl.node_address import connect_to_node
 from shardctl.nodes import ClusterStatus, Node, take_cluster
 

@@ -13,9 +13,9 @@ from dataclasses import dataclass, field
 from typing import Any, Final
 
 from protocol.datatypes import BY_NAME
-from shardctl.migrate_budget import Budget, measure
-from shardctl.migrate_servers import MigrationError, Progress, Server
-from shardctl.migrate_sync import Link
+from shardctl.migrate.budget import Budget, measure
+from shardctl.migrate.servers import MigrationError, Progress, Server
+from shardctl.migrate.sync import Link
 from shardctl.render import number
 
 ELEMENTS_MAX: Final = 1000
@@ -156,7 +156,7 @@ def _read_dumps(server: Server, values: dict[str, Value]) -> None:
     """Fill in module values, which have no command in common for reading a part."""
     if not values:
         return
-    from shardctl.migrate_values import Decoder  # needs the compiled extensions
+    from shardctl.migrate.values import Decoder  # needs the compiled extensions
 
     counted = {
         key: name for key, one in values.items() if (name := BY_NAME[one.type].length_command)

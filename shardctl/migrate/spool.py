@@ -7,7 +7,7 @@ import threading
 from pathlib import Path
 from typing import Final
 
-from shardctl.migrate_servers import MigrationError
+from shardctl.migrate.servers import MigrationError
 from shardctl.render import human
 
 SPOOL_BYTES_MAX: Final = 64 << 30
