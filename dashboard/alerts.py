@@ -11,10 +11,10 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from dashboard.figures import SKEW_MIN, Look, skews
-from shardctl import worker_skew
-from shardctl.escaping import printable
-from shardctl.render import link_summary
-from shardctl.replication import LAG_BYTES_HIGH, LAG_SECONDS_HIGH, address
+from shardctl.common.escaping import printable
+from shardctl.common.render import link_summary
+from shardctl.common.replication import LAG_BYTES_HIGH, LAG_SECONDS_HIGH, address
+from shardctl.diagnosis import worker_skew
 
 FRAGMENTED_BYTES_MIN: Final = 100 << 20
 """Below, a ratio says nothing."""

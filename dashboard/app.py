@@ -47,8 +47,8 @@ from dashboard.requests import (
 from dashboard.sampler import Sampler
 from dashboard.shard_history import Timeline
 from dashboard.visitors import Gate, Overrun, Visitor, Visitors
-from shardctl.escaping import printable
-from shardctl.figures import SERVING
+from shardctl.common.escaping import printable
+from shardctl.common.figures import SERVING
 
 CSRF_HEADER: Final = "x-csrf-token"
 DENIALS: Final = {

@@ -11,8 +11,8 @@ from typing import Any, Final
 
 from protocol.polling import DASHBOARD_CLIENT_NAME, poll_name
 from protocol.reply_reader import ReplyReader
-from shardctl.escaping import printable
-from shardctl.replication import STUCK
+from shardctl.common.escaping import printable
+from shardctl.common.replication import STUCK
 
 TIMEOUT_SECONDS: Final = 10.0
 """Longer than INFO waits for a process that is busy."""

@@ -8,7 +8,7 @@ from starlette.requests import Request
 from starlette.responses import JSONResponse, Response
 
 from dashboard.visitors import Visitor
-from shardctl.cross_shard import SECTIONS, CrossShard
+from shardctl.diagnosis.cross_shard import SECTIONS, CrossShard
 
 
 async def summary(request: Request, visitor: Visitor) -> Response:

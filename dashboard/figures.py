@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from dashboard.connection import Polls
 from protocol.slots import SLOTS
-from shardctl.figures import (
+from shardctl.common.figures import (
     Process,
     Status,
     add_rates,

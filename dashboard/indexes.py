@@ -6,7 +6,7 @@ from starlette.requests import Request
 from starlette.responses import JSONResponse, Response
 
 from dashboard.visitors import Visitor
-from shardctl.figures import parse_indexes, parse_info
+from shardctl.common.figures import parse_indexes, parse_info
 
 
 async def summary(request: Request, visitor: Visitor) -> Response:

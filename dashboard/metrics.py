@@ -26,9 +26,9 @@ from prometheus_client.registry import Collector
 from dashboard.connection import Connection, Credentials, Refusal, Target, Word
 from dashboard.figures import Look, percentiles_of
 from dashboard.replication_metrics import replication_metrics
-from shardctl.client import ProtocolError
-from shardctl.escaping import printable
-from shardctl.figures import SERVING, Process, parse_fields, parse_info, process_name
+from shardctl.common.client import ProtocolError
+from shardctl.common.escaping import printable
+from shardctl.common.figures import SERVING, Process, parse_fields, parse_info, process_name
 
 CONTENT_TYPE: Final = "text/plain; version=0.0.4; charset=utf-8"
 RENAMED: Final = {

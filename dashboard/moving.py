@@ -18,7 +18,7 @@ from dashboard.requests import body_of
 from dashboard.visitors import Visitor
 
 if TYPE_CHECKING:
-    from shardctl.client import Client
+    from shardctl.common.client import Client
 
 MEASURES: Final = ("keys", "slots", "memory", "operations")
 
@@ -51,7 +51,7 @@ async def plan(request: Request, visitor: Visitor) -> Response:
 
 
 def _planned(client: Client, by: str) -> dict[str, Any]:
-    from shardctl.rebalance import named, take_plan  # with all of click
+    from shardctl.sharding.rebalance import named, take_plan  # with all of click
 
     found = take_plan(client, by)
     return {

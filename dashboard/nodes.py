@@ -7,9 +7,9 @@ from starlette.requests import Request
 from starlette.responses import JSONResponse, Response
 
 from dashboard.visitors import Visitor
-from shardctl.client import ProtocolError
-from shardctl.escaping import printable
-from shardctl.nodes import parse_cluster
+from shardctl.common.client import ProtocolError
+from shardctl.common.escaping import printable
+from shardctl.common.nodes import parse_cluster
 
 
 async def cluster_nodes(request: Request, visitor: Visitor) -> Response:

@@ -15,9 +15,9 @@ from dashboard.requests import body_of, is_local
 from dashboard.visitors import Visitor
 from protocol.key_groups import KeyGroups
 from router.config import BY_NAME, NOT_ACTED_ON, Mark
-from shardctl.escaping import printable
-from shardctl.figures import parse_clients, parse_fields, parse_info
-from shardctl.key_slots import SLOTS, groups_in, key_slot
+from shardctl.common.escaping import printable
+from shardctl.common.figures import parse_clients, parse_fields, parse_info
+from shardctl.common.key_slots import SLOTS, groups_in, key_slot
 
 SLOW_SHOWN: Final = 100
 CLIENTS_SHOWN: Final = 500

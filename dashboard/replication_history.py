@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import Any, Final
 
 from dashboard.shard_history import RANGES, Series, Timeline
-from shardctl.escaping import printable
-from shardctl.replication import Replication, address
+from shardctl.common.escaping import printable
+from shardctl.common.replication import Replication, address
 
 SERIES: Final = (Series("lag", "Replication lag", "bytes", peak=True),)
 LINES_MAX: Final = 16

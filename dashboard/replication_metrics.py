@@ -7,8 +7,8 @@ from typing import get_args
 
 from prometheus_client.core import GaugeMetricFamily, Metric
 
-from shardctl.escaping import printable
-from shardctl.replication import Link, LinkState, Replica, Replication
+from shardctl.common.escaping import printable
+from shardctl.common.replication import Link, LinkState, Replica, Replication
 
 
 def replication_metrics(replication: Replication, read_only: str) -> Iterator[Metric]:

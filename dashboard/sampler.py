@@ -21,8 +21,8 @@ from dashboard.figures import SECTIONS, Look, shown, slot_columns
 from dashboard.history import History, SlotHistory
 from dashboard.replication_history import ReplicationHistory
 from dashboard.shard_history import RANGES, Timeline
-from shardctl.client import ProtocolError
-from shardctl.figures import SERVING, parse_info
+from shardctl.common.client import ProtocolError
+from shardctl.common.figures import SERVING, parse_info
 
 WATCHED_SECONDS: Final = 1.0
 IDLE_SECONDS: Final = 10.0

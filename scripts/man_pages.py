@@ -17,8 +17,8 @@ from router.command_line import USAGE
 from router.config import DIRECTIVES
 from router.config.words import quote_word
 from sentinel.command_line import USAGE as SENTINEL_USAGE
+from shardctl.common.options import CONNECTION
 from shardctl.main import main as shardctl
-from shardctl.options import CONNECTION
 
 ROOT = Path(__file__).parents[1]
 INLINE = re.compile(r"`([^`]+)`|\*\*(.+?)\*\*|\*([^* ][^*]*)\*|\[([^\]]+)\]\([^)]*\)")

@@ -5,30 +5,30 @@ from __future__ import annotations
 import click
 
 from protocol.version import SHARDIS_VERSION
-from shardctl.accept_loss import accept_loss
-from shardctl.backup import backup, restore
-from shardctl.bigkeys import bigkeys
-from shardctl.clients import clients
-from shardctl.completion import completion
-from shardctl.config import config
-from shardctl.demo import demo
-from shardctl.doctor import doctor
-from shardctl.files import export, import_
-from shardctl.key_groups import key_groups
-from shardctl.latency import latency
+from shardctl.common.completion import completion
+from shardctl.common.options import with_connection
+from shardctl.diagnosis.doctor import doctor
+from shardctl.lifecycle.accept_loss import accept_loss
+from shardctl.lifecycle.config import config
+from shardctl.lifecycle.demo import demo
+from shardctl.lifecycle.restart import restart
+from shardctl.lifecycle.upgrade import upgrade
 from shardctl.migrate.command import migrate
-from shardctl.move import move, moves
-from shardctl.options import with_connection
-from shardctl.rebalance import rebalance
-from shardctl.recover import recover
-from shardctl.restart import restart
-from shardctl.shards import shards
-from shardctl.slots import slots
-from shardctl.slowlog import slowlog
-from shardctl.status import status
-from shardctl.top import top
-from shardctl.top_keys import big, hot
-from shardctl.upgrade import upgrade
+from shardctl.monitoring.bigkeys import bigkeys
+from shardctl.monitoring.clients import clients
+from shardctl.monitoring.latency import latency
+from shardctl.monitoring.slowlog import slowlog
+from shardctl.monitoring.status import status
+from shardctl.monitoring.top import top
+from shardctl.monitoring.top_keys import big, hot
+from shardctl.sharding.key_groups import key_groups
+from shardctl.sharding.move import move, moves
+from shardctl.sharding.rebalance import rebalance
+from shardctl.sharding.shards import shards
+from shardctl.sharding.slots import slots
+from shardctl.storage.backup import backup, restore
+from shardctl.storage.files import export, import_
+from shardctl.storage.recover import recover
 
 
 @click.group(context_settings={"help_option_names": ["--help"]})

@@ -7,8 +7,8 @@ from pathlib import Path
 
 from bench.macro import process
 from bench.macro.servers import Server, compiled
-from shardctl.client import Client, Target
-from shardctl.figures import status_from
+from shardctl.common.client import Client, Target
+from shardctl.common.figures import status_from
 
 PROCESS = "process:"
 """Prefix of the counters of `cpu_by_process`."""

@@ -24,7 +24,7 @@ from bench.macro.servers import Server, ServerFailed, Variant
 from bench.macro.workloads import WORKLOADS, Workload
 from router.config.sizing import default_shards, default_workers
 from scripts import oracles
-from shardctl.client import Client, Target
+from shardctl.common.client import Client, Target
 
 REPLICATED = replace(WORKLOADS[0], name="cache-replicated", about="cache, with one replica")
 DEFAULT_CASES = [

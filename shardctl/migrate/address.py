@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 from urllib.parse import unquote, urlsplit
 
-from shardctl.client import Target
+from shardctl.common.client import Target
 
 TLS_BY_SCHEME: Final = {"redis": False, "rediss": True, "valkey": False, "valkeys": True}
 DEFAULT_PORT: Final = 6379

@@ -8,8 +8,9 @@ from itertools import islice
 from typing import Final
 
 from protocol.datatypes import BY_NAME
-from shardctl.doctor import Finding, risk, wrong
-from shardctl.figures import parse_fields
+from shardctl.common.figures import parse_fields
+from shardctl.common.render import human, number
+from shardctl.diagnosis.doctor import Finding, risk, wrong
 from shardctl.migrate import probes
 from shardctl.migrate import search as migrate_search
 from shardctl.migrate.functions import libraries
@@ -17,7 +18,6 @@ from shardctl.migrate.role import obstacle
 from shardctl.migrate.servers import MigrationError, Pacer, Progress, Server, parse_version
 from shardctl.migrate.sync import follows
 from shardctl.migrate.topology import Topology
-from shardctl.render import human, number
 
 PAUSES_WRITES: Final = (6, 2)
 FENCES_SCRIPTS: Final = (6, 2, 7)

@@ -8,8 +8,9 @@ from typing import Any
 
 import click
 
-from shardctl.client import Target
-from shardctl.doctor import show_findings
+from shardctl.common.client import Target
+from shardctl.common.options import EXIT_NO, print_json, refuse, server_command
+from shardctl.diagnosis.doctor import show_findings
 from shardctl.migrate import settings as migrate_settings
 from shardctl.migrate.address import parse_source
 from shardctl.migrate.checkpoint import Checkpoint
@@ -19,7 +20,6 @@ from shardctl.migrate.report import Report
 from shardctl.migrate.scan import ScanMigration
 from shardctl.migrate.servers import MigrationError, Pacer, Server, Source
 from shardctl.migrate.topology import Topology, connected, discover
-from shardctl.options import EXIT_NO, print_json, refuse, server_command
 
 
 def _parse_address(context: click.Context, parameter: click.Parameter, text: str) -> Target:

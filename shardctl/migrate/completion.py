@@ -6,16 +6,16 @@ import re
 import time
 from typing import Final
 
-from shardctl.client import ServerError
-from shardctl.figures import parse_fields
+from shardctl.common.client import ServerError
+from shardctl.common.figures import parse_fields
+from shardctl.common.render import human
+from shardctl.common.saving import save_snapshot
 from shardctl.migrate.budget import evictions, free_bytes
 from shardctl.migrate.report import Report
 from shardctl.migrate.role import stay_primary
 from shardctl.migrate.search import recreate_indexes
 from shardctl.migrate.servers import MigrationError, Server
 from shardctl.migrate.sync import POLL_SECONDS
-from shardctl.render import human
-from shardctl.saving import save_snapshot
 
 SHARD: Final = re.compile(r"shard\d+")
 

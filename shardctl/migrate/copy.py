@@ -6,11 +6,11 @@ import time
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
-from shardctl.client import ServerError
+from shardctl.common.client import ServerError
+from shardctl.common.render import human
 from shardctl.migrate.budget import Budget, measure
 from shardctl.migrate.servers import MigrationError, Server
 from shardctl.migrate.verify import CLOCK_SKEW_MS_MAX
-from shardctl.render import human
 
 
 class Dump(NamedTuple):

@@ -15,7 +15,7 @@ from contextlib import ExitStack, closing, contextmanager, suppress
 from dataclasses import dataclass
 from typing import Final
 
-from shardctl.client import ProtocolError, ServerError, Target
+from shardctl.common.client import ProtocolError, ServerError, Target
 from shardctl.migrate.servers import MigrationError, Server, Source
 from shardctl.migrate.sync import Link
 from shardctl.migrate.verify import BusyKeys, Verifier

@@ -20,7 +20,7 @@ from protocol.resp import Scanner
 from replication.replica import handshake
 from replication.replica.errors import LinkError
 from replication.replica.payload import Payload
-from shardctl.client import Target, connect
+from shardctl.common.client import Target, connect
 from shardctl.migrate.servers import MigrationError, SourceChanged
 from shardctl.migrate.spool import Spool
 

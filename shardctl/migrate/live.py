@@ -8,7 +8,8 @@ from contextlib import closing, contextmanager
 from dataclasses import asdict, dataclass, field
 from typing import Final
 
-from shardctl.client import ProtocolError, ServerError, Target
+from shardctl.common.client import ProtocolError, ServerError, Target
+from shardctl.common.render import number
 from shardctl.migrate.completion import Completion
 from shardctl.migrate.cutover import FenceError, cut_over
 from shardctl.migrate.report import Report
@@ -24,7 +25,6 @@ from shardctl.migrate.sync import (
 )
 from shardctl.migrate.topology import Topology, connected
 from shardctl.migrate.verify import BusyKeys, Verifier
-from shardctl.render import number
 
 SYNCS_MAX: Final = 3
 SETTLE_TIMEOUTS: Final = 6

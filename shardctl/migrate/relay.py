@@ -26,15 +26,15 @@ from persistence.rdb.merging import MergeError, merge
 from protocol.errors import ProtocolError
 from protocol.requests import encode
 from protocol.resp import Scanner
-from shardctl.client import Target
+from shardctl.common.client import Target
+from shardctl.common.render import human
+from shardctl.common.replication import Replication
 from shardctl.migrate.feed import Feed
 from shardctl.migrate.functions import replacing_libraries
 from shardctl.migrate.servers import MigrationError, Progress, Server, SourceChanged
 from shardctl.migrate.spool import Spool
 from shardctl.migrate.sync import CATCH_UP_POLL_SECONDS, POLL_SECONDS, RELAY_USER, catch_up
 from shardctl.migrate.topology import Topology
-from shardctl.render import human
-from shardctl.replication import Replication
 
 PING_SECONDS: Final = 1.0
 HANDSHAKE_SECONDS: Final = 10.0

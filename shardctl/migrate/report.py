@@ -10,7 +10,7 @@ from typing import Any
 
 import click
 
-from shardctl.escaping import printable
+from shardctl.common.escaping import printable
 from shardctl.migrate.servers import Progress
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from shardctl.client import ServerError
+from shardctl.common.client import ServerError
 from shardctl.migrate.servers import MigrationError, Server
 
 COMMAND: Final = ("SHARDIS", "MIGRATE-FROM")

@@ -12,9 +12,10 @@ from contextlib import closing, contextmanager
 from dataclasses import dataclass
 from typing import Final
 
-from shardctl.client import ServerError, Target
-from shardctl.figures import parse_fields
-from shardctl.key_slots import key_slot
+from shardctl.common.client import ServerError, Target
+from shardctl.common.figures import parse_fields
+from shardctl.common.key_slots import key_slot
+from shardctl.common.render import number
 from shardctl.migrate.budget import evictions
 from shardctl.migrate.checkpoint import KEY, Checkpoint
 from shardctl.migrate.completion import Completion
@@ -23,7 +24,6 @@ from shardctl.migrate.functions import libraries, replacing_libraries
 from shardctl.migrate.report import Report
 from shardctl.migrate.servers import DATABASE, MigrationError, Pacer, Progress, Server
 from shardctl.migrate.topology import Topology, connected
-from shardctl.render import number
 
 PASSES_MAX: Final = 3
 RESUME: Final = "Run this command again to resume."

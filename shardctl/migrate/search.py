@@ -6,7 +6,7 @@ import time
 from collections.abc import Iterator
 from typing import Any, Final
 
-from shardctl.doctor import Finding, risk, wrong
+from shardctl.diagnosis.doctor import Finding, risk, wrong
 from shardctl.migrate.report import Report
 from shardctl.migrate.servers import MigrationError, Server
 from shardctl.migrate.sync import POLL_SECONDS

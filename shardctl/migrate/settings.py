@@ -6,7 +6,7 @@ import shlex
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Final
 
-from shardctl.doctor import Finding, risk
+from shardctl.diagnosis.doctor import Finding, risk
 from shardctl.migrate.servers import Server
 
 EVENTS: Final = "notify-keyspace-events"

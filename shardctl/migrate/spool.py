@@ -7,8 +7,8 @@ import threading
 from pathlib import Path
 from typing import Final
 
+from shardctl.common.render import human
 from shardctl.migrate.servers import MigrationError
-from shardctl.render import human
 
 SPOOL_BYTES_MAX: Final = 64 << 30
 READ_BYTES: Final = 1 << 20

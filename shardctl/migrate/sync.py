@@ -6,11 +6,11 @@ import time
 from collections.abc import Sequence
 from typing import Final, Protocol
 
-from shardctl.client import Target
+from shardctl.common.client import Target
+from shardctl.common.render import human
+from shardctl.common.replication import Replication, replication_from
 from shardctl.migrate.role import follow
 from shardctl.migrate.servers import MigrationError, Progress, Server
-from shardctl.render import human
-from shardctl.replication import Replication, replication_from
 
 POLL_SECONDS: Final = 0.1
 CATCH_UP_POLL_SECONDS: Final = 0.002

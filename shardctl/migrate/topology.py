@@ -6,11 +6,11 @@ from collections.abc import Iterable, Iterator
 from contextlib import ExitStack, closing, contextmanager, suppress
 from dataclasses import dataclass, field, replace
 
-from shardctl.client import Target
-from shardctl.key_slots import SLOTS
+from shardctl.common.client import Target
+from shardctl.common.key_slots import SLOTS
+from shardctl.common.node_address import connect_to_node
+from shardctl.common.nodes import ClusterStatus, Node, take_cluster
 from shardctl.migrate.servers import MigrationError, Source, blaming
-from shardctl.node_address import connect_to_node
-from shardctl.nodes import ClusterStatus, Node, take_cluster
 
 
 @dataclass(frozen=True, slots=True)

@@ -13,10 +13,10 @@ from dataclasses import dataclass, field
 from typing import Any, Final
 
 from protocol.datatypes import BY_NAME
+from shardctl.common.render import number
 from shardctl.migrate.budget import Budget, measure
 from shardctl.migrate.servers import MigrationError, Progress, Server
 from shardctl.migrate.sync import Link
-from shardctl.render import number
 
 ELEMENTS_MAX: Final = 1000
 STRING_BYTES_MAX: Final = 64 * 1024

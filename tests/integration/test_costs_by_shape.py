@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from shardctl.figures import status_from
+from shardctl.common.figures import status_from
 from tests.support.fake_server import eventually
 from tests.support.processes import stopped
 from tests.support.resp_client import encode, parse

@@ -10,8 +10,8 @@ import pytest
 from click.testing import CliRunner
 
 from protocol.key_groups import BUILT_IN
-from shardctl import key_groups
-from shardctl.key_slots import key_slot
+from shardctl.common.key_slots import key_slot
+from shardctl.sharding import key_groups
 from tests.support.browsing import Browser
 from tests.support.durable import LOGGED, KeptOracle, ours, started
 from tests.support.key_groups import check, fill, rules_of, sample_data

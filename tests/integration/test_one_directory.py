@@ -16,7 +16,7 @@ from tests.support.replicas import await_info, call, crash, pid_of, until
 from tests.support.resp_client import bulk
 from tests.support.servers import ServerError
 from tests.support.shardctl import shardctl
-from tests.unit.shardctl.test_replacing_data import contents, run
+from tests.unit.shardctl.storage.test_replacing_data import contents, run
 
 pytestmark = pytest.mark.usefixtures("ours_only")
 OK = b"+OK\r\n"

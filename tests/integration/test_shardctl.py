@@ -11,8 +11,8 @@ from collections.abc import Callable
 
 import pytest
 
-from shardctl.client import Client, Target
-from shardctl.figures import take_status
+from shardctl.common.client import Client, Target
+from shardctl.common.figures import take_status
 from tests.support.servers import ROOT, Shardis
 from tests.support.shardctl import SECONDS_MAX, as_json, command, shardctl
 

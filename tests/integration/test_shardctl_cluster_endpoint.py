@@ -9,9 +9,9 @@ from itertools import combinations, cycle
 
 import pytest
 
-from shardctl.client import Target
+from shardctl.common.client import Target
 from shardctl.migrate.servers import MigrationError, Source
-from shardctl.node_moves import Primaries
+from shardctl.sharding.node_moves import Primaries
 from tests.support import certificates
 from tests.support.durable import started
 from tests.support.migrations import AT_ONCE, run, shardctl

@@ -17,7 +17,7 @@ from persistence.files.snapshot_set import is_restored
 from persistence.rdb.loader import RdbLoader
 from persistence.rdb.merging import has_keys, merge
 from replication.replica.rdb_splitter import RdbSplitter
-from shardctl.client import Client
+from shardctl.common.client import Client
 from shardctl.main import main
 from shards.keyspace.keyspace import Keyspace
 from tests.support.datasets import LIBRARY, contents, fill

@@ -14,7 +14,7 @@ from itertools import count
 import pytest
 
 from protocol.requests import encode
-from shardctl.key_slots import key_slot
+from shardctl.common.key_slots import key_slot
 from shardctl.migrate import live as migrate_live
 from shardctl.migrate.feed import Stream
 from shardctl.migrate.relay import Relay

@@ -9,7 +9,7 @@ from itertools import count
 
 import pytest
 
-from shardctl.client import Target
+from shardctl.common.client import Target
 from shardctl.migrate import scan as migrate_scan
 from shardctl.migrate import servers as migrate_servers
 from shardctl.migrate.address import parse_source

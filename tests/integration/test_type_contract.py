@@ -22,7 +22,7 @@ from protocol.commands import F
 from protocol.datatypes import BY_NAME, DATA_TYPES, MODULE_TYPES, DataTypeInfo
 from protocol.modules import module_of
 from protocol.reply import Reply
-from shardctl.client import Target
+from shardctl.common.client import Target
 from shardctl.main import main
 from shardctl.migrate.servers import Server
 from shardctl.migrate.sync import Link

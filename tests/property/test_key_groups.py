@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from protocol import slots
 from protocol.key_groups import BUILT_IN, NO_GROUPS, KeyGroups
 from router.config.key_groups import configured_groups
-from shardctl.key_slots import key_slot
+from shardctl.common.key_slots import key_slot
 
 PIECES = st.sampled_from([b"a", b"a", b"b", b":", b":", b"{", b"}", b"\0", b"\xff"])
 KEYS = st.lists(PIECES, max_size=9).map(b"".join)

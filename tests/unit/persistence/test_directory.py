@@ -22,7 +22,7 @@ from router.table import full_table
 from shards.keyspace.keyspace import Keyspace
 from shards.lane.context import Context, Settings
 from tests.unit.persistence.aof.test_backup import NAME, A, B, logs, stamp
-from tests.unit.shardctl.test_replacing_data import GOOD, run, start
+from tests.unit.shardctl.storage.test_replacing_data import GOOD, run, start
 
 DUMP = "dump.rdb"
 SLOTS = (((0, 8191),), ((8192, 16383),))

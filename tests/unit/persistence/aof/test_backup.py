@@ -10,8 +10,8 @@ import pytest
 from persistence.aof.backup import BackupError, check, cut_at
 from persistence.aof.log_layout import are_begun, log_directory, note_beginning, owner_of
 from persistence.aof.manifest import Manifest, write
-from shardctl.backup import restore
-from shardctl.files import import_
+from shardctl.storage.backup import restore
+from shardctl.storage.files import import_
 
 NAME = "appendonly.aof"
 

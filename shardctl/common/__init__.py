@@ -1,0 +1,1 @@
+"""The connection, options, parsers and output that the subcommands share."""

@@ -1,0 +1,22 @@
+"""Calling SHARDIS subcommands, also on a server that predates the command."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from protocol.admin_aliases import ALIASES
+from shardctl.common.client import Client, ServerError
+
+
+def call_admin(client: Client, subcommand: str, *args: str, patiently: bool = False) -> Any:
+    """The reply to `SHARDIS subcommand args`; `patiently` waits without a timeout.
+
+    Raises ServerError, ProtocolError, OSError.
+    """
+    call = client.call_patiently if patiently else client.call
+    try:
+        return call("SHARDIS", subcommand, *args)
+    except ServerError as error:
+        if not str(error).startswith("ERR unknown command"):
+            raise
+    return call(*ALIASES[subcommand].words.split(), *args)

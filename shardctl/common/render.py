@@ -1,0 +1,252 @@
+"""What people see: tables of processes, commands and slots. rich is imported only when needed."""
+
+from __future__ import annotations
+
+import textwrap
+from collections.abc import Iterable, Sequence
+from typing import TYPE_CHECKING, Any, Final
+
+from shardctl.common.client import Target
+from shardctl.common.escaping import printable
+from shardctl.common.figures import Process, Status, process_name
+from shardctl.common.key_slots import SLOTS
+from shardctl.common.replication import Link, Replication, address
+
+if TYPE_CHECKING:
+    from rich.console import RenderableType
+    from rich.table import Table
+
+UNKNOWN: Final = "-"
+FINE: Final = ("up", "leaving")
+"""States that need no look."""
+PIPE_COLUMNS: Final = 160
+PAGE_COLUMNS: Final = 100
+COMMAND_CHARACTERS_MAX: Final = 200
+COLUMNS: Final = (
+    *(("process", "left"), ("state", "left"), ("pid", "right"), ("cpu %", "right")),
+    *(("ops/s", "right"), ("memory", "right"), ("rss", "right"), ("keys", "right")),
+    *(("slots", "right"), ("conns", "right"), ("restarts", "right")),
+)
+
+
+def human(size: int) -> str:
+    """A size in the unit that keeps it short."""
+    value = float(size)
+    for unit in ("B", "K", "M", "G", "T"):
+        if value < 1024 or unit == "T":
+            break
+        value /= 1024
+    return f"{value:.0f}{unit}" if unit == "B" or value >= 100 else f"{value:.1f}{unit}"
+
+
+def duration(seconds: int) -> str:
+    """A time as days, hours, minutes or seconds, the two largest of them."""
+    parts: list[str] = []
+    for unit, size in (("d", 86400), ("h", 3600), ("m", 60), ("s", 1)):
+        count, seconds = divmod(seconds, size)
+        if count or (unit == "s" and not parts):
+            parts.append(f"{count}{unit}")
+    return " ".join(parts[:2])
+
+
+def number(value: float | None) -> str:
+    """A figure with its thousands parted; a dash when it is not known."""
+    if value is None:
+        return UNKNOWN
+    return f"{value:,.0f}" if value >= 100 or value == int(value) else f"{value:,.1f}"
+
+
+def short(value: float | None) -> str:
+    """A figure in six characters at most, for tables that fit 80 columns."""
+    if value is None or value < 100_000:
+        return number(value)
+    for unit in ("K", "M", "G", "T"):
+        value /= 1000
+        if value < 1000 or unit == "T":
+            break
+    return f"{value:.0f}{unit}" if value >= 100 else f"{value:.1f}{unit}"
+
+
+def title(target: Target, status: Status) -> str:
+    limit = f" of {human(status.maxmemory)}" if status.maxmemory else ""
+    return (
+        f"{target}  shardis {status.shardis_version} (Redis {status.redis_version}), "
+        f"up {duration(status.uptime_seconds)}\n"
+        f"{number(status.operations_per_second)} ops/s, {number(status.keys)} keys, "
+        f"{human(status.used_memory)}{limit} used, {number(status.clients)} clients"
+    )
+
+
+def cells(process: Process) -> list[str]:
+    """One row of the table of processes."""
+    kind = process["kind"]
+    name = process_name(process)
+    shard, worker = kind == "shard", kind == "worker"
+    return [
+        name,
+        process["state"],
+        str(process["pid"]),
+        UNKNOWN if process["cpu_percent"] is None else f"{process['cpu_percent']:.1f}",
+        short(process["ops_per_second"]),
+        human(process["used_memory"]) if shard else "",
+        human(process["rss"]),
+        short(process["keys"]) if shard else "",
+        short(process["slots"]) if shard else "",
+        short(process["connections"]) if worker else "",
+        "" if kind == "router" else str(process["restarts"]),
+    ]
+
+
+def process_table(status: Status) -> Table:
+    from rich.table import Table
+
+    table = Table(box=None, pad_edge=False, header_style="bold", padding=(0, 1, 0, 0))
+    for name, justify in COLUMNS:
+        table.add_column(name, justify=justify, no_wrap=True)  # type: ignore[arg-type]
+    for process in status.processes:
+        table.add_row(*cells(process), style=None if process["state"] in FINE else "red")
+    return table
+
+
+def table(columns: Sequence[str], rows: Iterable[Sequence[Any]]) -> Table:
+    """Any table. The last column may be long; the heading of one with numbers ends with " >"."""
+    from rich.table import Table
+    from rich.text import Text
+
+    made = Table(box=None, pad_edge=False, header_style="bold")
+    for name in columns:
+        justify: Any = "right" if name.endswith(" >") else "left"
+        made.add_column(name.removesuffix(" >"), justify=justify, no_wrap=name != columns[-1])
+    for row in rows:
+        made.add_row(*(Text(printable(str(cell))) for cell in row))  # none of it is markup
+    return made
+
+
+def command(words: Sequence[str]) -> str:
+    """A command in one line, as it could be typed, and no longer than is of use."""
+    text = " ".join(map(_argument, words))
+    return text if len(text) <= COMMAND_CHARACTERS_MAX else text[:COMMAND_CHARACTERS_MAX] + " ..."
+
+
+def _argument(word: str) -> str:
+    """Quote an argument if redis-cli would need it quoted."""
+    if word and word.isprintable() and not any(char in word for char in " \"'"):
+        return word
+    return '"' + printable(word.replace("\\", "\\\\").replace('"', '\\"')) + '"'
+
+
+def wrapped(text: str, indent: int) -> str:
+    """A text in lines that fit a page, all but the first one indented."""
+    lines = textwrap.wrap(printable(text), PAGE_COLUMNS - indent, break_on_hyphens=False)
+    return ("\n" + " " * indent).join(lines)
+
+
+def command_table(commands: Sequence[dict[str, Any]]) -> Table:
+    rows = [
+        [
+            one["command"],
+            number(one["calls_per_second"]),
+            f"{one['microseconds_per_call']:.2f}",
+        ]
+        for one in commands
+    ]
+    return table(("command", "calls/s >", "us/call >"), rows)
+
+
+def slot_table(status: Status) -> Table:
+    from rich.table import Table
+
+    table = Table(box=None, pad_edge=False, header_style="bold")
+    table.add_column("slots", no_wrap=True)
+    for name in ("count", "share", "shard", "pid"):
+        table.add_column(name, justify="right", no_wrap=True)
+    table.add_column("state", no_wrap=True)
+    for one in status.slots:
+        shard = status.shards[one["shard"]]
+        count = one["last"] - one["first"] + 1
+        table.add_row(
+            f"{one['first']}-{one['last']}",
+            number(count),
+            f"{count * 100 / SLOTS:.1f}%",
+            str(one["shard"]),
+            str(shard["pid"]),
+            shard["state"],
+            style=None if shard["state"] in FINE else "red",
+        )
+    return table
+
+
+def sync_progress(link: Link) -> str:
+    read, total = link.sync_read_bytes or 0, link.sync_total_bytes
+    return f"{read / total:.0%} of {human(total)}" if total else f"{human(read)} received"
+
+
+def link_summary(link: Link) -> str:
+    if link.state == "up":
+        idle = duration(link.last_io_seconds or 0)
+        return f"link up, {human(link.lag_bytes or 0)} to apply, last data {idle} ago"
+    if link.state == "syncing":
+        return f"full sync, {sync_progress(link)}"
+    since = "" if link.down_seconds is None else f" for {duration(link.down_seconds)}"
+    return f"link {link.state}{since}" + (f": {link.error}" if link.error else "")
+
+
+def replication_section(replication: Replication) -> list[RenderableType]:
+    """The role and the links; nothing for a primary without replicas."""
+    from rich.text import Text
+
+    link = replication.link
+    parts: list[RenderableType] = []
+    if replication.damaged:
+        parts.append(Text(printable(f"damaged: {replication.damaged}"), "red"))
+    if replication.stuck:
+        parts.append(Text(printable(f"stuck: {replication.stuck}"), "red"))
+    if replication.stalled:
+        text = f"stalled for {duration(replication.stalled_seconds)}: {replication.stalled}"
+        parts.append(Text(printable(text), "red"))
+    if link:
+        text = f"replica of {address(link)} at offset {replication.offset}, {link_summary(link)}"
+        parts.append(Text(printable(text), "" if link.state in ("up", "syncing") else "red"))
+    elif replication.replicas:
+        parts.append(f"primary at offset {replication.offset}")
+    rows = [
+        (
+            *(address(one), one.state, one.offset),
+            UNKNOWN if one.lag_bytes is None else human(one.lag_bytes),
+            UNKNOWN if one.lag_seconds is None else f"{duration(one.lag_seconds)} ago",
+        )
+        for one in replication.replicas
+    ]
+    if rows:
+        parts.append(table(("replica", "state", "offset >", "lag >", "last ack >"), rows))
+    return parts
+
+
+def screen(
+    target: Target, status: Status, commands: Sequence[dict[str, Any]] = ()
+) -> RenderableType:
+    """All of `status`, or of one picture of `top` with its busiest commands."""
+    from rich.console import Group
+    from rich.text import Text
+
+    parts: list[RenderableType] = [Text(title(target, status)), "", process_table(status)]
+    if links := replication_section(status.replication):
+        parts += ["", *links]
+    if commands:
+        parts += ["", command_table(commands)]
+    return Group(*parts)
+
+
+def show(*parts: RenderableType) -> None:
+    """Print for people, to a terminal or a pipe; columns are never cut in a pipe."""
+    from rich.console import Console
+
+    console = Console(highlight=False, emoji=False)
+    if not console.is_terminal:
+        console = Console(highlight=False, emoji=False, width=PIPE_COLUMNS)
+    for part in parts:
+        console.print(part)
+
+
+def slot_count(count: int) -> str:
+    return "1 slot" if count == 1 else f"{count} slots"

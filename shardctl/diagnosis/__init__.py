@@ -1,0 +1,1 @@
+"""shardctl doctor, and the advice that it shares with the dashboard."""

@@ -1,0 +1,172 @@
+"""The key groups that `shardctl doctor` suggests, and how much data each would hold."""
+
+from __future__ import annotations
+
+import random
+import re
+import shlex
+import time
+from collections import Counter, defaultdict
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass
+from typing import Final
+
+from protocol.key_groups import KeyGroups, RuleError, shared_segments
+from protocol.words import bytes_of, text_of
+from shardctl.common.client import Client, ServerError, Target
+from shardctl.common.escaping import printable
+from shardctl.common.figures import parse_fields, parse_info
+from shardctl.common.key_slots import SLOTS
+from shardctl.common.render import human, number
+
+REQUESTS_MIN: Final = 50
+COVERAGE_MIN: Final = 0.75
+"""The narrowest rule is chosen that keeps this share of a prefix's requests on one shard."""
+ADVICE_MAX: Final = 3
+SCAN_SECONDS_MAX: Final = 2.0
+SCAN_COUNT: Final = 1000
+SCANNED_KEYS_MAX: Final = 200_000
+MEASURED_KEYS_MAX: Final = 2000
+"""Limits for one prefix and database. Beyond them, sizes are extrapolated."""
+DOMINANT_SHARE: Final = 0.5
+
+
+@dataclass(frozen=True, slots=True)
+class Size:
+    """Estimates for the keys with a prefix."""
+
+    keys: int
+    bytes: int
+    groups: int
+    largest_group_percent: float  # of all keys in the server
+
+
+@dataclass(frozen=True, slots=True)
+class Advice:
+    prefix: str  # escaped
+    requests: int  # estimated
+    size: Size | None  # None: this user may not scan
+    rule: str
+    command: str
+
+    def describe(self) -> str:
+        text = (
+            f"About {number(self.requests)} cross-shard requests, such as scripts and "
+            f"transactions, used only keys that start with '{self.prefix}'."
+        )
+        if self.size is not None:
+            size = self.size
+            text += (
+                f" That prefix holds about {human(size.bytes)} in {number(size.keys)} keys, which "
+                f"would form {number(size.groups)} group{'s' * (size.groups != 1)}."
+            )
+            if size.largest_group_percent > 100 * DOMINANT_SHARE:
+                text += (
+                    f" Caution: one slot would hold {size.largest_group_percent:.0f}% of all keys "
+                    "and could not be split. That suits a queue, but not independent records."
+                )
+        return f"{text} This rule would keep each request on one shard:"
+
+
+def advise(target: Target, text: str) -> list[Advice]:
+    """Advice from the text of INFO cluster crosskeys. Raises ProtocolError, OSError."""
+    info = parse_info(text)
+    if info.get("cluster_enabled") == "1":
+        return []
+    frequent = {_last_field(info[name], "key") for name in info if name.startswith("cross_key")}
+    return [
+        Advice(
+            printable(text_of(rule.rules[0][0])),
+            requests,
+            _size(target, rule, frequent),
+            f"key-group {rule}",
+            f"shardctl key-groups add {_shell_word(rule.rules[0][0])} {rule.rules[0][1]}",
+        )
+        for requests, rule in sorted(candidates(info), key=lambda one: -one[0])[:ADVICE_MAX]
+    ]
+
+
+def candidates(info: Mapping[str, str]) -> Iterator[tuple[int, KeyGroups]]:
+    """One rule for each first segment in the workers' samples, with the requests that it covers."""
+    by_root: defaultdict[bytes, list[tuple[int, int, bytes]]] = defaultdict(list)
+    for name, value in info.items():
+        if name.startswith("cross_prefix"):
+            fields = parse_fields(value.partition(",prefix=")[0])
+            prefix = _last_field(value, "prefix")
+            root = prefix.partition(b":")[0]
+            by_root[root].append((fields["colons"], fields["requests"], prefix))
+    for samples in by_root.values():
+        total = sum(requests for _, requests, _ in samples)
+        for colons in sorted({sample[0] for sample in samples}, reverse=True):
+            covered = [sample for sample in samples if sample[0] >= colons]
+            requests = sum(sample[1] for sample in covered)
+            if requests >= max(COVERAGE_MIN * total, REQUESTS_MIN):
+                segments = shared_segments(sample[2].removesuffix(b":") for sample in covered)
+                prefix = b":".join(segments[: max(colons - 1, 1)]) + b":"
+                try:
+                    yield requests, KeyGroups.of([(prefix, colons)])
+                except RuleError:
+                    continue  # the prefix is too long for a rule
+                break
+
+
+def _last_field(value: str, name: str) -> bytes:
+    escaped = bytes_of(value.partition(f",{name}=")[2])
+    return re.sub(rb"\\x([0-9a-f]{2})", lambda found: bytes.fromhex(found[1].decode()), escaped)
+
+
+def _shell_word(prefix: bytes) -> str:
+    dashes = "-- " if prefix.startswith(b"-") else ""
+    if prefix.isascii() and prefix.decode().isprintable():
+        return dashes + shlex.quote(prefix.decode())
+    return dashes + "$'" + "".join(f"\\x{byte:02x}" for byte in prefix) + "'"
+
+
+def _size(target: Target, rule: KeyGroups, frequent: set[bytes]) -> Size | None:
+    """Scan for the rule's keys in all databases."""
+    prefix = rule.rules[0][0]
+    hot = {key for key in frequent if key.startswith(prefix)}
+    keys = size = groups = largest = 0.0
+    total = 0
+    try:
+        with Client(target, exact=True) as client:
+            for name, value in parse_info(str(client.call("INFO", "keyspace"))).items():
+                total += parse_fields(value)["keys"]
+                client.call("SELECT", name.removeprefix("db"))
+                found, scale = _scan(client, prefix)
+                # Hot keys, such as a queue's list, are the likeliest to be large: measure them all.
+                cold = list(found - hot)
+                sample = random.sample(cold, min(len(cold), MEASURED_KEYS_MAX))
+                size += _memory(client, list(hot))
+                size += _memory(client, sample) * scale * len(cold) / max(len(sample), 1)
+                keys += len(found) * scale
+                keys_by_group = Counter(map(rule.hashed_part, found))
+                largest = max(largest, max(keys_by_group.values(), default=0) * scale)
+                # In a partial scan, a group that was seen repeatedly is probably not one of many.
+                groups += sum(scale if count == 1 else 1 for count in keys_by_group.values())
+    except ServerError:
+        return None
+    return Size(round(keys), round(size), round(groups), min(100 * largest / max(total, 1), 100))
+
+
+def _scan(client: Client, prefix: bytes) -> tuple[set[bytes], float]:
+    """Keys with the prefix, and by which factor a complete scan would have found more."""
+    pattern = text_of(re.sub(rb"[\\*?\[\]]", rb"\\\g<0>", prefix) + b"*")
+    deadline = time.monotonic() + SCAN_SECONDS_MAX
+    found: set[bytes] = set()
+    cursor = "0"
+    while True:
+        cursor, keys = client.call("SCAN", cursor, "MATCH", pattern, "COUNT", str(SCAN_COUNT))
+        found.update(map(bytes_of, keys))
+        if cursor == "0":
+            return found, 1.0
+        if len(found) >= SCANNED_KEYS_MAX or time.monotonic() > deadline:
+            return found, SLOTS / (int(cursor) % SLOTS + 1)  # SCAN visits the slots in order
+
+
+def _memory(client: Client, keys: list[bytes]) -> int:
+    sizes = client.call_all([("MEMORY", "USAGE", text_of(key)) for key in keys])
+    for size in sizes:
+        if isinstance(size, ServerError):
+            raise size
+    return sum(filter(None, sizes))

@@ -1,0 +1,1 @@
+"""Subcommands that configure, start, restart and upgrade servers."""

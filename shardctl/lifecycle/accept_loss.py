@@ -1,0 +1,33 @@
+"""shardctl accept-loss: puts a damaged server back in service without the data it has lost."""
+
+from __future__ import annotations
+
+import click
+
+from shardctl.common.client import Client, Target
+from shardctl.common.options import print_json, server_command
+
+
+@click.command("accept-loss")
+@click.option("--yes", is_flag=True, help="Skip the confirmation.")
+@server_command
+def accept_loss(target: Target, as_json: bool, yes: bool) -> None:
+    """Let a damaged server serve its remaining data.
+
+    A replicated server is damaged when a shard crashes without an AOF. Its replicas may still
+    have the lost keys, and will lose them when they sync. To keep the keys, promote a replica
+    instead, and make this server follow it with REPLICAOF.
+
+    A shard that stays down because it cannot load its files restarts empty. The files are kept
+    as *.unloadable.
+    """
+    with Client(target) as client:
+        if not yes:
+            click.confirm(
+                "Replicas will lose the missing keys too. Continue?", abort=True, err=True
+            )
+        client.call("SHARDIS", "ACCEPT-LOSS")
+    if as_json:
+        print_json({"damaged": False})
+    else:
+        click.echo("Data loss accepted. The server is serving again.")

@@ -1,0 +1,138 @@
+"""shardctl config: the configuration of a running server."""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+
+import click
+
+from shardctl.common.client import Client, ProtocolError, Target
+from shardctl.common.completion import directives
+from shardctl.common.escaping import printable
+from shardctl.common.options import EXIT_NO, print_json, server_command
+
+
+@click.group()
+def config() -> None:
+    """Read and change the configuration of a running server."""
+
+
+@config.command("get")
+@click.argument(
+    "patterns", nargs=-1, required=True, metavar="PATTERN...", shell_complete=directives
+)
+@server_command
+def config_get(target: Target, as_json: bool, patterns: tuple[str, ...]) -> None:
+    """Show the directives that match PATTERN, with their values.
+
+    Prints "name value" lines in config file syntax. Exits with 1 if nothing matches.
+    """
+    with Client(target) as client:
+        flat = client.call("CONFIG", "GET", *patterns)
+    if not isinstance(flat, list) or len(flat) % 2:
+        raise ProtocolError("unexpected reply to CONFIG GET")
+    found = dict(sorted(zip(flat[::2], flat[1::2], strict=True)))
+    if as_json:
+        print_json(found)
+    else:
+        for name, value in found.items():
+            click.echo(f"{name} {quoted(value)}")
+    click.get_current_context().exit(0 if found else EXIT_NO)
+
+
+@config.command("set")
+@click.argument(
+    "pairs", nargs=-1, required=True, metavar="NAME VALUE...", shell_complete=directives
+)
+@server_command
+def config_set(target: Target, as_json: bool, pairs: tuple[str, ...]) -> None:
+    """Set one or more directives atomically.
+
+    Changes are lost at restart unless you run "shardctl config rewrite". If a value starts with a
+    dash, put "--" before the first name.
+    """
+    if len(pairs) % 2:
+        raise click.UsageError(f"{pairs[-1]} has no value")
+    with Client(target) as client:
+        client.call("CONFIG", "SET", *pairs)
+    if as_json:
+        print_json(dict(zip(pairs[::2], pairs[1::2], strict=True)))
+
+
+@config.command("rewrite")
+@server_command
+def config_rewrite(target: Target, as_json: bool) -> None:
+    """Save the running configuration to the server's config file.
+
+    ACL users are saved too, unless the server has an aclfile; use ACL SAVE for that.
+    """
+    with Client(target) as client:
+        client.call("CONFIG", "REWRITE")
+    if as_json:
+        print_json({"rewritten": True})
+
+
+@config.command("diff")
+@click.argument("file", required=False, type=click.Path(exists=True, dir_okay=False))
+@server_command
+def config_diff(target: Target, as_json: bool, file: str | None) -> None:
+    """Show the directives that differ from the defaults, or from a config FILE.
+
+    Each line shows the running value, then the expected value after "#". Passwords are redacted.
+    With FILE, exits with 1 if there are differences.
+    """
+    expected = _expected(file)
+    with Client(target) as client:
+        flat = client.call("CONFIG", "GET", *expected)
+    running = dict(zip(flat[::2], flat[1::2], strict=True))
+    found = {
+        name: {"value": _redacted(name, value), "expected": _redacted(name, expected[name])}
+        for name, value in sorted(running.items())
+        if value != expected[name] and expected[name] != DERIVED.get(name)
+    }
+    if as_json:
+        print_json(found)
+    else:
+        for name, one in found.items():
+            click.echo(f"{name} {quoted(one['value'])}  # {quoted(one['expected'])}")
+    click.get_current_context().exit(EXIT_NO if file and found else 0)
+
+
+DERIVED: Final = {"shards": "0", "io-workers": "0", "sched-batch": "auto", "key-group": ""}
+"""Values in whose place the server shows what it made of them."""
+LOCAL: Final = re.compile(r"^\s*dir\s.*$", re.IGNORECASE | re.MULTILINE)
+"""What a configuration would do where it is read."""
+
+
+def _redacted(name: str, value: str) -> str:
+    """Hide a secret, but show whether it is set."""
+    from router.config import is_sensitive
+
+    return "(redacted)" if value and is_sensitive(name.encode()) else value
+
+
+def _expected(file: str | None) -> dict[str, str]:
+    """The values of a configuration file, or the defaults, except for `dir`."""
+    from router.config import DIRECTIVES, Config, ConfigError
+    from router.config.reader import read_text
+
+    config = Config()
+    config.opens_log = False
+    if file is not None:
+        try:
+            config.load(LOCAL.sub("", read_text(file)))
+        except ConfigError as error:
+            raise click.ClickException(str(error).strip()) from None
+    names = (one.name for one in DIRECTIVES if one.name != "dir")
+    return {name: config.show(name) for name in names}
+
+
+def quoted(value: str) -> str:
+    """A value as a configuration file has it: in quotes when it is empty or has spaces."""
+    plain = value and not any(character.isspace() or character in "\"'\\" for character in value)
+    if plain and value.isprintable():
+        return value
+    text = value.replace("\\", "\\\\").replace('"', '\\"')
+    text = text.replace("\n", "\\n").replace("\r", "\\r").replace("\t", "\\t")
+    return f'"{printable(text)}"'

@@ -1,0 +1,209 @@
+"""shardctl demo: a throwaway deployment of each topology on this machine."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import signal
+import subprocess
+import sys
+import tempfile
+import time
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any, Final
+
+import click
+
+from shardctl.common import render
+from shardctl.common.client import Client, ProtocolError, ServerError, Target
+from shardctl.common.key_slots import SLOTS
+from shardctl.common.options import refuse
+
+HOST: Final = "127.0.0.1"
+GROUP: Final = "mymaster"
+FAILURE_MS: Final = 3000
+START_SECONDS: Final = 120.0
+STOP_SECONDS: Final = 15.0
+POLL_SECONDS: Final = 0.1
+LOG_LINES: Final = 10
+PORT_MAX: Final = 55_000  # leaves room for the bus ports
+SERVER: Final = ("shards 2", "io-workers 1", "repl-diskless-sync-delay 0", "shutdown-timeout 1")
+
+
+@dataclass(slots=True)
+class Member:
+    role: str
+    port: int
+    log: Path
+    process: subprocess.Popen[bytes]
+
+    def call(self, *words: object) -> Any:
+        with Client(Target(HOST, self.port)) as client:
+            return client.call(*map(str, words))
+
+
+class Demo:
+    """Processes on consecutive ports. They exit with this one, even after kill -9."""
+
+    def __init__(self, directory: Path, first_port: int) -> None:
+        self.directory = directory
+        self.first_port = first_port
+        self.members: list[Member] = []
+
+    def start(self, roles: Iterable[str], *lines: str) -> list[Member]:
+        """Start a process for each role, with these config lines, and wait until all are ready."""
+        started = [self._spawn(role, lines) for role in roles]
+        for member in started:
+            # Something else may be listening there, and must not be reconfigured.
+            self.wait_for(member, ("INFO", "server"), f"process_id:{member.process.pid}\r")
+            self.wait_for(member, ("PING",), "PONG")
+        return started
+
+    def _spawn(self, role: str, lines: Iterable[str]) -> Member:
+        port = self.first_port + len(self.members)
+        directory = self.directory / str(port)
+        directory.mkdir()
+        config, log = directory / "demo.conf", directory / "log"
+        config.write_text("\n".join((f"bind {HOST}", f"port {port}", *lines, "")))
+        mode = ["--sentinel"] if role == "sentinel" else []
+        with log.open("wb") as output:
+            process = subprocess.Popen(
+                [sys.executable, "-P", "-m", "shardis.child", str(config), *mode],
+                cwd=directory,
+                stdin=subprocess.PIPE,
+                stdout=output,
+                stderr=subprocess.STDOUT,
+                env={**os.environ, "PYTHONPATH": os.pathsep.join(map(os.path.abspath, sys.path))},
+                start_new_session=True,
+            )
+        self.members.append(Member(role, port, log, process))
+        return self.members[-1]
+
+    def wait_for(self, member: Member, command: Iterable[object], text: str) -> None:
+        """Return once the reply to a command contains the text. Exits if it never does."""
+        deadline = time.monotonic() + START_SECONDS
+        while member.process.poll() is None and time.monotonic() < deadline:
+            with contextlib.suppress(OSError, ServerError, ProtocolError):
+                if text in str(member.call(*command)):
+                    return
+            time.sleep(POLL_SECONDS)
+        log = member.log.read_text(errors="replace").splitlines()[-LOG_LINES:]
+        refuse("\n".join((f"The {member.role} on port {member.port} did not get ready:", *log)))
+
+    def close(self) -> None:
+        for member in self.members:
+            member.process.terminate()
+        for member in self.members:
+            try:
+                member.process.communicate(timeout=STOP_SECONDS)
+            except subprocess.TimeoutExpired:
+                member.process.kill()
+                member.process.communicate()
+
+
+def _replicated(demo: Demo, count: int) -> list[Member]:
+    (primary,) = demo.start(["primary"], *SERVER)
+    replicas = demo.start(["replica"] * count, *SERVER, f"replicaof {HOST} {primary.port}")
+    for replica in replicas:
+        demo.wait_for(replica, ("INFO", "replication"), "master_link_status:up")
+    return [primary, *replicas]
+
+
+def start_replica(demo: Demo) -> list[str]:
+    primary, replica = _replicated(demo, 1)
+    return [
+        f"redis-cli -p {primary.port} set greeting hello",
+        f"redis-cli -p {replica.port} get greeting",
+        f"redis-cli -p {primary.port} failover    # swap the roles",
+        f"redis-cli -p {replica.port} role",
+    ]
+
+
+def start_sentinel(demo: Demo) -> list[str]:
+    primary, *_ = _replicated(demo, 2)
+    sentinels = demo.start(
+        ["sentinel"] * 3,
+        f"sentinel monitor {GROUP} {HOST} {primary.port} 2",
+        f"sentinel down-after-milliseconds {GROUP} {FAILURE_MS}",
+        f"sentinel failover-timeout {GROUP} {3 * FAILURE_MS}",
+    )
+    for sentinel in sentinels:
+        demo.wait_for(sentinel, ("INFO", "sentinel"), "slaves=2,sentinels=3")
+    return [
+        f"redis-cli -p {primary.port} set greeting hello",
+        f"kill -9 {primary.process.pid}    # a replica takes over in a few seconds",
+        f"redis-cli -p {sentinels[0].port} sentinel get-master-addr-by-name {GROUP}",
+    ]
+
+
+def start_cluster(demo: Demo) -> list[str]:
+    nodes = demo.start(
+        ["primary"] * 3 + ["replica"] * 3,
+        *SERVER,
+        "cluster-enabled yes",
+        "cluster-member server",
+        f"cluster-node-timeout {FAILURE_MS}",
+    )
+    primaries, replicas = nodes[:3], nodes[3:]
+    for at, node in enumerate(nodes):
+        demo.wait_for(node, ("CLUSTER", "SET-CONFIG-EPOCH", at + 1), "OK")
+    for at, node in enumerate(primaries):
+        node.call("CLUSTER", "ADDSLOTSRANGE", at * SLOTS // 3, (at + 1) * SLOTS // 3 - 1)
+    for node in nodes[1:]:
+        node.call("CLUSTER", "MEET", HOST, nodes[0].port)
+    ids = [primary.call("CLUSTER", "MYID") for primary in primaries]
+    for id, replica in zip(ids, replicas, strict=True):
+        demo.wait_for(replica, ("CLUSTER", "REPLICATE", id), "OK")
+    for replica in replicas:
+        demo.wait_for(replica, ("INFO", "replication"), "master_link_status:up")
+    for node in nodes:
+        demo.wait_for(node, ("CLUSTER", "INFO"), "cluster_state:ok")
+        for id in ids:
+            demo.wait_for(node, ("CLUSTER", "NODES"), f"slave {id}")
+    return [
+        f"redis-cli -c -p {nodes[0].port} set greeting hello",
+        f"kill -9 {nodes[2].process.pid}    # its replica takes over in a few seconds",
+        f"shardctl status -p {nodes[0].port}",
+        f"redis-cli -c -p {nodes[0].port} get greeting",
+    ]
+
+
+TOPOLOGIES: Final[dict[str, Callable[[Demo], list[str]]]] = {
+    "replica": start_replica,
+    "sentinel": start_sentinel,
+    "cluster": start_cluster,
+}
+"""Each starts its processes and returns commands to try."""
+
+
+@click.command()
+@click.argument("topology", type=click.Choice(list(TOPOLOGIES)))
+@click.option(
+    "-p",
+    "--port",
+    default=7000,
+    show_default=True,
+    type=click.IntRange(1, PORT_MAX),
+    help="First of up to six consecutive ports. A cluster also uses each port + 10000.",
+)
+def demo(topology: str, port: int) -> None:
+    """Run a replica, Sentinel or cluster setup on this machine.
+
+    Everything listens on 127.0.0.1. Ctrl-C stops all processes and deletes their data.
+    """
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
+    with (
+        contextlib.suppress(KeyboardInterrupt),
+        tempfile.TemporaryDirectory(prefix="demo-shardis-") as directory,
+        contextlib.closing(Demo(Path(directory), port)) as running,
+    ):
+        click.echo(f"Starting the {topology} demo...\n")
+        commands = TOPOLOGIES[topology](running)
+        rows = [(one.role, one.port, one.process.pid, one.log) for one in running.members]
+        render.show(render.table(("role", "port >", "pid >", "log"), rows))
+        click.echo("\n  ".join(("\nTry this in another terminal:", *commands)))
+        click.echo("\nPress Ctrl-C to stop.")
+        while None in [member.process.poll() for member in running.members]:
+            time.sleep(POLL_SECONDS)

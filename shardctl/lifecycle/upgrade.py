@@ -1,0 +1,69 @@
+"""shardctl upgrade: the installed version of the server takes the place of the one that runs."""
+
+from __future__ import annotations
+
+import json
+import time
+from typing import Any
+
+import click
+
+from shardctl.common.admin import call_admin
+from shardctl.common.client import Client, ServerError, Target
+from shardctl.common.options import EXIT_NO, print_json, server_command
+from shardctl.lifecycle.restart import GRACE, LOOK_SECONDS
+
+LOST_SECONDS_MAX = 30.0
+"""After so long without anybody who even accepts connections, there is no server any more."""
+
+
+@click.command()
+@GRACE
+@server_command
+def upgrade(target: Target, as_json: bool, grace: int) -> None:
+    """Replace the running server with the installed version.
+
+    First install the new version in the same location. The server reruns its command line and
+    rereads its config file, keeping settings and ACL users changed at run time. Clients are
+    disconnected, and new connections wait until the data is loaded. If the new version fails to
+    start, the old one resumes.
+    """
+    with Client(target) as client:
+        before = json.loads(call_admin(client, "UPGRADE-STATUS"))
+        call_admin(client, "UPGRADE", str(grace))
+    try:
+        found = wait_for_upgrade(target)
+    except ServerError as error:  # the new configuration may have other credentials
+        raise ServerError(f"{error} (the upgrade was started; see the server log)") from None
+    if as_json:
+        print_json({**found, "version_before": before["version"]})
+    elif found["state"] == "done":
+        click.echo(
+            f"Upgraded from {before['version']} (pid {before['pid']}) to {found['version']} (pid "
+            f"{found['pid']}); clients paused for {found['pause_ms']:.0f} ms"
+        )
+    else:
+        click.echo(
+            f"Upgrade aborted: {found['error']}. Still running {found['version']}.", err=True
+        )
+    click.get_current_context().exit(0 if found["state"] == "done" else EXIT_NO)
+
+
+def wait_for_upgrade(target: Target) -> dict[str, Any]:
+    """How it went, by whoever serves then. Raises OSError when nobody does."""
+    seen = time.monotonic()
+    while True:
+        try:
+            with Client(target) as client:
+                while True:
+                    found = json.loads(call_admin(client, "UPGRADE-STATUS"))
+                    seen = time.monotonic()
+                    if found["state"] in ("done", "failed"):
+                        return dict(found)
+                    time.sleep(LOOK_SECONDS)
+        except TimeoutError:
+            seen = time.monotonic()  # it is connected, and waits for who will serve it
+        except OSError:
+            if time.monotonic() - seen > LOST_SECONDS_MAX:
+                raise
+            time.sleep(LOOK_SECONDS)

@@ -1,0 +1,1 @@
+"""Subcommands that show a running server's state and stats."""

@@ -1,0 +1,104 @@
+"""shardctl bigkeys: which keys take the memory."""
+
+from __future__ import annotations
+
+import heapq
+import time
+from collections.abc import Iterator
+from typing import Any, Final
+
+import click
+
+from protocol.datatypes import DATA_TYPES
+from shardctl.common import render
+from shardctl.common.client import Client, ProtocolError, ServerError, Target
+from shardctl.common.figures import parse_info
+from shardctl.common.options import print_json, server_command
+
+STEP: Final = 500
+"""Keys looked at by one question; other clients are served between two."""
+LENGTHS: Final = {info.name: info.length_command for info in DATA_TYPES if info.length_command}
+
+Key = tuple[int, int, str, str]
+"""Bytes, database, type, name."""
+
+
+def keys(client: Client, pattern: str, pause_seconds: float) -> Iterator[Key]:
+    """All keys of all databases with their sizes. O(N)"""
+    fields = parse_info(str(client.call("INFO", "keyspace")))
+    for database in sorted(int(name[2:]) for name in fields if name[:2] == "db"):
+        client.call("SELECT", str(database))
+        cursor = "0"
+        while True:
+            answer = client.call("SCAN", cursor, "MATCH", pattern, "COUNT", str(STEP))
+            if not isinstance(answer, list) or len(answer) != 2:
+                raise ProtocolError("unexpected reply to SCAN")
+            cursor, names = answer
+            kinds = client.call_all([("TYPE", key) for key in names])
+            sizes = client.call_all([("MEMORY", "USAGE", key) for key in names])
+            for key, kind, size in zip(names, kinds, sizes, strict=True):
+                for answer in (kind, size):
+                    if isinstance(answer, ServerError):
+                        raise answer
+                if size is not None:  # it is still there
+                    yield int(size), database, str(kind), key
+            if cursor == "0":
+                break
+            time.sleep(pause_seconds)
+
+
+@click.command()
+@click.option(
+    "-n", "--count", default=20, show_default=True, type=click.IntRange(1), help="Keys to show."
+)
+@click.option("--match", "pattern", default="*", show_default=True, help="Key glob pattern.")
+@click.option(
+    "--pause",
+    "pause_ms",
+    default=0,
+    type=click.IntRange(0, 10_000),
+    help=f"Milliseconds to sleep after every {STEP} keys, to reduce server load.",
+)
+@server_command
+def bigkeys(target: Target, as_json: bool, count: int, pattern: str, pause_ms: int) -> None:
+    """Scan for the largest keys and total the memory by type.
+
+    Visits every key with SCAN. Collection sizes are estimates from MEMORY USAGE.
+    """
+    types: dict[str, list[int]] = {}
+    largest: list[Key] = []
+    with Client(target, exact=True) as client:
+        for key in keys(client, pattern, pause_ms / 1000):
+            total = types.setdefault(key[2], [0, 0])
+            total[0] += 1
+            total[1] += key[0]
+            (heapq.heappush if len(largest) < count else heapq.heappushpop)(largest, key)
+        largest.sort(reverse=True)
+        found = [_described(client, key) for key in largest]
+    if as_json:
+        summary = {kind: {"keys": keys, "bytes": size} for kind, (keys, size) in types.items()}
+        print_json({"keys": found, "types": summary})
+        return
+    rows = [
+        [render.human(one["bytes"]), one["type"], _length_cell(one), one["database"], one["key"]]
+        for one in found
+    ]
+    render.show(render.table(("memory >", "type", "length >", "db >", "key"), rows), "")
+    ordered = sorted(types.items(), key=lambda item: -item[1][1])
+    rows = [[kind, f"{keys:,}", render.human(size)] for kind, (keys, size) in ordered]
+    render.show(render.table(("type", "keys >", "memory >"), rows))
+
+
+def _length_cell(key: dict[str, Any]) -> str:
+    return "-" if key["length"] is None else f"{key['length']:,}"
+
+
+def _described(client: Client, key: Key) -> dict[str, Any]:
+    size, database, kind, name = key
+    length = None
+    if kind in LENGTHS:
+        client.call("SELECT", str(database))
+        (answer,) = client.call_all([(LENGTHS[kind], name)])
+        length = answer if isinstance(answer, int) else 0  # it has changed meanwhile
+    shown = name.encode("utf-8", "surrogateescape").decode("utf-8", "backslashreplace")
+    return {"key": shown, "database": database, "type": kind, "bytes": size, "length": length}

@@ -1,0 +1,1 @@
+"""Subcommands that decide where keys live: slots, shards and key groups."""

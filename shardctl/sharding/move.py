@@ -1,0 +1,245 @@
+"""shardctl move and moves: slots that change their shard while clients are served."""
+
+from __future__ import annotations
+
+import json
+import re
+import sys
+import time
+from collections.abc import Callable, Iterator, Sequence
+from typing import Any, Final
+
+import click
+
+from shardctl.common import render
+from shardctl.common.admin import call_admin
+from shardctl.common.client import Client, Target
+from shardctl.common.escaping import printable
+from shardctl.common.key_slots import SLOTS
+from shardctl.common.options import EXIT_NO, Command, print_json, server_command
+
+LOOK_SECONDS: Final = 0.1
+RANGE: Final = re.compile(r"(\d{1,5})(?:-(\d{1,5}))?", re.ASCII)
+SIZE: Final = re.compile(r"(\d+)([kmg]b?|b?)", re.ASCII)
+UNITS: Final = {
+    **{"": 1, "b": 1, "k": 1000, "m": 1000**2, "g": 1000**3},
+    **{"kb": 1 << 10, "mb": 1 << 20, "gb": 1 << 30},
+}
+UNFINISHED: Final = ("waiting", "moving")
+
+Job = dict[str, Any]
+"""A move as the server tells of it: cluster.moves.Job.figures."""
+
+
+def check_slots(context: click.Context, parameter: click.Parameter, text: str) -> str:
+    """Slots as the server takes them. Raises click.BadParameter."""
+    for part in text.split(","):
+        found = RANGE.fullmatch(part)
+        if found is None or not int(found[1]) <= int(found[2] or found[1]) < SLOTS:
+            raise click.BadParameter(f"{part!r} is not a slot or slot range (example: 0-5460,7000)")
+    return text
+
+
+def read_rate(context: click.Context, parameter: click.Parameter, text: str | None) -> int | None:
+    """Bytes with one of redis.conf's units. Raises click.BadParameter."""
+    if text is None:
+        return None
+    found = SIZE.fullmatch(text.lower())
+    size = int(found[1]) * UNITS[found[2]] if found is not None else 0
+    if not size:
+        raise click.BadParameter(f"{text!r} is not a size in bytes (examples: 500000, 10mb)")
+    return size
+
+
+def pace_options(function: Command) -> Command:
+    """Give a subcommand the options that say how slowly slots move, for `pace`."""
+    slowly = click.option(
+        "--max-rate",
+        metavar="BYTES",
+        callback=read_rate,
+        help="Maximum bytes copied per second, such as 10mb.",
+    )
+    in_steps = click.option(
+        "--pipeline",
+        metavar="KEYS",
+        type=click.IntRange(min=1),
+        help="Approximate keys copied per step (default: as many as take 1 ms).",
+    )
+    return slowly(in_steps(function))
+
+
+def pace(max_rate: int | None, pipeline: int | None) -> list[str]:
+    """The same as the server takes it."""
+    options = {"RATE": max_rate, "KEYS": pipeline}
+    return [word for name, value in options.items() if value for word in (name, str(value))]
+
+
+@click.command()
+@click.argument("slots", callback=check_slots)
+@click.option("--to", "shard", required=True, type=click.IntRange(min=0), help="Destination shard.")
+@pace_options
+@server_command
+def move(
+    target: Target,
+    as_json: bool,
+    slots: str,
+    shard: int,
+    max_rate: int | None,
+    pipeline: int | None,
+) -> None:
+    """Move SLOTS (such as 0-5460,7000) to another shard.
+
+    The server stays online. Ctrl-C cancels the remaining moves.
+    """
+    with Client(target) as client:
+        found = run(client, [(slots, shard)], pace(max_rate, pipeline), quiet=as_json)
+    report(found, as_json)
+
+
+@click.command()
+@click.option(
+    "--cancel",
+    "number",
+    type=int,
+    help="Cancel the move with this ID. Slots already moved are not moved back.",
+)
+@server_command
+def moves(target: Target, as_json: bool, number: int | None) -> None:
+    """List pending and recent slot moves, or cancel one."""
+    with Client(target) as client:
+        if number is not None:
+            cancelled = bool(call_admin(client, "CANCEL-MOVE", str(number)))
+            if as_json:
+                print_json({"id": number, "cancelled": cancelled})
+            else:
+                click.echo(f"move {number} " + ("cancelled" if cancelled else "is not in progress"))
+            click.get_current_context().exit(0 if cancelled else EXIT_NO)
+        found = jobs(client)
+    if as_json:
+        print_json(found)
+    else:
+        render.show(table(found))
+
+
+def jobs(client: Client) -> list[Job]:
+    """The server's moves, the oldest first. Raises ServerError, ProtocolError, OSError."""
+    found: list[Job] = json.loads(call_admin(client, "MOVES"))
+    return found
+
+
+def run(
+    client: Client, wanted: Sequence[tuple[str, int]], options: Sequence[str], *, quiet: bool
+) -> list[Job]:
+    """Have slots moved, each given with its shard; the moves, which have ended."""
+    numbers = [call_admin(client, "MOVE", str(shard), slots, *options) for slots, shard in wanted]
+    return watch(client, lambda: (numbers, True), quiet=quiet)
+
+
+def watch(
+    client: Client, numbers: Callable[[], tuple[Sequence[int], bool]], *, quiet: bool
+) -> list[Job]:
+    """Show how far moves are until they have ended; Ctrl-C ends them.
+
+    `numbers` gives those of the moves, and whether there will be no more.
+    """
+    try:
+        return _watch(client, numbers, quiet)
+    except ConnectionError as error:
+        hint = "The move may still be running; check 'shardctl moves'"
+        raise ConnectionError(f"{error.strerror or error}. {hint}") from error
+    except KeyboardInterrupt:
+        for number in numbers()[0]:
+            call_admin(client, "CANCEL-MOVE", str(number))
+        return _watch(client, numbers, quiet)
+
+
+def _watch(
+    client: Client, numbers: Callable[[], tuple[Sequence[int], bool]], quiet: bool
+) -> list[Job]:
+    def polls() -> Iterator[list[Job]]:
+        while True:
+            ids, complete = numbers()
+            found = [job for job in jobs(client) if job["id"] in ids]
+            yield found
+            if complete and not any(job["state"] in UNFINISHED for job in found):
+                return
+            time.sleep(LOOK_SECONDS)
+
+    return show_progress(polls(), quiet=quiet)
+
+
+def show_progress(updates: Iterator[list[Job]], *, quiet: bool) -> list[Job]:
+    """Draw a progress bar for each job, and return the last update."""
+    from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeElapsedColumn
+
+    columns = ("{task.description}", "{task.fields[figures]}")
+    with Progress(
+        TextColumn(columns[0], markup=False),
+        BarColumn(),
+        MofNCompleteColumn(),
+        TextColumn(columns[1]),
+        TimeElapsedColumn(),
+        disable=quiet or not sys.stdout.isatty(),
+    ) as progress:
+        bars: dict[int, Any] = {}
+        found: list[Job] = []
+        for found in updates:
+            for job in found:
+                name = _destination(job)
+                bar = bars.setdefault(job["id"], None)
+                if bar is None:
+                    bar = bars[job["id"]] = progress.add_task(name, total=job["slots"], figures="")
+                progress.update(bar, completed=job["slots_moved"], figures=_figures(job))
+        return found
+
+
+def _destination(job: Job) -> str:
+    """The target is a shard number, or the address of a cluster node."""
+    target = job["target"]
+    return f"to shard {target}" if isinstance(target, int) else printable(f"to {target}")
+
+
+def _figures(job: Job) -> str:
+    rate = job["bytes"] / job["seconds"] if job["seconds"] else 0
+    return (
+        f"{render.number(job['keys'])} keys, {render.human(job['bytes'])}, "
+        f"{render.human(int(rate))}/s, pause {job['pause_ms_max']} ms"
+    )
+
+
+def report(found: Sequence[Job], as_json: bool) -> None:
+    """Say in a line how it went, and exit with 1 if something has not moved."""
+    if as_json:
+        print_json(found)
+    else:
+        pause = max((job["pause_ms_max"] for job in found), default=0.0)
+        click.echo(
+            f"{render.slot_count(sum(job['slots_moved'] for job in found))} moved with "
+            f"{render.number(sum(job['keys'] for job in found))} keys, "
+            f"{render.human(sum(job['bytes'] for job in found))}, in "
+            f"{sum(job['seconds'] for job in found):.1f} s; longest pause {pause} ms"
+        )
+        for job in found:
+            if job["error"]:
+                click.echo(printable(f"{_destination(job)}: {job['error']}"), err=True)
+    done = all(job["state"] == "done" for job in found)
+    click.get_current_context().exit(0 if done else EXIT_NO)
+
+
+def table(found: Sequence[Job]) -> Any:
+    """The moves for people."""
+    columns = ("move >", "state", "to shard >", "slots >", "keys >", "size >", "seconds >")
+    rows = [
+        [
+            job["id"],
+            job["state"],
+            job["target"],
+            f"{job['slots_moved']}/{job['slots']}",
+            render.number(job["keys"]),
+            render.human(job["bytes"]),
+            f"{job['seconds']:.1f}",
+            job["pause_ms_max"],
+        ]
+        for job in found
+    ]
+    return render.table((*columns, "pause ms >"), rows)

@@ -1,0 +1,236 @@
+"""shardctl rebalance: give each shard its share of the keys, or of the slots."""
+
+from __future__ import annotations
+
+import json
+import time
+from collections.abc import Sequence
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
+from typing import Any, Final
+
+import click
+
+from cluster.balance import Plan, make_plan
+from shardctl.common import render
+from shardctl.common.admin import call_admin
+from shardctl.common.client import Client, Target
+from shardctl.common.figures import parse_fields, parse_info, take_status
+from shardctl.common.key_slots import SLOTS
+from shardctl.common.nodes import is_node
+from shardctl.common.options import print_json, refuse, server_command
+from shardctl.sharding.move import pace, pace_options, report, run
+from shardctl.sharding.node_moves import Mover, Primaries, count_keys
+
+THRESHOLD_PERCENT: Final = 5.0
+NODES_AT_ONCE: Final = 32
+EMPTY_SLOT_LOAD: Final = 2.0**-20
+"""Makes a cluster without data balance its slots."""
+SAMPLED_SECONDS: Final = 3.0
+"""After so long the shards know enough of what their slots get."""
+ESTIMATES: Final = {"memory": "memory", "operations": "ops_per_sec"}  # fields of INFO slotstats
+
+
+def named(slots: Sequence[int]) -> str:
+    """Ascending slots as ranges: 0-5460,7000."""
+    ranges: list[list[int]] = []
+    for slot in slots:
+        if ranges and ranges[-1][1] == slot - 1:
+            ranges[-1][1] = slot
+        else:
+            ranges.append([slot, slot])
+    return ",".join(f"{first}-{last}" if first < last else str(first) for first, last in ranges)
+
+
+def parse_weights(texts: Sequence[str], shards: int) -> list[float]:
+    """A weight for each shard, 1 unless it is named. Raises click.BadParameter."""
+    weights = [1.0] * shards
+    for text in texts:
+        shard, _, weight = text.partition("=")
+        try:
+            weights[int(shard)] = max(float(weight), 0.0)
+        except (ValueError, IndexError):
+            raise click.BadParameter(
+                f"{text!r} is not SHARD=WEIGHT with a shard from 0 to {shards - 1}"
+            ) from None
+    if not sum(weights):
+        raise click.BadParameter("at least one shard must have a positive weight")
+    return weights
+
+
+def take_loads(client: Client, by: str) -> list[float]:
+    """What each slot has of it. Raises ServerError, ProtocolError, OSError."""
+    if by == "keys":
+        return list(json.loads(call_admin(client, "SLOT-KEYS")))
+    if by == "slots":
+        return [1.0] * SLOTS
+    client.call("INFO", "slotstats")  # the shards begin to look
+    time.sleep(SAMPLED_SECONDS)
+    loads = [0.0] * SLOTS
+    for name, value in parse_info(client.call("INFO", "slotstats")).items():
+        loads[int(name.removeprefix("slot_"))] += parse_fields(value)[ESTIMATES[by]]
+    return loads
+
+
+def take_plan(
+    client: Client, by: str, weights: Sequence[str] = (), threshold: float = THRESHOLD_PERCENT
+) -> Plan:
+    """What would give each shard its share: no moves if none has more than `threshold` above it."""
+    from cluster.slot_map import owners_of  # with what reads files
+
+    status = take_status(client)
+    owners = owners_of([(one["first"], one["last"], one["shard"]) for one in status.slots])
+    loads = take_loads(client, by)
+    shares = parse_weights(weights, len(status.shards))
+    plan = make_plan(owners, loads, shares, striped=is_node(client))
+    _apply_threshold(plan, shares, threshold)
+    return plan
+
+
+def _apply_threshold(plan: Plan, shares: Sequence[float], threshold: float) -> None:
+    """Drop the moves if the imbalance is within the threshold, unless they drain an owner."""
+    drains = any(shares[source] == 0 for _, source, _ in plan.moves)
+    if not drains and plan.skew(plan.before) <= 1 + threshold / 100:
+        plan.moves.clear()
+
+
+def take_cluster_plan(
+    primaries: Primaries, by: str, weights: Sequence[str], threshold: float
+) -> Plan:
+    """The same between the primaries of a cluster. Weight 0 empties a node."""
+    numbered = []
+    for text in weights:
+        name, _, weight = text.partition("=")
+        try:
+            numbered.append(f"{primaries.index_of(name)}={float(weight)}")
+        except ValueError:
+            raise click.BadParameter(
+                f"{text!r} is not NODE=WEIGHT with the address or ID of a primary"
+            ) from None
+    shares = parse_weights(numbered, len(primaries.nodes))
+    for node, client in zip(primaries.nodes, primaries.clients, strict=True):
+        if by in ESTIMATES and "shardis_version" not in client.call("INFO", "server"):
+            refuse(f"{node.address} is not a shardis server. Balance by keys or slots instead")
+    measure = count_keys if by == "keys" else partial(take_loads, by=by)
+    with ThreadPoolExecutor(NODES_AT_ONCE) as pool:
+        by_node = list(pool.map(measure, primaries.clients))
+    owners = primaries.owners
+    loads = [by_node[owner][slot] for slot, owner in enumerate(owners)]
+    # An idle cluster may well hold data, so it is not treated as an empty one.
+    if not any(loads) and (by != "operations" or 0 in shares):
+        loads = [EMPTY_SLOT_LOAD] * SLOTS
+    plan = make_plan(owners, loads, shares)
+    _apply_threshold(plan, shares, threshold)
+    if plan.moves:
+        plan.before = [round(load, 1) for load in plan.before]
+        plan.after = [round(load, 1) for load in plan.after]
+    return plan
+
+
+@click.command()
+@click.option(
+    "--by",
+    type=click.Choice(["keys", "slots", "memory", "operations", "ops"]),
+    default="keys",
+    show_default=True,
+    help="Metric to balance.",
+)
+@click.option(
+    "--weight",
+    "weights",
+    multiple=True,
+    metavar="SHARD=N",
+    help="Relative weight of a shard (default: 1). Repeatable.",
+)
+@click.option(
+    "--threshold",
+    default=THRESHOLD_PERCENT,
+    show_default=True,
+    help="Do nothing unless a shard exceeds its share by this percentage.",
+)
+@click.option(
+    "--cluster",
+    "across_nodes",
+    is_flag=True,
+    help="Balance the cluster's primaries instead of this server's shards. --weight then takes "
+    "a node's address or ID.",
+)
+@click.option("--dry-run", is_flag=True, help="Show the plan without moving slots.")
+@click.option("--yes", is_flag=True, help="Skip the confirmation prompt.")
+@pace_options
+@server_command
+def rebalance(
+    target: Target,
+    as_json: bool,
+    by: str,
+    weights: tuple[str, ...],
+    threshold: float,
+    across_nodes: bool,
+    dry_run: bool,
+    yes: bool,
+    max_rate: int | None,
+    pipeline: int | None,
+) -> None:
+    """Move slots to balance keys, slots, memory or operations across shards.
+
+    The server stays online. Ctrl-C cancels the remaining moves; run the command again to resume.
+    """
+    by = "operations" if by == "ops" else by
+
+    def approved(plan: Plan, nodes: Sequence[str] = ()) -> bool:
+        runs = bool(plan.moves) and not dry_run
+        if not (runs and as_json):
+            _show(plan, by, threshold, as_json, nodes)
+        return runs and (yes or click.confirm("Move these slots?", abort=True, err=True))
+
+    if across_nodes:
+        with Primaries(target) as primaries:
+            primaries.connect()
+            plan = take_cluster_plan(primaries, by, weights, threshold)
+            primaries.check_databases(plan.moves)
+            if approved(plan, [node.address for node in primaries.nodes]):
+                report(Mover(primaries, max_rate, pipeline).run(plan.moves, quiet=as_json), as_json)
+        return
+    with Client(target) as client:
+        plan = take_plan(client, by, weights, threshold)
+        if not approved(plan):
+            return
+        wanted = [(named(slots), to) for slots, _, to in plan.moves]
+        found = run(client, wanted, pace(max_rate, pipeline), quiet=as_json)
+    report(found, as_json)
+
+
+def _show(plan: Plan, by: str, threshold: float, as_json: bool, nodes: Sequence[str]) -> None:
+    unit = "node" if nodes else "shard"
+    if as_json:
+        print_json(
+            {
+                "moves": [
+                    {"slots": named(slots), "from": source, "to": to}
+                    for slots, source, to in plan.moves
+                ],
+                **({"nodes": nodes} if nodes else {}),
+                "by": by,
+                "before": plan.before,
+                "after": plan.after if plan.moves else plan.before,
+            }
+        )
+    elif plan.moves:
+        render.show(_table(plan, by, nodes))
+    else:
+        skew = plan.skew(plan.before)
+        is_balanced = skew <= 1 + threshold / 100
+        verdict = "Already balanced" if is_balanced else "No move would improve the balance"
+        click.echo(f"{verdict} by {by}: the most loaded {unit} has {skew:.2f} times its share")
+
+
+def _table(plan: Plan, by: str, nodes: Sequence[str]) -> Any:
+    rows = []
+    for shard, (before, after) in enumerate(zip(plan.before, plan.after, strict=True)):
+        gives = sum(len(slots) for slots, source, _ in plan.moves if source == shard)
+        gets = sum(len(slots) for slots, _, to in plan.moves if to == shard)
+        slots = (render.slot_count(count) if count else "" for count in (gives, gets))
+        name = nodes[shard] if nodes else shard
+        rows.append([name, render.number(before), render.number(after), *slots])
+    first = "node" if nodes else "shard >"
+    return render.table((first, f"{by} before >", "after >", "outgoing >", "incoming >"), rows)

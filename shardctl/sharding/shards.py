@@ -1,0 +1,96 @@
+"""shardctl shards: the shards of a running server, and how there are more of them, or fewer."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Sequence
+from typing import Any
+
+import click
+
+from shardctl.common import render
+from shardctl.common.admin import call_admin
+from shardctl.common.client import Client, Target
+from shardctl.common.figures import take_status
+from shardctl.common.options import EXIT_NO, print_json, server_command
+from shardctl.sharding.move import Job, watch
+
+
+@click.command()
+@click.argument("action", type=click.Choice(["add", "remove"]), required=False)
+@click.argument("number", type=click.IntRange(min=0), required=False)
+@server_command
+def shards(target: Target, as_json: bool, action: str | None, number: int | None) -> None:
+    """List, add or remove shards.
+
+    "add" starts NUMBER shards (default: 1) and moves slots to them. "remove" moves the slots off
+    shard NUMBER (default: the last), and the last shard takes over its number. The server stays
+    online. Ctrl-C cancels the remaining moves; a shard that still owns slots is kept.
+    """
+    with Client(target) as client:
+        if action is None:
+            if number is not None:
+                raise click.UsageError("Use 'shards add NUMBER' or 'shards remove NUMBER'")
+            _show(client, as_json)
+            return
+        wanted: int = _figures(client)["wanted"]
+        if action == "add" and number == 0:
+            raise click.UsageError("add at least one shard")
+        if action == "add":
+            wanted += 1 if number is None else number
+            client.call("CONFIG", "SET", "shards", str(wanted))
+        else:
+            wanted -= 1
+            call_admin(client, "REMOVE-SHARD", str(wanted if number is None else number))
+        moved = watch(client, lambda: _moves(client), quiet=as_json)
+        found = _figures(client)
+    if as_json:
+        print_json({**found, "moves": moved})
+    else:
+        click.echo(_summary(found, moved))
+        if found["error"]:
+            click.echo(found["error"], err=True)
+        else:
+            click.echo("Run 'shardctl config rewrite' to save this shard count in the config file.")
+    click.get_current_context().exit(0 if found["shards"] == wanted else EXIT_NO)
+
+
+def _figures(client: Client) -> dict[str, Any]:
+    """router.control.topology.growth.Growth.figures."""
+    found: dict[str, Any] = json.loads(call_admin(client, "SHARDS"))
+    return found
+
+
+def _moves(client: Client) -> tuple[Sequence[int], bool]:
+    found = _figures(client)
+    return found["moves"], not found["changing"]
+
+
+def _summary(found: dict[str, Any], moved: Sequence[Job]) -> str:
+    pause = max((job["pause_ms_max"] for job in moved), default=0.0)
+    return (
+        f"{found['shards']} shard{'s' * (found['shards'] != 1)}; "
+        f"{sum(job['slots_moved'] for job in moved)} slots moved with "
+        f"{render.number(sum(job['keys'] for job in moved))} keys; "
+        f"longest pause {pause} ms"
+    )
+
+
+def _show(client: Client, as_json: bool) -> None:
+    status = take_status(client)
+    if as_json:
+        print_json(status.shards)
+    else:
+        columns = ("shard >", "pid >", "slots >", "keys >", "memory >", "state")
+        rows = [
+            [
+                str(shard["index"]),
+                str(shard["pid"]),
+                render.number(shard["slots"]),
+                render.number(shard["keys"]),
+                render.human(shard["used_memory"]),
+                shard["state"],
+            ]
+            for shard in status.shards
+        ]
+        render.show(render.table(columns, rows))

@@ -1,0 +1,1 @@
+"""Subcommands that work on data files: export, import, backup and restore."""

@@ -1,0 +1,225 @@
+"""Writes the shards' snapshots as one RDB file, converted if the chosen server needs that.
+
+This module needs the compiled extensions.
+"""
+
+from __future__ import annotations
+
+import mmap
+import os
+import re
+import time
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
+from pathlib import Path
+from struct import pack
+from typing import BinaryIO, Final
+
+from persistence.rdb.dump import dump_to_send
+from persistence.rdb.loader import RdbError, RdbLoader
+from persistence.rdb.merging import (
+    CHECKSUM_BYTES,
+    END,
+    LIBRARY,
+    SIGNATURE_BYTES,
+    MergeError,
+    Output,
+    end_of_head,
+    merge,
+    replacing,
+)
+from persistence.rdb.validation import DATABASES_MAX, validate
+from shardctl.storage.export_formats import MODULES, RDB_70, RDB_72, RDB_74, RDB_VALKEY, Format
+from shardctl.storage.export_modules import module_keys
+from shards.keyspace.keyspace import Keyspace
+from shards.lane.context import Context, Settings
+from shards.views.hash import HashView
+
+SELECT: Final = b"\xfe"
+EXPIRY: Final = b"\xfc"
+HASH: Final = b"\x04"
+VALKEY_TIMED_HASH: Final = b"\x16"
+TYPE_MAX: Final = 21
+"""The last value type that Redis 7.2 and Valkey share."""
+TIMED_HASHES: Final = (24, 25)
+EXPIRY_BYTES: Final = 8
+FOOTER_BYTES: Final = 10
+STEP_US: Final = 100_000
+VALKEY_API: Final = re.compile(rb"(?<![\w.])server\.(?:register_function|p?call)\b")
+
+
+@dataclass(frozen=True, slots=True)
+class Export:
+    size: int
+    version: int
+    dropped_ttls: int = 0
+    warning: str = ""
+
+
+def write_export(
+    files: Sequence[BinaryIO], path: Path, wanted: Format | None, *, drop_field_ttls: bool
+) -> Export:
+    """The file is replaced as a whole or not at all. Raises MergeError, OSError."""
+    modules_warning = _check_modules(files, wanted)
+    written = _write(files, path, wanted, drop_field_ttls=drop_field_ttls)
+    if wanted is not None and wanted.is_valkey:
+        return written
+    # Only a warning, because `server` may be a variable of the library itself.
+    warnings = [
+        f"The function library that begins with {code.splitlines()[0].decode(errors='replace')!r} "
+        "uses Valkey's `server` object. Redis lacks it, and may refuse the whole file. "
+        "Load the library with `redis` instead, and export again."
+        for code in _libraries(path)
+        if VALKEY_API.search(code)
+    ]
+    return replace(written, warning=_joined(written.warning, modules_warning, *warnings))
+
+
+def _joined(*warnings: str) -> str:
+    return " ".join(filter(None, warnings))
+
+
+def _check_modules(files: Sequence[BinaryIO], wanted: Format | None) -> str:
+    """Refuse module values that the server cannot load. Without a server, return a warning."""
+    if wanted is not None and set(MODULES) <= set(wanted.modules):
+        return ""
+    found = module_keys(files)
+    for info, (key, database) in found.items():
+        if wanted is not None and info.category not in wanted.modules:
+            raise MergeError(
+                f"{wanted.server} cannot hold {_name(key, database)}, which has the type "
+                f"{info.name}. If it has a module for that, pass --with-module {info.category}."
+            )
+    if wanted is not None or not found:
+        return ""
+    names = " and ".join(info.name for info in found)
+    return f"The file has {names} values. It needs Redis 8, or a server with modules for them."
+
+
+def _libraries(path: Path) -> list[bytes]:
+    """Reads only the file's header."""
+    with path.open("rb") as file, mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ) as data:
+        head = data[: end_of_head(data)]
+    loader = RdbLoader(Keyspace(1), head + END + bytes(CHECKSUM_BYTES))
+    try:
+        while not loader.step(STEP_US):
+            pass
+    except RdbError as error:
+        raise MergeError(f"{path} is corrupt: {str(error).splitlines()[-1]}") from None
+    return loader.libraries
+
+
+def _write(
+    files: Sequence[BinaryIO], path: Path, wanted: Format | None, *, drop_field_ttls: bool
+) -> Export:
+    version = max(map(_version, files), default=RDB_72)
+    if wanted is None:
+        return Export(merge(files, path), version, warning=_requirement(version))
+    if version <= min(wanted.version, RDB_72 if wanted.version == RDB_VALKEY else RDB_74):
+        return Export(merge(files, path), version)
+    with replacing(path) as output:
+        converter = _Converter(output, wanted, drop_field_ttls=drop_field_ttls)
+        converter.convert(files)
+    dropped = converter.dropped_ttls
+    warning = f"{dropped} hash fields lost their TTL and will never expire." if dropped else ""
+    return Export(path.stat().st_size, wanted.version, dropped, warning)
+
+
+def describe_file(path: Path) -> Export:
+    """For a file that needs no writing. Raises MergeError, OSError."""
+    with path.open("rb") as file:
+        version = _version(file)
+        warning = _joined(_requirement(version), _check_modules([file], None))
+        return Export(os.fstat(file.fileno()).st_size, version, warning=warning)
+
+
+def _version(file: BinaryIO) -> int:
+    """0 for a file without a signature, which is refused later."""
+    digits = os.pread(file.fileno(), SIGNATURE_BYTES, 0)[-3:]
+    return int(digits) if digits.isdigit() else 0
+
+
+def _requirement(version: int) -> str:
+    if version <= RDB_72:
+        return ""
+    readers = "Valkey 9" if version == RDB_VALKEY else "Redis 7.4 or later"
+    reason = ", because hash fields have TTLs" if version == RDB_74 else ""
+    return (
+        f"The file is RDB {version}{reason}. It needs {readers}. For another server, pass its "
+        "name, as in --for redis-7.2 or --for valkey-9."
+    )
+
+
+class _Converter:
+    """Decodes a few keys at a time and encodes them again. LRU and LFU data is not kept."""
+
+    def __init__(self, output: Output, wanted: Format, *, drop_field_ttls: bool) -> None:
+        self._write = output.write
+        self._wanted = wanted
+        self._drop_field_ttls = drop_field_ttls
+        self._now_ms = time.time_ns() // 1_000_000
+        self.dropped_ttls = 0
+
+    def convert(self, files: Sequence[BinaryIO]) -> None:
+        self._write(self._wanted.signature)
+        for index, file in enumerate(files):
+            try:
+                with mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ) as data:
+                    libraries = validate(data, self._write_database)
+            except (RdbError, ValueError) as error:
+                raise MergeError(f"{file.name} is corrupt: {str(error).splitlines()[-1]}") from None
+            for code in libraries if index == 0 else ():  # every shard has them all
+                self._write(bytes([LIBRARY]) + _string(code))
+
+    def _write_database(self, keyspace: Keyspace, database: int) -> None:
+        context = Context(keyspace, Settings({}), None, DATABASES_MAX)  # type: ignore[arg-type]
+        context.database = database
+        self._write(SELECT + _length(database))
+        for key in list(keyspace.keys(database)):
+            dumped = dump_to_send(context, key, self._wanted.version == RDB_70)
+            assert dumped is not None
+            expiry, value = dumped[:EXPIRY_BYTES], dumped[EXPIRY_BYTES:-FOOTER_BYTES]
+            if value[0] in TIMED_HASHES and self._wanted.version != RDB_74:
+                value = self._timed_hash(HashView.open(context, key), database)
+            elif value[0] > TYPE_MAX and value[0] not in TIMED_HASHES:
+                raise MergeError(f"{self._wanted.server} cannot hold {_name(key, database)}.")
+            if value:
+                label = EXPIRY + expiry if any(expiry) else b""
+                self._write(label + value[:1] + _string(key) + value[1:])
+
+    def _timed_hash(self, view: HashView, database: int) -> bytes:
+        """The type and value; nothing if all fields have expired."""
+        fields = []
+        for name, value in view.items():
+            deadline, pair = view.deadline(name) or 0, _string(name) + _string(value)
+            if 0 < deadline <= self._now_ms:
+                continue
+            if self._wanted.has_field_ttls:
+                pair += pack("<q", deadline or -1)
+            elif deadline and not self._drop_field_ttls:
+                raise MergeError(
+                    f"{self._wanted.server} cannot hold hash field TTLs, which "
+                    f"{_name(view.name, database)} has. Use --drop-field-ttls to export such "
+                    "fields without their TTLs."
+                )
+            elif deadline:
+                self.dropped_ttls += 1
+            fields.append(pair)
+        kind = VALKEY_TIMED_HASH if self._wanted.has_field_ttls else HASH
+        return kind + _length(len(fields)) + b"".join(fields) if fields else b""
+
+
+def _name(key: bytes, database: int) -> str:
+    return f"key '{key.decode(errors='surrogateescape')}' in database {database}"
+
+
+def _string(data: bytes) -> bytes:
+    return _length(len(data)) + data
+
+
+def _length(number: int) -> bytes:
+    if number < 1 << 6:
+        return bytes([number])
+    if number < 1 << 14:
+        return pack(">H", 0x4000 | number)
+    return pack(">BI", 0x80, number) if number < 1 << 32 else pack(">BQ", 0x81, number)

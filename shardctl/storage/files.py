@@ -1,0 +1,255 @@
+"""shardctl export and import: the data of a server as one file of redis-server's, and back.
+
+Only here something compiled is needed, and only when it is: for checksums.
+"""
+
+from __future__ import annotations
+
+import shutil
+from dataclasses import replace
+from pathlib import Path
+from typing import Final
+
+import click
+
+from shardctl.common.client import Client, Target
+from shardctl.common.escaping import printable
+from shardctl.common.local_path import LocalPath
+from shardctl.common.options import print_json, refuse, server_command
+from shardctl.common.saving import save_snapshot
+from shardctl.storage.export_formats import MODULES, Format, parse_format
+from shardctl.storage.running import require_stopped
+
+FILE: Final = "dump.rdb"
+
+
+def _saved_by(client: Client) -> tuple[Path, str]:
+    """Let the server save all data; its directory and the name of its files."""
+    words = client.call("CONFIG", "GET", "dir", "dbfilename")
+    settings = dict(zip(words[::2], words[1::2], strict=True))
+    data, dbfilename = Path(str(settings["dir"])), str(settings["dbfilename"])
+    before = _snapshot_versions(data, dbfilename)
+    save_snapshot(client)
+    if _snapshot_versions(data, dbfilename) == before:  # any files there are another server's
+        refuse(
+            f"The server's new snapshot did not appear in {data}. Run the export on the server's "
+            "machine or in its container, or use redis-cli --rdb."
+        )
+    return data, dbfilename
+
+
+def _snapshot_versions(data: Path, dbfilename: str) -> list[tuple[int, int]]:
+    """Every save replaces at least one of these files."""
+    from persistence.files.layout import MANIFEST
+
+    stats = (path.stat() for path in (data / dbfilename, data / MANIFEST) if path.exists())
+    return [(stat.st_ino, stat.st_mtime_ns) for stat in stats]
+
+
+def _is_outdated(data: Path, dbfilename: str) -> bool:
+    """Whether a server that has ended has logged more than it has saved."""
+    from persistence.aof import log_layout
+    from persistence.aof.recency import Newer, which_is_newer
+    from router.config.directives import BY_NAME
+
+    folder, file = (str(BY_NAME[one].default) for one in ("appenddirname", "appendfilename"))
+    newer = which_is_newer(log_layout.place_of(data), folder, file, data, dbfilename)
+    if newer is Newer.UNKNOWN:
+        _warn(
+            f"Warning: the AOF in {data} may be newer than the snapshot, which comes from another "
+            "server or an earlier release. To include it, export from a running server."
+        )
+    return newer is Newer.AOF
+
+
+def _check_target(path: Path, force: bool) -> None:
+    """Refuse to overwrite anything but an earlier export or an empty file."""
+    from persistence.rdb.merging import is_rdb
+
+    if not path.exists():
+        return
+    if not path.is_file():
+        refuse(f"{path} is not a regular file.")
+    if not force and path.stat().st_size and not is_rdb(path):
+        refuse(f"{path} exists and is not an RDB file. Use --force to overwrite it.")
+
+
+def _is_current(data: Path, dbfilename: str) -> bool:
+    """Whether dir/dbfilename holds the whole last snapshot."""
+    from persistence.files.layout import read_manifest
+    from persistence.files.merged_copy import Standing, standing
+
+    manifest = read_manifest(data)
+    return manifest is None or standing(data, dbfilename, manifest) is Standing.CURRENT
+
+
+def _parse_format(context: click.Context, option: click.Parameter, text: str) -> Format | None:
+    try:
+        return parse_format(text) if text else None
+    except ValueError as error:
+        raise click.BadParameter(str(error)) from None
+
+
+@click.command("export")
+@click.argument("target_path", metavar="DIR|FILE", type=LocalPath())
+@click.option(
+    "--data",
+    type=click.Path(exists=True, file_okay=False, path_type=Path),
+    help="Export from this data directory of a stopped server.",
+)
+@click.option(
+    "--dbfilename", default=FILE, show_default=True, help="The server's dbfilename (with --data)."
+)
+@click.option("--force", is_flag=True, help="Overwrite FILE even if it is not an RDB file.")
+@click.option(
+    "--for",
+    "wanted",
+    metavar="SERVER",
+    default="",
+    callback=_parse_format,
+    help="Write the format of this server, such as redis-7.0, redis-7.2, valkey-8 or valkey-9.",
+)
+@click.option(
+    "--drop-field-ttls",
+    is_flag=True,
+    help="If the --for server has no hash field TTLs, export such fields without them.",
+)
+@click.option(
+    "--with-module",
+    "modules",
+    multiple=True,
+    type=click.Choice(MODULES),
+    help="The --for server has a module that loads these values. Can be repeated.",
+)
+@server_command
+def export(
+    *,
+    target_path: Path,
+    data: Path | None,
+    dbfilename: str,
+    force: bool,
+    wanted: Format | None,
+    drop_field_ttls: bool,
+    modules: tuple[str, ...],
+    target: Target,
+    as_json: bool,
+) -> None:
+    """Export the dataset as a single RDB file for Redis or Valkey.
+
+    A running server must be on this machine; it saves a fresh snapshot first. Without --for, the
+    file needs Redis 7.2 or Valkey, or Redis 7.4 if any hash field has a TTL.
+    """
+    from persistence.files import replacement
+    from persistence.files.layout import LayoutError
+    from persistence.files.snapshot_set import open_snapshot
+    from persistence.rdb.merging import MergeError
+    from shardctl.storage.export_writer import describe_file, write_export
+
+    if drop_field_ttls and wanted is None:
+        raise click.UsageError("--drop-field-ttls requires --for")
+    if wanted is not None:
+        wanted = replace(wanted, modules=wanted.modules + modules)
+    elif modules:
+        raise click.UsageError("--with-module requires --for")
+    path = target_path / FILE if target_path.is_dir() else target_path
+    _check_target(path, force)
+    try:
+        if data is not None and (data / replacement.COMMITTED).exists():
+            refuse(f"An import or restore into {data} was interrupted. Start the server first.")
+        is_servers_file = False
+        if data is None:
+            with Client(target) as client:
+                data, dbfilename = _saved_by(client)
+            is_servers_file = path.resolve() == (data / dbfilename).resolve()
+        elif _is_outdated(data, dbfilename):
+            refuse(
+                f"The AOF in {data} is newer than the snapshot and cannot be exported offline. "
+                "Start a server there with `appendonly yes` and export from it."
+            )
+        if is_servers_file:  # a restart would take a file of ours for a restored backup
+            if wanted is not None or not _is_current(data, dbfilename):
+                refuse(f"{path} belongs to the running server. Choose another file.")
+            written = describe_file(path)
+        else:
+            with open_snapshot(data, dbfilename) as files:
+                if len(files) > 1 and path.resolve() in {Path(one.name).resolve() for one in files}:
+                    refuse(f"{path} is part of the snapshot being exported. Choose another file.")
+                written = write_export(files, path, wanted, drop_field_ttls=drop_field_ttls)
+    except (MergeError, LayoutError) as error:
+        refuse(str(error))
+    if written.warning:
+        click.echo(f"Warning: {written.warning}", err=True)
+    if as_json:
+        details = {"rdb_version": written.version, "dropped_field_ttls": written.dropped_ttls}
+        print_json({"file": str(path), "bytes": written.size, **details})
+    else:
+        click.echo(f"{path}: {written.size} bytes")
+
+
+@click.command("import")
+@click.argument(
+    "files",
+    metavar="FILE...",
+    nargs=-1,
+    required=True,
+    type=LocalPath(exists=True),
+)
+@click.argument("directory", metavar="DIR", type=LocalPath(file_okay=False))
+@click.option("--dbfilename", default=FILE, show_default=True, help="The server's dbfilename.")
+@click.option("--force", is_flag=True, help="Replace an existing snapshot.")
+@click.option(
+    "--duplicates",
+    default="refuse",
+    show_default=True,
+    type=click.Choice(["refuse", "first", "last"]),
+    help="What to do if several files have the same key: fail, or keep the first or the last.",
+)
+def import_(
+    files: tuple[Path, ...], directory: Path, dbfilename: str, force: bool, duplicates: str
+) -> None:
+    """Import RDB files or AOFs into DIR, the data directory of a stopped server.
+
+    Several files, such as one from each primary of a cluster, are merged.
+    FILE may come from Redis or Valkey; for a multi-part AOF, pass its directory. All of it is
+    validated first. Start the server with `appendonly no` to load it, then run CONFIG SET
+    appendonly yes if you want an AOF, and keep that setting for later starts.
+    """
+    from persistence.aof.backup import BackupError
+    from persistence.directory import Names, validate
+    from persistence.files import layout, replacement, snapshot_set, unloaded
+    from shardctl.storage.aof_import import aof_files, convert
+    from shardctl.storage.import_merge import merge_files
+    from shardctl.storage.validation import check_rdb, import_warnings
+
+    if Path(dbfilename).name != dbfilename:
+        raise click.BadParameter("must be a file name, not a path", param_hint="--dbfilename")
+    require_stopped(directory)
+    plain = directory / dbfilename
+    try:
+        with replacement.staging(directory) as staged:
+            if plain.is_dir():
+                refuse(f"{plain} is a directory.")
+            old = [plain, directory / layout.MANIFEST]
+            old += snapshot_set.shard_files(directory, dbfilename)
+            if not force and any(path.exists() for path in old):
+                refuse(f"{directory} already contains a snapshot. Use --force to replace it.")
+            for warning in import_warnings(files):
+                _warn(f"Warning: {warning}")
+            file = files[0]
+            if len(files) > 1:
+                merge_files(files, staged / dbfilename, duplicates, _warn)
+            elif parts := aof_files(file):
+                convert(parts, staged / dbfilename)
+            else:
+                shutil.copyfile(file, staged / dbfilename)
+                check_rdb(staged / dbfilename, shown=file)
+            validate(staged, Names(dbfilename), aof=False)
+            unloaded.DataFiles(staged, unloaded.RDB, dbfilename).mark()
+            replacement.commit(directory, old)
+    except (BackupError, layout.LayoutError, OSError) as error:
+        refuse(f"Import failed: {error}")
+    click.echo(f"Imported to {plain}. Start the server with `appendonly no` to load it.")
+
+
+def _warn(text: str) -> None:
+    click.echo(printable(text), err=True)

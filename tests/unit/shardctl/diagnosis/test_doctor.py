@@ -1,0 +1,160 @@
+"""What the doctor says of a server that a test describes."""
+
+from __future__ import annotations
+
+import pytest
+
+from shardctl.common.client import ProtocolError
+from shardctl.common.figures import parse_info, status_from
+from shardctl.common.nodes import parse_cluster
+from shardctl.diagnosis.doctor import CHECKS, Facts, Finding, _is_public, cluster_nodes, stuck
+from shardctl.monitoring.slowlog import Entry
+from tests.unit.shardctl.common.test_figures import info
+
+NOW = 1_000_000.0
+SETTINGS = {
+    **{"save": "3600 1", "appendonly": "no", "maxmemory-policy": "noeviction", "dir": "/data"},
+    **{"requirepass": "", "protected-mode": "yes", "bind": "* -::*", "port": "6379"},
+}
+GIGABYTE = 1 << 30
+
+
+def findings(
+    text: str = "",
+    slow: tuple[Entry, ...] = (),
+    figures: str = "",
+    is_public: bool = True,
+    **settings: str,
+) -> list[Finding]:
+    text = (text or info()) + figures.replace(" ", "\r\n")
+    named = {name.replace("_", "-"): value for name, value in settings.items()}
+    facts = Facts(
+        status_from(text), parse_info(text), {**SETTINGS, **named}, list(slow), is_public, NOW
+    )
+    return [finding for check in CHECKS for finding in check(facts)]
+
+
+def test_a_restarted_shard_is_a_risk_and_all_else_is_well() -> None:
+    (found,) = findings()
+    assert not found.is_wrong
+    assert found.what.startswith("shard 1 exited")
+
+
+@pytest.mark.parametrize("state", ["down", "stuck"])
+def test_a_process_that_does_not_serve_is_wrong(state: str) -> None:
+    (found,) = findings(info(state=state))
+    assert found.is_wrong
+    assert "shard 1" in found.what
+
+
+@pytest.mark.parametrize(
+    ("figures", "settings", "is_wrong", "word"),
+    [
+        ("rdb_last_bgsave_status:err", {}, True, "snapshot"),
+        ("aof_last_write_status:err", {}, True, "append-only"),
+        ("aof_delayed_fsync:3", {}, False, "3 times"),
+        ("search_index_0:name=a%20b,failures=0,percent_indexed=43", {}, False, "'a b' is being"),
+        ("search_index_0:name=%1B,failures=2,percent_indexed=100", {}, False, "'\\x1b' rejected"),
+        ("", {"save": ""}, False, "Persistence is disabled"),
+        ("used_memory:999 maxmemory:1000", {}, False, "maxmemory"),
+        ("used_memory:1001 maxmemory:1000", {}, True, "maxmemory"),
+        (
+            "used_memory:1001 maxmemory:1000 errorstat_OOM:count=3",
+            {"maxmemory_policy": "volatile-ttl"},
+            True,
+            "nothing to evict",
+        ),
+        (f"used_memory:{GIGABYTE} total_system_memory:{2 * GIGABYTE}", {}, False, "not set"),
+        (
+            f"mem_fragmentation_ratio:2.5 mem_fragmentation_bytes:{GIGABYTE}",
+            {},
+            False,
+            "2.5 times",
+        ),
+        ("connected_clients:95 maxclients:100", {}, True, "95 clients"),
+        ("rejected_connections:7 maxclients:100", {}, False, "7 connections"),
+        ("", {"protected_mode": "no"}, True, "no password is required"),
+    ],
+)
+def test_one_thing_is_found_alone(
+    figures: str, settings: dict[str, str], is_wrong: bool, word: str
+) -> None:
+    text = info().replace("restarts=1", "restarts=0")
+    (found,) = findings(text, figures=figures, **settings)
+    assert found.is_wrong == is_wrong
+    assert word in found.what
+    assert found.remedy
+
+
+@pytest.mark.parametrize(
+    "settings",
+    [
+        {"save": "", "maxmemory_policy": "allkeys-lru"},  # a cache
+        {"save": "", "appendonly": "yes"},
+        {"protected_mode": "no", "bind": "127.0.0.1 -::1"},
+        {"protected_mode": "no", "port": "0"},
+    ],
+)
+def test_what_somebody_has_seen_to_is_not_mentioned(settings: dict[str, str]) -> None:
+    assert not findings(info().replace("restarts=1", "restarts=0"), **settings)
+
+
+def test_a_server_that_asks_for_a_password_may_listen_everywhere() -> None:
+    text = info().replace("restarts=1", "restarts=0")
+    assert not findings(text, is_public=False, protected_mode="no")
+
+
+@pytest.mark.parametrize(
+    ("flags", "commands", "expected"),
+    [
+        (["on", "nopass"], "+@all", True),
+        (["off", "nopass"], "+@all", False),
+        (["on"], "+@all", False),
+        (["on", "nopass"], "-@all +ping", False),
+    ],
+)
+def test_who_is_let_in_is_read_from_the_rules(
+    flags: list[str], commands: str, expected: bool
+) -> None:
+    assert _is_public(["flags", flags, "passwords", [], "commands", commands]) == expected
+
+
+def test_only_what_was_slow_lately_is_news() -> None:
+    entries = [
+        Entry(int(NOW) - age, microseconds, ["keys", "*"], "", "")
+        for age, microseconds in ((10, 20_000), (20, 50_000), (90_000, 900_000))
+    ]
+    entries.append(Entry(int(NOW), 70_000, ["INFO"], "", ""))  # no shard has waited for it
+    text = info().replace("restarts=1", "restarts=0")
+    (found,) = findings(text, slow=tuple(entries))
+    assert found.what.startswith("2 commands")
+    assert "50 ms (KEYS)" in found.what
+
+
+def test_a_shard_with_most_of_the_data_is_named() -> None:
+    shard = "state=up,pid=9,epoch=1,restarts=0,slots=0,keys=3,rss=9,commands=1,cpu=1"
+    sizes = (GIGABYTE, 1024, 1024)
+    lines = (f"shard{index}:{shard},used_memory={size}" for index, size in enumerate(sizes))
+    (found,) = findings(figures=" ".join(("shards:3", *lines)))
+    assert found.what.startswith("Shard 0 holds 3.0 times")
+
+
+def test_a_cluster_that_is_down_is_an_error() -> None:
+    cluster = parse_cluster(
+        "cluster_state:fail\r\n",
+        "a 127.0.0.1:1@2 myself,master - 0 0 1 connected 0-99 [5->-b]\n"
+        "b 127.0.0.1:3@4 master,fail - 0 0 2 disconnected 100-16383\n",
+    )
+    down, slot, node = cluster_nodes(Facts(status_from(info()), {}, {}, [], False, NOW, cluster))
+    assert (down.is_wrong, slot.is_wrong, node.is_wrong) == (True, False, True)
+    assert "127.0.0.1:3" in node.what
+
+
+def test_a_sentinel_is_recognised() -> None:
+    with pytest.raises(ProtocolError, match="this is a sentinel"):
+        status_from("redis_mode:sentinel\r\n")
+
+
+def test_a_shard_that_cannot_start_is_not_expected_to_resume() -> None:
+    assert "promote a replica" in stuck("Shard 1 is down").remedy
+    assert "resumes by itself" in stuck("Shard 1 is not responding").remedy

@@ -1,0 +1,53 @@
+"""From the keys that workers sample to the rule that `shardctl doctor` prints."""
+
+from __future__ import annotations
+
+import pytest
+
+from router.control.commands.info import escaped
+from router.worker.batching.prefixes import TRACKED_MAX, PrefixCounts
+from shardctl.diagnosis.group_advice import candidates
+
+
+def rules(counts: PrefixCounts) -> list[str]:
+    info = {
+        f"cross_prefix{at}": f"requests={requests},colons={colons},prefix={escaped(prefix)}"
+        for at, (prefix, colons, requests) in enumerate(counts.top())
+    }
+    return [str(rule) for _, rule in candidates(info)]
+
+
+@pytest.mark.parametrize(
+    ("requests", "expected"),
+    [
+        (["cart:@:items cart:@:total"], ["cart: 2"]),
+        (["cart:@ cart:@:total"], ["cart: 2"]),
+        (["q:wait q:job:@"], ["q: 1"]),
+        (["app:queue:@:wait app:queue:@:done"], ["app:queue: 3"]),
+        (["app:queue:@:a app:queue:@:b", "app:cart:@:a app:cart:@:b"], ["app: 3"]),
+        (["jobs:mail:wait jobs:mail:@", "jobs:mail:@ jobs:mail:@:lock"], ["jobs: 2"]),
+        (["a,b=\\:@:x a,b=\\:@:y"], ['"a,b=\\\\:" 2']),
+        (["left:@ right:@", "key@ key@x", "only:@:one", ":@a :@b"], []),
+        (["cart:@:{a} cart:@:{b}"], []),
+    ],
+)
+def test_the_narrowest_rule_that_covers_the_requests_is_chosen(requests, expected) -> None:
+    counts = PrefixCounts(lambda: 0.0)
+    for number in range(20):
+        for request in requests:
+            counts.note(request.replace("@", str(number)).encode().split(), 7)
+    assert rules(counts) == expected
+
+
+def test_undeclared_keys_of_other_scripts_in_the_batch_do_not_widen_the_rule() -> None:
+    counts = PrefixCounts(lambda: 0.0)
+    counts.note_script([b"jobs:mail:id"], [b"jobs:sms:4", b"jobs:mail:9"], 100)
+    assert rules(counts) == ["jobs: 2"]
+
+
+def test_a_frequent_prefix_survives_many_rare_ones() -> None:
+    counts = PrefixCounts(lambda: 0.0)
+    for number in range(4 * TRACKED_MAX):
+        counts.note([b"%d:a" % number, b"%d:b" % number], 1)
+        counts.note([b"hot:%d:a" % number, b"hot:%d:b" % number], 1)
+    assert rules(counts) == ["hot: 2"]

@@ -1,0 +1,159 @@
+"""What `shardctl rebalance` would move, and how it names slots."""
+
+from __future__ import annotations
+
+import contextlib
+from random import Random
+from types import SimpleNamespace
+from typing import Any
+
+import click
+import pytest
+from click.testing import CliRunner
+
+from cluster.balance import make_plan
+from shardctl.sharding import rebalance
+from shardctl.sharding.move import read_rate
+from shardctl.sharding.rebalance import named, parse_weights
+
+SLOTS = 16384
+
+
+def after(owners: list[int], plan_moves: list[tuple[list[int], int, int]]) -> list[int]:
+    """The owners once all has moved."""
+    found = list(owners)
+    for slots, source, target in plan_moves:
+        for slot in slots:
+            assert found[slot] == source
+            found[slot] = target
+    return found
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_everybody_has_about_its_share_afterwards(seed: int) -> None:
+    chance = Random(seed)
+    owners = [min(2, int(3 * (slot / SLOTS) ** 2)) for slot in range(SLOTS)]
+    loads = [chance.expovariate(1 / 50) for _ in range(SLOTS)]
+    plan = make_plan(owners, loads, [1.0, 2.0, 1.0])
+    shares = [0.0] * 3
+    for owner, load in zip(after(owners, plan.moves), loads, strict=True):
+        shares[owner] += load
+    assert shares == pytest.approx(plan.after)
+    assert plan.skew(plan.after) < 1.01 < plan.skew(plan.before)
+
+
+def test_a_shard_without_weight_loses_all_its_slots() -> None:
+    owners = [slot * 3 // SLOTS for slot in range(SLOTS)]
+    plan = make_plan(owners, [1.0] * SLOTS, [1.0, 0.0, 1.0])
+    assert set(after(owners, plan.moves)) == {0, 2}
+
+
+def test_nothing_moves_when_all_have_their_share() -> None:
+    owners = [slot * 2 // SLOTS for slot in range(SLOTS)]
+    assert not make_plan(owners, [1.0] * SLOTS, [1.0, 1.0]).moves
+
+
+def test_a_slot_that_is_heavier_than_the_difference_stays() -> None:
+    assert not make_plan([0, 0, 1], [100.0, 1.0, 90.0], [1.0, 1.0]).moves[1:]
+    assert not make_plan([0, 1], [100.0, 10.0], [1.0, 1.0]).moves
+
+
+def test_slots_are_named_as_ranges() -> None:
+    assert named([0, 1, 2, 7, 9, 10]) == "0-2,7,9-10"
+
+
+@pytest.mark.parametrize("text", ["3=1", "x=1", "1", "1=x"])
+def test_a_wrong_weight_is_refused(text: str) -> None:
+    with pytest.raises(click.BadParameter):
+        parse_weights([text], 3)
+    assert parse_weights(["1=2"], 3) == [1.0, 2.0, 1.0]
+
+
+@pytest.mark.parametrize(
+    ("text", "size"), [("500000", 500_000), ("10mb", 10 << 20), ("2K", 2000), ("7b", 7)]
+)
+def test_a_rate_has_the_units_of_redis_conf(text: str, size: int) -> None:
+    context, parameter = click.Context(click.Command("move")), click.Option(["--max-rate"])
+    assert read_rate(context, parameter, text) == size
+    for wrong in ("0", "x", "1.5mb", "-1", "1tb"):
+        with pytest.raises(click.BadParameter):
+            read_rate(context, parameter, wrong)
+
+
+def test_ops_are_operations(monkeypatch: pytest.MonkeyPatch) -> None:
+    status = SimpleNamespace(slots=[{"first": 0, "last": SLOTS - 1, "shard": 0}], shards=[{}])
+    monkeypatch.setattr(rebalance, "Client", lambda target: contextlib.nullcontext())
+    monkeypatch.setattr(rebalance, "take_status", lambda client: status)
+    monkeypatch.setattr(rebalance, "is_node", lambda client: False)
+    monkeypatch.setattr(rebalance, "take_loads", lambda client, by: [1.0] * SLOTS)
+    done = CliRunner().invoke(rebalance.rebalance, ["--by", "ops"])
+    assert done.output.startswith("Already balanced by operations"), done.output
+
+
+def test_empty_slots_stay_once_the_keys_are_balanced() -> None:
+    owners = [slot * 3 // 16384 for slot in range(16384)]
+    keys = [float(slot % 27 == 0) for slot in range(16384)]
+    plan = make_plan(owners, keys, [1, 0.8, 1])
+    assert plan.skew(plan.after) < 1.01
+    assert sum(len(slots) for slots, _, _ in plan.moves) < 1000
+
+
+@pytest.mark.parametrize("shards", [2, 3])
+@pytest.mark.parametrize("striped", [False, True])
+def test_a_single_key_moves_nothing(shards: int, striped: bool) -> None:
+    owners = [slot * shards // SLOTS for slot in range(SLOTS)]
+    keys = [float(slot == 12714) for slot in range(SLOTS)]
+    assert not make_plan(owners, keys, [1.0] * shards, striped=striped).moves
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_a_small_correction_moves_few_slots(seed: int) -> None:
+    owners = [0 if slot < 5461 + 383 else slot * 3 // SLOTS for slot in range(SLOTS)]
+    keys = [0.0] * SLOTS
+    for slot in Random(seed).choices(range(SLOTS), k=3001):
+        keys[slot] += 1
+    plan = make_plan(owners, keys, [1.0] * 3)
+    assert plan.skew(plan.after) < 1.002
+    assert sum(len(slots) for slots, _, _ in plan.moves) < 500
+
+
+def test_a_long_run_of_empty_slots_stays() -> None:
+    keys = [float(slot < 2) for slot in range(SLOTS)]
+    assert make_plan([0] * SLOTS, keys, [1.0, 1.0]).moves == [([1], 0, 1)]
+
+
+def test_sparse_keys_move_as_one_range_to_a_shard_without_slots() -> None:
+    keys = [float(slot % 8 == 0) for slot in range(SLOTS)]
+    ((slots, _, _),) = make_plan([0] * SLOTS, keys, [1.0, 1.0]).moves
+    assert named(slots) == "8192-16383"
+
+
+def test_an_idle_cluster_is_balanced_by_operations(monkeypatch: pytest.MonkeyPatch) -> None:
+    primaries: Any = SimpleNamespace(
+        nodes=[None] * 2,
+        clients=[SimpleNamespace(call=lambda *_: "shardis_version")] * 2,
+        owners=[int(slot > 100) for slot in range(SLOTS)],
+    )
+    monkeypatch.setattr(rebalance, "take_loads", lambda client, by: [0.0] * SLOTS)
+    assert not rebalance.take_cluster_plan(primaries, "operations", (), 5).moves
+
+
+@pytest.mark.parametrize(
+    ("keys", "options", "shown"),
+    [
+        (0, ["--weight", "0=0"], "8192 slots"),
+        (1, [], "No move would improve the balance by keys"),
+        (2, [], "1 slot "),
+    ],
+)
+def test_the_plan_is_reported(
+    monkeypatch: pytest.MonkeyPatch, keys: int, options: list[str], shown: str
+) -> None:
+    halves = [{"first": at * 8192, "last": at * 8192 + 8191, "shard": at} for at in (0, 1)]
+    status = SimpleNamespace(slots=halves, shards=[{}, {}])
+    loads = [float(slot < keys) for slot in range(SLOTS)]
+    monkeypatch.setattr(rebalance, "Client", lambda target: contextlib.nullcontext())
+    monkeypatch.setattr(rebalance, "take_status", lambda client: status)
+    monkeypatch.setattr(rebalance, "is_node", lambda client: False)
+    monkeypatch.setattr(rebalance, "take_loads", lambda client, by: loads)
+    assert shown in CliRunner().invoke(rebalance.rebalance, ["--dry-run", *options]).output
