@@ -17,6 +17,8 @@ cdef class Function:
     cdef readonly uint32_t flags        # lua.flags.ScriptFlags
     cdef readonly bytes code            # its library's
     cdef int reference
+    cdef bytes library                  # its name
+    cdef bint is_suspect                # a discarded run may have changed its library's variables
     cdef uint32_t elsewhere             # as in lua.scripts.Script
 
 cdef class Functions(Registrar):

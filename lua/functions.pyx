@@ -9,6 +9,7 @@ from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes
 from libc.stdint cimport int64_t, uint8_t, uint32_t
 
 from lua.declared cimport flags_of_run
+from lua.fingerprint cimport fingerprint
 from lua.interpreter cimport RUN_ENDED, Caller, Interpreter, Registrar
 from protocol.buffer cimport Buffer
 from protocol.native cimport unlikely
@@ -37,7 +38,8 @@ cdef bint is_name(bytes name):
 class Library:
     """A library: its name, its code with the first line, and its functions by name."""
 
-    def __init__(self, name, code, functions):
+    def __init__(self, name, code, functions, initial_state):
+        self.initial_state = initial_state      # a fingerprint of its variables
         self.name = name
         self.code = code
         self.functions = functions
@@ -79,6 +81,31 @@ cdef class Function:
     @property
     def flag_names(self):
         return [name for name, flag in NAMES.items() if self.flags & flag]
+
+
+cdef object state_of(Functions functions, dict some):
+    references = [(<Function>function).reference for function in some.values()]
+    return fingerprint(functions.interpreter.machine.state, references)
+
+
+cdef int reset_variables(Functions functions, library) except -1:
+    """Run a library's code again, unless its variables are as that left them."""
+    cdef bint limited = functions.limited
+    cdef Function function, fresh
+    if not library.initial_state or state_of(functions, library.functions) != library.initial_state:
+        functions.limited = False
+        try:
+            reloaded = functions.compile(library.code)
+        finally:
+            functions.limited = limited
+        for name, function in library.functions.items():
+            fresh = reloaded.functions.get(name, function)
+            function.reference, fresh.reference = fresh.reference, function.reference
+        functions.release(reloaded.functions.values())
+        library.initial_state = reloaded.initial_state
+    for function in library.functions.values():
+        function.is_suspect = False
+    return 0
 
 
 @cython.final
@@ -143,8 +170,15 @@ cdef class Functions(Registrar):
             self.release(self.registered.values())
             raise
         for function in self.registered.values():
-            function.code = code
-        return Library(name, code, self.registered)
+            function.code, function.library = code, name
+        return Library(name, code, self.registered, state_of(self, self.registered))
+
+    def discard_run(self, bytes name not None):
+        """A run of this function was rolled back, so its library's variables must not be used."""
+        cdef Function function = self.by_name.get(name.lower())
+        if function is not None and not function.is_suspect:
+            for function in self.libraries[function.library].functions.values():
+                function.is_suspect = True
 
     cdef int release(self, functions) except -1:
         cdef Function function
@@ -241,10 +275,14 @@ cdef class Functions(Registrar):
         if unlikely(function.elsewhere) and self.may_move:
             function.elsewhere -= 1
             return RUN_ENDED
+        if unlikely(function.is_suspect):
+            reset_variables(self, self.libraries[function.library])
         result = self.interpreter.run(
             function.reference, PyBytes_AS_STRING(function.name), flags, args + 3, <uint32_t>keys,
             args + 3 + keys, argc - 3 - <uint32_t>keys, resp, out,
         )
-        if unlikely(result == RUN_ENDED) and self.may_move:
-            function.elsewhere = CALLS_ELSEWHERE
+        if unlikely(result == RUN_ENDED):
+            self.discard_run(name)
+            if self.may_move:
+                function.elsewhere = CALLS_ELSEWHERE
         return result

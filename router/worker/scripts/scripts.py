@@ -100,6 +100,7 @@ class ScriptHost:
             try:
                 if library:
                     scripts.require_library(library, args[1])
+                    shards.on_retry.append(lambda: scripts.functions.discard_run(args[1]))
                 if in_exec:
                     return await Attempt(shards, scripts).run(args, how)
                 needs = Needs()

@@ -75,6 +75,7 @@ class Shards(Caller):
         self.needs = needs
         self.calls: list[Call] = []  # of an EXEC or a script, to be counted after the commit
         self.denied: list[Denial] = []  # ACL denials, logged unless the attempt is retried
+        self.on_retry: list[Callable[[], None]] = []  # undo what a rollback does not
         self._homes: dict[tuple[int, bytes], int] = {}  # by database and key; see `locate`
         locks = needs.by_shard(self.shard_client)
         self.transaction = Transaction(self.context, locks, needs.mode, self)
@@ -89,6 +90,8 @@ class Shards(Caller):
                         return await body()
                 except NeedsMore as more:
                     self.denied.clear()
+                    for undo in self.on_retry:
+                        undo()
                     needs.add_keys(more.keys or {})
                     if more.keys is None or retries_left == 1:
                         needs.add_server(exclusive=True)

@@ -245,6 +245,9 @@ cdef class ShardScripts(Caller):
         self.scripts.may_move = self.functions.may_move = self.may_move and self.attempt is None
         try:
             if how & EVALUATE_FUNCTION:
+                if is_tentative(shard.store):
+                    (<FunctionRuns>deferred_for(shard.store, FunctionRuns)).add(
+                        self, outer.argv.args[1].data[:outer.argv.args[1].length])
                 ended = self.functions.evaluate(
                     outer.argv.args, outer.argv.argc, how & EVALUATE_READ_ONLY, outer.resp, out
                 ) == RUN_ENDED
@@ -572,6 +575,30 @@ cdef bint is_overtaken(ShardScripts scripts, const Call *call) except -1:
                 and runner.last_used(key.hash) > ticket.position):
             return True
     return False
+
+
+@cython.final
+cdef class FunctionRuns:
+    """The functions that an EXEC or a speculative execution has called."""
+
+    cdef Functions functions
+    cdef Attempt attempt
+    cdef set names
+
+    cdef int add(self, ShardScripts scripts, bytes name) except -1:
+        if self.names is None:
+            self.functions, self.attempt, self.names = scripts.functions, scripts.attempt, set()
+        self.names.add(name)
+        return 0
+
+    def commit(self):
+        pass
+
+    def rollback(self):
+        # A successful speculation is rolled back too, and its writes are applied afterwards.
+        if self.attempt is None or self.attempt.lacking or self.attempt.has_dropped:
+            for name in self.names:
+                self.functions.discard_run(name)
 
 
 class SavedLibraries:

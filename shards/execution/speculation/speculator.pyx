@@ -194,6 +194,7 @@ cdef uint32_t run_requests(Speculator self, bytes headers, bytes raw, bytes role
             out.used = out_used
             store.hits, store.misses = hits, misses
             del held[denials:]
+            attempt.has_dropped = True
             break
         if role[i] == in_exec and not exceeds(out.used, REPLIES_BYTES_MAX):
             continue
