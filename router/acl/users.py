@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, Final
 from actors.system.disk_queue import CONFIG_DISK
 from protocol.commands import CommandTable
 from protocol.table import NativeTable
+from protocol.version import REPORTED
 from router.acl.catalog import Catalog
 from router.acl.log import AclLog
 from router.acl.rules import (
@@ -222,15 +223,16 @@ class Acl:
         users, errors = self._parse(content, bytes_of(self.config["aclfile"]))
         if errors:
             raise UsersError((b"".join(errors) + UNCHANGED).decode(errors="surrogateescape"))
-        removed = [number for name, number in self.numbers.items() if name != DEFAULT_USER]
-        self.numbers = {DEFAULT_USER: DEFAULT_NUMBER}
-        self.users = {}
+        kept = {DEFAULT_USER, *(users if REPORTED.has_74 else ())}
+        removed = [self.numbers.pop(name) for name in list(self.numbers) if name not in kept]
+        before, self.users = self.users, {}
         for user in users.values():
             self._put(user)
         if DEFAULT_USER not in self.users:
             self._put(self._open_user())
         self.mark_saved()
-        return self._message(self.users.values(), removed)
+        lost = {name: lost_channels(before[name], self.users[name]) for name in kept & set(before)}
+        return self._message(self.users.values(), removed, lost if REPORTED.has_74 else None)
 
     def _parse(self, content: bytes, path: bytes) -> tuple[dict[bytes, User], list[bytes]]:
         """The users of a file's lines, and what is wrong with them."""

@@ -2,6 +2,7 @@
 
 from protocol.commands import F
 from protocol.errors import OUT_OF_MEMORY
+from protocol.version import REPORTED
 
 from libc.stdint cimport int32_t, uint32_t
 
@@ -34,8 +35,9 @@ cdef int queue_command(Session session, const CommandSpec *spec, const char *raw
         session.waiting.rechecks = True     # AUTH or HELLO: later commands run as another user
     if unlikely(spec.flags & FLAG_NO_MULTI):
         session._refuse(spec.id, NOT_INSIDE_MULTI)
-    elif unlikely(session.dispatcher.memory_maximum) and session.dispatcher.memory_full():
-        # Whatever it is: a queue takes memory, too.
+    elif unlikely(session.dispatcher.memory_maximum) and session.dispatcher.memory_full() and (
+            spec.flags & FLAG_DENYOOM or not REPORTED.has_74     # before 7.4, any command
+            or session.waiting.raw.used + length > session.dispatcher.query_buffer_max):
         session._refuse(spec.id, OUT_OF_MEMORY)
     elif likely(session.dispatcher.queue(session, spec, raw, length) == TAKEN):
         session.reply_here(b"+QUEUED\r\n", 9)

@@ -55,7 +55,7 @@ def getbit() -> None:
 def bitcount() -> None:
     """Count the bits that are set in a string or a range of it. O(N) for N bytes.
 
-    The key is looked at first: a missing one is 0, whatever the other arguments are.
+    With a `redis-version` below 7.4, a missing key is 0, whatever the other arguments are.
     """
 
 

@@ -1,5 +1,7 @@
 """Native handlers of the commands that bitmap.py declares."""
 
+from protocol.version import REPORTED
+
 from libc.stdint cimport INT64_MAX, int64_t, uint8_t, uint32_t, uint64_t
 from libc.string cimport memcpy, memset
 
@@ -133,6 +135,24 @@ cdef bint bit_range(size_t n, int unit, int64_t *start, int64_t *end) noexcept n
     return True
 
 
+cdef bint refuses_range(const Argv *argv, uint32_t at, Buffer *out) noexcept:
+    """Since Redis 7.4, the range of BITCOUNT (at 2) and BITPOS (at 3) is checked before the key."""
+    cdef uint32_t count = argv.argc - at
+    cdef bint is_count = at == 2
+    cdef int64_t number
+    cdef int unit
+    if count == 0 or not REPORTED.has_74:
+        return False
+    if count > 3 or (count == 1 and is_count):
+        fail_syntax(out)
+        return True
+    return not (
+        read_integer(&argv.args[at], &number, out)
+        and (not is_count or read_integer(&argv.args[at + 1], &number, out))
+        and (count < 3 or read_unit(&argv.args[at + 2], &unit, out))
+        and (is_count or count < 2 or read_integer(&argv.args[at + 1], &number, out)))
+
+
 cdef int bitcount(Shard *shard, const Argv *argv, Buffer *out) noexcept:
     cdef int64_t start = 0, end = -1
     cdef int unit = 8
@@ -140,6 +160,8 @@ cdef int bitcount(Shard *shard, const Argv *argv, Buffer *out) noexcept:
     cdef char scratch[24]
     cdef const char *data
     cdef size_t n
+    if refuses_range(argv, 2, out):
+        return NATIVE_DONE
     entry = store_read(shard.store, &argv.key, True)
     if entry == NULL:
         reply_integer(out, 0)
@@ -175,6 +197,8 @@ cdef int bitpos(Shard *shard, const Argv *argv, Buffer *out) noexcept:
         return NATIVE_DONE
     if bit & ~1:
         return fail(out, b"ERR The bit argument must be 1 or 0.")
+    if refuses_range(argv, 3, out):
+        return NATIVE_DONE
     entry = store_read(shard.store, &argv.key, True)
     if entry == NULL:
         reply_integer(out, -bit)

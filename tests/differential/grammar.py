@@ -298,13 +298,29 @@ def _is_unfit_chance(name: bytes, args: tuple[bytes, ...]) -> bool:
     return len(args) == 2 or (counted and 0 < int(args[2]) < 100_000)
 
 
+def _without_invalid_range(args: Args) -> Args:
+    """Redis 7.4 changed the errors of BITCOUNT and BITPOS; test_versions.py compares those."""
+    at = {b"BITCOUNT": 2, b"BITPOS": 3}.get(args[0].upper())
+    if at is None or len(args) <= at:
+        return args
+    is_valid = (
+        len(args) > 3
+        and [arg.upper() for arg in args[at + 2 :]] in ([], [b"BIT"], [b"BYTE"])
+        and all(
+            re.fullmatch(rb"0|-?[1-9]\d{0,18}", arg) and -(2**63) <= int(arg) < 2**63
+            for arg in args[at : at + 2]
+        )
+    )
+    return args if is_valid else args[:at]
+
+
 def finish(draw: Draw, args: Args, family: str = "") -> Command:
     """Turn generated arguments into a command: spelling, mistakes, inline form."""
     if draw.chance(MISTAKE_CHANCE) and not isinstance(args, Exact):
         spoilt = draw.spoil(args)
         if not is_unfit(tuple(spoilt)):
             args = spoilt
-    args = [draw.cased(args[0]), *args[1:]]
+    args = [draw.cased(args[0]), *_without_invalid_range(args)[1:]]
     short = sum(map(len, args)) < 1000  # a long line is a protocol error, or not, by chance
     inline = short and draw.chance(0.03) and all(map(INLINE_SAFE.fullmatch, args))
     return Command(tuple(args), inline, family)

@@ -586,8 +586,9 @@ def test_the_effects_of_commands_are_those_of_redis(
 
 @pytest.mark.parametrize("family", mutations.FAMILIES)
 def test_damaged_calls_have_the_replies_and_effects_of_redis(
-    witness: Witness, oracle_server: Oracle, family: str
+    witness: Witness, oracle_server: Oracle, family: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    monkeypatch.setattr("protocol.version.REPORTED.has_74", False)  # like the oracle
     seed = os.environ.get("SHARDIS_SEED", family)
     calls = filter(is_for_a_shard, mutations.mutated(mutations.FAMILIES[family], seed, 1500))
     found = compare(witness, oracle_server, True, [(b"SELECT", b"0"), (b"FLUSHALL",), *calls])

@@ -83,8 +83,8 @@ def at_the_limit(client: RespClient) -> list[bytes]:
     return [*answers, client.call("SET", "a", "1")]
 
 
-def test_a_full_server_answers_as_redis_does(server: Server, oracle: Oracle) -> None:
-    with server.client() as ours, oracle.client() as theirs:
+def test_a_full_server_answers_as_redis_does(server: Server, redis8: Oracle) -> None:
+    with server.client() as ours, redis8.client() as theirs:
         assert at_the_limit(ours) == at_the_limit(theirs)
 
 

@@ -22,7 +22,7 @@ def test_users_of_an_acl_file_are_there_after_a_restart(
 ) -> None:
     path = tmp_path / "users.acl"
     path.write_text("user alice on >x ~a:* +@all\n")
-    server = own_server(extra=("--aclfile", str(path)))
+    server = own_server(extra=("--aclfile", str(path), "--redis-version", "7.2.6"))
     with server.client() as client:
         assert client.call("ACL", "SETUSER", "bob", "on", "nopass", "+get", "~b") == b"+OK\r\n"
         assert client.call("ACL", "SAVE") == b"+OK\r\n"

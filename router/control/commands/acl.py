@@ -174,7 +174,7 @@ async def acl_deluser(admin: Admin, caller: Caller, args: list[bytes], reply: Re
 async def acl_load(admin: Admin, caller: Caller, args: list[bytes], reply: Reply) -> None:
     """Read the ACL file again: all of it, or nothing has changed.
 
-    As in Redis, all clients are disconnected but those of the default user.
+    Clients of removed users are disconnected; before Redis 7.4, all but the default user's.
     """
     if not admin.config["aclfile"]:
         raise CommandError(NO_FILE)

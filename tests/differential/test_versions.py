@@ -1,0 +1,62 @@
+"""Where Redis 7.2 and 7.4 differ, `redis-version` decides. Redis 8 stands in for 7.4."""
+
+from __future__ import annotations
+
+from itertools import product
+
+import pytest
+
+from tests.support.servers import Configuration
+
+
+@pytest.fixture(params=["7.2", "default"])
+def servers(request, server_pool):
+    extra = ("--redis-version", "7.2.6") if request.param == "7.2" else ()
+    ours = server_pool.get(Configuration(extra=extra))
+    ours.flush()
+    return ours, request.getfixturevalue("oracle" if extra else "redis8")
+
+
+def assert_same(servers, commands):
+    with servers[0].client() as ours, servers[1].client() as theirs:
+        replies = zip(commands, ours.pipeline(commands), theirs.pipeline(commands), strict=True)
+        assert [one for one in replies if one[1] != one[2]] == []
+
+
+def test_bit_ranges(servers):
+    commands = [("SET", "string", "abc"), ("RPUSH", "list", "a")]
+    for key, count in product(("string", "list", "none"), range(5)):
+        for rest in product((-1, -2, "x", "BIT"), repeat=count):
+            commands += ("BITCOUNT", key, *rest), ("BITPOS", key, 1, *rest)
+    assert_same(servers, commands)
+
+
+def test_transactions_when_memory_is_full(servers):
+    lines = ["MSET a 1 b 2 c 3", "CONFIG SET maxmemory-policy noeviction maxmemory 1"]
+    for block in ("GET a", "GET a;GET b;PING", "MGET a b;DBSIZE", "DEL a;DEL b", "GET c;SET a 1"):
+        lines += "MULTI", *block.split(";"), "EXEC"
+    commands = [line.split() for line in lines]
+    for keys, call in product(("a", "ab"), ("'GET', 'c'", "'SET', 'a', 1")):
+        script = "EVAL", f"return redis.pcall({call})", len(keys), *keys
+        commands += ["MULTI"], script, ["EXEC"]
+    assert_same(servers, [*commands, ["CONFIG", "SET", "maxmemory", 0]])
+
+
+def test_acl_load_keeps_the_clients_of_remaining_users(tmp_path, own_server):
+    path = tmp_path / "users.acl"
+    names = "same", "changed", "removed"
+    path.write_text("".join(f"user {name} on nopass ~* &* +@all\n" for name in names))
+    server = own_server(extra=("--aclfile", str(path)))
+    with (
+        server.client() as same,
+        server.client() as changed,
+        server.client() as removed,
+        server.client() as subscriber,
+    ):
+        for client, name in zip((same, changed, removed), names, strict=True):
+            client.call("AUTH", name, "x")
+        subscriber.pipeline([("AUTH", "changed", "x"), ("SUBSCRIBE", "news")])
+        path.write_text("user same on nopass ~* &* +@all\nuser changed on nopass ~a +@all\n")
+        assert same.pipeline([("ACL", "LOAD"), ("GET", "b")]) == [b"+OK\r\n", b"$-1\r\n"]
+        assert changed.call("GET", "b").startswith(b"-NOPERM")
+        assert removed.read_to_end() == subscriber.read_to_end() == b""
