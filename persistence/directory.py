@@ -50,7 +50,7 @@ def validate(
     if not aof:
         return snapshot_set.check(directory, names.dbfilename)
     if own is None:
-        logs = _expected_logs(directory, names, shards)
+        logs = expected_logs(directory, names, shards)
         _require_manifests(directory, names, logs)
     elif names.read_manifest(own).parts:
         logs = [own]
@@ -91,7 +91,21 @@ def dataset_of(path: Path) -> str:
         return ""
 
 
-def _expected_logs(directory: Path, names: Names, shards: int) -> list[Path]:
+def require_released_map(directory: Path, log: Path, manifest: manifests.Manifest) -> None:
+    """For an AOF in a released format that has keys in other shards' slots.
+
+    Only a move by the version that wrote it explains them, and those versions store no dataset ID.
+    Raises LayoutError, OSError.
+    """
+    path = directory / slot_files.SLOT_MAP
+    if dataset_of(path) and not manifest.dataset:
+        raise LayoutError(
+            f"{path} is newer than the AOF in {log}, and would drop some of its keys. Restore the "
+            "slot map that was saved with the AOF, or delete this one if there was none"
+        )
+
+
+def expected_logs(directory: Path, names: Names, shards: int) -> list[Path]:
     folder = names.appenddirname
     if began := slot_files.read_began(directory):  # resized online, and not restarted since
         count = len(slot_files.read_slot_map(directory) or ())

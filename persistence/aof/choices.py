@@ -33,12 +33,12 @@ class Choice:
         folder = apply_repairs(root, self.repairs)
         if self.slots is not None:
             folder = folder or new_folder(root)
-            for name in (slot_files.SLOT_MAP, slot_files.MOVED_SLOTS):
-                if (root / name).exists():
-                    shutil.copy(root / name, folder)
+            path = stored_slot_map(root, len(self.repairs)).path
+            if path.exists():
+                shutil.copy(path, folder)
             sync_below(folder)
             ranges = ranges_of(self.slots, len(self.repairs))
-            replace_file(root / slot_files.SLOT_MAP, slot_files.slot_map(ranges))
+            replace_file(path, slot_files.slot_map(ranges))
         return folder
 
 

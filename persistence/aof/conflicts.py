@@ -52,6 +52,14 @@ def log_conflicts(logs: Sequence[ScannedLog]) -> Iterator[Conflict]:
             )
 
 
+def belongs_to(shard: int, log: ScannedLog, generation: Generation) -> bool:
+    """For a shard that restarts alone: whether its log leads to this generation without a gap."""
+    is_member = log.generation.id == generation.id
+    return (is_member or not _checkpoint_problem(shard, log, generation)) and not any(
+        _gaps(shard, log)
+    )
+
+
 def last_sequence(shard: int, log: ScannedLog, newest: Generation) -> int:
     """A log without numbers of its own stands where the checkpoint says."""
     if log.position.is_sequenced or shard >= len(newest.checkpoint):

@@ -155,7 +155,8 @@ cdef void write_directly(Log log, const char *data, size_t n) noexcept nogil:
         records.pending.used = 0
         records.selected_before = records.selected
         log.size += length
-        log.shared_size[0] = log.size
+        if log.sequencer.board == NULL:     # else it is a torn write until its comment follows
+            log.shared_size[0] = log.size
         log.written = records.logged
         if reserves:
             log.reserved = size + length + AHEAD_BYTES

@@ -34,7 +34,8 @@ from persistence.aof.parts import LogError
 from persistence.aof.repair import Repair, apply_repairs, resume_repairs
 from persistence.aof.scanned import UNEXPECTED_END, ScannedLog
 from persistence.commit.debts import Debt
-from persistence.files.slot_files import SLOT_MAP, read_slot_map
+from persistence.files import layout
+from persistence.files.slot_files import LOGGED_MAP, SLOT_MAP, read_slot_map
 from protocol.slots import SLOTS
 
 SCAN_THREADS_MAX: Final = 4
@@ -100,12 +101,17 @@ def scan_all(logs: Logs) -> list[ScannedLog]:
 
 def stored_slot_map(root: Path, shards: int) -> SlotMapFile:
     """The map that a server with so many shards starts with. Raises LayoutError, OSError."""
-    stored = read_slot_map(root)
+    path = root / LOGGED_MAP  # a start puts it in the place of the other
+    if path.exists():
+        text = path.read_text("utf-8", "replace")
+        stored = layout.Manifest.parse(text, LOGGED_MAP).shards if text else None
+    else:
+        path, stored = root / SLOT_MAP, read_slot_map(root)
     if stored is None or len(stored) != shards:
         slots = even_slots(shards)
     else:
         slots = [(*span, shard) for shard, spans in enumerate(stored) for span in spans]
-    return SlotMapFile(root / SLOT_MAP, map_checksum(slots))
+    return SlotMapFile(path, map_checksum(slots))
 
 
 def even_slots(shards: int) -> list[tuple[int, int, int]]:

@@ -475,7 +475,7 @@ def examine_directory(directory: Path, dbfilename: str) -> list[Finding]:
     return [
         Finding(is_fatal, f"{text}.", f"This affects a start with 'appendonly {setting}'.")
         for setting in ("no", "yes")
-        for is_fatal, text in problems(directory, names, aof=setting == "yes")
+        for is_fatal, text in problems(directory, names, aof=setting == "yes", is_stopped=True)
     ]
 
 

@@ -10,7 +10,10 @@ from pathlib import Path
 from cluster.slot_map import first_slots
 from persistence.aof import log_layout
 from persistence.aof.manifest import ManifestError
-from persistence.directory import Names, validate
+from persistence.aof.parts import LogError
+from persistence.aof.recovery import plan_recovery, scan_all, stored_slot_map
+from persistence.aof.repair import FOLDER_PREFIX, PENDING
+from persistence.directory import Names, expected_logs, validate
 from persistence.files import replacement, slot_files
 from persistence.files.layout import LayoutError
 
@@ -18,8 +21,13 @@ Problem = tuple[bool, str]
 """Whether it prevents a start, and the message."""
 
 
-def problems(directory: Path, names: Names, *, aof: bool) -> list[Problem]:
-    """Check the AOF or the snapshot. Raises PermissionError."""
+def problems(
+    directory: Path, names: Names, *, aof: bool, is_stopped: bool = False
+) -> list[Problem]:
+    """Check the AOF or the snapshot. Raises PermissionError.
+
+    is_stopped: the files do not change, so the AOFs can be compared write by write.
+    """
     try:
         root = log_layout.place_of(directory) if aof else directory
         markers = (log_layout.BEGINS, log_layout.BEGUN, log_layout.COUNTS) if aof else ()
@@ -28,10 +36,29 @@ def problems(directory: Path, names: Names, *, aof: bool) -> list[Problem]:
                 return [(False, f"{path} marks an unfinished change. A start resolves it")]
         if slots := slot_files.read_slot_map(root):
             first_slots(root, len(slots))
-        return [(False, warning) for warning in validate(root, names, aof=aof)]
+        warnings = validate(root, names, aof=aof)
+        if aof and is_stopped:
+            warnings += _recovery_warnings(root, names)
+        return [(False, warning) for warning in warnings]
     except PermissionError:
         raise
     except ManifestError as error:
         return [(True, f"An AOF manifest in {directory} is invalid. {error}")]
-    except (LayoutError, OSError) as error:
+    except (LayoutError, LogError, OSError) as error:
         return [(True, str(error))]
+
+
+def _recovery_warnings(root: Path, names: Names) -> list[str]:
+    """Raises LogError if a start would refuse the AOFs."""
+    if pending := sorted(root.glob(f"{FOLDER_PREFIX}*/{PENDING}")):
+        return [f"{pending[0]} marks an unfinished recovery. A start resumes it"]
+    logs = [(log, names.read_manifest(log)) for log in expected_logs(root, names, 0)]
+    if len(logs) < 2:
+        return []
+    plan = plan_recovery(scan_all(logs), stored_slot_map(root, len(logs)))
+    plan.require_consistent(root)
+    return [
+        f"Recovery will set aside {repair.discarded_bytes:,} bytes of {repair.log.name}"
+        for repair in plan.repairs
+        if repair.discarded_bytes
+    ]

@@ -172,11 +172,6 @@ class AppendOnly:
         directory = self._directory_of(shard)
         return directory, read_manifest(directory, self.manifest.name)
 
-    @property
-    def map_is_verified(self) -> bool:
-        """Whether the loaded AOFs vouch for the slot map."""
-        return self.recovered.map_is_verified
-
     def _make_directory(self, root: Path) -> Path:
         """Raises OSError."""
         directory = self._directory_in(root)

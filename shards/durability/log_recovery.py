@@ -16,7 +16,7 @@ from typing import Any, Final, TypeVar
 
 from actors.ipc.aof_board import CHECKSUM_MASK, AofBoard
 from persistence.aof.annotations import PARTICIPANT_BITS, Generation
-from persistence.aof.conflicts import SlotMapFile, newest_generation
+from persistence.aof.conflicts import SlotMapFile, belongs_to, newest_generation
 from persistence.aof.manifest import Manifest
 from persistence.aof.parts import LogError
 from persistence.aof.recovery import recover, require_whole
@@ -38,7 +38,7 @@ class Recovered:
     """What the shard has to know once it has replayed its AOF."""
 
     generation: Generation | None = None
-    map_is_verified: bool = False  # the AOFs were written with the present slot map
+    is_released: bool = False  # the AOFs are in a format that does not record the slot map
     is_shortened: bool = False  # other shards depend on writes that this AOF has lost
     unpaid: list[Debt] = field(default_factory=list)  # recorded in its own AOF
     owed: list[Debt] = field(default_factory=list)  # to transactions of the present generation
@@ -57,7 +57,7 @@ class LogRecovery:
         answer = await ask({"op": "recover"})
         if "lead" in answer:
             answer = await ask(await _in_thread(self._recover_all, answer))
-        recovered = Recovered(Generation.decode(answer["generation"]), answer["verified"])
+        recovered = Recovered(Generation.decode(answer["generation"]), answer["released"])
         if answer["scan"]:
             await _in_thread(self._recover_own, answer, recovered)
         return recovered
@@ -76,7 +76,7 @@ class LogRecovery:
         return {
             "op": "recovered",
             "generation": Generation.after(number, plan.positions, is_start=True),
-            "verified": bool(plan.maps),
+            "released": number > 0 and not any(one.is_sequenced for one in plan.positions),
             "serial": max(log.last_number for log in plan.logs) >> PARTICIPANT_BITS,
             "debtors": [
                 at for at, one in enumerate(plan.repairs) if one.redo or one.log.unpaid(one.end)
@@ -101,11 +101,14 @@ class LogRecovery:
             if number not in aborted and number not in log.parts
         ]
         published = self.board.published(self.index)
-        if log.position.sequence < published:
+        generation = recovered.generation
+        if log.position.sequence < published or (
+            generation and not belongs_to(self.index, log, generation)
+        ):
             recovered.is_shortened = True
             logger.warning(
-                "%s ends at write %d, but this shard had acknowledged write %d. The writes in "
-                "between are lost; rewriting the AOF",
+                "%s was truncated or replaced, so acknowledged writes are lost (it ends at write "
+                "%d of %d). Rewriting the AOF",
                 *(log.name, log.position.sequence, published),
             )
         self.board.resume(self.index, max(published, log.position.sequence))

@@ -26,6 +26,7 @@ from persistence.aof.manifest import Manifest, write
 from persistence.aof.parts import LogError
 from persistence.aof.recovery import recover, stored_slot_map
 from persistence.aof.scanned import ScannedLog
+from persistence.directory import require_released_map
 from persistence.files.disk import create_file, sync_now, write_now
 from persistence.files.layout import LayoutError, slots_mask
 from persistence.files.slot_files import read_slot_map
@@ -143,22 +144,29 @@ class Resharding:
             log = await asyncio.to_thread(ScannedLog, *self._old(old), self._before)
             for debt in map(log.read_debt, log.unpaid(log.end)):
                 run_part(self._runner, debt.commands, debt.number, debt.database, debt.time_ms)
-        self._forget_foreign(old)
+            if dropped := self._forget_foreign(old):
+                if not log.position.is_sequenced:
+                    require_released_map(self._directory, *self._old(old))
+                logger.warning(
+                    "Dropping %d keys from the AOF in %s: their slots have moved to other shards",
+                    dropped,
+                    log.directory,
+                )
         for shard in range(self._shards):
             slots = self._slots_of(shard) or ALL_SLOTS
             await self._write(self._pieces / f"{old}-{shard}.rdb", slots)
         for database in range(int(self._values["databases"])):
             self._runner.keyspace.flush(database)
 
-    def _forget_foreign(self, old: int) -> None:
-        """Leave out what a log has of slots that had gone to another shard.
+    def _forget_foreign(self, old: int) -> int:
+        """Leave out what a log has of slots that had gone to another shard; return the key count.
 
         The slot map refers to slots under the old key groups, the keyspace to those under the new.
         """
         slots = read_slot_map(self._directory)
         if slots is None or len(slots) != self._before:
-            return
-        keyspace = self._runner.keyspace
+            return 0
+        keyspace, count = self._runner.keyspace, 0
         own = slots_mask(slots[old])
         regrouped = self._old_groups != active_groups()
         for database in range(int(self._values["databases"])):
@@ -167,6 +175,8 @@ class Resharding:
                     keys = keyspace.slot_keys(database, slot, size)
                     for key in keys_outside(keys, self._old_groups, own):
                         keyspace.clear(database, key)
+                        count += 1
+        return count
 
     async def _write(self, path: Path, slots: bytes) -> None:
         descriptor = create_file(path)

@@ -13,7 +13,7 @@ from typing import Any
 
 from actors.ipc.boot import Boot
 from persistence.aof.manifest import ManifestError
-from persistence.directory import Names, validate
+from persistence.directory import Names, require_released_map, validate
 from persistence.files import layout, slot_files, snapshot_set
 from persistence.rdb.loading import LoadError, Loading
 from replication.stream.endpoint import stream_path
@@ -156,6 +156,8 @@ class Loader:
             seconds = time.monotonic() - started
             logger.info("DB loaded from append only file: %.3f seconds", seconds)
         self._drop_foreign_keys()
+        if self.appendonly.recovered.is_released:  # convert nothing unless all shards have loaded
+            await self.router.ask({"op": "together", "step": "loaded"})
         self.appendonly.open()
 
     def _drop_foreign_keys(self) -> None:
@@ -174,6 +176,8 @@ class Loader:
                 directory / slot_files.SLOT_MAP,
             )
             raise LoadError("the slot map is missing")
+        if count and self.appendonly.recovered.is_released:
+            require_released_map(directory, self.appendonly.directory, self.appendonly.manifest)
         if count:
             logger.warning(
                 "Dropping %d keys from the AOF in %s: their slots have moved to other shards, "

@@ -137,6 +137,7 @@ def test_logs_copied_one_by_one_never_create_money(data, tmp_path, policy):
             shutil.copy(incr(data, shard), incr(copy, shard))
     if policy == "always":
         assert f"shard-{B}/appendonlydir/{incr(copy, B).name} ends at write 1" in refusal(copy)
+        assert "ends at write 1" in CliRunner().invoke(main, ["doctor", "--data", str(copy)]).output
         assert f"shardctl recover {copy} --rewind" in recover(copy)
         recover(copy, "--rewind")
     assert "nothing to choose" in recover(copy)
@@ -157,6 +158,35 @@ def test_logs_from_before_a_slot_move_are_refused_with_the_map_from_after_it(dat
     assert "Restores the slot map" in recover(data)
     recover(data, "--rewind")
     assert loaded(data, "a") == [b"archived"]
+
+
+def test_released_logs_are_refused_unconverted_with_a_map_from_after_them(data):
+    for shard, key in enumerate("bca"):
+        log = data / f"shard-{shard}" / "appendonlydir"
+        log.mkdir(parents=True)
+        (log / "appendonly.aof.manifest").write_text(
+            f"# shard {shard} of 3\nfile 1.incr.aof seq 1 type i\n"
+        )
+        (log / "1.incr.aof").write_bytes(b"#ERA 1 boot no\r\n" + encode("SET", key, 1))
+    (data / "shards.slots").write_text(
+        f"shard 0 0-5460,10922-16383\nshard 1 5461-10921\nshard 2 -\nformat 4 dataset {'a' * 32}\n"
+    )
+    for shards in (3, 2):
+        assert "shards.slots is newer than the AOF in" in refusal(data, shards)
+    assert b"#LOG" not in incr(data, B).read_bytes()
+    (data / "shards.slots").unlink()
+    assert loaded(data, "a", "b", "c") == [b"1"] * 3
+
+
+def test_the_log_of_the_last_shard_leaves_and_reenters_format_4(data, disk):
+    with started(server_on(data, shards=2)) as server, server.client() as client:
+        client.call("MSET", "a", 1, "b", 1)
+        as_json(server, "shards", "remove")
+    with started(disk.attach(server_on(data, shards=1))) as server, server.client() as client:
+        client.call("INCR", "a")
+        assert client.call("CONFIG", "SET", "shards", 2) == OK
+        disk.cut_power(server, data)
+    assert loaded(data, "a", "b", shards=2) == [b"2", b"1"]
 
 
 def test_a_flushall_can_be_deleted_by_hand_and_redis_reads_each_log(data):

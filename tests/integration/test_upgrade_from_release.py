@@ -4,6 +4,7 @@ That release is built from the git history, unless SHARDIS_UPGRADE_FROM names a 
 """
 
 import os
+import shutil
 import subprocess
 import sys
 from pathlib import Path
@@ -11,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.replicas import OK, call, until
-from tests.support.servers import ROOT, Configuration, Shardis
+from tests.support.servers import ROOT, Configuration, Shardis, free_port
 from tests.support.shardctl import as_json
 
 pytestmark = pytest.mark.slow
@@ -30,6 +31,17 @@ os.execv(new, [new, *sys.argv[1:]])
 DIES_ONCE_LOADED = """
 from router.control.lifecycle.succession import Predecessor
 Predecessor.relieve = lambda self: os._exit(1)
+"""
+DIES_AFTER_A_WRITE = """
+import asyncio
+from router.control.lifecycle.succession import Predecessor
+async def relieve(self):
+    reader, writer = await asyncio.open_connection("127.0.0.1", {port})
+    writer.write(b"MSET a late b late c late\\r\\n")
+    await reader.readline()
+    await asyncio.sleep(0.3)
+    os._exit(1)
+Predecessor.relieve = relieve
 """
 
 
@@ -87,6 +99,30 @@ def test_an_upgrade_into_a_new_environment_rolls_back_and_then_succeeds(server, 
     assert upgrade(server, 0)["pid"] != server.pid
     (tmp_path / "old-server").unlink()
     assert upgrade(server, 0)["state"] == "done"
+
+
+@pytest.mark.parametrize("server", ["yes"], indirect=True)
+def test_the_release_reads_the_aof_until_the_upgrade_commits_and_then_refuses_it(
+    server, released, tmp_path
+):
+    (tmp_path / "old-server").write_text(FORWARDER.format(new=str(tmp_path / "new-server")))
+    install(tmp_path / "new-server", ROOT, DIES_AFTER_A_WRITE.format(port=server.port))
+    assert as_json(server, "upgrade", code=1)["pid"] == server.pid
+    until(lambda: call(server, "MGET", "a", "b", "c").count(b"late") == 3)
+    install(tmp_path / "new-server", ROOT)
+    upgrade(server, 0)
+    logs = list(server.directory.glob("shard-*/appendonlydir/*.incr.aof"))
+    until(lambda: all(b"format 4" in log.read_bytes() for log in logs))
+    shutil.copytree(
+        server.directory, tmp_path / "copy", ignore=shutil.ignore_patterns("temp-*", "*.sock")
+    )
+    install(tmp_path / "old-server", released)
+    options = ["--dir", tmp_path / "copy", "--port", str(free_port()), "--appendonly", "yes"]
+    for shards in "31":
+        command = ["env", "-u", "PYTHONPATH", tmp_path / "old-server", *options, "--shards", shards]
+        old = subprocess.run(command, capture_output=True, timeout=60, check=False)
+        assert old.returncode == 1
+        assert b"needs a newer version of shardis" in old.stdout + old.stderr
 
 
 def test_an_upgrade_in_place_succeeds(server, tmp_path):

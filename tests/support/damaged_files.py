@@ -235,7 +235,7 @@ class Tester:
         """What the router answers if the other shard's log is empty."""
         if message["op"] == "recover":
             return {"lead": 2, "debts": []}
-        return {"generation": None, "verified": False, "scan": True, "owed": [], "aborted": []}
+        return {"generation": None, "released": False, "scan": True, "owed": [], "aborted": []}
 
     # One file of each kind, by its family and its number in there. Whether it was loaded; False:
     # the answer was an error, and the file was damaged.

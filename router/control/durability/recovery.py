@@ -42,7 +42,7 @@ class Recovery:
         """All shards start, and recover together. None may live that has served."""
         self._resolved: set[int] = set()  # transactions in the workers' notes that this decides
         self._repaired: set[int] = set()  # shards that can replay their AOF as it is
-        self._map_is_verified = False
+        self._is_released = False  # the AOFs were in an earlier format
         self._recovered = asyncio.Event()
         self._steps: dict[str, Step] = {}
         self._serving = False
@@ -103,7 +103,7 @@ class Recovery:
         for index, position in enumerate(self.generation.checkpoint):
             self.board.resume(index, position.sequence)
         self.skip_serials(result["serial"])
-        self._map_is_verified = result["verified"]
+        self._is_released = result["released"]
         self._repaired = set(range(self.shards)) - set(result["debtors"])
         self._recovered.set()
 
@@ -113,7 +113,7 @@ class Recovery:
         self._repaired.discard(index)  # its successor may find a torn write
         return {
             "generation": self.generation,
-            "verified": self._map_is_verified or self._serving,
+            "released": self._is_released and not self._serving,
             "scan": not is_repaired,
             "owed": [[index, *part] for part in owed.parts if part[0] not in self._resolved],
             "aborted": [number for number in owed.disowned if number not in self._resolved],

@@ -53,6 +53,8 @@ def primary(servers: tuple[Shardis, Shardis], faults: Path) -> Iterator[Shardis]
     call(primary, "SHARDIS", "ACCEPT-LOSS")
     until(lambda: call(primary, "SET", "a", "reset") == OK)
     await_sync(*servers)
+    # A shortened AOF is rewritten, and the next test must not damage the files meanwhile.
+    await_info(primary, "persistence", aof_rewrite_scheduled=0, aof_rewrite_in_progress=0)
 
 
 def write_confirmed(server: Shardis, value: str) -> None:

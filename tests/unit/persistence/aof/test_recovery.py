@@ -110,7 +110,7 @@ def test_a_debt_that_only_the_router_knows_is_redone(files):
 
 def restart_alone(files, owed=(), aborted=()):
     files.kill()
-    recovered = Recovered()
+    recovered = Recovered(files.histories[0].generation)
     recovery = LogRecovery(files.root, 0, files.board, files.logs.__getitem__, allow_torn=True)
     recovery._recover_own({"owed": owed, "aborted": aborted}, recovered)
     return recovered
@@ -120,7 +120,7 @@ def test_a_shard_that_restarts_alone_redoes_only_what_it_lacks(files):
     files.write(0, 1, 1)
     files.write(0, 2, 1)
     recovered = restart_alone(files, [debt(0, 1, 1), debt(0, 3, 1)], [2 << 12 | 1])
-    assert recovered == Recovered(owed=[debt(0, 3, 1)])
+    assert recovered == Recovered(recovered.generation, owed=[debt(0, 3, 1)])
     assert files.start() == [[1], [], []]
 
 
@@ -130,6 +130,16 @@ def test_a_shard_notices_that_its_log_was_shortened(files):
     put_back(files, 0, earlier)
     assert restart_alone(files).is_shortened
     assert files.board.assigned(0) == 1
+
+
+def test_a_shard_notices_a_longer_log_of_another_history(files):
+    common = files.contents()
+    files.write(0, 1)
+    other = files.contents()
+    files.replace(common)
+    files.start()
+    put_back(files, 0, other)
+    assert restart_alone(files).is_shortened
 
 
 @pytest.mark.parametrize("proof", ["fsync", "checkpoint", "two checkpoints"])

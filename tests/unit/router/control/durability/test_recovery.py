@@ -54,7 +54,7 @@ class Start:
             return answer
         self.orders.append(answer)
         positions = [(1, 10 + shard.index) for shard in self.shards]
-        result = {"op": "recovered", "verified": True, "serial": 77}
+        result = {"op": "recovered", "released": False, "serial": 77}
         result["generation"] = Generation.after(1, positions, is_start=True)
         result["debtors"] = [debt[0] for debt in answer["debts"]]
         return self.recovery.answer(self.shards[index], result)
