@@ -29,7 +29,8 @@ def end_unread_hangups(list sessions not None):
     cdef Session session
     for session in sessions:
         if (session is not None and (session.blocked or session.waits_for_keys)
-                and not has_left(session) and not session.reads_on()):
+                and not has_left(session) and not session.reads_on()
+                and descriptor_of(session) >= 0):
             poll = select.poll()
             poll.register(descriptor_of(session), select.POLLRDHUP)
             if poll.poll(0):

@@ -110,7 +110,6 @@ class TlsConnection(asyncio.BufferedProtocol):
         "_closed",
         "_driver",
         "_ended",
-        "_fd",
         "_incoming",
         "_outgoing",
         "_peer",
@@ -129,7 +128,6 @@ class TlsConnection(asyncio.BufferedProtocol):
         self.session: Session | None = None
         self._driver = driver
         self._socket: socket.socket | None = connection
-        self._fd = connection.fileno()
         self._peer = peer
         self._incoming = ssl.MemoryBIO()
         self._outgoing = ssl.MemoryBIO()
@@ -201,8 +199,9 @@ class TlsConnection(asyncio.BufferedProtocol):
         self._abort()
 
     def fileno(self) -> int:
-        """The socket's descriptor, while the session is open."""
-        return self._fd
+        """The socket's descriptor; -1 once it is closed."""
+        connection = self._transport and self._transport.get_extra_info("socket")
+        return connection.fileno() if connection else -1
 
     # Handshake
 
