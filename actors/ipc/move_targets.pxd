@@ -46,6 +46,7 @@ cdef struct MoveTargets:
     char more_padding[48]
     uint64_t junctions[256]     # a bit for each slot that may be one
     int64_t roles[16384]        # the sums of all rows
+    uint16_t written_after[16384]   # the slot + 1 that the same EXEC wrote before this one; or 0
     int64_t rows_with[16384]    # by target slot: the rows that have an entry for it
     TargetRow rows[WORKERS_MAX]
 
@@ -77,6 +78,12 @@ cdef inline bint is_junction(const MoveTargets *targets, int slot) noexcept nogi
         if source == SEVERAL_SOURCES or (source != NO_SOURCE and source != first):
             return True
     return roles != 0
+
+
+cdef inline bint follows_other_move(const MoveTargets *targets, int source,
+                                    int target) noexcept nogil:
+    """Whether the EXEC that woke this move may have woken another one that comes first."""
+    return targets.written_after[source] != 0 and is_junction(targets, target)
 
 
 cdef inline bint mark_if_junction(MoveTargets *targets, int slot) noexcept nogil:

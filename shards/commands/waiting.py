@@ -65,6 +65,12 @@ def fence(ctx: Context, args: list[bytes], reply: Reply) -> None:
     reply.ok()
 
 
+@command("SHARDIS.WAKING", arity=2, flags=FLAGS)
+def waking(ctx: Context, args: list[bytes], reply: Reply) -> None:
+    """Say whether a woken client has yet to take from a key in this slot. O(locked keys)"""
+    reply.integer(bool(ctx.serving.locked_awaited_keys(int(args[1]))))
+
+
 @command("SHARDIS.WAIT", arity=-4, flags=FLAGS)
 def wait(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Join the queues of locked keys: type, [GROUP, name,] KEYS, keys. O(keys)"""

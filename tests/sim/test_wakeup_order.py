@@ -96,6 +96,32 @@ def test_a_pop_at_the_end_that_moves_push_to_gets_the_first_element():
     each_seed(12, run)
 
 
+@pytest.mark.parametrize("sources", [(A, C), (C, A), (D, A), (E, A), (F, A, C, D)], ids=str)
+def test_moves_follow_the_order_of_the_pushes_in_a_transaction(sources):
+    def run(seed):
+        world = new_world(seed)
+        for number, source in enumerate(sorted(sources), 1):
+            worker = world.random.randrange(2)
+            Connection(world, number, worker).send(("BLMOVE", source, B, "LEFT", "RIGHT", 0))
+            rest(world)
+        world.clock.after(world.random.randrange(1000), world.stop_one)
+        Connection(world, 9).send(("MULTI",), *[("RPUSH", key, key) for key in sources], ("EXEC",))
+        assert_forgotten(world)
+        assert tuple(item.value for item in direct(world, "LRANGE", B, 0, -1)) == sources
+
+    each_seed(scaled(32, 200), run)
+
+
+def test_a_move_stops_waiting_for_an_earlier_one_that_needs_its_source():
+    world = calm_world(1, CALM)
+    for number, keys in enumerate([(A, C), (C, B), (D, B)], 1):
+        Connection(world, number).send(("BLMOVE", *keys, "LEFT", "RIGHT", 0))
+        rest(world)
+    Connection(world, 9).send(("MULTI",), ("RPUSH", A, 1), ("RPUSH", C, 2), ("EXEC",))
+    live(world, [])
+    assert [direct(world, "LPOP", key) for key in (B, C)] == [b"2", b"1"]
+
+
 def test_random_networks_of_moves():
     def run(seed):
         world = new_world(seed)

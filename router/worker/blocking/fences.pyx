@@ -17,7 +17,7 @@ from libc.stdint cimport int32_t, int64_t, uint16_t, uint32_t
 from actors.ipc.delegations cimport ShardRow, delegations_in, shared_load
 from actors.ipc.move_targets cimport (
     NO_SOURCE, ROLE_LINK, ROLE_SOURCE, SEVERAL_SOURCES, MoveTargets, TargetRow, activity, add_roles,
-    has_junction, is_junction, is_target, set_source,
+    follows_other_move, has_junction, is_junction, is_target, set_source,
 )
 from actors.ipc.page cimport atomic_load
 from actors.ipc.rounds cimport Rounds, may_have_round
@@ -196,6 +196,17 @@ cdef class Fences:
                 if entry != NO_SOURCE:
                     sources.add(ALL_SLOTS if entry == SEVERAL_SOURCES else entry - 1)
         return sources
+
+    def earlier_sources(self, bytes source not None, bytes target not None):
+        """The slots that an EXEC has filled before a woken move's source, the last one first."""
+        cdef const MoveTargets *targets = move_targets(self.dispatcher)
+        cdef int slot = key_slot(source, len(source))
+        cdef dict found = {}
+        if follows_other_move(targets, slot, key_slot(target, len(target))):
+            while slot >= 0 and slot not in found:      # concurrent EXECs can leave a cycle
+                found[slot] = None
+                slot = targets.written_after[slot] - 1
+        return list(found)[1:] if slot < 0 else []
 
     def has_move_between(self, list keys not None):
         """Whether a blocked move may lead from one of these keys to another."""

@@ -13,6 +13,7 @@ clients. A session is resumed only from a reply or from the event loop, never fr
 """
 
 from collections import deque
+from contextlib import suppress
 
 from protocol.commands import F
 from protocol.errors import OUT_OF_MEMORY, UNBLOCKED, CommandError
@@ -48,6 +49,7 @@ VALID_OPTIONS_MAX = 1024
 ABSENCE_SECONDS = 0.1           # between attempts while a shard is unavailable
 POLL_SECONDS = 0.02             # between attempts while a key can appear in either of two shards
 PAUSED_RESERVATION_SECONDS = 0.05   # so that a short pause lets nobody overtake a woken client
+YIELD_SECONDS_MAX = 0.1         # for moves that the same EXEC woke, which may need this one's key
 
 REROUTE = b"reroute"
 """In place of a reply: the command is to be parsed again."""
@@ -73,6 +75,8 @@ cdef class Wait(Request):
     cdef readonly bint is_returned      # it was blocked in a shard before
     cdef bytes ending           # its reply, unless the attempt in flight finds something
     cdef list unblockers        # (reply, future) of each CLIENT UNBLOCK; or None
+    cdef object yield_timer     # while it has a reservation, and lets earlier moves go first
+    cdef bint has_yielded
     cdef object pause_timer     # while it has a reservation in a pause
     cdef int64_t started_ns     # of the attempt
     cdef int64_t elapsed_ns     # of all attempts
@@ -116,7 +120,7 @@ cdef class Wait(Request):
 
     cdef int request_attempt(self) except -1:
         cdef BlockedClients blocked = self.blocked
-        self.is_woken = False
+        self.is_woken = self.has_yielded = False
         blocked.barriers.add(self)
         if self.takes and self.shards:      # others wait for its reserved keys
             return self.start()
@@ -288,12 +292,40 @@ cdef class Wait(Request):
             self.is_woken = False
             self.decline()
         elif not self.is_postponed():
-            self.unblock()
-            self.request_attempt()
+            if not self.yields():
+                self.unblock()
+                self.request_attempt()
         elif self.pause_timer is None:
             self.pause_timer = self.blocked.loop.call_later(
                 PAUSED_RESERVATION_SECONDS, self._step_back)
         return 0
+
+    cdef bint yields(self) except -1:
+        """Whether a woken move must wait for those whose sources its EXEC has filled earlier."""
+        cdef BlockedClients blocked = self.blocked
+        if (self.strategy == CROSS_MOVE and not self.has_yielded
+                and blocked.fences.earlier_sources(*self.keys)):
+            self.has_yielded = True
+            self.yield_timer = blocked.loop.call_later(YIELD_SECONDS_MAX, self._end_yield)
+            blocked.host.spawn(self._await_earlier_moves(self.yield_timer))
+        return self.yield_timer is not None
+
+    async def _await_earlier_moves(self, timer):
+        fences, call = self.blocked.fences, self.blocked.host.shard_client.call
+        with suppress(CommandError, ShardLost):
+            for slot in fences.earlier_sources(*self.keys):
+                ask = [b"SHARDIS.WAKING", b"%d" % slot]
+                while self.yield_timer is timer and slot in fences.earlier_sources(*self.keys):
+                    if await call(self.dispatcher.shard_of(slot), ask) != b":1\r\n":
+                        break
+        if self.yield_timer is timer:
+            self._end_yield()
+
+    def _end_yield(self):
+        self.yield_timer.cancel()
+        self.yield_timer = None
+        self.review()
+        self.blocked.host.schedule_flush()
 
     cdef bint is_being_served(self) except -1:
         """Revoke its delegation; True if that is too late."""

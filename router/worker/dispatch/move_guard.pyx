@@ -21,6 +21,7 @@ cdef enum:
 cdef uint8_t PLACE_FANOUT = Place.FANOUT.value
 cdef uint32_t FLAGS_DATA = F.READONLY | F.WRITE
 cdef uint32_t FLAG_SCRIPT = F.NO_MANDATORY_KEYS     # EVAL, FCALL and their variants
+cdef uint32_t FLAGS_ADD = F.DENYOOM | F.NO_MANDATORY_KEYS
 cdef uint32_t FLAGS_WRITES = F.WRITE | F.NO_MANDATORY_KEYS
 
 
@@ -118,6 +119,23 @@ cdef bint guard_watch(WorkerState worker, Session session, const CommandSpec *sp
     return guard_command(worker, session, spec, raw)
 
 
+cdef int publish_write_order(WorkerState worker, CommandQueue queue) except -1:
+    """Redis serves keys in the order in which a transaction has filled them."""
+    cdef MoveTargets *targets = move_targets(worker)
+    cdef const CommandHeader *header
+    cdef set seen = set()
+    cdef int previous = -1
+    cdef uint32_t i
+    for i in range(queue.count):
+        header = queue.header(i)
+        if (header.key_offset and worker.table.specs[header.id].flags & FLAGS_ADD
+                and targets.roles[header.slot] and header.slot not in seen):
+            seen.add(header.slot)
+            targets.written_after[header.slot] = previous + 1
+            previous = header.slot
+    return 0
+
+
 cdef bint guard_exec(WorkerState worker, Session session) except -1:
     """The scanner holds EXEC, so it cannot be used for the queued commands."""
     cdef CommandQueue queue = session.waiting
@@ -142,4 +160,9 @@ cdef bint guard_exec(WorkerState worker, Session session) except -1:
         raw += header.length
     for key in keys:
         slots = with_target(worker, slots, key_slot(key, len(key)), queue.flags)
-    return slots is not None and worker.host.blocked.fences.stops(session, slots)
+    if slots is None:
+        return False
+    if worker.host.blocked.fences.stops(session, slots):
+        return True
+    publish_write_order(worker, queue)
+    return False

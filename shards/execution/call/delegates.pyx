@@ -13,6 +13,7 @@ from actors.ipc.delegations cimport (
     shared_store, swap_if,
 )
 from actors.ipc.departures cimport has_departed
+from actors.ipc.move_targets cimport follows_other_move, move_targets_in
 from actors.ipc.page cimport atomic_add, atomic_store
 from actors.ipc.rounds cimport Rounds
 from protocol.buffer cimport Buffer, buffer_append, buffer_free
@@ -225,6 +226,8 @@ cdef bytes move(Delegates self, Delegation delegation, strategy, list args, Tick
     # The logs and the keyspace events of both halves need a transaction.
     if (store.listening & LISTEN_RECORDS or runner.context.keyspace_events.attached
             or (runner.guards & GUARD_MEMORY and not runner.memory_limit.make_room())
+            or follows_other_move(move_targets_in(self.rounds.base, self.rounds.size),
+                                  key_slot(source, len(source)), key_slot(target, len(target)))
             or are_locked(self, [source], ending)
             or live_entry(runner, delegation.database, source) == NULL):
         return None

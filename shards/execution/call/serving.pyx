@@ -410,18 +410,23 @@ cdef class Serving:
         cdef Waiter *waiter = blocking_find(self.table, claim_owner(id))
         return waiter != NULL and waiter.claimed
 
-    def locked_awaited_keys(self):
-        """The locked keys that clients are blocked on, in any database. O(lock table)"""
+    def locked_awaited_keys(self, int ready_in=-1):
+        """The locked keys that clients are blocked on, in any database. O(lock table)
+
+        ready_in: only those in this slot that have something for their first client.
+        """
         cdef const KeyLock *lock
         cdef const KeyQueue *queue
         cdef list keys = []
-        if not (self.locks.tickets and self.table.claimants):
+        if not (self.locks.tickets and (self.table.claimants or ready_in >= 0)):
             return keys
         for lock in self.locks.keys[:self.locks.keys_size]:
             queue = self.table.keys[lock.hash & (self.table.key_size - 1)] if lock.holders else NULL
             while queue != NULL and queue.hash != lock.hash:
                 queue = queue.chain
-            if queue != NULL:
+            if queue != NULL and (ready_in < 0 or (
+                    key_slot(key_of(queue), queue.length) == ready_in and queue.first != NULL
+                    and self._may_run(queue, queue.first.waiter))):
                 keys.append(key_of(queue)[:queue.length])
         return keys
 
