@@ -30,11 +30,14 @@ def power_failure(group: Group, node: Node, random: Random) -> None:
         group.load.begin_surge()
         time.sleep(0.3)
         durable = _persist(group, random)
+        if random.random() < 0.7:  # the worst case: no further sync completes
+            node.disk.set_delay(HUNG_SECONDS)
         group.load.end_surge()
         if node.has_aof and node.settings["appendfsync"] == "always":
             durable = math.inf
-        time.sleep(random.choice([0, 0, 0, 0.3, 1.5]))
-        lost = node.disk.cut_power(node, node.data, random.choice([None, Random(random.random())]))
+        time.sleep(random.choice([0, 0.3, 1.5]))
+        keep = random.choice([None, Random(random.random())])
+        lost = node.disk.cut_power(node, node.data, keep)
         print("lost bytes:", {str(path.relative_to(node.data)): n for path, n in lost.items()})
         if node is group.primary:
             with group.load.suspended():

@@ -236,18 +236,21 @@ def maintenance(client: Client) -> None:
     client.send(client.random.choice([("BGSAVE",), ("BGREWRITEAOF",), move]))
 
 
-@workload(clients=4, pause_seconds=0.2)
+@workload(clients=8, pause_seconds=0.4)
 def multi_key_writes(client: Client) -> None:
     """Keeps cross-shard transactions in flight. No reader may see half of one."""
-    keys = client.group.related_keys(f"pair{client.random.randrange(8)}", 3)
-    values = [client.random.randbytes(size).hex() for size in (4, 4, 150)]
-    msets = [("MSET", *(word for key in keys for word in (key, value))) for value in values]
-    found = plain(parse(client.call(("MGET", *keys), *msets)[0]))
-    assert len(set(found)) == 1, f"torn MSET: {keys} are {found}"
+    random = client.random
+    keys = client.group.related_keys(f"pair{random.randrange(20)}", 3)
+    if random.random() < 0.8:
+        value = random.randbytes(random.choice([4, 4, 300])).hex()
+        client.call(("MSET", *(word for key in keys for word in (key, value))))
+    else:
+        found = plain(parse(client.call(("MGET", *keys))[0]))
+        assert len(set(found)) == 1, f"torn MSET: {keys} are {found}"
 
 
-@workload(clients=3, pause_seconds=0.6)
+@workload(clients=8, pause_seconds=2.0)
 def slow_reads(client: Client) -> None:
-    """One shard falls behind the others."""
-    script = "for i = 1, 4e6 do end return redis.call('LLEN', KEYS[1])"
-    client.call(("EVAL_RO", script, 1, "list:0"))
+    """One shard falls many messages behind. Without the padding, a worker would send only one."""
+    padding = "LPOS", "{slow}padding", "x" * 9000
+    client.call(("SET", "slow", "ab" * 1200, "NX"), ("LCS", "slow", "slow", "LEN"), padding)
