@@ -48,6 +48,7 @@ class Refusals:
         self.restrictions = Restrictions()
         self._loading = self._loads_async = False  # a snapshot from the primary
         self._loads_briefly = False
+        self._announced_loaded = False
 
     @property
     def state(self) -> dict[str, Any]:
@@ -64,6 +65,12 @@ class Refusals:
         }
 
     @property
+    def is_starting(self) -> bool:
+        """Whether workers that started during the load still reply with LOADING."""
+        had_long_load = self.supervisor is not None and self.supervisor.had_long_load
+        return had_long_load and not self._announced_loaded
+
+    @property
     def has_aof_error(self) -> bool:
         return any(reason.startswith("aof") for reason in self._writes)
 
@@ -73,6 +80,7 @@ class Refusals:
             self.restrictions, self._told = restrictions, {}
             if self.supervisor is not None:
                 everyone = [*self.supervisor.workers, *self.supervisor.shards]
+                self._announced_loaded |= not self.state["loading"]
                 self.supervisor.notify(everyone, {"op": "refuse", **self.state})
 
     async def set_loading(
@@ -94,6 +102,7 @@ class Refusals:
     async def tell(self) -> None:
         """Return when every process knows what is refused now."""
         state = self.state
+        self._announced_loaded |= not state["loading"]
         if state != self._told and self.supervisor is not None:
             self._told = state
             everyone = [*self.supervisor.workers, *self.supervisor.shards]

@@ -287,6 +287,7 @@ def persistence(figures: Figures) -> Fields:
     unloaded = figures.admin.rewriter.place.unloaded
     resync = figures.admin.resync
     loading = resync.is_active or any(not shard.ready for shard in shards)
+    loading = loading or resync.refusals.is_starting
     loads_async = resync.is_active and resync.serves_reads
     logs = [shard["log"] for shard in figures.shards if shard and "log" in shard]
     parts = [shard["persistence"] for shard in figures.shards if shard and "persistence" in shard]

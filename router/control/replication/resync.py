@@ -59,7 +59,7 @@ class Resync:
         self._saver = saver
         self._barrier = saver.barrier
         self._rewriter = rewriter
-        self._refusals = refusals
+        self.refusals = refusals
         self._on_loss = on_loss
         self._on_replaced = on_replaced
         self._in_order = asyncio.Lock()
@@ -86,10 +86,10 @@ class Resync:
                 case "is-empty":
                     result = not await self._has_keys()
                 case "has-aof-error":
-                    result = self._refusals.has_aof_error
+                    result = self.refusals.has_aof_error
                 case "damage":
                     self._on_loss("a command from the primary failed among others that ran")
-                    await self._refusals.tell()
+                    await self.refusals.tell()
                 case "progress":
                     self.progress["total_bytes"] = request["total_bytes"]
                     self.progress["loaded_bytes"] = request["loaded_bytes"]
@@ -143,7 +143,7 @@ class Resync:
         self.progress.update(started=time.time(), total_bytes=0, loaded_bytes=0)
         self._watch = asyncio.create_task(self._end_if_abandoned(replicator, epoch))
         briefly = not self._config["key-load-delay"]
-        await self._refusals.set_loading(True, serves_reads=self.serves_reads, briefly=briefly)
+        await self.refusals.set_loading(True, serves_reads=self.serves_reads, briefly=briefly)
         await self._barrier.ask_all(_step("begin"), to_the_end=True)
 
     async def _take_turn(self) -> None:
@@ -158,7 +158,7 @@ class Resync:
         refuses_at = time.monotonic() + BRIEF_SECONDS
         while replicator.epoch == epoch:
             if time.monotonic() > refuses_at:
-                await self._refusals.set_loading(True, serves_reads=self.serves_reads)
+                await self.refusals.set_loading(True, serves_reads=self.serves_reads)
             if self._saver.is_ending and not self._saver.is_flushed_for_sync:
                 break
             await asyncio.sleep(POLL_SECONDS)
@@ -202,5 +202,5 @@ class Resync:
             self._saver.scheduled = True
         if self._watch is not None:  # only now: it ends the clients' wait if the above stalls
             self._watch.cancel()
-        await self._refusals.set_loading(False)
+        await self.refusals.set_loading(False)
         self.is_active = False

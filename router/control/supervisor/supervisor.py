@@ -99,7 +99,7 @@ class Supervisor:
         # Whose end is that of the start: workers until they are ready, shards until all are.
         self._beginning = set(self.everyone)
         self._at_once = False
-        self._is_long_load = False
+        self.had_long_load = self._is_long_load = False
 
     # Life
 
@@ -112,7 +112,7 @@ class Supervisor:
             # Shards first: a worker that accepts a client can serve it, or say what is being done.
             await self._begin_all(self.shards)
             await self._short_load()
-            self._is_long_load = self.is_loading
+            self.had_long_load = self._is_long_load = self.is_loading
             await self._begin_all(self.coordinators)
             await self._load()
             if self._is_long_load:

@@ -123,3 +123,22 @@ def test_workers_agree_on_loading_if_it_ends_between_their_forks(
     asyncio.run(start.supervisor.start())
     assert told == [True, True]
     assert not refusals.state["loading"]
+
+
+def test_a_long_load_lasts_until_the_workers_are_told(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Clients such as ioredis send their commands as soon as INFO says `loading:0`."""
+
+    async def scenario() -> None:
+        start, refusals = Start(monkeypatch), Refusals()
+        refusals.supervisor = start.supervisor
+        starting = asyncio.create_task(start.supervisor.start())
+        await pass_on()
+        await refusals.tell()
+        for shard in start.supervisor.shards:
+            start.load(shard)
+        await starting
+        assert refusals.is_starting
+        await refusals.tell()
+        assert not refusals.is_starting
+
+    asyncio.run(scenario())
