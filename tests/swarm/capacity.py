@@ -34,7 +34,8 @@ def tight_memory(group: Group, node: Node, random: Random) -> None:
         fields = (word for n in range(LARGE_FIELDS) for word in (n, random.randbytes(VALUE_BYTES)))
         primary.insist("HSET", names[0], *fields)
         group.await_replication()
-        used = int(primary.fields("memory")["used_memory"])
+        memory = primary.fields("memory")
+        used = int(memory["used_memory"]) - int(memory["mem_not_counted_for_evict"])
         primary.configure("maxmemory-policy", random.choice(["allkeys-lru"] * 3 + ["noeviction"]))
         primary.configure("maxmemory", used + HEADROOM_BYTES)
         operations = [_move_slots, _resize, _restart, restart_shard, save]

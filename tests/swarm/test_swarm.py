@@ -20,6 +20,9 @@ CI_SEEDS = {
     344: "a switchover in EXEC loses paused writes",
     430: "CLUSTER FAILOVER after a shard crash promotes a stale replica",
     1058: "a shard crash on a full disk loses a confirmed write",
+    2552: "the router hangs when the first replica follows a forked merge",
+    2957: "RENAME of a large hash evicts data that fits",
+    143910: "a power failure loses a write that WAITAOF confirmed",
 }
 SEEDS = os.environ.get("SHARDIS_SWARM_SEEDS", "").replace(",", " ").split() or CI_SEEDS
 pytestmark = [pytest.mark.distributed, pytest.mark.usefixtures("ours_only")]
