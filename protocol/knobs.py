@@ -8,6 +8,7 @@ drops something is therefore not a knob. C code uses native_knobs.pxd.
 SHARDIS_KNOBS is read once, at import, and has items separated by commas:
 
     seed=WORD       shrink about half the knobs, to values that depend on the seed and their names
+    seed=lowest     shrink all knobs as far as they go
     NAME=NUMBER     set one knob
     report=FOLDER   create NAME.below or NAME.above there when that side is first taken
 """
@@ -44,6 +45,8 @@ class Setting:
             return self._values[name]
         if self._seed is None:
             return default
+        if self._seed == "lowest":
+            return lowest
         rng = Random(f"{self._seed} {name}")
         small = rng.randint(lowest, min(default, SPREAD * max(lowest, 1)))
         return rng.choice([default, default, lowest, small])
