@@ -16,7 +16,7 @@ from cpython.buffer cimport PyBUF_SIMPLE, PyBuffer_Release, PyObject_GetBuffer
 from cpython.bytes cimport PyBytes_FromStringAndSize
 from cpython.ref cimport PyObject
 from libc.stdint cimport INT64_MAX, int32_t, int64_t, uint8_t, uint16_t, uint32_t, uint64_t
-from libc.string cimport memchr, memset
+from libc.string cimport memchr, memcmp, memset
 
 from actors.ipc.mailbox cimport Message
 from protocol.buffer cimport Buffer, buffer_append, buffer_free
@@ -43,10 +43,12 @@ cdef enum:
     ANNOTATION_BYTES_MAX = 1024
     LINE_BYTES_MAX = 65536      # of a length
     ROUND = 64                  # windows between two looks at the clock
+    SELECT_0_BYTES = 23
     OUT_KEEP_BYTES = 1 << 20
     FAILURES_MAX = 1024         # distinct ones that a replicated part reports
 
 
+cdef const char *SELECT_0 = b"*2\r\n$6\r\nSELECT\r\n$1\r\n0\r\n"
 cdef uint8_t PLACE_SHARD = Place.SHARD.value
 cdef uint8_t PLACE_FANOUT = Place.FANOUT.value
 cdef uint32_t FLAG_PROTECTED = F.PROTECTED.value
@@ -291,6 +293,12 @@ cdef class Replay:
                 if not self._pass_annotation():
                     return False
                 continue
+            # Every part of a cross-shard transaction has a SELECT, which is not worth parsing.
+            if self.size - self.offset >= SELECT_0_BYTES and not memcmp(
+                    raw, SELECT_0, SELECT_0_BYTES):
+                self.database = 0
+                self._advance(SELECT_0_BYTES)
+                continue
             found = self._scan(self.offset)
             if unlikely(found == SCAN_MORE):
                 self.truncated = True
@@ -326,10 +334,13 @@ cdef class Replay:
                                  % self.table.table.by_id[id].name.encode())
             else:
                 self._take(raw, id)
-            self.offset += self.scanned.length
-            if likely(self.exec_at == 0):
-                self.valid = self.offset
+            self._advance(self.scanned.length)
         return True
+
+    cdef inline void _advance(self, size_t length) noexcept:
+        self.offset += length
+        if likely(self.exec_at == 0):
+            self.valid = self.offset
 
     cdef inline bint _runs_here(self, int32_t id) noexcept:
         """Whether a command is a log's; others expect a client, a worker or the router."""
@@ -394,9 +405,7 @@ cdef class Replay:
         elif self.replicated:
             self.counts_next = False
             self.exports_next |= self.data[self.offset + 1] == c">"
-        self.offset = end
-        if self.exec_at == 0:
-            self.valid = end
+        self._advance(end - self.offset)
         return True
 
     cdef int _select(self, const char *raw) except -1:
