@@ -188,12 +188,13 @@ def _cut(log: Path, manifest: Manifest, second: int) -> None:
         path = log / part.name
         with mapped(path) as data:
             offset, before = first_after(data, second)
-        if before:
-            stamped, undated = True, ""
-        elif not stamped and offset != 0 and not has_no_commands(path):
-            undated = part.name
         if offset >= 0:
             truncate_to(path, offset)
+        if before:
+            stamped, undated = True, ""
+        elif not stamped and not has_no_commands(path):
+            undated = part.name
+        if offset >= 0:
             for later in manifest.increments[at + 1 :]:
                 (log / later.name).unlink()
             del manifest.increments[at + 1 :]

@@ -11,6 +11,7 @@ from persistence.aof import scanner
 from persistence.aof.annotations import Generation, Position, boot_id, decode_data
 from persistence.aof.manifest import Manifest
 from persistence.aof.parts import LogError
+from persistence.aof.scanner import Scanner
 from persistence.commit.debts import Debt
 
 LINE_BYTES_SHOWN: Final = 100
@@ -117,8 +118,8 @@ class ScannedLog:
         """For messages."""
         return self.locate(self.size - 1)[0]
 
-    def scanner(self, start: int, limit: int | None) -> scanner.Scanner:
-        return scanner.Scanner(self.paths, self._shards, start, limit)
+    def scanner(self, start: int, limit: int | None) -> Scanner:
+        return Scanner(self.paths, self._shards, start, limit)
 
     def until(self, limit: int) -> ScannedLog:
         return ScannedLog(self.directory, self.manifest, self._shards, limit=limit)
@@ -184,7 +185,7 @@ class ScannedLog:
                 (number,) = numbers
                 self._paid[number] = offset
 
-    def _require_undamaged(self, reader: scanner.Scanner) -> None:
+    def _require_undamaged(self, reader: Scanner) -> None:
         path, offset = self.locate(reader.stopped_at)
         if reader.damage == scanner.BAD_ANNOTATION:
             raise self._invalid_annotation(reader.stopped_at)

@@ -5,6 +5,7 @@ import re
 import shutil
 import signal
 import subprocess
+import time
 
 import pytest
 from click.testing import CliRunner
@@ -187,6 +188,22 @@ def test_the_log_of_the_last_shard_leaves_and_reenters_format_4(data, disk):
         assert client.call("CONFIG", "SET", "shards", 2) == OK
         disk.cut_power(server, data)
     assert loaded(data, "a", "b", shards=2) == [b"2", b"1"]
+
+
+def test_a_restore_goes_back_past_a_restart_and_a_slot_move(data, tmp_path):
+    options = (*LOGGED, "--aof-timestamp-enabled", "yes")
+    with started(ours(data, *options, shards=3)) as server, server.client() as client:
+        client.call("MSET", "a", 1, "b", 1)
+        second = int(time.time())
+        until(lambda: time.time() > second + 1)
+        client.call("SET", "a", 2)
+    with started(ours(data, *options, shards=3)) as server:
+        as_json(server, "move", str(slot(b"b")), "--to", str(C))
+        as_json(server, "backup", str(tmp_path / "backup"))
+    paths = [str(tmp_path / name) for name in ("backup", "restored")]
+    result = CliRunner().invoke(main, ["restore", *paths, "--at", str(second)])
+    assert result.exit_code == 0, result.output
+    assert loaded(tmp_path / "restored", "a", "b") == [b"1", b"1"]
 
 
 def test_a_flushall_can_be_deleted_by_hand_and_redis_reads_each_log(data):
