@@ -47,7 +47,7 @@ cdef class LockQueries:
         cdef Py_ssize_t i
         for i in range(len(keys)):
             if copies and i % COPIED_AT_ONCE == 0:
-                is_full = exceeds(len(found), COPIED_BYTES_MAX)
+                is_full = exceeds(len(found) - len(keys), COPIED_BYTES_MAX)
                 store.now_ms = 0        # an expired key is copied too, and expires when it is used
                 try:
                     if not is_full:
