@@ -38,7 +38,7 @@ def shards(target: Target, as_json: bool, action: str | None, number: int | None
             raise click.UsageError("add at least one shard")
         if action == "add":
             wanted += 1 if number is None else number
-            client.call("CONFIG", "SET", "shards", str(wanted))
+            client.call_patiently("CONFIG", "SET", "shards", str(wanted))
         else:
             wanted -= 1
             call_admin(client, "REMOVE-SHARD", str(wanted if number is None else number))
