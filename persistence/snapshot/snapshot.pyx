@@ -295,8 +295,8 @@ cdef inline uint64_t pending_of(const Walk *walk) noexcept nogil:
 
 cdef void count_copied(Walk *walk, size_t bytes) noexcept nogil:
     walk.copied += bytes
-    if unlikely(walk.writer.text.out.used > walk.piece_max
-                or observed(pending_of(walk) > walk.pending_max, PENDING_BYTES_MAX)):
+    if unlikely(observed(pending_of(walk) > walk.pending_max, PENDING_BYTES_MAX)
+                or walk.writer.text.out.used > walk.piece_max):
         relieve(walk)
 
 
