@@ -33,7 +33,12 @@ class Production(Node):
         self.insist("CONFIG", "REWRITE")
 
     def digest(self) -> str:
-        return self.insist("DEBUG", "DIGEST")
+        """This blocks the shards for so long that a replicated server would count as stuck."""
+        grace = self.insist("CONFIG", "GET", "health-grace-period")
+        self.insist("CONFIG", "SET", "health-grace-period", 0)
+        digest = self.insist("DEBUG", "DIGEST")
+        self.insist("CONFIG", "SET", *grace)
+        return digest
 
 
 @contextlib.contextmanager
