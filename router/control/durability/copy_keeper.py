@@ -55,6 +55,7 @@ class CopyKeeper:
         self._supervisor = supervisor
         self._place: tuple[Path, str] | None = None  # of the last snapshot, if it has shard files
         self._is_on: bool | None = None  # the directive, when it was last applied
+        self._ticking = asyncio.Lock()  # CONFIG SET waits if the timer is applying its change
         self._is_due = False
         self._job: MergeJob | None = None
         self._task: asyncio.Task[None] | None = None
@@ -128,6 +129,11 @@ class CopyKeeper:
 
     async def tick(self, *, may_merge: bool) -> None:
         """Apply a change of the directive, and retry a copy that is due."""
+        has_waited = self._ticking.locked()  # a save may have begun meanwhile
+        async with self._ticking:
+            await self._tick(may_merge=may_merge and not has_waited)
+
+    async def _tick(self, *, may_merge: bool) -> None:
         if self._place is None:
             return
         if self._is_on != self._config[DIRECTIVE]:

@@ -278,3 +278,18 @@ def test_a_retry_leaves_a_file_that_an_operator_has_put_there(tmp_path: Path) ->
     backup = (tmp_path / NAME).read_bytes()
     asyncio.run(keeper._merge(tmp_path, NAME, is_retry=True))
     assert (tmp_path / NAME).read_bytes() == backup
+
+
+def test_config_set_waits_for_a_removal_that_the_timer_has_begun(tmp_path: Path) -> None:
+    save(tmp_path, "old")
+    keeper = saver_of(tmp_path, copy=False).copy
+    keeper.found(tmp_path, NAME)
+
+    async def scenario() -> None:
+        timer = asyncio.create_task(keeper.tick(may_merge=True))
+        await asyncio.sleep(0)
+        await keeper.tick(may_merge=False)
+        assert timer.done()
+        assert not (tmp_path / NAME).exists()
+
+    asyncio.run(scenario())
