@@ -68,7 +68,7 @@ def _is_committed(pending: Path, manifest: Manifest) -> bool:
         return False
     lines = (line.split() for line in manifest.others if line.startswith(f"{KEYWORD} "))
     saves = [words[-1] for words in lines if words[2:3] == [str(manifest.saving)]]
-    return stamp is not None and stamp.save in (saves or [""])
+    return (stamp.save if stamp else "") in (saves or [""])
 
 
 def disagreement(

@@ -49,8 +49,8 @@ def commit(directory: Path, name: str, manifest: Manifest) -> None:
     """
     folders = (directory / f"shard-{index}" for index in range(len(manifest.shards)))
     stamps = [read_stamp(folder / unfinished(manifest.saving)) for folder in folders]
-    saves = {stamp.save for stamp in stamps if stamp}
-    if not all(stamps) or len(saves) != 1:
+    saves = {stamp.save if stamp else "" for stamp in stamps}
+    if len(saves) != 1:
         raise OSError(errno.EIO, "another process has overwritten a temporary file")
     replace_file(directory / MANIFEST, with_save(manifest, name, saves.pop()).text())
     settle(directory, name)

@@ -222,7 +222,9 @@ def test_no_change_reaches_another_hard_link(tmp_path, change, result):
 def test_a_url_is_not_taken_for_a_directory(tmp_path, monkeypatch, words, url):
     monkeypatch.chdir(tmp_path)
     for module in ("backup", "files"):
-        monkeypatch.setattr(f"shardctl.{module}.Client", lambda target: pytest.fail("connected"))
+        monkeypatch.setattr(
+            f"shardctl.storage.{module}.Client", lambda target: pytest.fail("connected")
+        )
     result = run(*words, url)
     assert result.exit_code == 2
     assert "not a local path" in result.stderr
