@@ -34,6 +34,7 @@ from pathlib import Path
 
 import pytest
 
+from cluster.nodes import read_port_offsets
 from scripts import oracles
 from tests.support import certificates, processes, tracebacks
 from tests.support.launcher import LAUNCHER, Forked, Process
@@ -425,8 +426,9 @@ class Shardis(Server):
         if wait:
             self._wait_for_all_workers()
         if wait and self.in_cluster_mode and not uses_stand_in():
-            for shard in range(self.configuration.shards):
-                self.node(shard).wait_until_loaded()
+            nodes_file = str(self.directory / "nodes.conf")
+            for offset in read_port_offsets(nodes_file, self.configuration.shards):
+                self.node(offset - 1).wait_until_loaded()
         return self
 
     def _wait_for_all_workers(self) -> None:
