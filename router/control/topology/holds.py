@@ -23,6 +23,11 @@ HELD_SECONDS_MAX: Final = 0.2
 """How long what had begun may take to end, or a shard to answer; then commands go on."""
 REQUEUE_SECONDS_MAX: Final = 1.0
 """After so long commands go on, and may overtake a slow worker's blocked clients."""
+PREPARE_SECONDS_MAX: Final = 10.0
+"""For the workers' steps before a pause."""
+SLACK_FACTOR: Final = 8
+SLACK_SECONDS_MAX: Final = 2.0
+"""Timeouts grow with the time it took to list the blocked clients, or every attempt would fail."""
 KEYS_PER_CLIENT: Final = 64
 """Handing over a blocked or watching client costs as much as this many of its keys."""
 SHORT_HANDOVER_KEYS_MAX: Final = 32_768
@@ -35,6 +40,7 @@ class Holds:
         self._supervisor = supervisor
         self.held: bytes | None = None  # slots whose commands wait, a byte for each
         self.deadline = math.inf  # by the loop's clock: when this pause stops waiting for anybody
+        self._slack_seconds = 0.0
 
     def limit_pause(self, seconds: float) -> None:
         """Make the steps up to the next `release` time out after so long, in total."""
@@ -42,7 +48,8 @@ class Holds:
 
     def timeout(self, seconds_max: float) -> float:
         """For one step of the pause."""
-        return max(min(seconds_max, self.deadline - asyncio.get_running_loop().time()), 0.0)
+        left = self.deadline - asyncio.get_running_loop().time()
+        return max(min(seconds_max + self._slack_seconds, left), 0.0)
 
     async def hold(
         self, slots: Iterable[int], shard: int = -1, how: int = 1, *, idle: Sequence[Child] = ()
@@ -57,24 +64,31 @@ class Holds:
         slots are held too.
         """
         mask = mask_of(slots)
-        others = await self._also_awaited(mask, giver)
+        await self._ask_workers({"op": "handover", "step": "idle"}, PREPARE_SECONDS_MAX)
+        clock = asyncio.get_running_loop().time
+        began = clock()
+        awaited = await self._awaited(mask, giver)
+        if awaited:
+            self._slack_seconds = min(SLACK_FACTOR * (clock() - began), SLACK_SECONDS_MAX)
+        others = [slot for slot in awaited if not mask[slot]]
         if not self.timeout(HELD_SECONDS_MAX):
             raise Again("a worker or shard is busy")
         await self.hold([*slots, *others], -1 if others else giver.index, idle=(giver, taker))
         await self.settle({"op": "handover", "step": "watch", "slots": mask, "shard": taker.index})
 
-    async def _also_awaited(self, mask: bytes, giver: Child) -> set[int]:
+    async def _awaited(self, mask: bytes, giver: Child) -> set[int]:
+        """All slots of the clients that are blocked on these."""
         question = {"op": "handover", "step": "awaited", "slots": mask}
-        answers = await self._ask_workers(question, REQUEUE_SECONDS_MAX)
+        answers = await self._ask_workers(question, PREPARE_SECONDS_MAX)
         answers.append(await ask(giver, {"op": "slots-awaited", "slots": mask}))
-        return {slot for answer in answers for slot in answer or () if not mask[slot]}
+        return {slot for answer in answers for slot in answer or ()}
 
     async def require_short_handover(self, slots: list[int], giver: Child) -> None:
         """Raises Again if a move would have to hand over too many clients. It pauses nobody."""
         mask = mask_of(slots)
-        held = mask_of([*slots, *await self._also_awaited(mask, giver)])
+        held = mask_of([*slots, *await self._awaited(mask, giver)])
         question = {"op": "handover", "step": "count", "slots": held}
-        counts = await self._ask_workers(question, HELD_SECONDS_MAX)
+        counts = await self._ask_workers(question, PREPARE_SECONDS_MAX)
         if None in counts:
             raise Again("a worker is busy")
         counts.append(await ask(giver, {"op": "slots-blocked", "slots": mask}))
@@ -137,6 +151,6 @@ class Holds:
             raise Again("a worker or shard exited")
 
     async def release(self) -> None:
-        self.held, self.deadline = None, math.inf
+        self.held, self.deadline, self._slack_seconds = None, math.inf, 0.0
         holders = self._supervisor.client_holders
         await self._supervisor.ask(holders, {"op": "hold-slots", "slots": None, "shard": -1})

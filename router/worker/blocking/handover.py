@@ -1,5 +1,6 @@
 """A worker's steps in a slot move, which keep it invisible to blocked and watching clients.
 
+    idle      returns once the waits that an earlier attempt displaced are back in line
     count     -> how many clients are blocked on these slots or watch them, and their keys
     awaited   -> all slots of the clients that are blocked on the moving ones
     watch     with the slots held: watch their keys in the target too (transactions/watches.py)
@@ -43,6 +44,8 @@ class Handover:
         match message["step"]:
             case "awaited":
                 return self._blocked.awaited_slots(message["slots"])
+            case "idle":
+                return self._idle()
             case "count":
                 return self._count(message["slots"])
             case "watch":
@@ -55,6 +58,10 @@ class Handover:
                 return self._resume()
             case step:
                 raise ValueError(f"unknown handover step {step!r}")
+
+    async def _idle(self) -> None:
+        async with self._in_order:
+            pass
 
     def _count(self, slots: bytes) -> list[int]:
         keys = [len(wait.keys) for wait in self._blocked.waits.values() if wait.uses(slots)]
