@@ -135,8 +135,10 @@ def test_logs_are_dealt_out_anew_to_one_shard_of_several(own_server: Start) -> N
     assert move(server, f"0-{SLOTS - 1}", 0)["state"] == "done"
     with server.client() as client:
         client.call("MSET", *[word for key in range(100) for word in (f"key:{key}", "x")])
+    slots = (server.directory / "shards.slots").read_text()
     for number in (2, 3):
         die_at_once(server)
+        (server.directory / "shards.slots").write_text(slots)  # a start with two shards replaces it
         server.configuration = replace(server.configuration, shards=number)
         server.start()
         server.wait_until_loaded()

@@ -85,11 +85,12 @@ def test_conversion_ignores_what_an_aof_has_of_slots_that_moved_away(tmp_path: P
     newer = dict.fromkeys(DATA, b"newer")
     with started(ours(tmp_path, *LOGGED, shards=2)) as server:
         fill(server, DATA)
-        stale = shutil.copytree(tmp_path / "shard-0", tmp_path / "stale")
+        (log,) = tmp_path.glob("shard-0/*/*.incr.aof")
+        stale = b"".join(line for line in log.read_bytes().splitlines(True) if line[:1] != b"#")
         move(server, "0-8191", 1)
         fill(server, newer)
-    shutil.rmtree(tmp_path / "shard-0")  # as if it had crashed before deleting its copies
-    stale.rename(tmp_path / "shard-0")
+    head, mark, tail = log.read_bytes().rpartition(b"#W ")
+    log.write_bytes(head + stale + mark + tail)  # as if it had crashed before deleting its copies
     with started(ours(tmp_path, *LOGGED, *JOBS, shards=2)) as server:
         check(server, newer)
 
@@ -224,10 +225,12 @@ def test_configured_rules_are_changed_where_they_are_set(tmp_path: Path) -> None
 @pytest.mark.parametrize("left", ["resharding/new", "resharded/moving"])
 def test_a_failed_restart_leaves_no_conversion_half_done(tmp_path: Path, left: str) -> None:
     directory, converted = tmp_path / "data", tmp_path / "converted"
-    for place, rules in ((converted, JOBS), (directory, ())):
-        place.mkdir()
-        with started(ours(place, *LOGGED, *rules, shards=2, workers=1)) as server:
-            fill(server, DATA)
+    directory.mkdir()
+    with started(ours(directory, *LOGGED, shards=2, workers=1)) as server:
+        fill(server, DATA)
+    shutil.copytree(directory, converted)
+    with started(ours(converted, *LOGGED, *JOBS, shards=2, workers=1)) as server:
+        check(server, DATA)
     with started(ours(directory, *LOGGED, shards=2, workers=1)) as server:
         # The successor blocks on this file when its turn has come, and exits on reading it.
         gate = directory / "shards.groups"

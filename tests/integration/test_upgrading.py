@@ -20,6 +20,7 @@ import pytest
 
 from tests.support import processes
 from tests.support.moving import PATIENCE_SECONDS, Load
+from tests.support.replicas import until
 from tests.support.retrying import Retrying
 from tests.support.servers import ROOT, Shardis
 from tests.support.shardctl import as_json, command
@@ -161,6 +162,8 @@ def test_a_server_that_cannot_write_its_log_goes_on(
 def test_the_old_version_goes_on_when_the_new_one_cannot_load(start, extra) -> None:
     server = start(*extra, "--pidfile", "server.pid", "--unixsocket", "server.sock")
     fill(server)
+    if extra:  # the server stores its initial map just after the start
+        until((server.directory / "shards.slots").exists)
     (server.directory / "shards.slots").write_text("nonsense\n")
     found = upgrade(server, code=1)
     assert found["pid"] == server.pid
