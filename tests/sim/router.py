@@ -11,6 +11,7 @@ from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
+from actors.ipc.aof_board import AofBoard
 from actors.ipc.control import ControlClosed, Message
 from actors.ipc.passage import Passage
 from protocol.slots import mask_of
@@ -141,6 +142,7 @@ class SimSupervisor:
             shards=len(world.shards),
             page=SimpleNamespace(shard=self.figure),
             passage=world.passage,
+            aof_board=AofBoard(),
         )
         self.shards = [Child(world, world.shards, index) for index in range(len(world.shards))]
         self.workers = [Child(world, world.workers, index) for index in range(len(world.workers))]
