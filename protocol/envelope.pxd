@@ -127,7 +127,7 @@ cdef enum RunFlag:
     RUN_AT_ONCE = 416           # LOCKS, COMMIT and RELEASE together
     RUN_ATOMIC = 1024           # executed whole, with nothing in between; the reply is one array of the replies
     RUN_KEYS = 2048             # with LOCKS: what is locked are the keys of its own commands
-    RUN_WAIT = 4096             # with KEYS: wait for the locks instead of being refused
+    RUN_WAIT = 4096             # with KEYS: wait for the locks instead of being refused; see `may_defer`
     RUN_MULTI = 8192            # its commands are inside of MULTI and EXEC: they never block
     RUN_UNDO = 16384            # keep what its commands change, to be put back; with COMMIT: it stays
 
@@ -168,7 +168,7 @@ cdef packed struct RunHeader:
     uint32_t client             # the worker's slot for the client
     uint32_t sequence           # the run's number within the client; replies echo it
     uint32_t bytes              # of raw RESP after the command headers
-    uint32_t bulk               # RUN_BULK: number of the bulk message; else 0
+    uint32_t bulk               # RUN_BULK: number of the bulk message; else see `parts_left`
     uint32_t user               # id of the ACL user
     uint64_t client_id          # CLIENT ID
     uint32_t commands
@@ -184,7 +184,7 @@ cdef packed struct RunHeader:
 cdef packed struct TransactionHeader:
     uint64_t id                 # actors.boot.coordinator << TRANSACTION_COUNTER_BITS | a counter
     uint64_t number             # its place among all transactions; 0: it is not committed yet
-    int64_t time_ms             # COMMIT: what its commands see as now
+    int64_t time_ms             # what its commands see as now; 0: the time of its grant
 
 cdef packed struct CommandHeader:
     uint32_t length             # of the command's raw bytes
@@ -281,3 +281,13 @@ cdef inline size_t run_head(const RunHeader *run) noexcept nogil:
 cdef inline size_t run_size(const RunHeader *run) noexcept nogil:
     """The bytes of a run in a message."""
     return run_head(run) + <size_t>run.commands * sizeof(CommandHeader) + run.bytes
+
+
+cdef inline uint32_t parts_left(const RunHeader *run) noexcept nogil:
+    """For the consecutive runs of a request that share one time: this one and those after it."""
+    return 0 if run.flags & RUN_BULK else run.bulk
+
+
+cdef inline bint may_defer(const RunHeader *run) noexcept nogil:
+    """Whether its client uses no other shard until it is answered, so its position may change."""
+    return (run.round or run.flags & RUN_WAIT) and not run.flags & RUN_INTERNAL

@@ -15,7 +15,7 @@ request has an answer. What the router sends:
                                     answer
     {"op": "fence", "worker": int, "epoch": int, "parts": [run, ...]}
                                     (to shards) -> see router/control/supervisor/fence.py
-    {"op": "complete", "transactions": [[id, number], ...]}     (to shards)
+    {"op": "complete", "transactions": [[id, number], ...], "times": [[id, ms], ...]}  (to shards)
                                     execute what is held of these, then answer
     {"op": "end-transactions", "transactions": [id, ...]}       (to shards)
                                     let go of what they have locked

@@ -49,19 +49,13 @@ WRITES = F.WRITE | F.INTERNAL
 
 @command("SHARDIS.LOCK", arity=-3, flags=READS)
 def lock(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Lock keys: try or wait, mode, then (key, w alone or r shared) each. Gives this shard's clock.
+    """Lock keys: try or wait, mode, then (key, w alone or r shared) each. Returns the grant's time.
 
     The mode is `keys`; or the whole shard is locked, too: `reads` (nothing changes) or `alone`.
 
     The executor takes the locks before it calls this. With `try`, it answers the whole run with
     -REFUSED if it would have to wait. RELEASE ends it.
     """
-    reply.integer(ctx.now_ms)
-
-
-@command("SHARDIS.CLOCK", arity=1, flags=READS)
-def clock(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """This shard's clock, which may have advanced since a transaction's locks were granted."""
     reply.integer(ctx.now_ms)
 
 
@@ -252,9 +246,10 @@ def order(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Return two positions: of the first request behind the transaction, and of keys' last use.
 
     Arguments: the number of shards, then the keys. A single-shard request counts only if it waits
-    behind a woken command. 0 means none. O(keys + waiting requests)
+    behind a woken command. A third number is that request's time, if it is already fixed.
+    0 means none. O(keys + waiting requests)
     """
-    reply.array(2)
+    reply.array(3)
     for position in ctx.scripts.lock_queries.order(int(args[1]), args[2:]):
         reply.integer(position)
 

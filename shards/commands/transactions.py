@@ -39,8 +39,8 @@ def watch_now(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command("SHARDIS.UNCHANGED", arity=2, flags=F.READONLY | F.INTERNAL)
 def unchanged(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Say whether nothing that a client watches has changed: CLIENT ID. O(keys)"""
-    reply.integer(ctx.watches.unchanged(int(args[1])))
+    """Return when a client's watches expire, or 0 if a key has changed: CLIENT ID. O(keys)"""
+    reply.integer(ctx.watches.hold_until(int(args[1])))
 
 
 @command("SHARDIS.UNWATCH", arity=2, flags=F.READONLY | F.INTERNAL)

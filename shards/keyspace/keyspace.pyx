@@ -14,7 +14,7 @@ from shards.keyspace.reaper cimport (
     reaper_free_blob, reaper_free_database, reaper_free_value, reaper_freed, reaper_start,
     reaper_stop, reaper_waiting,
 )
-from shards.keyspace.store cimport FORM_RAW, FORM_SHORTEST, FORM_TEXT
+from shards.keyspace.store cimport FORM_RAW, FORM_SHORTEST, FORM_TEXT, store_has_other_readers
 from shards.keyspace.table cimport table_footprint
 from shards.types.datatype cimport ENCODING_MODULE
 from shards.types.field_ttls cimport ENCODING_LISTPACK_EX
@@ -478,7 +478,8 @@ cdef class Keyspace:
         """Remove a key if it has expired; nothing else is touched or counted. O(1)"""
         cdef Key native = self.key(key, database)
         cdef Entry *entry = store_find(self.store, &native)
-        if entry != NULL and store_is_expired(self.store, entry):
+        if (entry != NULL and store_is_expired(self.store, entry)
+                and not store_has_other_readers(self.store, &native)):
             store_remove(self.store, &native, entry, REMOVED_EXPIRED)
 
     def read_string(self, int database, bytes key) -> bytes | None:
@@ -639,7 +640,10 @@ cdef class Keyspace:
             if not store_is_expired(self.store, entry) or tries > tries_max:
                 return entry_key_bytes(entry)
             store_key_of(self.store, entry, number, &native)
-            store_remove(self.store, &native, entry, REMOVED_EXPIRED)
+            if store_has_other_readers(self.store, &native):
+                tries += 1
+            else:
+                store_remove(self.store, &native, entry, REMOVED_EXPIRED)
 
     def scan(self, int database, uint64_t cursor, uint64_t count, *, int first_slot=0,
              int last_slot=SLOTS - 1) -> tuple[int, list[bytes]]:

@@ -126,6 +126,7 @@ cdef struct Store:
     bint replaying              # a log is replayed, which says itself when a key goes: none expires
     bint replica                # the primary expires keys: reads hide them, only writes remove them
     # Whether a key, by hash and slot, must stay as it is although it has expired; NULL: none must.
+    # With the slot SLOTS it answers `store_has_other_readers`.
     bint (*locked)(void *locks, uint64_t hash, uint32_t slot) noexcept
     void *locks
     uint32_t inline_bytes_max   # strings beyond become blobs; INLINE_BYTES_MAX but in tests
@@ -175,6 +176,8 @@ cdef inline void store_changing(Store *store, const Key *key) noexcept nogil:
     if unlikely(store.listening & LISTEN_BEFORE):
         store.hooks.before_change(store.hooks.effects, store, key, store_find(store, key))
 cdef bint store_is_expired(const Store *store, const Entry *entry) noexcept nogil
+# Such a reader may run at an earlier time, so a read hides the expired key instead of removing it.
+cdef bint store_has_other_readers(Store *store, const Key *key) noexcept
 # Whether a key that is given this expiry would be gone at once.
 cdef inline bint store_has_passed(const Store *store, int64_t expire_ms) noexcept nogil:
     return expire_ms <= store.now_ms and not store.replaying

@@ -341,6 +341,11 @@ cdef void store_key_of(const Store *store, const Entry *entry, uint32_t database
     key.database = database
 
 
+cdef enum:
+    # A command that has waited runs at an earlier time than a key's last use. That is not a wrap.
+    AHEAD_MINUTES_MAX = 2
+
+
 cdef inline uint32_t lru_clock(const Store *store) noexcept nogil:
     return <uint32_t>((store.now_ms // 1000) & 0xFFFFFF)
 
@@ -361,6 +366,8 @@ cdef uint32_t store_frequency(const Store *store, const Entry *entry) noexcept n
     cdef uint32_t counter = entry_lru(entry) & 0xFF
     cdef uint32_t then = entry_lru(entry) >> 8
     cdef uint32_t now = lfu_minutes(store)
+    if now < then <= now + AHEAD_MINUTES_MAX:
+        return counter
     # Redis counts a wrap of the 16 bits as 65535 minutes, not 65536.
     cdef uint32_t elapsed = now - then if now >= then else 65535 - then + now
     cdef uint32_t periods = elapsed // store.lfu_decay_minutes if store.lfu_decay_minutes else 0
@@ -370,6 +377,8 @@ cdef uint32_t store_frequency(const Store *store, const Entry *entry) noexcept n
 cdef uint32_t store_idle_seconds(const Store *store, const Entry *entry) noexcept nogil:
     cdef uint32_t now = lru_clock(store)
     cdef uint32_t then = entry_lru(entry)
+    if now < then <= now + 60 * AHEAD_MINUTES_MAX:
+        return 0
     return now - then if now >= then else now + 0xFFFFFF - then
 
 
@@ -561,6 +570,10 @@ cdef bint store_is_expired(const Store *store, const Entry *entry) noexcept nogi
             and not store.replaying)
 
 
+cdef bint store_has_other_readers(Store *store, const Key *key) noexcept:
+    return store.locked != NULL and store.locked(store.locks, key.hash, SLOTS)
+
+
 cdef inline uint64_t *live_bucket(Store *store, const Key *key) noexcept:
     """The bucket of a key that has not expired; one that has is removed first."""
     cdef uint64_t *bucket = find_bucket(store, key)
@@ -572,10 +585,12 @@ cdef inline uint64_t *live_bucket(Store *store, const Key *key) noexcept:
 
 
 cdef inline uint64_t *visible_bucket(Store *store, const Key *key) noexcept:
-    """live_bucket for a read, which on a replica leaves an expired key in place."""
+    """live_bucket for a read, which leaves an expired key to the primary or to other readers."""
     cdef uint64_t *bucket = find_bucket(store, key)
     if bucket != NULL and unlikely(store_is_expired(store, bucket_entry(bucket[0]))):
-        return NULL if store.replica else live_bucket(store, key)
+        if store.replica or store_has_other_readers(store, key):
+            return NULL
+        return live_bucket(store, key)
     return bucket
 
 

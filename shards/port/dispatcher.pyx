@@ -602,6 +602,7 @@ cdef class LocalDispatcher(Dispatcher):
         cdef size_t start
         cdef int ran
         cdef bint muted = session.run_flags & RUN_REPLY_OFF != 0
+        runner.start_batch()
         cdef bint unchanged = not session.watched or watches.unchanged(session.id)
         session.unwatch()
         if not unchanged:
@@ -609,7 +610,6 @@ cdef class LocalDispatcher(Dispatcher):
             session.end_multi()
             session.reply_here(b"*-1\r\n" if session.resp == 2 else b"_\r\n", 5 if session.resp == 2 else 3)
             return 0
-        runner.start_batch()
         runner.freeze_time(store.now_ms)
         cdef uint64_t begun = runner.begun
         if unlikely(store.listening & LISTEN_REPLICAS):

@@ -314,17 +314,22 @@ async def execute(port: ShardPort, session: Session, exec_args: list[bytes]) -> 
         if refusal is not None:
             session.discard()
             raise CommandError(refusal)
+        runner = port.dispatcher.executor.runner
+        now_ms = runner.refresh_time()
         if session.watched and not port.dispatcher.executor.watches.unchanged(session.id):
             session.discard()
             port.monitors.note_exec(session, [], exec_args)
             return b"*-1\r\n" if session.resp == 2 else b"_\r\n"
         session.unwatch()
         commands, _ = session.take_queue()
-        runner = port.dispatcher.executor.runner
+        replies = []
         record = Gathering(runner.keyspace, runner.context.channels)
         try:
-            replies = [await run_inside(port, session, id, args, record) for id, args in commands]
+            for id, args in commands:
+                runner.freeze_time(now_ms)
+                replies.append(await run_inside(port, session, id, args, record))
         finally:
+            runner.refresh_time()
             record.end()
         port.monitors.note_exec(session, [], exec_args)
         return b"*%d\r\n%b" % (len(replies), b"".join(replies))

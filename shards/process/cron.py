@@ -95,7 +95,8 @@ class Cron:
         self.executor.serving.blocking.rest()
         self.executor.serving.delegates.rest()
         if self.executor.serving.claim_waits and not self.expire_from:
-            wake_claimers(self.runner.context, time.time_ns() // 1_000_000)
+            self.executor.advance_clock()
+            wake_claimers(self.runner.context, self.keyspace.now_ms)
             self.executor.expire_waiters()  # sends the replies
             self.scheduler.serve_more()
         if self.executor.tracking.attached:
@@ -165,6 +166,7 @@ class Cron:
     def _expire(self) -> None:
         """Remove expired keys, a step in each cron period, and more while many of them have."""
         pause = 1 / max(1, self.settings.hz)
+        self.executor.advance_clock()
         self.executor.receive_deliveries()  # their worker may have stopped, and their keys expire
         self.scheduler.serve_more()
         # For who has the whole shard, time stands still.
@@ -173,7 +175,7 @@ class Cron:
             budget = min(EXPIRE_STEP_SECONDS, pause * EXPIRE_SHARE)
             unfinished = self.keyspace.expired_time_cap_reached
             started = time.monotonic()
-            self.runner.refresh_time()
+            self.executor.use_expiry_time()
             if self.keyspace.replica:
                 self.runner.context.replica.local_expiry.step()
             else:

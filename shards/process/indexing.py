@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
     from actors.ipc.page import SharedPage
-    from shards.execution.call.runner import Runner
+    from shards.execution.batch.executor import Executor
     from shards.modules.search.index.catalog import Catalog
 
 SLICE_SECONDS: Final = 0.001
@@ -22,16 +22,17 @@ class Indexing:
     """Does nothing until the shard has had an index, and its data is loaded."""
 
     def __init__(
-        self, loop: asyncio.AbstractEventLoop, runner: Runner, page: SharedPage, shard: int
+        self, loop: asyncio.AbstractEventLoop, executor: Executor, page: SharedPage, shard: int
     ) -> None:
         self._loop = loop
-        self._runner = runner
+        self._executor = executor
+        self._runner = executor.runner
         self._page = page
         self._shard = shard
         self._catalog: Catalog | None = None
         self._timer: asyncio.Handle | None = None
         self._is_due = True  # a slice will run soon, or `start` will schedule one
-        runner.context.on_search = self._adopt
+        self._runner.context.on_search = self._adopt
 
     def start(self) -> None:
         self._is_due = False
@@ -56,8 +57,9 @@ class Indexing:
         catalog = self._catalog
         assert catalog is not None
         self._is_due = True
-        self._runner.refresh_time()
+        self._executor.use_expiry_time()
         has_more = catalog.run_slice(SLICE_SECONDS)
+        self._runner.refresh_time()
         self._page.set_index_builds(self._shard, catalog.build_mask())
         self._runner.memory_limit.publish()
         self._is_due = has_more

@@ -179,10 +179,11 @@ class ShardLinks:
             link.close()
         self.scheduler.serve_ready()  # requests may have waited for its rounds or locks
 
-    def _fence(self, worker: int, epoch: int, parts: list[Any]) -> list[tuple[int, int]]:
-        """Hear nothing more of a dead worker; its transactions, and whether they were executed."""
+    def _fence(self, worker: int, epoch: int, parts: list[Any]) -> list[tuple[int, int, int]]:
+        """Hear nothing more of a dead worker; its transactions' IDs, numbers and times."""
         self.executor.catch_up()
         self.executor.adopt(parts)
         if self._epoch_of(worker) == epoch:
             self._unlink(worker)
-        return list(self.executor.open_transactions(coordinator(worker, epoch)).items())
+        left = self.executor.open_transactions(coordinator(worker, epoch))
+        return [(id, number, self.executor.transactions[id].time_ms) for id, number in left.items()]

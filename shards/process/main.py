@@ -137,7 +137,7 @@ class ShardProcess:
             kept_slots=lambda: self.moving.kept,
             on_released=self.scheduler.serve_more,
         )
-        self.indexing = Indexing(self.loop, self.runner, boot.page, boot.index)
+        self.indexing = Indexing(self.loop, self.executor, boot.page, boot.index)
         self.saving.libraries = partial(current_definitions, context)
         self.flush_gate = FlushGate(
             boot,
@@ -327,7 +327,7 @@ class ShardProcess:
             case operation if operation in links.OPERATIONS:
                 return self.links.answer(message)
             case "complete":
-                self.executor.complete(message["transactions"])
+                self.executor.complete(message["transactions"], message["times"])
                 self.appendonly.log.settle_output()  # nobody sees it before it outlives this shard
             case "end-transactions":
                 self.executor.end_transactions(message["transactions"])

@@ -18,9 +18,12 @@ class Clock:
     def __init__(self) -> None:
         self.now_us = 0
         self.added = 0
+        self.drift: Callable[[], int] | None = None  # microseconds that pass at each reading
         self.events: list[tuple[int, int, Callable[[], object]]] = []
 
     def now_ms(self) -> int:
+        if self.drift is not None:
+            self.now_us += self.drift()
         return START_MS + self.now_us // 1000
 
     def at(self, time_us: int, event: Callable[[], object]) -> None:
@@ -35,7 +38,8 @@ class Clock:
         """Let the next event happen; False when there is none."""
         if not self.events:
             return False
-        self.now_us, _, event = heapq.heappop(self.events)
+        due_us, _, event = heapq.heappop(self.events)
+        self.now_us = max(self.now_us, due_us)
         event()
         return True
 

@@ -16,7 +16,6 @@ from replication.stream.ring import HEADER_BYTES, Ring
 from shards.execution.batch.replay import Replay
 from shards.inspect.digest import of_database
 from shards.inspect.digest_parts import xor
-from shards.views.field_expiry import expire_fields
 from tests.differential.test_effects import split
 from tests.sim.requests import DATABASES
 from tests.sim.router import MovingWorld
@@ -139,13 +138,7 @@ class Primary(MovingWorld):
         return client.replies
 
     def expire_actively(self) -> None:
-        shard = self.random.choice(self.shards)
-        if not shard.executor.locks.has_whole:
-            shard.executor.runner.refresh_time()
-            shard.keyspace.active_expire(0, 1)
-            expire_fields(shard.keyspace, 0)
-            shard.executor.serve_waiters()
-            shard.wake()
+        self.random.choice(self.shards).expire_keys()
 
     def wait(self, delay_us: int) -> None:
         self.clock.after(delay_us, int)
@@ -176,6 +169,6 @@ def libraries(shard: SimShard) -> list[bytes]:
 
 def digest(shard: SimShard, database: int) -> bytes:
     runner = shard.executor.runner
-    runner.refresh_time()
+    runner.freeze_time(shard.world.clock.now_ms())
     runner.context.database = database
     return of_database(runner.context)

@@ -120,7 +120,6 @@ def test_a_target_of_the_wrong_type_expires_between_its_lock_and_its_read(
         handler(ctx, args, reply)
         if ctx.keyspace is shard.keyspace:
             world.clock.now_us += 80_000
-            shard.keyspace.now_ms = world.clock.now_ms()
 
     shard.stop(world.clock.now_us + 5000)
     object.__setattr__(lock, "handler", slow_lock)

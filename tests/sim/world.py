@@ -24,6 +24,7 @@ from router.worker.transactions.shard_client import ShardLost
 from shards.execution.scripts.scripts import ShardScripts
 from shards.keyspace.keyspace import Keyspace
 from shards.memory.allocation import live_blocks
+from shards.views.field_expiry import expire_fields
 from tests.sim.client import Client
 from tests.sim.clock import START_MS, Clock, VirtualLoop
 from tests.sim.draws import Draws
@@ -153,10 +154,21 @@ class SimShard:
         elif self.executor.expire_waiters():
             self.await_deadline()
 
+    def expire_keys(self) -> None:
+        """One cycle of active expiry, as in the shard's cron."""
+        self.executor.advance_clock()
+        self.executor.receive_deliveries()
+        if not self.executor.locks.has_whole:
+            self.executor.use_expiry_time()
+            self.keyspace.active_expire(0, 1)
+            expire_fields(self.keyspace, 0)
+            self.executor.serve_waiters()
+        self.wake()
+
     def run(self, args: list[Any]) -> bytes:
         """Run a command here and now, whoever waits for what; its raw reply."""
         reply = Reply(2)
-        self.executor.runner.refresh_time()
+        self.executor.runner.freeze_time(self.world.clock.now_ms())
         words = [arg if isinstance(arg, bytes) else str(arg).encode() for arg in args]
         self.executor.runner.run_arguments(words, reply)
         return reply.take()
@@ -177,7 +189,6 @@ class SimHost(Host):
         super().__init__(TABLE, SHARDS, {"databases": 16}, loop)
         self.coordinator.incarnation = coordinator(worker.index, worker.epoch)
         self.dispatcher.journal = worker.journal
-        self.coordinator.clock = worker.world.clock.now_ms
         options = worker.world.options
         is_odd = bool(worker.world.seed % 2)
         self.coordinator.logged = is_odd if options.logged is None else options.logged
@@ -236,6 +247,7 @@ class SimWorker:
         self.heard = 0  # the version of the topology that it knows
         self.fenced_us = 0  # when all shards have fenced its predecessors
         self.control_us = 0  # when its last control message arrives
+        self.commit_times: dict[int, int] = {}  # that shards report after its death
         self.journal = Journal(JOURNAL_BYTES)
         self.host = SimHost(self)
 
@@ -467,6 +479,8 @@ class World:
                 for link in shard.executor.remove_links(known[2]):
                     link.close()
             report = shard.executor.open_transactions(coordinator(worker.index, worker.epoch))
+            for id in filter(report.get, report):
+                worker.commit_times[id] = shard.executor.transactions[id].time_ms
         reports.append(report)
         if len(reports) < len(shards):
             return
@@ -478,7 +492,7 @@ class World:
 
         def complete(one: SimShard) -> None:
             if one.alive:
-                one.executor.complete(commit)
+                one.executor.complete(commit, worker.commit_times.items())
             completing.discard(one)
             if not completing:
                 for each in shards:

@@ -52,7 +52,7 @@ async def leave_participant(participant: Participant, worker: int, epoch: int) -
     """
     question = {"op": "fence", "worker": worker, "epoch": epoch, "parts": []}
     report = await participant.start_request(question)
-    ids = sorted(id for id, _ in report)
+    ids = sorted(id for id, *_ in report)
     release([participant], ids)
     return len(ids)
 
@@ -91,11 +91,13 @@ async def end_transactions(
     None.
     """
     answered = await asyncio.gather(*answers, return_exceptions=True)
-    reports = [{} if isinstance(one, BaseException) else dict(one) for one in answered]
+    rows = [[] if isinstance(one, BaseException) else one for one in answered]
+    reports = [{id: number for id, number, _ in some} for some in rows]
     lost = lost or any(isinstance(one, BaseException) for one in answered)
     commit, drop = verdict(reports)
     if commit and not (lost and logged):
-        order = {"op": "complete", "transactions": commit}
+        times = {id: time_ms for some in rows for id, number, time_ms in some if number}
+        order = {"op": "complete", "transactions": commit, "times": list(times.items())}
         completed = [
             one.start_request(order)
             for one, report in zip(participants.values(), reports, strict=True)

@@ -7,7 +7,7 @@ from protocol.replies import replies
 from router.worker.batching.sequences import successors
 
 cimport cython
-from libc.stdint cimport int32_t, int64_t, uint16_t
+from libc.stdint cimport INT64_MAX, int32_t, int64_t, uint16_t
 
 from protocol.envelope cimport (
     RUN_KEYS, RUN_LOCKS, RUN_MULTI, RUN_NO_TOUCH, RUN_QUIET, RUN_REPLY_OFF, RUN_WAIT, CommandHeader,
@@ -25,6 +25,7 @@ MORE_KEYS_MAX = knob("batch-more-keys", 512, lowest=0)
 SUCCESSORS_MIN = 64
 UNDECLARED_BYTES_MAX = knob("batch-undeclared-bytes", 4 << 20, lowest=4)
 BACKOFF_EXECS = 256
+OUTCOME_TIME_AT = 8             # in a successful reply to SHARDIS.SPECULATE
 
 
 cdef int require(Batch batch, int32_t shard) except -1:
@@ -237,6 +238,7 @@ def attempt(Batch batch, bint explores):
     """One transaction; False if another one is needed."""
     cdef list members = batch.members, answers, outcome, asked
     cdef int left = ROUNDS_MAX - 1
+    cdef int64_t watched_until_ms = INT64_MAX
     batch.begin()
     # Any name gives keyless scripts a home.
     cdef dict keys = (by_shard(batch, batch.undeclared, members)
@@ -254,6 +256,7 @@ def attempt(Batch batch, bint explores):
     answers = take_grants(batch, keys, False)
     if batch.caller.watches:
         failed = {member for member, unchanged in zip(asked, answers) if not unchanged}
+        watched_until_ms = min(filter(None, answers), default=INT64_MAX)
         batch.expel([one for one in members
                      if one in failed or not (<Member>one).watches_are_in_place()], False)
     if batch.caller.watches or len(keys) > 1:
@@ -267,6 +270,8 @@ def attempt(Batch batch, bint explores):
         if outcome is None:
             raise CommandError(LOADING)
         if outcome[0] == DONE:
+            if outcome[OUTCOME_TIME_AT] > watched_until_ms:
+                return False        # the next attempt finds that a watched key has expired
             yield from commit(batch, members, outcome)
             return True
         if outcome[0] == NEEDS_LARGE and shard_of(batch.dispatcher, outcome[1]) not in batch.homes:

@@ -8,7 +8,7 @@ happened, and Unanswerable if the client must be disconnected.
 from protocol.errors import WRONG_TYPE
 from protocol.requests import encode
 from protocol.strategies import with_keys
-from router.worker.blocking.request import commit, lock_and_read, read_for_commit
+from router.worker.blocking.request import commit, lock_and_read
 from router.worker.commands.plans import LOOKED_AT, merge_streams
 from router.worker.transactions.merge import bulk, first_error, is_error, is_null
 from shards.commands.stream import read_id
@@ -19,6 +19,7 @@ from protocol.cross cimport CROSS_FIRST_NON_EMPTY, CROSS_MOVE
 from protocol.envelope cimport RUN_KEYS, RUN_LOCKS, RUN_RELEASE, RUN_WAIT
 from protocol.native cimport CLOCK_MONOTONIC, clock_ns
 from router.worker.blocking.request cimport Request
+from router.worker.dispatch.batches cimport share_time
 from router.worker.transactions.transaction cimport queue_of
 from sessions.buffers.queue cimport add_command
 
@@ -157,7 +158,7 @@ def pop_locked(Request request, list keys, bint insists):
             reply, = yield from commit(request, [(shard, pop_command(request, [keys[at]]))], True)
             if not is_null(reply):
                 return reply
-            start_again(request)    # it has expired by another shard's clock
+            start_again(request)
             return (yield from pop_locked(request, request.keys, True))
 
 
@@ -202,7 +203,7 @@ def move(Request request, bint is_replicated, dict recording):
             return None
     cdef dict reads = {source_shard: [strategy.peek(args)]}
     reads.setdefault(target_shard, []).append([b"TYPE", target])
-    found = yield from read_for_commit(request, reads, [source])
+    found = yield from lock_and_read(request, request.by_shard(request.keys), reads, True)
     if source_shard != target_shard:
         recording[source_shard], recording[target_shard] = links[source_shard], links[target_shard]
     reply, kind = found[source_shard][0], found[target_shard].pop()
@@ -268,10 +269,12 @@ def read_woken(Request request, list steps):
     """Read and leave the wait queues. The global order isolates this without holding locks."""
     cdef dict reads = grouped(steps), keys = request.by_shard(request.keys), found
     request.require(keys)
-    for shard, some in keys.items():
+    request.require_all()
+    for index, (shard, some) in enumerate(keys.items()):
         lock = [b"SHARDIS.LOCK", b"wait", b"keys", *[arg for key in some for arg in (key, b"r")]]
         request.send(shard, RUN_LOCKS | RUN_RELEASE, queue_of(
             request.dispatcher.table, [lock, *reads[shard], [b"SHARDIS.TURN", b"END"]]))
+        share_time(request.dispatcher, shard, len(keys) - index)
     yield
     found = {shard: some[1:] for shard, some in request.take_replies().items()}
     request.shards = []
@@ -313,7 +316,7 @@ def read_group(Request request):
         (request.shard_of(key), [b"SHARDIS.LASTID", key, request.group or b""]) for key in keys]
     cdef bint expects_data = request.woken_by >= 0
     cdef Py_ssize_t at
-    replies = yield from read_for_commit(request, grouped(checks), keys)
+    replies = yield from lock_and_read(request, request.by_shard(keys), grouped(checks), True)
     for at, check in enumerate(in_order(checks, replies)):
         shard, command = steps[at]
         id = command[len(command) - 1]

@@ -25,9 +25,6 @@ def lock_and_read(
     checks_order: bool,
     insists: bool = True,
 ) -> Generator[None, None, dict[int, list[bytes]] | None]: ...
-def read_for_commit(
-    request: Request, reads: dict[int, list[list[bytes]]], expiring: list[bytes]
-) -> Generator[None, None, dict[int, list[bytes]]]: ...
 def commit(
     request: Request, steps: list[tuple[int, list[bytes]]], leaves: bool, reply: bytes | None = None
 ) -> Generator[None, None, list[bytes]]: ...

@@ -2,7 +2,7 @@
 
 from protocol.errors import LOADING
 from protocol.replies import replies
-from router.worker.transactions.merge import bulk, integer, items
+from router.worker.transactions.merge import bulk, items
 from router.worker.transactions.shard_client import ShardAbsent, ShardLost
 from router.worker.transactions.transactions import REFUSED, ClientGone
 from shards.arguments.timeouts import duration_ms, timeout_index, timeout_ms
@@ -34,7 +34,6 @@ cdef enum:
 cdef Knob DELEGATED_BYTES_MAX = knob("delegated-bytes", 16 << 10, lowest=8)
 
 cdef Buffer scratch = Buffer(NULL, 0, 0)        # for terms
-cdef list CLOCK = [b"SHARDIS.CLOCK"]
 cdef list END = [b"SHARDIS.TURN", b"END"]
 cdef list PAUSE = [b"SHARDIS.TURN", b"PAUSE"]
 cdef list RESUME = [b"SHARDIS.TURN", b"RESUME"]
@@ -236,7 +235,7 @@ cdef int announce_move(Request request, bytes terms) except -1:
 # Steps of an attempt. These generators yield until the shards have answered.
 
 cdef int64_t position_in(bytes reply, int index) noexcept:
-    """One of the two positions in a reply to SHARDIS.ORDER; 0 if it is an error."""
+    """One of the numbers in a reply to SHARDIS.ORDER; 0 if it is an error."""
     cdef const char *at = reply
     if at[0] != c"*":
         return 0
@@ -277,6 +276,9 @@ cdef int suspend(Request request, list granted) except -1:
 def lock_and_read(Request request, dict keys, dict reads, bint checks_order, bint insists=True):
     """Lock keys, and run reads without side effects; their replies. All are by shard.
 
+    The reads see the time of the commit. Only a woken pop leaves each shard the time of its grant,
+    as it writes to one shard and must not be later than the requests behind its reservation.
+
     checks_order: it depends on keys of several shards besides those that are reserved.
     insists: if not, returns None rather than wait for a lock.
     """
@@ -306,41 +308,27 @@ def lock_and_read(Request request, dict keys, dict reads, bint checks_order, bin
             return None
         suspend(request, granted)
         waits = True
+    times = {}
     for shard in keys:
         clock = grants[shard][0]
         if clock[0] != c":":
             raise ShardAbsent(LOADING)
-        request.time_ms = max(request.time_ms, strtoll(<char *>clock + 1, NULL, 10))
+        times[shard] = strtoll(<char *>clock + 1, NULL, 10)
+    request.time_ms = max(times.values()) if waits or checks_order else 0
+    for shard in keys:
+        if checks_order and not waits and (limit_ms := position_in(grants[shard][1], 2)):
+            request.time_ms = min(request.time_ms, limit_ms)
         del grants[shard][:1 + checks_order]
+    stale = [shard for shard in keys if request.time_ms not in (0, times[shard])]
+    if stale:
+        for shard in stale:
+            request.send(shard, RUN_MULTI | RUN_QUIET | RUN_NO_TOUCH,
+                         queue_of(request.dispatcher.table, reads[shard]))
+        yield
+        repeated = request.take_replies()
+        for shard in stale:
+            grants[shard] = repeated[shard]
     return grants
-
-
-def read_for_commit(Request request, dict reads, list expiring):
-    """`lock_and_read` for all keys, when the replies decide writes to several shards.
-
-    These run at the latest of the shards' clocks after the reads, so a key that a read has found
-    expired stays so. If one of the `expiring` keys is gone by then, the reads are repeated.
-    """
-    cdef dict asks = {shard: list(some) for shard, some in reads.items()}, found
-    cdef bint is_stale = False
-    cdef set checked = set(expiring)
-    for key in expiring:
-        asks[request.shard_of(key)].append([b"PEXPIRETIME", key])
-    cdef dict others = request.by_shard([key for key in request.keys if key not in checked])
-    for shard in others:
-        asks[shard].append(CLOCK)
-    found = yield from lock_and_read(request, request.by_shard(request.keys), asks, True)
-    for shard in others:
-        request.time_ms = max(request.time_ms, integer(found[shard].pop()))
-    for key in expiring:
-        is_stale |= 0 <= integer(found[request.shard_of(key)].pop()) < request.time_ms
-    if not is_stale:
-        return found
-    for shard, some in reads.items():
-        request.send(shard, RUN_MULTI | RUN_QUIET | RUN_NO_TOUCH,
-                     queue_of(request.dispatcher.table, some))
-    yield
-    return request.take_replies()
 
 
 def commit(Request request, list steps, bint leaves, bytes reply=None):

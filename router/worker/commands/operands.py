@@ -27,17 +27,6 @@ from shards.commands.sorting import NOT_A_NUMBER, split_pattern
 LARGE_BYTES: Final = knob("large-operand-bytes", 64 << 10, lowest=32)
 
 
-async def run_with_copies(
-    shards: Shards, command: Command, args: list[bytes], strategy: Compute
-) -> bytes:
-    transaction = shards.transaction
-    if F.WRITE not in command.flags or not shards.context.coordinator.replicated:
-        return await choose_home(shards, command, args, strategy)
-    await transaction.look()
-    with transaction.at_time():  # replicas must see the same sources
-        return await choose_home(shards, command, args, strategy)
-
-
 async def execute(shards: Shards, command: Command, args: list[bytes] | None, step: Step) -> bytes:
     """Run the step that completes a command. Replicas get `args`, or with None its result."""
     if args is None or not command.verbatim or F.WRITE not in command.flags:
@@ -45,7 +34,7 @@ async def execute(shards: Shards, command: Command, args: list[bytes] | None, st
     return (await write_as(shards, args, [step], shards.keys(command, args)))[0]
 
 
-async def choose_home(
+async def run_with_copies(
     shards: Shards, command: Command, args: list[bytes], strategy: Compute
 ) -> bytes:
     keys = shards.keys(command, args)

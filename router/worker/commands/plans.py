@@ -110,7 +110,7 @@ async def validated(
     if positions[-1] + step > len(args):
         raise wrong_count(command.name.encode())
     checks = [[strategy.check, *args[at : at + step]] for at in positions]
-    if error := first_error(await shards.look_for_commit(shards.keys(command, args), *checks)):
+    if error := first_error(await shards.look(*checks)):
         return error
     # A repeated key stays in one command, or its later values would be validated after a change.
     parts: dict[bytes, list[bytes]] = {}
@@ -137,9 +137,7 @@ async def all_or_none(
 async def rename(shards: Shards, args: list[bytes], strategy: Rename) -> bytes:
     """Copy the value to the target's shard, then delete the source."""
     _, source, target = args
-    value, exists = await shards.look_for_commit(
-        [source], [b"SHARDIS.LEND", source], [b"EXISTS", target]
-    )
+    value, exists = await shards.look([b"SHARDIS.LEND", source], [b"EXISTS", target])
     if value == ABSENT:
         shards.expire([source])
         raise CommandError(NO_SUCH_KEY)
@@ -163,8 +161,8 @@ async def move(shards: Shards, command: Command, args: list[bytes], strategy: Mo
     take, give = strategy.take(args), strategy.give(args)
     if blocks := F.BLOCKING in command.flags:
         timeout_ms(args[-1], 0)
-    kind, target_kind, reply = await shards.look_for_commit(
-        [source], [b"TYPE", source], [b"TYPE", target], strategy.peek(args)
+    kind, target_kind, reply = await shards.look(
+        [b"TYPE", source], [b"TYPE", target], strategy.peek(args)
     )
     is_wrong = kind != NO_TYPE and not {kind, target_kind} <= {NO_TYPE, b"+%b\r\n" % strategy.type}
     if is_wrong or is_null(reply) or reply == b":0\r\n":
@@ -189,7 +187,7 @@ async def pop_first(shards: Shards, command: Command, args: list[bytes]) -> byte
     keys, options = args[positions[0] : positions[-1] + 1], args[positions[-1] + 1 :]
     if positions[0] + 1 + len(options) < abs(command.arity):  # too short with a single key
         raise CommandError(SYNTAX)
-    kinds = await shards.look_for_commit(keys, *([b"TYPE", key] for key in keys))
+    kinds = await shards.look(*([b"TYPE", key] for key in keys))
     # If none exists, any key will do to validate the arguments.
     at = next((at for at, kind in enumerate(kinds) if kind != NO_TYPE), len(keys) - 1)
     shards.expire(keys[:at])
@@ -229,7 +227,7 @@ async def read_group(shards: Shards, command: Command, args: list[bytes]) -> byt
     """XREADGROUP: read the streams once all are known to have the group."""
     calls, group = per_stream(shards, command, args), option(args, b"GROUP") or b""
     keys = [call[-2] for call in calls]
-    found = await shards.look_for_commit(keys, *([b"SHARDIS.LASTID", key, group] for key in keys))
+    found = await shards.look(*([b"SHARDIS.LASTID", key, group] for key in keys))
     for at, (*_, key, id) in enumerate(calls):
         if is_error(found[at]) or (id != b">" and read_id(id) is None):
             # On its own, this stream gives the error and reads nothing.

@@ -98,6 +98,11 @@ cdef inline void describe_client(RunHeader *run, Session session) noexcept:
     run.database = <uint16_t>session.database
     run.resp = <uint8_t>session.resp
 
+# Mark the run just appended as one of several that share a time: see envelope.parts_left.
+cdef inline void share_time(Batches batches, int32_t shard, uint32_t parts_left) noexcept:
+    cdef ShardState *state = &batches.shards[shard]
+    (<RunHeader *>(state.batch.data + state.batch.used - batches.last_run_size)).bulk = parts_left
+
 # Stop a client until all its requests are answered.
 cdef inline void await_replies(Session session) noexcept:
     session.waits_for_barrier = True

@@ -33,9 +33,11 @@ Contract
    phase, so a stray reply is detected.
 10. An EXEC with watches always locks, including the watched keys; a shard that only has watches
     gets an empty subtransaction. A shard answers -1 instead of its clock if a watched key has
-    changed. COMMIT ends the watches.
+    changed, and adds the deadline of those with a TTL. COMMIT ends the watches.
 11. EXECs that queue for the same keys would each hold them for two round trips. The host batches
     these.
+12. All parts run at one time: with locks, that of the last grant. A shard that has TTLs therefore
+    only prepares locked reads, and executes them at COMMIT (docs/decisions/one-clock.md).
 """
 
 from libc.stdint cimport int32_t, int64_t, uint16_t, uint32_t, uint64_t
@@ -76,7 +78,7 @@ cdef class Coordinator:
     cdef public bint logged             # the AOF is on
     cdef public bint replicated         # the server is a primary with replicas, or a replica
     cdef public object debts            # persistence.commit.debts.Debts; None: there is no AOF
-    cdef public object clock            # the time in ms; None: the machine's
+    cdef bytes ttl_syntaxes             # see short_ttls.pxd
     cdef public object on_sample        # gets the keys of an EXEC; returns the next `until_sample`
     cdef uint32_t until_sample          # EXECs to skip
     cdef public uint64_t incarnation    # actors.boot.coordinator

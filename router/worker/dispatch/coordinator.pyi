@@ -16,7 +16,6 @@ class Coordinator:
     logged: bool  # shards write logs
     replicated: bool
     debts: Debts | None  # None: shards that have died have no logs
-    clock: Callable[[], int] | None  # the time in ms; None: the machine's
     on_sample: Callable[[list[bytes]], int] | None  # an EXEC's keys -> how many EXECs to skip
     incarnation: int  # actors.boot.coordinator
     unbatched: int

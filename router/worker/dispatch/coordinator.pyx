@@ -8,7 +8,7 @@ from protocol.strategies import PerKey
 from protocol.errors import LOADING
 
 cimport cython
-from libc.stdint cimport int32_t, int64_t, uint8_t, uint16_t, uint32_t, uint64_t
+from libc.stdint cimport INT64_MAX, int32_t, int64_t, uint8_t, uint16_t, uint32_t, uint64_t
 from libc.stdlib cimport calloc, free
 from libc.string cimport memchr, memcmp, memset
 
@@ -24,7 +24,7 @@ from protocol.envelope cimport (
 )
 from protocol.histogram cimport histogram_record
 from protocol.marks cimport SHARE_TAG, Share
-from protocol.native cimport CLOCK_MONOTONIC, CLOCK_REALTIME, clock_ns, prefetch, unlikely
+from protocol.native cimport CLOCK_MONOTONIC, clock_ns, prefetch, unlikely
 from protocol.native_knobs cimport Knob, exceeds, knob, observed
 from protocol.numbers cimport parse_int64
 from protocol.replies cimport skip
@@ -32,10 +32,11 @@ from protocol.reply cimport reply_bulk, reply_error, reply_header, reply_integer
 from protocol.resp cimport Scan, Span
 from protocol.slots cimport SLOTS, key_slot
 from protocol.table cimport LOG_VERBATIM
-from router.worker.dispatch.batches cimport await_replies, describe_client
+from router.worker.dispatch.batches cimport await_replies, describe_client, share_time
 from router.worker.dispatch.keyless cimport (
     BY_KEY, LOCAL, Item, Plan, Planner, Slice, item_count_of, items_of,
 )
+from router.worker.dispatch.short_ttls cimport sets_short_ttl, ttl_syntaxes
 from sessions.buffers.output cimport output_bytes, output_free, output_pop_block, output_seal
 from sessions.buffers.queue cimport add_command, split_command
 from sessions.buffers.ring cimport ring_at, ring_is_empty
@@ -82,6 +83,7 @@ cdef struct Participant:
     Item *first
     uint8_t watches             # the client watches keys on this shard
     uint8_t locked              # it holds locks, or has been asked for them
+    uint8_t prepared            # its commands wait for COMMIT
     uint8_t pending             # its reply is incomplete, or has not passed validation
     uint8_t awaited             # a bit for each phase with an unanswered run
     uint32_t bytes_in_flight    # of these runs
@@ -186,6 +188,7 @@ cdef class Transaction:
     cdef list debts                 # the parts that dead shards owe, for RELEASE; or None
     cdef uint32_t client, sequence  # the session's slot, and the reply's place in its ring
     cdef int64_t started_ns
+    cdef int64_t watched_until_ms   # the earliest deadline of a watched key
     cdef uint64_t total             # POLICY_SUM
     cdef RunHeader run              # what all its runs have in common
     cdef TransactionHeader label
@@ -236,6 +239,7 @@ cdef class Transaction:
         self.client = session.slot
         self.count = self.total = self.request.used = 0
         self.journaled = self.watch_failed = self.is_planned = False
+        self.watched_until_ms = INT64_MAX
         self.error = None
         describe_client(&self.run, session)
         self.run.client = self.slot
@@ -384,7 +388,8 @@ cdef class Transaction:
             return HOLD
         cdef bint locks = watches or self.needs_locks()
         if self.writes and not locks and self.count > 1:
-            self.journaled = coordinator.is_volatile() and self.fits_journal(length)
+            self.journaled = coordinator.is_volatile() and self.fits_journal(length) and not (
+                is_exec and sets_short_ttl(session.waiting, coordinator.ttl_syntaxes))
             locks = not self.journaled
         if watches:
             self.writes = True      # nothing may run before all shards have checked their watches
@@ -424,7 +429,7 @@ cdef class Transaction:
         """Send the first phase to all participants."""
         cdef Coordinator coordinator = self.coordinator
         cdef Participant *participant
-        cdef bint is_exec = self.policy == POLICY_EXEC
+        cdef uint32_t parts_left = self.count
         self.label = TransactionHeader(coordinator._next_id(), 0, 0)
         self.phase = PHASE_LOCK if locks else PHASE_ONLY
         cdef uint16_t flags = 0
@@ -435,13 +440,13 @@ cdef class Transaction:
             self.run.flags |= RUN_TRANSACTION | RUN_AT_ONCE
             if self.policy != POLICY_FAN_OUT and self.count > 1:
                 self.label.number = coordinator._next_number(self.count)
-            if is_exec:
-                self.label.time_ms = (
-                    clock_ns(CLOCK_REALTIME) // 1_000_000 if coordinator.clock is None
-                    else coordinator.clock())
         for participant in self.participants[:self.count]:
             participant.locked = locks
+            participant.prepared = False
             self.send(participant, flags, self.subtransaction(participant))
+            if self.count > 1:
+                share_time(self.batches, participant.shard, parts_left)
+                parts_left -= 1
             if self.journaled:
                 participant.journal_at = self.batches.journal_last_run(participant.shard)
         return 0
@@ -545,8 +550,12 @@ cdef class Transaction:
             time_ms = read_number(&rest, c":")
             self.watch_failed |= time_ms < 0
             self.label.time_ms = max(self.label.time_ms, time_ms)
+            if participant.watches and rest.size:
+                self.watched_until_ms = min(self.watched_until_ms, read_number(&rest, c":"))
+            self.watch_failed |= self.label.time_ms > self.watched_until_ms
+            participant.prepared = self.writes or rest.size == 0
         participant.reply = rest
-        if self.phase == PHASE_LOCK and self.writes:
+        if self.phase == PHASE_LOCK and participant.prepared:
             pass                    # the commands were only prepared
         elif has_commands(self.policy):
             while item != NULL:
@@ -574,17 +583,21 @@ cdef class Transaction:
     cdef int advance(self) except -1:
         """Enter the next phase once no participant is pending."""
         cdef Participant *participant
+        cdef bint prepared = False
         for participant in self.participants[:self.count]:
             if participant.pending:
                 return 0
+            prepared |= participant.prepared
         if self.phase == PHASE_RELEASE:
             self.retire()
-        elif self.phase == PHASE_LOCK and self.writes and not (self.error or self.watch_failed):
+        elif self.phase == PHASE_LOCK and prepared and not (self.error or self.watch_failed):
             self.phase = PHASE_COMMIT
-            self.label.number = self.coordinator._next_number(self.count)
+            if self.writes:
+                self.label.number = self.coordinator._next_number(self.count)
             for participant in self.participants[:self.count]:
-                participant.output.tail.used = 0
-                self.send(participant, RUN_COMMIT, self.commit_command(participant))
+                if participant.prepared:
+                    participant.output.tail.used = 0
+                    self.send(participant, RUN_COMMIT, self.commit_command(participant))
         elif self.policy != POLICY_FAN_OUT or self.error is not None or self.merge_fan_out():
             self.finish()
         return 0
@@ -616,7 +629,7 @@ cdef class Transaction:
         if self.phase == PHASE_IDLE or participant == NULL:
             return 0
         debts = self.coordinator.debts
-        if participant.pending and self.phase == PHASE_COMMIT and debts is not None:
+        if participant.pending and self.phase == PHASE_COMMIT and self.writes and debts is not None:
             queue = self.subtransaction(participant)
             debt = (shard, self.label.number, self.label.time_ms, self.run.database,
                     queue.raw.data[:queue.raw.used])
@@ -634,7 +647,7 @@ cdef class Transaction:
     # -- ending
 
     cdef bint may_have_written(self) noexcept:
-        return self.phase == PHASE_COMMIT or (self.phase == PHASE_ONLY and self.writes)
+        return self.writes and self.phase in (PHASE_COMMIT, PHASE_ONLY)
 
     cdef int give_up(self) except -1:
         """Abort if it waits for an unavailable shard. Late replies are then discarded."""
@@ -866,6 +879,7 @@ cdef class Coordinator:
             if isinstance(command.cross, PerKey) and len(command.keys) == 1:
                 policies[command.id] = POLICIES.get(command.response, POLICY_NONE)
         self.policies = bytes(policies)
+        self.ttl_syntaxes = ttl_syntaxes(batches.table)
 
     def __dealloc__(self):
         free(self.slot_uses)

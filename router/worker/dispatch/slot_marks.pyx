@@ -77,8 +77,7 @@ cdef bint mark_command(WorkerState worker, WorkerRow *row, const CommandHeader *
     if header.id == worker.table.find(b"SHARDIS.LOCK", 12) and locks_only_keys(raw):
         mark_range(row, raw, LOCKED_KEYS_AT, -1, 2, position)
         return True
-    return (header.id == worker.table.find(b"SHARDIS.ORDER", 13)
-            or header.id == worker.table.find(b"SHARDIS.CLOCK", 13))
+    return header.id == worker.table.find(b"SHARDIS.ORDER", 13)
 
 
 cdef bint mark_run(WorkerState worker, WorkerRow *row, const RunHeader *run,

@@ -12,7 +12,7 @@ from actors.ipc.page cimport SHARDS_MAX
 from protocol.buffer cimport Buffer
 from protocol.envelope cimport (
     READ_BYTES_MIN, RUN_ATOMIC, RUN_BULK, RUN_INTERNAL, RUN_LOCKS, RUN_PREPARE,
-    RUN_TRANSACTION, CommandHeader, RunHeader, TransactionHeader, bulk_counted,
+    RUN_TRANSACTION, RUN_WAIT, CommandHeader, RunHeader, TransactionHeader, bulk_counted,
 )
 from protocol.native cimport likely, unlikely
 from protocol.native_knobs cimport exceeds
@@ -29,6 +29,16 @@ cdef enum:
     BATCH_BYTES_KEPT_MAX = 8192  # a smaller batch waits while the shard has a message unanswered
 
 cdef uint32_t FLAG_WRITE = F.WRITE
+
+cdef enum:
+    LONG_RUN_COMMANDS_MIN = 8
+
+
+cdef inline bint is_whole_pipeline(WorkerState worker, Session session) noexcept:
+    """Whether the client has probably sent all its commands, and only to the open run's shard."""
+    return (not worker.single and session.pinned < 0 and session.unparsed == 0
+            and not session.attention & ATTENTION_SCRIPT
+            and (session.sent_bulk or ring_is_empty(&session.ring)))
 
 
 cdef class WorkerState(Batches):
@@ -61,9 +71,13 @@ cdef class WorkerState(Batches):
         """Close the open run: copy it into its shard's batch."""
         if self.run_shard < 0:
             return 0
+        cdef uint16_t flags = session.run_flags
+        if unlikely(self.run_count >= LONG_RUN_COMMANDS_MIN) and is_whole_pipeline(self, session):
+            flags |= RUN_WAIT           # see envelope.may_defer
+            session.sent_bulk = True    # like a bulk run, it may execute after its position
         self._append_run(
             session, self.run_shard, self.run_count, self.headers, self.run_start,
-            self.run_end - self.run_start, NULL, session.run_flags, self.run_writes)
+            self.run_end - self.run_start, NULL, flags, self.run_writes)
         self.run_shard = -1
         self.run_count = 0
         self.run_end = NULL

@@ -161,7 +161,6 @@ class Attempt:
         self.table = shards.services.native_table.table
         self.session = ScriptSession(self.table, shards.databases, shards.settings)
         self.session.database = shards.database
-        self.session.freeze()
         self.audience = REPL_ALL
         self.route: LockedRoute | None = None
         self.called: list[tuple[int, int, list[bytes]]] = []  # for MONITOR
@@ -173,6 +172,7 @@ class Attempt:
         # One shard has to cache the text: whoever looks for a digest asks all.
         load = (min(transaction.locks), [b"SHARDIS.CACHE", args[1]])
         await transaction.look([load] if how & TEXT else [])
+        self.session.freeze(transaction.time_ms)
         if (gate := shards.dispatcher.gate) is not None:
             self.session.come_by(shards.session)
             self.route = LockedRoute(gate, shards)

@@ -146,24 +146,6 @@ class Shards(Caller):
     async def look(self, *commands: list[bytes]) -> list[bytes]:
         return await self.transaction.look(self._steps(commands))
 
-    async def look_for_commit(self, keys: Sequence[bytes], *commands: list[bytes]) -> list[bytes]:
-        """Reads that decide a write, which must see what exists at the time of the commit.
-
-        They are repeated at that time if one of `keys` expires before it, or if another key was
-        read after it: that key may have expired in between, and would be back for the commit.
-        """
-        reads = self._steps([*commands, *([b"PEXPIRETIME", key] for key in keys)])
-        expiring = set(keys)
-        others = {shard for shard, args in reads if args[1] not in expiring}
-        clocks = [(shard, [b"SHARDIS.CLOCK"]) for shard in others]
-        found = await self.transaction.look(reads + clocks)
-        time_ms = self.transaction.time_ms
-        expires = any(0 <= integer(when) < time_ms for when in found[len(commands) : len(reads)])
-        if not expires and all(integer(clock) <= time_ms for clock in found[len(reads) :]):
-            return found[: len(commands)]
-        with self.transaction.at_time():
-            return await self.look(*commands)
-
     async def write(self, *commands: list[bytes]) -> list[bytes]:
         return await self.transaction.write(self._steps(commands))
 

@@ -81,6 +81,7 @@ class Transaction:
         self.flags = caller.flags
         self.is_granted, self._is_block = granted is not None, False
         self._borrowers: set[int] = set()
+        self._granted_ms: dict[int, int] = {}  # by shard
         self._answered: asyncio.Future[None] | None = None
         self._native = granted or native.Transaction(context.pool)
         self._native.keeps_locks = True
@@ -99,19 +100,19 @@ class Transaction:
 
     @property
     def time_ms(self) -> int:
-        """When it commits: the latest of the shards' clocks as they granted the locks."""
+        """The time that all its commands see: that of the last grant."""
         return self._native.time_ms
 
     def begin_block(self) -> None:
-        """Run all further commands at one timestamp, as those of an EXEC or a script."""
+        """Run all further commands as those of an EXEC or a script."""
         self.flags |= MULTI
         self._is_block = True
 
     @contextmanager
-    def at_time(self, time_ms: int = 0) -> Iterator[None]:
-        """Stop the shards' clocks for these commands, by default at the time of the locks."""
+    def at_time(self, time_ms: int) -> Iterator[None]:
+        """Run these commands at another time. The locks must have been granted."""
         before, flag = self._native.time_ms, self.flags & MULTI
-        self._native.time_ms = time_ms or before
+        self._native.time_ms = time_ms
         self.flags |= MULTI
         try:
             yield
@@ -187,8 +188,27 @@ class Transaction:
         return {shard: cut_up(self._native.replies_of(shard)) for shard in shards}
 
     async def _request(self, parts: Mapping[int, Commands], flags: int) -> Replies:
+        if not self.is_granted and len(self.locks) > 1:
+            return await self._first_request(parts, flags)
         in_block = self.is_granted and self.is_block
         return await self._round_trip(parts, partial(self._send, parts, flags), in_block=in_block)
+
+    async def _first_request(self, parts: Mapping[int, Commands], flags: int) -> Replies:
+        """The transaction's time is only known after the last grant.
+
+        Quiet reads go with the locks, and are repeated on the shards that granted them earlier.
+        """
+        early = parts if flags & QUIET else {}
+        replies = await self._round_trip(early, partial(self._send, early, flags))
+        late = {
+            shard: commands
+            for shard, commands in parts.items()
+            if not early or self._granted_ms[shard] != self.time_ms
+        }
+        if late:
+            with self._asking(late):
+                replies |= await self._round_trip(late, partial(self._send, late, flags))
+        return replies
 
     async def _round_trip(
         self, shards: Iterable[int], send: Callable[[], object], *, in_block: bool = False
@@ -233,9 +253,10 @@ class Transaction:
         return requests
 
     def _take_clocks(self, grants: Replies) -> None:
-        for clock, *_ in grants.values():
+        for shard, (clock, *_) in grants.items():
             if is_error(clock):
                 raise ShardAbsent(LOADING)
+            self._granted_ms[shard] = integer(clock)
             self._native.time_ms = max(self._native.time_ms, integer(clock))
 
     @contextmanager

@@ -27,7 +27,7 @@ from shards.execution.batch.script_blocks cimport run_tentatively, tentative_cou
 from shards.execution.call.exec_time cimport time_exec
 from shards.execution.call.runner cimport (
     GUARD_MEMORY, RAN_BLOB, RAN_BLOCKED, RAN_ELSEWHERE, RAN_SLOW, RAN_UNBLOCKED, Call, Runner,
-    load_client, load_key, parse_command,
+    lease_stamp, load_client, load_key, parse_command,
 )
 from shards.execution.call.serving cimport Answerer, Serving, has_notes
 from shards.execution.state.tracking cimport Told, Tracking, TrackingTable, note_all
@@ -359,7 +359,8 @@ cdef bint aborts_exec(Answers answers, const RunHeader *run, const char *raw) ex
     cdef bytes error = None
     if run.cluster:
         error = (<Gate>answers.runner.gate).check_block(
-            <const char *>headers_of(run), raw, run.commands, run.cluster, answers.store.now_ms)
+            <const char *>headers_of(run), raw, run.commands, run.cluster,
+            lease_stamp(answers.runner))
     if run.watches:
         answers.watches.unwatch(run.client_id)
     if error is not None:
@@ -611,8 +612,7 @@ cdef class Answers(Answerer):
     cdef int execute_all(self, const RunHeader *run, const char *raw) except -1:
         """Execute a run atomically, at one time and as one AOF record. O(commands)
 
-        An EXEC is answered by one array. A one-phase write has a reply for each command, and uses
-        its transaction's time if there is one.
+        An EXEC is answered by one array. A one-phase write has a reply for each command.
         """
         cdef const TransactionHeader *label = label_of(run) if run.flags & RUN_TRANSACTION else NULL
         cdef const CommandHeader *headers = headers_of(run)
@@ -621,10 +621,7 @@ cdef class Answers(Answerer):
         if self.runner.begun >= self.runner.next_ms_ticks:
             self.runner.tick(self.runner.begun)
         cdef uint64_t next_ms_ticks = self.runner.next_ms_ticks
-        cdef int64_t now_ms = self.store.now_ms
         self.runner.next_ms_ticks = <uint64_t>-1
-        if label != NULL and label.time_ms:
-            self.store.now_ms = label.time_ms
         if unlikely(self.runner.guards & GUARD_MEMORY):
             self.runner.memory_limit.make_room()    # the session has already refused OOM commands
         self.open_part(run)
@@ -656,7 +653,6 @@ cdef class Answers(Answerer):
         finally:
             effects_end(self.store)
             self.counted = 1
-            self.store.now_ms = now_ms
             self.runner.next_ms_ticks = next_ms_ticks
         if label == NULL and not self.part_elsewhere:
             time_exec(self.runner, self.runner.begun - begun)

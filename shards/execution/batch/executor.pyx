@@ -23,11 +23,12 @@ from libc.string cimport memcpy
 
 from actors.ipc.mailbox cimport Link
 from actors.ipc.rounds cimport Rounds
+from actors.ipc.timeline cimport Timeline
 from protocol.envelope cimport (
     MESSAGE_CANCEL, MESSAGE_READ, MESSAGE_RUNS, MESSAGE_SUBSCRIBE, MESSAGE_TURN, PART_DONE,
     RUN_AT_ONCE, RUN_ATOMIC, RUN_BULK, RUN_TRANSACTION, TO_PATTERN, TRANSACTION_COUNTER_BITS,
     TURN_END, CancelHeader, CommandHeader, ReadHeader, RequestHeader, RunHeader, SubscribeHeader,
-    SubscriptionEntry, TurnHeader, run_size,
+    SubscriptionEntry, TurnHeader, parts_left, run_size,
 )
 from protocol.native cimport fatal, likely, prefetch, unlikely
 from protocol.table cimport CommandSpec
@@ -36,11 +37,13 @@ from shards.execution.batch.inbox cimport Inbox, Source
 from shards.execution.state.locks cimport (
     MODE_ALONE, MODE_CHANGES, MODE_READS_ALL, MODE_SHARES, Locks, Ticket,
 )
-from shards.execution.batch.parked cimport ParkedRuns, has_parked, is_untouched
+from shards.execution.batch.parked cimport (
+    ParkedRuns, has_parked, is_pinned, is_untouched, should_defer,
+)
 from shards.execution.call.delegates cimport Delegates, has_offers, must_publish
-from shards.execution.call.runner cimport Runner, load_key
+from shards.execution.call.runner cimport Runner, is_clock_stopped, load_key
 from shards.execution.call.serving cimport has_notes
-from shards.execution.state.waiting cimport commands_of, headers_of
+from shards.execution.state.waiting cimport Transaction, commands_of, headers_of
 from shards.lane.channels cimport Channels
 from shards.keyspace.keyspace cimport (
     Key, store_prefetch_bucket, store_prefetch_entry, store_prefetch_table,
@@ -70,9 +73,10 @@ cdef int receive(Executor executor) except -1:
     cdef Delegates delegates = delegates_of(executor)
     for arrival in delegates.arrivals():
         delegates.receive(arrival)
+        executor.runner.move_to(max(executor.locks.position, <int64_t>arrival[0]), False)
         executor.serving.serve(None)
     delegates.received = delegates.offers
-    return 0
+    return executor.runner.start_batch()
 
 
 cdef int stop_deliveries(Executor executor) except -1:
@@ -95,6 +99,14 @@ cdef Ticket request(Executor executor, dict keys, uint8_t mode, owner):
     cdef Ticket ticket = executor.locks.ticket(keys, mode, owner)
     executor.locks.request(ticket)
     return ticket
+
+
+cdef void skip_admitted(Executor executor) noexcept:
+    """Move the shard's clock past the positions that had nothing for it."""
+    cdef int64_t admitted = executor.inbox.rounds.progress[executor.inbox.shard].admitted
+    if not (executor.orphans or 0 < executor.marker <= admitted):
+        executor.locks.position = max(executor.locks.position, admitted)
+        executor.store.position = max(executor.store.position, admitted)
 
 
 cdef inline bint has_unpolled(Answers answers) except -1:
@@ -124,6 +136,9 @@ cdef class Executor:
         """Admit requests in the order of `rounds`. Call this before `add_links`."""
         self.inbox.join(rounds, shard, self.epoch)
         delegates_of(self).join(rounds, shard, self.epoch)
+        self.runner.timeline = Timeline(rounds, self.runner.clock)
+        self.runner.admitted = &self.locks.position
+        skip_admitted(self)
         self.take_position()
 
     def add_links(self, Link link, Link bulk_link, worker=None, uint32_t epoch=0, port=None):
@@ -226,11 +241,14 @@ cdef class Executor:
             self.parked.adopt_write(run)
         return 0
 
-    def complete(self, transactions):
+    def complete(self, transactions, times=()):
         """Execute what is held of transactions whose coordinator has died, given as (id, number).
 
-        They stay locked. O(parts)
+        `times` has (id, time of the commit) from the other shards. They stay locked. O(parts)
         """
+        for id, time_ms in times:
+            if id in self.transactions:
+                (<Transaction>self.transactions[id]).time_ms = time_ms
         self.take_position()
         for id, number in transactions:
             self.parked.complete(self.transactions.get(id), number)
@@ -339,7 +357,12 @@ cdef class Executor:
         try:
             if unlikely(has_unpolled(self.answers)):
                 self._poll_again()
+            if unlikely(len(self.parked.deferred) > 0):
+                self.inbox.horizon = self.inbox.rounds.latest() + 1
             total = self._serve()
+            if unlikely(len(self.parked.deferred) > 0):
+                skip_admitted(self)
+                self.parked.run_deferred()
             if unlikely(len(self.locks.granted) > 0):
                 self.parked.run_granted()
                 self.answers.send()
@@ -366,6 +389,23 @@ cdef class Executor:
             self.inbox.horizon = self.inbox.rounds.latest() + 1
             self._serve(INT64_MAX)
 
+    def advance_clock(self):
+        """Admit the rounds in flight if they hold back the time of work outside commands."""
+        self.runner.start_batch()
+        if is_clock_stopped(self.runner):
+            self.inbox.horizon = self.inbox.rounds.take() + 1
+            self.serve_ready()
+            skip_admitted(self)
+            self.runner.start_batch()
+
+    def use_expiry_time(self):
+        """Set the clock so that no request in flight can miss an unlocked key that has expired."""
+        self.runner.start_batch()
+        if self.locks.has_whole:
+            self.runner.freeze_time(0)
+        elif self.locks.mode_waiters:
+            self.runner.move_to((<Ticket>next(iter(self.locks.mode_waiting))).position, False)
+
     def set_marker(self, int64_t position, callback):
         """Call back after admitting all rounds before this position, and before any later one.
 
@@ -390,7 +430,7 @@ cdef class Executor:
         cdef uint16_t answered = 0
         cdef uint32_t link = 0
         cdef Source source
-        cdef int64_t began_ms = 0
+        cdef int64_t began_ms = 0, now_ms = 0
         cdef bint yields = False
         while True:
             source = None if yields else self.inbox.next()
@@ -413,7 +453,11 @@ cdef class Executor:
             if taken == 0:
                 self.runner.start_batch()
                 self.answers.out_link = link = source.number
-                began_ms = began_ms or self.store.now_ms
+                now_ms = self.runner.system_ms()
+                began_ms = began_ms or now_ms
+            else:
+                self.runner.move_to(self.locks.position, False)
+            self.parked.started_ms = now_ms
             try:
                 if unlikely(has_offers(delegates_of(self))):
                     receive(self)
@@ -424,7 +468,8 @@ cdef class Executor:
                 settle(self)
             taken += 1
             total += 1
-            yields = total == SERVICE_MESSAGES_MAX or self.store.now_ms - began_ms > ms_max
+            now_ms = self.runner.system_ms()
+            yields = total == SERVICE_MESSAGES_MAX or now_ms - began_ms > ms_max
 
     cdef int _reply(self, uint32_t link, uint16_t answered) except -1:
         self.answers.taken = answered
@@ -460,6 +505,14 @@ cdef class Executor:
         self.round_last = self.round_position + <uint32_t>(run.order - self.round_first)
         self.store.position = max(self.store.position, self.round_last)
         self.locks.position = max(self.locks.position, self.round_last)
+        cdef int64_t position = self.locks.position
+        cdef bint pins = is_pinned(run)
+        if pins:
+            position += parts_left(run) - 1
+        if position > self.runner.valid_until or (pins and not is_clock_stopped(self.runner)):
+            self.runner.move_to(position, pins)
+        else:
+            self.runner.position = position
 
     cpdef void take_position(self) noexcept:
         """Order what this shard writes next, outside any round, after everything so far."""
@@ -543,7 +596,8 @@ cdef class Executor:
                         break
                     run = <const RunHeader *>cursor
                     if unlikely(run.flags & (RUN_BULK | RUN_TRANSACTION | RUN_ATOMIC) != 0
-                                or peer.stalled or has_parked(peer, run.client)):
+                                or peer.stalled or has_parked(peer, run.client)
+                                or should_defer(self.parked, run)):
                         if count:
                             break           # what is gathered comes first
                         self._reach(run)
@@ -597,9 +651,11 @@ cdef class Executor:
                     stalled = peer.stalled
                 else:
                     stalled = unlikely(answers.out.used > answers.cut_at) and answers.cut_part()
-                if likely(not stalled and locks.tickets == tickets):
+                if likely(not stalled and locks.tickets == tickets
+                          and not should_defer(self.parked, step.run)):
                     continue
-                # The worker is stalled, or a blocked client has locked its keys: drop the window.
+                # Drop the window: the worker is stalled, a blocked client has locked its keys, or
+                # the run needs a later time.
                 run = step.run
                 cursor = <const char *>run + run_size(run)
                 raw = step.raw + step.header.length

@@ -8,17 +8,22 @@ While its worker is stalled (answers.pxd) a run stays parked, unless it is the w
 Every command of a parked run queues on its keys at once, so nothing admitted later can overtake it.
 A bulk run cannot do that, so its worker sends the client's next commands to no other shard.
 
+A command runs at the time of its position (actors/ipc/timeline), however long it was parked. A slow
+pipeline whose clock a later request has stopped is *deferred*: the rest takes a new position.
+
 Without tickets, no command is checked for locks. With some, its slot's counter usually shows that a
 single-key command is free (`is_untouched`).
 """
 
 from libc.stdint cimport int32_t, int64_t, uint32_t
 
-from protocol.envelope cimport CancelHeader, RunHeader
+from protocol.envelope cimport (
+    RUN_LOCKS, RUN_RELEASE, CancelHeader, RunHeader, may_defer, parts_left,
+)
 from protocol.native cimport likely
 from protocol.table cimport KEYS_NONE, CommandSpec, has_one_key
 from shards.execution.batch.answers cimport Answers, Peer
-from shards.execution.call.runner cimport Runner
+from shards.execution.call.runner cimport Runner, is_clock_stopped
 from shards.execution.call.serving cimport Serving
 from shards.execution.state.locks cimport Locks, slot_is_quiet
 from shards.execution.state.waiting cimport Transaction
@@ -26,6 +31,7 @@ from shards.keyspace.keyspace cimport Key, Keyspace, Store
 
 cdef enum:
     WRITES = 1                  # protocol.commands.F.WRITE, which parked.pyx holds it against
+    STOPPED_MS_MAX = 5          # a pipeline may run this long while its clock stands still
 
 cdef class ParkedRuns:
     cdef Answers answers
@@ -40,6 +46,8 @@ cdef class ParkedRuns:
     cdef int32_t commit_id              # of SHARDIS.COMMIT; -1 where the table has no such command
     cdef bint has_more                  # the executor has work that no link will announce
     cdef int64_t written                # `locks.position` at the last write of a transaction
+    cdef object deferred                # deque of ParkedRun, by position; at most one per client
+    cdef int64_t started_ms             # system time when the current message or parked run began
 
     cdef int run_or_park(self, uint32_t link, const RunHeader *run) except -1
     cdef int run_rest_or_park(self, uint32_t link, const RunHeader *run, uint32_t done,
@@ -48,6 +56,7 @@ cdef class ParkedRuns:
     cdef int unpark(self, uint32_t link) except -1
     cdef int cancel(self, uint32_t link, const CancelHeader *header) except -1
     cdef int run_granted(self) except -1
+    cdef int run_deferred(self) except -1
     # Recovery after a worker's death.
     cdef int remove_links(self, uint32_t link) except -1
     cdef int adopt_commit(self, bytes data) except -1
@@ -57,6 +66,16 @@ cdef class ParkedRuns:
 
 cdef inline bint has_parked(Peer peer, uint32_t client) except -1:
     return len(peer.runs) != 0 and client in peer.runs
+
+
+cdef inline bint is_pinned(const RunHeader *run) noexcept:
+    """Whether a run is part of a cross-shard request that keeps no locks."""
+    return parts_left(run) and run.flags & (RUN_LOCKS | RUN_RELEASE) != RUN_LOCKS
+
+
+cdef inline bint should_defer(ParkedRuns parked, const RunHeader *run) except -1:
+    return (may_defer(run) and is_clock_stopped(parked.runner)
+            and parked.runner.system_ms() - parked.started_ms > STOPPED_MS_MAX)
 
 
 cdef inline bint is_untouched(ParkedRuns parked, const CommandSpec *spec, const Key *key):

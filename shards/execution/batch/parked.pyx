@@ -5,29 +5,33 @@ from collections import deque
 from protocol.commands import F
 
 cimport cython
-from libc.stdint cimport int32_t, uint8_t, uint32_t, uint64_t
+from libc.stdint cimport INT64_MAX, int32_t, int64_t, uint8_t, uint32_t, uint64_t
 
+from actors.ipc.rounds cimport Rounds
 from protocol.buffer cimport Buffer, buffer_append, buffer_free
 from protocol.envelope cimport (
     CANCEL_ENDED, CANCEL_GONE, PART_DONE, RUN_AT_ONCE, RUN_ATOMIC, RUN_BULK, RUN_COMMIT,
-    RUN_INTERNAL, RUN_KEYS, RUN_LOCKS, RUN_MULTI, RUN_PREPARE, RUN_QUIET, RUN_RELEASE,
+    RUN_INTERNAL, RUN_KEYS, RUN_LOCKS, RUN_PREPARE, RUN_QUIET, RUN_RELEASE,
     RUN_REPLY_OFF, RUN_TRANSACTION, RUN_UNDO, RUN_WAIT, CancelHeader, CommandHeader, RunHeader,
-    run_size,
+    parts_left, run_size,
 )
 from protocol.native cimport likely, unlikely
 from protocol.reply cimport reply_integer
+from protocol.slots cimport SLOTS
 from sessions.buffers.queue cimport split_command
 from shards.execution.batch.answers cimport Answers, Peer, peer_of
 from shards.execution.call.runner cimport GUARD_MEMORY, load_key
 from shards.execution.call.tickets cimport ticket_of_block, ticket_of_command
 from shards.execution.state.locks cimport (
-    MODE_ALONE, MODE_CHANGES, MODE_READS_ALL, MODE_SHARES, Locks, Ticket, slot_is_quiet,
+    MODE_ALONE, MODE_CHANGES, MODE_READS_ALL, MODE_SHARES, KeyLock, Locks, Ticket, slot_is_quiet,
 )
 from shards.execution.state.waiting cimport (
     BulkMessage, ParkedRun, Transaction, commands_of, headers_of, label_of, run_of,
 )
+from shards.execution.state.watches cimport watches_hold_until
 from shards.execution.undo.undo cimport Undo, is_tentative
 from shards.keyspace.keyspace cimport Key, Store
+from shards.keyspace.store cimport Database
 from shards.lane.effects cimport (
     AUDIENCE_REPLICAS, LISTEN_REPLICAS, EffectsState, effects_begin, effects_end,
 )
@@ -42,6 +46,21 @@ cdef dict LOCK_MODES = {b"reads": MODE_READS_ALL, b"alone": MODE_ALONE}
 assert F.WRITE == WRITES
 
 
+cdef bint has_other_readers(ParkedRuns parks, uint64_t hash) noexcept:
+    """Whether a request besides the running one has a shared lock on a key."""
+    cdef Locks locks = parks.locks
+    if likely(locks.tickets == 0):
+        return False
+    cdef Transaction transaction = parks.runner.context.transaction
+    cdef Ticket own = parks.answers.running if transaction is None else transaction.ticket
+    cdef const KeyLock *lock = locks.find(hash)
+    if locks.holding[<int>MODE_READS_ALL] > (own is not None and own.mode == MODE_READS_ALL):
+        return True
+    if lock == NULL or lock.holders == 0:
+        return locks.wanting[<int>MODE_READS_ALL] != 0 and own is None
+    return not lock.alone and (lock.holders > 1 or lock.holder != <size_t><void *>own)
+
+
 cdef bint key_is_locked(void *parked, uint64_t hash, uint32_t slot) noexcept:
     """Whether active expiry and eviction must spare a key for a transaction.
 
@@ -51,6 +70,8 @@ cdef bint key_is_locked(void *parked, uint64_t hash, uint32_t slot) noexcept:
     """
     cdef void *locks = <void *>(<ParkedRuns>parked).locks
     cdef Store *store = (<Locks>locks).keyspace.store
+    if slot == SLOTS:
+        return has_other_readers(<ParkedRuns>parked, hash)
     if (<Locks>locks).holding[<int>MODE_ALONE]:
         if store.kept.bytes and not is_tentative(store):
             return True
@@ -60,8 +81,13 @@ cdef bint key_is_locked(void *parked, uint64_t hash, uint32_t slot) noexcept:
                     return True
     elif is_tentative(store):
         return True
-    return ((<Locks>locks).tickets != 0 and not slot_is_quiet(<Locks>locks, slot)
-            and (<Locks>locks).concerns(hash))
+    if ((<Locks>locks).tickets != 0 and not slot_is_quiet(<Locks>locks, slot)
+            and (<Locks>locks).concerns(hash)):
+        return True
+    if (<ParkedRuns>parked).runner.last_use is not None:
+        # Its removal is a use: an earlier script that finds the key late must not miss it.
+        (<ParkedRuns>parked).runner.last_use.note(hash, (<ParkedRuns>parked).runner.position)
+    return False
 
 
 cdef void tell_nobody(void *effects, Store *store, const Key *key) noexcept nogil:
@@ -106,6 +132,44 @@ cdef bint answer(ParkedRuns parks, const RunHeader *run, bytes replies,
     return True
 
 
+# Time
+
+cdef void use_time_of(ParkedRuns parks, const RunHeader *run, Ticket ticket) noexcept:
+    """Set the clock for a run that has queued with this ticket, or with None runs on admission."""
+    cdef int64_t position = parks.locks.position if ticket is None else ticket.position
+    if is_pinned(run):
+        parks.runner.move_to(position + parts_left(run) - 1, True)
+    else:
+        parks.runner.move_to(position, False)
+
+
+cdef void use_transaction_time(ParkedRuns parks, Transaction transaction,
+                               const RunHeader *run) noexcept:
+    """Stop the clock at the time that the coordinator has chosen, or else at that of the grant."""
+    if label_of(run).time_ms and not run.flags & RUN_LOCKS:
+        transaction.time_ms = label_of(run).time_ms
+    elif run.flags & RUN_LOCKS or not transaction.time_ms:
+        use_time_of(parks, run, transaction.ticket)
+        transaction.time_ms = parks.store.now_ms
+    parks.runner.freeze_time(transaction.time_ms)
+
+
+cdef bint has_ttls(const Store *store) noexcept:
+    """O(databases)"""
+    cdef const Database *database
+    for database in store.databases[:store.database_count]:
+        if database != NULL and (database.expiring_size or database.field_index != NULL):
+            return True
+    return False
+
+
+cdef int defer(ParkedRuns parks, ParkedRun parked) except -1:
+    parked.deferred_to = (<Rounds>parks.runner.timeline.rounds).take()
+    parks.deferred.append(parked)
+    parks.has_more = True
+    return 0
+
+
 # Waiting
 
 cdef Ticket ticket_of_run(ParkedRuns parks, ParkedRun parked):
@@ -122,7 +186,7 @@ cdef int queue_on_keys(ParkedRuns parks, ParkedRun parked) except -1:
     cdef const char *raw = commands_of(run) + parked.offset
     cdef Ticket ticket = parked.ticket
     cdef uint32_t i
-    if run.flags & (RUN_BULK | RUN_TRANSACTION):
+    if run.flags & (RUN_BULK | RUN_TRANSACTION) or parked.deferred_to:
         return 0
     parked.later = []
     if run.flags & RUN_ATOMIC:
@@ -184,7 +248,7 @@ cdef inline bint is_stalled(Peer peer, const RunHeader *run) noexcept:
 
 cdef bint is_ready(Peer peer, ParkedRun parked) except -1:
     cdef const RunHeader *run = run_of(parked)
-    if is_stalled(peer, run):
+    if is_stalled(peer, run) or parked.deferred_to:
         return False
     if parked.ticket is not None:
         return parked.ticket.missing == 0
@@ -195,6 +259,7 @@ cdef int resume(ParkedRuns parks, uint32_t link, client) except -1:
     """Execute a client's parked runs until one has to wait. The caller sends the replies."""
     cdef Answers answers = parks.answers
     cdef Peer peer = peer_of(answers, link)
+    parks.started_ms = parks.runner.system_ms()
     waiting = peer.runs.get(client)
     while waiting:
         if answers.out_link != link or answers.out.used > answers.cut_at:
@@ -225,7 +290,10 @@ cdef bint execute_run(ParkedRuns parks, ParkedRun parked) except -1:
     if is_atomic(run):
         return execute_atomically(parks, parked)
     if run.flags & RUN_TRANSACTION:
-        return execute_step(parks, parked)
+        try:
+            return execute_step(parks, parked)
+        finally:
+            parks.runner.move_to(parks.locks.position, False)
     return execute_commands(parks, parked, None, False)
 
 
@@ -237,6 +305,7 @@ cdef bint execute_atomically(ParkedRuns parks, ParkedRun parked) except -1:
         if parks.locks.request_if_blocked(parked.ticket):
             return False
     parked.ticket = None
+    use_time_of(parks, run_of(parked), ticket)
     parks.answers.running = ticket
     execute_all(parks, run_of(parked), bytes_of(parked))
     parks.answers.running = None
@@ -258,6 +327,11 @@ cdef bint execute_commands(ParkedRuns parks, ParkedRun parked, Transaction trans
         header = &headers_of(run)[parked.at]
         raw = bytes_of(parked) + parked.offset
         load_key(&key, parks.store, run.database, header, raw)
+        if parked.ticket is None and unlikely(should_defer(parks, run)):
+            defer(parks, parked)
+            if opened:
+                answers.park_part()
+            return False
         if (
             parked.ticket is None and transaction is None and parks.locks.tickets
             and not is_untouched(parks, &parks.runner.table.specs[header.id], &key)
@@ -276,6 +350,8 @@ cdef bint execute_commands(ParkedRuns parks, ParkedRun parked, Transaction trans
             answers.open_part(run)
             if unlikely(parked.may_not_block):
                 answers.call.may_block = False
+        if transaction is None:
+            use_time_of(parks, run, ticket)
         answers.running = ticket
         execute_command(parks, parked, transaction, header, &key, raw)
         answers.split_part()
@@ -293,8 +369,6 @@ cdef bint execute_commands(ParkedRuns parks, ParkedRun parked, Transaction trans
     if not opened:
         answers.open_part(run)
     answers.close_part(PART_DONE, 0)
-    if run.flags & RUN_MULTI:
-        parks.runner.start_batch()
     return True
 
 
@@ -356,19 +430,21 @@ cdef bint execute_step(ParkedRuns parks, ParkedRun parked) except -1:
     cdef const RunHeader *run = run_of(parked)
     cdef object id = label_of(run).id
     cdef Transaction transaction = parks.transactions.get(id)
-    cdef bint opened = False, changed
+    cdef bint opened = False
     if run.flags & RUN_LOCKS and parked.at == 0:
         transaction = acquire_locks(parks, parked, transaction)
         if parked.ticket is not None:
             return False
-        if transaction is not None and run.flags & RUN_KEYS:
-            opened = True
-            answers.open_part(run)
-            changed = run.watches and not answers.watches.unchanged(run.client_id)
-            reply_integer(&answers.out, -1 if changed else parks.store.now_ms)
     if transaction is None:
         return refuse(parks, run)
-    if run.flags & RUN_PREPARE:
+    use_transaction_time(parks, transaction, run)
+    if run.flags & RUN_LOCKS and run.flags & RUN_KEYS:
+        opened = True
+        answers.open_part(run)
+        write_grant(parks, run)
+    # Reads on several shards have to wait for their common time, unless nothing can expire.
+    if run.flags & RUN_PREPARE or (
+            parts_left(run) and not is_pinned(run) and has_ttls(parks.store)):
         transaction.part = parked
         if not opened:
             answers.open_part(run)
@@ -388,8 +464,6 @@ cdef bint execute_step(ParkedRuns parks, ParkedRun parked) except -1:
         answer(parks, run, b"+OK\r\n", 1)
         parks.serving.end_transaction(parks.transactions.pop(id))
         return True
-    if run.flags & RUN_MULTI and label_of(run).time_ms:
-        parks.runner.freeze_time(label_of(run).time_ms)
     return execute_commands(parks, parked, transaction, opened)
 
 
@@ -398,6 +472,17 @@ cdef inline int report_debts(ParkedRuns parks, ParkedRun release) except -1:
     cdef const char *at = bytes_of(release)
     if parks.on_debts is not None and unlikely(read_length(&at) > 1):
         parks.on_debts(split_command(bytes_of(release)))
+    return 0
+
+
+cdef int write_grant(ParkedRuns parks, const RunHeader *run) except -1:
+    """Its time, or -1 if a watched key has changed; then the watched keys' deadline, if any."""
+    cdef int64_t until_ms = INT64_MAX
+    if run.watches:
+        until_ms = watches_hold_until(parks.answers.watches, run.client_id)
+    reply_integer(&parks.answers.out, parks.store.now_ms if until_ms else -1)
+    if 0 < until_ms < INT64_MAX:
+        reply_integer(&parks.answers.out, until_ms)
     return 0
 
 
@@ -459,13 +544,9 @@ cdef bint commit(ParkedRuns parks, ParkedRun parked, Transaction transaction) ex
         parks.answers.watches.unwatch(run.client_id)
     if unlikely(parks.runner.guards & GUARD_MEMORY):
         parks.runner.memory_limit.make_room()       # the commands of a part never evict
-    parks.runner.freeze_time(label_of(run).time_ms)
-    try:
-        parks.answers.open_part(run)
-        execute_part(parks, transaction, share_of(parks, parked))
-        parks.answers.close_part(PART_DONE, 0)
-    finally:
-        parks.runner.start_batch()
+    parks.answers.open_part(run)
+    execute_part(parks, transaction, share_of(parks, parked))
+    parks.answers.close_part(PART_DONE, 0)
     return True
 
 
@@ -556,12 +637,10 @@ cdef int commit_unanswered(ParkedRuns parks, Transaction transaction) except -1:
     cdef Answers answers = parks.answers
     cdef Buffer kept = answers.out
     cdef RunHeader run = run_of(transaction.part)[0]
-    time_ms = label_of(run_of(transaction.part)).time_ms
     answers.out = Buffer(NULL, 0, 0)
     run.flags |= RUN_REPLY_OFF
     parks.runner.start_batch()
-    if time_ms:
-        parks.runner.freeze_time(time_ms)
+    parks.runner.freeze_time(transaction.time_ms)
     try:
         answers.open_part(&run)
         execute_part(parks, transaction)
@@ -584,6 +663,7 @@ cdef int execute_orphan(ParkedRuns parks, ParkedRun parked) except -1:
     transaction.number = label_of(run_of(parked)).number
     transaction.part = parked
     transaction.ticket, parked.ticket = parked.ticket, None
+    use_transaction_time(parks, transaction, run_of(parked))
     commit_unanswered(parks, transaction)
     parks.serving.end_transaction(transaction)
     return parks.answers.send()
@@ -603,6 +683,7 @@ cdef class ParkedRuns:
         self.locks = self.serving.locks
         self.transactions = self.serving.transactions
         self.spare = []
+        self.deferred = deque()
         table = self.runner.table.table
         self.commit_id = table["SHARDIS.COMMIT"].id if "SHARDIS.COMMIT" in table else -1
         self.store.locked = key_is_locked
@@ -689,6 +770,16 @@ cdef class ParkedRuns:
             self.answers.send()
         return 0
 
+    cdef int run_deferred(self) except -1:
+        """Resume the deferred runs whose new position has been reached."""
+        cdef ParkedRun parked
+        while self.deferred and (<ParkedRun>self.deferred[0]).deferred_to <= self.locks.position:
+            parked = self.deferred.popleft()
+            parked.deferred_to = 0
+            resume(self, parked.link, run_of(parked).client)
+        self.answers.send()
+        return self.run_granted()
+
     # -- recovery after a worker's death
 
     cdef int remove_links(self, uint32_t link) except -1:
@@ -714,7 +805,9 @@ cdef class ParkedRuns:
             return 0
         if headers_of(run).id != self.commit_id:
             transaction.part = new_run(data)
-        return self.complete(transaction, label_of(run).number)
+        use_transaction_time(self, transaction, run)
+        self.complete(transaction, label_of(run).number)
+        return self.runner.start_batch()
 
     cdef int adopt_write(self, bytes data) except -1:
         """Execute a one-phase write once its keys are free."""

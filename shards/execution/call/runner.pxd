@@ -13,7 +13,7 @@ workers, the dispatcher of the shard's port, and commands that run others in tur
     figures      calls, time, errors, slow log; not for CALL_INTERNAL
 
 Contract
-1. The caller has set `store.now_ms` (`start_batch`, `tick`), `begun` (the ticks at which the command's
+1. The caller has set `store.now_ms` (`start_batch`, `move_to`), `begun` (the ticks at which the command's
    time begins; each command sets it for the next one) and, in the Call, everything below.
 2. A reply is appended to `out`, whole, whatever happens: an error, too, is one. `shard.blob` is the
    caller's when RAN_BLOB is among the bits returned; the reply lacks its payload and the last CR LF.
@@ -21,8 +21,9 @@ Contract
    one stay as they are.
 """
 
-from libc.stdint cimport int64_t, uint8_t, uint16_t, uint32_t, uint64_t
+from libc.stdint cimport INT64_MAX, int64_t, uint8_t, uint16_t, uint32_t, uint64_t
 
+from actors.ipc.timeline cimport Timeline
 from protocol.buffer cimport Buffer, buffer_free, buffer_reserve
 from protocol.envelope cimport CommandHeader, RunHeader
 from protocol.histogram cimport Histograms
@@ -106,6 +107,10 @@ cdef class Runner:
     cdef double ticks_per_ms
     cdef double ns_per_tick
     cdef uint64_t next_ms_ticks         # `tick` is due
+    cdef Timeline timeline              # None: requests have no positions
+    cdef const int64_t *admitted        # with it: the latest position that the shard has admitted
+    cdef int64_t position               # whose time `store.now_ms` is
+    cdef int64_t valid_until            # and that of later ones up to this; INT64_MAX: the clock runs
     # statistics by command id: four arrays in one allocation, which `calls` owns
     cdef uint64_t *calls
     cdef uint64_t *command_ticks
@@ -146,12 +151,23 @@ cdef class Runner:
     cdef int take_back_counts(self, tuple counts) except -1
     cdef int truncate_slow_log(self, uint64_t slow_count) except -1
     cdef int start_batch(self) except -1
-    cdef void tick(self, uint64_t now) noexcept
-    cdef void freeze_time(self, int64_t now_ms) noexcept
+    cdef void move_to(self, int64_t position, bint pins) noexcept
+    cdef void tick(self, uint64_t now, bint pins=*) noexcept
+    cdef int64_t system_ms(self) except -1
+    cpdef void freeze_time(self, int64_t now_ms) noexcept
 
 
 cdef inline bint owns_slot(Runner runner, uint32_t slot) noexcept:
     return runner.owned[slot >> 3] >> (slot & 7) & 1
+
+
+cdef inline bint is_clock_stopped(Runner runner) noexcept:
+    return runner.valid_until != INT64_MAX
+
+
+cdef inline int64_t lease_stamp(Runner runner) noexcept:
+    """Changes whenever a cluster node must check its lease, which runs out in real time."""
+    return <int64_t>runner.begun if is_clock_stopped(runner) else runner.shard.store.now_ms
 
 
 cdef inline void *reserve_scratch(Buffer *scratch, size_t n) noexcept:

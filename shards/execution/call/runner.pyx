@@ -11,7 +11,7 @@ from shards.lane.context import NeedKeys
 
 cimport cython
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
-from libc.stdint cimport int32_t, int64_t, uint8_t, uint32_t, uint64_t
+from libc.stdint cimport INT64_MAX, int32_t, int64_t, uint8_t, uint32_t, uint64_t
 from libc.stdlib cimport calloc, free
 from libc.string cimport memcpy, memset
 
@@ -63,7 +63,7 @@ cdef inline bint redirects(Runner runner, const Call *call, Buffer *out) except 
     gate_refresh(<Gate>runner.gate)     # also for a script that declares no keys
     if not call.keyed or likely(gate_serves(
             <Gate>runner.gate, call.argv.key.slot, runner.table.specs[call.id].flags, call.cluster,
-            runner.shard.store.now_ms)):
+            lease_stamp(runner))):
         return False
     error = (<Gate>runner.gate).refusal(call.id, call.argv.raw, call.cluster)
     if error is not None:
@@ -241,28 +241,47 @@ cdef class Runner:
     # -- time
 
     cdef int start_batch(self) except -1:
-        """Read the clock, and what others use of maxmemory, for the commands that follow."""
+        """Read the time of the latest admitted position, and what others use of maxmemory."""
         if unlikely(self.guards & GUARD_MEMORY):
             self.memory_limit.refresh()
-        self.begun = ticks()
-        if self.clock is not None:
-            self.keyspace.store.now_ms = self.clock()
-            self.next_ms_ticks = <uint64_t>-1
-            return 0
-        self.tick(self.begun)
+        self.move_to(self.admitted[0] if self.timeline is not None else 0, False)
         return 0
 
-    cdef void tick(self, uint64_t now) noexcept:
-        cdef int64_t ns = clock_ns(CLOCK_REALTIME)
-        self.keyspace.store.now_ms = ns // 1_000_000
-        # The millisecond ends this many ticks from now.
-        self.next_ms_ticks = now + <uint64_t>((1_000_000 - ns % 1_000_000) * 1e-6 * self.ticks_per_ms)
+    cdef void move_to(self, int64_t position, bint pins) noexcept:
+        """Run the next commands at a position's time. `pins`: other shards must get the same."""
+        self.position = position
+        self.begun = ticks()
+        self.tick(self.begun, pins)
 
-    cdef void freeze_time(self, int64_t now_ms) noexcept:
-        """Let the clock stand at this time until `start_batch`."""
+    cdef void tick(self, uint64_t now, bint pins=False) noexcept:
+        cdef int64_t ns, now_ms
+        if unlikely(self.clock is not None):
+            now_ms = self.clock()
+            self.next_ms_ticks = 0      # it may advance before any command
+        else:
+            ns = clock_ns(CLOCK_REALTIME)
+            now_ms = ns // 1_000_000
+            # The millisecond ends this many ticks from now.
+            self.next_ms_ticks = now + <uint64_t>(
+                (1_000_000 - ns % 1_000_000) * 1e-6 * self.ticks_per_ms)
+        self.valid_until = INT64_MAX
+        if self.timeline is not None:
+            now_ms = self.timeline.time_of(self.position, now_ms, pins)
+            if self.timeline.fixed_until:
+                self.valid_until = self.timeline.fixed_until
+                self.next_ms_ticks = <uint64_t>-1
+        self.keyspace.store.now_ms = now_ms
+
+    cdef int64_t system_ms(self) except -1:
+        """For timeouts and budgets. Keys only ever see `store.now_ms`."""
+        return clock_ns(CLOCK_REALTIME) // 1_000_000 if self.clock is None else self.clock()
+
+    cpdef void freeze_time(self, int64_t now_ms) noexcept:
+        """Stop the clock at this time until `start_batch` or `move_to`."""
         self.begun = ticks()
         self.keyspace.store.now_ms = now_ms
         self.next_ms_ticks = <uint64_t>-1
+        self.valid_until = -1
 
     def refresh_time(self):
         """Set the keyspace's clock, for work outside commands (active expiry)."""

@@ -62,7 +62,7 @@ def with_time_left(command, list args not None, int64_t left_ms):
 cdef int64_t monotonic_ms(Runner runner) noexcept:
     """The clock of waiters' deadlines. A test's virtual clock stands in for it."""
     if runner.clock is not None:
-        return runner.keyspace.store.now_ms
+        return runner.system_ms()
     return clock_ns(CLOCK_MONOTONIC) // 1_000_000
 
 
@@ -308,6 +308,7 @@ cdef class Serving:
             return
         del self.tickets[owner]
         self.runner.start_batch()
+        self.runner.move_to(ticket.position, False)
         blocking_note_all(self.table, waiter)       # for those after it
         if not is_abandoned(self, waiter):
             self._run(waiter)
@@ -360,6 +361,7 @@ cdef class Serving:
         cdef Waiter *waiter = blocking_find(self.table, claim_owner(claim.id))
         ticket.owner = None         # avoids a reference cycle
         claim.ticket = ticket
+        self.runner.move_to(ticket.position, False)
         if (waiter == NULL or not waiter.claimed or claim.id in self.transactions
                 or not (is_forced or has_ready_key(self, waiter))):
             # The worker no longer wants the reservation, or has no use for it: serve the next waiter.
@@ -706,6 +708,8 @@ cdef class Serving:
         cdef Key key
         if transaction.undo is not None:
             transaction.undo.put_back()
+        if transaction.notes or transaction.claimed is not None:
+            self.runner.move_to(transaction.ticket.position, False)
         if transaction.transit:
             transaction.from_others = None
             self.runner.memory_limit.set_transit(&transaction.transit, 0)

@@ -4,7 +4,7 @@ from persistence.migration.parcel import pack_small
 from protocol.probes import AWAITED, LARGE
 
 cimport cython
-from libc.stdint cimport int32_t, int64_t, uint8_t, uint32_t
+from libc.stdint cimport INT64_MAX, int32_t, int64_t, uint8_t, uint32_t
 
 from persistence.migration.parcel cimport parcel_is_large
 from protocol.envelope cimport RUN_INTERNAL
@@ -88,9 +88,11 @@ cdef class LockQueries:
         cdef Transaction transaction = self.runner.context.transaction
         cdef Ticket ticket, held = transaction.ticket
         cdef list positions = []
+        cdef int64_t first = INT64_MAX
         for ticket in waiting_behind(self.serving.locks, held):
             if is_probe(self.runner, ticket):
                 continue
+            first = min(first, ticket.position)
             if may_span_shards(ticket):
                 # Its parts have consecutive positions, and this may be the last of them.
                 floor = held.position + 1 if ticket.position > held.position else 1
@@ -98,7 +100,15 @@ cdef class LockQueries:
             elif transaction.claimed is not None:
                 positions.append(ticket.position)
         held.position = self.runner.shard.store.position
-        return min(positions, default=0), last_use_of(self.runner, keys)
+        return (min(positions, default=0), last_use_of(self.runner, keys),
+                fixed_time_of(self.runner, first) if positions else 0)
+
+
+cdef int64_t fixed_time_of(Runner runner, int64_t position) except -1:
+    if runner.timeline is None:
+        return 0
+    cdef int64_t time_ms = runner.timeline.time_of(position, runner.system_ms(), False)
+    return time_ms if runner.timeline.fixed_until else 0
 
 
 cdef int64_t last_use_of(Runner runner, list keys) except -1:

@@ -65,6 +65,8 @@ cdef class Speculator:
         cdef size_t count = len(headers) // sizeof(CommandHeader)
         cdef list copied = [], large = [], ends = [], lines = []
         cdef dict importing = {}
+        # Not the time of the grants: an undeclared key may have been used since then.
+        runner.move_to(attempt.ticket.position, False)
         runner.freeze_time(store.now_ms)
         counts = runner.counts()
         try:

@@ -31,12 +31,14 @@ cdef class ParkedRun:
     cdef list later             # the tickets of its other commands, last first; None: they have not queued
     cdef bint dropped           # its client has gone: it is answered by nothing when its turn has come
     cdef bint may_not_block     # its client sends no more
+    cdef int64_t deferred_to    # the new position that it waits for; or 0
 
 cdef class Transaction:
     cdef readonly uint64_t id
     cdef readonly uint32_t link         # its coordinator's
     cdef readonly bint committed
     cdef readonly uint64_t number       # for its record; 0: it is not known yet
+    cdef readonly int64_t time_ms       # of its grant, then of its latest step; 0: it has had neither
     cdef Ticket ticket
     cdef ParkedRun part                      # or None
     cdef Undo undo                      # of what its commands have changed so far (RUN_UNDO); or None

@@ -12,7 +12,7 @@ As in Redis, a key that has expired when it is watched is no key: that it goes i
 expires afterwards has changed, whether it has gone or not.
 """
 
-from libc.stdint cimport uint16_t, uint32_t, uint64_t
+from libc.stdint cimport int64_t, uint16_t, uint32_t, uint64_t
 
 from shards.execution.state.blocking cimport LINK_PORT
 from shards.execution.state.tracking cimport Tracking
@@ -55,3 +55,6 @@ cdef class Watches:
     cpdef bint unchanged(self, uint64_t client_id) except -1
     cpdef int unwatch(self, uint64_t client_id) except -1
     cdef list keys_of(self, uint64_t client_id)
+
+# The earliest deadline of a client's watched keys, or INT64_MAX; 0 if one has changed. O(keys)
+cdef int64_t watches_hold_until(Watches watches, uint64_t client_id) except -1

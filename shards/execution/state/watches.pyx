@@ -1,10 +1,11 @@
 """Watched keys; the contract is in watches.pxd."""
 
 cimport cython
-from libc.stdint cimport int64_t, uint16_t, uint32_t, uint64_t
+from libc.stdint cimport INT64_MAX, int64_t, uint16_t, uint32_t, uint64_t
 from libc.stdlib cimport calloc, free, strtoull
 
 from protocol.slots cimport key_slot
+from shards.keyspace.entry cimport FLAG_EXPIRES, entry_expire_ms
 from shards.keyspace.keyspace cimport (
     Entry, Keyspace, Store, store_find, store_hash, store_is_expired,
 )
@@ -108,6 +109,25 @@ cdef int set_expired(Store *store, Watched watched, bint expired) except -1:
     return 0
 
 
+cdef int64_t watches_hold_until(Watches watches, uint64_t client_id) except -1:
+    cdef Watcher watcher = watches.watchers.get(client_id)
+    cdef Store *store = watches.keyspace.store
+    cdef int64_t until_ms = INT64_MAX
+    cdef Watched watched
+    cdef Entry *entry
+    cdef Key key
+    if watcher is None or watcher.dirty:
+        return 0
+    for watched in watcher.keys.values():
+        key = watches.keyspace.key(watched.key, watched.database)
+        entry = store_find(store, &key)
+        if not watched.expired and entry != NULL and entry.key_flags & FLAG_EXPIRES:
+            if store_is_expired(store, entry):
+                return 0
+            until_ms = min(until_ms, entry_expire_ms(entry))
+    return until_ms
+
+
 @cython.final
 @cython.freelist(128)
 cdef class Watched:
@@ -177,14 +197,11 @@ cdef class Watches:
 
     cpdef bint unchanged(self, uint64_t client_id) except -1:
         """Whether no key that a client watches has changed. O(keys)"""
-        cdef Watcher watcher = self.watchers.get(client_id)
-        cdef Watched watched
-        if watcher is None or watcher.dirty:
-            return False
-        for watched in watcher.keys.values():
-            if not watched.expired and self.state(watched.database, watched.key) == EXPIRED:
-                return False
-        return True
+        return watches_hold_until(self, client_id) != 0
+
+    def hold_until(self, uint64_t client_id):
+        """See SHARDIS.UNCHANGED."""
+        return watches_hold_until(self, client_id)
 
     cpdef int unwatch(self, uint64_t client_id) except -1:
         """Forget what a client watches. O(keys)"""

@@ -93,8 +93,8 @@ def test_a_split_command_is_refused_whole_when_one_shard_is_down(host: PlayedHos
 def test_nothing_behind_a_lost_write_is_executed(host: PlayedHost) -> None:
     """The pipeline went on before its client was disconnected."""
     client = client_of(host, ["RENAME", host.key(1), host.key(0)], ["SET", host.key(2), "v"])
-    hop(host, 0, CLOCK, b":0\r\n" + CLOCK)
-    hop(host, 1, CLOCK, b"$6\r\nparcel\r\n" + NO_EXPIRY)
+    hop(host, 0, CLOCK, b":0\r\n")
+    hop(host, 1, CLOCK, b"$6\r\nparcel\r\n")
     hop(host, 0, OK, OK)
     hop(host, 1, b"")
     host.topology({1: 1, 2: 1})
@@ -116,7 +116,6 @@ def test_a_lost_read_of_a_split_command_is_loading(host: PlayedHost) -> None:
 
 
 CLOCK = b":1700000000000\r\n"  # what a shard answers to a lock
-NO_EXPIRY = b":-1\r\n"
 REFUSED = b"-REFUSED\r\n"
 OK = b"+OK\r\n"
 
@@ -155,13 +154,13 @@ def lock(key: bytes, how: bytes = b"w") -> list[list[bytes]]:
 def test_a_value_is_moved_by_the_target_first_and_then_by_the_source(host: PlayedHost) -> None:
     source, target = host.key(0), host.key(1)
     client = client_of(host, ["RENAMENX", source, target])
-    assert hop(host, 0, CLOCK, b"$6\r\nparcel\r\n" + NO_EXPIRY) == [
+    assert hop(host, 0, CLOCK, b"$6\r\nparcel\r\n") == [
         lock(source),
-        [[b"SHARDIS.LEND", source], [b"PEXPIRETIME", source]],
+        [[b"SHARDIS.LEND", source]],
     ]
-    assert hop(host, 1, CLOCK, b":0\r\n" + CLOCK) == [
+    assert hop(host, 1, CLOCK, b":0\r\n") == [
         lock(target),
-        [[b"EXISTS", target], [b"SHARDIS.CLOCK"]],
+        [[b"EXISTS", target]],
     ]
     assert hop(host, 1, OK, OK) == [
         [[b"SHARDIS.MEET", target]],
@@ -181,8 +180,8 @@ def test_a_value_is_moved_by_the_target_first_and_then_by_the_source(host: Playe
 def test_nothing_is_committed_when_a_lock_shows_that_it_can_not_be(host: PlayedHost) -> None:
     source, target = host.key(0), host.key(1)
     client = client_of(host, ["LMOVE", source, target, "LEFT", "RIGHT"])
-    hop(host, 0, CLOCK, b"+list\r\n$1\r\nx\r\n" + NO_EXPIRY)
-    hop(host, 1, CLOCK, b"+string\r\n" + CLOCK)
+    hop(host, 0, CLOCK, b"+list\r\n$1\r\nx\r\n")
+    hop(host, 1, CLOCK, b"+string\r\n")
     assert client.take().startswith(b"-WRONGTYPE")
     assert hop(host, 0, OK, OK) == [[[b"SHARDIS.MEET", source]], [[b"SHARDIS.RELEASE"]]]
     assert answered(host, 1, OK) == [[b"SHARDIS.RELEASE"]]
@@ -241,7 +240,7 @@ def test_keys_with_too_long_names_are_locked_by_whole_shards(
 ) -> None:
     long = b"{%b}%b" % (host.key(0), b"x" * (1 << 20))
     client_of(host, [name, long, host.key(1)])
-    request, _ = host.runs(1)
+    request = host.runs(1)[0]
     assert words(request.raw) == [[b"SHARDIS.LOCK", b"wait", mode]]
 
 
@@ -280,8 +279,8 @@ def test_shards_are_let_go_when_another_one_does_not_turn(host: PlayedHost) -> N
 
 def test_a_client_gets_no_reply_when_the_deciding_shard_dies(host: PlayedHost) -> None:
     client = client_of(host, ["RENAME", host.key(0), host.key(1)], ["PING"])
-    hop(host, 0, CLOCK, b"$6\r\nparcel\r\n" + NO_EXPIRY)
-    hop(host, 1, CLOCK, b":0\r\n" + CLOCK)
+    hop(host, 0, CLOCK, b"$6\r\nparcel\r\n")
+    hop(host, 1, CLOCK, b":0\r\n")
     hop(host, 1, OK, OK)
     hop(host, 0, b"")
     host.topology({0: 1, 2: 1})

@@ -24,7 +24,7 @@ class Shard:
         if len(self.heard) == self.dies_at:
             answer.set_exception(ControlClosed("dead"))
         else:
-            answer.set_result(list(self.report.items()))
+            answer.set_result([(id, number, 1000 + number) for id, number in self.report.items()])
         self.heard.append(message)
         return answer
 
@@ -48,7 +48,7 @@ def test_what_was_executed_anywhere_is_executed_everywhere() -> None:
 def test_locks_are_kept_until_all_have_executed_their_parts() -> None:
     shards = [Shard({1: 77, 2: 0}), Shard({1: 0, 3: 0}), Shard({})]
     assert ended(*shards) == (1, 2)
-    complete = {"op": "complete", "transactions": [(1, 77)]}
+    complete = {"op": "complete", "transactions": [(1, 77)], "times": [(1, 1077)]}
     release = {"op": "end-transactions", "transactions": [1, 2, 3]}
     assert [shard.heard[1:] for shard in shards] == [[complete, release]] * 2 + [[release]]
 

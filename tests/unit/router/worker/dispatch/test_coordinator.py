@@ -616,8 +616,7 @@ def test_counts(rig: Rig) -> None:
     "data",
     [
         b"",
-        b":1\r\n",  # no array
-        CLOCK,
+        CLOCK + b":1\r\n",  # no array
         CLOCK + b"*2\r\n$1\r\na\r\n$1\r\nb\r\n",
         CLOCK + b"*1\r\n$5\r\na\r\n",
         CLOCK + b"*1\r\n:5\r\n",
@@ -633,6 +632,17 @@ def test_an_answer_that_cannot_be_right_breaks_the_link(rig: Rig, data: bytes) -
     assert rig.broken == [1]
     answer(rig, 0, LOCK, CLOCK + b"*1\r\n$1\r\na\r\n")
     assert client.take() == LOADING
+
+
+@pytest.mark.parametrize("data", [b"*1\r\n$1\r\nb\r\n", b""], ids=["valid", "missing"])
+def test_a_read_that_a_shard_has_only_prepared_is_answered_at_commit(rig: Rig, data: bytes) -> None:
+    client = rig.client()
+    rig.send(client, ["MGET", rig.key(0), rig.key(1)])
+    answer(rig, 1, LOCK, CLOCK)
+    answer(rig, 0, LOCK, CLOCK + b"*1\r\n$1\r\na\r\n")
+    answer(rig, 1, COMMIT, data)
+    assert rig.broken == ([] if data else [1])
+    assert client.take() == (b"*2\r\n$1\r\na\r\n$1\r\nb\r\n" if data else LOADING)
 
 
 def test_a_malformed_reply_on_the_bulk_link_breaks_the_link(rig: Rig) -> None:

@@ -520,7 +520,7 @@ def test_a_large_collection_that_does_not_arrive_whole_leaves_nothing_behind() -
     ("kind", "words"), [("SADD", 1), ("HSET", 2), ("RPUSH", 1), ("ZADD", 2), ("XADD", 2)]
 )
 def test_a_large_key_that_goes_while_it_is_lent_arrives_whole(kind: str, words: int) -> None:
-    """It has expired, and somebody else has read it, which a shared lock allows."""
+    """Other readers only hide an expired key that is locked, so the test removes it."""
     source, target = Shard(), Shard()
     members: list[list[bytes | str | int]] = [[f"{n}"] * words for n in range(10**4, 10**5, 4)]
     if kind == "XADD":
@@ -538,6 +538,8 @@ def test_a_large_key_that_goes_while_it_is_lent_arrives_whole(kind: str, words: 
         if at == 1:
             source.now_ms += 100
             assert source.call("EXISTS", "k") == b":0\r\n"
+            assert source.keyspace.size(0) == 2
+            source.keyspace.delete(0, b"k")
             source.keyspace.check()
         raw = lease.hop(0, ["SHARDIS.PIECE", "k"])
         piece = raw[raw.index(b"\r\n") + 2 : -2]

@@ -1,0 +1,12 @@
+"""Finds the EXEC blocks that set a short TTL, as locks and rate limiters do.
+
+Without locks, a block runs at the time when its first shard reaches it. If another shard is busy,
+such a TTL could be over before the client has its reply. With locks, it starts at the last grant.
+"""
+
+from protocol.table cimport NativeTable
+from sessions.buffers.queue cimport CommandQueue
+
+# A byte per command ID, which says where the command has its relative TTL.
+cdef bytes ttl_syntaxes(NativeTable table)
+cdef bint sets_short_ttl(CommandQueue queue, const char *syntaxes) noexcept

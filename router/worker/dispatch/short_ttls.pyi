@@ -1,0 +1,1 @@
+"""Finds the EXEC blocks that set a short TTL. It has no Python interface."""

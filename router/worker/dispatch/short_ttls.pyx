@@ -1,0 +1,68 @@
+"""See short_ttls.pxd."""
+
+from libc.stdint cimport int64_t
+from libc.stdlib cimport strtol
+from libc.string cimport strncasecmp
+
+from protocol.envelope cimport CommandHeader
+from protocol.numbers cimport parse_int64
+from protocol.table cimport NativeTable
+from sessions.buffers.queue cimport CommandQueue
+
+cdef enum:
+    SHORT_TTL_MS_MAX = 30_000
+
+cdef enum Syntax:
+    NO_TTL
+    SECONDS                     # right after the key
+    MILLISECONDS                # likewise
+    OPTION                      # after EX or PX
+
+cdef dict COMMANDS = {
+    SECONDS: ("EXPIRE", "HEXPIRE", "SETEX"),
+    MILLISECONDS: ("PEXPIRE", "HPEXPIRE", "PSETEX", "RESTORE"),
+    OPTION: ("SET", "GETEX", "MSETEX", "HSETEX", "HGETEX", "INCREX"),
+}
+
+
+cdef bytes ttl_syntaxes(NativeTable table):
+    syntaxes = bytearray(table.count)
+    for syntax, names in COMMANDS.items():
+        for name in names:
+            if name in table.table:
+                syntaxes[table.table[name].id] = syntax
+    return bytes(syntaxes)
+
+
+cdef bint has_short_ttl(const char *raw, char syntax) noexcept:
+    """`raw` is valid RESP. A value that looks like an option only causes needless locks."""
+    cdef char *at = NULL
+    cdef long index, length, count = strtol(raw + 1, &at, 10)
+    cdef int64_t ttl = 0, unit_ms = 0
+    if syntax == OPTION and count < 4:
+        return False
+    for index in range(count if syntax == OPTION else min(count, 3)):
+        length = strtol(at + 3, &at, 10)
+        at += 2
+        if unit_ms and parse_int64(at, length, &ttl) and 0 < ttl <= SHORT_TTL_MS_MAX // unit_ms:
+            return True
+        unit_ms = 0
+        if syntax != OPTION:
+            if index == 1:
+                unit_ms = 1000 if syntax == SECONDS else 1
+        elif length == 2 and strncasecmp(at, b"EX", 2) == 0:
+            unit_ms = 1000
+        elif length == 2 and strncasecmp(at, b"PX", 2) == 0:
+            unit_ms = 1
+        at += length
+    return False
+
+
+cdef bint sets_short_ttl(CommandQueue queue, const char *syntaxes) noexcept:
+    cdef const CommandHeader *header
+    cdef const char *raw = queue.raw.data
+    for header in (<const CommandHeader *>queue.headers.data)[:queue.count]:
+        if syntaxes[header.id] != NO_TTL and has_short_ttl(raw, syntaxes[header.id]):
+            return True
+        raw += header.length
+    return False
