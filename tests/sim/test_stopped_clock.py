@@ -1,0 +1,125 @@
+"""What time a request gets when it has to wait, and what others may expire meanwhile."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+
+from tests.sim import clock
+from tests.sim.sharers import calm_world, live
+from tests.sim.test_batching import A, B, C, Connection, D, direct, rest, together
+from tests.sim.world import Options
+from tests.support.resp_client import parse
+
+CALM = Options(clients=0, deaths=0, hang_ups=0, logged=False)
+BOTH = b"*2\r\n$1\r\n1\r\n$1\r\n1\r\n"
+
+
+def wait(world, delay_ms):
+    world.clock.after(delay_ms * 1000, int)
+    rest(world)
+
+
+@pytest.fixture
+def world():
+    """A and B expire together in 500 ms."""
+    world = calm_world(1, CALM)
+    together(world, ("MSETEX", 2, A, 1, B, 1, "PX", 500))
+    return world
+
+
+def test_a_later_reader_leaves_an_expired_key_to_a_parked_one(world):
+    executor = world.shards[0].executor
+    ticket = executor.lock_keys({D: True}, None)
+    reader = Connection(world, 7).send(("EXISTS", A, B, D))
+    wait(world, 1000)
+    assert together(world, ("GET", A))[0].replies == b"$-1\r\n"
+    world.shards[0].expire_keys()
+    executor.unlock(ticket)
+    live(world, [])
+    assert reader.replies == b":2\r\n"
+
+
+def test_active_expiry_waits_for_a_parked_read_of_all_keys(world):
+    executor = world.shards[0].executor
+    ticket = executor.lock_keys({D: True}, None)
+    reader = Connection(world, 7).send(("KEYS", "*"))
+    wait(world, 1000)
+    world.shards[0].expire_keys()
+    executor.unlock(ticket)
+    live(world, [])
+    assert {item.value for item in parse(reader.replies).value} == {A, B}
+
+
+def test_a_script_that_finds_its_keys_late_sees_both_or_neither(world):
+    script = "return {redis.call('GET', ARGV[1] .. ARGV[2]), redis.call('GET', ARGV[1] .. ARGV[3])}"
+    call = "EVAL", script, 2, C, D, "k", A[1:], B[1:]
+    together(world, call)
+    executor = world.shards[2].executor
+    ticket = executor.lock_keys({C: True}, None)
+    reader = Connection(world, 7).send(call)
+    world.clock.after(10_000, lambda: Connection(world, 8, 1).send(("MGET", C, D)))
+    wait(world, 1000)
+    world.shards[1].expire_keys()
+    executor.unlock(ticket)
+    live(world, [])
+    first, second = parse(reader.replies).value
+    assert first == second
+
+
+def test_an_idle_shard_expires_keys_although_other_shards_pin_the_time(world):
+    together(world, ("MGET", B, C))
+    wait(world, 1000)
+    world.shards[0].expire_keys()
+    assert world.shards[0].keyspace.size(0) == 0
+
+
+@pytest.mark.parametrize("step_ms", [-3_600_000, 3_600_000])
+def test_ttls_follow_a_step_of_the_system_clock(world, step_ms, monkeypatch):
+    read = "MGET", A, B
+    assert together(world, read)[0].replies == BOTH
+    monkeypatch.setattr(clock, "START_MS", clock.START_MS + step_ms)
+    assert (together(world, read)[0].replies == BOTH) == (step_ms < 0)
+    together(world, ("MSETEX", 2, A, 1, B, 1, "PX", 500))
+    assert together(world, read)[0].replies == BOTH
+    wait(world, 1000)
+    for shard in world.shards:
+        shard.expire_keys()
+        assert shard.keyspace.size(0) == 0
+
+
+@pytest.mark.parametrize(
+    ("write", "left_s"),
+    [
+        (("SET", A, 1, "NX", "px", 30_000), 30),
+        (("SET", A, 1, "PX", 30_001), 28),
+        (("SET", A, 1, "EX", 30), 30),
+        (("SETEX", A, 30, 1), 30),
+        (("SETEX", A, 31, 1), 29),
+        (("PSETEX", A, 1000, 1), 1),
+    ],
+)
+def test_a_short_ttl_in_an_exec_starts_when_the_slowest_shard_is_ready(world, write, left_s):
+    world.shards[0].stop(world.clock.now_us + 2_000_000)
+    Connection(world, 7).send(("MULTI",), ("INCR", C), write, ("EXEC",))
+    live(world, [])
+    assert int(direct(world, "TTL", A)) == left_s
+
+
+def test_a_commit_that_the_router_completes_keeps_its_time():
+    world = calm_world(1, replace(CALM, workers=1))
+    first, second, _ = world.shards
+    second.stop(20_000)
+    writes = [("SET", key, 1, "PX", 9000) for key in (A, B)]
+    Connection(world, 7).send(("MULTI",), *writes, ("EXEC",))
+    while not first.executor.transactions:
+        world.clock.step()
+    ((id, _),) = first.executor.transactions.items()
+    first.stop(10**6)
+    while not second.keyspace.size(0):
+        world.clock.step()
+    world.clock.now_us += 20_000
+    first.executor.complete([(id, 1)], [(id, second.executor.transactions[id].time_ms)])
+    assert direct(world, "PEXPIRETIME", A) == direct(world, "PEXPIRETIME", B)
+    world.abandon()
