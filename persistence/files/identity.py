@@ -24,7 +24,7 @@ _dataset = ""
 
 def use_dataset(stored: str) -> None:
     """Set the ID for this process and its children; a new one if `stored` is empty."""
-    global _dataset  # noqa: PLW0603
+    global _dataset
     _dataset = stored or os.urandom(16).hex()
 
 

@@ -5,7 +5,9 @@ The archives are in tests/data/released; docs/testing.md describes their format.
 
 from __future__ import annotations
 
+import gzip
 import json
+import lzma
 import os
 import subprocess
 from collections.abc import Iterator
@@ -24,9 +26,19 @@ from tests.support.shardctl import shardctl
 from tests.support.soak import scaled
 
 FOLDER = Path(os.environ.get("SHARDIS_RELEASED") or ROOT / "tests" / "data" / "released")
+
+
+def untar(archive: Path, *options: str | Path) -> bytes:
+    """Decompress here, because tar would need the xz program."""
+    decompress = lzma.decompress if archive.suffix == ".xz" else gzip.decompress
+    return subprocess.check_output(
+        ["tar", "xf", "-", *options], input=decompress(archive.read_bytes())
+    )
+
+
 INDEXES: dict[str, Any] = {
-    archive.name: json.loads(subprocess.check_output(["tar", "xzOf", archive, "./index.json"]))
-    for archive in sorted(FOLDER.glob("*.tar.gz"))
+    archive.name: json.loads(untar(archive, "-O", "./index.json"))
+    for archive in sorted(FOLDER.glob("*.tar.[gx]z"))
 }
 assert INDEXES, f"no archives in {FOLDER}"
 
@@ -49,7 +61,7 @@ class ClusterNode(Shardis):
     ],
 )
 def test_released_data_loads(archive: str, kind: str, name: str, tmp_path: Path) -> None:
-    subprocess.run(["tar", "xzf", FOLDER / archive, "-C", tmp_path], check=True)
+    untar(FOLDER / archive, "-C", tmp_path)
     entry = INDEXES[archive][kind][name]
     options, (expected, greeting) = entry["options"], entry["digest_and_fcall_greet"]
     directory = tmp_path / name
