@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import itertools
 from collections import deque
+from functools import partial
 
 import pytest
 
@@ -164,6 +165,21 @@ def test_every_request_sees_one_instant(workload, mode, tmp_path):
 def test_many_seeds(workload, mode, tmp_path):
     for seed in range(100):
         assert not simulate(seed, workload, mode, tmp_path), f"seed {seed}"
+
+
+@pytest.mark.parametrize("move", [("LMOVE",), ("BLMOVE", 0.01)], ids=["LMOVE", "BLMOVE"])
+def test_replicas_follow_a_move_whose_source_expires_at_any_reading_of_the_clock(move, tmp_path):
+    world = new_world(0, "replicated", tmp_path)
+    source, target, _ = KEYS
+    replies = set()
+    for readings in range(80):
+        world.call(("RPUSH", source, "job"), ("PEXPIRE", source, 500))
+        world.clock.drift = partial(next, iter([*[0] * readings, 1_000_000]), 0)
+        world.shards[1].stop(world.clock.now_us + 2000)
+        replies.update(world.call((move[0], source, target, "LEFT", "RIGHT", *move[1:])))
+        world.clock.drift = None
+        world.finish()
+    assert len(replies) == 2, "the source must expire both before and after the move"
 
 
 def history(*requests):
