@@ -144,7 +144,7 @@ def test_an_earlier_key_wins_for_the_client_behind_a_paused_one():
 
 
 def test_an_earlier_key_wins_although_its_element_is_still_being_delivered():
-    world = volatile_world(1)
+    world = volatile_world(2)
     (mover,) = together(world, MOVE)
     (client,) = together(world, ("BLPOP", B, C, 0))
     stop(world, shard_of(world, B))
@@ -244,7 +244,7 @@ def test_a_move_is_complete_although_its_worker_dies():
 
 
 def test_a_snapshot_has_a_moved_element_once():
-    world = volatile_world(1)
+    world = volatile_world(2)
     for _ in range(2):
         together(world, MOVE)
     stop(world, world.workers[0])
