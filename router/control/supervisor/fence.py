@@ -91,7 +91,7 @@ async def end_transactions(
     None.
     """
     answered = await asyncio.gather(*answers, return_exceptions=True)
-    rows = [[] if isinstance(one, BaseException) else one for one in answered]
+    rows: list[Any] = [[] if isinstance(one, BaseException) else one for one in answered]
     reports = [{id: number for id, number, _ in some} for some in rows]
     lost = lost or any(isinstance(one, BaseException) for one in answered)
     commit, drop = verdict(reports)
