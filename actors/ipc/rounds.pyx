@@ -11,7 +11,7 @@ from posix.mman cimport (
 from actors.ipc.delegations cimport Delegations, delegations_in, reset_worker
 from actors.ipc.move_targets cimport MoveTargets
 from actors.ipc.page cimport LINE_BYTES, SHARDS_MAX, WORKERS_MAX, atomic_add, atomic_store
-from actors.ipc.timeline cimport TimeSpans
+from actors.ipc.timeline cimport Timeline, TimeSpans, time_spans_in
 
 cdef extern from * nogil:
     """
@@ -68,6 +68,14 @@ cdef class Rounds:
 
     cdef int64_t take(self) noexcept nogil:
         return atomic_add(self.counter, 1)
+
+    def timeline(self, clock=None):
+        """A new handle on the times of these positions. `clock` replaces the system's in tests."""
+        cdef Timeline timeline = Timeline.__new__(Timeline)
+        timeline.rounds = self
+        timeline.clock = clock
+        timeline.spans = time_spans_in(self.base, self.size)
+        return timeline
 
     def skip_to(self, int64_t position):
         """Take a future position, skipping those before it. False if it is taken already."""

@@ -4,7 +4,6 @@ cimport cython
 from libc.stdint cimport int64_t
 
 from actors.ipc.delegations cimport shared_load, swap_if
-from actors.ipc.rounds cimport Rounds
 from protocol.native cimport CLOCK_REALTIME, clock_ns
 
 cdef enum:
@@ -90,10 +89,8 @@ cdef int64_t try_time_of(Timeline timeline, int64_t position, int64_t now_ms, bi
 cdef class Timeline:
     """One shard's handle on the times of all positions."""
 
-    def __cinit__(self, Rounds rounds not None, clock=None):
-        self.rounds = rounds
-        self.clock = clock
-        self.spans = time_spans_in(rounds.base, rounds.size)
+    def __init__(self):
+        raise TypeError("use Rounds.timeline")
 
     cpdef int64_t time_of(self, int64_t position, int64_t now_ms, bint pins) except -1:
         cdef int64_t time_ms = RETRY

@@ -9,14 +9,14 @@ import time
 import pytest
 
 from actors.ipc.rounds import Rounds
-from actors.ipc.timeline import SPANS_KEPT, Timeline
+from actors.ipc.timeline import SPANS_KEPT
 from tests.support.soak import scaled
 
 
 @pytest.mark.parametrize("seed", range(scaled(3, 50)))
 def test_a_position_has_the_time_of_the_next_pin(seed):
     draw, rounds, now_ms = random.Random(seed), Rounds(), 1_700_000_000_000
-    shards = [Timeline(rounds, lambda: now_ms) for _ in range(3)]
+    shards = [rounds.timeline(lambda: now_ms) for _ in range(3)]
     positions, times, latest = [], [], 1 << 32
     for _ in range(5000):
         now_ms += draw.choice([0] * 20 + [1] * 10 + [3_600_000, -3_600_000])
@@ -34,7 +34,7 @@ def test_a_position_has_the_time_of_the_next_pin(seed):
 
 def test_positions_before_the_ring_get_its_oldest_time():
     now_ms = 0
-    timeline = Timeline(Rounds(), lambda: now_ms)
+    timeline = Rounds().timeline(lambda: now_ms)
     for now_ms in range(1, 3 * SPANS_KEPT):
         assert timeline.time_of(now_ms, now_ms, True) == now_ms
     oldest = now_ms - SPANS_KEPT + 1
@@ -45,7 +45,7 @@ def test_positions_before_the_ring_get_its_oldest_time():
 
 def test_others_finish_the_pin_of_a_shard_that_stops_halfway():
     rounds = Rounds()
-    other = Timeline(rounds, lambda: 30)
+    other = rounds.timeline(lambda: 30)
     other.time_of(1, 10, False)
 
     def stop():
@@ -53,7 +53,7 @@ def test_others_finish_the_pin_of_a_shard_that_stops_halfway():
         assert other.time_of(6, 31, False) == 31
         return 20
 
-    assert Timeline(rounds, stop).time_of(5, 20, True) == 30
+    assert rounds.timeline(stop).time_of(5, 20, True) == 30
 
 
 @pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
@@ -65,7 +65,7 @@ def test_concurrent_processes_agree_on_pins_and_never_go_back():
             children.append(pid)
             continue
         try:
-            timeline = Timeline(rounds)
+            timeline = rounds.timeline()
             for at in range(count):
                 row[at] = timeline.time_of(at + 1, time.time_ns() // 1_000_000, at % 3 == 0)
         finally:
@@ -76,4 +76,4 @@ def test_concurrent_processes_agree_on_pins_and_never_go_back():
         assert row[0] > 0
         assert row[::3] == rows[0][::3]
         assert row.tolist() == sorted(row)
-    Timeline(rounds).check()
+    rounds.timeline().check()

@@ -23,7 +23,6 @@ from libc.string cimport memcpy
 
 from actors.ipc.mailbox cimport Link
 from actors.ipc.rounds cimport Rounds
-from actors.ipc.timeline cimport Timeline
 from protocol.envelope cimport (
     MESSAGE_CANCEL, MESSAGE_READ, MESSAGE_RUNS, MESSAGE_SUBSCRIBE, MESSAGE_TURN, PART_DONE,
     RUN_AT_ONCE, RUN_ATOMIC, RUN_BULK, RUN_TRANSACTION, TO_PATTERN, TRANSACTION_COUNTER_BITS,
@@ -136,7 +135,7 @@ cdef class Executor:
         """Admit requests in the order of `rounds`. Call this before `add_links`."""
         self.inbox.join(rounds, shard, self.epoch)
         delegates_of(self).join(rounds, shard, self.epoch)
-        self.runner.timeline = Timeline(rounds, self.runner.clock)
+        self.runner.timeline = rounds.timeline(self.runner.clock)
         self.runner.admitted = &self.locks.position
         skip_admitted(self)
         self.take_position()
