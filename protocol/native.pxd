@@ -30,8 +30,7 @@ cdef extern from *:
         return (int64_t)t.tv_sec * 1000000000 + t.tv_nsec;
     }
     #if defined(__x86_64__)
-    #include <x86intrin.h>
-    static inline uint64_t shardis_ticks(void) { return __rdtsc(); }
+    static inline uint64_t shardis_ticks(void) { return __builtin_ia32_rdtsc(); }
     #elif defined(__aarch64__)
     static inline uint64_t shardis_ticks(void) {
         uint64_t v; __asm__ volatile("mrs %0, cntvct_el0" : "=r"(v)); return v;
