@@ -11,7 +11,7 @@ import re
 from pathlib import Path
 from typing import Final, NamedTuple
 
-WORD: Final = re.compile(r"\w+")
+WORD: Final = re.compile(r"\w+|\*")
 CIMPORT: Final = re.compile(r"^from ([\w.]+) cimport (\([^)]*\)|.*)", re.MULTILINE)
 FUNCTION: Final = re.compile(r'cdef (?!(?:class|extern|enum|struct)\b)[^(\n"#:]*?(\w+)\((?!\*)')
 STATEMENT_START: Final = re.compile(
@@ -40,7 +40,7 @@ class Pruner:
         """The text of every file needed to translate a module, by relative path."""
         stem = module.replace(".", "/")
         own = {path: text for path in (f"{stem}.pyx", f"{stem}.pxd") if (text := self._read(path))}
-        used = set(WORD.findall("\n".join(own.values())))
+        used = {"*", *WORD.findall("\n".join(own.values()))}
         paths = {_path(name) for text in own.values() for name, _ in CIMPORT.findall(text)}
         size = 0
         while size < (size := len(used) + len(paths)):
