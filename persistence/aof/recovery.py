@@ -96,7 +96,7 @@ def require_whole(logs: Iterable[ScannedLog]) -> None:
 def scan_all(logs: Logs) -> list[ScannedLog]:
     """Raises LogError, OSError."""
     with ThreadPoolExecutor(SCAN_THREADS_MAX) as pool:
-        return list(pool.map(lambda log: ScannedLog(*log, shards=len(logs)), logs))
+        return list(pool.map(lambda log: ScannedLog(log[0], log[1], len(logs)), logs))
 
 
 def stored_slot_map(root: Path, shards: int) -> SlotMapFile:
