@@ -106,3 +106,28 @@ def test_a_second_interrupt_ends_a_server_whose_final_save_hangs(disk, tmp_path)
         until(lambda: any("shards.manifest" in one.path for one in disk.syncs_in_flight()))
         os.kill(server.pid, signal.SIGINT)
         assert server.process.wait(60) == 1
+
+
+def overlap(disk, server, first, second):
+    """Send the second command while the first is writing the config file."""
+    with server.client(60) as one, server.client(60) as other:
+        with disk.hung("shardis.conf"):
+            one.send(encode(*first.split()))
+            until(lambda: any("shardis.conf" in sync.path for sync in disk.syncs_in_flight()))
+            other.send(encode(*second.split()))
+            other.is_quiet(0.5)  # time to overtake the first, if it can
+        assert (one.read_reply(), other.read_reply()) == (OK, OK)
+
+
+def test_a_rewrite_in_flight_does_not_restore_a_migrated_link(disk, tmp_path):
+    with server_on(disk, tmp_path) as server, running(shards=1) as peer:
+        run(server, f"REPLICAOF 127.0.0.1 {peer.port}")
+        overlap(disk, server, "CONFIG REWRITE", "SHARDIS MIGRATE-FROM NO ONE")
+        assert "replicaof" not in (tmp_path / "shardis.conf").read_text()
+
+
+def test_a_concurrent_rewrite_keeps_new_key_groups(disk, tmp_path):
+    (file := tmp_path / "shardis.conf").write_text("key-group old: 1\n")
+    with server_on(disk, tmp_path) as server:
+        overlap(disk, server, "SHARDIS SET-KEY-GROUPS new: 1", "CONFIG REWRITE")
+        assert ("old:" in file.read_text(), "new:" in file.read_text()) == (False, True)

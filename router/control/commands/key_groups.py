@@ -99,10 +99,13 @@ async def _rewrite_directive(config: Config, groups: KeyGroups) -> None:
             "key-group is set on the command line or outside the main config file, or that file "
             f"was edited. Set it to '{groups}' there and restart the server"
         )
-    await CONFIG_DISK.run(
-        rewrite_file, config.file, [(DIRECTIVE, GroupRules().rewrite(DIRECTIVE, str(groups), ""))]
-    )
-    config.derived[DIRECTIVE] = str(groups)  # so that CONFIG REWRITE keeps the change
+    lines = GroupRules().rewrite(DIRECTIVE, str(groups), "")
+    config.derived[DIRECTIVE] = str(groups)  # first, for a CONFIG REWRITE that arrives meanwhile
+    try:
+        await CONFIG_DISK.run(rewrite_file, config.file, [(DIRECTIVE, lines)])
+    except OSError:
+        config.derived[DIRECTIVE] = in_file
+        raise
 
 
 def _is_container_command() -> bool:

@@ -8,7 +8,7 @@ import os
 from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
-from actors.system.disk_queue import DATA_DISK
+from actors.system.disk_queue import CONFIG_DISK, DATA_DISK
 from protocol.commands import F, Place, command
 from protocol.errors import SYNTAX, CommandError, quoted, unknown_subcommand
 from protocol.help import help_reply
@@ -197,11 +197,11 @@ async def shardis_migrate_from(
         raise CommandError(SYNTAX)
     config = admin.config
     try:
-        await DATA_DISK.run(saved_primary.check_removable, config)
+        await CONFIG_DISK.run(saved_primary.check_removable, config)
         if not only_checks:
             await replicaof(admin, caller, args[1:], Reply(2))
             config.has_temporary_link = admin.replication.primary is not None
-            await DATA_DISK.run(saved_primary.remove, config)
+            await CONFIG_DISK.run(saved_primary.remove, config)
     except (ValueRefused, ConfigError, OSError) as error:
         reason = f"ERR A restart would make this server a replica again: {error}"
         raise CommandError(bytes_of(" ".join(reason.split()))) from None
