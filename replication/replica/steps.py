@@ -23,7 +23,10 @@ async def run_step(shards: Shards, database: int, id: int, args: list[bytes]) ->
     command = shards.services.native_table.table.by_id[id]
     shards.database = database
     run = run_as_on_primary if names_all_keys(command, args) else run_beside_source
-    reply = await run(shards, command, args)
+    try:
+        reply = await run(shards, command, args)
+    finally:
+        shards.context.copy_budget.release(shards.transaction)  # the round only releases the locks
     return Outcome(b"", [], [(command.name.encode(), reply[1:-2])] if is_error(reply) else [])
 
 

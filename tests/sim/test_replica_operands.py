@@ -103,3 +103,12 @@ def test_commands_with_the_same_sources_take_three_waves_wherever_they_store() -
     round = splitter.split()
     round.check()
     assert (round.raw, round.waves) == (stores * 100, 3)
+
+
+def test_a_step_that_copies_a_large_source_returns_its_transit_budget(copied: list[bytes]) -> None:
+    calls = [FILLS["set"](key, 1000) for key in KEYS[1:3]]
+    calls += [[b"SINTERSTORE", *KEYS[:3]]] * 3
+    world = World(1, CALM)
+    world.workers[-1].host.settings["transit-memory-budget"] = 1
+    replicate(Primary(calls), 1, world)
+    assert len(copied) >= 3
