@@ -17,6 +17,7 @@ POP = "BLPOP", B, A, 0
 MOVE = "BLMOVE", A, B, "LEFT", "LEFT", 0
 PUSH = "RPUSH", A, "job"
 LONG_US = 500_000
+SETTLE_US = 200_000  # ten hops at the network's longest delay; a stop outlasts two of these
 
 
 def volatile_world(seed, options=CALM):
@@ -143,13 +144,14 @@ def test_an_earlier_key_wins_for_the_client_behind_a_paused_one():
     assert b"urgent" in second.replies
 
 
-def test_an_earlier_key_wins_although_its_element_is_still_being_delivered():
-    world = volatile_world(2)
+@pytest.mark.parametrize("seed", [1, 2, 3])
+def test_an_earlier_key_wins_although_its_element_is_still_being_delivered(seed):
+    world = volatile_world(seed)
     (mover,) = together(world, MOVE)
     (client,) = together(world, ("BLPOP", B, C, 0))
     stop(world, shard_of(world, B))
     Connection(world, 9).send(("RPUSH", A, "urgent"))
-    run_for(world, 10_000)
+    run_for(world, SETTLE_US)
     assert b"urgent" in mover.replies
     Connection(world, 8).send(("RPUSH", C, "later"))
     assert_forgotten(world)
@@ -243,18 +245,19 @@ def test_a_move_is_complete_although_its_worker_dies():
     assert (direct(world, "LLEN", A), direct(world, "LLEN", B)) == (b"0", b"1")
 
 
-def test_a_snapshot_has_a_moved_element_once():
-    world = volatile_world(2)
+@pytest.mark.parametrize("seed", [1, 2, 3])
+def test_a_snapshot_has_a_moved_element_once(seed):
+    world = volatile_world(seed)
     for _ in range(2):
         together(world, MOVE)
     stop(world, world.workers[0])
     Connection(world, 9, worker=1).send(PUSH)
-    run_for(world, 10_000)
+    run_for(world, SETTLE_US)
     target = shard_of(world, B).executor
     ticket = target.lock_reads(None)
     assert (ticket.granted, direct(world, "LLEN", B)) == (True, b"1")
     Connection(world, 8, worker=1).send(PUSH)
-    run_for(world, 10_000)
+    run_for(world, SETTLE_US)
     assert (direct(world, "LLEN", A), direct(world, "LLEN", B)) == (b"1", b"1")
     target.unlock(ticket)
     assert_forgotten(world)
