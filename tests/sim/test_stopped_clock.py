@@ -123,3 +123,16 @@ def test_a_commit_that_the_router_completes_keeps_its_time():
     first.executor.complete([(id, 1)], [(id, second.executor.transactions[id].time_ms)])
     assert direct(world, "PEXPIRETIME", A) == direct(world, "PEXPIRETIME", B)
     world.abandon()
+
+
+@pytest.mark.parametrize("last", [[], [("BLPOP", D, 0)]], ids=["writes", "blocks"])
+def test_a_deferred_pipeline_completes_although_its_client_disconnects(last):
+    world = calm_world(1, CALM)
+    world.shards[0].stop(200_000)
+    client = Connection(world, 7).send(*[("INCR", A)] * 40, *last)
+    world.clock.after(30_000, lambda: Connection(world, 8, 1).send(("MGET", B, C)))
+    world.clock.after(60_000, lambda: (client.session.closed_by_driver(), client.worker.wake()))
+    world.clock.after(150_000, lambda: setattr(world.clock, "drift", lambda: 500))
+    live(world, [])
+    assert direct(world, "GET", A) == b"40"
+    assert world.shards[0].executor.serving.blocking.waiters == 0

@@ -170,6 +170,16 @@ cdef int defer(ParkedRuns parks, ParkedRun parked) except -1:
     return 0
 
 
+cdef int finish_deferred(ParkedRuns parks, uint32_t link, client) except -1:
+    """Execute a client's deferred runs now, without waiting for a later time."""
+    waiting = peer_of(parks.answers, link).runs.get(client)
+    while waiting and (<ParkedRun>waiting[0]).deferred_to:
+        parks.deferred.remove(waiting[0])
+        (<ParkedRun>waiting[0]).deferred_to = 0
+        resume(parks, link, client)
+    return 0
+
+
 # Waiting
 
 cdef Ticket ticket_of_run(ParkedRuns parks, ParkedRun parked):
@@ -740,6 +750,8 @@ cdef class ParkedRuns:
         """End a client's blocked command. If the client has gone, drop its parked runs. O(runs)"""
         cdef ParkedRun parked
         cdef int32_t distance
+        if header.action == CANCEL_GONE:
+            finish_deferred(self, link, header.client)      # Redis executes all that it has read
         if self.serving.unblock(link, header.client, header.sequence, header.action):
             return 0
         for parked in peer_of(self.answers, link).runs.get(header.client, ()):
