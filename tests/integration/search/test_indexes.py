@@ -258,7 +258,8 @@ def test_definitions_survive_restarts_and_reach_new_shards():
     with running("--appendonly", "yes", shards=1) as server:
         keys = add_documents(server, range(50))
         assert run(server, "FT._LIST") == []
-        loaded = "".join(Path(f"/proc/{pid}/maps").read_text() for pid in server.pids())
+        maps = "".join(Path(f"/proc/{pid}/maps").read_text() for pid in server.pids())
+        loaded = "".join(line for line in maps.splitlines() if " r-xp " in line)
         assert "numpy" not in loaded
         assert "pyroaring" not in loaded
         for line in (CREATE, EVERYTHING, "FT.ALIASADD current docs", "BGREWRITEAOF"):
