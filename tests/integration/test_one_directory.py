@@ -12,10 +12,10 @@ import pytest
 
 from tests.support.durable import LOGGED, ours, started
 from tests.support.moving import move
-from tests.support.replicas import await_info, call, crash, pid_of, until
+from tests.support.replicas import await_info, call, crash, follow, pid_of, until
 from tests.support.resp_client import bulk
 from tests.support.servers import ServerError
-from tests.support.shardctl import shardctl
+from tests.support.shardctl import as_json, shardctl
 from tests.unit.shardctl.storage.test_replacing_data import contents, run
 
 pytestmark = pytest.mark.usefixtures("ours_only")
@@ -168,3 +168,43 @@ def test_testing_a_backup_leaves_production_alone(data, tmp_path):
         assert holds(scratch, "production")
         assert call(scratch, "FLUSHALL") == OK
     assert contents(backup) == before
+
+
+def test_removing_a_shard_leaves_a_disabled_aof_whole(data):
+    with serving(data, *LOGGED) as server:
+        write(server, "logged")
+        assert call(server, "CONFIG", "SET", "appendonly", "no") == OK
+        as_json(server, "shards", "remove")
+    with serving(data, *LOGGED) as server:
+        assert holds(server, "logged")
+
+
+def test_a_rewrite_with_the_aof_off_takes_the_slot_map_to_a_new_dir(data, tmp_path):
+    (other := tmp_path / "other").mkdir()
+    with serving(data, "--enable-protected-configs", "yes") as server:
+        write(server, "moved")
+        move(server, "3000-3500", 1)
+        assert call(server, "CONFIG", "SET", "dir", str(other)) == OK
+        assert call(server, "BGREWRITEAOF").startswith(b"+")
+        await_info(server, "persistence", aof_rewrite_in_progress=0)
+    with serving(other, *LOGGED) as server:
+        assert holds(server, "moved")
+
+
+def test_an_aof_disabled_right_after_a_full_sync_keeps_its_slot_map(data, tmp_path):
+    (other := tmp_path / "primary").mkdir()
+    with (
+        serving(other, "--repl-diskless-sync-delay", "0", shards=1) as primary,
+        serving(data, *LOGGED) as server,
+    ):
+        write(primary, "synced")
+        write(server, "logged")
+        assert call(server, "CONFIG", "SET", "rdb-key-save-delay", 10**8) == OK
+        follow(server, primary)
+        await_info(server, "persistence", aof_rewrite_in_progress=1, loading=0)
+        assert call(server, "CONFIG", "SET", "appendonly", "no") == OK
+        await_info(server, "persistence", aof_rewrite_in_progress=0)
+        assert call(server, "CONFIG", "SET", "rdb-key-save-delay", 0) == OK
+        move(server, "3000-3500", 1)
+    with serving(data, *LOGGED) as server:
+        assert holds(server, "logged")

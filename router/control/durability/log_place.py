@@ -106,7 +106,7 @@ class LogPlace:
         log_layout.finish_beginning(self.path)
         if self.is_loaded:
             self.is_loaded = self._counts()
-        elif self._has_logs(self.path) and not (self.path / slot_files.LOGGED_MAP).exists():
+        elif self._lacks_logged_map(self.path):
             slot_files.keep_logged_map(self.path)
         self._find_unloaded()
         if self.is_loaded:
@@ -224,11 +224,22 @@ class LogPlace:
     def leave(self, *, is_whole: bool) -> None:
         """Nothing is logged from now on. is_whole: all was, until now."""
         self._forget_note()
-        DATA_DISK.post(_close_logs, self.path, is_whole=is_whole)
+        DATA_DISK.post(self._close_logs, self.path, is_whole=is_whole)
         if is_whole:
             DATA_DISK.post(note_end, *self._files())
         self._elsewhere = None
         self.let_go()
+
+    def _close_logs(self, place: Path, *, is_whole: bool) -> None:
+        """A disk job."""
+        with contextlib.suppress(OSError):  # then the next start begins them anew
+            log_layout.finish_beginning(place)
+            log_layout.forget_beginning(place)
+            if is_whole or self._lacks_logged_map(place):  # as the AOF from before a full sync does
+                slot_files.keep_logged_map(place)
+
+    def _lacks_logged_map(self, place: Path) -> bool:
+        return self._has_logs(place) and not (place / slot_files.LOGGED_MAP).exists()
 
     def move(self, directory: Path) -> None:
         """All logs are there, too, and whole: from now on these count. Raises OSError."""
@@ -240,14 +251,6 @@ class LogPlace:
         for start in {before, *self._starts} - {directory}:
             with contextlib.suppress(OSError):  # whoever starts there finds the old ones
                 log_layout.note_place(start, directory)
-
-
-def _close_logs(place: Path, *, is_whole: bool) -> None:
-    with contextlib.suppress(OSError):  # then the next start begins them anew
-        log_layout.finish_beginning(place)
-        log_layout.forget_beginning(place)
-        if is_whole:
-            slot_files.keep_logged_map(place)
 
 
 def _note_place(directory: Path, place: Path) -> None:

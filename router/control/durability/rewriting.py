@@ -51,7 +51,6 @@ from persistence.files.slot_files import (
     copy_slot_map,
     forget_moved,
     slot_map,
-    stored_map,
 )
 from router.config import Config
 from router.control.durability.errors import SaveError
@@ -298,15 +297,11 @@ class Rewriter:
         """Commit all bases and their slot map at once, with `appendonly no`. Raises SaveError."""
         plan, shards = self._supervisor.plan, len(self._supervisor.shards)
         directory = self._directory
-        paths, resized = self._manifests(directory), None
-        if shards != plan.shards:
-            resized = slot_map(ranges_of(plan.slots, shards), began=plan.shards)
+        began = plan.shards if shards != plan.shards else 0
+        # The stored map will not do: it stays behind after CONFIG SET dir.
+        slots = slot_map(ranges_of(plan.slots, shards), began) if began or shards > 1 else ""
         async with self.committing:
-            await _on_disk(
-                lambda: log_layout.commit_detached(
-                    directory, paths, resized or stored_map(directory)
-                )
-            )
+            await _on_disk(log_layout.commit_detached, directory, self._manifests(directory), slots)
 
     async def _give_up(self) -> None:
         """Return when no shard has anything left of its new base: the disk may be full."""

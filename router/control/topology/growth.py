@@ -285,7 +285,9 @@ class Growth:
             supervisor.broadcast_topology()
             if chosen < number and supervisor.plan.nodes:
                 await supervisor.hand_listeners([supervisor.shards[chosen]])
-            folder = str(self._config["appenddirname"])
-            log = log_directory(self._rewriter.place.path, folder, number, number + 1)
-            await DATA_DISK.run(shutil.rmtree, log, ignore_errors=True)
+            # An AOF that is not in use has missed the moves, and still needs this shard's part.
+            if self._rewriter.is_on and self._rewriter.has_base:
+                folder = str(self._config["appenddirname"])
+                log = log_directory(self._rewriter.place.path, folder, number, number + 1)
+                await DATA_DISK.run(shutil.rmtree, log, ignore_errors=True)
         _log.info("Removed %s; its slots were moved to the other shards", shard.name)

@@ -13,6 +13,7 @@ from actors.ipc.control import ControlClosed
 from actors.ipc.rounds import Rounds
 from persistence.aof import log_layout
 from persistence.aof.manifest import Manifest, path_of, write
+from persistence.files.slot_files import read_slot_map
 from router.control.clients.refusals import Refusals
 from router.control.durability.errors import SaveError
 from router.control.durability.log_place import LogPlace
@@ -69,6 +70,7 @@ class Shards:
             shard.link = Mock(start_request=lambda message, shard=shard: self.ask(shard, message))
         supervisor = Mock(shards=self.shards, workers=[], coordinators=[], ask=AsyncMock())
         supervisor.plan.shards = 2
+        supervisor.plan.slots = [(0, 99, 0), (100, 16383, 1)]
         supervisor.plan.rounds = Rounds()
         config: Any = {
             "appendonly": True,
@@ -277,7 +279,6 @@ def test_a_rewrite_with_the_aof_off_commits_atomically_with_its_slot_map(
         path.write_text("old")
         log_layout.next_of(path).write_text("new")
     (tmp_path / "shards.logged").write_text("old map")
-    (tmp_path / "shards.slots").write_text("map of the rewrite")
     shards = Shards(tmp_path)
     shards.config["appendonly"] = False
     shards.dies_at = "rewrite-commit"
@@ -287,7 +288,7 @@ def test_a_rewrite_with_the_aof_off_commits_atomically_with_its_slot_map(
     (tmp_path / "shards.slots").write_text("later map")
     assert loads_log(tmp_path)
     assert [path.read_text() for path in paths] == ["new", "new"]
-    assert (tmp_path / "shards.slots").read_text() == "map of the rewrite"
+    assert read_slot_map(tmp_path) == (((0, 99),), ((100, 16383),))
     assert {path.name for path in tmp_path.iterdir()} == {"shard-0", "shard-1", "shards.slots"}
 
 
