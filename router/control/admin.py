@@ -289,6 +289,11 @@ class Admin:
         if moves_files:
             async with self.rewriter.committing:  # nothing is awaited from here to the commit
                 pass
+        if not changes.get("appendonly", True) and self.supervisor.settlement.needs_logs():
+            raise set_failed(
+                "appendonly",
+                "A crashed shard needs the AOF to resolve a transaction. Retry once it is up.",
+            )
         shards = self.config["shards"]
         staged = self.endpoint.stage(changes)
         try:

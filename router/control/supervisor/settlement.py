@@ -122,6 +122,10 @@ class Settlement:
             add(found, notes)
         return found.get(shard, Owed())
 
+    def needs_logs(self) -> bool:
+        """Whether a dead shard left a transaction that only the AOFs of all shards can resolve."""
+        return any(self.owed_by(shard.index).doubted for shard in self._shards if not shard.ready)
+
     async def ask_logs(self, shard: int) -> None:
         """Have all shards load their logs, as only these know of a transaction of this dead one."""
         _log.warning(

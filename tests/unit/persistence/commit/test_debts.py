@@ -52,3 +52,14 @@ def test_a_shard_that_serves_again_owes_nothing_whether_workers_have_heard_or_no
         settlement.shard_ready(shard)
     debts.forget(1)
     assert os.fstat(debts.fileno()).st_size == 0
+
+
+def test_the_aofs_are_needed_while_a_dead_shard_has_a_transaction_in_doubt() -> None:
+    shards = [Mock(index=0, ready=True), Mock(index=1, ready=False)]
+    settlement = Settlement([], shards, kill=Mock(), end=Mock(), has_logs=Mock(), on_doubt=Mock())
+    settlement.debts[0].owe(1, 77, 5, 0, b"PING")
+    assert not settlement.needs_logs()
+    settlement.debts[0].doubt(1, 78)
+    assert settlement.needs_logs()
+    settlement.shard_ready(1)
+    assert not settlement.needs_logs()
