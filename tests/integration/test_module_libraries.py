@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-import re
-from pathlib import Path
-
 from tests.support.datasets import ask
+from tests.support.processes import loaded_code
 from tests.support.replicas import await_sync, follow, restart, running
 
 # Each has a native extension, so importing it maps a file with its name as executable.
@@ -13,8 +11,8 @@ LIBRARIES = ("orjson", "cbor2", "re2", "numpy", "pyroaring", "Stemmer", "usearch
 
 
 def loaded(server):
-    maps = "".join(Path(f"/proc/{pid}/maps").read_text() for pid in server.pids())
-    return {name for name in LIBRARIES if re.search(f" r-xp .*-packages/{name}", maps)}
+    maps = loaded_code(server.pids())
+    return {name for name in LIBRARIES if f"-packages/{name}" in maps}
 
 
 def test_a_server_without_module_keys_imports_none_of_their_libraries():

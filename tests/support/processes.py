@@ -140,3 +140,9 @@ def stopped(pid: int) -> Iterator[None]:
     finally:
         if is_alive(pid):
             os.kill(pid, signal.SIGCONT)
+
+
+def loaded_code(pids: list[int]) -> str:
+    """The executable mappings of these processes. Files that are only pinned are not among them."""
+    maps = "".join(Path(f"/proc/{pid}/maps").read_text() for pid in pids)
+    return "\n".join(line for line in maps.splitlines() if " r-xp " in line)

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import struct
-from pathlib import Path
 
 import pytest
 
+from tests.support.processes import loaded_code
 from tests.support.resp_client import parse
 from tests.support.servers import Configuration, ServerPool
 
@@ -122,4 +122,4 @@ def test_workers_do_not_load_numpy(server):
         ask(client, ALL_KEYS)
     assert server.worker_pids()
     for pid in server.worker_pids().values():
-        assert "numpy" not in Path(f"/proc/{pid}/maps").read_text()
+        assert "numpy" not in loaded_code([pid])

@@ -4,7 +4,6 @@ import json
 import threading
 from collections.abc import Iterator
 from contextlib import closing
-from pathlib import Path
 from random import Random
 
 import pytest
@@ -13,6 +12,7 @@ from tests.integration.test_replica import ScriptedPrimary, rdb_with
 from tests.support.datasets import ask
 from tests.support.migrations import PATIENCE_SECONDS, migrate, run
 from tests.support.moving import move
+from tests.support.processes import loaded_code
 from tests.support.replicas import await_sync, call, crash, follow, info, restart, running, until
 from tests.support.resp_client import RespClient, encode, parse
 from tests.support.search import CREATE, add_documents, found, index_info, search
@@ -258,8 +258,7 @@ def test_definitions_survive_restarts_and_reach_new_shards():
     with running("--appendonly", "yes", shards=1) as server:
         keys = add_documents(server, range(50))
         assert run(server, "FT._LIST") == []
-        maps = "".join(Path(f"/proc/{pid}/maps").read_text() for pid in server.pids())
-        loaded = "".join(line for line in maps.splitlines() if " r-xp " in line)
+        loaded = loaded_code(server.pids())
         assert "numpy" not in loaded
         assert "pyroaring" not in loaded
         for line in (CREATE, EVERYTHING, "FT.ALIASADD current docs", "BGREWRITEAOF"):
