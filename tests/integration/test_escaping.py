@@ -35,7 +35,7 @@ def server(port: int) -> Iterator[Shardis]:
         client.call("SET", NAME, "x" * 5000)
         client.call("CONFIG", "SET", "slowlog-log-slower-than", -1)
         assert client.call("CONFIG", "SET", "proc-title-template", NAME) == b"+OK\r\n"
-        for code in (NAME, ESCAPED, "X\u2028used_memory"):
+        for code in (NAME, NAME.replace("\x1b", r"\x1b"), "X\u2028used_memory"):
             client.call("EVAL", "return {err = ARGV[1] .. ' failed'}", 0, code)
         yield server
     server.stop()
