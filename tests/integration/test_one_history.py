@@ -138,7 +138,8 @@ def test_logs_copied_one_by_one_never_create_money(data, tmp_path, policy):
             shutil.copy(incr(data, shard), incr(copy, shard))
     if policy == "always":
         assert f"shard-{B}/appendonlydir/{incr(copy, B).name} ends at write 1" in refusal(copy)
-        assert "ends at write 1" in CliRunner().invoke(main, ["doctor", "--data", str(copy)]).output
+        report = CliRunner().invoke(main, ["doctor", "--data", str(copy)]).output
+        assert "ends at write 1" in " ".join(report.split())
         assert f"shardctl recover {copy} --rewind" in recover(copy)
         recover(copy, "--rewind")
     assert "nothing to choose" in recover(copy)
