@@ -106,7 +106,7 @@ def cursors_of(ctx: Context, name: bytes) -> tuple[Cursors, object]:
 def keep_rows(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Keep the unread rows of a new cursor. O(their size)."""
     cursors, permissions = cursors_of(ctx, args[1])
-    cursors.open(args[2], permissions, ctx.now_ms)
+    cursors.open(args[2], permissions)
     reply.ok()
 
 
@@ -124,10 +124,10 @@ def use_cursor(ctx: Context, args: list[bytes], reply: Reply) -> bool:
     if arguments:
         raise CommandError(b"ERR Unknown argument `%b`" % shown(arguments.value()))
     cursors, permissions = cursors_of(ctx, name)
-    if not cursors.has(cursor_id, permissions, ctx.now_ms):
+    if not cursors.has(cursor_id, permissions):
         return False
     if action == b"READ":
-        cursors.read(reply, cursor_id, count, ctx.now_ms)
+        cursors.read(reply, cursor_id, count)
     else:
         cursors.delete(cursor_id)
         reply.ok()

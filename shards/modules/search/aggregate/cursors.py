@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import io
 import secrets
+import time
 from collections.abc import Iterator
 from dataclasses import dataclass
 from itertools import islice
@@ -62,13 +63,14 @@ class Cursors:
         """Bytes in use. O(cursors)"""
         return sum(cursor.size for cursor in self._open.values())
 
-    def expire(self, now_ms: int) -> None:
+    def expire(self) -> None:
         """Delete the cursors that have been idle for too long. O(cursors)"""
+        now_ms = _now_ms()
         self._open = {i: c for i, c in self._open.items() if now_ms - c.used_ms <= c.idle_ms}
 
-    def open(self, packed: bytes, permissions: object, now_ms: int) -> None:
+    def open(self, packed: bytes, permissions: object) -> None:
         """Keep what `split` returned. Raises CommandError."""
-        self.expire(now_ms)
+        self.expire()
         if len(self._open) >= CURSORS_MAX:
             raise limits.exceeded("open cursors of an index", CURSORS_MAX)
         if self.memory() + len(packed) > limits.RESULT_BYTES_MAX:
@@ -76,18 +78,18 @@ class Cursors:
         rows = msgpack.Unpacker(io.BytesIO(packed), max_buffer_size=limits.RESULT_BYTES_MAX)
         cursor_id, count, idle_ms, total, remaining = next(rows)
         self._open[cursor_id] = _Cursor(
-            count, idle_ms, total, remaining, rows, len(packed), permissions, now_ms
+            count, idle_ms, total, remaining, rows, len(packed), permissions, _now_ms()
         )
 
-    def has(self, cursor_id: int, permissions: object, now_ms: int) -> bool:
+    def has(self, cursor_id: int, permissions: object) -> bool:
         """Whether this user can read or delete the cursor. O(cursors)"""
-        self.expire(now_ms)
+        self.expire()
         return cursor_id in self._open and self._open[cursor_id].permissions == permissions
 
-    def read(self, reply: Reply, cursor_id: int, count: int, now_ms: int) -> None:
+    def read(self, reply: Reply, cursor_id: int, count: int) -> None:
         """Write the next page. A `count` of 0 keeps the cursor's. O(count)"""
         cursor = self._open[cursor_id]
-        cursor.count, cursor.used_ms = count or cursor.count, now_ms
+        cursor.count, cursor.used_ms = count or cursor.count, _now_ms()
         rows = list(islice(cursor.rows, min(cursor.count, cursor.remaining)))
         cursor.remaining -= len(rows)
         if not cursor.remaining:
@@ -97,3 +99,8 @@ class Cursors:
     def delete(self, cursor_id: int) -> None:
         """O(1)"""
         del self._open[cursor_id]
+
+
+def _now_ms() -> int:
+    """Not the request's frozen clock, which would count a query's duration as idle time."""
+    return time.monotonic_ns() // 1_000_000

@@ -190,7 +190,7 @@ class Catalog:
         self._sweep_at_ms = None
         for index in self.indexes.values():
             if index.cursors is not None and index.cursors.memory():
-                index.cursors.expire(now_ms)
+                index.cursors.expire()
                 self.follower.touched.add(index)
                 self._sweep_at_ms = now_ms + CURSOR_SWEEP_MS
 
