@@ -77,6 +77,7 @@ def test_a_half_dead_primary_is_replaced_and_demoted(kind: str, fault: signal.Si
     with Fleet() as fleet:
         primary = fleet.add("shardis", "shards 2", "health-grace-period 1", "appendonly no")
         replica = fleet.add("shardis", f"replicaof 127.0.0.1 {primary.port}")
+        fleet.ready()  # or the sentinel takes a slow start for a failure
         sentinel = fleet.add(
             kind,
             f"sentinel monitor main 127.0.0.1 {primary.port} 1",
@@ -104,6 +105,7 @@ def test_a_hung_disk_causes_a_failover_and_a_slow_one_does_not(tmp_path) -> None
         primary.crash()
         disk.attach(primary).start()
         replica = fleet.add("redis", f"replicaof 127.0.0.1 {primary.port}")
+        fleet.ready()  # or the sentinel takes a slow start for a failure
         sentinel = fleet.add(
             "theirs",
             f"sentinel monitor main 127.0.0.1 {primary.port} 1",
