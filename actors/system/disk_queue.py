@@ -22,6 +22,7 @@ import errno
 import logging
 import os
 import signal
+import weakref
 from collections import deque
 from collections.abc import Callable
 from functools import partial
@@ -45,7 +46,8 @@ class DiskQueue:
         self._lock = _thread.allocate_lock()
         # The first job is in flight.
         self._jobs: deque[tuple[Callable[[], Any], asyncio.Future[Any]]] = deque()
-        self._last: asyncio.Future[Any] | None = None
+        # Weak, because a future keeps its result and its event loop alive.
+        self._last: Callable[[], asyncio.Future[Any] | None] = lambda: None
         self.completed = 0
 
     @property
@@ -60,7 +62,7 @@ class DiskQueue:
                 future.set_exception(OSError(errno.EBUSY, "too many pending disk operations"))
                 return future
             self._jobs.append((partial(job, *args, **kwargs), future))
-            self._last = future
+            self._last = weakref.ref(future)
             is_first = len(self._jobs) == 1
         if getattr(future.get_loop(), "is_simulated", False):  # it must stay deterministic
             self._work()
@@ -84,7 +86,7 @@ class DiskQueue:
         with self._lock:
             if self._jobs:
                 self._jobs.append((lambda: None, done))
-            elif self._last is None or self._last.done():
+            elif (last := self._last()) is None or last.done():
                 return True
             else:  # the last result is on its way
                 done.get_loop().call_soon(done.set_result, None)
