@@ -50,12 +50,11 @@ def shards(request: pytest.FixtureRequest) -> int:
 
 @pytest.fixture
 def replay(shards: int, machine_for: Callable[..., Machine]) -> Replay:
-    """Run a sequence, on both lanes, and fail with the first difference."""
+    """Run a sequence, and fail with the first difference."""
 
     def run(resp: int, *case: Step) -> None:
-        for lane in (True, False):
-            configuration = Configuration(shards=shards, native_lane=lane)
-            difference = machine_for(configuration, resp).run(case)
-            assert difference is None, f"{configuration}: {difference}"
+        configuration = Configuration(shards=shards)
+        difference = machine_for(configuration, resp).run(case)
+        assert difference is None, f"{configuration}: {difference}"
 
     return run

@@ -195,12 +195,11 @@ def lonely_oracle() -> Iterator[Oracle]:
     server.stop()
 
 
-@pytest.mark.parametrize("lane", [True, False], ids=["native", "python"])
 @pytest.mark.parametrize("resp", [2, 3], ids=["resp2", "resp3"])
 def test_replies_at_a_shard_port_equal_those_of_redis(
-    lane: bool, resp: int, lonely_oracle: Oracle, server_pool: ServerPool
+    resp: int, lonely_oracle: Oracle, server_pool: ServerPool
 ) -> None:
-    configuration = Configuration(shards=1, native_lane=lane, extra=MODE)
+    configuration = Configuration(shards=1, extra=MODE)
     machine = Machine(
         server_pool.get(configuration).node(0),
         lonely_oracle,

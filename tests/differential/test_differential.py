@@ -42,14 +42,11 @@ COMMANDS = int(os.environ.get("SHARDIS_DIFF_COMMANDS", scaled(2500, 5250)))
 SOAK_COMMANDS = int(os.environ.get("SHARDIS_SOAK_COMMANDS", "200000"))
 ORACLE_ENDS_MAX = 3  # crashes of redis-server that a run passes over
 SEED = os.environ.get("SHARDIS_DIFF_SEED", "1")
-LANES = (True, False)
 SHAPES = ((1, 2), (2, 1), (4, 2))  # shards, workers
 # A command whose accounts are compared costs an INFO of each server.
 ACCOUNTED_COMMANDS = COMMANDS // scaled(10, 5)
-CONFIGURATIONS = [
-    Configuration(shards, workers, lane) for shards, workers in SHAPES for lane in LANES
-]
-ACCOUNTED = [Configuration(shards=shards, native_lane=lane) for shards in (1, 3) for lane in LANES]
+CONFIGURATIONS = [Configuration(shards, workers) for shards, workers in SHAPES]
+ACCOUNTED = [Configuration(shards=shards) for shards in (1, 3)]
 
 
 def run_case(
@@ -122,12 +119,7 @@ def test_accounts_of_a_family_equal_those_of_redis(
 def test_replies_of_a_family_equal_those_of_redis(
     family: Family, machine_for: Callable[..., Machine]
 ) -> None:
-    cells = [
-        (Configuration(shards=shards, native_lane=lane), resp)
-        for shards in (1, 3)
-        for lane in LANES
-        for resp in (2, 3)
-    ]
+    cells = [(Configuration(shards=shards), resp) for shards in (1, 3) for resp in (2, 3)]
     for configuration, resp in cells:
         started = time.monotonic()
         machine = machine_for(configuration, resp)

@@ -2,8 +2,8 @@
 
 Goal: a client that listens to keyspace events, a replica or a log sees of a command here what it
 would see there, in the same order. Method: random commands of all families, from the grammar of the
-differential machine, run in a shard's executor with a consumer that records everything, in both
-lanes, and in redis-server, whose events and replication stream are read beside it.
+differential machine, run in a shard's executor with a consumer that records everything,
+and in redis-server, whose events and replication stream are read beside it.
 
 What may differ has a name in DIFFERENCES, and nothing else may.
 """
@@ -88,8 +88,8 @@ def split(data: bytes) -> Iterator[list[bytes]]:
 class Shard:
     """An executor of ours with one client."""
 
-    def __init__(self, native_lane: bool) -> None:
-        self.executor = new_executor(native_lane=native_lane)
+    def __init__(self) -> None:
+        self.executor = new_executor()
         context = self.executor.runner.context
         self.link, far = MemoryLink.pair("main")
         self.bulk, far_bulk = MemoryLink.pair("bulk")
@@ -316,11 +316,9 @@ def witness(oracle_server: Oracle) -> Iterator[Witness]:
             assert client.call("CONFIG", "SET", name, value) == b"+OK\r\n"
 
 
-def compare(
-    witness: Witness, oracle: Oracle, native_lane: bool, commands: list[tuple[bytes, ...]]
-) -> list[str]:
+def compare(witness: Witness, oracle: Oracle, commands: list[tuple[bytes, ...]]) -> list[str]:
     """What is different, command by command; the contract of effects must hold, too."""
-    shard = Shard(native_lane)
+    shard = Shard()
     found = []
     for args, theirs in zip(commands, witness.run(commands), strict=True):
         ours = shard.run(args)
@@ -544,14 +542,11 @@ flushall
 """
 
 
-@pytest.mark.parametrize("native_lane", [True, False], ids=["native", "python"])
 def test_the_effects_of_a_script_are_those_of_redis(
-    witness: Witness, oracle_server: Oracle, native_lane: bool
+    witness: Witness, oracle_server: Oracle
 ) -> None:
     lines = ["select 0", "flushall", *SCRIPT.strip().split("\n")]
-    found = compare(
-        witness, oracle_server, native_lane, [tuple(line.encode().split()) for line in lines]
-    )
+    found = compare(witness, oracle_server, [tuple(line.encode().split()) for line in lines])
     assert not found, f"{len(found)} differ\n" + "\n".join(found)
 
 
@@ -573,14 +568,13 @@ def test_restored_keys_have_the_effects_of_redis(witness: Witness, oracle_server
     assert compare(witness, oracle_server, True, commands) == []
 
 
-@pytest.mark.parametrize("native_lane", [True, False], ids=["native", "python"])
 @pytest.mark.parametrize("family", machine.FAMILIES, ids=lambda family: family.name)
 def test_the_effects_of_commands_are_those_of_redis(
-    witness: Witness, oracle_server: Oracle, family: machine.Family, native_lane: bool
+    witness: Witness, oracle_server: Oracle, family: machine.Family
 ) -> None:
     seed = os.environ.get("SHARDIS_SEED", f"effects {family.name}")
     commands = [(b"SELECT", b"0"), (b"FLUSHALL",), *commands_of(seed, family)]
-    found = compare(witness, oracle_server, native_lane, commands)
+    found = compare(witness, oracle_server, commands)
     assert not found, f"seed {seed!r}: {len(found)} differ\n" + "\n".join(found[:30])
 
 

@@ -16,8 +16,6 @@ from collections import Counter
 from pathlib import Path
 from typing import NamedTuple
 
-import pytest
-
 from shards.modules.json.document import Document
 from shards.modules.json.path import compile_path
 from tests.support.resp_client import parse
@@ -136,9 +134,8 @@ def replay(shard, sequence, counts):
             shard.call("JSON.SET", "k", "$", document)
 
 
-@pytest.mark.parametrize("native_lane", [True, False])
-def test_replies_and_documents_match_the_recording(native_lane):
-    shard, counts = Shard(native_lane=native_lane), Counter()
+def test_replies_and_documents_match_the_recording():
+    shard, counts = Shard(), Counter()
     for sequence in RECORDING.read_text().split("\n\n"):
         replay(shard, sequence, counts)
     assert counts.keys() == {None, *DIFFERENCES}

@@ -144,10 +144,9 @@ def test_an_error_comes_after_the_same_lookups(
         command(b"GEOSEARCHSTORE", b"e", b"c", *b"FROMLONLAT 0 0 BYRADIUS 1 m COUNT x".split()),
         command(b"GEOSEARCHSTORE", b"a", b"d", *b"FROMLONLAT 0 0 BYRADIUS 1 m COUNT x".split()),
     ]
-    for lane in (True, False):
-        configuration = Configuration(shards=shards, native_lane=lane)
-        difference = machine_for(configuration, 2, accounts=True).run([Step(0, tuple(case))])
-        assert difference is None, f"{configuration}: {difference}"
+    configuration = Configuration(shards=shards)
+    difference = machine_for(configuration, 2, accounts=True).run([Step(0, tuple(case))])
+    assert difference is None, f"{configuration}: {difference}"
 
 
 def test_a_wrong_id_of_one_stream_takes_nothing_from_others(replay: Replay) -> None:

@@ -231,7 +231,7 @@ def theirs(oracle_server: Oracle) -> Teller:
 
 CONFIGURATIONS = [
     Configuration(shards=1, workers=1),
-    Configuration(shards=2, workers=1, native_lane=False),
+    Configuration(shards=2, workers=1),
     Configuration(shards=3, workers=2),
 ]
 

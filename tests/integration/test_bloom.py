@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import pytest
-
 from tests.support.bloom_calls import RECORDING, chunks, transcripts
 from tests.support.resp_client import parse
 from tests.support.servers import Configuration
@@ -18,9 +16,8 @@ DUMPED = bytes.fromhex(
 FOOTER_BYTES = 10
 
 
-@pytest.mark.parametrize("native_lane", [True, False], ids=["native", "python"])
-def test_replies_and_bits_equal_those_recorded_from_redisbloom(server_pool, native_lane):
-    server = server_pool.get(Configuration(shards=2, native_lane=native_lane))
+def test_replies_and_bits_equal_those_recorded_from_redisbloom(server_pool):
+    server = server_pool.get(Configuration(shards=2))
     assert list(transcripts(server.port)) == RECORDING.read_text().splitlines()
 
 

@@ -1,7 +1,7 @@
 """Commands whose keys lie on several shards answer, and leave behind, what redis-server does.
 
 Each script runs on both servers, in RESP2 and RESP3; ours has four shards, over which the numbered
-keys spread, and both lanes. Where an order is not defined, elements are sorted.
+keys spread. Where an order is not defined, elements are sorted.
 """
 
 from __future__ import annotations
@@ -162,7 +162,6 @@ def transcript(client: RespClient, script: Iterable[Call]) -> list[tuple[Call, b
     return [*replies, (("changes",), b"%d" % (changes(client) - before))]
 
 
-@pytest.mark.parametrize("native_lane", [True, False])
 @pytest.mark.parametrize("resp", [2, 3])
 @pytest.mark.parametrize(
     "script", [copies, renames, many_keys, subsequences, sorts, whole_databases]
@@ -170,11 +169,10 @@ def transcript(client: RespClient, script: Iterable[Call]) -> list[tuple[Call, b
 def test_replies_and_changes_equal_those_of_redis(
     script: Callable[[], Iterable[Call]],
     resp: int,
-    native_lane: bool,
     server_pool: ServerPool,
     oracle: Oracle,
 ) -> None:
-    server = server_pool.get(Configuration(shards=4, native_lane=native_lane))
+    server = server_pool.get(Configuration(shards=4))
     with server.client(resp=resp) as ours, oracle.client(resp=resp) as theirs:
         assert transcript(ours, script()) == transcript(theirs, script())
 

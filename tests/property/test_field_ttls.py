@@ -77,8 +77,8 @@ def write(rng: Random, now_ms: int, model: dict[bytes, Fields] | None = None) ->
     return ["HSETEX", key, "PX", deadline - now_ms, "FIELDS", 1, name, value]
 
 
-def limited(listpack_max: int, native_lane: bool = True) -> Shard:
-    shard = new_shard(native_lane)
+def limited(listpack_max: int) -> Shard:
+    shard = new_shard()
     shard.keyspace.set_limits({"hash-max-listpack-entries": listpack_max})
     return shard
 
@@ -115,9 +115,8 @@ def assert_reads(shard: Shard, key: bytes, fields: Fields) -> None:
 
 
 @encodings
-@pytest.mark.parametrize("native_lane", [True, False])
-def test_hashes_follow_the_model(listpack_max: int, native_lane: bool) -> None:
-    rng, shard, log = Random(listpack_max), limited(listpack_max, native_lane), Logged()
+def test_hashes_follow_the_model(listpack_max: int) -> None:
+    rng, shard, log = Random(listpack_max), limited(listpack_max), Logged()
     shard.context.effects.attach(log)
     model: dict[bytes, Fields] = {key: {} for key in KEYS}
     for turn in range(60):
@@ -135,9 +134,8 @@ def test_hashes_follow_the_model(listpack_max: int, native_lane: bool) -> None:
     assert stored(replayed(log)) == stored(shard)
 
 
-@pytest.mark.parametrize("native_lane", [True, False])
-def test_a_backlog_of_expired_fields_is_hidden_and_deleted_in_steps(native_lane: bool) -> None:
-    shard, log = limited(0, native_lane), Logged()
+def test_a_backlog_of_expired_fields_is_hidden_and_deleted_in_steps() -> None:
+    shard, log = limited(0), Logged()
     shard.context.effects.attach(log)
     pairs = [word for name in (*range(10_000), *"vwxyz") for word in (name, 5)]
     shard.call("HSETEX", "a", "PX", 10, "FIELDS", len(pairs) // 2, *pairs)
@@ -154,9 +152,8 @@ def test_a_backlog_of_expired_fields_is_hidden_and_deleted_in_steps(native_lane:
     assert stored(replayed(log)) == stored(shard)
 
 
-@pytest.mark.parametrize("native_lane", [True, False])
-def test_one_write_removes_the_last_ttl_and_outgrows_the_listpack(native_lane: bool) -> None:
-    shard = limited(2, native_lane)
+def test_one_write_removes_the_last_ttl_and_outgrows_the_listpack() -> None:
+    shard = limited(2)
     shard.call("HSET", "a", "f", 1, "g", 1)
     shard.call("HPEXPIRE", "a", 10, "FIELDS", 1, "f")
     shard.call("HSET", "a", "f", 1, "h", 1)

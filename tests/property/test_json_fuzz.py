@@ -56,7 +56,8 @@ def stored(shard):
 
 @pytest.mark.parametrize("seed", range(scaled(3, 200)))
 def test_both_lanes_treat_damaged_arguments_alike(seed):
-    rng, native, python = Random(seed), Shard(), Shard(native_lane=False)
+    rng, native, python = Random(seed), Shard(), Shard()
+    python.executor.runner.native_lane = False
     for step in range(1000):
         if step % 20 == 0:
             document = {"a": random_value(rng, 3), "b": [random_value(rng)]}

@@ -35,8 +35,8 @@ Words = Sequence[bytes]
 class Rehearsal:
     """A shard with one client, who can run commands for nothing."""
 
-    def __init__(self, native_lane: bool) -> None:
-        self.shard = Shard(native_lane=native_lane)
+    def __init__(self) -> None:
+        self.shard = Shard()
         self.recorder = Recorder()
         self.database = 0
 
@@ -79,13 +79,10 @@ def commands(seed: str, family: machine.Family) -> Iterator[Words]:
 
 
 @pytest.mark.parametrize("large", [False, True], ids=["compact", "large"])
-@pytest.mark.parametrize("native_lane", [True, False], ids=["native", "python"])
 @pytest.mark.parametrize("family", machine.FAMILIES, ids=lambda family: family.name)
-def test_what_is_not_committed_leaves_no_trace(
-    family: machine.Family, native_lane: bool, large: bool
-) -> None:
+def test_what_is_not_committed_leaves_no_trace(family: machine.Family, large: bool) -> None:
     chance = Random(family.name)
-    one = Rehearsal(native_lane)
+    one = Rehearsal()
     if large:
         one.shard.keyspace.tune(inline_bytes_max=8)
         one.shard.keyspace.set_limits(LARGE_SOON)

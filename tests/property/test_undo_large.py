@@ -132,11 +132,10 @@ def test_every_write_command_is_covered() -> None:
     assert writes - covered - small_values - whole_values == set()
 
 
-@pytest.mark.parametrize("native_lane", [True, False], ids=["native", "python"])
-def test_no_write_copies_a_large_value(native_lane: bool) -> None:
+def test_no_write_copies_a_large_value() -> None:
     size, allowance = 8000, 24 << 10
     rng = Random(1)
-    shard = new_shard(native_lane)
+    shard = new_shard()
     fill(shard, size)
     execute(shard, ["APPEND", "string", "x" * 5000])  # the first one reserves spare capacity
     assert all(shard.keyspace.memory_usage(0, key.encode()) > 2 * allowance for key in KEYS)
@@ -171,7 +170,7 @@ def test_random_transactions_during_a_snapshot(seed: int) -> None:
     size = 300
     rng = Random(seed)
     choices = templates(*[WRITES] * 3, REPLACEMENTS, BULK_WRITES, BULK_WRITES, DATABASE_WRITES)
-    shard = new_shard(native_lane=seed % 4 != 0)
+    shard = new_shard()
     shard.keyspace.set_limits(
         {"list-max-listpack-size": rng.choice((4, 30, -1)), "list-compress-depth": seed % 2}
     )

@@ -9,18 +9,15 @@ from __future__ import annotations
 
 from typing import Any
 
-import pytest
-
 from tests.sim.sharers import Call, Lists, Sharer, keys_of_all_shards, live
 from tests.sim.world import Options, World, seeds
 
 OPTIONS = Options(clients=0, deaths=0, hang_ups=0)
 
 
-@pytest.mark.parametrize("lane", [True, False], ids=["native", "python"])
-def test_nothing_is_lost_or_doubled_by_clients_that_share_keys(lane: bool) -> None:
+def test_nothing_is_lost_or_doubled_by_clients_that_share_keys() -> None:
     for seed in seeds(20):
-        options = Options(clients=0, deaths=0, hang_ups=0, native_lane=lane)
+        options = Options(clients=0, deaths=0, hang_ups=0)
         world = World(seed, options)
         lists = Lists(world)
         sharers = [

@@ -26,7 +26,6 @@ from tests.support.soak import scaled
 
 CALM = Options(deaths=0, hang_ups=0)
 ROUGH = Options(deaths=5, hang_ups=3)
-PYTHON_LANE = Options(native_lane=False)
 NARROW = Options(unread_bytes_max=400, clients=10)
 """Shards send little ahead of what the workers have read: runs are cut, and messages held."""
 
@@ -37,7 +36,6 @@ NARROW = Options(unread_bytes_max=400, clients=10)
         pytest.param(CALM, 30, id="calm"),
         pytest.param(Options(), 80, id="usual"),
         pytest.param(ROUGH, 40, id="rough"),
-        pytest.param(PYTHON_LANE, 25, id="python lane"),
         pytest.param(NARROW, 40, id="narrow"),
         pytest.param(replace(NARROW, unread_bytes_max=16, deaths=5), 30, id="narrowest"),
     ],

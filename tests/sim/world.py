@@ -55,7 +55,6 @@ class Options:
     commands: int = 50  # of each client
     deaths: int = 2
     hang_ups: int = 1
-    native_lane: bool = True
     tags: int = 12  # slots that all keys are in
     batch_bytes_kept_max: int | None = None  # None: the dispatcher's own
     unread_bytes_max: int | None = None  # of replies on their way; None: the executor's own
@@ -105,7 +104,6 @@ class SimShard:
         self.executor = new_executor(
             world.clock.now_ms,
             keyspace=self.keyspace,
-            native_lane=world.options.native_lane,
             epoch=epoch,
         )
         self.join_order()

@@ -1,6 +1,6 @@
 """The longest single commands while a collection grows to many elements and shrinks to none.
 
-    python -m tests.support.longest hash native 1000000 [threshold in us]
+    python -m tests.support.longest hash 1000000 [threshold in us]
 
 A life is a sequence of commands: of growing, of probing at each stage, and of shrinking. Each one
 is executed by itself by a shard's executor, over links in memory, and its thread CPU time is taken.
@@ -68,8 +68,8 @@ def cursor_of(reply: bytes) -> bytes:
 class Driver(Shard):
     """A shard whose commands are timed."""
 
-    def __init__(self, native_lane: bool) -> None:
-        super().__init__(native_lane=native_lane)
+    def __init__(self) -> None:
+        super().__init__()
         self.keyspace.start_reaper()
         self.executor.answers.unread_bytes_max = 1 << 62  # it never hears what was read
 
@@ -519,10 +519,10 @@ def shown(message: bytes) -> str:
     return " ".join(word[:20].decode("latin-1") for word in words[:6])
 
 
-def live(name: str, native_lane: bool, count: int, threshold_us: float,
+def live(name: str, count: int, threshold_us: float,
          steps_max: int = sys.maxsize) -> dict[int, tuple[float, str]]:  # fmt: skip
     """One life, or its first steps: those above the threshold, with their times."""
-    driver = Driver(native_lane)
+    driver = Driver()
     steps = LIVES[name](driver, count)
     threshold = int(threshold_us * 1000)
     found: dict[int, tuple[float, str]] = {}
@@ -540,13 +540,13 @@ def live(name: str, native_lane: bool, count: int, threshold_us: float,
     return found
 
 
-def longest(name: str, native_lane: bool, count: int,
+def longest(name: str, count: int,
             threshold_us: float = LIMIT_US) -> dict[int, tuple[float, str]]:  # fmt: skip
     """The steps that took longer in each of some lives: their number, least time and command."""
 
     def once(*args: int) -> dict[int, tuple[float, str]]:
         with ProcessPoolExecutor(1, multiprocessing.get_context("fork")) as alone:
-            return alone.submit(live, name, native_lane, count, threshold_us, *args).result()
+            return alone.submit(live, name, count, threshold_us, *args).result()
 
     found = once()
     for _ in range(REPEATS - 1):
@@ -559,9 +559,9 @@ def longest(name: str, native_lane: bool, count: int,
     return found
 
 
-def measure(names: list[str], lane: str, count: int, threshold_us: float = LIMIT_US) -> list[str]:
+def measure(names: list[str], count: int, threshold_us: float = LIMIT_US) -> list[str]:
     """`longest` of some lives in a process of their own; a line for each step."""
-    words = [sys.executable, "-m", __name__, ",".join(names), lane, str(count), str(threshold_us)]
+    words = [sys.executable, "-m", __name__, ",".join(names), str(count), str(threshold_us)]
     done = subprocess.run(words, stdout=subprocess.PIPE, text=True, check=True)
     found: list[str] = json.loads(done.stdout)
     return found
@@ -572,11 +572,11 @@ def main() -> None:
     gc.collect()
     gc.freeze()
     gc.disable()
-    lane, count = sys.argv[2], int(sys.argv[3])
-    threshold_us = float(sys.argv[4]) if len(sys.argv) > 4 else LIMIT_US
+    count = int(sys.argv[2])
+    threshold_us = float(sys.argv[3]) if len(sys.argv) > 3 else LIMIT_US
     lines = []
     for name in sys.argv[1].split(","):
-        found = longest(name, lane == "native", count, threshold_us)
+        found = longest(name, count, threshold_us)
         for step, (us, command) in sorted(found.items()):
             lines.append(f"{name}, step {step}: {us:.0f} us: {command}")
     print(json.dumps(lines))

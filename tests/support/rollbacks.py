@@ -33,9 +33,9 @@ def enable_scripts(shard: Shard) -> Shard:
     return shard
 
 
-def new_shard(native_lane: bool = True) -> Shard:
+def new_shard() -> Shard:
     """A shard that runs scripts and owns every slot except that of FOREIGN."""
-    shard = Shard(native_lane=native_lane)
+    shard = Shard()
     shard.executor.runner.set_slots(OWNED)
     return enable_scripts(shard)
 

@@ -150,13 +150,11 @@ class Configuration:
 
     shards: int = 2
     workers: int = 2
-    native_lane: bool = True
     extra: tuple[str, ...] = ()
     transport: str = "tcp"  # of TRANSPORTS: what `client` connects by
 
     def __str__(self) -> str:
-        lane = "native" if self.native_lane else "python"
-        name = f"s{self.shards}w{self.workers}-{lane}-{self.transport}"
+        name = f"s{self.shards}w{self.workers}-{self.transport}"
         return name + "-" * bool(self.extra) + "".join(self.extra)
 
 
@@ -462,7 +460,6 @@ class Shardis(Server):
             "--bind": "127.0.0.1",
             "--shards": str(self.configuration.shards),
             "--io-workers": str(self.configuration.workers),
-            "--native-lane": "yes" if self.configuration.native_lane else "no",
             "--save": "",
             "--enable-debug-command": "yes",
             "--auto-unite": "no",  # keys that a test puts on different shards must stay there

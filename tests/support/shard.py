@@ -36,16 +36,13 @@ def new_executor(
     now_ms: Callable[[], int] | None = None,
     *,
     keyspace: Keyspace | None = None,
-    native_lane: bool = True,
     epoch: int = 1,
 ) -> Executor:
     """An executor without links, by this clock or the real one."""
     if keyspace is None:
         keyspace = Keyspace(16, bytes(16), 1)
     context = Context(keyspace, Settings({}), TABLE.table, 16, Random(0))
-    executor = Executor(Runner(TABLE, keyspace, context, LANE, now_ms), epoch)
-    executor.runner.native_lane = native_lane
-    return executor
+    return Executor(Runner(TABLE, keyspace, context, LANE, now_ms), epoch)
 
 
 def header(command: Sequence[Word]) -> tuple[int, int, int, int, int]:
@@ -71,9 +68,9 @@ def run(commands: Sequence[Sequence[Word]], **more: int) -> Run:
 class Shard:
     """An executor and the workers' ends of its links."""
 
-    def __init__(self, workers: int = 1, native_lane: bool = True, epoch: int = 1) -> None:
+    def __init__(self, workers: int = 1, epoch: int = 1) -> None:
         self.now_ms = START_MS
-        self.executor = new_executor(lambda: self.now_ms, native_lane=native_lane, epoch=epoch)
+        self.executor = new_executor(lambda: self.now_ms, epoch=epoch)
         self.context = self.executor.runner.context
         self.keyspace = self.context.keyspace
         self.links: list[MemoryLink] = []

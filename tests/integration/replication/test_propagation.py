@@ -43,11 +43,9 @@ def sent(client: RespClient, replica: ManualReplica) -> list[str]:
 
 
 @pytest.mark.parametrize("lazy", CAUSES)
-@pytest.mark.parametrize("native", ["no", "yes"])
 def test_lazyfree_directives_choose_unlink(
-    client: RespClient, replica: ManualReplica, lazy: str, native: str
+    client: RespClient, replica: ManualReplica, lazy: str
 ) -> None:
-    assert client.call("CONFIG", "SET", "native-lane", native) == OK
     for cause in CAUSES:
         client.call("CONFIG", "SET", f"lazyfree-lazy-{cause}", "yes" if cause == lazy else "no")
     client.call("SADD", "server-del", 1)

@@ -27,7 +27,7 @@ COLLECTIONS: dict[str, tuple[list[Word], int]] = {  # a command, and the blocks 
 
 @pytest.mark.parametrize("name", COLLECTIONS)
 def test_blocks_of_every_structure_are_counted(name: str) -> None:
-    driver = Driver(native_lane=True)
+    driver = Driver()
     driver.execute(message("SET", "other", "x"))  # the database is there
     before = live_blocks()
     if before == 0:

@@ -19,7 +19,6 @@ from tests.support.envelopes import read_replies
 from tests.support.longest import LIVES, Driver, measure, message
 from tests.support.soak import scaled
 
-LANES = ["native", "python"]
 MEMORY_BYTES_MAX = 3 << 30
 INT64_MAX = 2**63 - 1
 
@@ -28,26 +27,24 @@ pytestmark = pytest.mark.skipif(
 )
 
 
-def grow_and_shrink(names: list[str], lane: str, count: int) -> None:
+def grow_and_shrink(names: list[str], count: int) -> None:
     """Fail if a command returns an error or crashes; record how many commands were slow."""
-    slow = measure(names, lane, count)
+    slow = measure(names, count)
     print(*slow, sep="\n")
     timings.record("O(1) and O(log n) commands over 1 ms", len(slow))
 
 
-@pytest.mark.parametrize("lane", LANES)
 @pytest.mark.timed
-def test_no_small_command_stalls_a_collection(lane: str) -> None:
+def test_no_small_command_stalls_a_collection() -> None:
     """Up to sizes beyond each conversion, and beyond many a resize."""
-    grow_and_shrink(list(LIVES), lane, scaled(1_500, 5_000))
+    grow_and_shrink(list(LIVES), scaled(1_500, 5_000))
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("lane", LANES)
 @pytest.mark.parametrize("name", LIVES)
 @pytest.mark.timed
-def test_no_small_command_stalls_a_collection_of_a_million(name: str, lane: str) -> None:
-    grow_and_shrink([name], lane, 1_000_000)
+def test_no_small_command_stalls_a_collection_of_a_million(name: str) -> None:
+    grow_and_shrink([name], 1_000_000)
 
 
 HUGE = [

@@ -104,7 +104,8 @@ def bitmap_command(random: Random) -> list[str]:
 @pytest.mark.parametrize("family", [geo_command, bitmap_command])
 def test_both_lanes_do_the_same(family: Callable[[Random], list[str]], resp: int) -> None:
     random = Random(resp)
-    native, python = Shard(), Shard(native_lane=False)
+    native, python = Shard(), Shard()
+    python.executor.runner.native_lane = False
     for shard in (native, python):
         shard.call("SET", "string", "text")
     for number in range(COMMANDS):

@@ -78,7 +78,8 @@ def counts(lane: Shard) -> tuple[int, int, int]:
 @pytest.mark.parametrize("family", FAMILIES)
 def test_both_lanes_do_the_same(family: str, resp: int, small: bool) -> None:
     random = Random(f"{family} {resp} {small}")
-    lanes = [Shard(native_lane=lane) for lane in (True, False)]
+    lanes = [Shard(), Shard()]
+    lanes[1].executor.runner.native_lane = False
     if small:
         for lane in lanes:
             lane.keyspace.set_limits(
@@ -109,11 +110,6 @@ def test_both_lanes_do_the_same(family: str, resp: int, small: bool) -> None:
             for lane in lanes:
                 lane.now_ms += passed
                 lane.keyspace.check()
-
-
-def test_a_native_only_command_runs_with_the_lane_off() -> None:
-    shard = Shard(native_lane=False)
-    assert shard.call("INCR", "k") == b":1\r\n"
 
 
 def test_a_native_only_command_needs_its_handler(monkeypatch: pytest.MonkeyPatch) -> None:

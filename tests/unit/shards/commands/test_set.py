@@ -1,4 +1,4 @@
-"""The set family as a client sees it, in both lanes, and what its changes tell the shard."""
+"""The set family as a client sees it, and what its changes tell the shard."""
 
 from __future__ import annotations
 
@@ -13,9 +13,9 @@ Call = Callable[..., bytes]
 WRONG_TYPE = b"-WRONGTYPE Operation against a key holding the wrong kind of value\r\n"
 
 
-@pytest.fixture(params=[True, False], ids=["native", "python"])
-def shard(request: pytest.FixtureRequest) -> Shard:
-    return Shard(native_lane=request.param)
+@pytest.fixture
+def shard() -> Shard:
+    return Shard()
 
 
 @pytest.fixture

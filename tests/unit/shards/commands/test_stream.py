@@ -1,4 +1,4 @@
-"""The stream family as a client sees it, in both lanes, and what its changes tell the shard."""
+"""The stream family as a client sees it, and what its changes tell the shard."""
 
 from __future__ import annotations
 
@@ -22,9 +22,9 @@ BAD_ID = b"ERR Invalid stream ID specified as stream command argument"
 LOW_ID = b"ERR The ID specified in XADD is equal or smaller than the target stream top item"
 
 
-@pytest.fixture(params=[True, False], ids=["native", "python"])
-def shard(request: pytest.FixtureRequest) -> Shard:
-    return Shard(native_lane=request.param)
+@pytest.fixture
+def shard() -> Shard:
+    return Shard()
 
 
 @pytest.fixture

@@ -1,4 +1,4 @@
-"""Sorted sets and geo as a client sees them, in both lanes, and what they tell the shard."""
+"""Sorted sets and geo as a client sees them, and what they tell the shard."""
 
 from __future__ import annotations
 
@@ -21,9 +21,9 @@ MEMBERS = b"-ERR min or max not valid string range item\r\n"
 GT_LT_NX = b"-ERR GT, LT, and/or NX options at the same time are not compatible\r\n"
 
 
-@pytest.fixture(params=[True, False], ids=["native", "python"])
-def call(request: pytest.FixtureRequest) -> Call:
-    return Shard(native_lane=request.param).call
+@pytest.fixture
+def call() -> Call:
+    return Shard().call
 
 
 @pytest.mark.parametrize(

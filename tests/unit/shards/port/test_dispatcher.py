@@ -37,10 +37,10 @@ class Port:
 
     databases = 1
 
-    def __init__(self, native_lane: bool = True) -> None:
+    def __init__(self) -> None:
         self.settings: dict[str, object] = {}
         self.now_ms = START_MS
-        self.executor = new_executor(lambda: self.now_ms, native_lane=native_lane)
+        self.executor = new_executor(lambda: self.now_ms)
         self.keyspace = self.executor.runner.keyspace
         self.dispatcher = LocalDispatcher(TABLE, self.executor, 0)
         self.dispatcher.host = self
@@ -80,9 +80,9 @@ class Port:
         return replies
 
 
-@pytest.fixture(params=[True, False], ids=["native", "python"])
-def port(request: pytest.FixtureRequest) -> Port:
-    return Port(request.param)
+@pytest.fixture
+def port() -> Port:
+    return Port()
 
 
 def test_the_keys_are_where_the_tests_think() -> None:

@@ -80,10 +80,9 @@ def test_a_command_sees_what_those_before_it_in_its_window_have_done() -> None:
     assert part.data == b"+OK\r\n+OK\r\n$-1\r\n+OK\r\n:1\r\n:0\r\n:1\r\n$1\r\n3\r\n"
 
 
-@pytest.mark.parametrize("native_lane", [True, False])
-def test_swapped_databases_hold_for_the_rest_of_the_window(native_lane: bool) -> None:
+def test_swapped_databases_hold_for_the_rest_of_the_window() -> None:
     """The window's keys were bound to their databases before the swap among them was executed."""
-    shard = Shard(native_lane=native_lane)
+    shard = Shard()
     shard.call("SET", "k", "zero")
     shard.call("SET", "k", "one", database=1)
     shard.send(
@@ -633,10 +632,9 @@ def test_what_is_not_wanted_is_not_gathered() -> None:
     assert shard.call("GET", "done") == b"$1\r\n1\r\n"
 
 
-@pytest.mark.parametrize("native_lane", [True, False])
-def test_a_worker_that_does_not_read_is_not_executed_for(native_lane: bool) -> None:
+def test_a_worker_that_does_not_read_is_not_executed_for() -> None:
     """What comes meanwhile is held, in order, wherever in a message or run execution stopped."""
-    shard = Shard(workers=2, native_lane=native_lane)
+    shard = Shard(workers=2)
     shard.executor.answers.unread_bytes_max = 200_000
     shard.executor.answers.out_bytes_max = 20_000
     shard.call("SET", "k", b"x" * 3000)
@@ -774,12 +772,12 @@ def test_an_error_takes_back_what_a_python_handler_has_written(
         reply.bulk(b"half")
         raise CommandError(b"ERR the other half is missing")
 
-    declared = TABLE.table["GETRANGE"]
+    declared = TABLE.table["LCS"]
     commands = list(TABLE.table.by_id)
     commands[declared.id] = replace(declared, handler=half_done)
     monkeypatch.setattr(TABLE.table, "by_id", commands)
-    shard = Shard(native_lane=False)
-    shard.send(run([["SET", "k", "v"], ["GETRANGE", "k", "0", "1"], ["GET", "k"]]))
+    shard = Shard()
+    shard.send(run([["SET", "k", "v"], ["LCS", "k", "k"], ["GET", "k"]]))
     (part,) = shard.parts()
     assert part.data == b"+OK\r\n-ERR the other half is missing\r\n$1\r\nv\r\n"
     assert part.commands == 3
@@ -804,7 +802,8 @@ CALLS: list[list[bytes | str | int]] = [
 
 @pytest.mark.parametrize("resp", [2, 3])
 def test_both_lanes_answer_with_the_same_bytes(resp: int) -> None:
-    native, python = Shard(), Shard(native_lane=False)
+    native, python = Shard(), Shard()
+    python.executor.runner.native_lane = False
     for call in CALLS:
         assert native.call(*call, resp=resp) == python.call(*call, resp=resp), call
     assert native.keyspace.changes == python.keyspace.changes
@@ -846,9 +845,8 @@ def test_time_is_the_clocks() -> None:
     assert shard.executor.runner.refresh_time() == START_MS + 101
 
 
-@pytest.mark.parametrize("native_lane", [True, False], ids=["native", "python"])
-def test_what_is_only_read_stays_while_clients_are_paused(native_lane: bool) -> None:
-    shard = Shard(native_lane=native_lane)
+def test_what_is_only_read_stays_while_clients_are_paused() -> None:
+    shard = Shard()
     for key in ("read", "written"):
         shard.call("SET", key, "1", "PX", 10)
     shard.executor.runner.set_paused(True)

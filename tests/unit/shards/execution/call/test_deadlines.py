@@ -11,11 +11,10 @@ from tests.support.envelopes import requests
 from tests.support.shard import new_executor, run
 
 
-@pytest.mark.parametrize("native_lane", [True, False])
 @pytest.mark.parametrize("command", ["BLPOP k 900", "XREAD BLOCK 900000 STREAMS s 5-0"])
-def test_a_deadline_is_on_the_monotonic_clock(command: str, native_lane: bool) -> None:
+def test_a_deadline_is_on_the_monotonic_clock(command: str) -> None:
     """Setting the system clock ended timeouts early, or extended them."""
-    executor = new_executor(native_lane=native_lane)
+    executor = new_executor()
     (worker, link), (_, bulk) = MemoryLink.pair("main"), MemoryLink.pair("bulk")
     executor.add_links(link, bulk)
     before_ms = time.monotonic_ns() // 1_000_000

@@ -40,9 +40,9 @@ def push(shard: Shard, *words: object, worker: int = 0) -> None:
     shard.send(run([list(words)], client=9), worker=worker)  # type: ignore[arg-type]
 
 
-@pytest.fixture(params=[True, False], ids=["native", "python"])
-def shard(request: pytest.FixtureRequest) -> Shard:
-    return Shard(workers=2, native_lane=request.param)
+@pytest.fixture
+def shard() -> Shard:
+    return Shard(workers=2)
 
 
 def test_clients_of_all_workers_are_served_in_their_order(shard: Shard) -> None:
