@@ -585,5 +585,5 @@ def test_damaged_calls_have_the_replies_and_effects_of_redis(
     monkeypatch.setattr("protocol.version.REPORTED.has_74", False)  # like the oracle
     seed = os.environ.get("SHARDIS_SEED", family)
     calls = filter(is_for_a_shard, mutations.mutated(mutations.FAMILIES[family], seed, 1500))
-    found = compare(witness, oracle_server, True, [(b"SELECT", b"0"), (b"FLUSHALL",), *calls])
+    found = compare(witness, oracle_server, [(b"SELECT", b"0"), (b"FLUSHALL",), *calls])
     assert not found, f"seed {seed!r}: {len(found)} differ\n" + "\n".join(found[:30])
