@@ -11,12 +11,13 @@ from pathlib import Path
 import pytest
 
 from tests.support import processes
+from tests.support.faulty_disk import FaultyDisk
 from tests.support.launcher import ROOT, Forked, ForkServer
 from tests.support.servers import Shardis
 
 pytestmark = [
     pytest.mark.usefixtures("ours_only"),
-    pytest.mark.skipif("SHARDIS_TEST_WRAPPER" in os.environ, reason="wrappers are never forked"),
+    pytest.mark.skipif("SHARDIS_TEST_WRAPPER" in os.environ, reason="a wrapper may prevent forks"),
 ]
 
 
@@ -47,6 +48,18 @@ def test_a_forked_server_looks_like_one_executed_for_a_changed_environment(
     assert isinstance(forked.process, Forked)
     assert isinstance(executed.process, subprocess.Popen)
     assert observe(forked) == observe(executed)
+
+
+def test_a_server_is_forked_with_the_library_that_its_prefix_preloads(
+    own_server: Callable[..., Shardis], tmp_path: Path
+) -> None:
+    server = FaultyDisk(tmp_path).attach(Shardis())
+    try:
+        assert isinstance(server.start().process, Forked)
+        assert "faulty_disk.so" in processes.loaded_code([server.pid])
+        assert "faulty_disk.so" not in processes.loaded_code([own_server().pid])
+    finally:
+        server.kill()
 
 
 @pytest.mark.fresh_interpreter

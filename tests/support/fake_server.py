@@ -22,14 +22,16 @@ PATIENCE_SECONDS = 10.0
 
 def eventually(condition: Callable[[], Any], seconds: float = PATIENCE_SECONDS) -> Any:
     """What a condition returns once it is true. Fails after some seconds."""
-    deadline = time.monotonic() + seconds
+    started = time.monotonic()
     while True:
         with contextlib.suppress(OSError, ValueError):
             result = condition()
             if result:
                 return result
-        assert time.monotonic() < deadline, "this never became true"
-        time.sleep(0.005)
+        waited = time.monotonic() - started
+        assert waited < seconds, "this never became true"
+        # Back off: an INFO every 5 ms takes much of a core from the work that is awaited.
+        time.sleep(min(0.005 + waited / 10, 0.05))
 
 
 def alive(pid: int) -> bool:

@@ -27,7 +27,8 @@ struct file {
 
 static char control[PATH_MAX];
 
-__attribute__((constructor)) static void configure(void) {
+/* fork_server.py calls this again in each server that it forks. */
+__attribute__((constructor)) void faulty_disk_configure(void) {
     snprintf(control, sizeof control, "%s", getenv("FAULTY_DISK") ?: "");
 }
 

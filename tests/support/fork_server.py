@@ -6,7 +6,10 @@ It exits when that socket closes, and the kernel then kills the routers that are
 
 from __future__ import annotations
 
+import ctypes
+import functools
 import gc
+import importlib
 import json
 import os
 import signal
@@ -15,9 +18,13 @@ import sys
 from typing import Any
 
 from actors.system.process import die_with_parent
+from protocol.cluster_mode import is_cluster_node
+from protocol.datatypes import DATA_TYPES
 from router import main
+from router.acl import users
 from router.config import Config
 from router.control.lifecycle import succession, upgrading
+from router.control.program import Program
 
 PACKET_BYTES_MAX = 1 << 17
 
@@ -45,17 +52,34 @@ def become_router(request: dict[str, Any], parent: int) -> None:
     os.chdir(request["directory"])
     vars(succession)["STARTED_IN"] = vars(upgrading)["STARTED_IN"] = os.getcwd()
     os.environ.update(request["environment"])
+    if configure := getattr(ctypes.CDLL(None), "faulty_disk_configure", None):
+        configure()
     sys.orig_argv = request["command"]
     sys.argv = [main.__file__, *request["command"][3:]]
 
 
-if __name__ == "__main__":
-    main.load_program(Config())
+def preload() -> Program:
+    """Do the startup work that is the same for every server."""
+    program = main.load_program(Config())
+    for data_type in DATA_TYPES:
+        if not data_type.versions:  # module types must stay unloaded until their first use
+            importlib.import_module(data_type.implementation)
     main.pin_program()
+    users.Catalog = functools.cache(users.Catalog)
+    users.Catalog(program.table)
+    return program
+
+
+def load(config: Config) -> Program:
+    return main.load_program(config) if is_cluster_node(config.values) else standalone
+
+
+if __name__ == "__main__":
+    standalone = preload()
     gc.collect()
     gc.freeze()
     own_pid = os.getpid()
     with socket.socket(fileno=int(sys.argv[1])) as requests:
         started = serve(requests)
     become_router(started, own_pid)
-    sys.exit(main.main())
+    sys.exit(main.main(load=load))

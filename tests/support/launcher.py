@@ -1,7 +1,8 @@
 """Start server processes. Imports are most of the cost of ours, so it is forked where possible.
 
-A plain `python -m router.main` in the run's usual environment comes from fork_server.py. Any other
-command or environment is executed, and so is every server of a test marked `fresh_interpreter`.
+`python -m router.main`, with or without an `env NAME=VALUE ...` prefix, comes from fork_server.py.
+Any other command is executed. So is a server with a variable that this module does not know, and
+every server of a test marked `fresh_interpreter` or `slow`.
 """
 
 from __future__ import annotations
@@ -10,6 +11,7 @@ import ctypes
 import itertools
 import json
 import os
+import shlex
 import signal
 import socket
 import subprocess
@@ -29,7 +31,11 @@ LIBC = ctypes.CDLL(None)
 PR_SET_PDEATHSIG = 1
 ROUTER = [sys.executable, "-m", "router.main"]
 # Nothing reads these at import time, so they may differ between forked servers.
-LATE_VARIABLES = ("PYTEST_CURRENT_TEST", "SHARDIS_DISK_TRACE")
+LATE_VARIABLES = ("PYTEST_CURRENT_TEST", "SHARDIS_DISK_TRACE", "FAULTY_DISK")
+# Each combination of these gets its own fork server.
+VARIANT_VARIABLES = ("LD_PRELOAD", "SHARDIS_KNOBS")
+IDLE_FORK_SERVERS_MAX = 3
+FORK_SERVER = Path(__file__).with_name("fork_server.py")
 REPLY_SECONDS = 60.0
 REPLY_BYTES_MAX = 256
 POLL_SECONDS = 0.003
@@ -44,10 +50,20 @@ def _end_with_parent() -> None:
     LIBC.prctl(PR_SET_PDEATHSIG, signal.SIGKILL, 0, 0, 0)
 
 
-def _environment() -> tuple[dict[str, str], dict[str, str]]:
-    """A server's variables: those that imports may read, and the others."""
-    early = {**os.environ, "PYTHONPATH": str(ROOT)}
-    return early, {name: early.pop(name) for name in LATE_VARIABLES if name in early}
+def _split_prefix(command: list[str]) -> tuple[dict[str, str], list[str]]:
+    """The environment that a command's `env` prefixes produce, and the rest of the command."""
+    environment = {**os.environ, "PYTHONPATH": str(ROOT)}
+    words = list(map(os.fsdecode, command))
+    while words and (words[0] == "env" or "=" in words[0]):
+        name, is_assignment, value = words.pop(0).partition("=")
+        if is_assignment:
+            environment[name] = value
+    return environment, words
+
+
+def _fixed_variables(environment: dict[str, str]) -> dict[str, str]:
+    varying = LATE_VARIABLES + VARIANT_VARIABLES
+    return {name: value for name, value in environment.items() if name not in varying}
 
 
 class ForkServer:
@@ -58,10 +74,12 @@ class ForkServer:
         self._channel.settimeout(REPLY_SECONDS)
         self._ids = itertools.count()
         self.lock = threading.RLock()
+        self.running: set[int] = set()  # routers that have not been reaped
         self.killed: list[int] = []  # routers whose children may still be dying
         with theirs:
             self.process = subprocess.Popen(
-                [sys.executable, "-m", "tests.support.fork_server", str(theirs.fileno())],
+                # With -P, PYTHONPATH alone selects the tree, which may be the sanitized copy.
+                [sys.executable, "-P", FORK_SERVER, str(theirs.fileno())],
                 cwd=ROOT,
                 env=environment,
                 stdin=subprocess.DEVNULL,
@@ -98,6 +116,7 @@ class Forked:
         self._parent = parent
         self.pid = pid
         self.returncode: int | None = None
+        parent.running.add(pid)
 
     def __del__(self) -> None:
         if self.returncode is None:
@@ -107,8 +126,10 @@ class Forked:
         with self._parent.lock:
             if self.returncode is None:
                 self.returncode = self._parent.ask(poll=self.pid)
-                if self.returncode is not None and self.returncode < 0:
-                    self._parent.killed.append(self.pid)
+                if self.returncode is not None:
+                    self._parent.running.discard(self.pid)
+                    if self.returncode < 0:
+                        self._parent.killed.append(self.pid)
         return self.returncode
 
     def wait(self, timeout: float | None = None) -> int:
@@ -139,19 +160,18 @@ class Launcher:
     def __init__(self) -> None:
         self._usual: dict[str, str] | None = None  # the environment before any test changes it
         self._may_fork = False
-        self._fork_server: ForkServer | None = None
+        self._fork_servers: dict[tuple[str | None, ...], ForkServer] = {}  # in LRU order
 
     def start(self, command: list[str], directory: Path, log_path: Path) -> Process:
         """Run a command in a new session, and append its output to the log."""
-        early, late = _environment()
-        if self._may_fork and command[:3] == ROUTER and early == self._usual:
-            parent = self._fork_server = self._fork_server or ForkServer(early)
-            parent.wait_for_orphans()
+        environment, words = _split_prefix(command)
+        if self._may_fork and words[:3] == ROUTER and _fixed_variables(environment) == self._usual:
+            late = {name: environment.pop(name) for name in LATE_VARIABLES if name in environment}
+            for other in self._fork_servers.values():
+                other.wait_for_orphans()
+            parent = self._fork_server(environment)
             pid = parent.ask(
-                command=list(map(os.fsdecode, command)),
-                directory=str(directory),
-                log=str(log_path),
-                environment=late,
+                command=words, directory=str(directory), log=str(log_path), environment=late
             )
             return Forked(parent, pid)
         with log_path.open("ab") as log:
@@ -162,20 +182,30 @@ class Launcher:
                 stdout=log,
                 stderr=subprocess.STDOUT,
                 start_new_session=True,
-                env=early | late,
+                env={**os.environ, "PYTHONPATH": str(ROOT)},
                 preexec_fn=_end_with_parent,
             )
 
+    def _fork_server(self, environment: dict[str, str]) -> ForkServer:
+        variant = tuple(map(environment.get, VARIANT_VARIABLES))
+        parent = self._fork_servers.pop(variant, None) or ForkServer(environment)
+        idle = [key for key, other in self._fork_servers.items() if not other.running]
+        for key in idle[:-IDLE_FORK_SERVERS_MAX]:
+            self._fork_servers.pop(key).close()
+        self._fork_servers[variant] = parent
+        return parent
+
     def pytest_collection_finish(self) -> None:
-        self._usual = _environment()[0]
+        wrapper = shlex.split(os.environ.get("SHARDIS_TEST_WRAPPER", ""))
+        self._usual = _fixed_variables(_split_prefix(wrapper)[0])
 
     @pytest.hookimpl(tryfirst=True)
     def pytest_runtest_setup(self, item: pytest.Item) -> None:
-        self._may_fork = not item.get_closest_marker("fresh_interpreter")
+        self._may_fork = not any(map(item.get_closest_marker, ("fresh_interpreter", "slow")))
 
     def pytest_unconfigure(self) -> None:
-        if self._fork_server is not None:
-            self._fork_server.close()
+        for parent in self._fork_servers.values():
+            parent.close()
 
 
 LAUNCHER = Launcher()

@@ -53,9 +53,15 @@ def process(pid: int) -> Process | None:
     )
 
 
-def all_processes() -> list[Process]:
-    found = (process(int(entry)) for entry in os.listdir("/proc") if entry.isdigit())
-    return [one for one in found if one is not None]
+def _user_processes() -> Iterator[Process]:
+    """Most processes are kernel threads. They are in session 0, which is cheap to check."""
+    may_skip = os.getsid(0) != 0
+    for pid in map(int, filter(str.isdigit, os.listdir("/proc"))):
+        with contextlib.suppress(OSError):
+            if may_skip and os.getsid(pid) == 0:
+                continue
+        if one := process(pid):
+            yield one
 
 
 def tree(pid: int) -> list[int]:
@@ -66,7 +72,7 @@ def tree(pid: int) -> list[int]:
     children: dict[int, list[int]] = {}
     members: set[int] = set()
     alive: set[int] = set()
-    for one in all_processes():
+    for one in _user_processes():
         if not one.is_alive:
             continue
         alive.add(one.pid)
