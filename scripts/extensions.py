@@ -2,6 +2,7 @@
 
 The cache holds finished extensions, keyed by everything that goes into one: its source, what it
 uses of other .pxd files, the flags, and the versions of Cython, Python, libc and the compiler.
+It also holds the generated C, which does not depend on the Python version or the flags.
 Branches, clones, build modes and `pip install .` therefore share their work. SHARDIS_CACHE names
 the folder (default: ~/.cache/shardis); an empty value keeps the cache inside the build folder.
 """
@@ -32,6 +33,7 @@ from scripts.pruning import Pruner
 SHARED_UTILITY: Final = "protocol._cython"
 """Cython's runtime support, compiled once instead of into every extension."""
 CACHE_BYTES_MAX: Final = 2 * 1024**3
+PRECOMPILE_EXTENSIONS_MIN: Final = 5
 
 
 class Cache:
@@ -86,7 +88,8 @@ class CachedBuild(build_ext):
     def build_extensions(self) -> None:
         cache, pruner = Cache(Path(self.build_temp)), Pruner(Path.cwd())
         sources = {extension.name: pruner.sources(extension.name) for extension in self.extensions}
-        keys = self._keys(sources)
+        c_keys = {name: self._c_key(name, texts) for name, texts in sources.items()}
+        keys = self._keys(c_keys)
         missing = [
             extension
             for extension in self.extensions
@@ -94,11 +97,16 @@ class CachedBuild(build_ext):
         ]
         # Largest first, so that no core idles at the end.
         missing.sort(key=lambda extension: -sum(map(os.path.getsize, extension.sources)))
+        if len(missing) >= PRECOMPILE_EXTENSIONS_MIN:
+            self._precompile_python_h(missing)
 
         def build(extension: Extension) -> str:
             name = str(extension.name)
-            translation = translators.submit(translate, name, sources[name], self.directives)
-            extension.sources = [translation.result()]
+            c_file, c_key = Path(f"{name.replace('.', '/')}.c"), c_keys[name]
+            if not cache.restore(c_key, c_file):
+                translators.submit(translate, name, sources[name], self.directives).result()
+                cache.store(c_key, c_file)
+            extension.sources = [str(c_file)]
             self._target(extension).unlink(missing_ok=True)
             self.build_extension(extension)
             cache.store(keys[name], self._target(extension))
@@ -120,33 +128,51 @@ class CachedBuild(build_ext):
     def _target(self, extension: Extension) -> Path:
         return Path(self.get_ext_fullpath(extension.name))
 
-    def _keys(self, sources: dict[str, dict[str, str]]) -> dict[str, str]:
+    def _precompile_python_h(self, extensions: list[Extension]) -> None:
+        """Parse Python.h once for extensions with the same flags, if the compiler can."""
+        header = Path(self.build_temp, "precompiled.h")
+        header.parent.mkdir(parents=True, exist_ok=True)
+        header.write_text('#define PY_SSIZE_T_CLEAN\n#include "Python.h"\n')
+        flags = extensions[0].extra_compile_args
+        includes = [f"-I{folder}" for folder in self.compiler.include_dirs]
+        command = [*self.compiler.compiler_so, *includes, *flags, "-x", "c-header", header]
+        if subprocess.call([*command, "-o", f"{header}.gch"]) == 0:
+            for extension in extensions:
+                if extension.extra_compile_args == flags:
+                    extension.extra_compile_args = [*flags, "-include", str(header)]
+
+    def _c_key(self, module: str, sources: dict[str, str]) -> str:
         import Cython
 
+        texts = sorted(sources.items())
+        return _digest(Cython.__version__, self.directives, SHARED_UTILITY, module, texts)
+
+    def _keys(self, c_keys: dict[str, str]) -> dict[str, str]:
         compiler = self.compiler.compiler_so
         version = subprocess.run([*compiler, "--version"], capture_output=True, check=False).stdout
-        tools = (Cython.__version__, sys.version, platform.libc_ver(), version)
-        options = (compiler, self.compiler.linker_so, self.directives, SHARED_UTILITY)
+        tools = (sys.version, platform.libc_ver(), version, compiler, self.compiler.linker_so)
         keys = {}
         for extension in self.extensions:
             flags = (extension.extra_compile_args, extension.extra_link_args, extension.libraries)
             file = self.get_ext_filename(extension.name)  # type: ignore[no-untyped-call]
-            inputs = (tools, options, flags, file, sorted(sources[extension.name].items()))
-            keys[extension.name] = hashlib.sha256(repr(inputs).encode()).hexdigest()
+            keys[extension.name] = _digest(tools, flags, file, c_keys[extension.name])
         return keys
 
 
-def translate(module: str, sources: dict[str, str], directives: dict[str, Any]) -> str:
-    """Run Cython on these texts, and return the path of the C file, which is beside the .pyx."""
+def _digest(*inputs: object) -> str:
+    return hashlib.sha256(repr(inputs).encode()).hexdigest()
+
+
+def translate(module: str, sources: dict[str, str], directives: dict[str, Any]) -> None:
+    """Run Cython on these texts, and write the C file beside the .pyx."""
     from Cython.Build import cythonize
     from Cython.Compiler import Main
 
     gc.set_threshold(100_000)  # the default spends a tenth of the time scanning syntax trees
     options = {"shared_utility_qualified_name": SHARED_UTILITY, "compiler_directives": directives}
     if module == SHARED_UTILITY:
-        return str(
-            cythonize([Extension(module, [])], force=True, quiet=True, **options)[0].sources[0]
-        )
+        cythonize([Extension(module, [])], force=True, quiet=True, **options)
+        return
     stem = module.replace(".", "/")
     output = os.path.abspath(f"{stem}.c")
     with tempfile.TemporaryDirectory() as folder, contextlib.chdir(folder):
@@ -164,4 +190,3 @@ def translate(module: str, sources: dict[str, str], directives: dict[str, Any]) 
         )
     if result.num_errors:
         raise CompileError(f"Cython failed on {stem}.pyx")
-    return f"{stem}.c"

@@ -15,8 +15,10 @@ from tests.meta.sources import ROOT
 SETUP = """
 import sys
 from setuptools import Extension, setup
+from scripts import extensions
 from scripts.extensions import CachedBuild
 
+extensions.PRECOMPILE_EXTENSIONS_MIN = 1 if sys.argv[-1] == "-DB" else 2
 setup(
     cmdclass={"build_ext": CachedBuild},
     ext_modules=[Extension("one", ["one.pyx"], extra_compile_args=["-O0", "-g0", sys.argv.pop()])],
@@ -42,6 +44,8 @@ def test_an_extension_is_recompiled_only_when_an_input_changes(tmp_path: Path) -
     assert compiles("other-pxd", 2, "-DA")
     assert compiles("other-flag", 1, "-DB")
     assert not compiles("same", 1, "-DA")
+    assert len(list((tmp_path / "extensions").iterdir())) == 5  # three extensions, two C files
+    assert [path.parents[2].name for path in tmp_path.rglob("*.gch")] == ["other-flag"]
 
 
 def test_trimming_keeps_the_most_recently_used(
