@@ -1,4 +1,4 @@
-"""The digest of what a key holds, whatever its type; see digest_parts.py."""
+"""The digest of what a key holds, whatever its type; see digest_parts.pyx."""
 
 from __future__ import annotations
 
