@@ -20,8 +20,8 @@ from tests.swarm.nodes import until
 from tests.swarm.values import read
 
 CLIENTS = int(os.environ.get("SHARDIS_SOAK_CLIENTS", "5000"))
-PAUSE_SECONDS = 5.0  # between two requests of a client
-PROBE_SECONDS = 0.01  # the same for the first client, which gives pauses their resolution
+PAUSE_SECONDS = float(os.environ.get("SHARDIS_SOAK_PAUSE", "5"))  # between a client's requests
+PROBE_SECONDS = PAUSE_SECONDS / 500  # for the first client, which gives pauses their resolution
 BLOCK_SECONDS = 2
 UNAVAILABLE = re.compile(rb"-(LOADING|READONLY|UNBLOCKED|EXECABORT)")
 COUNT = "return {redis.call('INCR', KEYS[1]), redis.call('INCR', KEYS[2])}"

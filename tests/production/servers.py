@@ -64,9 +64,13 @@ def ctl(node: Production | None, *words: object) -> None:
     assert done.returncode == 0, f"shardctl {words}: {done.stdout}{done.stderr}"
 
 
-def assert_same_data(primary: Production, replica: Production) -> None:
+def await_replication(primary: Production, replica: Production) -> None:
     """No client may be writing."""
     with primary.client(PATIENCE_SECONDS) as client:
         client.pipeline([("SET", "marker", 1), ("DEL", "marker"), ("WAIT", 1, 0)])
     replica.await_position(*primary.position())
+
+
+def assert_same_data(primary: Production, replica: Production) -> None:
+    await_replication(primary, replica)
     assert replica.digest() == primary.digest()

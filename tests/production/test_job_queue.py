@@ -11,7 +11,7 @@ import pytest
 
 from tests.integration.test_programs_bullmq import SOURCE, packages  # noqa: F401
 from tests.production import dataset
-from tests.production.servers import PATIENCE_SECONDS, assert_same_data, ctl, production
+from tests.production.servers import PATIENCE_SECONDS, await_replication, ctl, production
 from tests.swarm.test_job_queue import await_jobs
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(0), pytest.mark.usefixtures("ours_only")]
@@ -78,7 +78,8 @@ def test_no_confirmed_job_is_lost_and_nothing_is_evicted(packages, tmp_path):  #
             primary.boot()
             survived("the power failure")
         check_dataset()
-        assert_same_data(primary, replica)
+        await_replication(primary, replica)
+        assert replica.digest() == digest
         replica.crash()
 
         primary.crash()
