@@ -116,8 +116,7 @@ def bumpepoch(state: State, call: Call, reply: Reply) -> None:
 
 
 def saveconfig(state: State, call: Call, reply: Reply) -> None:
-    machine.save(state)
-    require_saved(state)
+    machine.request_save(state)
     reply.ok()
 
 

@@ -114,6 +114,13 @@ def publish(state: State, channel: bytes, message: bytes, sharded: bool) -> None
 
 def commit(state: State) -> None:
     """Draw the conclusions from a batch of events, save them, and only then send packets."""
+    if prepare_commit(state):
+        save(state)
+    finish_commit(state)
+
+
+def prepare_commit(state: State) -> bool:
+    """Return whether the nodes file must be saved. No event may run until `finish_commit`."""
     manual.advance(state)
     election.campaign(state)
     health.assess(state)
@@ -121,8 +128,10 @@ def commit(state: State) -> None:
         links.pong(state, [*state.owed_pongs, *links.everyone(state) * state.must_announce])
         state.owed_pongs.clear()
         state.must_announce = False
-    if state.dirty and state.now - state.save_failed_at >= SAVE_RETRY_MS:
-        save(state)
+    return state.dirty and state.now - state.save_failed_at >= SAVE_RETRY_MS
+
+
+def finish_commit(state: State) -> None:
     if state.dirty:
         for link, _ in state.outbox:
             links.close(state, link)
@@ -130,14 +139,27 @@ def commit(state: State) -> None:
 
 
 def save(state: State) -> None:
-    """Write the nodes file. If that fails, the node is silent until a retry succeeds."""
     try:
         state.env.save()
     except OSError as error:
+        record_save(state, error)
+    else:
+        record_save(state, None)
+
+
+def request_save(state: State) -> None:
+    """Make the next commit save, even if the last attempt has only just failed."""
+    state.dirty, state.save_failed_at = True, NEVER
+
+
+def record_save(state: State, error: BaseException | None) -> None:
+    """After a failure, the node is silent until a retry succeeds."""
+    if error is not None:
         if not state.save_error:
             state.warn(f"Can't save the cluster config file, suspending the cluster bus: {error}")
         state.dirty = True
-        state.save_error, state.save_failed_at = error.strerror or str(error), state.now
+        state.save_error = getattr(error, "strerror", None) or str(error)
+        state.save_failed_at = state.now
     else:
         if state.save_error:
             state.warn("Saved the cluster config file, resuming the cluster bus")

@@ -14,6 +14,7 @@ from cluster.bus.core import links, machine
 from cluster.bus.core.codec import PacketError, Parser
 from cluster.bus.core.model import Link
 from cluster.bus.core.state import State
+from cluster.bus.runtime.event_queue import EventQueue
 from sessions.net import tls_context
 
 STRANGERS_MAX: Final = 1024
@@ -102,9 +103,21 @@ class Wire(asyncio.Protocol):
         self.send(bytes(self._early))
         self._early.clear()
         if not self.link.inbound:
-            machine.connected(self._network.enter(), self.link)
+            self._network.events.post(lambda: machine.connected(self._network.enter(), self.link))
 
     def data_received(self, data: bytes) -> None:
+        if self._network.events.is_paused and self._transport:
+            self._transport.pause_reading()
+            self._network.events.post(lambda: self._resume(data))
+        else:
+            self._receive(data)
+
+    def _resume(self, data: bytes) -> None:
+        self._receive(data)
+        if self._transport and not self._transport.is_closing():
+            self._transport.resume_reading()
+
+    def _receive(self, data: bytes) -> None:
         if self.link.closed:
             return
         state = self._network.enter()
@@ -118,7 +131,7 @@ class Wire(asyncio.Protocol):
             self._network.count_stranger_input(state, len(data))
 
     def connection_lost(self, exc: Exception | None) -> None:
-        links.close(self._network.enter(), self.link)
+        self._network.events.post(lambda: links.close(self._network.enter(), self.link))
 
 
 class Network:
@@ -126,6 +139,7 @@ class Network:
 
     def __init__(self, enter: Callable[[], State], tls: TlsContexts) -> None:
         self.enter = enter
+        self.events = EventQueue()
         self.tls = tls
         self.source_ip = ""
         self.wires: dict[Wire, None] = {}  # oldest first
@@ -144,6 +158,10 @@ class Network:
         self._loop.add_reader(listener, self._accept, listener)
 
     def _accept(self, listener: socket.socket) -> None:
+        if self.events.is_paused:
+            self._loop.remove_reader(listener)
+            self.events.post(lambda: self._resume_accepting(listener))
+            return
         try:
             peer, _ = listener.accept()
             peer.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
@@ -156,6 +174,10 @@ class Network:
         link = Link(self.enter().now, inbound=True, established=True)
         wire = link.connection = Wire(self, link)
         wire.open(self._loop.connect_accepted_socket(lambda: wire, peer, ssl=self.tls.server))
+
+    def _resume_accepting(self, listener: socket.socket) -> None:
+        self.listen(listener)
+        self._accept(listener)  # now, because the next save may begin before the next poll
 
     def count_stranger_input(self, state: State, size: int) -> None:
         self._unchecked_bytes += size

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import copy
+import inspect
 import logging
 import os
 import socket
@@ -21,6 +23,7 @@ from actors.ipc.control import ControlLink, Message
 from actors.ipc.health import Health
 from actors.ipc.page import SharedPage
 from actors.system.diagnosis import apply_diagnosis
+from actors.system.disk_queue import CONFIG_DISK
 from cluster.bus import commands
 from cluster.bus.commands import queries, replicated
 from cluster.bus.commands.call import Call
@@ -89,6 +92,8 @@ class Service:
         self._file = LockedFile(Path(boot.values["cluster-config-file"]))
         self._network = Network(self._enter, boot.tls)
         self._inbox = Relay("local subscribers", self._send_publications)
+        self._events = self._network.events
+        self._saving: asyncio.Future[None] | None = None
         self._commit_due = False
         self._reported = ServerStatus()
         self._served_at = boot.served_at
@@ -118,20 +123,23 @@ class Service:
         )
         for listener in self._boot.listeners:
             self._network.listen(listener)
-        await asyncio.gather(self._tick(), self._assigner.run())
+        await asyncio.gather(self._keep_ticking(), self._assigner.run())
 
-    async def _tick(self) -> None:
+    async def _keep_ticking(self) -> None:
         while True:
-            state = self._enter()
-            offset_ms = (time.time_ns() - time.monotonic_ns()) // 1_000_000
-            if abs(offset_ms - state.unix_offset_ms) > CLOCK_STEP_MS_MIN:
-                state.unix_offset_ms = offset_ms
-            self._boot.health.look()
-            if self._server_status() != state.server:
-                machine.report(state, self._server_status())
-            self._network.limit_strangers(state)
-            machine.tick(state)
+            await self._events.submit(self._tick)
             await asyncio.sleep(machine.TICK_MS / 1000)
+
+    def _tick(self) -> None:
+        state = self._enter()
+        offset_ms = (time.time_ns() - time.monotonic_ns()) // 1_000_000
+        if abs(offset_ms - state.unix_offset_ms) > CLOCK_STEP_MS_MIN:
+            state.unix_offset_ms = offset_ms
+        self._boot.health.look()
+        if self._server_status() != state.server:
+            machine.report(state, self._server_status())
+        self._network.limit_strangers(state)
+        machine.tick(state)
 
     def _enter(self) -> State:
         """Begin an event. All events of one loop iteration share a commit, and so an fsync."""
@@ -145,7 +153,26 @@ class Service:
         if not self._commit_due:  # a command has committed early
             return
         state, self._commit_due = self._state, False
-        machine.commit(state)
+        if machine.prepare_commit(state):
+            self._events.pause()
+            self._saving = CONFIG_DISK.run(self._file.replace, node_lines.render(state))
+            self._saving.add_done_callback(self._saved)
+        else:
+            self._finish_commit()
+
+    def _saved(self, saving: asyncio.Future[None]) -> None:
+        self._saving = None
+        machine.record_save(self._state, saving.exception())
+        self._finish_commit()
+        self._loop.call_soon(self._resume)  # after the assigner has seen the saved state
+
+    def _resume(self) -> None:
+        machine.report(self._enter(), self._server_status())
+        self._events.resume()
+
+    def _finish_commit(self) -> None:
+        state = self._state
+        machine.finish_commit(state)
         self._assigner.committed()
         # A server that lags behind the bus might be serving slots that it has lost.
         self._served_at = min(state.active_at, self._assigner.current_at) if state.ok else 0
@@ -154,13 +181,37 @@ class Service:
         )
 
     def _requested(self, message: Message) -> object:
-        request, state = cast(ToBus, message), self._enter()
+        request = cast(ToBus, message)
         if request["op"] == "report":
             self._report(request["status"])
             wires = self._network.wires
             return BusStatus(self._served_at, len(wires), sum(wire.memory_bytes for wire in wires))
         if request["op"] == "execute":
             self._report(request["status"])
+        if self._events.is_paused:
+            return self._await_deferred(request, self._events.submit(lambda: self._handle(request)))
+        return self._handle(request)
+
+    async def _await_deferred(self, request: ToBus, handled: asyncio.Future[object]) -> object:
+        if request["op"] == "execute" and (call := Call(*request["call"])).name in queries.HANDLERS:
+            await asyncio.wait([handled], timeout=request["wait_seconds"])
+            if handled.cancel():
+                return self._query_unsaved(call)
+        result = await handled
+        return await result if inspect.isawaitable(result) else result
+
+    def _query_unsaved(self, call: Call) -> Answer:
+        """Answer during a slow save, in which the lease may have expired."""
+        state = copy.copy(self._state)
+        state.ok = state.ok and now_ms() < self._served_at + state.settings.lease_ms
+        try:
+            return commands.execute(state, call), b""
+        except CommandError as error:
+            return b"", error.message
+
+    def _handle(self, request: ToBus) -> object:
+        state = self._enter()
+        if request["op"] == "execute":
             return self._execute(Call(*request["call"]), request["wait_seconds"])
         if request["op"] == "publish":
             for published in request["messages"]:
@@ -182,7 +233,8 @@ class Service:
 
     def _report(self, status: list[Any]) -> None:
         self._reported = ServerStatus(*status)
-        machine.report(self._enter(), self._server_status())
+        if not self._events.is_paused:
+            machine.report(self._enter(), self._server_status())
 
     def _server_status(self) -> ServerStatus:
         healthy = self._reported.healthy and not self._boot.health.fault
@@ -198,14 +250,24 @@ class Service:
         state = self._enter()
         try:
             reply = commands.execute(state, call)
-            self._commit()
-            if call.name not in queries.HANDLERS:
-                require_saved(state)
         except CommandError as error:
             return b"", error.message
-        return (reply, b"") if self._assigner.is_settled else self._reply_later(reply, wait_seconds)
+        self._commit()
+        if not state.dirty and self._assigner.is_settled:
+            return reply, b""
+        return self._reply_later(call, reply, self._saving, wait_seconds)
 
-    async def _reply_later(self, reply: bytes, wait_seconds: float) -> Answer:
+    async def _reply_later(
+        self, call: Call, reply: bytes, saving: asyncio.Future[None] | None, wait_seconds: float
+    ) -> Answer:
+        is_query = call.name in queries.HANDLERS
+        if saving is not None:
+            await asyncio.wait([saving], timeout=wait_seconds if is_query else None)
+        try:
+            if not is_query:
+                require_saved(self._state)
+        except CommandError as error:
+            return b"", error.message
         await self._assigner.settled(wait_seconds)
         return reply, b""
 
